@@ -72,6 +72,9 @@ pub const NONCES_MAX: usize = 8;
 pub const STATE_BYTES_FULL: usize = 192 << 20;
 /// Group updates in one command of the leader: a large step, and still a short log entry (some 16 KiB).
 pub const PG_UPDATES_MAX: usize = 256;
+/// Groups that gain or lose a copy in one step while a pool changes its number of copies. Each change costs the group's servers a
+/// durable write and some messages; 256 at once delayed client writes by 150 ms.
+pub const COPY_CHANGES_MAX: usize = 32;
 /// Fences in one command of the leader: some 400 KiB. A system that unmaps all at once has more than a log entry holds.
 pub const FENCES_MAX: usize = 8192;
 /// Groups of a pool that move for balance at a time: enough to keep several devices busy, few enough that a failure meets

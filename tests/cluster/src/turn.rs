@@ -13,12 +13,16 @@ pub struct Turn {
     _file: File,
 }
 
+/// True if other systems may run beside this one, so that measured times mean little.
+pub fn is_shared() -> bool {
+    std::env::var_os("ASHLAR_TURN").is_some_and(|kind| kind == "shared")
+}
+
 impl Turn {
     /// Waits until nobody else of this machine has it. Locks of one process exclude each other too, because each opens
     /// the file anew.
     pub fn take() -> anyhow::Result<Self> {
-        let is_shared = std::env::var_os("ASHLAR_TURN").is_some_and(|kind| kind == "shared");
-        let kind = if is_shared { FlockOperation::LockShared } else { FlockOperation::LockExclusive };
+        let kind = if is_shared() { FlockOperation::LockShared } else { FlockOperation::LockExclusive };
         Self::lock("ashlar-cluster.lock", kind)
     }
 

@@ -9,7 +9,7 @@ use cluster::gaps;
 use cluster::nbd::Client;
 use cluster::runs::rebuild::copied;
 use cluster::system::{Options, System, with_system};
-use cluster::{copies, shell};
+use cluster::{copies, shell, turn};
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
@@ -22,6 +22,12 @@ const NO: i32 = 3;
 
 fn json(system: &System, arguments: &[&str]) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&system.scli(&[arguments, &["--output", "json"]].concat())?)?)
+}
+
+/// What all devices hold together.
+fn used_bytes(system: &System) -> anyhow::Result<u64> {
+    let devices = json(system, &["device", "list"])?;
+    devices.as_array().into_iter().flatten().map(|device| device["used_bytes"].as_u64().context("no size")).sum()
 }
 
 fn exit_code(system: &System, arguments: &[&str]) -> anyhow::Result<i32> {
@@ -141,13 +147,17 @@ fn copies_are_added_and_taken_away_under_load_and_while_servers_die() {
         system.wait_healthy(TIMEOUT)?;
         let set = |copies: &str| system.scli(&["storage-pool", "set", "pool1", "--copies", copies]).map(drop);
         let writer = gaps::Writer::start(&system.nbd("demo")?)?;
-        for copies in ["3", "2"] {
+        let limit = Duration::from_millis(if turn::is_shared() { 1000 } else { 100 });
+        for copies in [3, 2] {
             let since = Instant::now();
-            set(copies)?;
+            set(&copies.to_string())?;
             system.wait_healthy(TIMEOUT)?;
+            shell::wait_until("surplus copies are deleted", TIMEOUT, || {
+                Ok(used_bytes(system)? < (copies * 128 + 8) * MIB)
+            })?;
             let longest = writer.longest_since(since);
             println!("to {copies} copies: {:?}, longest time without a write {longest:?}", since.elapsed());
-            ensure!(longest < Duration::from_secs(1), "a write waited for {longest:?}");
+            ensure!(longest < limit, "a write waited for {longest:?}");
         }
         writer.finish()?;
         for copies in [3, 2] {

@@ -15,7 +15,7 @@ use mdm_api::timing::Timing;
 
 use super::batch;
 use crate::command::{Command, PgUpdate, PgUpdateKind};
-use crate::limits::PG_UPDATES_MAX;
+use crate::limits::{COPY_CHANGES_MAX, PG_UPDATES_MAX};
 use crate::observed::Observed;
 use crate::placement::{PoolTable, mix};
 use crate::rules::MOOT_REPLACEMENTS;
@@ -33,8 +33,14 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
     // Groups with the fewest copies first.
     let mut order: Vec<&PgRecord> = state.pgs().values().filter(|record| needs_repair(state, record)).collect();
     order.sort_by_key(|record| (state.counted_isr(record).count(), record.config.pg));
+    let mut planned = 0;
     for record in order {
+        let is_planned = changes_copies(state, record);
+        if is_planned && planned == COPY_CHANGES_MAX {
+            continue;
+        }
         if let Some(kind) = view.step(record) {
+            planned += usize::from(is_planned);
             updates.push(PgUpdate { pg: record.config.pg, epoch: record.config.epoch, kind });
         }
         if updates.len() == PG_UPDATES_MAX {
@@ -47,6 +53,13 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
 /// Most groups, most of the time, need nothing.
 fn needs_repair(state: &State, record: &PgRecord) -> bool {
     record.config.primary.is_some() && !super::is_whole(state, record)
+}
+
+/// True if the group's pool is getting more copies, or the group has a copy that its pool no longer wants.
+fn changes_copies(state: &State, record: &PgRecord) -> bool {
+    let pool = record.config.pg.pool;
+    let copies = state.storage_pools().get(&pool).map_or(0, |pool| usize::from(pool.copies));
+    state.growing.contains_key(&pool) || record.replacing.is_none() && state.staying_isr(record).count() > copies
 }
 
 struct View<'a> {

@@ -3,7 +3,11 @@
 use mdm_api::command::{AdminCommand, CommandResult};
 use mdm_api::error::ErrorCode;
 use mdm_api::model::StoragePool;
+use mdm_api::timing::Timing;
 
+use crate::command::{Command, LeaderCommand};
+use crate::limits::COPY_CHANGES_MAX;
+use crate::reconcile::repair;
 use crate::state::State;
 use crate::testing::{GIB, Live, World, code, id};
 
@@ -36,6 +40,17 @@ fn a_pool_gets_another_copy_and_writes_demand_it_only_when_every_group_has_it() 
     assert!(live.all_healthy());
     assert_eq!((pool(&live.world.state).copies, pool(&live.world.state).min_isr), (3, 2));
     assert!(live.world.state.pgs().values().all(|record| record.config.isr.len() == 3));
+}
+
+#[test]
+fn only_a_few_groups_change_their_number_of_copies_in_one_step() {
+    for (before, after) in [(2, 3), (3, 2)] {
+        let mut live = system(4, before);
+        set(&mut live, after, 0).unwrap();
+        let commands = repair::propose(&live.world.state, &live.observed, &Timing::DEFAULT, live.now);
+        let [Command::Leader(LeaderCommand::UpdatePgs(updates))] = commands.as_slice() else { panic!("{commands:?}") };
+        assert_eq!(updates.len(), COPY_CHANGES_MAX, "of 64 groups, from {before} to {after} copies");
+    }
 }
 
 #[test]
