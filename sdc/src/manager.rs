@@ -437,10 +437,18 @@ impl Manager {
     /// The volume, once the map is at `revision` and what belonged to an earlier mapping of the volume has gone.
     async fn find_current(&self, name: &str, revision: u64, deadline: Instant) -> Result<VolumeId, LocalError> {
         let mut map = self.link.map();
-        // A map that does not come in time is as good as one without the mapping.
         let is_up_to_date =
             tokio::time::timeout_at(deadline, map.wait_for(|map| map.revision().0 >= revision)).await.is_ok();
         tracing::debug!(wanted = %name, revision, heard = is_up_to_date, "attach requested");
+        // The device of an earlier mapping must not be given out: it is dead, and the page cache holds old data for it.
+        let behind = |remedy: &str| LocalError {
+            code: LocalErrorCode::Unavailable,
+            message: format!("the current mapping of volume '{name}' is not served on this host"),
+            remedy: remedy.to_owned(),
+        };
+        if !is_up_to_date {
+            return Err(behind("check the data client's connection to the metadata managers"));
+        }
         let current = self.until(deadline, || {
             let now = self.link.map().borrow().clone();
             let is_mapped = |volume| volume_task::mapped(&now, volume, self).map(|(mapping, _)| mapping.mapped);
@@ -452,7 +460,7 @@ impl Manager {
             };
             is_current.then_some(found)
         });
-        current.await.unwrap_or_else(|| self.find(name))
+        current.await.unwrap_or_else(|| Err(behind("stop the programs that still have its earlier device open")))
     }
 
     /// What `look` finds as soon as it finds something: it looks again whenever a volume or the map has changed. `None`: nothing by

@@ -349,6 +349,8 @@ async fn take_away(manager: &Arc<Manager>, volume: VolumeId) {
             Ok(()) | Err(AttachError::NotAttached(_)) => manager.set_device(volume, None),
             Err(error) => {
                 tracing::warn!(volume = %attached.volume.name, %error, "cannot detach the device; trying again");
+                let problem = "the volume was unmapped from this host, and its I/O fails: stop the programs that have its device open";
+                manager.set_problem(volume, Some(problem.to_owned()));
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
