@@ -96,6 +96,16 @@ pub const WHEN_FULL_LABEL: &str = "when-full";
 pub const WHEN_FULL_FAIL: &str = "fail";
 /// The label by which Docker's plugin knows a volume: of one volume only.
 pub const DOCKER_NAME_LABEL: &str = "docker.name";
+/// The name by which a container orchestrator asked the CSI driver for a volume.
+pub const CSI_NAME_LABEL: &str = "csi.name";
+/// The same for a snapshot.
+pub const CSI_SNAPSHOT_LABEL: &str = "csi.snapshot";
+/// The same for a group snapshot; all its members have it.
+pub const CSI_GROUP_LABEL: &str = "csi.group";
+/// The Kubernetes object that a volume or snapshot was created for, as `namespace/name`.
+pub const CSI_CLAIM_LABEL: &str = "csi.claim";
+/// The CSI labels that identify one volume. Snapshots, clones and restored backups do not inherit them.
+pub const CSI_IDENTITY_LABELS: [&str; 4] = [CSI_NAME_LABEL, CSI_SNAPSHOT_LABEL, CSI_GROUP_LABEL, CSI_CLAIM_LABEL];
 /// The label of a snapshot that is one of a series, with its name; and of how many are kept of that.
 pub const SERIES_LABEL: &str = "snapshot.series";
 /// See [`SERIES_LABEL`].

@@ -64,6 +64,8 @@ pub const REHEARSALS: u16 = 7;
 pub const MOOT_REPLACEMENTS: u16 = 7;
 /// Devices have labels.
 pub const DISK_LABELS: u16 = 7;
+/// Snapshots and clones do not inherit the labels by which the CSI driver identifies a volume.
+pub const CSI_LABELS: u16 = 7;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.

@@ -72,7 +72,7 @@ fn bounds(mapping: &Map<String, Value>) -> Vec<String> {
 fn is_occasional(key: &str) -> bool {
     key.ends_with("_iops")
         || key.ends_with("_bytes_per_s")
-        || ["rebuild_waits_for", "model", "serial_number", "slot"].contains(&key)
+        || ["claim", "rebuild_waits_for", "model", "serial_number", "slot"].contains(&key)
 }
 
 /// The fields that a table of these rows has.

@@ -12,7 +12,7 @@ use mdm_api::event::Event;
 use mdm_api::ids::SdsId;
 use mdm_api::invite::TokenView;
 use mdm_api::io::{IoRate, RATE_S};
-use mdm_api::model::{AccessMode, Device, DeviceState, MdmRole, Sds, StoragePool, User, Volume};
+use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, Sds, StoragePool, User, Volume};
 use mdm_api::places::Place;
 pub use mdm_api::text::{size, span};
 use serde_json::{Value, json};
@@ -420,6 +420,7 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         let mut row = Row(vec![
             ("id", id(volume.id)),
             ("name", json!(volume.name)),
+            ("claim", json!(volume.labels.get(CSI_CLAIM_LABEL))),
             ("storage_pool", name_of(&view.storage_pools, &volume.pool, |p| (&p.pool.id, &p.pool.name))),
             ("size_bytes", json!(volume.size_bytes)),
             ("own_bytes", json!(uses.get(&volume.id).map_or(0, |of| of.own_bytes))),

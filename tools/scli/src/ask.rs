@@ -62,7 +62,7 @@ pub enum Outcome {
 
 /// Carries a verb out.
 pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow::Result<Outcome> {
-    match (verb.make)(&with_docker_names(session, verb, values).await?)? {
+    match (verb.make)(&with_container_names(session, verb, values).await?)? {
         Call::Change(command) => change(session, verb, command).await,
         Call::Account(account) => change(session, verb, with_password(account)?).await,
         Call::List if verb.noun == "user" => {
@@ -128,8 +128,8 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
     }
 }
 
-/// The values with ids in place of names by which only Docker knows volumes.
-async fn with_docker_names(session: &Session, verb: &Verb, values: &Values) -> anyhow::Result<Values> {
+/// The values with ids in place of names by which only Docker or Kubernetes knows volumes.
+async fn with_container_names(session: &Session, verb: &Verb, values: &Values) -> anyhow::Result<Values> {
     let names_volume = |argument: &Argument| {
         ["volume", "snapshot"].contains(&verb.noun) && ["object", "volume", "snapshot"].contains(&argument.name)
     };
@@ -139,14 +139,18 @@ async fn with_docker_names(session: &Session, verb: &Verb, values: &Values) -> a
     let (mut known, mut view) = (Values::default(), None);
     for argument in verb.arguments {
         for value in values.texts(argument.name) {
-            if !names_volume(argument) || !is_docker(&value) {
+            if !names_volume(argument) || !(is_docker(&value) || value.contains('/')) {
                 known.set(argument.name, value);
                 continue;
             }
             if view.is_none() {
                 view = Some(system_view(session).await?);
             }
-            let volume = view.as_ref().and_then(|view| host::find_in_docker(view, &value));
+            let volume = view.as_ref().and_then(|view| {
+                let is_own_name =
+                    view.volumes.iter().any(|volume| volume.name == value || volume.id.to_string() == value);
+                host::find_in_docker(view, &value).or_else(|| host::find_in_csi(view, &value).filter(|_| !is_own_name))
+            });
             known.set(argument.name, volume.map_or(value, |volume| volume.id.to_string()));
         }
     }

@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
 use mdm_api::ids::{SdcId, VolumeId};
-use mdm_api::model::{AccessMode, DOCKER_NAME_LABEL, Limits, Volume as Record};
+use mdm_api::model::{
+    AccessMode, CSI_CLAIM_LABEL, CSI_NAME_LABEL, CSI_SNAPSHOT_LABEL, DOCKER_NAME_LABEL, Limits, Volume as Record,
+};
 use sdc_api::client::status_here;
 use sdc_api::uri;
 use tokio::time::Instant;
@@ -123,12 +125,22 @@ pub fn claim(volume: VolumeId) -> anyhow::Result<Option<Claim>> {
     }
 }
 
-/// A volume by its id or name, or by its name in Docker.
+/// A volume by its id or name, or by its name in Docker or Kubernetes.
 pub fn find<'a>(view: &'a SystemView, name: &str) -> anyhow::Result<&'a Record> {
     let by_id = name.parse().ok().and_then(|id: VolumeId| view.volumes.iter().find(|volume| volume.id == id));
     let found = by_id.or_else(|| view.volumes.iter().find(|volume| volume.name == name));
-    let found = found.or_else(|| find_in_docker(view, name));
+    let found = found.or_else(|| find_in_docker(view, name)).or_else(|| find_in_csi(view, name));
     found.with_context(|| format!("there is no volume {name}"))
+}
+
+/// A volume by the name that the CSI driver was given, or by its claim as `namespace/name` if no other volume has that claim.
+pub fn find_in_csi<'a>(view: &'a SystemView, name: &str) -> Option<&'a Record> {
+    let has = |volume: &Record, key: &str| volume.labels.get(key).is_some_and(|label| label == name);
+    let is_claim = |volume: &Record| volume.snapshot_origin().is_none() && has(volume, CSI_CLAIM_LABEL);
+    let is_called =
+        |volume: &&Record| has(volume, CSI_NAME_LABEL) || has(volume, CSI_SNAPSHOT_LABEL) || is_claim(volume);
+    let mut found = view.volumes.iter().filter(|volume| !volume.removing).filter(is_called);
+    found.next().filter(|_| found.next().is_none())
 }
 
 /// A volume by its name in Docker, which may be longer than names of the system.

@@ -21,7 +21,7 @@ use anyhow::{Context, bail, ensure};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, SystemView};
 use mdm_api::ids::VolumeId;
 use mdm_api::limits::LABELS_MAX;
-use mdm_api::model::{AccessMode, DOCKER_NAME_LABEL, KEY_LABEL, Volume as Record};
+use mdm_api::model::{AccessMode, CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, Volume as Record};
 use rustix::fs::{CWD, OFlags, RenameFlags, SeekFrom, renameat_with, seek};
 use rustix::io::Errno;
 use tokio::time::Instant;
@@ -237,6 +237,7 @@ async fn remove(session: &Session, volume: VolumeId) -> anyhow::Result<()> {
 /// Gives a complete volume the labels that the backed up one had, and takes ours away.
 async fn put_labels(session: &Session, volume: VolumeId, backup: &Backup, name: &str) -> anyhow::Result<()> {
     let others = backup.labels.iter().filter(|(key, _)| !matches!(key.as_str(), KEY_LABEL | DOCKER_NAME_LABEL));
+    let others = others.filter(|(key, _)| !CSI_IDENTITY_LABELS.contains(&key.as_str()));
     let mut labels: Vec<(&str, &str)> = others.map(|(key, value)| (key.as_str(), value.as_str())).collect();
     // By this one Docker finds it.
     labels.extend(backup.labels.get(DOCKER_NAME_LABEL).map(|_| (DOCKER_NAME_LABEL, name)));

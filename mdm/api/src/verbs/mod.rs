@@ -9,7 +9,7 @@ mod arguments;
 mod entry;
 mod table;
 
-pub use arguments::{Argument, Kind, Values, parse_size};
+pub use arguments::{Argument, Kind, Values, parse_size, parse_span};
 
 use crate::advice::Question;
 use crate::audit::AuditFilter;

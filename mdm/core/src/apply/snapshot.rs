@@ -17,7 +17,8 @@ use mdm_api::ids::VolumeId;
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::map::MapKey;
 use mdm_api::model::{
-    AccessMode, DOCKER_NAME_LABEL, KEY_LABEL, LOCK_LABEL, Mapping, Origin, SERIES_KEEP_LABEL, SERIES_LABEL, Volume,
+    AccessMode, CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, LOCK_LABEL, Mapping, Origin, SERIES_KEEP_LABEL,
+    SERIES_LABEL, Volume,
 };
 
 use super::lock::lock;
@@ -26,7 +27,7 @@ use super::name::check_name;
 use super::volume::{check_label, check_label_count};
 use super::{done, refuse};
 use crate::limits::{ANCESTORS_MAX, SNAPSHOTS_AT_ONCE_MAX, VOLUMES_MAX};
-use crate::rules::NUMBERED_SNAPSHOTS;
+use crate::rules::{CSI_LABELS, NUMBERED_SNAPSHOTS};
 use crate::state::State;
 
 /// Bits that tell branches apart that began in one revision.
@@ -63,7 +64,7 @@ impl State {
         for snapshot in snapshots {
             let source = self.find_calm_volume(&snapshot.volume)?.clone();
             snapshot.labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
-            let mut labels = labels_of(&source, &snapshot.labels);
+            let mut labels = self.labels_of_copy(&source, &snapshot.labels);
             check_label_count(labels.len())?;
             let (name, number) = self.name_of_copy(&snapshot.name, &source, &names)?;
             if let Some(value) = labels.get_mut(LOCK_LABEL) {
@@ -163,7 +164,7 @@ impl State {
                 origin,
                 created_s: at_s,
                 last_snapshot: 0,
-                labels: labels_of(&volume, &BTreeMap::new()),
+                labels: self.labels_of_copy(&volume, &BTreeMap::new()),
                 ..volume.clone()
             };
             self.volumes.insert(id, kept);
@@ -294,6 +295,16 @@ impl State {
         numbers.max().unwrap_or_default()
     }
 
+    /// The labels of a copy: those of its volume, unless others are given. The key is always that without which nobody can read it.
+    fn labels_of_copy(&self, source: &Volume, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let is_inherited = |key: &str| {
+            !(OF_ONE_VOLUME.contains(&key) || self.log_rules >= CSI_LABELS && CSI_IDENTITY_LABELS.contains(&key))
+        };
+        let own = source.labels.iter().filter(|(key, _)| is_inherited(key));
+        let key = source.labels.get_key_value(KEY_LABEL);
+        own.chain(given).chain(key).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
     fn note_number(&mut self, volume: VolumeId, number: Option<u64>) {
         if self.log_rules >= NUMBERED_SNAPSHOTS
             && let (Some(volume), Some(number)) = (self.volumes.get_mut(&volume), number)
@@ -315,13 +326,6 @@ fn numbered(volume: &str, number: u64) -> String {
 
 /// Labels that copies do not have from their volume.
 const OF_ONE_VOLUME: [&str; 4] = [DOCKER_NAME_LABEL, SERIES_LABEL, SERIES_KEEP_LABEL, LOCK_LABEL];
-
-/// The labels of a copy: those of its volume, unless others are given. The key is always that without which nobody can read it.
-fn labels_of(source: &Volume, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let own = source.labels.iter().filter(|(key, _)| !OF_ONE_VOLUME.contains(&key.as_str()));
-    let key = source.labels.get_key_value(KEY_LABEL);
-    own.chain(given).chain(key).map(|(key, value)| (key.clone(), value.clone())).collect()
-}
 
 fn too_deep<T>(volume: &Volume) -> Result<T, CommandError> {
     refuse(
