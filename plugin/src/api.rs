@@ -128,7 +128,9 @@ impl Api {
                 memory::keep_volume(self.volumes.context(), &named.name).await;
                 Reply::Object(json!({ "Mountpoint": self.given(&named.name, in_data), "Err": "" }))
             }
-            Ok(Answer::Done) => Reply::Refused("internal error: unexpected result of a mount request".to_owned()),
+            Ok(Answer::Done | Answer::Staged(_)) => {
+                Reply::Refused("internal error: unexpected result of a mount request".to_owned())
+            }
             Err(why) => {
                 let context = self.volumes.context();
                 if let Some(engine) = context.host.engine().filter(|_| why.contains(LATE)) {

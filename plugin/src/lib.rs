@@ -7,8 +7,7 @@
 //!                           system (MDM: volumes, mappings)   host (sdc: devices; mkfs, mount, ..)
 //! ```
 //!
-//! The data path is not here: the devices belong to the host's data client and to the kernel, so this daemon can be killed,
-//! restarted and upgraded at any time without an I/O noticing.
+//! The tasks and all below them are shared with the CSI driver: see [`plugin_volumes`].
 
 pub mod api;
 pub mod config;
@@ -22,11 +21,14 @@ pub mod listen;
 pub mod memory;
 pub mod restart;
 pub mod run;
-pub mod scan;
-pub mod store;
-pub mod system;
-pub mod tools;
-pub mod trial;
 pub mod volume_task;
-pub mod volumes;
 pub mod wire;
+
+pub use plugin_volumes::{scan, store, system, tools, trial};
+
+pub mod volumes {
+    //! The tasks of this host's Docker volumes.
+
+    /// All tasks.
+    pub type Volumes = plugin_volumes::volumes::Volumes<crate::volume_task::TaskContext>;
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use rustix::mount::UnmountFlags;
+use plugin_volumes::start;
 
 use crate::api::{Api, Timeouts};
 use crate::config::Config;
@@ -17,29 +17,16 @@ use crate::restart::Restarts;
 use crate::store::Store;
 use crate::system::System;
 use crate::volume_task::TaskContext;
-use crate::volumes::Volumes;
-use crate::{discovery, listen, memory, restart, scan, tools, trial};
-
-/// Where the kernel says which start of the host this is.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-
-/// How often the data client is asked where the metadata managers are, before and after it has said so.
-const MEMBERS_PAUSE: Duration = Duration::from_secs(1);
-const MOVED_PAUSE: Duration = Duration::from_secs(10);
+use crate::{discovery, listen, memory, restart, trial};
 
 /// Runs until told to end. What is under way is left as it is: the next start goes on from what it finds.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     // Before anything that takes time: an engine that starts waits for the socket.
     let socket = listen::unix(&config.socket)?;
-    let boot = std::fs::read_to_string(BOOT_ID).with_context(|| format!("cannot read {BOOT_ID}"))?.trim().to_owned();
+    let boot = start::boot_id()?;
     let context = Arc::new(task_context(&config, &boot)?);
-    let (records, damaged) = context.store.all().context("cannot read the state files")?;
-    for what in &damaged {
-        tracing::error!(%what, "damaged state file: check what is mounted, then delete the file");
-    }
-    end_stagings(&context.host).await?;
     trial::clean(&config.state_directory).context("cannot clean the state directory")?;
-    let volumes = Volumes::start(context.clone(), config.policy()?, boot, records);
+    let volumes = start::resume(context.clone(), config.policy()?, boot).await?;
     let timeout = Timeouts {
         mount: Duration::from_secs(config.mount_timeout_s),
         unmount: Duration::from_secs(config.unmount_timeout_s),
@@ -53,13 +40,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             protection_domain: config.default_protection_domain.clone(),
         },
     };
-    let api = Arc::new(Api::new(volumes.clone(), defaults, timeout, config.state_directory.clone()));
+    let api = Arc::new(Api::new(volumes, defaults, timeout, config.state_directory.clone()));
     if config.mdm.is_empty() {
-        tokio::spawn(learn_members(context.clone()));
+        tokio::spawn(start::learn_members(context.clone()));
     }
     tokio::spawn(memory::run(context.clone()));
     tokio::spawn(restart::run(context, config.socket.clone()));
-    tokio::spawn(scan::run(volumes));
     if let Some(address) = &config.tls_listen {
         serve_tls(&config, address, api.clone()).await?;
     }
@@ -87,47 +73,6 @@ fn task_context(config: &Config, boot: &str) -> anyhow::Result<TaskContext> {
     let restarts = Restarts::open(&config.state_directory, boot);
     let host = Host::new(config.sdc_socket.clone(), config.mount_directory.clone());
     Ok(TaskContext { system, host, store, memory, restarts, started: Instant::now() })
-}
-
-/// A file system that was being made when the daemon was killed is still mounted where it was made.
-async fn end_stagings(host: &Host) -> anyhow::Result<()> {
-    let stagings = host.staging("");
-    let entries = match std::fs::read_dir(&stagings) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", stagings.display())),
-    };
-    for entry in entries {
-        let path = entry?.path();
-        if let Err(failure) = tools::unmount_all(&path, UnmountFlags::DETACH).await {
-            tracing::warn!(path = %path.display(), why = %failure.text, "cannot unmount a leftover temporary mount");
-        }
-        if let Err(error) = std::fs::remove_dir(&path) {
-            tracing::warn!(path = %path.display(), %error, "cannot remove a leftover temporary mount point");
-        }
-    }
-    Ok(())
-}
-
-/// Where the metadata managers are, from the data client, which follows them; for ever.
-async fn learn_members(context: Arc<TaskContext>) {
-    let mut known = Vec::new();
-    loop {
-        match context.host.status().await {
-            Ok(status) => match status.systems.into_iter().next() {
-                Some(system) if system.mdms != known => {
-                    known.clone_from(&system.mdms);
-                    context.system.learn_members(system.mdms);
-                }
-                Some(_) => {}
-                None => {
-                    context.system.lacks_members("the data client of this host has not joined a system: run `sdc join`")
-                }
-            },
-            Err(failure) => context.system.lacks_members(&failure.text),
-        }
-        tokio::time::sleep(if known.is_empty() { MEMBERS_PAUSE } else { MOVED_PAUSE }).await;
-    }
 }
 
 async fn serve_tls(config: &Config, address: &str, api: Arc<Api>) -> anyhow::Result<()> {

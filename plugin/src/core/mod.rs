@@ -1,15 +1,7 @@
-//! The decisions: names, options, what a volume is by its labels, and the life of a volume on this host as a machine that
-//! takes events and gives actions. No clock, no files, no sockets: time comes in, and what was seen comes in.
+//! The decisions that only Docker needs, and those shared with the CSI driver. No clock, no files, no sockets.
 
 pub mod containers;
-pub mod content;
-pub mod facts;
 pub mod known;
-pub mod labels;
-pub mod machine;
-pub mod mounts;
-pub mod names;
-pub mod options;
-pub mod placement;
-pub mod record;
 pub mod show;
+
+pub use plugin_volumes::core::{content, facts, labels, machine, mounts, names, options, placement, record};

@@ -2,18 +2,10 @@
 
 use mdm_api::command::SystemView;
 use mdm_api::model::{AccessMode, Volume};
+pub use plugin_volumes::tools::Usage;
 use serde_json::{Value, json};
 
 use super::labels::{self, Spec};
-
-/// What this host knows by itself of a volume that it has mounted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Usage {
-    /// Bytes that files take.
-    pub used_bytes: u64,
-    /// Bytes of the file system.
-    pub size_bytes: u64,
-}
 
 /// The `Status` of a volume.
 pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: usize) -> Value {

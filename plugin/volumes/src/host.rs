@@ -1,7 +1,6 @@
 //! This host: its data client, and what is mounted here.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus, LocalVolum
 
 use crate::core::facts::Device;
 use crate::core::machine::Failure;
-use crate::engine::{self, Process};
 use crate::tools::{blocking, definite, device_number, passing, succeed};
 
 /// How long the data client may take for what needs no other host.
@@ -25,14 +23,12 @@ pub struct Host {
     mounts: PathBuf,
     /// The id of this host's data client, once known.
     sdc: Mutex<Option<SdcId>>,
-    /// The process of the engine that asked for a mount last.
-    engine: AtomicI32,
 }
 
 impl Host {
     /// `mounts`: where volumes are mounted.
     pub fn new(socket: PathBuf, mounts: PathBuf) -> Self {
-        Self { socket, mounts, sdc: Mutex::new(None), engine: AtomicI32::new(0) }
+        Self { socket, mounts, sdc: Mutex::new(None) }
     }
 
     /// Where a volume is mounted.
@@ -49,21 +45,6 @@ impl Host {
     /// The directory of all mount points.
     pub fn mounts(&self) -> &Path {
         &self.mounts
-    }
-
-    /// An engine asks for a mount.
-    pub fn serve_engine(&self, pid: i32) {
-        self.engine.store(pid, Ordering::Relaxed);
-    }
-
-    /// The engine that asked for a mount last, if it lives.
-    pub fn engine(&self) -> Option<Process> {
-        Process::of(self.engine.load(Ordering::Relaxed))
-    }
-
-    /// Whom the root of this host's containers is.
-    pub fn container_root(&self) -> (u32, u32) {
-        engine::container_root(self.engine.load(Ordering::Relaxed)).unwrap_or((0, 0))
     }
 
     async fn ask(&self, request: LocalRequest, timeout: Duration) -> Result<LocalAnswer, Failure> {

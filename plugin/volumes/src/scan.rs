@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use sdc_api::LocalVolume;
 
+use crate::core::labels::Owner;
 use crate::tools::own_mounts;
+use crate::volume_task::FrontEnd;
 use crate::volumes::Volumes;
 
 /// How often.
@@ -18,12 +20,12 @@ pub struct HostSnapshot {
     pub volumes: Option<Vec<LocalVolume>>,
     /// The mount table of this process.
     pub own_mounts: String,
-    /// The mount tables of all mount namespaces.
+    /// The mount tables of all mount namespaces; only Docker's volumes need them.
     pub all_mounts: Vec<String>,
 }
 
 /// Scans for ever, while there is any volume.
-pub async fn run(volumes: Arc<Volumes>) {
+pub async fn run<C: FrontEnd>(volumes: Arc<Volumes<C>>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         if volumes.is_empty() {
@@ -36,10 +38,11 @@ pub async fn run(volumes: Arc<Volumes>) {
     }
 }
 
-async fn scan(volumes: &Volumes) -> std::io::Result<HostSnapshot> {
-    let status = volumes.context().host.status().await.ok();
+async fn scan<C: FrontEnd>(volumes: &Volumes<C>) -> std::io::Result<HostSnapshot> {
+    let status = volumes.context().host().status().await.ok();
     let connected = status.filter(|status| status.systems.iter().any(|system| system.connected));
-    let tables = tokio::task::spawn_blocking(|| Ok::<_, std::io::Error>((own_mounts()?, all_mounts()?)));
+    let others = || if C::OWNER == Owner::Docker { all_mounts() } else { Ok(Vec::new()) };
+    let tables = tokio::task::spawn_blocking(move || Ok::<_, std::io::Error>((own_mounts()?, others()?)));
     let (own_mounts, all_mounts) = tables.await.map_err(std::io::Error::other)??;
     Ok(HostSnapshot { volumes: connected.map(|status| status.volumes), own_mounts, all_mounts })
 }

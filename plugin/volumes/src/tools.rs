@@ -229,12 +229,21 @@ pub async fn unmount_all(point: &Path, how: UnmountFlags) -> Result<(), Failure>
     .await
 }
 
+/// What this host knows by itself of a volume that it has mounted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// Bytes that files take.
+    pub used_bytes: u64,
+    /// Bytes of the file system.
+    pub size_bytes: u64,
+}
+
 /// How full a mounted file system is.
-pub fn usage(point: &Path) -> io::Result<crate::core::show::Usage> {
+pub fn usage(point: &Path) -> io::Result<Usage> {
     let stats = rustix::fs::statvfs(point)?;
     let size_bytes = stats.f_blocks.saturating_mul(stats.f_frsize);
     let free = stats.f_bfree.saturating_mul(stats.f_frsize);
-    Ok(crate::core::show::Usage { used_bytes: size_bytes.saturating_sub(free), size_bytes })
+    Ok(Usage { used_bytes: size_bytes.saturating_sub(free), size_bytes })
 }
 
 /// The mount table of this process.

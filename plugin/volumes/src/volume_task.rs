@@ -10,19 +10,18 @@ use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::epoch::Nanos;
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::{SdcId, VolumeId};
-use mdm_api::model::{AccessMode, Limits};
+use mdm_api::model::{AccessMode, Limits, Volume};
 use mdm_client::ClientError;
 use rustix::mount::UnmountFlags;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::core::facts::{Facts, InSystem, Use};
-use crate::core::labels;
-use crate::core::machine::{Action, Answer, Event, Failure, Machine, Outcome, Step};
-use crate::core::{mounts, names};
+use crate::core::labels::{FORMATTED, MakeState, Owner};
+use crate::core::machine::{Action, Answer, Event, Failure, Machine, Outcome, Refusal, Step};
+use crate::core::mounts;
+use crate::core::record::Record;
 use crate::host::{Host, device_of};
-use crate::memory::Memory;
-use crate::restart::Restarts;
 use crate::scan::{HostSnapshot, all_mounts};
 use crate::store::Store;
 use crate::system::System;
@@ -35,31 +34,30 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change may take: longer than a fence is waited for.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// What the tasks of all volumes work with.
-pub struct TaskContext {
-    /// The metadata managers.
-    pub system: System,
-    /// The data client and the mounts of this host.
-    pub host: Host,
-    /// Records on disk.
-    pub store: Store,
-    /// What was seen last of all volumes.
-    pub memory: Memory,
-    /// Containers that could not start without their volumes.
-    pub restarts: Restarts,
-    /// When the clock began.
-    pub started: Instant,
-}
+/// What the tasks of all volumes work with: the Docker plugin or the CSI driver.
+pub trait FrontEnd: Send + Sync + 'static {
+    /// Which of the two it is.
+    const OWNER: Owner;
 
-impl TaskContext {
+    /// The metadata managers.
+    fn system(&self) -> &System;
+    /// The data client and the mounts of this host.
+    fn host(&self) -> &Host;
+    /// Records on disk.
+    fn store(&self) -> &Store;
+    /// When the clock began.
+    fn started(&self) -> Instant;
+    /// The user and group that the root of containers has on this host.
+    fn container_root(&self) -> (u32, u32);
+
     /// The time.
-    pub fn now(&self) -> Nanos {
-        Nanos(u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX))
+    fn now(&self) -> Nanos {
+        Nanos(u64::try_from(self.started().elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 }
 
 /// What is answered in the end.
-pub type Result = std::result::Result<Answer, String>;
+pub type Result = std::result::Result<Answer, Refusal>;
 
 /// A command to a task.
 pub enum Command {
@@ -76,12 +74,14 @@ pub enum Command {
     Snapshot(Arc<HostSnapshot>),
     /// How many mounts hold the volume.
     Count(oneshot::Sender<usize>),
+    /// The volume's record.
+    Record(oneshot::Sender<Record>),
 }
 
 /// The task of one volume.
-pub struct VolumeTask {
+pub struct VolumeTask<C> {
     name: String,
-    context: Arc<TaskContext>,
+    context: Arc<C>,
     machine: Machine,
     waiting: BTreeMap<u64, (Option<String>, oneshot::Sender<Result>)>,
     working: Option<JoinHandle<Outcome>>,
@@ -91,23 +91,23 @@ pub struct VolumeTask {
     device_size_bytes: u64,
 }
 
-impl VolumeTask {
+impl<C: FrontEnd> VolumeTask<C> {
     /// Of a volume, with its machine.
-    pub fn new(name: String, context: Arc<TaskContext>, machine: Machine) -> Self {
+    pub fn new(name: String, context: Arc<C>, machine: Machine) -> Self {
         Self {
+            volume: C::OWNER.id_of(&name),
             name,
             context,
             machine,
             waiting: BTreeMap::new(),
             working: None,
             wake: None,
-            volume: None,
             device_size_bytes: 0,
         }
     }
 
     /// Runs until nothing of the volume is left here and nobody asks.
-    pub async fn run(mut self, mut commands: mpsc::Receiver<Command>, volumes: Arc<Volumes>) {
+    pub async fn run(mut self, mut commands: mpsc::Receiver<Command>, volumes: Arc<Volumes<C>>) {
         self.event(Event::Tick);
         loop {
             if self.machine.is_idle() && self.waiting.is_empty() && volumes.leave(&self.name, &commands) {
@@ -147,6 +147,9 @@ impl VolumeTask {
             Command::Count(reply) => {
                 // The caller may have gone.
                 let _gone = reply.send(self.machine.record().ids.len());
+            }
+            Command::Record(reply) => {
+                let _gone = reply.send(self.machine.record().clone());
             }
         }
     }
@@ -198,7 +201,7 @@ impl VolumeTask {
         if self.machine.record().ids.is_empty() {
             return;
         }
-        let point = self.context.host.mount_point(&self.name).display().to_string();
+        let point = self.context.host().mount_point(&self.name).display().to_string();
         let mounted = mounts::at(&snapshot.own_mounts, &point);
         let local =
             snapshot.volumes.as_ref().and_then(|all| all.iter().find(|local| Some(local.volume) == self.volume));
@@ -208,6 +211,13 @@ impl VolumeTask {
             if !same {
                 self.event(Event::Inspect);
             }
+        }
+        if C::OWNER == Owner::Csi {
+            // The orchestrator says when a volume is no longer used. Only the loss of its mapping is noticed here.
+            if snapshot.volumes.is_some() && local.is_none_or(|local| local.problem.is_some()) {
+                self.event(Event::Inspect);
+            }
+            return;
         }
         let number = mounted.or_else(|| device.map(|device| device.number));
         let used = number.map(|number| mounts::used_in(&snapshot.all_mounts, number, &point)).unwrap_or_default();
@@ -224,28 +234,28 @@ async fn ended(working: &mut Option<JoinHandle<Outcome>>) -> Outcome {
 }
 
 /// Carries one step out.
-async fn carry_out(context: Arc<TaskContext>, name: String, step: Step) -> Outcome {
+async fn carry_out(context: Arc<impl FrontEnd>, name: String, step: Step) -> Outcome {
     let begun = Instant::now();
     let label = format!("{step:?}");
     let label = label.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
-    let outcome = attempt(&context, &name, step).await.unwrap_or_else(Outcome::Failed);
+    let outcome = attempt(&*context, &name, step).await.unwrap_or_else(Outcome::Failed);
     tracing::debug!(volume = %name, step = %label, ms = begun.elapsed().as_millis(), "step finished");
     outcome
 }
 
-async fn attempt(context: &TaskContext, name: &str, step: Step) -> std::result::Result<Outcome, Failure> {
-    let point = context.host.mount_point(name);
+async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::result::Result<Outcome, Failure> {
+    let point = context.host().mount_point(name);
     let done = |()| Outcome::Done;
     match step {
         Step::SaveRecord(record) => {
-            let store = context.store.clone();
+            let store = context.store().clone();
             let put = move || {
                 store.put(&record).map_err(|error| definite(format!("cannot save the volume's state file: {error}")))
             };
             blocking(put).await.map(done)
         }
         Step::Forget => {
-            let (store, name) = (context.store.clone(), name.to_owned());
+            let (store, name) = (context.store().clone(), name.to_owned());
             blocking(move || forget(&store, &name, &point)).await.map(done)
         }
         Step::GatherFacts => gather_facts(context, name).await,
@@ -253,25 +263,28 @@ async fn attempt(context: &TaskContext, name: &str, step: Step) -> std::result::
             map(context, volume, access, limits, allow_multiple).await
         }
         Step::Limit { volume, limits } => {
-            let sdc = reference(context.host.sdc().await?);
+            let sdc = reference(context.host().sdc().await?);
             let command = AdminCommand::SetMappingLimits { volume: reference(volume), sdc, limits };
             change(context, command).await.map(|_| Outcome::Done)
         }
         Step::Unmap { volume, from } => unmap(context, volume, from).await,
-        Step::Attach { volume, revision } => context.host.attach(volume, revision).await.map(Outcome::Attached),
-        Step::Detach { volume } => context.host.detach(volume).await.map(done),
+        Step::Attach { volume, revision } => context.host().attach(volume, revision).await.map(Outcome::Attached),
+        Step::Detach { volume } => context.host().detach(volume).await.map(done),
         Step::Probe { device } => tools::probe(&device).await.map(Outcome::Probed),
         Step::Label { volume, state } => {
-            let (key, value) = (labels::STATE.to_owned(), state.word().to_owned());
-            let command = AdminCommand::LabelVolume { volume: reference(volume), key, value };
-            change(context, command).await.map(|_| Outcome::Done)
+            let key = last_seen(context, name, |volume| C::OWNER.state_label(&volume.labels))?;
+            label(context, volume, key, state.word()).await?;
+            if state == MakeState::Made {
+                label(context, volume, FORMATTED, "true").await?;
+            }
+            Ok(Outcome::Done)
         }
         Step::Make { device, spec } => {
-            let owner = context.host.container_root();
-            tools::make(&device, &spec, &context.host.staging(name), owner).await.map(done)
+            let owner = context.container_root();
+            tools::make(&device, &spec, &context.host().staging(name), owner).await.map(done)
         }
         Step::Check { device, filesystem } => {
-            tools::check(&names::system_name(name), &device, filesystem).await.map(done)
+            tools::check(&last_seen(context, name, |volume| volume.name.clone())?, &device, filesystem).await.map(done)
         }
         Step::Mount { device, spec, filesystem } => tools::mount(&device, &spec, filesystem, &point).await.map(done),
         Step::Grow { device, filesystem } => tools::grow(&device, filesystem, &point).await.map(done),
@@ -280,7 +293,14 @@ async fn attempt(context: &TaskContext, name: &str, step: Step) -> std::result::
     }
 }
 
-fn reference(id: impl ToString) -> ObjectRef {
+/// Something of the volume's record in the system, as of the last facts or later.
+fn last_seen<C: FrontEnd, T>(context: &C, name: &str, get: impl Fn(&Volume) -> T) -> std::result::Result<T, Failure> {
+    let found = context.system().last_view().and_then(|view| C::OWNER.find(&view, name).map(get));
+    found.ok_or_else(|| passing(format!("there is no volume '{name}'")))
+}
+
+/// Names an object by its id.
+pub fn reference(id: impl ToString) -> ObjectRef {
     ObjectRef(id.to_string())
 }
 
@@ -303,19 +323,20 @@ fn forget(store: &Store, name: &str, point: &std::path::Path) -> std::result::Re
 }
 
 /// All facts: of the system, of the data client, of the mount table.
-async fn gather_facts(context: &TaskContext, name: &str) -> std::result::Result<Outcome, Failure> {
-    let status = context.host.status().await;
-    let own = context.host.known_sdc();
+async fn gather_facts<C: FrontEnd>(context: &C, name: &str) -> std::result::Result<Outcome, Failure> {
+    let status = context.host().status().await;
+    let own = context.host().known_sdc();
     let system = match own {
         None => {
             Err("this host's SDC id is unknown: its data client does not respond or has not joined a system".to_owned())
         }
-        Some(own) => match context.system.view(QUERY_TIMEOUT).await {
-            Ok(view) => Ok(InSystem::find(&view, name, own)),
+        Some(own) => match context.system().view(QUERY_TIMEOUT).await {
+            Ok(view) => Ok(C::OWNER.find(&view, name).map(|volume| InSystem::of(&view, volume, own, C::OWNER))),
             Err(error) => Err(error.to_string()),
         },
     };
     let volume = system.as_ref().ok().and_then(|found| found.as_ref()).map(|found| found.volume);
+    let volume = volume.or_else(|| C::OWNER.id_of(name));
     let device = match &status {
         Err(failure) => Err(failure.text.clone()),
         Ok(status) => match status.volumes.iter().find(|local| Some(local.volume) == volume) {
@@ -324,7 +345,7 @@ async fn gather_facts(context: &TaskContext, name: &str) -> std::result::Result<
         },
     };
     let unread = |error: std::io::Error| passing(format!("cannot read the mount tables: {error}"));
-    let point = context.host.mount_point(name).display().to_string();
+    let point = context.host().mount_point(name).display().to_string();
     let mounted = mounts::at(&tools::own_mounts().map_err(unread)?, &point);
     let number = device.as_ref().ok().and_then(|device| device.as_ref()).map(|device| device.number).or(mounted);
     let used = match number {
@@ -334,8 +355,13 @@ async fn gather_facts(context: &TaskContext, name: &str) -> std::result::Result<
     Ok(Outcome::Facts(Box::new(Facts { system, device, mounted, used })))
 }
 
-async fn change(context: &TaskContext, command: AdminCommand) -> std::result::Result<CommandAnswer, Failure> {
-    context.system.change(command, CHANGE_TIMEOUT).await.map_err(refused)
+async fn change(context: &impl FrontEnd, command: AdminCommand) -> std::result::Result<CommandAnswer, Failure> {
+    context.system().change(command, CHANGE_TIMEOUT).await.map_err(refused)
+}
+
+async fn label(context: &impl FrontEnd, volume: VolumeId, key: &str, value: &str) -> std::result::Result<(), Failure> {
+    let (key, value) = (key.to_owned(), value.to_owned());
+    change(context, AdminCommand::LabelVolume { volume: reference(volume), key, value }).await.map(drop)
 }
 
 fn refused(error: ClientError) -> Failure {
@@ -354,13 +380,13 @@ fn refused(error: ClientError) -> Failure {
 }
 
 async fn map(
-    context: &TaskContext,
+    context: &impl FrontEnd,
     volume: VolumeId,
     access: AccessMode,
     limits: Limits,
     allow_multiple: bool,
 ) -> std::result::Result<Outcome, Failure> {
-    let sdc = reference(context.host.sdc().await?);
+    let sdc = reference(context.host().sdc().await?);
     let command = AdminCommand::MapVolume { volume: reference(volume), sdc, access, limits, allow_multiple };
     match change(context, command).await? {
         CommandAnswer::Mapping { fence_revision, .. } => Ok(Outcome::Mapped { revision: fence_revision.0 }),
@@ -369,13 +395,17 @@ async fn map(
 }
 
 /// Takes a mapping away; the answer comes when the client can write no more. One that is gone already is success.
-async fn unmap(context: &TaskContext, volume: VolumeId, from: Option<SdcId>) -> std::result::Result<Outcome, Failure> {
+async fn unmap(
+    context: &impl FrontEnd,
+    volume: VolumeId,
+    from: Option<SdcId>,
+) -> std::result::Result<Outcome, Failure> {
     let sdc = match from {
         Some(sdc) => sdc,
-        None => context.host.sdc().await?,
+        None => context.host().sdc().await?,
     };
     let command = AdminCommand::UnmapVolume { volume: reference(volume), sdc: Some(reference(sdc)) };
-    match context.system.change(command, CHANGE_TIMEOUT).await {
+    match context.system().change(command, CHANGE_TIMEOUT).await {
         Ok(_) => {
             if from.is_some() {
                 tracing::warn!(%volume, %sdc, "unmapped the volume from another host, which can no longer write to it");

@@ -10,10 +10,10 @@ use std::time::Duration;
 use mdm_api::epoch::Nanos;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::core::machine::{Answer, Event, Machine, Policy};
+use crate::core::machine::{Answer, Event, Machine, Policy, Reason, Refusal};
 use crate::core::record::Record;
 use crate::scan::HostSnapshot;
-use crate::volume_task::{Command, TaskContext, VolumeTask};
+use crate::volume_task::{Command, FrontEnd, VolumeTask};
 
 /// Commands that wait for one task; more are refused.
 const QUEUE: usize = 256;
@@ -21,8 +21,8 @@ const QUEUE: usize = 256;
 const VOLUMES_MAX: usize = 4096;
 
 /// All tasks.
-pub struct Volumes {
-    context: Arc<TaskContext>,
+pub struct Volumes<C> {
+    context: Arc<C>,
     policy: Policy,
     boot: String,
     tasks: Mutex<BTreeMap<String, mpsc::Sender<Command>>>,
@@ -30,14 +30,14 @@ pub struct Volumes {
 }
 
 /// Notifies the task when the caller stops waiting.
-struct Waiting<'a> {
-    volumes: &'a Arc<Volumes>,
+struct Waiting<'a, C: FrontEnd> {
+    volumes: &'a Arc<Volumes<C>>,
     name: &'a str,
     token: u64,
     is_answered: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl<C: FrontEnd> Drop for Waiting<'_, C> {
     fn drop(&mut self) {
         if self.is_answered {
             return;
@@ -55,9 +55,9 @@ impl Drop for Waiting<'_> {
     }
 }
 
-impl Volumes {
+impl<C: FrontEnd> Volumes<C> {
     /// Takes up what was on disk.
-    pub fn start(context: Arc<TaskContext>, policy: Policy, boot: String, records: Vec<Record>) -> Arc<Self> {
+    pub fn start(context: Arc<C>, policy: Policy, boot: String, records: Vec<Record>) -> Arc<Self> {
         let volumes =
             Arc::new(Self { context, policy, boot, tasks: Mutex::new(BTreeMap::new()), next_token: AtomicU64::new(1) });
         let mut tasks = volumes.lock();
@@ -80,7 +80,10 @@ impl Volumes {
     fn start_task(self: &Arc<Self>, record: Record, is_on_disk: bool) -> mpsc::Sender<Command> {
         let (commands, queue) = mpsc::channel(QUEUE);
         let name = record.name.clone();
-        let machine = Machine::new(self.policy, record, is_on_disk);
+        let machine = match C::OWNER.id_of(&name) {
+            Some(volume) => Machine::staging(volume, self.policy, record, is_on_disk),
+            None => Machine::new(self.policy, record, is_on_disk),
+        };
         let task = VolumeTask::new(name, self.context.clone(), machine);
         tokio::spawn(task.run(queue, self.clone()));
         commands
@@ -103,12 +106,23 @@ impl Volumes {
         timeout: Duration,
         event: impl FnOnce(u64, Nanos) -> Event,
     ) -> Result<Answer, String> {
+        self.ask(name, timeout, event).await.map_err(|refusal| refusal.text)
+    }
+
+    /// The same, with the reason of a refusal.
+    pub async fn ask(
+        self: &Arc<Self>,
+        name: &str,
+        timeout: Duration,
+        event: impl FnOnce(u64, Nanos) -> Event,
+    ) -> Result<Answer, Refusal> {
+        let unavailable = |text: String| Refusal::new(Reason::Unavailable, text);
         let token = self.next_token.fetch_add(1, Ordering::Relaxed);
         let deadline = self.context.now().plus_ms(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
         let (reply, answer) = oneshot::channel();
-        self.send(name, Command::Request { event: event(token, deadline), token, reply })?;
+        self.send(name, Command::Request { event: event(token, deadline), token, reply }).map_err(unavailable)?;
         let mut waiting = Waiting { volumes: self, name, token, is_answered: false };
-        let answer = answer.await.unwrap_or_else(|_| Err("the plugin is shutting down".to_owned()));
+        let answer = answer.await.unwrap_or_else(|_| Err(unavailable("the plugin is shutting down".to_owned())));
         waiting.is_answered = true;
         answer
     }
@@ -135,6 +149,15 @@ impl Volumes {
         if sent { count.await.unwrap_or(0) } else { 0 }
     }
 
+    /// The record of a volume, if anything of it is on this host.
+    pub async fn record(&self, name: &str) -> Option<Record> {
+        let task = self.lock().get(name)?.clone();
+        let (reply, record) = oneshot::channel();
+        // A task leaves only when nothing of its volume is left.
+        task.send(Command::Record(reply)).await.ok()?;
+        record.await.ok()
+    }
+
     /// Notifies all tasks. One that is too busy for it has work of the engine that it is about.
     pub fn notify_all(&self, event: &Event) {
         for task in self.lock().values() {
@@ -155,7 +178,7 @@ impl Volumes {
     }
 
     /// What tasks work with.
-    pub fn context(&self) -> &Arc<TaskContext> {
+    pub fn context(&self) -> &Arc<C> {
         &self.context
     }
 }

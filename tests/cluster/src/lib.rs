@@ -25,6 +25,7 @@
 //! | [`clocks`] | a clock for each daemon, to be set while it runs |
 //! | [`hostile`] | listening ports, and bytes that nobody should send |
 //! | [`hosts`], [`document`] | three hosts in namespaces, each with its systemd, and the installation guide that is carried out on them |
+//! | [`machine`] | a host for containers, in namespaces on the system's bridge |
 //! | [`runs`] | the runs |
 //!
 //! Always true: only processes of the run's own system are signalled; whatever a run made is gone when it ends, however
@@ -42,6 +43,7 @@ pub mod hostile;
 pub mod hosts;
 mod init;
 pub mod interface;
+pub mod machine;
 pub mod nbd;
 pub mod programs;
 pub mod records;

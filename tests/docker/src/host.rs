@@ -2,12 +2,14 @@
 //! plugin and a real dockerd run as they would on a machine of their own.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use cluster::machine::{Machine, Network};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -29,10 +31,8 @@ pub enum Daemon {
 pub struct Surroundings {
     /// The programs of this build.
     pub programs: PathBuf,
-    /// The bridge of the system.
-    pub bridge: String,
-    /// First three numbers of its addresses.
-    pub prefix: String,
+    /// The network of the system.
+    pub network: Network,
     /// A token to join with.
     pub token: String,
     /// Metadata managers.
@@ -46,104 +46,45 @@ pub struct Surroundings {
 }
 
 pub struct Host {
-    pub name: String,
-    pub address: String,
+    machine: Machine,
     around: Surroundings,
-    home: PathBuf,
-    namespace: String,
-    outer: String,
-    cgroup: String,
-    holder: Child,
     daemons: BTreeMap<Daemon, Child>,
+}
+
+impl Deref for Host {
+    type Target = Machine;
+
+    fn deref(&self) -> &Machine {
+        &self.machine
+    }
 }
 
 impl Host {
     /// Makes a host and joins its data client to the system; nothing runs yet.
     pub fn create(index: usize, folder: &Path, around: &Surroundings) -> anyhow::Result<Self> {
-        let name = format!("host{index}");
-        let home = folder.join(&name);
-        let short = around.bridge.trim_start_matches("ash").to_owned();
-        let (namespace, outer) = (format!("{}-{name}", around.bridge), format!("{short}h{index}"));
-        let address = format!("{}.{}", around.prefix, 200 + index);
-        std::fs::create_dir_all(home.join("run")).context("cannot make a folder")?;
-        let ip = |arguments: &[&str]| shell::succeed("ip", arguments);
-        ip(&["netns", "add", &namespace])?;
-        let holder = Command::new("nsenter")
-            .arg(format!("--net=/run/netns/{namespace}"))
-            .args(["--", "unshare", "--mount", "--uts", "--propagation", "slave", "sleep", "infinity"])
-            .stdin(Stdio::null())
-            .spawn()
-            .context("cannot run nsenter")?;
-        let cgroup = format!("/{}-{name}", around.bridge);
-        let around = around.clone();
-        let host = Self { name, address, around, home, namespace, outer, cgroup, holder, daemons: BTreeMap::new() };
-        ip(&["link", "add", &host.outer, "type", "veth", "peer", "name", "eth0", "netns", &host.namespace])?;
-        ip(&["link", "set", &host.outer, "master", &host.around.bridge, "up"])?;
-        ip(&["-n", &host.namespace, "addr", "add", &format!("{}/24", host.address), "dev", "eth0"])?;
-        ip(&["-n", &host.namespace, "link", "set", "eth0", "up"])?;
-        ip(&["-n", &host.namespace, "link", "set", "lo", "up"])?;
-        host.furnish()?;
-        Ok(host)
-    }
-
-    fn furnish(&self) -> anyhow::Result<()> {
-        let pid = self.holder.id();
-        wait_until("the host has its mount namespace", Duration::from_secs(10), || {
-            let link = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
-            let command = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-            Ok(command.trim() == "sleep" && link(&pid.to_string()) != link("self"))
-        })?;
-        let (name, home) = (&self.name, self.home.display());
-        self.bash(&format!(
-            "hostname {name}\n\
-             mkdir -p /run/docker /etc/docker /dev/ashlar /dev/disk {home}/sdc {home}/etc\n\
+        let machine = Machine::create(index, folder, &around.network)?;
+        let host = Self { machine, around: around.clone(), daemons: BTreeMap::new() };
+        let home = host.home().display();
+        host.bash(&format!(
+            "mkdir -p /run/docker /etc/docker {home}/etc\n\
              mount -t tmpfs tmpfs /run/docker\nmkdir -p /run/docker/plugins\n\
-             mount --bind {home}/etc /etc/docker\n\
-             mount -t tmpfs tmpfs /dev/ashlar\nmount -t tmpfs tmpfs /dev/disk\n"
+             mount --bind {home}/etc /etc/docker\n"
         ))?;
-        let sdc = format!(
-            "name = {name:?}\ndata_directory = \"{home}/sdc\"\ncontrol_socket = \"{home}/run/sdc.sock\"\n\
-             nbd_socket = \"{home}/run/nbd.sock\"\nattach = \"none\"\n"
-        );
-        std::fs::write(self.home.join("sdc.toml"), sdc).context("cannot write a configuration")?;
-        self.write_plugin_config("")?;
-        let program = self.around.programs.join("sdc");
-        let mut join = self.inside(&program.display().to_string());
-        join.args(["join", "--config"]).arg(self.home.join("sdc.toml")).env("ASHLAR_JOIN_TOKEN", &self.around.token);
-        shell::run(&mut join).map(drop)
+        host.write_plugin_config("")?;
+        host.join(&around.programs, &around.token, "attach = \"none\"\n")?;
+        Ok(host)
     }
 
     /// Writes the plugin's configuration, with further lines.
     pub fn write_plugin_config(&self, more: &str) -> anyhow::Result<()> {
-        let home = self.home.display();
+        let home = self.home().display();
         let mdm: Vec<&str> = self.around.mdm.split(',').collect();
         let text = format!(
             "mdm = {mdm:?}\nca = {:?}\npassword_file = {:?}\nsdc_socket = \"{home}/run/sdc.sock\"\n\
              state_directory = \"{home}/plugin\"\nmount_directory = \"{home}/volumes\"\ndefault_size = \"64MiB\"\n{}{more}",
             self.around.ca, self.around.password_file, self.around.plugin_config
         );
-        std::fs::write(self.home.join("docker.toml"), text).context("cannot write a configuration")
-    }
-
-    /// A command on this host.
-    pub fn inside(&self, program: &str) -> Command {
-        let mut command = Command::new("nsenter");
-        let pid = self.holder.id().to_string();
-        command.args(["--target", &pid, "--mount", "--net", "--uts", "--", program]);
-        for name in ["CARGO", "CARGO_MANIFEST_DIR", "ASHLAR_JOIN_TOKEN"] {
-            command.env_remove(name);
-        }
-        command
-    }
-
-    /// Runs lines on this host.
-    pub fn bash(&self, lines: &str) -> anyhow::Result<String> {
-        shell::run(self.inside("bash").arg("-c").arg(format!("set -euo pipefail\n{lines}")))
-    }
-
-    /// Where its things are.
-    pub fn home(&self) -> &Path {
-        &self.home
+        std::fs::write(self.home().join("docker.toml"), text).context("cannot write a configuration")
     }
 
     /// Starts a daemon and waits until it answers.
@@ -154,7 +95,7 @@ impl Host {
 
     /// Starts a daemon.
     pub fn spawn(&mut self, daemon: Daemon) -> anyhow::Result<()> {
-        let home = self.home.display().to_string();
+        let home = self.home().display().to_string();
         let program = |name: &str| self.around.programs.join(name).display().to_string();
         let mut command = match daemon {
             Daemon::Sdc => {
@@ -174,7 +115,7 @@ impl Host {
                 command.args(["--data-root", &format!("{home}/root"), "--exec-root", &format!("{home}/exec")]);
                 command.args(["--pidfile", &format!("{home}/dockerd.pid"), "--host", &self.engine_socket()]);
                 command.args(["--userland-proxy=false", "--iptables=false", "--ip6tables=false", "--bridge=none"]);
-                command.args(["--cgroup-parent", &self.cgroup, "--log-level", "warn"]);
+                command.args(["--cgroup-parent", &self.cgroup(), "--log-level", "warn"]);
                 command
             }
         };
@@ -189,7 +130,7 @@ impl Host {
     /// What a killed engine leaves keeps the next one from starting: its own mark, and that of its containerd, which died
     /// with it and may be nobody's child.
     fn clear_engine(&self) -> anyhow::Result<()> {
-        let containerd = self.home.join("exec/containerd/containerd.pid");
+        let containerd = self.home().join("exec/containerd/containerd.pid");
         let pid = std::fs::read_to_string(&containerd).ok().and_then(|text| text.trim().parse().ok());
         if let Some(pid) = pid.and_then(Pid::from_raw)
             && std::fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()))
@@ -198,7 +139,7 @@ impl Host {
             // One that is gone already is fine.
             let _gone = kill_process(pid, Signal::KILL);
         }
-        for path in [self.home.join("dockerd.pid"), containerd] {
+        for path in [self.home().join("dockerd.pid"), containerd] {
             match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
                 _ => {}
@@ -210,7 +151,7 @@ impl Host {
     /// Waits until a daemon answers.
     pub fn wait_ready(&mut self, daemon: Daemon) -> anyhow::Result<()> {
         let what = format!("{daemon:?} of {} answers", self.name);
-        let run = self.home.join("run/sdc.sock");
+        let run = self.home().join("run/sdc.sock");
         let waited = wait_until(&what, Duration::from_secs(60), || match daemon {
             Daemon::Sdc => Ok(UnixStream::connect(&run).is_ok()),
             Daemon::Plugin => self.request("/VolumeDriver.List", "{}").map(|_| true),
@@ -249,7 +190,7 @@ impl Host {
 
     /// Where its engine listens, as `DOCKER_HOST` says it.
     pub fn engine_socket(&self) -> String {
-        format!("unix://{}/docker.sock", self.home.display())
+        format!("unix://{}/docker.sock", self.home().display())
     }
 
     /// A `docker` command on this host's engine.
@@ -281,8 +222,7 @@ impl Host {
 
     /// The plugin's socket, as it is seen from outside.
     pub fn plugin_socket(&self) -> anyhow::Result<PathBuf> {
-        // The folder is the host's own: its path leads through one of its processes.
-        Ok(PathBuf::from(format!("/proc/{}/root/run/docker/plugins/ashlar.sock", self.holder.id())))
+        Ok(self.path("/run/docker/plugins/ashlar.sock"))
     }
 
     /// Who asks the plugin of this host as Docker does.
@@ -304,15 +244,15 @@ impl Host {
 
     /// Mounts below this host's folder of volumes, and of block devices of volumes anywhere on it.
     pub fn volume_mounts(&self) -> anyhow::Result<Vec<String>> {
-        let table = std::fs::read_to_string(format!("/proc/{}/mountinfo", self.holder.id()))?;
-        let own = self.home.join("volumes").display().to_string();
+        let table = self.mount_table()?;
+        let own = self.home().join("volumes").display().to_string();
         let is_own = |line: &&str| line.contains(&own) || line.contains("/propagated-mount/");
         Ok(table.lines().filter(is_own).map(str::to_owned).collect())
     }
 
     /// Records of the plugin on disk.
     pub fn records(&self) -> anyhow::Result<Vec<String>> {
-        let entries = match std::fs::read_dir(self.home.join("plugin/records")) {
+        let entries = match std::fs::read_dir(self.home().join("plugin/records")) {
             Ok(entries) => entries,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error.into()),
@@ -320,21 +260,9 @@ impl Host {
         Ok(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
     }
 
-    /// Loop devices on files of this host's data client.
-    pub fn loops(&self) -> anyhow::Result<Vec<String>> {
-        let own = self.home.join("run").display().to_string();
-        let all = shell::succeed("losetup", &["--all"])?;
-        Ok(all.lines().filter(|line| line.contains(&own)).map(str::to_owned).collect())
-    }
-
-    /// Cuts the host off from everything, or lets it back.
-    pub fn link(&self, up: bool) -> anyhow::Result<()> {
-        shell::succeed("ip", &["link", "set", &self.outer, if up { "up" } else { "down" }]).map(drop)
-    }
-
     /// The log of a daemon.
     pub fn log(&self, daemon: Daemon) -> PathBuf {
-        self.home.join(format!("{daemon:?}.log").to_lowercase())
+        self.home().join(format!("{daemon:?}.log").to_lowercase())
     }
 
     /// Shows the last words of the daemons.
@@ -348,46 +276,14 @@ impl Host {
         }
     }
 
-    /// Processes of this host: those in its mount namespace and those of its containers, without its holder.
-    fn processes(&self) -> Vec<Pid> {
-        let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
-        let holder = self.holder.id().to_string();
-        let own = namespace(&holder).filter(|own| Some(own) != namespace("self").as_ref());
-        let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-        let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let is_ours = |name: &String| {
-            let groups = std::fs::read_to_string(format!("/proc/{name}/cgroup")).unwrap_or_default();
-            (own.is_some() && namespace(name) == own) || groups.contains(&self.cgroup)
-        };
-        let ours = names.filter(|name| *name != holder && name.bytes().all(|b| b.is_ascii_digit())).filter(is_ours);
-        ours.filter_map(|name| name.parse().ok()).filter_map(Pid::from_raw).collect()
-    }
-
     /// Ends everything; complains, but goes on.
     pub fn take_down(&mut self) {
-        let complain = |error: anyhow::Error| eprintln!("docker: {error:#}");
-        self.link(true).unwrap_or_else(complain);
-        for signal in [Signal::TERM, Signal::KILL] {
-            for pid in self.processes() {
-                // Those that are gone already are fine.
-                let _gone = kill_process(pid, signal);
-            }
-            for child in self.daemons.values_mut() {
-                if signal == Signal::KILL
-                    && let Err(error) = child.wait()
-                {
-                    complain(error.into());
-                }
-            }
-            let is_empty = |host: &Self| host.processes().iter().all(|pid| !is_alive(*pid));
-            if wait_until("the host's processes have ended", Duration::from_secs(10), || Ok(is_empty(self))).is_ok() {
-                break;
+        self.machine.take_down();
+        for child in self.daemons.values_mut() {
+            if let Err(error) = child.wait() {
+                eprintln!("docker: {error}");
             }
         }
-        if let Err(error) = self.holder.kill().and_then(|()| self.holder.wait()) {
-            complain(error.into());
-        }
-        shell::succeed("ip", &["netns", "del", &self.namespace]).map(drop).unwrap_or_else(complain);
     }
 
     /// Fails if anything of a volume is left on this host.
@@ -401,10 +297,4 @@ impl Host {
             },
         )
     }
-}
-
-/// True unless it is gone or only waits for its parent to notice.
-fn is_alive(pid: Pid) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
-    stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use cluster::machine::Network;
 use serde_json::Value;
 
 use crate::host::{Daemon, Host, Surroundings};
@@ -76,9 +77,6 @@ impl Site {
     }
 
     fn surroundings(&self, plan: &Plan) -> anyhow::Result<Surroundings> {
-        let state = std::fs::read_to_string(self.folder.path().join("system/dev.json")).context("no state of dev")?;
-        let state: Value = serde_json::from_str(&state).context("the state of dev is no JSON")?;
-        let network = |key: &str| state["network"][key].as_str().map(str::to_owned).context("dev has no network");
         let password = "a password of the tests";
         let password_file = self.folder.path().join("docker-password");
         std::fs::write(&password_file, password).context("cannot write the password")?;
@@ -86,8 +84,7 @@ impl Site {
         shell::run(add.env("ASHLAR_NEW_PASSWORD", password))?;
         Ok(Surroundings {
             programs: self.programs.clone(),
-            bridge: network("bridge")?,
-            prefix: network("prefix")?,
+            network: Network::of(&self.folder.path().join("system"))?,
             token: self.scli(&["system", "join-token"])?,
             mdm: self.variable("ASHLAR_MDM")?.to_owned(),
             ca: self.variable("ASHLAR_CA")?.to_owned(),

@@ -4,9 +4,9 @@
 
 use mdm_api::command::SystemView;
 use mdm_api::ids::{SdcId, VolumeId};
-use mdm_api::model::{AccessMode, Limits, Mapping};
+use mdm_api::model::{AccessMode, Limits, Mapping, Volume};
 
-use super::labels::{self, Spec};
+use super::labels::{Owner, Spec};
 
 /// Major and minor number of a block device.
 pub type DeviceNumber = (u32, u32);
@@ -84,7 +84,11 @@ impl Facts {
 impl InSystem {
     /// Finds a volume by Docker's name.
     pub fn find(view: &SystemView, name: &str, own: SdcId) -> Option<Self> {
-        let volume = view.volumes.iter().find(|volume| labels::is_named(volume, name))?;
+        Owner::Docker.find(view, name).map(|volume| Self::of(view, volume, own, Owner::Docker))
+    }
+
+    /// A volume as the host `own` has it.
+    pub fn of(view: &SystemView, volume: &Volume, own: SdcId, owner: Owner) -> Self {
         let of_volume = || view.mappings.iter().filter(|mapping| mapping.volume == volume.id);
         let own_mapping = of_volume().find(|mapping| mapping.sdc == own).map(|mapping| OwnMapping {
             access: mapping.access,
@@ -93,10 +97,10 @@ impl InSystem {
             revision: mapping.fence_revision.0.max(mapping.mapped.0),
         });
         let holders = of_volume().filter(|mapping| mapping.sdc != own).map(|mapping| holder(view, mapping)).collect();
-        let mut spec = Spec::of(&volume.labels);
+        let mut spec = Spec::for_owner(owner, &volume.labels);
         // Nobody gets more of it than its limit allows.
         spec.read_only |= volume.is_read_only();
-        Some(Self { volume: volume.id, size_bytes: volume.size_bytes, spec, own_mapping, holders })
+        Self { volume: volume.id, size_bytes: volume.size_bytes, spec, own_mapping, holders }
     }
 }
 

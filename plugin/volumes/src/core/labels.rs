@@ -1,11 +1,15 @@
-//! The labels that the system keeps of a volume for Docker: they begin with `docker.`.
+//! The labels that the system keeps of a volume for containers. Docker's begin with `docker.`, the CSI driver's with `csi.`.
 //!
-//! `docker.name` says that the volume is Docker's at all: volumes that were made for other uses are neither shown nor
-//! touched. `docker.state` says how far the making of the file system is, and is what keeps it from being made twice.
+//! `docker.name` says that the volume is Docker's at all: Docker neither shows nor touches other volumes. `docker.state` or
+//! `csi.state` says how far the creation of the file system is, and keeps it from being created twice. A volume has only one of the
+//! two, and both front ends use whichever it has.
 
 use std::collections::BTreeMap;
 
-use mdm_api::model::{AccessMode, KEY_LABEL, Limits, Volume};
+use mdm_api::command::SystemView;
+use mdm_api::ids::VolumeId;
+use mdm_api::model::{AccessMode, CSI_NAME_LABEL, KEY_LABEL, Limits, Volume};
+use serde::{Deserialize, Serialize};
 
 use super::options::{self, Given, default_of};
 
@@ -13,13 +17,83 @@ use super::options::{self, Given, default_of};
 pub const NAME: &str = mdm_api::model::DOCKER_NAME_LABEL;
 /// Label of the file system's state.
 pub const STATE: &str = "docker.state";
+/// The same label of a volume that the CSI driver created or formatted.
+pub const CSI_STATE: &str = "csi.state";
+/// Set after the state has become `made`, and never changed. A host that was cut off can deliver its `making` after another host has
+/// created the file system and stored data in it; without this label the next mount would then format the volume again.
+pub const FORMATTED: &str = "filesystem.created";
 const PREFIX: &str = "docker.";
+
+/// The front end that a volume is used through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// Names volumes by the label [`NAME`].
+    Docker,
+    /// Names volumes by their ids.
+    Csi,
+}
+
+impl Owner {
+    /// The label that keeps an option.
+    pub fn label(self, option: &str) -> String {
+        match self {
+            Self::Docker => format!("{PREFIX}{option}"),
+            Self::Csi => format!("csi.{option}"),
+        }
+    }
+
+    /// The label that keeps the state of this volume's file system.
+    pub fn state_label(self, labels: &BTreeMap<String, String>) -> &'static str {
+        let own = if self == Self::Docker { STATE } else { CSI_STATE };
+        [STATE, CSI_STATE].into_iter().find(|key| labels.contains_key(*key)).unwrap_or(own)
+    }
+
+    /// The id of a volume, if the front end's name for it says it.
+    pub fn id_of(self, name: &str) -> Option<VolumeId> {
+        name.parse().ok().filter(|_| self == Self::Csi)
+    }
+
+    /// A volume by the front end's name for it.
+    pub fn find<'a>(self, view: &'a SystemView, name: &str) -> Option<&'a Volume> {
+        match self {
+            Self::Docker => view.volumes.iter().find(|volume| is_named(volume, name)),
+            Self::Csi => {
+                let id = self.id_of(name)?;
+                view.volumes.iter().find(|volume| volume.id == id && !volume.removing)
+            }
+        }
+    }
+
+    /// The labels of a new volume.
+    pub fn labels_of_new(self, name: &str, given: &Given, default_filesystem: &str) -> BTreeMap<String, String> {
+        let name_label = if self == Self::Docker { NAME } else { CSI_NAME_LABEL };
+        let mut labels = BTreeMap::from([
+            (name_label.to_owned(), name.to_owned()),
+            (self.label("state"), MakeState::New.word().to_owned()),
+            (self.label("fstype"), default_filesystem.to_owned()),
+        ]);
+        // An empty value is no label.
+        let kept = given.kept().filter(|(_, value)| !value.is_empty());
+        labels.extend(kept.map(|(name, value)| (self.label(name), value.to_owned())));
+        // Data clients read this label, and they know nothing of containers.
+        labels.extend(given.get("encryption-key").map(|key| (KEY_LABEL.to_owned(), key.to_owned())));
+        labels
+    }
+
+    /// A given option that the volume does not have, if there is one: its name, and what the volume has.
+    pub fn difference<'a>(self, volume: &'a Volume, given: &'a Given) -> Option<(&'static str, &'a str)> {
+        let has = |name: &str| {
+            volume.labels.get(&self.label(name)).map(String::as_str).or_else(|| default_of(name)).unwrap_or_default()
+        };
+        given.kept().find(|(name, value)| has(name) != *value).map(|(name, _)| (name, has(name)))
+    }
+}
 
 /// How far the making of the file system is.
 ///
 /// ```text
 ///   Given   nobody of us has made the volume: a file system is made only where it is blank
-///   New     made for Docker, never mounted: likewise
+///   New     made for containers, never mounted: likewise
 ///   Making  a host has begun to make a file system, and nobody has mounted it: may be made anew over what is there
 ///   Made    the file system is there, and may hold data: never made again
 /// ```
@@ -48,13 +122,13 @@ impl MakeState {
 
     /// As a volume's label has it.
     pub fn of_volume(volume: &Volume) -> Self {
-        Self::of(volume.labels.get(STATE).map(String::as_str))
+        Self::of(&volume.labels)
     }
 
-    fn of(word: Option<&str>) -> Self {
-        match word {
+    fn of(labels: &BTreeMap<String, String>) -> Self {
+        match labels.get(STATE).or_else(|| labels.get(CSI_STATE)).map(String::as_str) {
             Some("new") => Self::New,
-            Some("making") => Self::Making,
+            Some("making") if !labels.contains_key(FORMATTED) => Self::Making,
             // A word of a later version: whatever it means, nothing is made over what is there.
             Some(_) => Self::Made,
             None => Self::Given,
@@ -63,7 +137,8 @@ impl MakeState {
 }
 
 /// A file system that is made here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum FileSystem {
     Ext4,
     Xfs,
@@ -79,7 +154,7 @@ impl FileSystem {
     }
 }
 
-/// What a volume is to be for Docker.
+/// What a volume is to be for containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     /// The file system to make.
@@ -102,19 +177,24 @@ pub struct Spec {
     pub shared: bool,
     /// How far the file system is.
     pub state: MakeState,
-    /// Why the volume cannot be mounted: a label is none that Docker's options could have left. All else is then as if no
+    /// Why the volume cannot be mounted: a label is none that an option could have left. All else is then as if no
     /// label were there.
     pub refusal: Option<String>,
 }
 
 impl Spec {
-    /// Reads labels, through the checks of the options that they were.
+    /// Reads Docker's labels.
     pub fn of(labels: &BTreeMap<String, String>) -> Self {
-        let state = MakeState::of(labels.get(STATE).map(String::as_str));
+        Self::for_owner(Owner::Docker, labels)
+    }
+
+    /// Reads labels, through the checks of the options that they were.
+    pub fn for_owner(owner: Owner, labels: &BTreeMap<String, String>) -> Self {
+        let state = MakeState::of(labels);
         let mut values = BTreeMap::new();
         let mut refusal = None;
         for name in options::kept_names() {
-            let key = format!("{PREFIX}{name}");
+            let key = owner.label(name);
             // A file system that is there was made with them.
             let is_over = name == "mkfs-opts" && state == MakeState::Made;
             let Some(value) = labels.get(&key).filter(|_| !is_over) else { continue };
@@ -147,25 +227,20 @@ impl Spec {
         }
     }
 
+    /// The limits of the mapping. They are for containers: creating the file system must not take longer because of them.
+    pub fn mapping_limits(&self) -> Limits {
+        if matches!(self.state, MakeState::New | MakeState::Making) { Limits::default() } else { self.limits }
+    }
+
     /// What the mapping has to allow.
     pub fn access(&self) -> AccessMode {
         if self.read_only { AccessMode::ReadOnly } else { AccessMode::ReadWrite }
     }
 }
 
-/// The labels of a new volume.
+/// The labels of a new Docker volume.
 pub fn of_new(name: &str, given: &Given, default_filesystem: &str) -> BTreeMap<String, String> {
-    let mut labels = BTreeMap::from([
-        (NAME.to_owned(), name.to_owned()),
-        (STATE.to_owned(), MakeState::New.word().to_owned()),
-        (format!("{PREFIX}fstype"), default_filesystem.to_owned()),
-    ]);
-    // An empty value is no label.
-    let kept = given.kept().filter(|(_, value)| !value.is_empty());
-    labels.extend(kept.map(|(name, value)| (format!("{PREFIX}{name}"), value.to_owned())));
-    // Data clients read this label, and they know nothing of Docker.
-    labels.extend(given.get("encryption-key").map(|key| (KEY_LABEL.to_owned(), key.to_owned())));
-    labels
+    Owner::Docker.labels_of_new(name, given, default_filesystem)
 }
 
 /// The labels of a volume that begins with the content of another one: what is there already stays as it was made.
@@ -192,22 +267,33 @@ pub fn is_named(volume: &Volume, name: &str) -> bool {
     !volume.removing && volume.labels.get(NAME).is_some_and(|own| own == name)
 }
 
-/// A given option that the volume does not have, if there is one: its name, and what the volume has.
+/// [`Owner::difference`] for Docker.
 pub fn difference<'a>(volume: &'a Volume, given: &'a Given) -> Option<(&'static str, &'a str)> {
-    let has = |name: &str| {
-        volume
-            .labels
-            .get(&format!("{PREFIX}{name}"))
-            .map(String::as_str)
-            .or_else(|| default_of(name))
-            .unwrap_or_default()
-    };
-    given.kept().find(|(name, value)| has(name) != *value).map(|(name, _)| (name, has(name)))
+    Owner::Docker.difference(volume, given)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_limit_is_read_from_its_label_as_it_was_given() {
+        for (text, bytes) in [("100MiB", 100 << 20), ("2", 2 << 30), ("20GiB", 20 << 30), ("4KiB", 4096), ("0", 0)] {
+            let given = options::parse(&BTreeMap::from([("bandwidth".to_owned(), text.to_owned())])).expect(text);
+            let spec = Spec::of(&of_new("db", &given, "ext4"));
+            assert_eq!((spec.limits.bandwidth_bytes_per_s, spec.refusal), (bytes, None), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_late_label_of_a_host_that_was_cut_off_does_not_allow_formatting_again() {
+        for key in [STATE, CSI_STATE] {
+            let mut labels = BTreeMap::from([(key.to_owned(), "making".to_owned())]);
+            assert_eq!(Spec::of(&labels).state, MakeState::Making);
+            labels.insert(FORMATTED.to_owned(), "true".to_owned());
+            assert_eq!(Spec::of(&labels).state, MakeState::Made);
+        }
+    }
     use crate::core::options::parse;
 
     fn given(options: &[(&str, &str)]) -> Given {
@@ -273,9 +359,9 @@ mod tests {
 
     #[test]
     fn an_unknown_state_is_never_made_over() {
-        assert_eq!(MakeState::of(Some("frozen")), MakeState::Made);
+        assert_eq!(MakeState::of(&BTreeMap::from([(STATE.to_owned(), "frozen".to_owned())])), MakeState::Made);
         for state in [MakeState::New, MakeState::Making, MakeState::Made] {
-            assert_eq!(MakeState::of(Some(state.word())), state);
+            assert_eq!(MakeState::of(&BTreeMap::from([(STATE.to_owned(), state.word().to_owned())])), state);
         }
     }
 }

@@ -27,6 +27,12 @@ pub fn used_in(tables: &[String], device: DeviceNumber, point: &str) -> Use {
     tables.iter().map(|table| used(table, device, point)).max().unwrap_or_default()
 }
 
+/// A mount of the device in any of these tables that is not the plugin's own.
+pub fn other_point(tables: &[String], device: DeviceNumber, point: &str) -> Option<String> {
+    let mut all = tables.iter().flat_map(|table| parse(table));
+    all.find(|mount| mount.device == device && !is_own(mount, point)).map(|mount| mount.point)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,4 +1,4 @@
-//! The options of `docker volume create -o`. One table drives both validation and the list of options in error messages.
+//! The options of `docker volume create -o`, which are also the parameters of a CSI storage class. One table drives both validation and the list of options in error messages.
 //! Options stored as labels are validated again when read, since any user who may label a volume could have changed them.
 //!
 //! Always true: a value that passed is in its canonical form, so that two creations can be compared as texts; nothing that
@@ -51,7 +51,7 @@ const KNOWN: &[Known] = &[
     known("mkfs-opts", Kind::MakeArguments, Some(""), "extra arguments for mkfs, such as '-m 0'"),
     known("mount-opts", Kind::MountOptions, Some(""), "mount options such as noatime,nodiratime"),
     known("iops", Kind::Number, Some("0"), "maximum IOPS; 0: no limit"),
-    known("bandwidth", Kind::Rate, Some("0"), "maximum bytes per second, such as 100MiB; 0: no limit"),
+    known("bandwidth", Kind::Rate, Some("0"), "maximum bytes per second, 1KiB or more, such as 100MiB; 0: no limit"),
     known("uid", Kind::Id, Some("0"), "numeric user id of the root directory"),
     known("gid", Kind::Id, Some("0"), "numeric group id of the root directory"),
     known("mode", Kind::Mode, Some("0755"), "permissions of the root directory, octal"),
@@ -66,7 +66,7 @@ const KNOWN: &[Known] = &[
 ];
 
 /// What `mkfs.xfs` wants at least.
-const XFS_BYTES_MIN: u64 = 300 << 20;
+pub const XFS_BYTES_MIN: u64 = 300 << 20;
 
 /// Options of other systems, and of this one once it can do them.
 const REFUSED: &[(&str, &str)] = &[
@@ -87,21 +87,27 @@ pub struct Given {
 
 /// Checks what was given.
 pub fn parse(options: &BTreeMap<String, String>) -> Result<Given, BadOption> {
+    parse_except(options, &[])
+}
+
+/// The same for a front end that lacks some options; each is given with what to do instead.
+pub fn parse_except(options: &BTreeMap<String, String>, except: &[(&str, &str)]) -> Result<Given, BadOption> {
     let mut values = BTreeMap::new();
     for (name, value) in options {
-        if let Some((_, why)) = REFUSED.iter().find(|(refused, _)| refused == name) {
+        if let Some((_, why)) = REFUSED.iter().chain(except).find(|(refused, _)| refused == name) {
             return Err(BadOption(format!("option '{name}' is not supported: {why}")));
         }
         let Some(option) = KNOWN.iter().find(|option| option.name == name) else {
-            return Err(BadOption(format!("there is no option '{}'; valid options: {}", clip(name), list())));
+            return Err(BadOption(format!("there is no option '{}'; valid options: {}", clip(name), list(except))));
         };
         values.insert(option.name, option.check(value)?);
     }
     Ok(Given { values })
 }
 
-fn list() -> String {
-    let lines: Vec<String> = KNOWN.iter().map(|option| format!("{} ({})", option.name, option.help)).collect();
+fn list(except: &[(&str, &str)]) -> String {
+    let offered = KNOWN.iter().filter(|option| except.iter().all(|(name, _)| *name != option.name));
+    let lines: Vec<String> = offered.map(|option| format!("{} ({})", option.name, option.help)).collect();
     lines.join(", ")
 }
 
@@ -126,7 +132,9 @@ impl Kind {
         match self {
             Self::Size => parse_size(value).ok().filter(|bytes| *bytes > 0).map(|bytes| bytes.to_string()),
             Self::Rate if value == "0" => Some(value.to_owned()),
-            Self::Rate => parse_size(value).ok().map(|bytes| bytes.to_string()),
+            Self::Rate => {
+                parse_size(value).ok().filter(|bytes| *bytes == 0 || *bytes >= 1024).map(|bytes| bytes.to_string())
+            }
             Self::Name => (!value.is_empty() && value.len() <= 64).then(|| value.to_owned()),
             Self::Key => {
                 let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
@@ -228,6 +236,10 @@ fn mount_options(value: &str) -> Option<String> {
 /// Checks what a label has of an option.
 pub fn of_label(name: &str, value: &str) -> Result<String, BadOption> {
     let Some(option) = KNOWN.iter().find(|option| option.name == name) else { return Ok(value.to_owned()) };
+    // Rates are stored in bytes, though a bare number that a person types is GiB. Nobody limits a volume to 1024 GiB/s or more.
+    if matches!(option.kind, Kind::Rate) && value.parse::<u64>().is_ok_and(|bytes| bytes >= 1024) {
+        return Ok(value.to_owned());
+    }
     option.check(value)
 }
 

@@ -7,32 +7,53 @@
 //! are only a hint. An engine that was killed never unmounts, and mounts again with the same ids. An engine that restarted with its
 //! containers running counts from zero, so `docker cp` unmounts a volume that is still in use. So after a restart of the engine or
 //! the plugin the ids stay, their counts are reset, and the volume stays mounted as long as a container uses it.
+//!
+//! For CSI the only id is the staging path. Its count is 0 while the volume is being staged, and 1 afterwards.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+use super::labels::FileSystem;
 
 /// The form in which records are written.
 pub const VERSION: u32 = 1;
 /// Mounts of one volume on one host at a time; a container is one.
 pub const IDS_MAX: usize = 4096;
 
+/// What an orchestrator staged a volume as.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    /// A raw block device.
+    Block,
+    FileSystem {
+        /// None: whichever it has, or was created for.
+        kind: Option<FileSystem>,
+        /// Options of `mount`, beside those of its labels.
+        options: String,
+    },
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// [`VERSION`].
     pub version: u32,
-    /// Docker's name of the volume.
+    /// Docker's name of the volume; for CSI its id.
     pub name: String,
     /// The mounts that hold it, and how often; 0: no engine counts it any more, but a container may have it.
     pub ids: BTreeMap<String, u32>,
     /// Which start of the host it was written under: after another start nothing is mounted any more.
     pub boot: String,
+    /// Only for CSI.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<Purpose>,
 }
 
 impl Record {
     /// Of a volume that nobody uses yet.
     pub fn new(name: &str, boot: &str) -> Self {
-        Self { version: VERSION, name: name.to_owned(), ids: BTreeMap::new(), boot: boot.to_owned() }
+        Self { version: VERSION, name: name.to_owned(), ids: BTreeMap::new(), boot: boot.to_owned(), purpose: None }
     }
 
     /// One more mount under this name.

@@ -61,6 +61,8 @@ pub const PLACES: &[Place] = &[
     place("mdm-view", "mdm/view", Kind::Shell, &["mdm-api", "daemon"]),
     place("mdm-console", "mdm/console", Kind::Shell, &["mdm-api", "mdm-view"]),
     place("backup", "tools/backup", Kind::Shell, &["mdm-client", "sdc-nbd", "daemon"]),
+    // Volumes on a host, for containers.
+    place("plugin-volumes", "plugin/volumes", Kind::Shell, &["mdm-api", "mdm-client", "sdc-api", "daemon"]),
     // Daemons and front ends: wiring.
     place(
         "mdm",
@@ -90,7 +92,18 @@ pub const PLACES: &[Place] = &[
         Kind::Shell,
         &["mdm-api", "mdm-client", "sds-api", "sdc-api", "sdc-client", "sdc-nbd", "daemon"],
     ),
-    place("plugin", "plugin", Kind::Shell, &["mdm-api", "mdm-client", "sdc-api", "daemon", "docker-engine"]),
+    place(
+        "plugin",
+        "plugin",
+        Kind::Shell,
+        &["mdm-api", "mdm-client", "sdc-api", "daemon", "docker-engine", "plugin-volumes"],
+    ),
+    place(
+        "csi",
+        "plugin/csi",
+        Kind::Shell,
+        &["mdm-api", "mdm-client", "sdc-api", "sdc-client", "daemon", "plugin-volumes"],
+    ),
     place(
         "scli",
         "tools/scli",
@@ -106,6 +119,7 @@ pub const PLACES: &[Place] = &[
     place("sim", "tests/sim", Kind::Outside, &[]),
     place("cluster", "tests/cluster", Kind::Outside, &["sim", "bench"]),
     place("docker", "tests/docker", Kind::Outside, &["cluster"]),
+    place("csi-stories", "tests/csi", Kind::Outside, &["cluster", "csi"]),
     place("guest", "tests/guest", Kind::Outside, &["cluster"]),
     place("tidy", "tests/tidy", Kind::Outside, &[]),
     place("fuzz", "tests/fuzz", Kind::Outside, &[]),
@@ -113,7 +127,7 @@ pub const PLACES: &[Place] = &[
 ];
 
 /// Front ends and daemons, which no other crate of the product may use as a library, and others only if it is said above.
-const TOPS: &[&str] = &["mdm", "sds", "sdc", "plugin", "scli"];
+const TOPS: &[&str] = &["mdm", "sds", "sdc", "plugin", "csi", "scli"];
 
 /// Third-party crates whose types stop at these crates of ours.
 pub const BORDERS: &[(&str, &[&str])] = &[

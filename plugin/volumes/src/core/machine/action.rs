@@ -4,7 +4,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits};
 
-use crate::core::facts::Device;
+use crate::core::facts::{Device, DeviceNumber};
 use crate::core::labels::{FileSystem, MakeState, Spec};
 use crate::core::record::Record;
 
@@ -84,7 +84,7 @@ pub enum Action {
     Answer {
         /// Identifies the request.
         token: u64,
-        answer: Result<Answer, String>,
+        answer: Result<Answer, Refusal>,
     },
     /// Send [`Event::Tick`] at that time; replaces the time given before.
     Wake(Nanos),
@@ -100,7 +100,50 @@ pub enum Answer {
         /// The directory of the data.
         in_data: bool,
     },
+    /// It is staged.
+    Staged(Staged),
     Done,
+}
+
+/// A volume that is ready to be published to containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Staged {
+    /// Containers get the directory of the data, not the top of the file system.
+    pub in_data: bool,
+    /// The device of the current mapping.
+    pub device: DeviceNumber,
+    pub size_bytes: u64,
+}
+
+/// Why a request was refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct Refusal {
+    /// For programs.
+    pub reason: Reason,
+    /// For people.
+    pub text: String,
+}
+
+impl Refusal {
+    pub fn new(reason: Reason, text: impl Into<String>) -> Self {
+        Self { reason, text: text.into() }
+    }
+}
+
+/// The kinds of refusals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// There is no such volume or mount.
+    NotFound,
+    /// It was requested before with other arguments.
+    Differs,
+    /// A container or another host uses it.
+    InUse,
+    /// Somebody has to change something first.
+    Unfit,
+    /// It was not done in time, or an opposite request came between. Asking again may succeed.
+    Unavailable,
 }
 
 /// What a step does, for people.

@@ -4,6 +4,7 @@ use mdm_api::epoch::Nanos;
 
 use crate::core::content::Content;
 use crate::core::facts::{Device, Facts};
+use crate::core::record::Purpose;
 
 /// When a volume is taken away from another host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,25 @@ pub enum Event {
         /// When the request times out.
         deadline: Nanos,
     },
+    /// An orchestrator stages the volume. The work continues after the deadline, and a repeated request joins it.
+    Stage {
+        /// Identifies the request.
+        token: u64,
+        /// The staging path.
+        path: String,
+        purpose: Purpose,
+        /// When the request times out.
+        deadline: Nanos,
+    },
+    /// An orchestrator is about to use a volume that it has staged: make sure that it still is.
+    Confirm {
+        /// Identifies the request.
+        token: u64,
+        /// Its device and its file system must have grown to this size; 0: any size.
+        size_bytes: u64,
+        /// When the request times out.
+        deadline: Nanos,
+    },
     /// Docker unmounts.
     Unmount {
         /// Identifies the request.
@@ -48,7 +68,7 @@ pub enum Event {
         /// When the request is answered at the latest; the work continues afterwards.
         deadline: Nanos,
     },
-    /// A request to remove the volume waits until nothing of it is left on this host.
+    /// A request to remove or unstage the volume waits until nothing of it is left on this host.
     Clear {
         /// Identifies the request.
         token: u64,

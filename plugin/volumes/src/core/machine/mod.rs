@@ -18,9 +18,12 @@
 //!   said that the other can write no more (I17).
 //! - Every request is answered by its deadline; a failed mount leaves no id in the record, and a pending mount has its id there.
 //! - Nothing is unmounted, detached or unmapped while a container is seen to have the volume, whatever was counted.
+//!
+//! The module `staging` has what differs for CSI.
 
 mod action;
 mod event;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod transitions;
@@ -35,8 +38,9 @@ use super::facts::{Facts, OwnMapping};
 use super::labels::{FileSystem, MakeState};
 use super::record::{IDS_MAX, Record};
 use action::describe;
-pub use action::{Action, Answer, Step};
+pub use action::{Action, Answer, Reason, Refusal, Staged, Step};
 pub use event::{Event, Failure, Outcome, Policy, Preempt};
+use staging::Staging;
 use users::Watch;
 
 /// Error text for a mount request that timed out. The volume may still be mounted later.
@@ -56,6 +60,8 @@ const GROWTH_PAUSE_MS: u64 = 300_000;
 #[derive(Clone, Debug)]
 enum Wants {
     Mounted(String),
+    /// With at least this size.
+    Staged(u64),
     Unmounted,
     Released,
     Cleared,
@@ -93,7 +99,15 @@ enum Next {
     Reached,
     /// A container has it.
     Held,
-    Impossible(String),
+    /// It is staged, and its mapping is gone.
+    Unpublished,
+    Impossible(Refusal),
+}
+
+impl Next {
+    fn unfit(text: String) -> Self {
+        Self::Impossible(Refusal::new(Reason::Unfit, text))
+    }
 }
 
 /// One volume on this host.
@@ -120,6 +134,8 @@ pub struct Machine {
     taken_since: Option<Nanos>,
     failure_count: u32,
     trouble: String,
+    /// Only for CSI.
+    staging: Option<Staging>,
 }
 
 impl Machine {
@@ -145,6 +161,7 @@ impl Machine {
             taken_since: None,
             failure_count: 0,
             trouble: String::new(),
+            staging: None,
         }
     }
 
@@ -166,6 +183,11 @@ impl Machine {
         let mut out = Vec::new();
         match event {
             Event::Mount { token, id, deadline } => self.mount(now, token, id, deadline, &mut out),
+            Event::Stage { token, path, purpose, deadline } => {
+                self.stage(now, token, path, purpose, deadline, &mut out)
+            }
+            Event::Confirm { token, size_bytes, deadline } => self.confirm(now, token, size_bytes, deadline, &mut out),
+            Event::Clear { token, deadline } if self.staging.is_some() => self.unstage(now, token, deadline, &mut out),
             Event::Unmount { token, id, deadline } => {
                 self.unmount(now, &id, &mut out);
                 self.waiters.insert(token, Waiter { wants: Wants::Unmounted, deadline });
@@ -191,7 +213,7 @@ impl Machine {
     fn mount(&mut self, now: Nanos, token: u64, id: String, deadline: Nanos, out: &mut Vec<Action>) {
         if !self.record.ids.contains_key(&id) && self.record.ids.len() >= IDS_MAX {
             let text = format!("volume '{}' has {IDS_MAX} mounts on this host already", self.record.name);
-            out.push(Action::Answer { token, answer: Err(text) });
+            out.push(Action::Answer { token, answer: Err(Refusal::new(Reason::Unfit, text)) });
             return;
         }
         self.record.add(&id);
@@ -238,7 +260,7 @@ impl Machine {
             if self.awaited(id) > self.record.ids.get(id).copied().unwrap_or(0) {
                 let text = format!("volume '{}' was unmounted while mount {id} was in progress", self.record.name);
                 self.waiters.remove(&token);
-                out.push(Action::Answer { token, answer: Err(text) });
+                out.push(Action::Answer { token, answer: Err(Refusal::new(Reason::Unavailable, text)) });
             }
         }
     }
@@ -261,11 +283,13 @@ impl Machine {
                 Wants::Cleared => {
                     Err(format!("volume '{}' is still being released on this host: {trouble}", self.record.name))
                 }
+                Wants::Staged(_) => Err(format!("volume '{}' is still being prepared: {trouble}", self.record.name)),
                 Wants::Mounted(id) => {
                     self.give_up(&id);
                     Err(format!("volume '{}' {LATE}: {trouble}", self.record.name))
                 }
             };
+            let answer = answer.map_err(|text| Refusal::new(Reason::Unavailable, text));
             out.push(Action::Answer { token, answer });
         }
     }
@@ -279,7 +303,8 @@ impl Machine {
 
     fn goal(&self) -> Goal {
         let someone = |wanted: fn(&Wants) -> bool| self.waiters.values().any(|waiter| wanted(&waiter.wants));
-        if someone(|wants| matches!(wants, Wants::Mounted(_))) {
+        let is_staging = self.staging.as_ref().is_some_and(|staging| staging.is_wanted);
+        if is_staging || someone(|wants| matches!(wants, Wants::Mounted(_))) {
             Goal::Up
         } else if self.record.ids.is_empty() && (self.is_on_disk || someone(|wants| matches!(wants, Wants::Cleared))) {
             Goal::Down
@@ -316,6 +341,8 @@ impl Machine {
                 }
                 (Next::Impossible(why), _) => self.fail_mounts(now, &why, out),
                 (Next::Held, _) => self.held(now, out),
+                (Next::Unpublished, _) => self.unpublished(now, out),
+                (Next::Reached, Goal::Up) if self.staging.is_some() => self.staged(now, out),
                 (Next::Reached, Goal::Up) => self.mounted(now, out),
                 (Next::Reached, Goal::Down) => self.gone(out),
                 (Next::Reached, _) => {
@@ -332,7 +359,8 @@ impl Machine {
         let since = *self.taken_since.get_or_insert(now);
         if is_heard && now >= since.plus_ms(HANDOVER_MS) {
             self.taken_since = None;
-            self.fail_mounts(now, &format!("volume '{}' is in use: {why}", self.record.name), out);
+            let text = format!("volume '{}' is in use: {why}", self.record.name);
+            self.fail_mounts(now, &Refusal::new(Reason::InUse, text), out);
         } else {
             self.trouble = why;
             self.facts = None;
@@ -358,7 +386,7 @@ impl Machine {
                 out.push(Action::Answer { token: *token, answer: Ok(Answer::Mounted { in_data }) });
                 false
             }
-            Wants::Unmounted | Wants::Released | Wants::Cleared => true,
+            Wants::Unmounted | Wants::Released | Wants::Cleared | Wants::Staged(_) => true,
         });
     }
 
@@ -385,7 +413,7 @@ impl Machine {
                 out.push(Action::Answer { token: *token, answer: Ok(Answer::Done) });
                 false
             }
-            Wants::Unmounted | Wants::Released | Wants::Mounted(_) => true,
+            Wants::Unmounted | Wants::Released | Wants::Mounted(_) | Wants::Staged(_) => true,
         });
     }
 
@@ -399,29 +427,30 @@ impl Machine {
                     out.push(Action::Answer { token: *token, answer: Ok(Answer::Done) });
                     false
                 }
-                Wants::Cleared | Wants::Mounted(_) => true,
+                Wants::Cleared | Wants::Mounted(_) | Wants::Staged(_) => true,
             });
         }
         // A new mount fails all requests that wait for the volume to be free.
         if self.record.is_counted() {
             let text = format!("volume '{}' is in use on this host", self.record.name);
-            self.refuse(out, &text, |wants| matches!(wants, Wants::Cleared));
+            self.refuse(out, &Refusal::new(Reason::InUse, text), |wants| matches!(wants, Wants::Cleared));
         }
     }
 
-    fn fail_mounts(&mut self, now: Nanos, why: &str, out: &mut Vec<Action>) {
+    fn fail_mounts(&mut self, now: Nanos, why: &Refusal, out: &mut Vec<Action>) {
+        self.fail_staging(why, out);
         let failed: Vec<(u64, String)> = self
             .waiters
             .iter()
             .filter_map(|(token, waiter)| match &waiter.wants {
                 Wants::Mounted(id) => Some((*token, id.clone())),
-                Wants::Unmounted | Wants::Released | Wants::Cleared => None,
+                Wants::Unmounted | Wants::Released | Wants::Cleared | Wants::Staged(_) => None,
             })
             .collect();
         for (token, id) in failed {
             self.waiters.remove(&token);
             self.give_up(&id);
-            out.push(Action::Answer { token, answer: Err(why.to_owned()) });
+            out.push(Action::Answer { token, answer: Err(why.clone()) });
         }
         self.facts = None;
         self.hurry(now);
@@ -432,6 +461,8 @@ impl Machine {
         let Some(step) = self.working.take() else { return };
         if let Outcome::Failed(failure) = outcome {
             if matches!(step, Step::Grow { .. }) {
+                let text = format!("cannot grow the file system of volume '{}': {}", self.record.name, failure.text);
+                self.refuse(out, &Refusal::new(Reason::Unfit, text), |wants| matches!(wants, Wants::Staged(1..)));
                 // It serves as it is, and containers want it now.
                 self.grow_after = Some(now.plus_ms(GROWTH_PAUSE_MS));
                 out.push(Action::Log(format!("cannot grow the file system, so it keeps its size: {}", failure.text)));
@@ -447,7 +478,7 @@ impl Machine {
                 out.push(Action::Log(format!("cannot {}: {}", describe(&step), failure.text)));
             }
             if failure.is_final && self.goal() == Goal::Up {
-                self.fail_mounts(now, &failure.text, out);
+                self.fail_mounts(now, &Refusal::new(Reason::Unfit, failure.text), out);
             }
             return;
         }
@@ -468,6 +499,7 @@ impl Machine {
             }
             (Step::GatherFacts, Outcome::Facts(facts)) => {
                 self.facts = Some(*facts);
+                self.apply_purpose();
                 self.content = None;
                 self.is_checked = false;
             }
@@ -483,7 +515,10 @@ impl Machine {
                     own_mapping.limits = limits;
                 }
             }
-            (Step::Attach { .. }, Outcome::Attached(device)) => {
+            (Step::Attach { revision, .. }, Outcome::Attached(device)) => {
+                if let Some(staging) = &mut self.staging {
+                    staging.attached = Some(revision);
+                }
                 if let Some(facts) = &mut self.facts {
                     facts.device = Ok(Some(device));
                 }

@@ -7,13 +7,14 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::AccessMode;
 use proptest::prelude::*;
 
-use super::{Action, Answer, Event, Failure, Machine, Outcome, Policy, Preempt, Step};
+use super::{Action, Answer, Event, Failure, Machine, Outcome, Policy, Preempt, Reason, Step};
 use crate::core::content::Content;
 use crate::core::facts::{Device, Facts, Holder, InSystem, OwnMapping, Use};
 use crate::core::labels::{MakeState, Spec};
-use crate::core::record::Record;
+use crate::core::record::{Purpose, Record};
 
 mod containers;
+mod staging;
 
 const VOLUME: VolumeId = VolumeId(7);
 const SECOND: u64 = 1_000_000_000;
@@ -33,8 +34,11 @@ struct World {
     on_disk: Option<Record>,
     working: Option<Step>,
     answers: BTreeMap<u64, Result<Answer, String>>,
+    reasons: BTreeMap<u64, Reason>,
     made: u32,
     next_minor: u32,
+    /// The mapping that the device belongs to.
+    attached_revision: u64,
     /// The file system that is mounted may hold data.
     is_precious: bool,
     reachable: bool,
@@ -68,8 +72,10 @@ impl World {
             on_disk: None,
             working: None,
             answers: BTreeMap::new(),
+            reasons: BTreeMap::new(),
             made: 0,
             next_minor: 1,
+            attached_revision: 0,
             is_precious: state == MakeState::Made,
             reachable: true,
             is_lost_since: false,
@@ -93,6 +99,17 @@ impl World {
                         assert!(is_held, "answered before the record was kept");
                         self.is_precious = true;
                     }
+                    if let Ok(Answer::Staged(staged)) = answer {
+                        let is_raw = self.machine.record().purpose == Some(Purpose::Block);
+                        assert_eq!(self.mounted, (!is_raw).then_some(staged.device));
+                        assert!(
+                            self.on_disk.as_ref().is_some_and(Record::is_counted),
+                            "answered before it was recorded"
+                        );
+                        self.is_precious = true;
+                    }
+                    self.reasons.extend(answer.as_ref().err().map(|refusal| (token, refusal.reason)));
+                    let answer = answer.map_err(|refusal| refusal.text);
                     assert!(self.answers.insert(token, answer).is_none(), "answered twice");
                 }
                 Action::Wake(_) => {}
@@ -142,7 +159,11 @@ impl World {
                 self.system().own_mapping = None;
             }
             Step::Unmap { from: Some(_), .. } => self.system().holders.clear(),
-            Step::Attach { .. } => {
+            Step::Attach { revision, .. } => {
+                if let Some(device) = self.device.clone().filter(|_| revision == self.attached_revision) {
+                    return Outcome::Attached(device);
+                }
+                self.attached_revision = revision;
                 let number = (7, self.next_minor);
                 self.next_minor += 1;
                 let size_bytes = self.system().size_bytes;

@@ -1,27 +1,18 @@
 //! Transitions: the next step on the way up to a mounted volume, down to nothing, and in the inspection of an idle one.
 
-use mdm_api::model::Limits;
-
-use super::{Machine, Next, Preempt, Step};
+use super::{Machine, Next, Reason, Refusal, Step};
+use crate::core::conflict::{Conflict, conflict};
 use crate::core::content::Content;
-use crate::core::facts::{Device, Holder, InSystem, OwnMapping, Use};
-use crate::core::labels::{FileSystem, MakeState, Spec};
+use crate::core::facts::{Device, InSystem, OwnMapping, Use};
+use crate::core::labels::{FileSystem, MakeState};
+use crate::core::machine::staging::raw;
 use crate::core::machine::{Action, CONFLICT_PAUSE_MS};
+use crate::core::record::Purpose;
 
 /// Pause before what could not be asked is asked again.
 const ASK_PAUSE_MS: u64 = 200;
-/// A host of which the system has heard so lately is alive.
-const ALIVE_MS: u64 = 3000;
-/// One of which it has heard so lately is so for certain. A new leader counts silence from its own beginning, so a host that was cut off
-/// together with the leader before seems to be alive for [`ALIVE_MS`] more.
-const HEARD_MS: u64 = 1000;
 /// A file system that leaves less than this of its device is as large as it can be.
 const GROWTH_BYTES_MIN: u64 = 1 << 20;
-
-/// Limits are for containers: making the file system must not take longer for them.
-fn limits(spec: &Spec) -> Limits {
-    if matches!(spec.state, MakeState::New | MakeState::Making) { Limits::default() } else { spec.limits }
-}
 
 impl Machine {
     /// Up: towards a mounted file system.
@@ -29,11 +20,14 @@ impl Machine {
         let Some(facts) = &self.facts else { return Next::Do(Step::GatherFacts) };
         let system = match &facts.system {
             Ok(Some(system)) => system,
-            Ok(None) => return Next::Impossible(format!("there is no volume '{}'", self.record.name)),
+            Ok(None) => {
+                let text = format!("there is no volume '{}'", self.record.name);
+                return Next::Impossible(Refusal::new(Reason::NotFound, text));
+            }
             Err(why) => return Next::Wait { pause_ms: ASK_PAUSE_MS, why: why.clone() },
         };
         if let Some(why) = &system.spec.refusal {
-            return Next::Impossible(format!("volume '{}' cannot be mounted: {why}", self.record.name));
+            return Next::unfit(format!("volume '{}' cannot be mounted: {why}", self.record.name));
         }
         let device = match &facts.device {
             Ok(device) => device.as_ref(),
@@ -43,6 +37,10 @@ impl Machine {
             Ok(own_mapping) => own_mapping,
             Err(next) => return *next,
         };
+        if self.staging.as_ref().is_some_and(|staging| staging.attached != Some(own_mapping.revision)) {
+            // Somebody else mapped it. Until the data client knows of this mapping, its device may be an older mapping's.
+            return Next::Do(Step::Attach { volume: system.volume, revision: own_mapping.revision });
+        }
         let is_stale = facts.mounted.is_some_and(|number| device.is_some_and(|device| device.number != number));
         if is_stale {
             return Next::Do(Step::DropMount);
@@ -54,13 +52,16 @@ impl Machine {
                 None => Next::Do(Step::Unmap { volume: system.volume, from: None }),
             };
         }
-        let limits = limits(&system.spec);
+        let limits = system.spec.mapping_limits();
         if own_mapping.limits != limits {
             return Next::Do(Step::Limit { volume: system.volume, limits });
         }
         let Some(device) = device else {
             return Next::Do(Step::Attach { volume: system.volume, revision: own_mapping.revision });
         };
+        if self.record.purpose == Some(Purpose::Block) {
+            return raw(facts, system);
+        }
         if facts.mounted.is_some() {
             return self.grow(system, device).map_or(Next::Reached, Next::Do);
         }
@@ -69,6 +70,14 @@ impl Machine {
 
     /// The mapping of this host, or what leads to it.
     fn mapped(&self, system: &InSystem) -> Result<OwnMapping, Box<Next>> {
+        if self.staging.is_some() {
+            return system.own_mapping.filter(|own_mapping| !own_mapping.is_going).ok_or_else(|| {
+                Box::new(Next::unfit(format!(
+                    "volume '{}' is not mapped to this host: publish it to this node first",
+                    self.record.name
+                )))
+            });
+        }
         match system.own_mapping {
             Some(own_mapping) if own_mapping.is_going => {
                 let why = "it is still being unmapped from this host".to_owned();
@@ -81,7 +90,7 @@ impl Machine {
                 None => self.conflict(system).unwrap_or_else(|| {
                     let spec = &system.spec;
                     let allow_multiple = spec.shared || spec.read_only;
-                    let (access, limits) = (spec.access(), limits(spec));
+                    let (access, limits) = (spec.access(), spec.mapping_limits());
                     Next::Do(Step::Map { volume: system.volume, access, limits, allow_multiple })
                 }),
             })),
@@ -90,41 +99,11 @@ impl Machine {
 
     /// What to do about another host that has the volume.
     fn conflict(&self, system: &InSystem) -> Option<Next> {
-        use mdm_api::model::AccessMode::ReadOnly;
-        let reads_only = system.spec.read_only && system.holders.iter().all(|holder| holder.access == ReadOnly);
-        if system.spec.shared || reads_only {
-            return None;
-        }
-        let holder = system.holders.first()?;
-        let wait = |why| Some(Next::Wait { pause_ms: CONFLICT_PAUSE_MS, why });
-        if holder.is_going {
-            return wait(format!("it is still being unmapped from host {}", holder.name));
-        }
-        let is_lost = holder.silent_ms >= self.policy.grace_ms;
-        match self.policy.preempt {
-            Preempt::Always => Some(self.preempt(system, holder)),
-            Preempt::WhenUnreachable if is_lost => Some(self.preempt(system, holder)),
-            Preempt::WhenUnreachable if holder.silent_ms < ALIVE_MS => {
-                let why =
-                    format!("it is mapped to host {}: stop the containers or programs that use it there", holder.name);
-                Some(Next::Taken { why, is_heard: holder.silent_ms < HEARD_MS })
-            }
-            Preempt::WhenUnreachable => wait(format!(
-                "it is mapped to host {}, last seen {} ms ago; it moves here once that host has been unreachable for {} ms",
-                holder.name, holder.silent_ms, self.policy.grace_ms
-            )),
-            Preempt::Never => {
-                let why = format!(
-                    "it is mapped to host {} and preempt = never: stop its containers there, or run `scli volume unmap`",
-                    holder.name
-                );
-                Some(Next::Taken { why, is_heard: true })
-            }
-        }
-    }
-
-    fn preempt(&self, system: &InSystem, holder: &Holder) -> Next {
-        Next::Do(Step::Unmap { volume: system.volume, from: Some(holder.sdc) })
+        Some(match conflict(&self.policy, system)? {
+            Conflict::TakeFrom(sdc) => Next::Do(Step::Unmap { volume: system.volume, from: Some(sdc) }),
+            Conflict::Wait(why) => Next::Wait { pause_ms: CONFLICT_PAUSE_MS, why },
+            Conflict::Taken { why, is_heard } => Next::Taken { why, is_heard },
+        })
     }
 
     /// From an attached device to a mounted file system.
@@ -135,11 +114,11 @@ impl Machine {
             // A cluster's file system is made and checked by those who run the cluster.
             return match self.content {
                 None => Next::Do(Step::Probe { device: device.clone() }),
-                Some(Content::Ext4 { .. } | Content::Xfs { .. }) => Next::Impossible(format!(
+                Some(Content::Ext4 { .. } | Content::Xfs { .. }) => Next::unfit(format!(
                     "volume '{}' is shared, but its file system supports only one writing host: use a cluster file system, or read-only=true",
                     self.record.name
                 )),
-                Some(Content::Blank) => Next::Impossible(format!(
+                Some(Content::Blank) => Next::unfit(format!(
                     "volume '{}' is shared and has no file system: create its cluster file system first",
                     self.record.name
                 )),
@@ -149,7 +128,7 @@ impl Machine {
         let Some(content) = self.content else { return Next::Do(Step::Probe { device: device.clone() }) };
         let make = || Next::Do(Step::Make { device: device.clone(), spec: spec.clone() });
         let label = |state| Next::Do(Step::Label { volume: system.volume, state });
-        let impossible = |why: &str| Next::Impossible(format!("volume '{}' {why}", self.record.name));
+        let impossible = |why: &str| Next::unfit(format!("volume '{}' {why}", self.record.name));
         let filesystem = match (spec.state, content) {
             (_, Content::Blank) if spec.read_only => {
                 return impossible("is read-only and blank: it has no file system to mount");
@@ -170,6 +149,12 @@ impl Machine {
             (_, Content::Ext4 { .. }) => FileSystem::Ext4,
             (_, Content::Xfs { .. }) => FileSystem::Xfs,
         };
+        if let Some(Purpose::FileSystem { kind: Some(wanted), .. }) = self.record.purpose
+            && wanted != filesystem
+        {
+            let has = filesystem.name();
+            return impossible(&format!("contains {has}, not {}: ask for the file system type {has}", wanted.name()));
+        }
         // What another mount namespace has mounted is sound, and cannot be checked.
         let is_mounted = self.facts.as_ref().is_some_and(|facts| facts.used > Use::Nobody);
         if !self.is_checked && !spec.read_only && !is_mounted {
@@ -205,6 +190,12 @@ impl Machine {
             // Whether its mapping is still there or not: a lost one is dropped, a living one unmounted in good order.
             return Next::Do(if facts.is_lost() { Step::DropMount } else { Step::Unmount });
         }
+        if let Some(staging) = &self.staging {
+            // The orchestrator's controller unmaps it, so the metadata managers are not needed here.
+            // The data client itself removes a device that has lost its mapping.
+            let is_attached = matches!(facts.device, Ok(Some(_))) && !facts.is_unmapped();
+            return if is_attached { Next::Do(Step::Detach { volume: staging.volume }) } else { Next::Reached };
+        }
         let system = match &facts.system {
             Ok(Some(system)) => system,
             Ok(None) => return Next::Reached,
@@ -232,6 +223,9 @@ impl Machine {
     /// The inspection of a volume that containers hold, and for which nobody waits.
     pub(super) fn inspect(&self, out: &mut Vec<Action>) -> Next {
         let Some(facts) = &self.facts else { return Next::Do(Step::GatherFacts) };
+        if facts.mounted.is_none() && self.staging.is_some() {
+            return if facts.is_unmapped() { Next::Unpublished } else { Next::Reached };
+        }
         if facts.mounted.is_none() {
             // An engine that disables a managed plugin unmounts all that was mounted there, under living containers.
             let again = match (&facts.system, &facts.device) {

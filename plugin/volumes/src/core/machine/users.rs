@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
 
-use super::{Action, CONFLICT_PAUSE_MS, Machine, Waiter, Wants};
+use super::{Action, CONFLICT_PAUSE_MS, Machine, Reason, Refusal, Waiter, Wants};
 
 /// How long a container that has ended may still be seen.
 const ENDING_MS: u64 = 500;
@@ -79,7 +79,7 @@ impl Machine {
         }
     }
 
-    fn forget_all(&mut self, now: Nanos, out: &mut Vec<Action>) {
+    pub(super) fn forget_all(&mut self, now: Nanos, out: &mut Vec<Action>) {
         if let Some(last) = self.record.ids.keys().next_back() {
             last.clone_into(&mut self.watch.last_id);
             self.is_saved = false;
@@ -104,7 +104,7 @@ impl Machine {
             _ => None,
         };
         if let Some(text) = refusal {
-            out.push(Action::Answer { token, answer: Err(text) });
+            out.push(Action::Answer { token, answer: Err(Refusal::new(Reason::NotFound, text)) });
             return;
         }
         match id {
@@ -121,7 +121,7 @@ impl Machine {
             let text = format!(
                 "volume '{name}' is in use by {count} mounts on this host; if its containers are gone: `ashlar-docker release {name}`"
             );
-            out.push(Action::Answer { token, answer: Err(text) });
+            out.push(Action::Answer { token, answer: Err(Refusal::new(Reason::InUse, text)) });
             return;
         }
         self.forget_all(now, out);
@@ -142,19 +142,20 @@ impl Machine {
         }
         self.watch.held_since = None;
         if self.record.ids.is_empty() {
-            self.record.ids.insert(self.watch.last_id.clone(), 0);
+            // Nobody counts it for Docker; for an orchestrator it stays staged.
+            self.record.ids.insert(self.watch.last_id.clone(), u32::from(self.staging.is_some()));
             self.is_saved = false;
         }
-        let text = self.trouble.clone();
-        self.refuse(out, &text, |wants| matches!(wants, Wants::Cleared | Wants::Released));
+        let refusal = Refusal::new(Reason::InUse, self.trouble.clone());
+        self.refuse(out, &refusal, |wants| matches!(wants, Wants::Cleared | Wants::Released));
     }
 
     /// Fails the waiting requests that `who` selects.
-    pub(super) fn refuse(&mut self, out: &mut Vec<Action>, text: &str, who: fn(&Wants) -> bool) {
+    pub(super) fn refuse(&mut self, out: &mut Vec<Action>, refusal: &Refusal, who: fn(&Wants) -> bool) {
         self.waiters.retain(|token, waiter| {
             let is_refused = who(&waiter.wants);
             if is_refused {
-                out.push(Action::Answer { token: *token, answer: Err(text.to_owned()) });
+                out.push(Action::Answer { token: *token, answer: Err(refusal.clone()) });
             }
             !is_refused
         });

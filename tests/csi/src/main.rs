@@ -1,0 +1,58 @@
+//! The CSI driver on real hosts, called as an orchestrator calls it: stories, one after the other on one site.
+//!
+//! | module | owns |
+//! |---|---|
+//! | [`driver`] | a process of the driver: started, called, killed at a step |
+//! | [`site`] | a system, a controller and two nodes |
+//! | [`calls`] | the usual requests |
+//! | [`stories`] | what is tried, and what must come of it |
+//!
+//! Always true: only processes of the site are signalled, and whatever was made is gone at the end.
+
+mod calls;
+mod driver;
+mod site;
+mod stories;
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::Parser;
+
+/// The CSI driver on real hosts.
+#[derive(Parser)]
+#[command(max_term_width = 100)]
+struct Arguments {
+    /// Run with the full numbers: 20 cuts, 100 volumes, and kills for xfs and raw volumes too.
+    #[arg(long)]
+    long: bool,
+    /// Only stories whose name contains one of these.
+    names: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    let Arguments { long, names } = Arguments::parse();
+    let is_named = |name: &str| names.is_empty() || names.iter().any(|wanted| name.contains(wanted.as_str()));
+    let result = site::with_site(long, |site| {
+        let mut count = 0;
+        // A failed story leaves volumes behind, which the next would be blamed for.
+        for (name, story) in stories::ALL.iter().filter(|(name, _)| is_named(name)) {
+            let begun = Instant::now();
+            story(site).and_then(|()| site.demand_clean()).map_err(|error| error.context(format!("{name} FAILED")))?;
+            println!("csi: {name:<58} passed {:6.1} s", begun.elapsed().as_secs_f64());
+            count += 1;
+        }
+        anyhow::ensure!(count > 0, "no story has such a name");
+        Ok(count)
+    });
+    match result {
+        Ok(count) => {
+            println!("csi: {count} passed, 0 failed");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("csi: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

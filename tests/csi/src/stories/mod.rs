@@ -1,0 +1,35 @@
+//! What is tried, and what must come of it. Each story begins without volumes and must leave nothing behind.
+
+mod failures;
+mod outside;
+mod refusals;
+mod sources;
+mod usual;
+
+use crate::site::Site;
+
+macro_rules! stories {
+    ($($module:ident::$name:ident,)*) => {
+        /// All of them, in order, with their names.
+        pub const ALL: &[(&str, fn(&Site) -> anyhow::Result<()>)] = &[$((stringify!($name), $module::$name)),*];
+    };
+}
+
+stories! {
+    usual::repeated_and_simultaneous_calls_take_effect_once,
+    usual::volumes_grow_and_change_their_limits_while_in_use,
+    usual::access_modes_decide_who_else_may_use_a_volume,
+    usual::lists_come_in_pages_and_show_nodes_and_claims,
+    usual::many_volumes_move_and_leave_nothing,
+    sources::a_snapshot_is_restored_into_a_larger_volume,
+    sources::a_group_snapshot_is_one_moment,
+    sources::existing_volumes_and_restored_backups_can_be_used,
+    refusals::wrong_requests_get_their_code_and_leave_nothing,
+    refusals::a_busy_or_damaged_volume_says_what_to_do,
+    refusals::calls_wait_for_the_managers_and_the_data_client,
+    failures::a_driver_that_is_killed_at_any_step_loses_and_leaves_nothing,
+    failures::no_write_of_a_cut_off_node_arrives_after_the_move,
+    failures::a_volume_returns_to_a_node_that_missed_its_move,
+    failures::a_node_that_restarts_stages_its_volumes_again,
+    outside::csi_sanity_passes_where_it_is_installed,
+}
