@@ -348,6 +348,7 @@ async fn gather_facts<C: FrontEnd>(context: &C, name: &str) -> std::result::Resu
     let point = context.host().mount_point(name).display().to_string();
     let mounted = mounts::at(&tools::own_mounts().map_err(unread)?, &point);
     let number = device.as_ref().ok().and_then(|device| device.as_ref()).map(|device| device.number).or(mounted);
+    let point = if C::OWNER == Owner::Csi { mounts::ending(&point).to_owned() } else { point };
     let used = match number {
         Some(number) => blocking(move || Ok(mounts::used_in(&all_mounts().map_err(unread)?, number, &point))).await?,
         None => Use::Nobody,

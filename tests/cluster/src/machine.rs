@@ -167,6 +167,11 @@ impl Machine {
                 break;
             }
         }
+        // A story that failed leaves volumes attached, and loop devices would outlive the host.
+        let detach = |line: &String| {
+            shell::succeed("losetup", &["--detach", line.split(':').next().unwrap_or_default()]).map(drop)
+        };
+        self.loops().and_then(|loops| loops.iter().try_for_each(detach)).unwrap_or_else(complain);
         if let Err(error) = self.holder.kill().and_then(|()| self.holder.wait()) {
             complain(error.into());
         }

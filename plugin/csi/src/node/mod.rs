@@ -132,6 +132,11 @@ impl Node {
             // A late call for an earlier staging.
             return Ok(());
         }
+        // Nomad unpublishes a volume even after this call has failed, and what is only cached would then be lost.
+        let point = self.mount_point(id);
+        if let Err(error) = blocking(move || target::flush(&point)).await {
+            tracing::warn!(volume = %id, why = error.message(), "the last writes of its containers may be lost");
+        }
         let status = self.client_status().await.ok();
         let device = status.and_then(|status| working(&status, id, device(&status, id)?.number).ok());
         if let Some(device) = device.clone().filter(|_| record.purpose == Some(Purpose::Block))
@@ -146,8 +151,8 @@ impl Node {
             (Err(refusal), Some(device)) if refusal.reason == Reason::InUse => {
                 let point = self.mount_point(id).display().to_string();
                 let tables = blocking(|| Ok(all_mounts()?)).await?;
-                let holder =
-                    mounts::other_point(&tables, device.number, &point).map(|at| format!("; it is mounted at {at}"));
+                let holder = mounts::other_point(&tables, device.number, mounts::ending(&point))
+                    .map(|at| format!("; it is mounted at {at}"));
                 Err(Status::failed_precondition(refusal.text + &holder.unwrap_or_default()))
             }
             (Err(refusal), _) => Err(of_refusal(refusal)),

@@ -37,7 +37,7 @@ pub fn mounted(path: &Path) -> Result<Option<DeviceNumber>, Status> {
 
 /// A target at which the file system of a device is published. `point` is the driver's own mount of it.
 pub fn of_file_system(device: &Device, point: &Path) -> Result<Option<String>, Status> {
-    Ok(mounts::other_point(&[own_mounts()?], device.number, &point.display().to_string()))
+    Ok(mounts::other_point(&[own_mounts()?], device.number, mounts::ending(&point.display().to_string())))
 }
 
 /// A target at which a device is published as a raw volume.
@@ -65,6 +65,15 @@ pub fn unmount(path: &Path, is_dead: bool) -> Result<(), Status> {
             Err(error) => return Err(failed("unmount", path, error)),
         }
     }
+}
+
+/// Writes out what the file system at the driver's own mount point has cached, if one is mounted there.
+pub fn flush(point: &Path) -> Result<(), Status> {
+    if mounted(point)?.is_none() {
+        return Ok(());
+    }
+    let flushed = fs::File::open(point).and_then(|top| Ok(rustix::fs::syncfs(top)?));
+    flushed.map_err(|error| failed("flush", point, error))
 }
 
 /// Removes a target that is not mounted: an empty directory, or an empty file.

@@ -16,6 +16,12 @@ fn is_own(mount: &Mount, point: &str) -> bool {
     mount.point.ends_with(point) || mount.point.ends_with(&format!("/propagated-mount/{name}"))
 }
 
+/// How the path of the CSI driver's own mount ends. Its beginning may differ between the host and the driver's container, and its last
+/// part is a volume's id, which no target path ends with.
+pub fn ending(point: &str) -> &str {
+    point.rmatch_indices('/').nth(1).map_or(point, |(at, _)| &point[at..])
+}
+
 /// How a device is used according to this mount table. A mount anywhere but at the plugin's own mount point counts as a container.
 pub fn used(mountinfo: &str, device: DeviceNumber, point: &str) -> Use {
     let of_device = parse(mountinfo).filter(|mount| mount.device == device);

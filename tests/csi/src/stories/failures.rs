@@ -10,7 +10,8 @@ use serde_json::Value;
 use tonic::Code;
 
 use crate::calls::{
-    ATTACH, DELETE_SNAPSHOT, DETACH, PUBLISH, Pod, STAGE, STATS, UNPUBLISH, Volume, by_id, claim, from_snapshot, write,
+    ATTACH, DELETE_SNAPSHOT, DETACH, PUBLISH, Pod, STAGE, STATS, UNPUBLISH, UNSTAGE, Volume, by_id, claim,
+    from_snapshot, write,
 };
 use crate::site::{Site, TIMEOUT};
 
@@ -148,6 +149,31 @@ pub fn a_volume_returns_to_a_node_that_missed_its_move(site: &Site) -> anyhow::R
     let again = first.start()?;
     again.demand(2).and_then(|()| again.write(3))?;
     again.stop().and_then(|()| site.delete(&volume))
+}
+
+/// Nomad goes on to unpublish the volume all the same.
+pub fn a_refused_unstage_loses_no_write(site: &Site) -> anyhow::Result<()> {
+    let volume = site.create(&claim("cached", "ext4", 64))?;
+    let first = site.pod(0, &volume, "pod").start()?;
+    std::fs::write(first.file(), "not synced")?;
+    first.node.driver.refuses(UNSTAGE, &first.at_staging(), Code::FailedPrecondition, "mounted at")?;
+    site.controller.ask(DETACH, &first.detach())?;
+    let second = site.pod(1, &volume, "pod").start()?;
+    ensure!(std::fs::read_to_string(second.file())? == "not synced");
+    first.leave().and_then(|()| second.stop()).and_then(|()| site.delete(&volume))
+}
+
+/// As under Nomad, where the host sees the driver's mounts at another path than the driver's container.
+pub fn the_state_directory_may_have_a_second_path(site: &Site) -> anyhow::Result<()> {
+    let volume = site.create(&claim("twice", "ext4", 64))?;
+    let node = &site.nodes[1];
+    let (state, second) = (node.own("state"), node.own("second"));
+    node.machine
+        .bash(&format!("mkdir {second}; mount --bind --make-shared {state} {state}; mount --bind {state} {second}"))?;
+    let pod = site.pod(1, &volume, "pod").start()?;
+    ensure!(node.machine.mount_table()?.contains(&format!("{second}/volumes/{}", volume.id)));
+    pod.stop().and_then(|()| site.delete(&volume))?;
+    node.machine.bash(&format!("umount {second} {state}")).map(drop)
 }
 
 pub fn a_node_that_restarts_stages_its_volumes_again(site: &Site) -> anyhow::Result<()> {

@@ -30,6 +30,8 @@ stories! {
     failures::a_driver_that_is_killed_at_any_step_loses_and_leaves_nothing,
     failures::no_write_of_a_cut_off_node_arrives_after_the_move,
     failures::a_volume_returns_to_a_node_that_missed_its_move,
+    failures::a_refused_unstage_loses_no_write,
+    failures::the_state_directory_may_have_a_second_path,
     failures::a_node_that_restarts_stages_its_volumes_again,
     outside::csi_sanity_passes_where_it_is_installed,
 }
