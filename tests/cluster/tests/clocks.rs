@@ -151,8 +151,8 @@ fn a_system_whose_clocks_were_wrong_by_months_shows_no_trace_of_it_once_they_are
             clocks.set(&[&leader], days)?;
             is_noticed(days != 0)?;
         }
-        // The time goes with most of them.
-        for days in [100, -100] {
+        // The time goes with most of them. Further back than a certificate lasts, a renewed one would be expired for the other hosts.
+        for days in [100, -60] {
             clocks.set(&MANAGERS, days)?;
             administrator.wait_for(days.into())?;
             is_noticed(true)?;
