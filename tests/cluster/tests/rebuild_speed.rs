@@ -13,6 +13,8 @@ use cluster::system::{Options, System, with_system};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long each speed is watched.
 const WATCHED: Duration = Duration::from_secs(3);
+/// Short enough to see each update of a counter by itself.
+const POLL: Duration = Duration::from_millis(250);
 const SERVERS: [&str; 3] = ["sds1", "sds2", "sds3"];
 
 fn all_copied(system: &System) -> anyhow::Result<u64> {
@@ -23,12 +25,23 @@ fn set(system: &System, speed: &str) -> anyhow::Result<()> {
     system.scli(&["storage-pool", "set", "data", "--rebuild", speed]).map(drop)
 }
 
-/// Bytes per second that are copied at a speed.
+/// Bytes per second that are copied at a speed: the sum of each server's best second.
+///
+/// A mean over the whole watch would be too low. Servers update their counters only once a second, and a fast rebuild ends early.
 fn rate(system: &System, speed: &str) -> anyhow::Result<f64> {
     set(system, speed)?;
-    let (before, began) = (all_copied(system)?, Instant::now());
-    let_pass(WATCHED);
-    Ok((all_copied(system)? - before) as f64 / began.elapsed().as_secs_f64())
+    let began = Instant::now();
+    let mut counted = copied(system, &SERVERS)?;
+    let mut best = [0; SERVERS.len()];
+    while began.elapsed() < WATCHED {
+        let_pass(POLL);
+        let latest = copied(system, &SERVERS)?;
+        for ((best, before), after) in best.iter_mut().zip(&counted).zip(&latest) {
+            *best = (after - before).max(*best);
+        }
+        counted = latest;
+    }
+    Ok(best.iter().sum::<u64>() as f64)
 }
 
 fn add_device(system: &System, server: &str, name: &str) -> anyhow::Result<()> {
@@ -46,30 +59,34 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
     with_system(&options, |system| {
         // Few groups: most of the time goes to data.
         system.scli(&["storage-pool", "add", "--name", "data", "--placement-groups", "32"])?;
-        SERVERS.iter().zip(["one", "two", "three"]).try_for_each(|(server, name)| add_device(system, server, name))?;
+        add_device(system, "sds1", "one")?;
+        add_device(system, "sds2", "two")?;
         system.scli(&["volume", "add", "--name", "data", "--storage-pool", "data", "--size", "1536MiB"])?;
         system.scli(&["volume", "map", "data", "--sdc", "sdc1"])?;
         let address = system.nbd_at("data", "sdc1")?;
-        Client::connect(&address)?.fill()?;
         system.wait_healthy(TIMEOUT)?;
-        let writer = write_at_random(&address)?;
 
+        // Only sds1 gets the data, so only sds1 copies. Several fast servers would be limited by the one disk that they share here.
+        system.kill("sds2")?;
+        Client::connect(&address)?.fill()?;
+        let writer = write_at_random(&address)?;
         set(system, "paused")?;
         ensure!(system.scli(&["alert", "list"])?.contains("rebuild_paused"), "nobody is reminded of the pause");
-        system.scli(&["device", "remove", "one"])?;
-        ensure!(rate(system, "paused")? == 0.0, "copied during a pause though each group has two copies");
+        system.start("sds2")?;
+        shell::wait_until("the last copies are copied", TIMEOUT, || Ok(all_copied(system)? > 16 << 20))?;
+
         let (gentle, fast) = (rate(system, "gentle")?, rate(system, "fast")?);
         let mib = f64::from(1 << 20);
         println!("gentle {:.0} MiB/s, fast {:.0} MiB/s", gentle / mib, fast / mib);
         ensure!(gentle > 0.0 && fast > 3.0 * gentle, "gentle {:.0}, fast {:.0} MiB/s", gentle / mib, fast / mib);
-        let is_gone = || Ok(!system.scli(&["device", "list", "--output", "json"])?.contains("\"one\""));
-        shell::wait_until("the device is empty", TIMEOUT, is_gone)?;
+        system.wait_healthy(TIMEOUT)?;
+        shell::wait_until("the counters include the whole rebuild", TIMEOUT, || Ok(rate(system, "fast")? == 0.0))?;
 
         set(system, "paused")?;
-        add_device(system, "sds1", "four")?;
-        let before = all_copied(system)?;
-        system.scli(&["device", "remove", "two", "--force"])?;
-        shell::wait_until("the last copies are copied", TIMEOUT, || Ok(all_copied(system)? > before + (64 << 20)))?;
+        add_device(system, "sds3", "three")?;
+        system.scli(&["device", "remove", "one"])?;
+        ensure!(rate(system, "paused")? == 0.0, "copied during a pause though each group has two copies");
+        ensure!(rate(system, "gentle")? > 0.0, "nothing is copied after the pause");
         writer.finish()?.map(drop)
     })
     .unwrap_or_else(|error| panic!("{error:#}"));
