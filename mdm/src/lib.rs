@@ -23,6 +23,7 @@ mod event_loop;
 pub mod events;
 mod gateway;
 mod handshake;
+mod history;
 pub mod join;
 mod ldap;
 mod leader;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use mdm_api::control::PeerRole;
+use mdm_api::ids::MdmId;
 use mdm_client::{Connector, LOCK_TIMEOUT, MdmClient};
 use mdm_node::Node;
 use mdm_raft::{Recovered, Settings, StoreId};
@@ -26,6 +27,7 @@ use crate::event_loop::{EventLoop, INBOX, Input, PEER_INBOX};
 use crate::events;
 use crate::gateway::{self, Gateway};
 use crate::handshake::{Handshake, Port};
+use crate::history::Recorder;
 use crate::ldap;
 use crate::leader;
 use crate::listen::{self, Inside};
@@ -94,10 +96,22 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     };
     let (member, mut event_loop) = start_event_loop(config, directory, member, parts)?;
 
-    if let Some(address) = config.gateway_listen {
+    let recorder = config.gateway_listen.map(|address| {
+        let recorder = Recorder::open(&config.data_directory);
+        // A connection of its own: a leader of 0.1.0 does not know the recorder's request, and closes the connection.
+        tokio::spawn(recorder.clone().run(MdmClient::start(connector.clone(), members.clone(), None), address.port()));
         let client = MdmClient::start(connector, members, None);
-        tokio::spawn(serve_gateway(address, config.clone(), inbox.clone(), client, gateway_places));
-    }
+        tokio::spawn(serve_gateway(
+            id,
+            address,
+            config.clone(),
+            inbox.clone(),
+            client,
+            recorder.clone(),
+            gateway_places,
+        ));
+        recorder
+    });
     let inside = Inside { handshake, inbox, peers: peer_events, member };
     tokio::spawn(listen::accept(control, Port::Control, control_places, inside.clone()));
     tokio::spawn(listen::accept(peer, Port::Peers, peer_places, inside));
@@ -115,7 +129,11 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
         None => {
             tracing::info!("received a signal; stopping");
             stop.send_replace(true);
-            event_loop.await
+            let ended = event_loop.await;
+            if let Some(recorder) = recorder {
+                recorder.save().await;
+            }
+            ended
         }
     };
     ended.map_err(|_| anyhow!("the MDM's main thread ended unexpectedly: this is a bug, see the log"))?
@@ -123,15 +141,17 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
 
 /// Serves the gateway for as long as the process runs.
 async fn serve_gateway(
+    own: MdmId,
     address: SocketAddr,
     config: Config,
     inbox: mpsc::Sender<Input>,
     client: MdmClient,
+    recorder: Arc<Recorder>,
     places: Places,
 ) {
     let acceptor = Arc::new(watch::Sender::new(None));
     let authority = watch::Sender::new(String::new());
-    let gateway = Gateway::new(inbox.clone(), client, authority.subscribe());
+    let gateway = Gateway::new(own, inbox.clone(), client, recorder, authority.subscribe());
     let listener = daemon::listen::when_free(address, "gateway_listen").await;
     let source = certificate_source(&config, address);
     let kept = gateway::keep_certificate(source, inbox, acceptor.clone(), authority);

@@ -15,6 +15,7 @@ use mdm_api::io::{
 };
 use mdm_api::map::{ClusterMap, MapDelta, MapView};
 use mdm_api::ticket::Credential;
+use mdm_api::usage::Latency;
 use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{ClientError, Connector, MdmClient, Members, follow, keep_certificate};
@@ -141,8 +142,10 @@ impl SystemLink {
     /// of figures.
     pub async fn report(&self, metrics: Metrics, unserved: impl Fn() -> Reasons) {
         let (mut before, mut at, mut reasons) = (BTreeMap::new(), Instant::now(), Reasons::new());
+        let mut took = BTreeMap::new();
         loop {
             tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
+            let took_before = std::mem::replace(&mut took, metrics.latencies());
             let (now, span) = (metrics.io(), at.elapsed());
             at = Instant::now();
             let volumes = done_since(&before, &now);
@@ -152,7 +155,8 @@ impl SystemLink {
             let lasting = lasting(&std::mem::replace(&mut reasons, unserved()), &reasons);
             let of_unserved = lasting.chunks(REPORT_UNSERVED_MAX).map(|unserved| (Vec::new(), unserved.to_vec()));
             for (volumes, unserved) in of_io.chain(of_unserved) {
-                let report = Request::Io(IoReport { span_ms, volumes, unserved });
+                let latencies = volumes.iter().map(|io| latency_since(&took_before, &took, io.volume)).collect();
+                let report = Request::Io(IoReport { span_ms, volumes, latencies, unserved });
                 if let Err(error) = self.client.request(report, PRESENT_TIMEOUT).await {
                     tracing::debug!(%error, "cannot send I/O statistics to the leading metadata manager");
                 }
@@ -242,6 +246,13 @@ fn done_since(before: &Counts, now: &Counts) -> Vec<VolumeIo> {
         (io.reads.requests + io.writes.requests > 0).then_some(io)
     };
     now.iter().filter_map(of).collect()
+}
+
+/// How long a volume's requests took meanwhile. One that was mapped anew has begun to count anew.
+fn latency_since(before: &BTreeMap<VolumeId, Latency>, now: &BTreeMap<VolumeId, Latency>, volume: VolumeId) -> Latency {
+    let now = now.get(&volume).copied().unwrap_or_default();
+    let since = now.since(&before.get(&volume).copied().unwrap_or_default());
+    if since.0.iter().any(|count| *count > u32::MAX / 2) { now } else { since }
 }
 
 fn random() -> Result<u64, CommandError> {
@@ -347,6 +358,16 @@ mod tests {
         assert_eq!(link.renew(volume, opener).await.unwrap(), credential);
         assert_eq!(asked.recv().await, Some(Request::Credential { volume, opener }));
         assert!(asked.try_recv().is_err(), "nothing else was asked");
+    }
+
+    #[test]
+    fn the_largest_report_fits_a_message() {
+        let most = IoCount { requests: u64::MAX, bytes: u64::MAX, time_us: u64::MAX };
+        let volumes = vec![VolumeIo { volume: VolumeId(u64::MAX), reads: most, writes: most }; REPORT_VOLUMES_MAX];
+        let latencies = vec![Latency([u32::MAX; _]); REPORT_VOLUMES_MAX];
+        let report = IoReport { span_ms: u64::MAX, volumes, latencies, unserved: Vec::new() };
+        let bytes = rmp_serde::to_vec_named(&Request::Io(report)).unwrap().len();
+        assert!(bytes + 1024 < mdm_api::limits::HANDSHAKE_BYTES_MAX, "{bytes}");
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! Metrics for Prometheus.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use mdm_api::ids::VolumeId;
 use mdm_api::io::IoCount;
+use mdm_api::usage::{BUCKETS, Latency};
 use prometheus::{
     Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
 };
@@ -49,6 +50,7 @@ struct Series {
     bytes: IntCounter,
     latency: Histogram,
     time_us: AtomicU64,
+    buckets: [AtomicU32; BUCKETS],
 }
 
 impl Series {
@@ -69,7 +71,9 @@ impl IoTimer<'_> {
     pub fn done(self) {
         let took = self.start.elapsed();
         self.series.latency.observe(took.as_secs_f64());
-        self.series.time_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.series.time_us.fetch_add(took_us, Ordering::Relaxed);
+        self.series.buckets[Latency::bucket(took_us)].fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -116,6 +120,16 @@ impl Metrics {
         self.counted().iter().map(|(id, of)| (*id, (count(&of.reads), count(&of.writes)))).collect()
     }
 
+    /// How long the reads and writes of each volume took since it was mapped.
+    pub fn latencies(&self) -> BTreeMap<VolumeId, Latency> {
+        let of_one = |series: &OnceLock<Series>| {
+            series.get().map(|series| Latency(series.buckets.each_ref().map(|count| count.load(Ordering::Relaxed))))
+        };
+        let both =
+            |of: &VolumeSeries| of_one(&of.reads).unwrap_or_default().plus(&of_one(&of.writes).unwrap_or_default());
+        self.counted().iter().map(|(id, of)| (*id, both(of))).collect()
+    }
+
     /// All of them, as Prometheus reads them.
     pub fn text(&self) -> anyhow::Result<Vec<u8>> {
         let mut text = Vec::new();
@@ -134,6 +148,7 @@ impl IoMetrics {
                 bytes: metrics.bytes.with_label_values(&labels),
                 latency: metrics.latency.with_label_values(&[operation]),
                 time_us: AtomicU64::new(0),
+                buckets: Default::default(),
             }
         });
         series.requests.inc();

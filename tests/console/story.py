@@ -1,183 +1,212 @@
-"""What an administrator does with the console, from his first login to the last logout."""
+"""What an administrator does with the console, from the first login to the last logout."""
 
-import os
 import re
-import subprocess
 import sys
-import time
 
-from selenium import webdriver
-from selenium.common.exceptions import NoSuchElementException, StaleElementReferenceException
-from selenium.webdriver.chrome.service import Service
-from selenium.webdriver.common.by import By
+from selenium.webdriver import ActionChains
 
-PICTURES, AXE = sys.argv[1:]
-SYSTEM = os.environ["ASHLAR_DEV_DIR"]
-SIZES = {"phone": (500, 850), "tablet": (820, 1100), "desk": (1400, 900)}
+import browser
+import system
+import tasks
 
 
-def address():
-    """Where the first manager serves browsers."""
-    with open(f"{SYSTEM}/mdm1.toml") as file:
-        return "https://" + re.search(r'gateway_listen = "(.*)"', file.read())[1]
-
-
-def start():
-    """A browser. The system's own authority is none that it knows."""
-    options = webdriver.ChromeOptions()
-    options.binary_location = "/usr/bin/chromium"
-    for option in ["headless=new", "no-sandbox", "ignore-certificate-errors", "disable-dev-shm-usage"]:
-        options.add_argument("--" + option)
-    return webdriver.Chrome(service=Service("/usr/bin/chromedriver"), options=options)
-
-
-class Console:
-    def __init__(self, browser, root):
-        self.browser, self.root = browser, root
-
-    def open(self, path=""):
-        self.browser.get(f"{self.root}/console{path}")
-
-    def text(self, what="main"):
-        return self.browser.find_element(By.CSS_SELECTOR, what).text
-
-    def follow(self, button):
-        """Clicks on what leads to another page, and is there afterwards."""
-        self.browser.execute_script("window.isLeft = true")
-        button.click()
-        is_there = "return !window.isLeft && document.readyState == 'complete'"
-        self.wait("the next page", lambda: self.browser.execute_script(is_there))
-
-    def click(self, name):
-        said = f"//main//*[self::a or self::button][normalize-space()='{name}']"
-        self.follow(self.browser.find_element(By.XPATH, said))
-
-    def fill(self, **fields):
-        """Fills a form in and sends it."""
-        for name, value in fields.items():
-            self.browser.find_element(By.CSS_SELECTOR, f"main [name={name.replace('_', '-')}]").send_keys(value)
-        self.follow(self.browser.find_element(By.CSS_SELECTOR, "main form:not([role]) button"))
-
-    def wait(self, what, holds, seconds=60):
-        """Nothing is loaded anew: the page renews itself."""
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            try:
-                if holds():
-                    return
-            except (NoSuchElementException, StaleElementReferenceException):
-                pass
-            time.sleep(0.2)
-        raise AssertionError(f"after {seconds} s still not so: {what}\n{self.text()}")
-
-    def login(self, user, password):
-        self.open("/login")
-        self.fill(user=user, password=password)
-
-    def logout(self):
-        self.follow(self.browser.find_element(By.CSS_SELECTOR, "header button"))
-
-    def check(self, name):
-        """Nothing is cut off or hinders people, at any size; a picture of each is kept."""
-        for size, (width, height) in SIZES.items():
-            self.browser.set_window_size(width, height)
-            self.browser.save_screenshot(f"{PICTURES}/{name}-{size}.png")
-            wide = self.browser.execute_script("return document.documentElement.scrollWidth - innerWidth")
-            assert wide <= 0, f"{name}, {size}: {wide} pixels are beyond the edge"
-        with open(AXE) as file:
-            self.browser.execute_script(file.read())
-        found = self.browser.execute_async_script("axe.run().then(arguments[0])")["violations"]
-        places = [(one["id"], one["help"], [node["html"] for node in one["nodes"]]) for one in found]
-        assert not places, f"{name}: {places}"
-
-
-def story(console):
-    with open(f"{SYSTEM}/admin-password") as file:
-        password = file.read().strip()
+def a_login_is_needed(console):
     console.open()
-    assert "Password" in console.text(), "who has not logged in sees nothing"
+    assert "Password" in console.text(), "nothing is shown before a login"
     console.check("login")
     console.login("admin", "guessed")
     assert "Wrong user name or password" in console.text()
-    console.login("admin", password)
-    console.wait("the system is healthy", lambda: console.text(".answers .good") and "Yes" in console.text(".answers .good"))
-
+    console.login("admin", system.password())
+    console.wait("the system is healthy", lambda: console.text("h1").endswith("is safe"))
     console.browser.get(console.root)
-    assert "Overview" in console.text("h1"), "the bare address is the console's"
-
+    assert console.browser.title.startswith("Overview"), "the bare address is the console's"
     console.browser.get(f"data:text/html,<a href='{console.root}/console/list/volume'>in a mail</a>")
-    console.follow(console.browser.find_element(By.TAG_NAME, "a"))
-    assert "Create a volume" in console.text(), "a link from elsewhere shows its page"
-    console.click("Create a volume")
+    console.follow(console.find("a"))
+    assert "Create volume" in console.text(), "a link from elsewhere shows its page"
+
+
+def a_volume_is_created_mapped_and_snapshotted(console):
+    console.press("Create volume")
+    assert re.search(r"pool1\s+[\d.]+ GiB free", console.text(".choices")), "pools are offered with their free space"
     console.fill(name="first", size="nothing")
-    assert "is not a size" in console.text(), console.text()
-    console.browser.find_element(By.NAME, "size").clear()
-    console.fill(size="64MiB")
-    console.click("first")
-    console.click("Map")
-    console.fill(sdc="sdc1")
-    console.click("first")
-    assert "sdc1" in console.text("dl")
-    console.click("Label")
-    console.fill(key="note", value="<b id=typed>bold</b>")
-    console.open("/list/volume")
-    console.click("first")
-    assert "note=<b id=typed>bold</b>" in console.text("dl")
-    assert not console.browser.find_elements(By.ID, "typed"), "what users typed is text"
-    console.check("volume")
-    console.click("Snapshot")
+    assert "is not a size" in console.text(".wrong .error"), "the error is beside its field"
     console.check("form")
+    console.fill(size="64", size_unit="MiB")
+    console.press("Map to client")
+    console.fill(sdc="sdc1")
+    assert "sdc1" in console.text("[aria-label=Clients]")
+    console.press("Label")
+    console.fill(key="note", value="<b id=typed>bold</b>")
+    console.find("details.panel summary").click()
+    assert "note=<b id=typed>bold</b>" in console.text("dl.fields")
+    assert not console.all("#typed"), "what users typed is text"
+    console.press("Take snapshot")
     console.fill(name="before")
-    assert "before" in console.text("table")
+    assert "before" in console.text("table.tree")
+    console.press("Unmap")
+    assert "sdc1 loses first at once" in console.text(".effects"), "a dangerous action says what it will do"
 
+
+def any_object_is_found_by_its_name(console):
+    console.open("/settings")
+    console.check("settings")
+    console.find("header [type=search]").send_keys("DEVICE2\n")
+    console.wait("the results are shown", lambda: "sds1-device2" in console.text())
+    console.press("sds3-device2")
+    console.press("sds3", within=".crumbs")
+    assert console.text("h1") == "sds3"
+
+
+def a_dead_server_is_shown_first(console):
     console.open("/map")
-    subprocess.run(["dev", "kill", "sds1"], check=True, stdout=subprocess.DEVNULL)
-    console.wait("the dead server is seen", lambda: "sds1 disconnected" in console.text("li.bad"))
-    console.check("map")
+    system.run("dev", "kill", "sds2")
+    console.wait("the dead server is seen", lambda: console.text(".cards section").split()[:2] == ["sds2", "Disconnected"])
+    console.check("storage")
     console.open()
-    console.wait("the data is less safe", lambda: "with warnings" in console.text(".answers .weak"))
-    console.check("overview")
-    subprocess.run(["dev", "start", "sds1"], check=True, stdout=subprocess.DEVNULL)
-    console.wait("all copies are there again", lambda: console.text(".answers section.good .answer") == "Yes")
+    console.wait("the data is less safe", lambda: console.text("h1").endswith("is at risk") and "sds2" in console.text(".problems"))
+    console.check("at-risk")
+    system.run("dev", "start", "sds2")
+    console.wait("all copies are there again", lambda: console.text("h1").endswith("is safe"))
 
-    disk = f"{SYSTEM}/sds2/another"
-    with open(disk, "wb") as file:
-        file.truncate(4 << 30)
-    console.open("/do/device/add")
-    console.fill(name="another", sds="sds2", path=disk)
-    console.click("sds2-device1")
-    console.click("Remove")
+
+def a_disk_is_added_and_another_removed(console):
+    console.open("/storage")
+    console.press("Add disk")
+    console.fill(name="another", sds="sds2", path=system.new_disk("sds2", "another", 4096))
+    console.press("Disks", within="nav.pages")
+    console.press("sds2-device1")
+    console.press("Remove")
     console.fill()
-    names = lambda: [link.text for link in console.browser.find_elements(By.CSS_SELECTOR, "td a")]
+    names = lambda: [link.text for link in console.all("tbody th a")]
     console.wait("the old disk is gone", lambda: "another" in names() and "sds2-device1" not in names())
 
+
+def daily_tasks_need_only_a_mouse_or_only_a_keyboard(console):
+    tasks.do_all(console, browser.Mouse(console.browser), console.check)
+    tasks.do_all(console, browser.Keyboard(console.browser), lambda _: None)
+
+
+def a_list_is_filtered_and_refreshed_while_somebody_types(console):
+    console.open("/list/volume")
+    console.check("list")
+    names = lambda: [link.text for link in console.all("tbody th a")]
+    console.enter(find="-d")
+    console.wait("the list is filtered", lambda: names() == ["keyboard-db", "mouse-db"])
+    system.scli("volume add --name late-db --size 8MiB --storage-pool pool1")
+    console.wait("the new volume is listed", lambda: "late-db" in names())
+    ActionChains(console.browser).send_keys("b").perform()
+    assert console.field("find").get_attribute("value") == "-db", "the field keeps its text and the focus"
+    for name in ["late-db", "mouse-db"]:
+        console.find(f"[aria-label='Select {name}']").click()
+    console.press("Take snapshot")
+    console.fill()
+    assert sorted(one["taken_of"] for one in system.scli("snapshot list"))[2:] == ["late-db", "mouse-db", "mouse-db"]
+
+    console.open("/list/volume")
+    console.find("details.menu summary").click()
+    console.find("[name=column][value=id]").click()
+    console.press("Show these")
+    console.open("/list/volume")
+    console.press("Size")
+    assert "ID" in console.text("thead").split() and names()[0] == "demo", "columns are remembered, and rows are sorted"
+
+
+def a_refresh_fetches_only_what_changed(console):
+    console.open("/list/volume")
+    sizes = "return ['navigation', 'resource'].map(kind => performance.getEntriesByType(kind).filter(one => one.name.includes('/list/'))[0]?.decodedBodySize)"
+    console.wait("a refresh", lambda: console.browser.execute_script(sizes)[1])
+    whole, refresh = console.browser.execute_script(sizes)
+    assert refresh < whole, f"{refresh} of {whole} bytes"
+
+
+def a_change_by_somebody_else_is_not_overwritten(console):
+    console.press("late-db")
+    console.press("Grow")
+    system.scli("volume resize late-db --size 16MiB")
+    console.fill(size="32")
+    assert "Somebody else has changed it" in console.text() and system.row("volume", "late-db")["size_bytes"] == 16 << 20
+    console.fill()
+    assert system.row("volume", "late-db")["size_bytes"] == 32 << 20
+
+
+def a_form_survives_the_end_of_its_session(console):
+    console.press("Grow")
+    console.browser.delete_cookie("ashlar-session")
+    console.fill(size="2", size_unit="GiB")
+    assert "Your session has expired" in console.text()
+    console.fill(user="admin", password=system.password())
+    console.fill()
+    assert system.row("volume", "late-db")["size_bytes"] == 2 << 30
+
+
+def another_manager_continues_with_the_history(console):
+    leader = next(manager["name"] for manager in system.scli("mdm list") if manager["leader"])
+    console.root = system.address(leader)
+    console.login("admin", system.password())
+    console.open("/list/volume")
+    console.press("mouse-db")
+    page = console.browser.current_url.removeprefix(console.root)
+    system.run("dev", "kill", leader)
+    console.wait("the page says where to continue", lambda: "Continue at" in console.text(".stale"))
+    link = console.find(".stale a")
+    console.root = link.get_attribute("data-origin")
+    console.follow(link)
+    if console.all("[name=password]"):
+        console.fill(user="admin", password=system.password())
+    has_reads = lambda: any(re.search(r"reads [1-9]", moment.get_attribute("textContent")) for moment in console.all(".moment"))
+    console.wait("the same page, with the load from before", lambda: console.browser.current_url == console.root + page and has_reads())
+
+
+def only_what_a_role_may_do_is_offered(console):
     console.open("/do/user/add")
     console.fill(name="watcher", role="monitor", password="looks and no more")
     console.logout()
     console.login("watcher", "looks and no more")
     console.open("/list/volume")
-    assert "first" in console.text() and "Create a volume" not in console.text(), "only what a role may do is offered"
+    assert "first" in console.text() and "Create volume" not in console.text()
     console.open("/do/volume/add")
-    console.fill(name="second", size="64MiB")
-    assert "Monitor" in console.text(), console.text()
+    console.fill(name="second")
+    assert "Monitor" in console.text(".notice[role=alert]:not(.stale *)"), console.text()
     console.logout()
     console.open("/list/volume")
     assert "Password" in console.text()
 
 
-def main():
-    browser = start()
-    console = Console(browser, address())
+STORY = [
+    a_login_is_needed,
+    a_volume_is_created_mapped_and_snapshotted,
+    any_object_is_found_by_its_name,
+    a_dead_server_is_shown_first,
+    a_disk_is_added_and_another_removed,
+    daily_tasks_need_only_a_mouse_or_only_a_keyboard,
+    a_list_is_filtered_and_refreshed_while_somebody_types,
+    a_refresh_fetches_only_what_changed,
+    a_change_by_somebody_else_is_not_overwritten,
+    a_form_survives_the_end_of_its_session,
+    another_manager_continues_with_the_history,
+    only_what_a_role_may_do_is_offered,
+]
+
+
+def main(pictures, axe):
+    console = browser.Console(browser.start(), pictures, axe)
     try:
-        story(console)
-        said = [entry["message"] for entry in browser.get_log("browser") if "status of 4" not in entry["message"]]
+        for step in STORY:
+            step(console)
+            print(f"console: {step.__name__.replace('_', ' ')}", flush=True)
+        # Refused forms and the killed manager are part of the story.
+        is_expected = lambda message: re.search("status of (4..|503)|ERR_CONNECTION_(REFUSED|RESET|CLOSED)", message)
+        said = [entry["message"] for entry in console.browser.get_log("browser") if not is_expected(entry["message"])]
         assert not said, f"the browser complains: {said}"
     except BaseException:
-        browser.save_screenshot(f"{PICTURES}/failed.png")
+        console.browser.save_screenshot(f"{pictures}/failed.png")
         raise
     finally:
-        browser.quit()
-    print(f"console: all of it worked; pictures are in {PICTURES}")
+        console.browser.quit()
+        print(*console.flaws, sep="\n")
+    assert not console.flaws, "the pages have the flaws above"
+    print(f"console: all of it worked; pictures are in {pictures}")
 
 
-main()
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -648,6 +648,9 @@ pub struct StoragePoolView {
     /// Whether all copies fit on the rest after a failure; not said by managers of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healing: Option<Healing>,
+    /// The most data whose copies would all fit after the largest server or fault set has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healable_bytes: Option<u64>,
     /// What came of the last comparison of its copies, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,

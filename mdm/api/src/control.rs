@@ -31,6 +31,7 @@ use crate::model::UserRole;
 use crate::msgpack;
 use crate::recollection::Recollection;
 use crate::ticket::Credential;
+use crate::usage::{Latency, Usage};
 
 /// The newest version of this conversation.
 pub const CONTROL_VERSION: u16 = 7;
@@ -199,6 +200,10 @@ pub enum Request {
     },
     /// A data client tells the leader what it has read and written of late. Answered with `Noted`.
     Io(IoReport),
+    /// A metadata manager asks for the totals of I/O, for the history in its console.
+    Usage {
+        console_port: u16,
+    },
     /// An MDM forwards a request that its gateway received, with the user's session `token` and source `address`. It is handled as if the
     /// user had sent it directly.
     OnBehalf {
@@ -219,7 +224,7 @@ impl Request {
             Self::Query(Query::Events(_)) | Self::Admin { command: AdminCommand::SetMappingAccess { .. }, .. } => 4,
             Self::Admin { command: AdminCommand::AddSnapshots { .. } | AdminCommand::RestoreVolume { .. }, .. } => 5,
             Self::Daemon { command: DaemonCommand::MoveVolumes { .. }, .. } => 6,
-            Self::BeginTask | Self::Query(Query::May(_) | Query::Places(_)) => 7,
+            Self::BeginTask | Self::Usage { .. } | Self::Query(Query::May(_) | Query::Places(_)) => 7,
             Self::Admin {
                 command:
                     AdminCommand::SetAccessLimit { .. }
@@ -271,6 +276,8 @@ pub enum Response {
     CertificateHeld {
         renew: bool,
     },
+    /// To `Usage`.
+    Usage(Usage),
 }
 
 /// What a daemon gets when it joins, and when its certificate is renewed.
@@ -364,6 +371,9 @@ pub struct DeviceReport {
     /// What it has read and written since it was opened.
     #[serde(default, skip_serializing_if = "DeviceIo::is_none")]
     pub io: DeviceIo,
+    /// How long the reads and writes of clients took that it has led.
+    #[serde(default, skip_serializing_if = "Latency::is_none")]
+    pub latency: Latency,
     /// What layers take on it, some at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layers: Option<LayerUse>,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, SdcId, VolumeId};
+use crate::usage::Latency;
 
 /// Clients report this often, in milliseconds.
 pub const REPORT_MS: u64 = 5000;
@@ -77,6 +78,9 @@ pub struct IoReport {
     pub span_ms: u64,
     /// Its volumes.
     pub volumes: Vec<VolumeIo>,
+    /// How long their requests took, in the same order. Clients of earlier releases do not say it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub latencies: Vec<Latency>,
     /// Mapped volumes that cannot be used on the client's host as they should be.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unserved: Vec<Unserved>,

@@ -39,4 +39,5 @@ pub mod rights;
 pub mod text;
 pub mod ticket;
 pub mod timing;
+pub mod usage;
 pub mod verbs;

@@ -1,33 +1,58 @@
-//! The layout that all pages share.
+//! The layout that all pages share: head, navigation, breadcrumbs and foot.
+
+use std::sync::LazyLock;
 
 use maud::{DOCTYPE, Markup, html};
+use mdm_api::verbs;
+use mdm_view::rows::moment;
+use mdm_view::status::{Safety, status};
 
-use crate::Seen;
 use crate::page::Page;
+use crate::seen::{Seen, digest};
+use crate::widgets::{Tone, code, notice};
+use crate::{SCRIPT, STYLE, links, words};
 
-/// What the head of every page leads to: kinds of objects, and what people call them.
-const NOUNS: [(&str, &str); 13] = [
-    ("volume", "Volumes"),
-    ("snapshot", "Snapshots"),
-    ("sdc", "Clients"),
-    ("sds", "Servers"),
-    ("device", "Disks"),
-    ("storage-pool", "Pools"),
-    ("protection-domain", "Domains"),
-    ("fault-set", "Fault sets"),
-    ("mdm", "Managers"),
-    ("event", "Events"),
-    ("audit", "Audit"),
-    ("user", "Accounts"),
-    ("join-token", "Join tokens"),
+/// The groups of the navigation: title, path, and the kinds of objects below it.
+const GROUPS: [(&str, &str, &[&str]); 5] = [
+    ("Overview", "", &[]),
+    ("Volumes", "/list/volume", &["snapshot", "sdc"]),
+    ("Storage", "/storage", &["storage-pool", "sds", "device", "mdm"]),
+    ("Activity", "/activity", &["event", "audit"]),
+    ("Settings", "/settings", &["user", "join-token"]),
 ];
 
-/// What people call a kind of objects.
-pub fn title(noun: &str) -> &str {
-    NOUNS.iter().find(|(name, _)| *name == noun).map_or("System", |(_, title)| title)
+/// Changes with the style or the script, which browsers keep for ever.
+static EDITION: LazyLock<String> = LazyLock::new(|| digest(&format!("{STYLE}{SCRIPT}")));
+
+/// What a page has of its own.
+#[derive(Default)]
+pub struct Content {
+    pub title: String,
+    /// Pages above it, below its group and its list: title and address.
+    pub crumbs: Vec<(String, String)>,
+    /// Beside the title: tags.
+    pub state: Markup,
+    /// At the other end of that row: buttons.
+    pub tools: Markup,
+    /// Instead of all that.
+    pub head: Option<Markup>,
+    /// Each is renewed by itself.
+    pub parts: Vec<Markup>,
+    /// It is not renewed.
+    pub is_fixed: bool,
 }
 
-pub fn document(title: &str, body: &Markup) -> String {
+impl Content {
+    pub fn new(title: &str, parts: Vec<Markup>) -> Self {
+        Self { title: title.to_owned(), parts, ..Self::default() }
+    }
+
+    pub fn fixed(title: &str, body: Markup) -> Self {
+        Self { is_fixed: true, ..Self::new(title, vec![body]) }
+    }
+}
+
+pub fn document(title: &str, class: &str, body: &Markup) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -36,59 +61,170 @@ pub fn document(title: &str, body: &Markup) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
                 link rel="icon" href="data:,";
-                link rel="stylesheet" href="/console/style.css";
-                script src="/console/live.js" defer {}
+                link rel="stylesheet" href={ "/console/style.css?" (*EDITION) };
+                script src={ "/console/live.js?" (*EDITION) } defer {}
             }
-            body { (body) }
+            body class=(class) { (body) }
         }
     };
     page.into_string()
 }
 
-/// A page of somebody who has logged in.
-pub fn page(seen: &Seen<'_>, page: &Page, content: &Markup) -> String {
-    let name = &seen.view.system.name;
+pub fn mark() -> Markup {
+    let blocks = "M1 3h13v5H1zM16 3h7v5h-7zM1 10h7v5H1zM10 10h13v5H10zM1 17h13v5H1zM16 17h7v5h-7z";
+    html! { svg.mark viewBox="0 0 24 24" aria-hidden="true" { path d=(blocks) {} } }
+}
+
+/// How the data is, in the console's words.
+pub fn safety(safety: Safety) -> (Tone, &'static str) {
+    match safety {
+        Safety::Safe => (Tone::Good, "Safe"),
+        Safety::AtRisk => (Tone::Weak, "At risk"),
+        Safety::Unavailable => (Tone::Bad, "Partly unavailable"),
+    }
+}
+
+/// The place of a page's group in [`GROUPS`].
+fn group(page: &Page) -> Option<usize> {
+    Some(match (page, page.noun()) {
+        (Page::Overview { .. }, _) => 0,
+        (Page::Search { .. }, _) => return None,
+        (_, Some("volume")) => 1,
+        (Page::Storage, _) | (_, Some("can")) => 2,
+        (Page::Activity, _) | (_, Some("alert")) => 3,
+        (_, noun) => GROUPS.iter().position(|(.., nouns)| noun.is_some_and(|noun| nouns.contains(&noun))).unwrap_or(4),
+    })
+}
+
+fn top(seen: &Seen<'_>) -> Markup {
+    let (tone, word) = safety(status(seen.view, &[]).safety);
+    html! {
+        header.top {
+            a.system href="/console" { (mark()) span { (seen.view.system.name) } }
+            a.tag.(tone.class()) href="/console" { (word) }
+            form.find role="search" action="/console/search" aria-label="All objects" {
+                input type="search" name="name" aria-label="Find a volume, client, server, disk or pool" placeholder="Find anything by name";
+            }
+            span.me.quiet { (format!("{:?}", seen.role)) }
+            form method="post" action="/console/logout" { button.bare { "Log out" } }
+        }
+    }
+}
+
+fn navigation(seen: &Seen<'_>, page: &Page) -> Markup {
+    let (open, alerts) = (group(page), &seen.view.alerts);
     let here = |is_here: bool| is_here.then_some("page");
-    let is_form = matches!(page, Page::Form { .. });
-    let body = html! {
-        header {
-            a.skip href="#content" { "Skip to content" }
-            p.system { b { (name) } " " span.role { (format!("{:?}", seen.role)) } }
-            form method="post" action="/console/logout" { button.plain { "Log out" } }
-            nav aria-label="Pages" {
-                a href="/console" aria-current=[here(matches!(page, Page::Overview))] { "Overview" }
-                a href="/console/map" aria-current=[here(matches!(page, Page::Map))] { "Map" }
-                @for (noun, title) in NOUNS {
-                    a href={ "/console/list/" (noun) } aria-current=[here(page.noun() == Some(noun))] { (title) }
+    html! {
+        nav.pages aria-label="Pages" { ul {
+            @for (place, (title, path, nouns)) in GROUPS.into_iter().enumerate() {
+                @let is_below = page.noun().is_some_and(|noun| nouns.contains(&noun));
+                li.open[open == Some(place)] {
+                    a href={ "/console" (path) } aria-current=[here(open == Some(place) && !is_below)] {
+                        (title)
+                        @if let Some(worst) = alerts.first().filter(|_| title == "Activity") {
+                            " " span.tag.(Tone::of(worst.severity).class()) { (alerts.len()) span.unseen { " alerts" } }
+                        }
+                    }
+                    @let allowed: Vec<_> = nouns.iter().filter(|noun| seen.may(noun, "list").is_some()).collect();
+                    @if !allowed.is_empty() { ul {
+                        @for noun in allowed {
+                            li { a href=(links::list(noun)) aria-current=[here(page.noun() == Some(noun))] { (words::several(noun)) } }
+                        }
+                    } }
                 }
             }
-            p.stale role="status" { "No metadata manager responds. This page is out of date." }
+        } }
+    }
+}
+
+fn head(page: &Page, content: &Content) -> Markup {
+    let mut crumbs: Vec<(String, String)> = Vec::new();
+    if let Some(noun) = page.noun() {
+        crumbs.extend(group(page).map(|place| (GROUPS[place].0.to_owned(), format!("/console{}", GROUPS[place].1))));
+        if !matches!(noun, "system" | "can") {
+            crumbs.push((words::several(noun).to_owned(), links::list(noun)));
         }
-        main #content data-live[!is_form] { (content) }
+        crumbs.dedup();
+        if matches!(page, Page::List(_)) {
+            crumbs.pop();
+        }
+    }
+    crumbs.extend(content.crumbs.iter().cloned());
+    html! {
+        div.head {
+            @if !crumbs.is_empty() {
+                nav aria-label="Breadcrumb" { ol.crumbs {
+                    @for (title, address) in &crumbs { li { a href=(address) { (title) } } }
+                    li aria-current="page" { (content.title) }
+                } }
+            }
+            div.row.apart { div.row { h1 { (content.title) } (content.state) } div.row { (content.tools) } }
+        }
+    }
+}
+
+/// Hidden until the script finds that this manager is gone.
+fn elsewhere(seen: &Seen<'_>) -> Markup {
+    let others = seen.view.cluster.members.iter().filter(|member| member.mdm.id != seen.own).filter_map(|member| {
+        let host = member.mdm.address.rsplit_once(':')?.0;
+        Some((&member.mdm.name, format!("https://{host}:{}", seen.consoles.get(&member.mdm.id)?)))
+    });
+    let text = html! {
+        b { "This page is out of date: " span.why { "its manager does not respond." } }
+        @for (place, (name, origin)) in others.enumerate() {
+            (if place == 0 { " Continue at " } else { " or " })
+            a href={ (origin) "/console" } data-origin=(origin) { (name) " (" (origin) ")" }
+        }
     };
-    document(name, &body)
+    html! { div.stale { (notice(Tone::Bad, &text)) } }
+}
+
+/// A page of somebody who has logged in.
+pub fn page(seen: &Seen<'_>, page: &Page, content: Content) -> String {
+    let done =
+        seen.query.text("done").and_then(|done| done.split_once('.')).and_then(|(noun, verb)| verbs::find(noun, verb));
+    let own = links::named(seen.view, "mdm", &seen.own.to_string());
+    let foot = html! { footer { "Updated at " (moment(seen.now_s)[11..]) ". Served by manager " (own) "." } };
+    let body = html! {
+        a.skip href="#content" { "Skip to content" }
+        (seen.part(&top(seen)))
+        (seen.part(&navigation(seen, page)))
+        main #content data-live[!content.is_fixed] tabindex="-1" {
+            (seen.part(&elsewhere(seen)))
+            (seen.part(&content.head.clone().unwrap_or_else(|| head(page, &content))))
+            (seen.part(&html! { @if let Some(verb) = done { (notice(Tone::Good, &code(&words::done(verb)))) } }))
+            @for part in &content.parts { (seen.part(part)) }
+            (seen.part(&foot))
+        }
+        svg.unseen width="0" height="0" aria-hidden="true" {
+            pattern #hatch width="5" height="5" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" {
+                path d="M0 0v5" stroke-width="3" {}
+            }
+        }
+    };
+    document(&format!("{} - {}", content.title, seen.view.system.name), "", &body)
 }
 
 /// What keeps the system from being shown or changed. The page is asked for again until it is there.
 pub fn waiting(why: &str) -> String {
     let body = html! {
-        main.narrow #content data-live {
+        main #content data-live {
             h1 { "The system cannot be shown or changed" }
-            p.bad role="alert" { (why) }
+            (notice(Tone::Bad, &code(why)))
             p { "This page refreshes automatically." }
         }
     };
-    document("Ashlar: too few managers", &body)
+    document("Ashlar: too few managers", "alone", &body)
 }
 
 /// Something that is to be said, and nothing else.
 pub fn message(title: &str, text: &str) -> String {
     let body = html! {
-        main.narrow #content {
+        main #content {
             h1 { (title) }
-            pre { (text) }
+            p { (code(text)) }
             p { a href="/console" { "Back to overview" } }
         }
     };
-    document(title, &body)
+    document(title, "alone", &body)
 }

@@ -2,58 +2,74 @@
 //!
 //! ```text
 //! path, query ──▶ Page ──▶ what the daemon asks the leader for ──▶ Seen ──▶ HTML
-//! form ─────────▶ Values ──▶ a verb of `scli` ──▶ AdminCommand
+//! form ─────────▶ Typed ──▶ a verb of `scli` ──▶ AdminCommand
 //! ```
 //!
-//! Tables are those of `scli` (`mdm-view`), forms are made from the table of verbs, so both have whatever it has. Sockets, sessions
-//! and the way to the leader are in the daemon `mdm`. A page asks for nothing but [`STYLE`] and [`SCRIPT`], and works without the
+//! Lists have the fields of `scli` (`mdm-view`), and forms are made from the table of verbs, so both have whatever `scli` has. Sockets,
+//! sessions and the way to the leader are in the daemon `mdm`. A page loads nothing but [`STYLE`] and [`SCRIPT`], and works without the
 //! latter; `maud` writes out whatever users have typed as text.
 
+mod activity;
 mod chart;
 mod form;
 mod frame;
+mod hardware;
+pub mod history;
+mod links;
+mod list;
 mod login;
-mod map;
+mod object;
 mod overview;
 mod page;
-mod table;
+mod search;
+mod seen;
+mod settings;
+mod storage;
+mod volume;
+mod widgets;
+mod words;
 
-use mdm_api::command::SystemView;
-use mdm_api::model::UserRole;
-use mdm_view::rows::Row;
+use maud::html;
+use mdm_api::advice::Advice;
+use mdm_api::verbs::Verb;
 
-pub use form::{Typed, typed};
+pub use form::{Typed, Why, typed};
 pub use frame::{message, waiting};
 pub use login::{Wanted, login};
 pub use page::Page;
+pub use seen::{Answers, Seen};
 
 /// How pages look.
 pub const STYLE: &str = include_str!("style.css");
-/// Renews what is shown.
+/// Renews what is shown, and reads charts by keyboard.
 pub const SCRIPT: &str = include_str!("live.js");
-
-/// The data from which a page is rendered for one user.
-pub struct Seen<'a> {
-    pub view: &'a SystemView,
-    /// The user's role.
-    pub role: UserRole,
-    /// The objects of the page's noun.
-    pub rows: &'a [Row],
-}
 
 pub fn show(page: &Page, seen: &Seen<'_>) -> String {
     let content = match page {
-        Page::Overview => overview::content(seen),
-        Page::Map => map::content(seen),
-        Page::List { noun, find, number } => table::list(seen, noun, find, *number),
-        Page::Object { noun, id } => table::object(seen, noun, id),
+        Page::Overview { range } => overview::content(seen, *range),
+        Page::Storage => storage::content(seen),
+        Page::Activity => activity::content(seen),
+        Page::Settings => settings::content(seen),
+        Page::Search { text } => search::content(seen, text),
+        Page::List(listing) => list::content(seen, listing),
+        Page::Object { noun, id, range } => object::content(seen, noun, id, *range),
         Page::Form { verb, given } => form::content(seen, verb, given, None),
     };
-    frame::page(seen, page, &content)
+    frame::page(seen, page, content)
 }
 
 /// A form that was refused, with what was typed, and why.
-pub fn refused(verb: &'static mdm_api::verbs::Verb, typed: &Typed, why: &str, seen: &Seen<'_>) -> String {
-    let page = Page::Form { verb, given: typed.0.clone() };
-    frame::page(seen, &page, &form::content(seen, verb, &typed.0, Some(why)))
+pub fn refused(verb: &'static Verb, typed: &Typed, why: &Why, seen: &Seen<'_>) -> String {
+    frame::page(seen, &Page::Form { verb, given: typed.clone() }, form::content(seen, verb, typed, Some(why)))
+}
+
+/// A join token that was just created.
+pub fn token(seen: &Seen<'_>, token: &str) -> String {
+    let body = html! { section.panel { p { "Copy it now: it is not shown again." } p { code { (token) } } } };
+    frame::page(seen, &Page::Settings, frame::Content::fixed("Join token", body))
+}
+
+/// The answer to a question such as "Can I stop this server?".
+pub fn advice(seen: &Seen<'_>, advice: &Advice) -> String {
+    frame::page(seen, &Page::Storage, frame::Content::fixed("Result of the check", widgets::advice(seen, advice)))
 }

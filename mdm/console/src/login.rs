@@ -4,8 +4,9 @@ use maud::{Markup, html};
 use mdm_api::verbs::Verb;
 
 use crate::form::Typed;
-use crate::frame::document;
+use crate::frame::{document, mark};
 use crate::page::Page;
+use crate::widgets::{Tone, notice};
 
 /// Before the names of a form's fields, which may be called as those of the login.
 const TYPED: &str = "typed-";
@@ -22,7 +23,9 @@ pub struct Wanted {
 impl Wanted {
     /// A form that was sent. Passwords are no arguments of its verb, and are not kept.
     pub fn form(verb: &Verb, typed: &Typed) -> Self {
-        let is_argument = |name: &str| verb.arguments.iter().any(|argument| argument.name == name);
+        let is_argument = |name: &str| {
+            name == "seen" || verb.arguments.iter().any(|argument| argument.name == name.trim_end_matches("-unit"))
+        };
         let kept = typed.0.iter().filter(|(name, _)| is_argument(name)).cloned().collect();
         Self { to: format!("/do/{}/{}", verb.noun, verb.verb), typed: Some(Typed(kept)) }
     }
@@ -76,21 +79,24 @@ impl Wanted {
 /// The login page. `why`: what was wrong with the last attempt.
 pub fn login(why: Option<&str>, wanted: &Wanted) -> String {
     let body = html! {
-        main.narrow #content {
-            h1 { "Ashlar" }
-            @if let Some(why) = why { p.bad role="alert" { (why) } }
+        main #content {
+            div.row { (mark()) h1 { "Ashlar" } }
+            @if let Some(why) = why { (notice(Tone::Bad, &html! { (why) })) }
             @if wanted.typed.is_some() {
                 p role="status" { "Your session has expired. Log in to continue: the form keeps what you typed, except passwords." }
             }
-            form method="post" action="/console/login" {
+            form.form.panel method="post" action="/console/login" {
                 (wanted.fields())
-                label { "Account" input name="user" autocomplete="username" required autofocus; }
-                label { "Password" input name="password" type="password" autocomplete="current-password" required; }
-                button { "Log in" }
+                div.field { label for="user" { "Account" } input #user name="user" autocomplete="username" required autofocus; }
+                div.field {
+                    label for="password" { "Password" }
+                    input #password name="password" type="password" autocomplete="current-password" required;
+                }
+                button.main { "Log in" }
             }
         }
     };
-    document("Ashlar: log in", &body)
+    document("Ashlar: log in", "alone", &body)
 }
 
 #[cfg(test)]

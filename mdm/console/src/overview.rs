@@ -1,197 +1,161 @@
-//! The first page: is the data safe, is there enough space, is it fast?
+//! The first page: is the data safe, is there enough space, is it fast, and who causes the load?
+
+use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use mdm_api::command::{Alert, Severity, StoragePoolView, SystemView};
-use mdm_api::io::{IoCount, IoRate, MinuteIo, RATE_S};
+use mdm_api::command::{StoragePoolView, SystemView};
+use mdm_api::io::{IoRate, RATE_S, RecentIo};
+use mdm_api::model::DeviceState;
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_view::cells::cell;
-use mdm_view::rows::{date, size, span, waits_for};
+use mdm_view::rows::{size, span, waits_for};
+use mdm_view::status::{Safety, status};
 
-use crate::Seen;
-use crate::chart::chart;
-use crate::table::buttons;
+use crate::chart::performance;
+use crate::frame::{Content, safety};
+use crate::history::Range;
+use crate::links::{self, linked};
+use crate::seen::Seen;
+use crate::widgets::{FILLING, Tone, bar, fact, icon, panel, percent, plain_panel, problems, tag};
+use crate::words::{count, number};
 
-/// A status: a CSS class, and a word for users who cannot see colours.
-struct State(&'static str, &'static str);
+/// Alerts, pools and busy volumes on this page; their lists have all.
+const SHOWN: usize = 5;
 
-const GOOD: State = State("good", "Yes");
-const WEAK: State = State("weak", "Yes, with warnings");
-const BAD: State = State("bad", "No");
-
-/// Alerts about room; the others are about the data.
-const ROOM: [&str; 3] = ["pool_full", "pool_nearly_full", "pool_overpromised"];
-/// Of those about the data the ones that say that some cannot be read. A manager that is off keeps nobody from it.
-const UNREADABLE: [&str; 2] = ["groups_not_served", "blocks_lost"];
-
-/// What the alerts of one of the two kinds say.
-fn state(alerts: &[Alert], about_room: bool) -> State {
-    let alerts = alerts.iter().filter(|alert| ROOM.contains(&alert.code.as_str()) == about_room);
-    let is_bad = |alert: &Alert| about_room || UNREADABLE.contains(&alert.code.as_str());
-    match alerts.map(|alert| if is_bad(alert) { alert.severity } else { Severity::Warning }).max() {
-        Some(Severity::Critical) => BAD,
-        Some(Severity::Warning) => WEAK,
-        None => GOOD,
-    }
+pub fn content(seen: &Seen<'_>, range: Range) -> Content {
+    let view = seen.view;
+    let status = status(view, &seen.answers.events);
+    let (tone, word) = safety(status.safety);
+    let lead = match (status.safety, view.alerts.len()) {
+        (Safety::Safe, 0) => "All volumes are available, and nothing needs attention.".to_owned(),
+        (Safety::Safe, 1) => "All volumes are available. 1 alert needs attention.".to_owned(),
+        (Safety::Safe, alerts) => format!("All volumes are available. {} need attention.", count(alerts, "alert")),
+        (Safety::AtRisk, _) => "All volumes are available, but some data lacks a good copy.".to_owned(),
+        (Safety::Unavailable, _) => "Some data cannot be read or written.".to_owned(),
+    };
+    let head = html! { div.verdict { (icon(tone)) div { h1 { (view.system.name) " is " (word.to_lowercase()) } p { (lead) } } } };
+    // These two have panels of their own.
+    let findings = status.findings.iter().filter(|finding| !["Space", "What to do"].contains(&finding.title.as_str()));
+    let state = html! { dl.facts { @for finding in findings { (fact(&finding.title, linked(view, &finding.text))) } } };
+    let parts = vec![
+        problems(seen, SHOWN, |_| true),
+        copying(view, &view.storage_pools),
+        html! { div.columns { (plain_panel("State", &state)) (space(view)) } },
+        performance(seen, range, ""),
+        load(view, "Busiest volumes", |_| true),
+    ];
+    Content { head: Some(head), ..Content::new("Overview", parts) }
 }
 
-/// The page.
-pub fn content(seen: &Seen<'_>) -> Markup {
-    let pools = &seen.view.storage_pools;
-    let alerts = &seen.view.alerts;
-    let provisioned = seen.view.provisioned_bytes();
-    html! {
-        h1 { "Overview" }
-        div.answers { (safety(seen.view)) (room(seen)) (speed(IoRate::of(&seen.view.io))) }
-        @if !alerts.is_empty() {
-            h2 { "What to do" }
-            ul.alerts {
-                @for (alert, since_s) in alerts.iter().zip(seen.view.alerts_since_s.iter().copied().chain(std::iter::repeat(0))) {
-                    li.(if alert.severity == Severity::Critical { "bad" } else { "weak" }) {
-                        b { (alert.severity.word()) ": " (alert.object) }
-                        @if since_s > 0 { " since " (date(since_s)) }
-                        p { (alert.message) }
-                        p { (alert.remedy) }
-                    }
+/// What is being copied in these pools. Empty if nothing is.
+pub fn copying(view: &SystemView, pools: &[StoragePoolView]) -> Markup {
+    let busy: Vec<_> = pools.iter().filter(|pool| pool.rebuild_chunks_left > 0).collect();
+    let body = html! {
+        @for pool in &busy {
+            @let left = pool.rebuild_chunks_left * CHUNK_BYTES;
+            @let done = percent(pool.used_bytes, pool.used_bytes + left);
+            @let leaving = view.devices.iter().filter(|disk| disk.device.pool == pool.pool.id && disk.device.state == DeviceState::Removing);
+            div.progress {
+                p.row.apart {
+                    span { "Pool " (links::pool(view, pool.pool.id)) ": " b { (done) " % of the copies are in place" } }
+                    @if let Some(seconds) = pool.rebuild_remaining_s { span { (span(seconds)) " left" } }
+                }
+                svg.bar role="img" aria-label={ (done) " % in place" } { rect width={ (done) "%" } height="100%" {} }
+                p.quiet {
+                    "At most " (size(left)) " are left"
+                    @if let Some(servers) = waits_for(view, &pool.awaited) { ", waiting for " (servers) } "."
+                    @for disk in leaving.take(SHOWN) { " Disk " (links::disk(view, disk.device.id)) " is being emptied." }
                 }
             }
         }
-        h2 { "Pools" }
-        div.scroll {
+    };
+    if busy.is_empty() {
+        html! {}
+    } else {
+        plain_panel("Copying", &body)
+    }
+}
+
+/// A pool's space as a picture, and in words.
+pub fn room(pool: &StoragePoolView) -> Markup {
+    let room = pool.data_room();
+    let healable = pool.healable_bytes.filter(|bytes| *bytes < room.capacity_bytes);
+    html! {
+        (bar(room.used_percent().min(100), healable.map(|bytes| percent(bytes, room.capacity_bytes))))
+        p.quiet {
+            (size(room.used_bytes())) " of " (size(room.capacity_bytes)) " used."
+            @if let Some(bytes) = healable { " Keep " (size(room.capacity_bytes - bytes)) " free to heal." }
+            @if let Some(seconds) = pool.full_in_s { " At the present rate it is full in " (span(seconds)) "." }
+        }
+    }
+}
+
+pub fn legend() -> Markup {
+    html! {
+        ul.legend {
+            li { svg.key.bar aria-hidden="true" { rect width="100%" height="100%" {} } "Used" }
+            li { svg.key.bar aria-hidden="true" {} "Free" }
+            li { svg.key.bar aria-hidden="true" { rect.reserve width="100%" height="100%" {} } "Needed for the copies of a failed server" }
+        }
+    }
+}
+
+fn space(view: &SystemView) -> Markup {
+    let mut pools: Vec<&StoragePoolView> = view.storage_pools.iter().collect();
+    pools.sort_by_key(|pool| Reverse(pool.data_room().used_percent()));
+    let fullest = view.devices.iter().filter(|disk| disk.used_bytes > 0).max_by_key(|disk| (disk.used_bytes << 10).checked_div(disk.device.size_bytes));
+    let body = html! {
+        @if pools.is_empty() { p { "There is no pool yet. " a href=(links::list("storage-pool")) { "Create one." } } } @else {
+            ul.stack {
+                @for pool in pools.iter().take(SHOWN) {
+                    li {
+                        p.row.apart {
+                            span {
+                                (links::pool(view, pool.pool.id))
+                                @if pool.data_room().used_percent() >= FILLING { " " (tag((Tone::Weak, "Nearly full"))) }
+                            }
+                            span { (size(pool.free_for_data())) " free" }
+                        }
+                        (room(pool))
+                    }
+                }
+            }
+            (legend())
+        }
+        @if pools.len() > SHOWN { p { a href=(links::list("storage-pool")) { "All " (count(pools.len(), "storage-pool")) } } }
+        @if let Some(disk) = fullest {
+            p { "The fullest disk is " (links::disk(view, disk.device.id)) ", at " (percent(disk.used_bytes, disk.device.size_bytes)) " %." }
+        }
+    };
+    let free: u64 = pools.iter().map(|pool| pool.free_for_data()).sum();
+    panel("Space", &html! { span.quiet { (size(free)) " free for data" } }, &body)
+}
+
+/// Who causes the load at present: the busiest pairs of a volume and a client, of those that are wanted.
+pub fn load(view: &SystemView, title: &str, is_wanted: impl Fn(&RecentIo) -> bool) -> Markup {
+    let requests = |rate: &IoRate| rate.reads.requests + rate.writes.requests;
+    let mut all: Vec<_> =
+        view.io.iter().filter(|recent| is_wanted(recent)).map(|recent| (recent, IoRate::of([recent]))).collect();
+    all.sort_by_key(|(_, rate)| Reverse(requests(rate)));
+    let body = html! {
+        @if all.is_empty() { p.quiet { "No volume is being read or written." } } @else {
             table {
-                tr { th { "Pool" } th { "Used" } th { "Full" } th { "Usable free space" } th { "Provisioned" } th { "Copies" } th { "Still to rebuild" } }
-                @for view in pools {
-                    tr {
-                        td { a href={ "/console/show/storage-pool/" (view.pool.id) } { (view.pool.name) } }
-                        td { (size(view.data_room().used_bytes())) " of " (size(view.data_room().capacity_bytes)) }
-                        td { meter min="0" max="100" value=(percent(view)) { (percent(view)) " %" } }
-                        td { (size(view.free_for_data())) }
-                        td { (size(provisioned.get(&view.pool.id).copied().unwrap_or(0))) }
-                        td { (view.pool.copies) }
-                        td { (rebuild(seen.view, std::slice::from_ref(view)).unwrap_or_else(|| "none".to_owned())) }
+                thead { tr {
+                    th { "Volume" } th { "Client" } th.n { "Requests/s" } th.n.more { "Throughput" } th.n.more { "Mean latency" }
+                } }
+                tbody {
+                    @for (recent, rate) in all.iter().take(SHOWN) {
+                        tr data-key={ (recent.io.volume) (recent.sdc) } {
+                            th scope="row" { (links::volume(view, recent.io.volume)) }
+                            td { (links::client(view, recent.sdc)) }
+                            td.n { (number(requests(rate) / RATE_S)) }
+                            td.n.more { (size((rate.reads.bytes + rate.writes.bytes) / RATE_S)) "/s" }
+                            td.n.more { (cell("time_us", &((rate.reads.time_us + rate.writes.time_us) / requests(rate).max(1)).into())) }
+                        }
                     }
                 }
             }
         }
-        (hour(&seen.view.hour))
-        h2 { "The system" }
-        div.tools {
-            (buttons(seen, "system"))
-            a.button.plain href="/console/do/can/stop" { "Can I stop a server?" }
-        }
-    }
-}
-
-fn answer(question: &str, State(class, word): &State, lines: &[String]) -> Markup {
-    html! {
-        section.(class) {
-            h2 { (question) }
-            p.answer { (word) }
-            @for line in lines { p { (line) } }
-        }
-    }
-}
-
-/// Bytes in groups that are so.
-fn share(pools: &[StoragePoolView], of: fn(&StoragePoolView) -> u32) -> u64 {
-    pools.iter().map(|view| view.used_by(of(view))).sum()
-}
-
-/// Copies that are still to be made, and what they wait for.
-fn rebuild(view: &SystemView, pools: &[StoragePoolView]) -> Option<String> {
-    let left: u64 = pools.iter().map(|view| view.rebuild_chunks_left * CHUNK_BYTES).sum();
-    let seconds = pools.iter().filter_map(|view| view.rebuild_remaining_s).max();
-    let time = seconds.map(|seconds| format!(", about {}", span(seconds))).unwrap_or_default();
-    let waits = waits_for(view, pools.iter().flat_map(|pool| &pool.awaited));
-    let waits = waits.map(|servers| format!(", waiting for {servers}")).unwrap_or_default();
-    (left > 0).then(|| format!("at most {}{time}{waits}", size(left)))
-}
-
-fn safety(view: &SystemView) -> Markup {
-    let (pools, alerts) = (&view.storage_pools[..], &view.alerts[..]);
-    let is_any = |of: fn(&StoragePoolView) -> u32| pools.iter().any(|view| of(view) > 0);
-    let mut lines = vec![format!("{} with all copies", size(share(pools, |view| view.healthy_pgs)))];
-    if is_any(|view| view.degraded_pgs) {
-        lines.push(format!("{} with fewer copies", size(share(pools, |view| view.degraded_pgs))));
-    }
-    if is_any(|view| view.unavailable_pgs) {
-        lines.push(format!("{} unavailable", size(share(pools, |view| view.unavailable_pgs))));
-    }
-    lines.extend(rebuild(view, pools).map(|left| format!("Still to rebuild: {left}")));
-    answer("Is my data safe?", &state(alerts, false), &lines)
-}
-
-fn percent(view: &StoragePoolView) -> u64 {
-    view.data_room().used_percent()
-}
-
-fn room(seen: &Seen<'_>) -> Markup {
-    let pools = &seen.view.storage_pools;
-    let fullest = pools.iter().max_by_key(|view| percent(view));
-    let state = if pools.is_empty() { BAD } else { state(&seen.view.alerts, true) };
-    let free = format!("{} free for data", size(pools.iter().map(StoragePoolView::free_for_data).sum()));
-    let fullest = fullest.map(|view| format!("Pool {} is {} % full", view.pool.name, percent(view)));
-    let soonest = pools.iter().filter_map(|view| Some((view.full_in_s?, &view.pool.name))).min();
-    let soonest = soonest
-        .map(|(seconds, name)| format!("At the rate of the last hour, pool {name} is full in {}", span(seconds)));
-    let mut lines = vec![free, fullest.unwrap_or_else(|| "There is no pool yet".to_owned())];
-    lines.extend(soonest);
-    answer("Is there enough space?", &state, &lines)
-}
-
-/// How much was done, and how fast.
-fn hour(minutes: &[MinuteIo]) -> Markup {
-    let rates =
-        |of: fn(&MinuteIo) -> IoCount| minutes.iter().map(|io| of(io).requests as f64 / 60.0).collect::<Vec<_>>();
-    let times = |of: fn(&MinuteIo) -> IoCount| {
-        let each = |io: &MinuteIo| of(io).time_us as f64 / 1000.0 / of(io).requests.max(1) as f64;
-        minutes.iter().map(each).collect::<Vec<_>>()
     };
-    let (reads, writes) = (|io: &MinuteIo| io.reads, |io: &MinuteIo| io.writes);
-    html! {
-        @if !minutes.is_empty() {
-            h2 { "The last hour" }
-            p { span.reads { "Reads" } " and " span.writes { "writes" } "; the newest values are on the right." }
-            div.answers {
-                (chart("IOPS", "per second", &rates(reads), &rates(writes)))
-                (chart("Latency", "ms", &times(reads), &times(writes)))
-            }
-        }
-    }
-}
-
-fn speed(rate: IoRate) -> Markup {
-    let line = |what: &str, count: IoCount| {
-        let (requests, bytes) = (count.requests / RATE_S, size(count.bytes / RATE_S));
-        let us = count.time_us / count.requests.max(1);
-        if count.requests == 0 {
-            return format!("{what}: none");
-        }
-        format!("{what}: {requests} IOPS, {bytes}/s, latency {}", cell("time_us", &us.into()))
-    };
-    let lines = [line("Reads", rate.reads), line("Writes", rate.writes)];
-    html! {
-        section {
-            h2 { "Is it fast?" }
-            p.answer { ((rate.reads.requests + rate.writes.requests) / RATE_S) " IOPS" }
-            @for line in lines { p { (line) } }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pool_that_is_nearly_full_says_nothing_against_its_data() {
-        let alert = |severity, code: &str| {
-            let (object, message, remedy) = (String::new(), String::new(), String::new());
-            Alert { severity, code: code.to_owned(), object, message, remedy }
-        };
-        let alerts = [alert(Severity::Critical, "pool_nearly_full"), alert(Severity::Warning, "sds_down")];
-        assert_eq!((state(&alerts, true).1, state(&alerts, false).1), (BAD.1, WEAK.1));
-        assert_eq!(state(&alerts[1..], true).1, GOOD.1);
-        assert_eq!(state(&[alert(Severity::Critical, "mdm_away")], false).1, WEAK.1, "all data can be read");
-        assert_eq!(state(&[alert(Severity::Critical, "groups_not_served")], false).1, BAD.1);
-    }
+    panel(title, &html! { a href={ (links::list("volume")) "?sort=-requests" } { "All volumes by load" } }, &body)
 }

@@ -1,32 +1,42 @@
-//! URL paths, and the pages that they select.
+//! URL paths, the pages that they select, and what each page needs of the leader.
 
+use mdm_api::advice::{Plan, Question};
+use mdm_api::audit::AuditFilter;
+use mdm_api::command::{ObjectRef, Query};
+use mdm_api::event::EventFilter;
+use mdm_api::places::PlacesOf;
+use mdm_api::usage::SYSTEM;
 use mdm_api::verbs::{self, Verb};
+
+use crate::form::{Typed, typed};
+use crate::history::Range;
+use crate::list::Listing;
 
 #[derive(Clone)]
 pub enum Page {
-    /// Is the data safe, is there room, is it fast?
-    Overview,
-    /// Domains, fault sets, servers and disks.
-    Map,
-    /// Objects of a kind.
-    List {
-        /// The kind, as `scli` calls it.
-        noun: &'static str,
-        /// Only those that have this in them.
-        find: String,
-        /// Which page of them, from 0.
-        number: usize,
-    },
+    /// Is the data safe, is there space, is it fast?
+    Overview { range: Range },
+    /// Servers with their disks, and managers.
+    Storage,
+    /// Alerts and the latest events.
+    Activity,
+    /// Accounts, certificates and rare actions.
+    Settings,
+    /// Objects of any kind, by name.
+    Search { text: String },
+    /// Objects of one kind.
+    List(Listing),
     Object {
-        /// Its kind.
+        /// Its kind, as `scli` calls it.
         noun: &'static str,
         id: String,
+        range: Range,
     },
     /// A form for something that is done.
     Form {
         verb: &'static Verb,
         /// What is filled in.
-        given: Vec<(String, String)>,
+        given: Typed,
     },
 }
 
@@ -39,22 +49,18 @@ impl Page {
     /// Reads a path below the console's own, and what follows its question mark.
     pub fn of(path: &str, query: &str) -> Option<Self> {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-        let given: Vec<(String, String)> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
-        let value = |name: &str| given.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
+        let given = typed(query.as_bytes());
         let noun = |name: &str| verbs::nouns().into_iter().find(|(noun, _)| *noun == name).map(|(noun, _)| noun);
+        let range = Range::ALL.into_iter().find(|range| given.text("range") == Some(range.word())).unwrap_or_default();
         Some(match parts[..] {
-            [] => Self::Overview,
-            ["map"] => Self::Map,
-            ["list", name] => Self::List {
-                noun: noun(name)?,
-                find: value("find").unwrap_or_default(),
-                number: value("page").and_then(|number| number.parse().ok()).unwrap_or_default(),
-            },
-            ["show", name, id] => Self::Object { noun: noun(name)?, id: id.to_owned() },
-            ["do", noun, name] => {
-                let verb = verbs::find(noun, name).filter(|verb| is_action(verb))?;
-                Self::Form { verb, given }
-            }
+            [] => Self::Overview { range },
+            ["storage" | "map"] => Self::Storage,
+            ["activity"] => Self::Activity,
+            ["settings"] => Self::Settings,
+            ["search"] => Self::Search { text: given.text("name").unwrap_or_default().trim().to_owned() },
+            ["list", name] => Self::List(Listing::of(noun(name)?, &given)),
+            ["show", name, id] => Self::Object { noun: noun(name)?, id: id.to_owned(), range },
+            ["do", noun, name] => Self::Form { verb: verbs::find(noun, name).filter(|verb| is_action(verb))?, given },
             _ => return None,
         })
     }
@@ -62,9 +68,52 @@ impl Page {
     /// The kind of object that it is about.
     pub fn noun(&self) -> Option<&'static str> {
         match self {
-            Self::Overview | Self::Map => None,
-            Self::List { noun, .. } | Self::Object { noun, .. } => Some(noun),
+            Self::List(Listing { noun, .. }) | Self::Object { noun, .. } => Some(noun),
             Self::Form { verb, .. } => Some(verb.noun),
+            _ => None,
+        }
+    }
+
+    /// Gives a list the columns that its cookie names. If the user has just chosen others, returns the cookie to set.
+    pub fn remember_columns(&mut self, cookies: &str) -> Option<String> {
+        let Self::List(listing) = self else { return None };
+        listing.remember_columns(cookies)
+    }
+
+    /// What it shows beside the view of the system.
+    pub fn queries(&self) -> Vec<Query> {
+        let events = Query::Events(EventFilter::default());
+        match (self, self.noun()) {
+            (Self::Overview { .. } | Self::Activity, _) => vec![events],
+            (Self::Form { verb, given }, _) => {
+                let objects: Vec<ObjectRef> =
+                    given.targets(verb).into_iter().map(|id| ObjectRef(id.to_owned())).collect();
+                let plan = match (verb.noun, verb.verb) {
+                    ("device" | "sds" | "sdc" | "mdm", "remove") => Some(Plan::Remove),
+                    ("sds", "maintenance") => Some(Plan::Stop),
+                    _ => None,
+                };
+                let places = objects.first().filter(|_| verb.noun == "device" && objects.len() == 1).cloned();
+                let question = plan.filter(|_| !objects.is_empty()).map(|plan| Query::May(Question { plan, objects }));
+                question.into_iter().chain(places.map(|device| Query::Places(PlacesOf::Device(device)))).collect()
+            }
+            (Self::Object { id, .. }, Some("device")) => vec![Query::Places(PlacesOf::Device(ObjectRef(id.clone())))],
+            (_, Some("event")) => vec![events],
+            (_, Some("user")) => vec![Query::Users],
+            (_, Some("audit")) => vec![Query::Audit(AuditFilter::default())],
+            (_, Some("join-token")) => vec![Query::JoinTokens],
+            _ => Vec::new(),
+        }
+    }
+
+    /// The object whose history it shows.
+    pub fn chart(&self) -> Option<(u64, Range)> {
+        match self {
+            Self::Overview { range } => Some((SYSTEM, *range)),
+            Self::Object { noun: "volume" | "snapshot" | "storage-pool" | "sds" | "device" | "sdc", id, range } => {
+                Some((u64::from_str_radix(id, 16).ok()?, *range))
+            }
+            _ => None,
         }
     }
 }
@@ -75,12 +124,10 @@ mod tests {
 
     #[test]
     fn paths_lead_to_pages_and_others_nowhere() {
-        assert!(matches!(Page::of("", ""), Some(Page::Overview)));
-        let Some(Page::List { noun: "volume", find, number: 3 }) = Page::of("/list/volume", "find=a%26b+c&page=3")
-        else {
-            panic!("a list")
-        };
-        assert_eq!(find, "a&b c");
+        assert!(matches!(Page::of("", "range=week"), Some(Page::Overview { range: Range::Week })));
+        assert!(matches!(Page::of("/map", ""), Some(Page::Storage)), "a link of an earlier release");
+        let Some(Page::List(listing)) = Page::of("/list/volume", "find=a%26b+c&page=3") else { panic!("a list") };
+        assert_eq!((listing.noun, listing.find.as_str(), listing.number), ("volume", "a&b c", 3));
         assert!(
             matches!(Page::of("/do/volume/create", "volume=x"), Some(Page::Form { verb, .. }) if verb.verb == "add")
         );

@@ -22,19 +22,22 @@ pub(crate) fn largest_unit(state: &State, pool: &StoragePool) -> Option<(FaultUn
     sizes.into_iter().max_by_key(|(unit, size)| (*size, *unit))
 }
 
-/// Whether all copies fit on the rest. `None`: it has no devices yet.
-pub(crate) fn healing(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> Option<Healing> {
+/// The most data that fits on the rest with all copies. `None`: there are too few servers for that.
+pub(crate) fn healable_bytes(state: &State, pool: &StoragePool) -> Option<u64> {
     let (largest, _) = largest_unit(state, pool)?;
     let mut rest = slots(state, pool.id);
-    let all: u128 = rest.values().map(|slot| u128::from(slot.weight)).sum();
     rest.retain(|_, slot| slot.unit != largest);
     let mut units: Vec<FaultUnit> = rest.values().map(|slot| slot.unit).collect();
     units.sort_unstable();
     units.dedup();
-    if units.len() < usize::from(pool.copies) {
-        return Some(Healing::NeedsServer);
-    }
-    let fits = usable_bytes(&rest, pool.copies) / 100 * USED_PERCENT_MAX;
+    (units.len() >= usize::from(pool.copies)).then(|| usable_bytes(&rest, pool.copies) / 100 * USED_PERCENT_MAX)
+}
+
+/// Whether all copies fit on the rest. `None`: it has no devices yet.
+pub(crate) fn healing(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> Option<Healing> {
+    largest_unit(state, pool)?;
+    let all: u128 = slots(state, pool.id).values().map(|slot| u128::from(slot.weight)).sum();
+    let Some(fits) = healable_bytes(state, pool) else { return Some(Healing::NeedsServer) };
     let missing = data_bytes(state, reports, pool).saturating_sub(fits);
     if missing == 0 {
         return Some(Healing::Possible);

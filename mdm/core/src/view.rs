@@ -12,7 +12,7 @@ use mdm_api::placement::CHUNK_BYTES;
 
 use crate::affected::{unserved, volumes_in};
 use crate::alerts::{LeaderView, alerts};
-use crate::healing::healing;
+use crate::healing::{healable_bytes, healing};
 use crate::observed::Observed;
 use crate::placement::{ONE, PoolTable};
 use crate::room::{Reports, data_bytes, reports, room};
@@ -196,6 +196,7 @@ fn pool_view(state: &State, view: &LeaderView<'_>, reports: &Reports<'_>, pool: 
         awaited: servers.into_iter().collect(),
         room: Some(room),
         healing: healing(state, reports, pool),
+        healable_bytes: healable_bytes(state, pool),
         comparison: state.comparison(pool.id).cloned(),
     }
 }

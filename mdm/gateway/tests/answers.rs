@@ -143,6 +143,7 @@ fn view() -> SystemView {
             awaited: vec![],
             room: None,
             healing: None,
+            healable_bytes: None,
             comparison: None,
         }],
         sds: vec![sds],

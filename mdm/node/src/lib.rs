@@ -46,6 +46,7 @@ mod stats;
 mod task;
 mod time;
 mod unserved;
+mod usage;
 
 pub use action::{Action, Notice, SignOrder};
 pub use event::{Certificate, Clock, ConnectionId, DirectoryAnswer, Event, Person, RequestKey};

@@ -6,7 +6,10 @@ use mdm_api::control::DeviceReport;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, SdcId, VolumeId};
 use mdm_api::io::{DeviceIo, IoReport, MinuteIo, REPORT_MS, RecentDeviceIo, RecentIo, VolumeIo};
+use mdm_api::usage::{Latency, SYSTEM, Totals};
 use mdm_core::State;
+
+use crate::usage::Usages;
 
 /// A client that has said nothing of a volume for so long leaves it alone.
 const KEPT_MS: u64 = 5 * REPORT_MS / 2;
@@ -19,12 +22,14 @@ pub(crate) struct RecentIos {
     devices: BTreeMap<DeviceId, Counted>,
     /// What was done within the last hour.
     pub(crate) minutes: Minutes,
+    pub(crate) usages: Usages,
 }
 
 /// A device's counters at the beginning of the present span, and what was done in the one before.
 struct Counted {
     at: Nanos,
     io: DeviceIo,
+    latency: Latency,
     before: Option<RecentDeviceIo>,
 }
 
@@ -32,9 +37,12 @@ impl RecentIos {
     /// A client reports. What is not mapped to it does not count.
     pub(crate) fn note(&mut self, state: &State, sdc: SdcId, report: IoReport, now: Nanos) {
         self.reported.retain(|_, (at, _)| now.ms_since(*at) < KEPT_MS);
-        for io in report.volumes {
+        for (place, io) in report.volumes.into_iter().enumerate() {
             if state.mappings().contains_key(&(io.volume, sdc)) {
                 self.minutes.count(&io, now);
+                let done = Totals::of(io.reads, io.writes, report.latencies.get(place).copied().unwrap_or_default());
+                let pool = state.volumes().get(&io.volume).map(|volume| volume.pool.0);
+                self.usages.count([SYSTEM, sdc.0, io.volume.0].into_iter().chain(pool), &done, now);
                 self.reported.insert((sdc, io.volume), (now, RecentIo { sdc, span_ms: report.span_ms, io }));
             }
         }
@@ -44,12 +52,19 @@ impl RecentIos {
     pub(crate) fn note_devices(&mut self, state: &State, reports: &[DeviceReport], now: Nanos) {
         for report in reports {
             let device = report.device;
-            let fresh = || Counted { at: now, io: report.io, before: None };
+            let fresh = || Counted { at: now, io: report.io, latency: report.latency, before: None };
             let counted = self.devices.entry(device).or_insert_with(fresh);
             let span_ms = now.ms_since(counted.at);
             if span_ms >= REPORT_MS {
-                let before = Some(RecentDeviceIo { device, span_ms, io: report.io.since(counted.io) });
-                *counted = Counted { at: now, io: report.io, before };
+                let io = report.io.since(counted.io);
+                // Counters that went back began anew. After a long silence this member did not lead all the time.
+                let is_continued = report.io.writes.requests >= counted.io.writes.requests && span_ms < KEPT_MS;
+                if let Some(record) = state.devices().get(&device).filter(|_| is_continued) {
+                    let done = Totals::of(io.reads, io.writes, report.latency.since(&counted.latency));
+                    self.usages.count([device.0, record.sds.0], &done, now);
+                }
+                let before = Some(RecentDeviceIo { device, span_ms, io });
+                *counted = Counted { at: now, io: report.io, latency: report.latency, before };
                 self.devices.retain(|device, _| state.devices().contains_key(device));
             }
         }

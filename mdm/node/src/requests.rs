@@ -105,6 +105,10 @@ impl Node {
                 PeerRole::Mdm(_) => Ok(()),
                 _ => Err(not_yours("only a metadata manager may announce its address")),
             },
+            Request::Usage { .. } => match connection.peer {
+                PeerRole::Mdm(_) => Ok(()),
+                _ => Err(not_yours("only a metadata manager may ask for the totals of I/O")),
+            },
             Request::Daemon { .. } => match connection.peer {
                 PeerRole::Sds(_) | PeerRole::Sdc(_) => Ok(()),
                 _ => Err(not_yours("only a data server or data client may send this request")),
@@ -255,6 +259,13 @@ impl Node {
                     self.answer_ok(key, Response::Noted, out);
                 }
                 Err(error) => self.answer(key, Err(error), out),
+            },
+            Request::Usage { console_port } => match peer {
+                PeerRole::Mdm(asker) => {
+                    let usage = self.recent_io.usages.tell(self.id(), asker, console_port, clock.now);
+                    self.answer_ok(key, Response::Usage(usage), out);
+                }
+                _ => self.answer(key, Err(not_yours("only a metadata manager may ask for the totals of I/O")), out),
             },
             Request::Join { role, secret, csr_pem } => self.join_request(clock, key, role, &secret, csr_pem, out),
             Request::Logout => match self.connections.get(key.connection).and_then(|caller| caller.session.clone()) {

@@ -6,20 +6,16 @@ use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, SET_COOKIE,
 };
 use hyper::header::{REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
-use mdm_api::audit::AuditFilter;
-use mdm_api::command::{Query, QueryAnswer, SystemView};
+use mdm_api::command::{Query, SystemView};
 use mdm_api::control::{Request, Response};
-use mdm_api::event::EventFilter;
-use mdm_api::model::UserRole;
-use mdm_api::verbs::{Call, Verb};
-use mdm_console::{Page, Seen, Typed, Wanted};
+use mdm_client::clock;
+use mdm_console::{Answers, Page, Seen, Wanted};
 use mdm_gateway::{Method, Refusal};
-use mdm_view::rows::{self, Row};
 
-use super::{Asked, Gateway, QUERY_TIMEOUT, Session, unanswered, unexpected, with_password};
+use super::{Asked, Gateway, QUERY_TIMEOUT, Session, unexpected};
 
 /// Where the console is.
-const ROOT: &str = "/console";
+pub(super) const ROOT: &str = "/console";
 /// The cookie that holds the token of a session.
 const COOKIE: &str = "ashlar-session";
 /// Pages load resources only from this MDM, and cannot be embedded in a frame.
@@ -46,12 +42,20 @@ impl Reply {
         Self { status, headers, body: body.into() }
     }
 
-    fn page(status: u16, body: String) -> Self {
+    pub(super) fn page(status: u16, body: String) -> Self {
         Self::new(status, "text/html;charset=UTF-8", body)
     }
 
+    /// A file that pages name with its digest, so that browsers may keep it for ever.
+    fn lasting(kind: &'static str, body: &str) -> Self {
+        let mut reply = Self::new(200, kind, body);
+        reply.headers.retain(|(name, _)| name != CACHE_CONTROL);
+        reply.headers.push((CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable")));
+        reply
+    }
+
     /// Has the browser ask for another page.
-    fn to(path: &str) -> Self {
+    pub(super) fn to(path: &str) -> Self {
         let mut reply = Self::page(303, String::new());
         let path = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static(ROOT));
         reply.headers.push((LOCATION, path));
@@ -67,7 +71,7 @@ impl Reply {
         self
     }
 
-    fn refused(refusal: &Refusal) -> Self {
+    pub(super) fn refused(refusal: &Refusal) -> Self {
         if refusal.status == 503 {
             return Self::page(503, mdm_console::waiting(words(refusal)));
         }
@@ -75,7 +79,7 @@ impl Reply {
     }
 }
 
-fn words(refusal: &Refusal) -> &str {
+pub(super) fn words(refusal: &Refusal) -> &str {
     if refusal.detail.is_empty() { &refusal.message } else { &refusal.detail }
 }
 
@@ -119,8 +123,8 @@ impl Gateway {
             return Reply::to(ROOT); // Where the cookie is shown.
         }
         match (path, is_post) {
-            ("/style.css", _) => return Reply::new(200, "text/css;charset=UTF-8", mdm_console::STYLE),
-            ("/live.js", _) => return Reply::new(200, "text/javascript;charset=UTF-8", mdm_console::SCRIPT),
+            ("/style.css", _) => return Reply::lasting("text/css;charset=UTF-8", mdm_console::STYLE),
+            ("/live.js", _) => return Reply::lasting("text/javascript;charset=UTF-8", mdm_console::SCRIPT),
             ("/login", false) => {
                 let wanted = Wanted::read(&mdm_console::typed(asked.query.as_bytes()));
                 return Reply::page(200, mdm_console::login(None, &wanted));
@@ -147,7 +151,7 @@ impl Gateway {
         match Page::of(path, &asked.query) {
             None => Reply::refused(&Refusal::unknown("There is no such page")),
             Some(Page::Form { verb, .. }) if is_post => self.carry_out(&session, verb, &asked.body).await,
-            Some(page) => self.render(&session, page.noun(), 200, move |seen| mdm_console::show(&page, seen)).await,
+            Some(page) => self.render(&session, page, asked).await.unwrap_or_else(|refusal| Reply::refused(&refusal)),
         }
     }
 
@@ -170,8 +174,8 @@ impl Gateway {
             Err(wanted) => Reply::to(&wanted.address()),
             Ok((verb, sent)) => match self.enter(asked.address.clone(), &token, false).await {
                 Ok(session) => {
-                    let why = "Nothing was changed yet: check the fields and send the form again.";
-                    self.form_again(&session, verb, sent, why.to_owned(), 200).await
+                    let why = mdm_console::Why::general("Check the fields and send the form again.");
+                    self.form_again(&session, verb, sent, why, 200).await
                 }
                 Err(refusal) => Reply::refused(&refusal),
             },
@@ -180,126 +184,63 @@ impl Gateway {
     }
 
     /// A page of the system as it is now.
-    async fn render(
-        &self,
-        session: &Session,
-        noun: Option<&'static str>,
-        status: u16,
-        show: impl FnOnce(&Seen<'_>) -> String + Send + 'static,
-    ) -> Reply {
-        let rendered = async {
-            let ask = |request| self.pass_on(session, request, QUERY_TIMEOUT);
-            let view = self.led(session, self.cache.fetch(ask)).await?;
-            let rows = match noun {
-                Some(noun) => self.rows_apart(session, noun).await?,
-                None => Some(Vec::new()),
-            };
-            let rows = move |view: &SystemView| rows.unwrap_or_else(|| rows::rows(view, noun.unwrap_or_default()));
-            write(view, session.role, rows, show).await
-        };
-        match rendered.await {
-            Ok(body) => Reply::page(status, body),
-            Err(refusal) => Reply::refused(&refusal),
+    async fn render(&self, session: &Session, mut page: Page, asked: &Asked) -> Result<Reply, Refusal> {
+        let view = self.view(session).await?;
+        let columns = page.remember_columns(&asked.cookies);
+        let mut answers = Answers::default();
+        for query in page.queries() {
+            let is_list = !matches!(query, Query::May(_) | Query::Places(_));
+            match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
+                Ok(Response::Query(answer)) => answers.add(answer),
+                Ok(_) => return Err(unexpected()),
+                Err(refusal) if is_list => return Err(refusal),
+                // The object has just gone, or the leader is of an earlier release. The page does without.
+                Err(refusal) => tracing::debug!(reason = refusal.message, "a page lacks some details"),
+            }
         }
+        answers.series = page.chart().map(|(object, range)| self.recorder.series(object, range));
+        let query = asked.query.clone();
+        let mut reply = Reply::page(
+            200,
+            self.write(view, session, answers, query, move |seen| mdm_console::show(&page, seen)).await?,
+        );
+        let cookie =
+            columns.map(|cookie| format!("{cookie}; Path={ROOT}; Secure; HttpOnly; SameSite=Lax; Max-Age=31536000"));
+        reply
+            .headers
+            .extend(cookie.and_then(|cookie| HeaderValue::from_str(&cookie).ok()).map(|cookie| (SET_COOKIE, cookie)));
+        Ok(reply)
     }
 
-    /// A form that was sent, with what was typed, and why it is shown again. Nobody is to type it twice: if no manager leads, the
-    /// system is offered as it was seen last.
-    async fn form_again(
-        &self,
-        session: &Session,
-        verb: &'static Verb,
-        typed: Typed,
-        why: String,
-        status: u16,
-    ) -> Reply {
+    pub(super) async fn view(&self, session: &Session) -> Result<Arc<SystemView>, Refusal> {
         let ask = |request| self.pass_on(session, request, QUERY_TIMEOUT);
-        let view = match self.cache.fetch(ask).await {
-            Err(error) => self.cache.last().ok_or_else(|| unanswered(error)),
-            Ok(view) => Ok(view),
-        };
-        let show = move |seen: &Seen<'_>| mdm_console::refused(verb, &typed, &why, seen);
-        let written = match view {
-            Ok(view) => write(view, session.role, |_| Vec::new(), show).await,
-            Err(refusal) => Err(refusal),
-        };
-        written.map_or_else(|refusal| Reply::refused(&refusal), |body| Reply::page(status, body))
+        self.led(session, self.cache.fetch(ask)).await
     }
 
-    /// Objects that are no part of what is known of the system; `None` for all others.
-    async fn rows_apart(&self, session: &Session, noun: &str) -> Result<Option<Vec<Row>>, Refusal> {
-        let query = match noun {
-            "user" => return Ok(Some(rows::users(&self.users(session).await?))),
-            "audit" => Query::Audit(AuditFilter::default()),
-            "event" => Query::Events(EventFilter::default()),
-            "join-token" => Query::JoinTokens,
-            _ => return Ok(None),
-        };
-        match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await? {
-            Response::Query(QueryAnswer::Audit(lines)) => Ok(Some(rows::audit(&lines))),
-            Response::Query(QueryAnswer::Events(events)) => Ok(Some(rows::events(&events))),
-            Response::Query(QueryAnswer::JoinTokens(tokens)) => Ok(Some(rows::join_tokens(&tokens))),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Does what a form says. If it is refused, the form comes back with what was typed.
-    async fn carry_out(&self, session: &Session, verb: &'static Verb, body: &[u8]) -> Reply {
-        let typed = mdm_console::typed(body);
-        match self.perform_form(session, verb, &typed).await {
-            Ok(None) => Reply::to(&format!("{ROOT}/list/{}", verb.noun)),
-            Ok(Some((title, text))) => Reply::page(200, mdm_console::message(&title, &text)),
-            Err(refusal) => self.form_again(session, verb, typed, words(&refusal).to_owned(), refusal.status).await,
-        }
-    }
-
-    /// What there is to read afterwards, under a title: an answer, or a join token.
-    async fn perform_form(
+    /// Writes a page. Thousands of volumes take a while.
+    pub(super) async fn write(
         &self,
+        view: Arc<SystemView>,
         session: &Session,
-        verb: &Verb,
-        typed: &Typed,
-    ) -> Result<Option<(String, String)>, Refusal> {
-        let command = match (verb.make)(&typed.values(verb)?)? {
-            Call::Change(command) => command,
-            Call::Account(change) => {
-                with_password(change, typed.text("password").unwrap_or_default().to_owned()).await?
-            }
-            Call::JoinToken(order) => {
-                return match self.ask(session, Request::NewJoinToken(order), QUERY_TIMEOUT).await? {
-                    Response::JoinToken { token } => {
-                        Ok(Some(("Copy this token now: it is not shown again".to_owned(), token)))
-                    }
-                    _ => Err(unexpected()),
-                };
-            }
-            Call::May(question) => {
-                return match self.ask(session, Request::Query(Query::May(question)), QUERY_TIMEOUT).await? {
-                    Response::Query(QueryAnswer::May(advice)) => {
-                        let findings = advice.findings.iter().map(|one| format!("{}: {}", one.title, one.text));
-                        Ok(Some((advice.message, findings.collect::<Vec<_>>().join("\n"))))
-                    }
-                    _ => Err(unexpected()),
-                };
-            }
-            _ => return Err(Refusal::unknown("There is no such form")),
-        };
-        self.change(session, command).await.map(|_| None)
+        answers: Answers,
+        query: String,
+        show: impl FnOnce(&Seen<'_>) -> String + Send + 'static,
+    ) -> Result<String, Refusal> {
+        let (role, own, consoles) = (session.role, self.own, self.recorder.consoles());
+        let written = tokio::task::spawn_blocking(move || {
+            let query = mdm_console::typed(query.as_bytes());
+            show(&Seen {
+                view: &view,
+                role,
+                answers: &answers,
+                query: &query,
+                own,
+                consoles: &consoles,
+                now_s: clock::wall_s(),
+            })
+        });
+        written.await.map_err(|error| Refusal::unsupported(format!("the page cannot be written: {error}")))
     }
-}
-
-/// Writes a page. Thousands of volumes take a while.
-async fn write(
-    view: Arc<SystemView>,
-    role: UserRole,
-    rows: impl FnOnce(&SystemView) -> Vec<Row> + Send + 'static,
-    show: impl FnOnce(&Seen<'_>) -> String + Send + 'static,
-) -> Result<String, Refusal> {
-    let written = tokio::task::spawn_blocking(move || {
-        let rows = rows(&view);
-        show(&Seen { view: &view, role, rows: &rows })
-    });
-    written.await.map_err(|error| Refusal::unsupported(format!("the page cannot be written: {error}")))
 }
 
 #[cfg(test)]

@@ -135,7 +135,8 @@ async fn read(address: String, request: Request<Incoming>) -> Result<Asked, Refu
     };
     let credentials = request.headers().get(AUTHORIZATION).and_then(|header| Credentials::of(header.to_str().ok()?));
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-    let cookie = header("cookie").and_then(console::token_of);
+    let cookies = header("cookie").unwrap_or_default().to_owned();
+    let cookie = console::token_of(&cookies);
     let is_from_elsewhere = header("sec-fetch-site").is_some_and(|site| !matches!(site, "same-origin" | "none"));
     let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
     let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
@@ -144,5 +145,5 @@ async fn read(address: String, request: Request<Incoming>) -> Result<Asked, Refu
         Ok(Err(error)) => return Err(Refusal::malformed(format!("The body cannot be read: {error}"))),
         Err(_) => return Err(Refusal::malformed("Timed out reading the request body")),
     };
-    Ok(Asked { address, method, path, query, credentials, cookie, is_from_elsewhere, body })
+    Ok(Asked { address, method, path, query, credentials, cookie, cookies, is_from_elsewhere, body })
 }

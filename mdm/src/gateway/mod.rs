@@ -5,6 +5,7 @@
 
 mod certificate;
 mod console;
+mod forms;
 mod http;
 mod sessions;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer};
 use mdm_api::control::{Request, RequestError, Response};
 use mdm_api::event::EventFilter;
+use mdm_api::ids::MdmId;
 use mdm_api::model::{User, UserRole};
 use mdm_api::verbs::AccountChange;
 use mdm_client::{ClientError, MdmClient, SystemCache};
@@ -23,6 +25,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
 use crate::event_loop::Input;
+use crate::history::Recorder;
 use crate::password;
 use crate::visitor;
 use sessions::Sessions;
@@ -41,12 +44,15 @@ const MAJORITY_TRIES: usize = 4;
 
 /// What all connections share.
 pub(crate) struct Gateway {
+    /// This member.
+    own: MdmId,
     /// To this member.
     inbox: mpsc::Sender<Input>,
     /// The connection to the leader.
     client: MdmClient,
     sessions: Sessions,
     cache: SystemCache,
+    recorder: Arc<Recorder>,
     /// The certificate of the system's authority.
     authority: watch::Receiver<String>,
 }
@@ -62,6 +68,8 @@ struct Asked {
     credentials: Option<Credentials>,
     /// The token that a browser has kept.
     cookie: Option<String>,
+    /// All its cookies.
+    cookies: String,
     /// A browser says that a page of another origin had it asked.
     is_from_elsewhere: bool,
     body: Vec<u8>,
@@ -83,8 +91,22 @@ struct Session {
 }
 
 impl Gateway {
-    pub(crate) fn new(inbox: mpsc::Sender<Input>, client: MdmClient, authority: watch::Receiver<String>) -> Arc<Self> {
-        Arc::new(Self { inbox, client, sessions: Sessions::default(), cache: SystemCache::default(), authority })
+    pub(crate) fn new(
+        own: MdmId,
+        inbox: mpsc::Sender<Input>,
+        client: MdmClient,
+        recorder: Arc<Recorder>,
+        authority: watch::Receiver<String>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            own,
+            inbox,
+            client,
+            sessions: Sessions::default(),
+            cache: SystemCache::default(),
+            recorder,
+            authority,
+        })
     }
 
     /// Responds to a request. `is_known`: called once the caller is authenticated.

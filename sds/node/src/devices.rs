@@ -16,6 +16,7 @@ use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId};
 use mdm_api::model::{self, DeviceState};
+use mdm_api::usage::Latency;
 use sds_api::block::AU_BYTES;
 use sds_replica::Recovered;
 use sds_store::error::FormatError;
@@ -57,6 +58,8 @@ pub(crate) struct Open {
     pub(crate) recovered: BTreeMap<PgId, Recovered>,
     /// What is still to be done about the verdict.
     pub(crate) doubts: Doubts,
+    /// Of the clients' reads and writes that were led here.
+    pub(crate) latency: Latency,
 }
 
 pub(crate) enum Stage {
@@ -432,7 +435,7 @@ impl Node {
         slot.refused = None;
         let mut store = *store;
         store.follow_branches(branches);
-        slot.stage = Stage::Open(Box::new(Open { store, facts, recovered, doubts }));
+        slot.stage = Stage::Open(Box::new(Open { store, facts, recovered, doubts, latency: Latency::default() }));
         let text = format!("device {device} at {}: open, {}", slot.path, describe(verdict));
         let severity = if verdict == Verdict::Clean { Severity::Information } else { Severity::Warning };
         out.push(Action::notice(severity, text));

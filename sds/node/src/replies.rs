@@ -5,7 +5,9 @@ use sds_api::client::{ClientAnswer, ClientError, ClientReply};
 use sds_replica::ClientRef;
 
 use crate::action::Action;
+use crate::devices::Stage;
 use crate::node::Node;
+use crate::report::OperationKind;
 
 impl Node {
     /// A replica has answered.
@@ -17,7 +19,15 @@ impl Node {
     ) {
         let Some(request) = self.clients.ended(client.connection, client.tag) else { return };
         match &result {
-            Ok(_) => self.counters.served(request.kind, request.bytes, self.now.0.saturating_sub(request.since.0)),
+            Ok(_) => {
+                let took_ns = self.now.0.saturating_sub(request.since.0);
+                self.counters.served(request.kind, request.bytes, took_ns);
+                if matches!(request.kind, OperationKind::Read | OperationKind::Write)
+                    && let Some(Stage::Open(open)) = self.devices.get_mut(&request.device).map(|slot| &mut slot.stage)
+                {
+                    open.latency.count(took_ns / 1000);
+                }
+            }
             Err(error) => self.counters.refused(error),
         }
         out.push(Action::Reply { connection: client.connection, reply: ClientReply { tag: client.tag, result } });

@@ -269,6 +269,7 @@ impl Node {
                     reads: count(done.disk_reads, done.disk_read_bytes),
                     writes: count(done.disk_writes, done.disk_written_bytes),
                 },
+                latency: slot.open().map(|open| open.latency).unwrap_or_default(),
                 layers: slot.layer_count.told().cloned(),
             }
         };

@@ -86,7 +86,7 @@ fn the_newest_backups_stay_and_come_back_whatever_clocks_showed_when_they_were_m
 }
 
 impl Administrator<'_> {
-    /// Requests a second in each minute of the last hour, as the console draws the line of writes: the share of the highest value.
+    /// Writes per second in each recorded minute of the last hour, from the console's chart.
     fn hour(&self) -> anyhow::Result<Vec<f64>> {
         let session = std::fs::read_to_string(self.system.variable("ASHLAR_SESSION")?)?;
         let session: Value = serde_json::from_str(&session)?;
@@ -96,9 +96,8 @@ impl Administrator<'_> {
         let url = format!("https://{}/console", address.context("a manager has a gateway")?.trim_matches('"'));
         let authority = self.system.variable("ASHLAR_CA")?;
         let page = shell::succeed("curl", &["-sSf", "--cacert", authority, "--cookie", &cookie, &url])?;
-        let line = page.split_once("<polyline class=\"writes\" points=\"").context("a picture of the last hour")?.1;
-        let points = line.split('"').next().unwrap_or_default().split(' ');
-        points.map(|point| Ok(1.0 - point.split_once(',').context("a point")?.1.parse::<f64>()? / 100.0)).collect()
+        let rates = page.split(", writes ").skip(1).filter_map(|rest| rest.split_once("</title>"));
+        rates.map(|(rate, _)| Ok(rate.replace(',', "").parse()?)).collect()
     }
 
     /// Writes a second at present.
@@ -195,11 +194,15 @@ fn a_system_whose_clocks_were_wrong_by_months_shows_no_trace_of_it_once_they_are
         ensure!(!events.is_empty() && events == newest, "{events:#?}, and since an hour ago {newest:#?}");
         let now = administrator.writes()?;
         ensure!((rate / 4..rate * 4).contains(&now), "{now} writes a second, and {rate} before");
-        let hour = administrator.hour()?;
+        let mut hour = Vec::new();
+        shell::wait_until("the console's chart shows writes", TIMEOUT, || {
+            hour = administrator.hour()?;
+            Ok(hour.iter().any(|rate| *rate > 0.0))
+        })?;
         let minutes = usize::try_from(begun.elapsed().as_secs() / 60 + 2)?;
-        let shown = hour.iter().filter(|share| **share > 0.0).count();
-        let is_whole = hour.iter().rev().skip(1).take(shown.saturating_sub(1)).all(|share| *share > 0.0);
-        ensure!(hour.len() == 60 && is_whole && shown > 0 && shown <= minutes, "after {minutes} minutes: {hour:?}");
+        let shown = hour.iter().filter(|rate| **rate > 0.0).count();
+        let is_whole = hour.iter().rev().skip(1).take(shown.saturating_sub(1)).all(|rate| *rate > 0.0);
+        ensure!(is_whole && shown <= minutes, "after {minutes} minutes: {hour:?}");
         shell::wait_until("the certificates are of this time", TIMEOUT, || {
             let days = administrator.certificates()?;
             ensure!(days.len() == 3 && days.iter().all(|days| (44..=90).contains(days)), "{days:?}");

@@ -25,6 +25,7 @@ use mdm_api::model::UserRole;
 use mdm_api::places::{Place, PlacesOf};
 use mdm_api::recollection::{CopyContent, CopyReport, Led, Recollection};
 use mdm_api::ticket::Credential;
+use mdm_api::usage::{Latency, ObjectUsage, Totals, Usage};
 
 use super::records::{self, PG, text};
 
@@ -119,6 +120,7 @@ fn system() -> Box<SystemView> {
         awaited: vec![],
         room: None,
         healing: None,
+        healable_bytes: None,
         comparison: None,
     };
     Box::new(SystemView {
@@ -147,6 +149,13 @@ fn system() -> Box<SystemView> {
 fn io() -> VolumeIo {
     let count = |requests| IoCount { requests, bytes: 4096 * requests, time_us: 300 * requests };
     VolumeIo { volume: VolumeId(10), reads: count(7), writes: count(3) }
+}
+
+fn usage() -> Usage {
+    let mut latency = Latency::default();
+    latency.count(300);
+    let objects = vec![ObjectUsage { object: 10, since_ns: 5, totals: Totals::of(io().reads, io().writes, latency) }];
+    Usage { leader: MdmId(2), now_ns: 9, objects, consoles: vec![(MdmId(2), 443)] }
 }
 
 fn heartbeat() -> Heartbeat {
@@ -212,7 +221,11 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("Request.Query.JoinTokens", Request::Query(Query::JoinTokens)),
         ("Request.CertificateHeld", Request::CertificateHeld),
         ("Request.RenewCertificate", Request::RenewCertificate { csr_pem: text("request") }),
-        ("Request.Io", Request::Io(IoReport { span_ms: 5000, volumes: vec![io()], unserved: Vec::new() })),
+        (
+            "Request.Io",
+            Request::Io(IoReport { span_ms: 5000, latencies: Vec::new(), volumes: vec![io()], unserved: Vec::new() }),
+        ),
+        ("Request.Usage", Request::Usage { console_port: 443 }),
         ("Request.Query.Events", Request::Query(Query::Events(EventFilter { after: 6, within_s: Some(3600) }))),
         ("Request.Query.Places", Request::Query(Query::Places(PlacesOf::Volume("db".into())))),
         ("Request.Query.May", Request::Query(Query::May(Question { plan: Plan::Stop, objects: vec!["sds1".into()] }))),
@@ -290,6 +303,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ("Response.Query.Events", Response::Query(QueryAnswer::Events(vec![records::event()]))),
         ("Response.CertificateHeld", Response::CertificateHeld { renew: true }),
         ("Response.Query.Places", Response::Query(QueryAnswer::Places(vec![place]))),
+        ("Response.Usage", Response::Usage(usage())),
         ("Response.Query.May", Response::Query(QueryAnswer::May(advice))),
     ];
     let commands = names.into_iter().zip(answers().into_iter().map(Response::Command));

@@ -383,6 +383,7 @@ mod tests {
             awaited: vec![],
             room: None,
             healing: None,
+            healable_bytes: None,
             comparison: None,
         };
         let domains = [domain(1, "pd1"), domain(2, "pd2"), domain(3, "empty")];

@@ -78,6 +78,7 @@ fn view() -> SystemView {
         awaited: vec![],
         room: None,
         healing: None,
+        healable_bytes: None,
         comparison: None,
     };
     let sds = Sds {

@@ -1,0 +1,210 @@
+//! The pages of a disk, a server, a pool and a client.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use mdm_api::advice::Healing;
+use mdm_api::command::{DeviceView, MdmView, SdcView, StoragePoolView, SystemView};
+use mdm_api::model::{DeviceState, Sds};
+use mdm_api::places::Place;
+use mdm_view::rows::{date, device_state, rebuild_speed, size};
+
+use crate::links;
+use crate::object::Sheet;
+use crate::overview::{copying, legend, load, room};
+use crate::seen::Seen;
+use crate::storage::disk_bars;
+use crate::volume::mappings;
+use crate::widgets::{FILLING, Tone, action, bar, creation, fact, panel, percent, plain_panel, tag};
+use crate::words::{count, sentence};
+
+/// Volumes of a disk, and disks of a pool, that are named.
+const SHOWN: usize = 8;
+const OF_DISKS: &str =
+    "Requests and throughput are those of the disks, with copies and journal. Latency is that of clients' requests.";
+
+pub fn server_state(sds: &Sds) -> (Tone, &'static str) {
+    match (sds.connected, sds.maintenance.is_some()) {
+        (_, true) => (Tone::Weak, "In maintenance"),
+        (true, _) => (Tone::Good, "Connected"),
+        (false, _) => (Tone::Bad, "Disconnected"),
+    }
+}
+
+pub fn manager_state(view: &SystemView, member: &MdmView) -> (Tone, &'static str) {
+    match (member.connected, view.cluster.leader == Some(member.mdm.id)) {
+        (_, true) => (Tone::Good, "Leader"),
+        (true, _) => (Tone::Good, "Connected"),
+        (false, _) => (Tone::Bad, "Disconnected"),
+    }
+}
+
+pub fn disk_state(view: &SystemView, disk: &DeviceView) -> (Tone, &'static str) {
+    let is_awaited = || view.sds.iter().any(|sds| sds.id == disk.device.sds && sds.maintenance.is_some());
+    match (device_state(view, disk), disk.device.state) {
+        ("normal", _) if percent(disk.used_bytes, disk.device.size_bytes) >= FILLING => (Tone::Weak, "Nearly full"),
+        ("normal", _) => (Tone::Good, "Healthy"),
+        ("offline", _) => (if is_awaited() { Tone::Weak } else { Tone::Bad }, "Offline"),
+        (_, DeviceState::Adding) => (Tone::Weak, "Being added"),
+        (_, DeviceState::Removing) => (Tone::Weak, "Being emptied"),
+        (_, DeviceState::Failed) => (Tone::Bad, "Failed"),
+        (_, DeviceState::Normal) => (Tone::Bad, "Has a problem"),
+    }
+}
+
+/// The volumes that have copies on a disk: first those that have their last copy there.
+pub fn holdings(view: &SystemView, places: &[Place]) -> Markup {
+    let mut places: Vec<&Place> = places.iter().collect();
+    places.sort_by_key(|place| Reverse((place.only_here_bytes, place.copied_bytes)));
+    html! {
+        @if places.is_empty() { p.quiet { "No volume has a copy on it." } } @else {
+            table {
+                thead { tr { th { "Volume" } th.n { "On this disk" } th.n { "Last copy" } } }
+                tbody {
+                    @for place in places.iter().take(SHOWN) {
+                        tr {
+                            th scope="row" { (links::volume(view, place.volume)) }
+                            td.n { (size(place.copied_bytes + place.only_here_bytes)) } td.n { (size(place.only_here_bytes)) }
+                        }
+                    }
+                }
+            }
+            p.quiet {
+                @if places.len() > SHOWN { (count(places.len(), "volume")) " in all. " }
+                "Sizes count all parts of a volume that belong here, written or not."
+            }
+        }
+    }
+}
+
+pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
+    let (view, device) = (seen.view, &disk.device);
+    let (label, used) = (disk.disk.clone().unwrap_or_default(), percent(disk.used_bytes, device.size_bytes));
+    let problem = device.error.as_deref().or(disk.problem.as_deref());
+    let facts = html! {
+        (bar(used, None))
+        dl.facts {
+            (fact("Used", format!("{} of {} ({used} %)", size(disk.used_bytes), size(device.size_bytes))))
+            (fact("Where", html! {
+                @if !label.slot.is_empty() { b { "Slot " (label.slot) } " of server " } @else { "Server " }
+                (links::server(view, device.sds)) ", " code { (device.path) }
+            }))
+            @if !label.model.is_empty() { (fact("Model", &label.model)) }
+            @if !label.serial_number.is_empty() { (fact("Serial number", html! { code { (label.serial_number) } })) }
+            (fact("Pool", links::pool(view, device.pool)))
+            (fact("Errors", problem.map_or("None reported.".to_owned(), sentence)))
+        }
+    };
+    let holds = html! { (holdings(view, &seen.answers.places)) };
+    let server = view.sds.iter().find(|sds| sds.id == device.sds);
+    let is_leaving = device.state == DeviceState::Removing;
+    Sheet {
+        state: tag(disk_state(view, disk)),
+        tools: action(seen, "device", if is_leaving { "keep" } else { "replace" }, device.id, "main"),
+        above: server.map(|sds| (sds.name.clone(), links::show("sds", sds.id))),
+        parts: vec![html! { div.columns { (plain_panel("Disk", &facts)) (plain_panel("What it holds", &holds)) } }],
+        chart_note: OF_DISKS,
+        offered: &["keep", "replace"],
+        ..Sheet::default()
+    }
+}
+
+pub fn server(seen: &Seen<'_>, sds: &Sds) -> Sheet {
+    let view = seen.view;
+    let disks: Vec<&DeviceView> = view.devices.iter().filter(|disk| disk.device.sds == sds.id).collect();
+    let facts = html! {
+        dl.facts {
+            (fact("Addresses", sds.addresses.join(", ")))
+            (fact("Domain", links::named(view, "protection-domain", &sds.protection_domain.to_string())))
+            @if let Some(set) = sds.fault_set { (fact("Fault set", links::named(view, "fault-set", &set.to_string()))) }
+            (fact("Maintenance", html! {
+                @match &sds.maintenance {
+                    Some(maintenance) => { "Until " (date(maintenance.until_s)) ". After that its copies are rebuilt elsewhere." }
+                    None => "No. Start maintenance before you stop it, so that no volume pauses.",
+                }
+            }))
+        }
+    };
+    let ends = seen.may("sds", "maintenance").filter(|_| sds.maintenance.is_some());
+    let tools = html! {
+        @if let Some(verb) = ends { a.button.main href={ (links::form_for(verb, sds.id)) "&end=true" } { "End maintenance" } }
+        @else { (action(seen, "sds", "maintenance", sds.id, "main")) }
+        (creation(seen, "device", "add", &[("sds", sds.id.to_string())], ""))
+    };
+    Sheet {
+        state: tag(server_state(sds)),
+        tools,
+        parts: vec![
+            html! { div.columns { (plain_panel("Disks", &disk_bars(view, &disks))) (plain_panel("Server", &facts)) } },
+        ],
+        chart_note: OF_DISKS,
+        offered: &["maintenance"],
+        ..Sheet::default()
+    }
+}
+
+pub fn pool_state(pool: &StoragePoolView) -> (Tone, String) {
+    match (pool.unavailable_pgs, pool.degraded_pgs) {
+        (0, 0) => (Tone::Good, format!("{} copies, complete", pool.pool.copies)),
+        (0, _) => (Tone::Weak, "Copies are missing".to_owned()),
+        _ => (Tone::Bad, "Partly unavailable".to_owned()),
+    }
+}
+
+pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
+    let (view, id) = (seen.view, pool.pool.id);
+    let mut disks: Vec<&DeviceView> = view.devices.iter().filter(|disk| disk.device.pool == id).collect();
+    disks.sort_by_cached_key(|disk| {
+        (disk_state(view, disk).0, Reverse(percent(disk.used_bytes, disk.device.size_bytes)))
+    });
+    let volumes = view.volumes.iter().filter(|volume| volume.pool == id && volume.snapshot_origin().is_none()).count();
+    let of_pool = |noun| format!("{}?{}", links::list(noun), links::query([("storage_pool", &pool.pool.name)]));
+    let promised = view.provisioned_bytes().get(&id).copied().unwrap_or_default();
+    let facts = html! {
+        div.progress { (room(pool)) }
+        (legend())
+        dl.facts {
+            (fact("Volumes", html! { a href=(of_pool("volume")) { (count(volumes, "volume")) } ", of " (size(promised)) " together" }))
+            (fact("Failures", match pool.healing {
+                Some(Healing::Possible) => "The other servers have space for the copies of any one that fails.".to_owned(),
+                Some(Healing::NeedsBytes(bytes)) => format!("After a server fails, it needs {} more for all copies.", size(bytes)),
+                Some(Healing::NeedsServer) => "The copies of a failed server are missing until it is back.".to_owned(),
+                None => "It has no disks yet.".to_owned(),
+            }))
+            (fact("Rebuild", sentence(&rebuild_speed(&pool.pool))))
+        }
+    };
+    let all_disks = html! { a href=(of_pool("device")) { "All " (count(disks.len(), "device")) } };
+    disks.truncate(SHOWN);
+    let space = panel("Space", &html! { span { (size(pool.free_for_data())) " free" } }, &facts);
+    let (tone, word) = pool_state(pool);
+    let given = [("storage-pool", id.to_string())];
+    Sheet {
+        state: tag((tone, &word)),
+        tools: html! {
+            (creation(seen, "volume", "add", &given, "main")) (creation(seen, "device", "add", &given, ""))
+            (action(seen, "storage-pool", "set", id, ""))
+        },
+        parts: vec![
+            copying(view, std::slice::from_ref(pool)),
+            html! { div.columns { (space) (panel("Disks", &all_disks, &disk_bars(view, &disks))) } },
+        ],
+        below: load(view, "Busiest volumes", |recent| {
+            links::record(view, recent.io.volume).is_some_and(|volume| volume.pool == id)
+        }),
+        offered: &["set"],
+        ..Sheet::default()
+    }
+}
+
+pub fn client(seen: &Seen<'_>, client: &SdcView) -> Sheet {
+    let id = client.sdc.id;
+    let host = html! { span.quiet { "Host " (client.sdc.ip.as_deref().unwrap_or(&client.sdc.address)) } };
+    Sheet {
+        state: tag(if client.connected { (Tone::Good, "Connected") } else { (Tone::Weak, "Disconnected") }),
+        tools: creation(seen, "volume", "map", &[("sdc", id.to_string())], "main"),
+        parts: vec![panel("Volumes", &host, &mappings(seen, "volume", |mapping| mapping.sdc == id))],
+        below: load(seen.view, "Busiest volumes", |recent| recent.sdc == id),
+        ..Sheet::default()
+    }
+}

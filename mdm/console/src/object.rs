@@ -1,0 +1,78 @@
+//! The page of one object: its alerts, what matters about its kind, its charts, its actions, and last all its fields.
+
+use maud::{Markup, html};
+use mdm_api::verbs::VERBS;
+
+use crate::chart::performance;
+use crate::frame::Content;
+use crate::history::Range;
+use crate::list::value;
+use crate::page::is_action;
+use crate::seen::Seen;
+use crate::widgets::{actions, fact, plain_panel, problems, tag};
+use crate::{hardware, links, volume, words};
+
+/// What a kind of object has of its own.
+#[derive(Default)]
+pub struct Sheet {
+    pub state: Markup,
+    /// Its daily actions.
+    pub tools: Markup,
+    /// The object that it belongs to: name and address.
+    pub above: Option<(String, String)>,
+    /// Above the charts.
+    pub parts: Vec<Markup>,
+    pub chart_note: &'static str,
+    /// Below the charts.
+    pub below: Markup,
+    /// The verbs that have a button elsewhere on the page, or no use there.
+    pub offered: &'static [&'static str],
+}
+
+fn sheet(seen: &Seen<'_>, noun: &str, id: u64) -> Option<Sheet> {
+    let view = seen.view;
+    match noun {
+        "volume" => view.volumes.iter().find(|one| one.id.0 == id).map(|one| volume::sheet(seen, one)),
+        "device" => view.devices.iter().find(|one| one.device.id.0 == id).map(|one| hardware::disk(seen, one)),
+        "sds" => view.sds.iter().find(|one| one.id.0 == id).map(|one| hardware::server(seen, one)),
+        "storage-pool" => {
+            view.storage_pools.iter().find(|one| one.pool.id.0 == id).map(|one| hardware::pool(seen, one))
+        }
+        "sdc" => view.sdcs.iter().find(|one| one.sdc.id.0 == id).map(|one| hardware::client(seen, one)),
+        "mdm" => {
+            let member = view.cluster.members.iter().find(|one| one.mdm.id.0 == id)?;
+            Some(Sheet { state: tag(hardware::manager_state(view, member)), ..Sheet::default() })
+        }
+        _ => None,
+    }
+}
+
+pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
+    // A snapshot is a volume.
+    let noun = if noun == "snapshot" { "volume" } else { noun };
+    let (row, number) =
+        (seen.rows(noun).into_iter().find(|row| row.text("id") == Some(id)), u64::from_str_radix(id, 16));
+    let (Some(row), Ok(number)) = (row, number) else {
+        let gone = html! { p { "This " (words::one(noun)) " does not exist any more. " a href=(links::list(noun)) { "Show the others." } } };
+        return Content::new("Not found", vec![gone]);
+    };
+    let own = sheet(seen, noun, number);
+    let details = html! { dl.facts.fields { @for (key, shown) in &row.0 { (fact(&words::field(key), value(seen.view, key, shown))) } } };
+    let details = match &own {
+        Some(own) if !own.parts.is_empty() => html! { details.panel { summary { "All fields" } (details) } },
+        _ => plain_panel("Fields", &details),
+    };
+    let own = own.unwrap_or_default();
+    let verbs = VERBS.iter().filter(|verb| verb.noun == noun && is_action(verb) && seen.role.includes(verb.role));
+    let verbs = verbs
+        .filter(|verb| verb.arguments.iter().any(|argument| argument.positional) && !own.offered.contains(&verb.verb));
+    let verbs: Vec<_> = verbs.map(|verb| (verb, links::form_for(verb, id))).collect();
+    let actions = html! { @if !verbs.is_empty() { (plain_panel("Other actions", &actions(verbs))) } };
+    let mut parts = vec![problems(seen, 5, |alert| links::mentions(seen.view, &alert.object, number))];
+    let is_generic = own.parts.is_empty();
+    parts.extend(own.parts);
+    parts.extend([performance(seen, range, own.chart_note), own.below]);
+    parts.extend(if is_generic { [details, actions] } else { [actions, details] });
+    let crumbs = own.above.into_iter().collect();
+    Content { crumbs, state: own.state, tools: own.tools, ..Content::new(row.text("name").unwrap_or(id), parts) }
+}

@@ -1,0 +1,85 @@
+//! The data from which a page is rendered.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use mdm_api::advice::Advice;
+use mdm_api::command::{QueryAnswer, SystemView};
+use mdm_api::event::Event;
+use mdm_api::ids::MdmId;
+use mdm_api::model::UserRole;
+use mdm_api::places::Place;
+use mdm_api::verbs::{self, Verb};
+use mdm_view::rows::{self, Row};
+
+use crate::form::Typed;
+use crate::history::Series;
+
+/// The leader's answers to [`crate::Page::queries`], and the history of [`crate::Page::chart`].
+#[derive(Default)]
+pub struct Answers {
+    /// Objects that are no part of the view of the system.
+    rows: Option<Vec<Row>>,
+    pub(crate) events: Vec<Event>,
+    pub(crate) advice: Option<Advice>,
+    pub(crate) places: Vec<Place>,
+    pub series: Option<Series>,
+}
+
+impl Answers {
+    pub fn add(&mut self, answer: QueryAnswer) {
+        match answer {
+            QueryAnswer::Users(users) => self.rows = Some(rows::users(&users)),
+            QueryAnswer::Audit(lines) => self.rows = Some(rows::audit(&lines)),
+            QueryAnswer::JoinTokens(tokens) => self.rows = Some(rows::join_tokens(&tokens)),
+            QueryAnswer::Events(events) => self.events = events,
+            QueryAnswer::May(advice) => self.advice = Some(advice),
+            QueryAnswer::Places(places) => self.places = places,
+            QueryAnswer::System(_) | QueryAnswer::SystemSince { .. } | QueryAnswer::Cluster(_) => {}
+        }
+    }
+}
+
+/// What one user sees.
+pub struct Seen<'a> {
+    pub view: &'a SystemView,
+    /// The user's role.
+    pub role: UserRole,
+    pub answers: &'a Answers,
+    /// What follows the question mark of the address.
+    pub query: &'a Typed,
+    /// The manager that serves the page.
+    pub own: MdmId,
+    /// The ports of all managers' consoles.
+    pub consoles: &'a BTreeMap<MdmId, u16>,
+    /// Seconds since 1970.
+    pub now_s: u64,
+}
+
+impl Seen<'_> {
+    /// All objects of a kind.
+    pub(crate) fn rows(&self, noun: &str) -> Vec<Row> {
+        match noun {
+            "event" => rows::events(&self.answers.events),
+            "user" | "audit" | "join-token" => self.answers.rows.clone().unwrap_or_default(),
+            _ => rows::rows(self.view, noun),
+        }
+    }
+
+    /// A verb, if the user's role allows it.
+    pub(crate) fn may(&self, noun: &str, verb: &str) -> Option<&'static Verb> {
+        verbs::find(noun, verb).filter(|verb| self.role.includes(verb.role))
+    }
+
+    /// A part of a page that is renewed by itself. One that the browser says it has is left out.
+    pub(crate) fn part(&self, markup: &Markup) -> Markup {
+        let digest = digest(&markup.0);
+        let is_there = self.query.text("have").is_some_and(|have| have.split('.').any(|one| one == digest));
+        html! { div.part data-digest=(digest) data-same[is_there] { @if !is_there { (markup) } } }
+    }
+}
+
+/// Short, and different for different texts.
+pub fn digest(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..12].to_owned()
+}

@@ -1,0 +1,79 @@
+//! Servers with their disks, and managers; the sick ones first.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use mdm_api::command::{DeviceView, SystemView};
+use mdm_api::model::Sds;
+use mdm_view::rows::size;
+
+use crate::frame::Content;
+use crate::hardware::{disk_state, manager_state, server_state};
+use crate::links;
+use crate::seen::Seen;
+use crate::widgets::{Tone, actions, bar, creation, percent, plain_panel, tag};
+use crate::words::count;
+
+/// Servers that are drawn; their list has all.
+const SHOWN: usize = 60;
+
+pub fn content(seen: &Seen<'_>) -> Content {
+    let view = seen.view;
+    let mut disks: BTreeMap<_, Vec<&DeviceView>> = view.sds.iter().map(|sds| (sds.id, Vec::new())).collect();
+    view.devices.iter().for_each(|disk| disks.entry(disk.device.sds).or_default().push(disk));
+    let mut servers: Vec<&Sds> = view.sds.iter().collect();
+    servers.sort_by_cached_key(|sds| {
+        let worst = disks[&sds.id].iter().map(|disk| disk_state(view, disk).0).fold(server_state(sds).0, Tone::min);
+        (worst, sds.protection_domain, sds.fault_set, &sds.name)
+    });
+    let cards = html! {
+        @if servers.is_empty() { p { "There is no data server yet." } }
+        div.cards { @for sds in servers.iter().take(SHOWN) { (server(view, sds, &disks[&sds.id])) } }
+        @if servers.len() > SHOWN { p { a href=(links::list("sds")) { "All " (count(servers.len(), "sds")) } } }
+    };
+    let managers = html! {
+        ul.row {
+            @for member in &view.cluster.members {
+                li { (links::to("mdm", member.mdm.id.0, &member.mdm.name)) " " (tag(manager_state(view, member))) }
+            }
+        }
+    };
+    let checks = ["stop", "remove", "lose"].into_iter().filter_map(|verb| seen.may("can", verb));
+    let checks = actions(checks.map(|verb| (verb, links::form(verb))).collect());
+    let tools = html! { (creation(seen, "device", "add", &[], "main")) (creation(seen, "sds", "add", &[], "")) };
+    let parts = vec![cards, plain_panel("Managers", &managers), plain_panel("Before you act", &checks)];
+    Content { tools, ..Content::new("Storage", parts) }
+}
+
+fn server(view: &SystemView, sds: &Sds, disks: &[&DeviceView]) -> Markup {
+    html! {
+        section.panel data-key=(sds.id) aria-label={ "Server " (sds.name) } {
+            div.row.apart { h2 { (links::to("sds", sds.id.0, &sds.name)) } (tag(server_state(sds))) }
+            p.quiet {
+                "Domain " (links::named(view, "protection-domain", &sds.protection_domain.to_string()))
+                @if let Some(set) = sds.fault_set { ", fault set " (links::named(view, "fault-set", &set.to_string())) }
+            }
+            (disk_bars(view, disks))
+        }
+    }
+}
+
+/// Disks, each with how full it is.
+pub fn disk_bars(view: &SystemView, disks: &[&DeviceView]) -> Markup {
+    html! {
+        @if disks.is_empty() { p.quiet { "No disks." } } @else {
+            ul.stack {
+                @for disk in disks {
+                    @let (device, state) = (&disk.device, disk_state(view, disk));
+                    li {
+                        div.row.apart {
+                            span { (links::to("device", device.id.0, &device.name)) @if state.0 != Tone::Good { " " (tag(state)) } }
+                            span.quiet { (size(disk.used_bytes)) " of " (size(device.size_bytes)) }
+                        }
+                        (bar(percent(disk.used_bytes, device.size_bytes), None))
+                    }
+                }
+            }
+        }
+    }
+}

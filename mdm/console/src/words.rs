@@ -1,0 +1,137 @@
+//! What the console calls kinds of objects, fields and actions.
+
+use mdm_api::verbs::Verb;
+use mdm_view::cells::heading;
+
+/// The nouns of `scli`, with the console's words for one and for several.
+const NOUNS: [(&str, &str, &str); 14] = [
+    ("volume", "volume", "Volumes"),
+    ("snapshot", "snapshot", "Snapshots"),
+    ("sdc", "client", "Clients"),
+    ("sds", "server", "Servers"),
+    ("device", "disk", "Disks"),
+    ("storage-pool", "pool", "Pools"),
+    ("protection-domain", "protection domain", "Protection domains"),
+    ("fault-set", "fault set", "Fault sets"),
+    ("mdm", "manager", "Managers"),
+    ("alert", "alert", "Alerts"),
+    ("event", "event", "Events"),
+    ("audit", "change", "Changes"),
+    ("user", "account", "Accounts"),
+    ("join-token", "join token", "Join tokens"),
+];
+
+pub fn one(noun: &str) -> &str {
+    NOUNS.iter().find(|(name, ..)| *name == noun).map_or(noun, |(_, one, _)| one)
+}
+
+pub fn several(noun: &str) -> &str {
+    NOUNS.iter().find(|(name, ..)| *name == noun).map_or("System", |(.., several)| several)
+}
+
+/// With a capital letter at its beginning.
+pub fn capital(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().iter().flat_map(|first| first.to_uppercase()).chain(letters).collect()
+}
+
+/// The same, and with a full stop at its end.
+pub fn sentence(text: &str) -> String {
+    format!("{}.", capital(text.trim_end_matches('.')))
+}
+
+/// `12,345`.
+pub fn number(number: u64) -> String {
+    let digits = number.to_string();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    groups.join(",")
+}
+
+/// `1 volume`, `2 volumes`.
+pub fn count(count: usize, noun: &str) -> String {
+    format!("{} {}{}", number(count as u64), one(noun), if count == 1 { "" } else { "s" })
+}
+
+/// The title of a column, or of a field of a form.
+pub fn field(key: &str) -> String {
+    match key.replace('-', "_").as_str() {
+        "sds" => "Server",
+        "sdc" => "Client",
+        "storage_pool" => "Pool",
+        "devices" => "Disks",
+        "mapped_to" => "Used by",
+        "iops" => "Requests per second",
+        "read_iops" => "Reads/s",
+        "write_iops" => "Writes/s",
+        "requests" => "Requests/s",
+        "used_percent" => "Full",
+        "data_free_bytes" => "Free",
+        "data_capacity_bytes" => "Space for data",
+        "own_bytes" => "Own space",
+        "at_s" => "Time",
+        "for" => "For",
+        "objects" => "Objects",
+        key @ ("id" | "ip" | "guid") => return key.to_uppercase(),
+        key => return capital(&heading(key).to_lowercase()),
+    }
+    .to_owned()
+}
+
+/// What stands on a button beside an object.
+pub fn button(verb: &Verb) -> String {
+    match (verb.noun, verb.verb) {
+        ("snapshot", "add") => "Take snapshot",
+        ("volume", "resize") => "Grow",
+        ("volume", "map") => "Map to client",
+        ("volume", "set-access") => "Change access",
+        ("volume", "set-access-limit") => "Read-only or writable",
+        ("storage-pool", "set") => "Change",
+        ("storage-pool", "verify") => "Compare copies",
+        ("device", "keep") => "Cancel removal",
+        ("system", "join-token") => "Create join token",
+        ("system", "rotate-authority") => "Replace authority",
+        ("system", "drop-former-authority") => "Stop trusting",
+        ("join-token", "remove") => "Revoke",
+        ("user", "set-password") => "Change password",
+        ("can", _) => "Check",
+        (noun @ ("volume" | "storage-pool"), "add") => return format!("Create {}", one(noun)),
+        (noun, "add") => return format!("Add {}", one(noun)),
+        (_, verb) => return capital(&verb.replace('-', " ")),
+    }
+    .to_owned()
+}
+
+/// What a verb does, for a title; and what else there is to say of it.
+pub fn summary(verb: &Verb) -> (&'static str, Option<String>) {
+    match verb.about.split_once("; ") {
+        Some((what, more)) => (what, Some(sentence(more))),
+        None => (verb.about, None),
+    }
+}
+
+/// True if something is gone afterwards.
+pub fn takes_away(verb: &Verb) -> bool {
+    matches!(verb.verb, "remove" | "unmap" | "reset" | "restore" | "accept-loss" | "recopy" | "drop-former-authority")
+}
+
+/// What the page after a form says.
+pub fn done(verb: &Verb) -> String {
+    let thing = one(verb.noun);
+    match (verb.noun, verb.verb) {
+        ("snapshot", "add") => "The snapshot was taken.".to_owned(),
+        ("snapshot", "restore") => "The volume was restored.".to_owned(),
+        ("volume", "resize") => "The volume has its new size. Now grow its file system on the client.".to_owned(),
+        ("volume", "clone") => "The clone was created.".to_owned(),
+        ("volume", "map") => "The volume is mapped.".to_owned(),
+        ("volume", "unmap") => "The volume is unmapped.".to_owned(),
+        ("device", "replace") => {
+            "The new disk is in use. The old one leaves the list when its data is copied.".to_owned()
+        }
+        ("device" | "sds", "remove") => format!("The {thing} leaves the list when its data is copied to others."),
+        ("sds", "add") => "The server was added. Now run `sds join` on its host.".to_owned(),
+        (_, "add") => format!("The {thing} was created."),
+        (_, "remove") => "Removed.".to_owned(),
+        (_, "rename") => format!("The {thing} was renamed."),
+        _ => "The change was made.".to_owned(),
+    }
+}

@@ -1,0 +1,98 @@
+//! Forms of the console that were sent: carried out, or shown again with what was typed.
+
+use mdm_api::advice::Advice;
+use mdm_api::command::{CommandAnswer, Query, QueryAnswer};
+use mdm_api::control::{Request, Response};
+use mdm_api::verbs::{Call, Verb};
+use mdm_console::{Answers, Seen, Typed, Why};
+use mdm_gateway::Refusal;
+
+use super::console::{ROOT, Reply, words};
+use super::{Gateway, QUERY_TIMEOUT, Session, unanswered, unexpected, with_password};
+
+/// What came of a form.
+enum Outcome {
+    Changed(CommandAnswer),
+    JoinToken(String),
+    Advice(Advice),
+}
+
+impl Gateway {
+    /// Does what a form says, for each of its objects. At the first refusal it comes back with the objects that are left.
+    pub(super) async fn carry_out(&self, session: &Session, verb: &'static Verb, body: &[u8]) -> Reply {
+        let typed = mdm_console::typed(body);
+        let changed = match self.view(session).await {
+            Ok(view) => typed.objection(verb, &view).map(|why| (why, 409)),
+            Err(refusal) => Some((Why::general(words(&refusal)), refusal.status)),
+        };
+        if let Some((why, status)) = changed.or_else(|| typed.mistake(verb).map(|why| (why, 400))) {
+            return self.form_again(session, verb, typed, why, status).await;
+        }
+        let (each, mut last) = (typed.each(verb), CommandAnswer::Done);
+        for (done, one) in each.iter().enumerate() {
+            let outcome = match self.perform_form(session, verb, one).await {
+                Ok(outcome) => outcome,
+                Err(refusal) => {
+                    let why = Why::refused(verb, refusal.code, words(&refusal), done);
+                    return self.form_again(session, verb, typed.without_first(verb, done), why, refusal.status).await;
+                }
+            };
+            match outcome {
+                Outcome::Changed(answer) => last = answer,
+                Outcome::JoinToken(token) => {
+                    return self.show(session, 200, move |seen| mdm_console::token(seen, &token)).await;
+                }
+                Outcome::Advice(advice) => {
+                    return self.show(session, 200, move |seen| mdm_console::advice(seen, &advice)).await;
+                }
+            }
+        }
+        Reply::to(&format!("{ROOT}{}", typed.leads_to(verb, &last)))
+    }
+
+    /// A form that was sent, with what was typed, and why it is shown again.
+    pub(super) async fn form_again(
+        &self,
+        session: &Session,
+        verb: &'static Verb,
+        typed: Typed,
+        why: Why,
+        status: u16,
+    ) -> Reply {
+        self.show(session, status, move |seen| mdm_console::refused(verb, &typed, &why, seen)).await
+    }
+
+    /// The page after a form. Nobody is to lose a token or type twice: if no manager leads, the system is shown as it was seen last.
+    async fn show(
+        &self,
+        session: &Session,
+        status: u16,
+        show: impl FnOnce(&Seen<'_>) -> String + Send + 'static,
+    ) -> Reply {
+        let ask = |request| self.pass_on(session, request, QUERY_TIMEOUT);
+        let written =
+            match self.cache.fetch(ask).await.or_else(|error| self.cache.last().ok_or_else(|| unanswered(error))) {
+                Ok(view) => self.write(view, session, Answers::default(), String::new(), show).await,
+                Err(refusal) => Err(refusal),
+            };
+        written.map_or_else(|refusal| Reply::refused(&refusal), |body| Reply::page(status, body))
+    }
+
+    async fn perform_form(&self, session: &Session, verb: &Verb, typed: &Typed) -> Result<Outcome, Refusal> {
+        let request = match (verb.make)(&typed.values(verb)?)? {
+            Call::Change(command) => return self.change(session, command).await.map(Outcome::Changed),
+            Call::Account(change) => {
+                let command = with_password(change, typed.text("password").unwrap_or_default().to_owned()).await?;
+                return self.change(session, command).await.map(Outcome::Changed);
+            }
+            Call::JoinToken(order) => Request::NewJoinToken(order),
+            Call::May(question) => Request::Query(Query::May(question)),
+            _ => return Err(Refusal::unknown("There is no such form")),
+        };
+        match self.ask(session, request, QUERY_TIMEOUT).await? {
+            Response::JoinToken { token } => Ok(Outcome::JoinToken(token)),
+            Response::Query(QueryAnswer::May(advice)) => Ok(Outcome::Advice(advice)),
+            _ => Err(unexpected()),
+        }
+    }
+}

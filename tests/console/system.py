@@ -1,0 +1,54 @@
+"""The system that the console shows, reached with the command-line tools."""
+
+import json
+import os
+import re
+import subprocess
+
+DIRECTORY = os.environ["ASHLAR_DEV_DIR"]
+
+
+def run(*command):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def scli(line):
+    return json.loads(run("scli", "--output", "json", *line.split()))
+
+
+def row(noun, name):
+    """The object with this name, or None."""
+    return next((row for row in scli(f"{noun} list") if row["name"] == name), None)
+
+
+def address(manager):
+    """Where a manager serves browsers."""
+    with open(f"{DIRECTORY}/{manager}.toml") as file:
+        return "https://" + re.search(r'gateway_listen = "(.*)"', file.read())[1]
+
+
+def password():
+    with open(f"{DIRECTORY}/admin-password") as file:
+        return file.read().strip()
+
+
+def new_disk(server, name, mib):
+    """The path of an empty file that a server can use as a disk."""
+    path = f"{DIRECTORY}/{server}/{name}"
+    with open(path, "wb") as file:
+        file.truncate(mib << 20)
+    return path
+
+
+def nbd(volume):
+    """The address of a volume that is mapped to the client."""
+    return f"nbd+unix:///{volume}?socket={DIRECTORY}/run/sdc1-nbd.sock"
+
+
+def is_served(volume):
+    return subprocess.run(["qemu-img", "info", nbd(volume)], capture_output=True).returncode == 0
+
+
+def io(volume, command):
+    """Runs a command of qemu-io on a volume. It fails if a read finds another pattern."""
+    run("qemu-io", "-f", "raw", "-c", command, nbd(volume))
