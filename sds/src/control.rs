@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use mdm_api::command::DaemonCommand;
 use mdm_api::control::{ControlMessage, Heartbeat, Request, Response};
+use mdm_api::disk::BlankDisk;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::SdsId;
 use mdm_api::map::MapView;
@@ -33,6 +34,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct Reports {
     heartbeats: watch::Receiver<Option<Heartbeat>>,
+    blank_disks: watch::Receiver<Vec<BlankDisk>>,
     /// For the one that has asked.
     recollections: Arc<Mutex<mpsc::Receiver<Box<Recollection>>>>,
 }
@@ -40,9 +42,10 @@ pub(crate) struct Reports {
 impl Reports {
     pub(crate) fn new(
         heartbeats: watch::Receiver<Option<Heartbeat>>,
+        blank_disks: watch::Receiver<Vec<BlankDisk>>,
         recollections: mpsc::Receiver<Box<Recollection>>,
     ) -> Self {
-        Self { heartbeats, recollections: Arc::new(Mutex::new(recollections)) }
+        Self { heartbeats, blank_disks, recollections: Arc::new(Mutex::new(recollections)) }
     }
 }
 
@@ -171,7 +174,7 @@ async fn send_reports(
     events: mpsc::Sender<Event>,
 ) -> io::Result<()> {
     let Connection { mut reader, mut writer, mdm, .. } = connection.served_here()?;
-    let Reports { mut heartbeats, recollections } = reports;
+    let Reports { mut heartbeats, mut blank_disks, recollections } = reports;
     let is_asked = AtomicBool::new(false);
     let acknowledgements = async {
         while let Some(message) = reader.next().await? {
@@ -199,24 +202,26 @@ async fn send_reports(
     let sending = async {
         loop {
             let message = tokio::select! {
-                changed = heartbeats.changed() => {
-                    let heartbeat = heartbeats.borrow_and_update().clone();
-                    match (changed, heartbeat) {
-                        (Err(_), _) => return Ok(()),
-                        (Ok(()), None) => continue,
-                        (Ok(()), Some(mut heartbeat)) => {
-                            heartbeat.wall_s = clock::wall_s();
-                            ControlMessage::Heartbeat(Box::new(heartbeat))
-                        }
-                    }
-                }
-                // Heartbeats are frequent, so this guard is evaluated again soon after `is_asked` is set.
-                Some(mut recollection) = next(&recollections), if is_asked.load(Ordering::Relaxed) => {
-                    is_asked.store(false, Ordering::Relaxed);
-                    (recollection.wall_s, recollection.led) = (clock::wall_s(), members.last_led());
-                    ControlMessage::Recollection(recollection)
-                }
-            };
+                            changed = heartbeats.changed() => {
+                                let heartbeat = heartbeats.borrow_and_update().clone();
+                                match (changed, heartbeat) {
+                                    (Err(_), _) => return Ok(()),
+                                    (Ok(()), None) => continue,
+                                    (Ok(()), Some(mut heartbeat)) => {
+                                        heartbeat.wall_s = clock::wall_s();
+            let blank = blank_disks.borrow_and_update();
+            heartbeat.blank_disks = blank.has_changed().then(|| blank.clone());
+                                        ControlMessage::Heartbeat(Box::new(heartbeat))
+                                    }
+                                }
+                            }
+                            // Heartbeats are frequent, so this guard is evaluated again soon after `is_asked` is set.
+                            Some(mut recollection) = next(&recollections), if is_asked.load(Ordering::Relaxed) => {
+                                is_asked.store(false, Ordering::Relaxed);
+                                (recollection.wall_s, recollection.led) = (clock::wall_s(), members.last_led());
+                                ControlMessage::Recollection(recollection)
+                            }
+                        };
             writer.send(&message).await?;
         }
     };

@@ -17,7 +17,7 @@ pub(crate) fn of(path: &Path) -> Option<DiskLabel> {
     is_device.then(|| read(Path::new(BLOCK_DEVICES), Path::new(UDEV), &number)).filter(|label| !label.is_empty())
 }
 
-fn read(devices: &Path, udev: &Path, number: &str) -> DiskLabel {
+pub(crate) fn read(devices: &Path, udev: &Path, number: &str) -> DiskLabel {
     let mut disk = devices.join(number).canonicalize().unwrap_or_default();
     if disk.join("partition").exists() {
         disk.pop();

@@ -17,6 +17,7 @@ pub mod config;
 pub mod identity;
 pub mod run;
 
+mod blank_disks;
 mod control;
 mod data;
 mod device_list;

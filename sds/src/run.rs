@@ -84,12 +84,14 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let keep = move |identity: &Identity, members| kept.keep(&directory, identity, members);
     runtime.spawn(keep_certificate(client.clone(), connector.clone(), members.clone(), keep));
     let shard = tokio::runtime::Builder::new_current_thread().enable_all().build().context("shard thread")?;
+    let (found_disks, blank_disks) = watch::channel(Vec::new());
+    runtime.spawn(crate::blank_disks::watch(found_disks));
     runtime.spawn(control::run(
         (client, connector, members),
         membership.sds,
         control_receiver,
         event_sender,
-        Reports::new(heartbeat_receiver, told),
+        Reports::new(heartbeat_receiver, blank_disks, told),
         shard.handle().clone(),
     ));
     let directory = config.data_directory.clone();

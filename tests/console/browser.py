@@ -126,10 +126,14 @@ class Console:
             field = self.field(name)
             (self.hand.choose if field.tag_name == "select" else self.hand.type)(field, value)
 
+    def suggestion(self, text):
+        """Presses the button that fills in this."""
+        self.hand.press(next(button for button in self.all("[data-fill]") if text in button.text))
+
     def fill(self, **fields):
         """Fills in a form and sends it."""
         self.enter(**fields)
-        self.follow(self.find("main form.form button"))
+        self.follow(self.find("main form.form button:not([type])"))
 
     def wait(self, what, holds, seconds=60):
         """Waits without reloading: the page refreshes itself."""

@@ -1,5 +1,6 @@
 """The system that the console shows, reached with the command-line tools."""
 
+import atexit
 import json
 import os
 import re
@@ -37,6 +38,13 @@ def new_disk(server, name, mib):
     path = f"{DIRECTORY}/{server}/{name}"
     with open(path, "wb") as file:
         file.truncate(mib << 20)
+    return path
+
+
+def plug_in(server, name, mib):
+    """The path of a new blank disk of this host: a loop device."""
+    path = run("/sbin/losetup", "--find", "--show", new_disk(server, name, mib)).strip()
+    atexit.register(run, "/sbin/losetup", "--detach", path)
     return path
 
 

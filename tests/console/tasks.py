@@ -1,4 +1,7 @@
-"""Daily tasks. Each begins at the overview and uses only what the pages offer, with one hand: the mouse or the keyboard."""
+"""Daily tasks. Each begins at the overview and uses only what the pages offer, with one hand: the mouse or the keyboard.
+
+No task needs a name, a size or a path to be typed.
+"""
 
 import contextlib
 import re
@@ -31,14 +34,20 @@ def load(volume):
 
 
 def the_full_disk_is_found_and_replaced(console, name, check):
+    path = system.plug_in("sds2", f"{name}-new", 1024)
     console.wait("the fullest disk is named", lambda: re.search(f"The fullest disk is {name}-b, at [89]. %", console.text()))
     console.press(f"{name}-b", within="[aria-label=Space]")
     assert "Nearly full" in console.text(".head") and f"{name}-db" in console.text("[aria-label='What it holds']"), console.text()
     check("disk")
+    console.press("sds2", within=".crumbs")
+    console.wait("the new disk is seen", lambda: f"{path}, 1 GiB" in console.text("[aria-label='Blank disks']"))
+    check("server")
+    console.press(f"{name}-b")
     console.press("Replace")
     assert f"{name}-db" in console.text("main form"), "the form names the volumes on the disk"
-    path = system.new_disk("sds2", f"{name}-new", 1024)
-    console.fill(path=path)
+    console.suggestion(f"{path},")
+    check("replace")
+    console.fill()
     assert "The new disk is in use" in console.text(), console.text()
     console.wait("only the new disk is left", lambda: [disk["path"] for disk in system.scli("device list") if disk["storage_pool"] == name and disk["sds"] == "sds2"] == [path])
 
@@ -47,9 +56,10 @@ def a_volume_grows(console, name, _):
     console.press("Volumes", within="nav.pages")
     console.press(f"{name}-db")
     console.press("Grow")
-    console.fill(size="0.5", size_unit="GiB")
-    assert "of 512 MiB" in console.text("[aria-label=Space]"), console.text()
-    assert system.row("volume", f"{name}-db")["size_bytes"] == 512 << 20
+    console.suggestion("224 MiB")
+    console.fill()
+    assert "of 224 MiB" in console.text("[aria-label=Space]"), console.text()
+    assert system.row("volume", f"{name}-db")["size_bytes"] == 224 << 20
 
 
 def a_snapshot_is_cloned_and_mapped(console, name, check):

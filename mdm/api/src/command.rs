@@ -12,7 +12,7 @@ use crate::audit::{AuditFilter, AuditLine};
 use crate::comparison::Comparison;
 use crate::config::PgChange;
 use crate::control::PeerRole;
-use crate::disk::DiskLabel;
+use crate::disk::{BlankDisk, DiskLabel};
 use crate::epoch::{AttachGeneration, Revision};
 use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
@@ -542,6 +542,9 @@ pub struct SystemView {
     /// The versions of the daemons that have connected to the leader, ordered by daemon.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<DaemonVersion>,
+    /// Disks that could be added, each with a server that sees it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blank_disks: Vec<(SdsId, BlankDisk)>,
 }
 
 impl SystemView {

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
 use crate::comparison::ComparisonReport;
+use crate::disk::BlankDisk;
 use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SystemId, VolumeId, VtreeId};
@@ -342,6 +343,9 @@ pub struct Heartbeat {
     /// Of each pool whose copies are being compared. An earlier release says nothing of it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub comparisons: Vec<ComparisonReport>,
+    /// The blank disks of its host. Only one heartbeat in several seconds has the list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blank_disks: Option<Vec<BlankDisk>>,
 }
 
 /// How a device of the server does. One that cannot be opened is reported too, with its `problem` and no bytes.

@@ -38,6 +38,20 @@ impl DiskLabel {
     }
 }
 
+/// The blank disks that one server reports at most.
+pub const BLANK_DISKS_MAX: usize = 64;
+
+/// A disk without partitions or a file system, which could become a device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlankDisk {
+    /// Its path on its server's host.
+    pub path: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// Its model, serial number and slot.
+    pub label: DiskLabel,
+}
+
 impl fmt::Display for DiskLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = |title: &str, text: &str| (!text.is_empty()).then(|| format!("{title}{text}"));

@@ -145,6 +145,9 @@ fn chart(measure: &Measure, series: &Series) -> Markup {
                 svg viewBox="0 0 100 100" preserveAspectRatio="none" {
                     @for (line, class) in ["first", "second"].into_iter().enumerate() {
                         path.(class) d=(path(values.iter().map(|pair| pair[line]), values.len(), end)) {}
+                        @let last = values.iter().rposition(|pair| pair[line].is_some());
+                        @let dot = values.iter().enumerate().map(|(place, pair)| pair[line].filter(|_| Some(place) == last));
+                        path.newest.(class) d=(path(dot, values.len(), end)) {}
                     }
                 }
                 @for (place, pair) in known() {

@@ -9,7 +9,6 @@ use mdm_api::model::{DeviceState, Sds};
 use mdm_api::places::Place;
 use mdm_view::rows::{date, device_state, rebuild_speed, size};
 
-use crate::links;
 use crate::object::Sheet;
 use crate::overview::{copying, legend, load, room};
 use crate::seen::Seen;
@@ -17,6 +16,7 @@ use crate::storage::disk_bars;
 use crate::volume::mappings;
 use crate::widgets::{FILLING, Tone, action, bar, creation, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, sentence};
+use crate::{form, links};
 
 /// Volumes of a disk, and disks of a pool, that are named.
 const SHOWN: usize = 8;
@@ -136,11 +136,30 @@ pub fn server(seen: &Seen<'_>, sds: &Sds) -> Sheet {
         tools,
         parts: vec![
             html! { div.columns { (plain_panel("Disks", &disk_bars(view, &disks))) (plain_panel("Server", &facts)) } },
+            blank_disks(seen, sds),
         ],
         chart_note: OF_DISKS,
         offered: &["maintenance"],
         ..Sheet::default()
     }
+}
+
+/// The disks that could be added to a server. Empty if there are none.
+fn blank_disks(seen: &Seen<'_>, sds: &Sds) -> Markup {
+    let blank: Vec<_> = seen.view.blank_disks.iter().filter(|(own, _)| *own == sds.id).map(|(_, disk)| disk).collect();
+    let body = html! {
+        ul.stack {
+            @for disk in &blank {
+                li data-key=(disk.path) {
+                    div.row.apart {
+                        span { (form::describe(disk)) }
+                        (creation(seen, "device", "add", &[("sds", sds.id.to_string()), ("path", disk.path.clone())], ""))
+                    }
+                }
+            }
+        }
+    };
+    html! { @if !blank.is_empty() { (plain_panel("Blank disks", &body)) } }
 }
 
 pub fn pool_state(pool: &StoragePoolView) -> (Tone, String) {

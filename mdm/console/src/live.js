@@ -84,6 +84,13 @@ document.addEventListener("input", ({ target }) => {
   }
 });
 
+document.addEventListener("click", ({ target }) => {
+  const button = target.closest("[data-fill]");
+  for (const [name, value] of new URLSearchParams(button?.dataset.fill)) {
+    if (button.form.elements[name]) button.form.elements[name].value = value;
+  }
+});
+
 // Shows the values of one moment of a chart in place of its legend; of none, the legend again.
 function read(plot, moment) {
   plot.querySelector("[data-read]")?.removeAttribute("data-read");

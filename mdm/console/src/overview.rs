@@ -103,7 +103,11 @@ pub fn legend() -> Markup {
 fn space(view: &SystemView) -> Markup {
     let mut pools: Vec<&StoragePoolView> = view.storage_pools.iter().collect();
     pools.sort_by_key(|pool| Reverse(pool.data_room().used_percent()));
-    let fullest = view.devices.iter().filter(|disk| disk.used_bytes > 0).max_by_key(|disk| (disk.used_bytes << 10).checked_div(disk.device.size_bytes));
+    let fullest = view
+        .devices
+        .iter()
+        .filter(|disk| disk.used_bytes > 0)
+        .max_by_key(|disk| (disk.used_bytes << 10).checked_div(disk.device.size_bytes));
     let body = html! {
         @if pools.is_empty() { p { "There is no pool yet. " a href=(links::list("storage-pool")) { "Create one." } } } @else {
             ul.stack {

@@ -102,16 +102,24 @@ pub fn button(verb: &Verb) -> String {
 }
 
 /// What a verb does, for a title; and what else there is to say of it.
-pub fn summary(verb: &Verb) -> (&'static str, Option<String>) {
-    match verb.about.split_once("; ") {
-        Some((what, more)) => (what, Some(sentence(more))),
-        None => (verb.about, None),
+pub fn summary(verb: &Verb) -> (String, Option<String>) {
+    let about = verb.about.replace("data server", "server");
+    // Elsewhere a device is a block device on a client.
+    let about =
+        if matches!(verb.noun, "volume" | "snapshot" | "sdc") { about } else { about.replace("device", "disk") };
+    match about.split_once("; ") {
+        Some((what, more)) => (what.to_owned(), Some(sentence(more))),
+        None => (about, None),
     }
 }
 
 /// True if something is gone afterwards.
 pub fn takes_away(verb: &Verb) -> bool {
-    matches!(verb.verb, "remove" | "unmap" | "reset" | "restore" | "accept-loss" | "recopy" | "drop-former-authority")
+    verb.noun != "can"
+        && matches!(
+            verb.verb,
+            "remove" | "unmap" | "reset" | "restore" | "accept-loss" | "recopy" | "drop-former-authority"
+        )
 }
 
 /// What the page after a form says.

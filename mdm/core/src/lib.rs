@@ -17,6 +17,7 @@ mod affected;
 pub mod alerts;
 pub mod apply;
 pub mod audit;
+mod blank_disks;
 pub mod command;
 pub mod detector;
 pub mod events;

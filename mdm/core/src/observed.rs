@@ -11,6 +11,7 @@ use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::model::{Mapping, Sds};
 
+use crate::blank_disks::BlankDisks;
 use crate::growth::Growth;
 use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
 use crate::pace::Paces;
@@ -58,6 +59,7 @@ impl Complaint {
 pub struct Observed {
     /// The versions that daemons run.
     pub versions: Versions,
+    pub(crate) blank_disks: BlankDisks,
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
     /// Who cannot reach whom.
     cut_off: BTreeMap<(SdsId, SdsId), Complaint>,
@@ -120,7 +122,10 @@ impl Observed {
     }
 
     /// A heartbeat came. `gap_ms`: a longer silence before it ends a steady time.
-    pub fn heartbeat(&mut self, now: Nanos, heartbeat: Heartbeat, gap_ms: u64) {
+    pub fn heartbeat(&mut self, now: Nanos, mut heartbeat: Heartbeat, gap_ms: u64) {
+        if let Some(disks) = heartbeat.blank_disks.take() {
+            self.blank_disks.note(heartbeat.sds, disks);
+        }
         self.growth.count(now, &heartbeat.devices);
         for (device, told) in
             heartbeat.devices.iter().filter_map(|report| Some((report.device, report.layers.as_ref()?)))
@@ -196,6 +201,7 @@ impl Observed {
         self.note_registered(state, now);
         self.looked_before = std::mem::replace(&mut self.looked_at, now);
         self.heartbeats.retain(|sds, _| state.sds().contains_key(sds));
+        self.blank_disks.forget_removed(state);
         let is_known = |sds: &SdsId| state.sds().contains_key(sds);
         self.cut_off
             .retain(|(from, to), cut| is_known(from) && is_known(to) && now.ms_since(cut.said_at) < CUT_OFF_KEPT_MS);

@@ -256,6 +256,7 @@ impl World {
             keeps_snapshots: true,
             leads_in_doubt: true,
             comparisons: Vec::new(),
+            blank_disks: None,
         }
     }
 

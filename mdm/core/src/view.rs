@@ -130,6 +130,7 @@ pub fn system_view(state: &State, view: &LeaderView<'_>, volumes: Vec<Volume>) -
         volume_use: volume_use(state, observed),
         unavailable_volumes: volumes_in(state, &unserved).map(|volume| volume.id).collect(),
         versions: observed.versions.list(state),
+        blank_disks: observed.blank_disks.offered(state),
     })
 }
 

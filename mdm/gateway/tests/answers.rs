@@ -159,6 +159,7 @@ fn view() -> SystemView {
         alerts_since_s: vec![],
         unavailable_volumes: vec![],
         versions: vec![],
+        blank_disks: vec![],
         device_io: vec![RecentDeviceIo {
             device: DeviceId(7),
             span_ms: 5000,

@@ -195,6 +195,7 @@ impl Node {
             keeps_snapshots: true,
             leads_in_doubt: true,
             comparisons: self.comparison_reports(),
+            blank_disks: None,
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();

@@ -6,7 +6,7 @@ use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::verbs::{Argument, Kind, Verb};
 use mdm_view::rows::size;
 
-use super::{Typed, noun_of};
+use super::{Typed, noun_of, suggestions};
 use crate::seen::Seen;
 use crate::widgets::code;
 use crate::{links, words};
@@ -17,17 +17,21 @@ const OFFERED: usize = 2048;
 const SPREAD: usize = 6;
 const UNITS: [&str; 3] = ["MiB", "GiB", "TiB"];
 
+/// The id and the name of a form's object, if it has exactly one.
+fn subject<'a>(view: &'a SystemView, verb: &Verb, targets: &[&str]) -> Option<(u64, &'a str)> {
+    let [id] = targets else { return None };
+    links::find(view, noun_of(verb, super::target(verb)?), id)
+}
+
 /// What a field has before anything is typed.
 fn default(view: &SystemView, verb: &Verb, argument: &Argument, targets: &[&str]) -> Option<String> {
-    let one = targets
-        .first()
-        .filter(|_| targets.len() == 1)
-        .and_then(|id| links::find(view, super::noun_of(verb, super::target(verb)?), id));
+    let one = subject(view, verb, targets);
     match (verb.verb, argument.name) {
         ("add", "size") => Some("10GiB".to_owned()),
         ("resize", "size") => {
-            let mib = view.volumes.iter().find(|volume| Some(volume.id.0) == one.map(|(id, _)| id))?.size_bytes >> 20;
-            Some(if mib % 1024 == 0 { format!("{}GiB", mib >> 10) } else { format!("{mib}MiB") })
+            let volume = view.volumes.iter().find(|volume| Some(volume.id.0) == one.map(|(id, _)| id))?;
+            let (number, unit) = suggestions::number_and_unit(volume.size_bytes);
+            Some(format!("{number}{unit}"))
         }
         ("add", "storage-pool") => {
             view.storage_pools.iter().max_by_key(|pool| pool.free_for_data()).map(|pool| pool.pool.id.to_string())
@@ -93,11 +97,13 @@ pub fn field(
     };
     let is_chosen = |id: &str, name: &str| value == id || value == name || required && choices.len() == 1;
     let help = match argument.kind {
-        Kind::Size if name == "size" => {
-            "Only what is written takes space. A volume can grow, but not shrink.".to_owned()
-        }
+        Kind::Size if name == "size" => "A volume can grow, but not shrink.".to_owned(),
         Kind::Object if name == "storage-pool" => String::new(),
-        _ => words::sentence(&format!("{}{}", argument.help, if argument.repeated { "; one per line" } else { "" })),
+        _ => {
+            let help = argument.help.trim_start_matches(title.as_str());
+            let help = help.strip_prefix([':', ';']).map_or(argument.help, str::trim_start);
+            words::sentence(&format!("{help}{}", if argument.repeated { "; one per line" } else { "" }))
+        }
     };
     let hints =
         html! { div id=(hint) { p.quiet { (code(&help)) } @if let Some(error) = error { p.error { (code(error)) } } } };
@@ -148,6 +154,7 @@ pub fn field(
                 _ => input id=(id) name=(name) value=(value) required[required] autocomplete="off" spellcheck="false"
                     aria-describedby=(hint) aria-invalid=[invalid];,
             }
+            (suggestions::of(view, verb, argument, given, subject(view, verb, targets).map(|(id, _)| id)))
         }
     }
 }

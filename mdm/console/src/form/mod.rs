@@ -2,10 +2,12 @@
 
 mod effects;
 mod fields;
+mod suggestions;
 mod typed;
 
 use maud::html;
 use mdm_api::verbs::{Argument, Kind, Verb};
+pub use suggestions::describe;
 pub use typed::{Typed, Why, typed};
 
 use crate::frame::Content;
@@ -90,5 +92,5 @@ pub fn content(seen: &Seen<'_>, verb: &Verb, given: &Typed, why: Option<&Why>) -
             }
         }
     };
-    Content { crumbs: back.into_iter().collect(), ..Content::fixed(what, body) }
+    Content { crumbs: back.into_iter().collect(), ..Content::fixed(&what, body) }
 }

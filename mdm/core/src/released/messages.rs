@@ -12,6 +12,7 @@ use mdm_api::control::{
     ControlMessage as Message, DeviceReport, Heartbeat, JoinRole, Joined, MdmAddress, PeerRole, Request, RequestError,
     Response, ResyncReport, TailReport,
 };
+use mdm_api::disk::{BlankDisk, DiskLabel};
 use mdm_api::epoch::{AttachGeneration, Epoch, Revision, Seq, Term, Version};
 use mdm_api::error::{CommandError, ErrorCode as E};
 use mdm_api::event::EventFilter;
@@ -143,6 +144,7 @@ fn system() -> Box<SystemView> {
         alerts_since_s: vec![],
         unavailable_volumes: vec![],
         versions: vec![],
+        blank_disks: vec![],
     })
 }
 
@@ -179,6 +181,7 @@ fn heartbeat() -> Heartbeat {
         keeps_snapshots: false,
         leads_in_doubt: false,
         comparisons: vec![],
+        blank_disks: None,
     }
 }
 
@@ -342,6 +345,8 @@ pub(super) fn all() -> Vec<(String, Message)> {
     let Comparison { number, skipped, differences, .. } = records::comparison();
     let report = ComparisonReport { pool: PG.pool, number, is_done: true, skipped, differences };
     let comparing = Heartbeat { comparisons: vec![report], ..heartbeat() };
+    let blank = BlankDisk { path: text("/dev/sdb"), size_bytes: 1 << 40, label: DiskLabel::new("PM9A3", "S64", "3") };
+    let offering = Heartbeat { blank_disks: Some(vec![blank]), ..heartbeat() };
     let push = MapDelta { from: Revision(39), to: Revision(40), changed: records::objects(), removed: records::keys() };
     let mut all = vec![
         ("Hello.Mdm", hello(PeerRole::Mdm(MdmId(2)))),
@@ -360,6 +365,7 @@ pub(super) fn all() -> Vec<(String, Message)> {
         ("Heartbeat", Message::Heartbeat(Box::new(heartbeat()))),
         ("Heartbeat.Io", Message::Heartbeat(Box::new(busy))),
         ("Heartbeat.Comparing", Message::Heartbeat(Box::new(comparing))),
+        ("Heartbeat.BlankDisks", Message::Heartbeat(Box::new(offering))),
         ("HeartbeatAck", Message::HeartbeatAck { revision: Revision(40), leader: Some(MdmId(2)), wall_s: None }),
         ("Response.NotLeader", Message::Response { id: 7, result: Err(elsewhere()) }),
         ("Recall", Message::Recall),
