@@ -1,8 +1,9 @@
 //! `bench`: measures a component against the bare device, alternating between the two in one run.
 //!
 //! Absolute figures from one machine say little; ratios to the bare device, measured minutes apart on the same machine, say much.
-//! So every benchmark measures both in turn and prints the ratio.
+//! So every benchmark of I/O measures both in turn and prints the ratio.
 
+mod managers;
 mod median;
 mod memory;
 mod record;
@@ -41,6 +42,8 @@ enum Command {
     Memory(memory::Arguments),
     /// A whole system on this machine beside the bare disk, qemu-nbd and others.
     System(system::Arguments),
+    /// What a system of hundreds of servers costs its metadata manager, on virtual time.
+    Managers(managers::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
         Command::Store(options) => store::run(&options, arguments.output),
         Command::Memory(options) => memory::run(&options, arguments.output),
         Command::System(options) => system::run(&options, arguments.output),
+        Command::Managers(options) => managers::run(&options, arguments.output),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

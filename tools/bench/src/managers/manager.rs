@@ -1,0 +1,186 @@
+//! One real metadata manager on virtual time, with a disk that answers at once.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, anyhow, bail};
+use mdm_api::control::{ControlMessage, LOG_RULES, PeerRole, Request, RequestError, Response, encode};
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::SystemId;
+use mdm_core::State;
+use mdm_node::{Action, Clock, ConnectionId, CreateSystem, Event, Node, RequestKey, first_mdm_id};
+use mdm_raft::Settings;
+
+use super::meter::Cost;
+
+pub const SYSTEM: SystemId = SystemId(0x0123_4567_89ab_cdef);
+/// The daemon's period of ticks.
+pub const TICK_MS: u64 = 50;
+/// One in this many map deltas is encoded. A prime, so that the sample does not follow the number of followers.
+const SAMPLED: u32 = 61;
+
+pub struct Manager {
+    node: Node,
+    pub now: Nanos,
+    /// Since it was last taken.
+    pub cost: Cost,
+    /// Numbers connections and requests.
+    next: u64,
+    pushes: u32,
+    /// Map deltas that are being written. Changes of the same moment wait for them, and then go out together.
+    writing: Vec<Event>,
+    answers: BTreeMap<u64, Option<Result<Box<Response>, RequestError>>>,
+}
+
+fn clock(now: Nanos) -> Clock {
+    let mut seed = [7; 32];
+    seed[..8].copy_from_slice(&now.0.to_le_bytes());
+    Clock { now, wall_s: 1_700_000_000 + now.0 / 1_000_000_000, seed }
+}
+
+impl Manager {
+    /// The leader of a new system.
+    pub fn start() -> anyhow::Result<Self> {
+        let create = CreateSystem {
+            system: SYSTEM,
+            name: "bench".to_owned(),
+            authority_certificate_pem: "certificate".to_owned(),
+            authority_key_pem: "key".to_owned(),
+            mdm_name: "mdm1".to_owned(),
+            mdm_address: "127.0.0.1:6611".to_owned(),
+            mdm_peer_address: "127.0.0.1:9011".to_owned(),
+            mdm_store_id: 1,
+            admin_password_hash: "$argon2id$hash".to_owned(),
+            join_token_hash: [0; 32],
+            log_rules: LOG_RULES,
+        };
+        let (now, mut actions) = (Nanos(1_000_000_000), Vec::new());
+        let node = Node::create(Settings::new(first_mdm_id(SYSTEM), SYSTEM, 1, 2), &create, clock(now), &mut actions)?;
+        let mut manager = Self {
+            node,
+            now,
+            cost: Cost::default(),
+            next: 0,
+            pushes: 0,
+            writing: Vec::new(),
+            answers: BTreeMap::new(),
+        };
+        let events = manager.carry_out(actions)?;
+        manager.feed(events)?;
+        (0..2000 / TICK_MS).try_for_each(|_| manager.tick())?;
+        Ok(manager)
+    }
+
+    pub fn state(&self) -> &State {
+        self.node.state()
+    }
+
+    pub fn wall_s(&self) -> u64 {
+        clock(self.now).wall_s
+    }
+
+    /// Takes these events, and all that follow from them.
+    pub fn feed(&mut self, mut events: Vec<Event>) -> anyhow::Result<()> {
+        while !events.is_empty() {
+            let (mut actions, clock) = (Vec::new(), clock(self.now));
+            self.cost.steps(events, |event| self.node.step(clock, event, &mut actions));
+            events = self.carry_out(actions)?;
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self, actions: Vec<Action>) -> anyhow::Result<Vec<Event>> {
+        let mut events = Vec::new();
+        for action in actions {
+            match action {
+                Action::Persist { id, .. } => events.push(Event::Persisted(id)),
+                Action::Push { connection, delta } => {
+                    self.pushes = (self.pushes + 1) % SAMPLED;
+                    let times = if delta.from.0 == 0 { 1 } else { SAMPLED };
+                    if self.pushes.is_multiple_of(times) {
+                        let message = ControlMessage::Push(delta);
+                        self.cost.encoding(times, || encode(&message));
+                    }
+                    self.writing.push(Event::PushWritten(connection));
+                }
+                Action::Respond { key, result } => {
+                    self.answers.entry(key.id).and_modify(|answer| *answer = Some(result));
+                }
+                Action::CheckPassword { key, user, .. } => {
+                    events.push(Event::PasswordChecked { key, user, right: true })
+                }
+                Action::Close { error, .. } => bail!("the manager closed a connection: {error}"),
+                Action::Halt { reason } => bail!("the manager stopped: {reason}"),
+                _ => {}
+            }
+        }
+        Ok(events)
+    }
+
+    /// Every follower gets the present map.
+    pub fn finish_pushes(&mut self) -> anyhow::Result<()> {
+        while !self.writing.is_empty() {
+            let written = std::mem::take(&mut self.writing);
+            self.feed(written)?;
+        }
+        Ok(())
+    }
+
+    /// One period passes. Once a second the daemon also collects its metrics.
+    pub fn tick(&mut self) -> anyhow::Result<()> {
+        self.finish_pushes()?;
+        self.now = self.now.plus_ms(TICK_MS);
+        self.feed(vec![Event::Tick])?;
+        self.finish_pushes()?;
+        if self.now.0.is_multiple_of(1_000_000_000) {
+            let node = &self.node;
+            self.cost
+                .steps([()], |()| drop(std::hint::black_box((node.stats(), node.alert_counts(), node.pool_counts()))));
+        }
+        Ok(())
+    }
+
+    pub fn connect(&mut self, peer: PeerRole) -> anyhow::Result<ConnectionId> {
+        self.next += 1;
+        let connection = ConnectionId(self.next);
+        let host = format!("10.{}.{}.{}", self.next >> 16 & 255, self.next >> 8 & 255, self.next & 255);
+        self.feed(vec![Event::Connected { connection, peer, host, certificate: None }])?;
+        Ok(connection)
+    }
+
+    /// The event of a request whose answer nobody reads. `request` gets a new number for its id.
+    pub fn message(&mut self, connection: ConnectionId, request: impl FnOnce(u128) -> Request) -> Event {
+        self.next += 1;
+        Event::Request { key: RequestKey { connection, id: self.next }, request: request(self.next.into()) }
+    }
+
+    /// Sends a request; the number by which [`Self::answer`] finds its answer.
+    pub fn ask(&mut self, connection: ConnectionId, request: impl FnOnce(u128) -> Request) -> anyhow::Result<u64> {
+        let event = self.message(connection, request);
+        self.answers.insert(self.next, None);
+        self.feed(vec![event])?;
+        Ok(self.next)
+    }
+
+    pub fn is_answered(&self, asked: u64) -> bool {
+        self.answers.get(&asked).is_some_and(Option::is_some)
+    }
+
+    /// Takes an answer. A refusal is an error.
+    pub fn answer(&mut self, asked: u64) -> anyhow::Result<Response> {
+        match self.answers.remove(&asked).flatten().context("the manager did not answer")? {
+            Ok(response) => Ok(*response),
+            Err(RequestError::Refused(error)) => Err(error.into()),
+            Err(RequestError::NotLeader(_)) => Err(anyhow!("the manager does not lead")),
+        }
+    }
+
+    /// A request that is answered without waiting for other daemons.
+    pub fn call(
+        &mut self,
+        connection: ConnectionId,
+        request: impl FnOnce(u128) -> Request,
+    ) -> anyhow::Result<Response> {
+        let asked = self.ask(connection, request)?;
+        self.answer(asked)
+    }
+}

@@ -1,0 +1,88 @@
+//! `bench managers`: what a large system costs its leading metadata manager and its data servers.
+//!
+//! The real state machines run in one thread on virtual time, without network or disk. One manager serves all followers, so its figures
+//! for map deltas are those of all managers together.
+
+mod build;
+mod cells;
+mod daemons;
+mod manager;
+mod meter;
+mod server;
+mod world;
+
+use anyhow::ensure;
+use clap::{Args, value_parser};
+
+use crate::Format;
+
+/// The size of the system.
+#[derive(Args)]
+pub struct Size {
+    /// Data servers.
+    #[arg(long, default_value_t = 500, value_parser = value_parser!(u32).range(3..))]
+    servers: u32,
+    /// Devices of each data server.
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    devices: u32,
+    /// Placement groups of all pools together: a power of two.
+    #[arg(long, default_value_t = 32_768, value_parser = power_of_two)]
+    groups: u32,
+    /// Volumes, each mapped to one client.
+    #[arg(long, default_value_t = 5000, value_parser = value_parser!(u32).range(1..))]
+    volumes: u32,
+    /// Data clients.
+    #[arg(long, default_value_t = 2000, value_parser = value_parser!(u32).range(1..))]
+    clients: u32,
+}
+
+#[derive(Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    size: Size,
+    /// Fail if a figure is above its target.
+    #[arg(long)]
+    check: bool,
+}
+
+fn power_of_two(text: &str) -> Result<u32, String> {
+    text.parse()
+        .ok()
+        .filter(|number: &u32| number.is_power_of_two())
+        .ok_or_else(|| "it must be a power of two".to_owned())
+}
+
+pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
+    let mut figures = Vec::new();
+    cells::run(&arguments.size, |figure| {
+        if format == Format::Table {
+            let cells::Figure { cell, what, unit, value, target } = figure;
+            let verdict = if value > target { "  missed" } else { "" };
+            println!("{cell:<12} {what:<22} {value:>10.1} {unit}   target {target:>6} {unit}{verdict}");
+        }
+        figures.push(figure);
+    })?;
+    if format == Format::Json {
+        println!("{}", serde_json::to_string_pretty(&figures)?);
+    }
+    let missed = figures.iter().filter(|figure| figure.value > figure.target).count();
+    ensure!(!arguments.check || missed == 0, "{missed} of {} figures are above their targets", figures.len());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_cell_runs_to_its_end_and_measures_something() {
+        let mut cells = Vec::new();
+        cells::run(&Size { servers: 4, devices: 2, groups: 32, volumes: 4, clients: 2 }, |figure| {
+            assert!(figure.value > 0.0 || figure.what == "sent", "{}: {}", figure.cell, figure.what);
+            cells.push(figure.cell);
+        })
+        .unwrap();
+        cells.dedup();
+        assert_eq!(cells.len(), 11);
+    }
+}
