@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::config::PgConfig;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, PgId, SdsId};
 use mdm_api::map::{MapDelta, MapKey, MapObject};
@@ -17,6 +18,7 @@ use crate::node::{Node, Process, Work};
 pub(crate) enum Scope {
     None,
     Some(BTreeSet<PgId>),
+    /// All that this server has or should have a copy of.
     All,
 }
 
@@ -24,7 +26,7 @@ impl Node {
     pub(crate) fn delta(&mut self, delta: &MapDelta, out: &mut Vec<Action>) {
         match self.map.apply(delta) {
             Ok(false) => return,
-            Ok(true) => {}
+            Ok(true) => self.note_own_groups(delta),
             Err(error) => {
                 out.push(Action::notice(Severity::Warning, format!("{error}: reloading the cluster map")));
                 out.push(Action::FollowAnew);
@@ -56,6 +58,27 @@ impl Node {
         self.close_invalid_openings(delta, out);
         self.retry_opens(out);
         self.rehearse(out);
+    }
+
+    /// Keeps the list of the groups that name a device of this server. The map has taken the delta.
+    fn note_own_groups(&mut self, delta: &MapDelta) {
+        if delta.from == Revision(0) {
+            self.own_groups.clear();
+        }
+        let is_own = |device: &DeviceId| self.map.device(*device).is_some_and(|own| own.sds == self.settings.sds);
+        for key in delta.changed.iter().map(MapObject::key).chain(delta.removed.iter().copied()) {
+            let MapKey::Pg(pg) = key else { continue };
+            if self.map.pg(pg).is_some_and(|config| config.isr.iter().chain(&config.learners).any(is_own)) {
+                self.own_groups.insert(pg);
+            } else {
+                self.own_groups.remove(&pg);
+            }
+        }
+    }
+
+    /// The configurations of the groups that name a device of this server.
+    pub(crate) fn own_configs(&self) -> impl Iterator<Item = &PgConfig> {
+        self.own_groups.iter().filter_map(|pg| self.map.pg(*pg))
     }
 
     /// The map has moved, or the process has registered: perhaps replicas may act from now on.
@@ -118,7 +141,7 @@ impl Node {
                 let kept = self.devices.values().filter_map(|slot| slot.open());
                 let kept: BTreeSet<PgId> = kept.flat_map(|open| open.recovered.keys().copied()).collect();
                 let led = self.groups.keys().into_iter().map(|(pg, _)| pg);
-                self.map.pgs().map(|config| config.pg).chain(led).chain(kept).collect()
+                self.own_groups.iter().copied().chain(led).chain(kept).collect()
             }
         };
         let usable: Vec<DeviceId> = self.devices.keys().copied().filter(|device| self.is_usable(*device)).collect();

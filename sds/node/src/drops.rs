@@ -90,8 +90,9 @@ impl Drops {
 impl Node {
     /// Takes the list of trees from the map. A tree goes with its last volume: while another one lives in it, it stays.
     pub(crate) fn note_drops(&mut self) {
-        let alive: BTreeSet<VtreeId> = self.map.volumes().filter(|v| !v.removing).map(|v| v.vtree).collect();
-        let dying = self.map.volumes().filter(|v| v.removing && !alive.contains(&v.vtree));
+        let mut dead: BTreeSet<VtreeId> = self.map.volumes().filter(|v| v.removing).map(|v| v.vtree).collect();
+        self.map.volumes().filter(|v| !v.removing).for_each(|v| _ = dead.remove(&v.vtree));
+        let dying = self.map.volumes().filter(|v| dead.contains(&v.vtree));
         self.drops.follow(dying.map(|volume| (volume.vtree, volume.id, volume.pool)));
         self.ask_drops();
     }
@@ -135,8 +136,7 @@ impl Node {
     pub(crate) fn led_groups(&self) -> Vec<(PgId, DeviceId, Term)> {
         let me = self.incarnation();
         let mine = |primary: DeviceId| self.map.device(primary).is_some_and(|device| device.sds == self.settings.sds);
-        self.map
-            .pgs()
+        self.own_configs()
             .filter(|config| Some(config.primary_incarnation) == me)
             .filter_map(|config| Some((config.pg, config.primary.filter(|primary| mine(*primary))?, config.term)))
             .collect()

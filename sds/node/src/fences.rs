@@ -148,7 +148,7 @@ impl Node {
     /// True if every group whose primary the map says is in this process is active under that appointment.
     pub(crate) fn leads_all(&self) -> bool {
         let me = self.incarnation();
-        self.map.pgs().filter(|config| Some(config.primary_incarnation) == me).all(|config| {
+        self.own_configs().filter(|config| Some(config.primary_incarnation) == me).all(|config| {
             let Some(primary) = config.primary else { return true };
             let is_mine = self.map.device(primary).is_some_and(|device| device.sds == self.settings.sds);
             !is_mine

@@ -51,6 +51,8 @@ pub struct Node {
     pub(crate) settings: Settings,
     pub(crate) now: Nanos,
     pub(crate) map: ClusterMap,
+    /// The groups of the map that name a device of this server.
+    pub(crate) own_groups: BTreeSet<PgId>,
     pub(crate) process: Process,
     /// What replicas share; from the moment at which they may act.
     pub(crate) context: Option<Context>,
@@ -90,6 +92,7 @@ impl Node {
             settings,
             now: Nanos(0),
             map: ClusterMap::default(),
+            own_groups: BTreeSet::new(),
             process: Process::Opening,
             context: None,
             devices: BTreeMap::new(),
