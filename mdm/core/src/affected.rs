@@ -15,7 +15,7 @@ const TAKEOVER_MS: u64 = 3000;
 
 /// Groups that nobody serves, and not only for the moment in which another server takes over.
 pub(crate) fn unserved(state: &State, observed: &Observed, now: Nanos) -> BTreeSet<PgId> {
-    let unled = state.pgs().values().map(|record| &record.config).filter(|config| config.primary.is_none());
+    let unled = state.pgs.busy().map(|record| &record.config).filter(|config| config.primary.is_none());
     unled.map(|config| config.pg).filter(|pg| observed.unavailable_ms(*pg, now) >= TAKEOVER_MS).collect()
 }
 

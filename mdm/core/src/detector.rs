@@ -61,18 +61,22 @@ fn classify(state: &State, observed: &Observed, timing: &Timing, now: Nanos, sds
     let record = observed.heartbeat_record(sds.id);
     // Heartbeats of another process of that server say nothing for the one that is registered; rather the contrary.
     let own = record.filter(|record| record.heartbeat.incarnation == sds.incarnation);
-    // Nobody is silent before it was there: a process has one span from its registration to its first heartbeat.
-    let listened = has_listened(observed, timing, now, sds);
-    let registered = observed.registered_since(sds.id);
-    let since = if listened { registered } else { registered.max(observed.leader_since()) };
-    let last = own.map_or(since, |record| record.at.max(since)).max(observed.listening_since());
-    let silent_ms = now.ms_since(last);
     if let Some(record) = own.filter(|record| is_recent(record, timing, now)) {
         // One heartbeat from a flapping server is no life: some in a row are.
         let steady =
             now.ms_since(record.steady_since) >= 3 * timing.heartbeat_ms && record.at >= observed.leader_since();
         return if steady { Verdict::Alive } else { Verdict::Unknown };
     }
+    // Its silence is no news, and judging it takes a look at all other servers.
+    if !sds.connected {
+        return Verdict::Dead;
+    }
+    // Nobody is silent before it was there: a process has one span from its registration to its first heartbeat.
+    let listened = has_listened(observed, timing, now, sds);
+    let registered = observed.registered_since(sds.id);
+    let since = if listened { registered } else { registered.max(observed.leader_since()) };
+    let last = own.map_or(since, |record| record.at.max(since)).max(observed.listening_since());
+    let silent_ms = now.ms_since(last);
     // What was heard of before the registration was its predecessor, or itself without a name.
     let replaced = own.is_none() && record.is_some_and(|record| record.at > observed.registered_since(sds.id));
     let reset = own.is_some_and(|record| record.reset_at.is_some());

@@ -61,12 +61,8 @@ impl Growth {
     /// Drops removed devices. Restarts the measurement of a device that has gained or lost copies, because those are not new data.
     pub(crate) fn observe(&mut self, state: &State) {
         self.0.retain(|device, _| state.devices().contains_key(device));
-        let mut copies: BTreeMap<DeviceId, u64> = BTreeMap::new();
-        for device in state.pgs().values().flat_map(|record| &record.config.isr) {
-            *copies.entry(*device).or_default() += 1;
-        }
         for (device, watched) in &mut self.0 {
-            let copies = copies.get(device).copied().unwrap_or_default();
+            let copies = state.pgs.holdings().get(device).map_or(0, |holding| holding.in_sync());
             watched.is_moved |= watched.copies != copies;
             watched.copies = copies;
         }

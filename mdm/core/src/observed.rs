@@ -17,7 +17,7 @@ use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
 use crate::pace::Paces;
 use crate::state::{PgRecord, State};
 use crate::versions::Versions;
-use crate::volume_use::{self, LayerBytes};
+use crate::volume_use::Layers;
 
 /// A server's heartbeats: the last one, and how steadily they come.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct Observed {
     pub versions: Versions,
     pub(crate) blank_disks: BlankDisks,
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
-    /// Who cannot reach whom.
+    /// Who cannot be reached by whom.
     cut_off: BTreeMap<(SdsId, SdsId), Complaint>,
     /// Devices on which writes wait for room.
     full: BTreeMap<DeviceId, Complaint>,
@@ -78,7 +78,7 @@ pub struct Observed {
     /// How fast devices fill up.
     growth: Growth,
     /// What layers of volumes take on each device.
-    layers: BTreeMap<DeviceId, LayerBytes>,
+    layers: Layers,
     /// The registered processes, and since when they are known here as such.
     registered: BTreeMap<SdsId, (ProcessIncarnation, Nanos)>,
     /// Devices that are held by their servers' present processes and have a problem, as these say; true: they are silent.
@@ -130,7 +130,7 @@ impl Observed {
         for (device, told) in
             heartbeat.devices.iter().filter_map(|report| Some((report.device, report.layers.as_ref()?)))
         {
-            volume_use::note(self.layers.entry(device).or_default(), told);
+            self.layers.note(device, told);
         }
         self.note_complaints(now, &heartbeat, gap_ms);
         let Some(last) = self.heartbeats.get_mut(&heartbeat.sds) else {
@@ -158,7 +158,7 @@ impl Observed {
         // A server that nobody hears is not cut off from one alone.
         let is_heard = |sds: &&SdsId| self.heartbeats.get(sds).is_some_and(|last| now.ms_since(last.at) < gap_ms);
         for other in heartbeat.unreachable.iter().filter(is_heard) {
-            Complaint::note(&mut self.cut_off, (heartbeat.sds, *other), now, gap_ms, CUT_OFF_KEPT_MS);
+            Complaint::note(&mut self.cut_off, (*other, heartbeat.sds), now, gap_ms, CUT_OFF_KEPT_MS);
         }
         for report in heartbeat.devices.iter().filter(|report| report.full) {
             Complaint::note(&mut self.full, report.device, now, gap_ms, FULL_KEPT_MS);
@@ -204,13 +204,12 @@ impl Observed {
         self.blank_disks.forget_removed(state);
         let is_known = |sds: &SdsId| state.sds().contains_key(sds);
         self.cut_off
-            .retain(|(from, to), cut| is_known(from) && is_known(to) && now.ms_since(cut.said_at) < CUT_OFF_KEPT_MS);
+            .retain(|(to, from), cut| is_known(from) && is_known(to) && now.ms_since(cut.said_at) < CUT_OFF_KEPT_MS);
         self.full
             .retain(|device, full| state.devices().contains_key(device) && now.ms_since(full.said_at) < FULL_KEPT_MS);
         self.stalled = self.find_stalled(state);
-        let is_lost = |device: &DeviceId| !self.is_well(state, *device);
-        let lost: Vec<DeviceId> = state.devices().keys().copied().filter(is_lost).collect();
-        self.lost_since.retain(|device, _| lost.binary_search(device).is_ok());
+        let lost: BTreeSet<DeviceId> = state.unfit_devices().chain(self.stalled.keys().copied()).collect();
+        self.lost_since.retain(|device, _| lost.contains(device));
         for device in lost {
             self.lost_since.entry(device).or_insert(now);
         }
@@ -220,7 +219,7 @@ impl Observed {
     pub(crate) fn observe_objects(&mut self, state: &State, now: Nanos) {
         let is_unavailable = |pg: &PgId| state.pg(*pg).is_some_and(|config| config.primary.is_none());
         self.unavailable_since.retain(|pg, _| is_unavailable(pg));
-        for record in state.pgs().values().filter(|record| record.config.primary.is_none()) {
+        for record in state.pgs.busy().filter(|record| record.config.primary.is_none()) {
             self.unavailable_since.entry(record.config.pg).or_insert(now);
         }
         let is_unopened = |mapping: &Mapping| mapping.opened_by == 0 && !mapping.revoked;
@@ -237,7 +236,7 @@ impl Observed {
         self.others_through.get_or_insert(state.revision());
         self.paces.retain(|pool| state.storage_pools().contains_key(&pool));
         self.growth.observe(state);
-        self.layers.retain(|device, _| state.devices().contains_key(device));
+        self.layers.retain(|device| state.devices().contains_key(&device));
     }
 
     fn find_stalled(&self, state: &State) -> BTreeMap<DeviceId, bool> {
@@ -265,7 +264,7 @@ impl Observed {
 
     /// When the first server last said that it cannot reach the second one, if it has said so for as long as this in all.
     pub(crate) fn cut_off_at(&self, from: SdsId, to: SdsId, for_ms: u64) -> Option<Nanos> {
-        self.cut_off.get(&(from, to)).filter(|cut| cut.ms >= for_ms).map(|cut| cut.said_at)
+        self.cut_off.get(&(to, from)).filter(|cut| cut.ms >= for_ms).map(|cut| cut.said_at)
     }
 
     /// When the device was last said to be full, if it has been for as long as this in all. Forgotten after a minute.
@@ -291,7 +290,8 @@ impl Observed {
 
     /// True if there is a server that could not reach this one for so long.
     pub(crate) fn is_cut_off(&self, to: SdsId, for_ms: u64) -> bool {
-        self.cut_off.iter().any(|((_, other), cut)| *other == to && cut.ms >= for_ms)
+        let mut pairs = self.cut_off.range((to, SdsId(0))..=(to, SdsId(u64::MAX)));
+        pairs.any(|(_, cut)| cut.ms >= for_ms)
     }
 
     /// Since when the server's present process is known here as registered.
@@ -305,7 +305,7 @@ impl Observed {
     }
 
     /// What layers of volumes take on each device, as far as its server has said.
-    pub(crate) fn layers(&self) -> &BTreeMap<DeviceId, LayerBytes> {
+    pub(crate) fn layers(&self) -> &Layers {
         &self.layers
     }
 

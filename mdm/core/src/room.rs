@@ -78,11 +78,7 @@ fn data_in(state: &State, reports: &Reports<'_>, pool: &StoragePool, held: &BTre
 
 /// How many groups each device has a copy of, or is getting one.
 fn copies_held(state: &State, pool: &StoragePool) -> BTreeMap<DeviceId, u64> {
-    let mut held = BTreeMap::new();
-    for device in state.pgs_of(pool.id).flat_map(|record| record.members()) {
-        *held.entry(device).or_insert(0) += 1;
-    }
-    held
+    state.pgs.holdings_in(pool.id).map(|(device, holding)| (device, holding.groups.len() as u64)).collect()
 }
 
 /// One that is not open has nothing to say of its room.

@@ -18,6 +18,7 @@ use crate::command::{Command, CreateSystem, LeaderCommand, LogEntry};
 use crate::observed::Observed;
 use crate::reconcile::{self, Reconcilers};
 use crate::state::State;
+use crate::state::{Groups, PgRecord};
 use crate::view::{PgHealth, pg_health};
 
 pub(crate) const GIB: u64 = 1 << 30;
@@ -433,10 +434,29 @@ fn stalled_report(device: DeviceId) -> DeviceReport {
     DeviceReport { device, problem, silent: true, ..DeviceReport::default() }
 }
 
+/// The index of groups says what a pass over all groups would find.
+fn check_index(state: &State) {
+    assert!(state.pgs == Groups::from(state.pgs().clone()), "the index differs from one that is built anew");
+    let unsettled: BTreeSet<PgId> = state.unsettled_pgs().iter().map(|record| record.config.pg).collect();
+    for record in state.pgs().values().filter(|record| !unsettled.contains(&record.config.pg)) {
+        assert!(reconcile::is_whole(state, record), "the index misses {record:?}");
+    }
+    for (device, holding) in state.pgs.holdings() {
+        let count = |is_meant: &dyn Fn(&PgRecord) -> bool| {
+            state.pgs().values().filter(|record| is_meant(record)).count() as u64
+        };
+        let is_leaving = |record: &PgRecord| record.replacing.is_some_and(|replacing| replacing.from == *device);
+        assert_eq!(holding.leads(), count(&|record| record.config.primary == Some(*device)));
+        assert_eq!(holding.in_sync(), count(&|record| record.config.isr.contains(device)));
+        assert_eq!(holding.load(), count(&|record| record.config.names(*device) && !is_leaving(record)));
+    }
+}
+
 /// What every command keeps.
 pub(crate) fn check_step(before: &State, after: &State, entry: &LogEntry) {
     assert!(after.revision() >= before.revision());
     assert!(after.revision().0 <= before.revision().0 + 1);
+    check_index(after);
     let forced = matches!(
         &entry.command,
         Command::Admin(AdminCommand::RemoveDevice { force: true, .. } | AdminCommand::RemoveSds { force: true, .. })

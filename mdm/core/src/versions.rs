@@ -8,7 +8,7 @@ use mdm_api::release::DaemonVersion;
 
 use crate::state::State;
 
-/// At most one entry for each daemon of the system.
+/// One entry for each daemon. Those of removed daemons are dropped when they are the majority.
 #[derive(Clone, Debug, Default)]
 pub struct Versions {
     of: BTreeMap<PeerRole, String>,
@@ -22,8 +22,10 @@ impl Versions {
         if self.of.get(&daemon) == Some(&version) {
             return;
         }
-        // A member that joins knows its own version before it has a state.
-        self.of.retain(|known, _| matches!(known, PeerRole::Mdm(_)) || is_in(state, *known));
+        if self.of.len() > 2 * (state.sds().len() + state.sdcs().len()) {
+            // A member that joins knows its own version before it has a state.
+            self.of.retain(|known, _| matches!(known, PeerRole::Mdm(_)) || is_in(state, *known));
+        }
         self.of.insert(daemon, version);
         self.changed_at = now;
     }

@@ -41,6 +41,27 @@ pub fn pg_health(state: &State, record: &PgRecord) -> PgHealth {
     }
 }
 
+/// How many groups are in each state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PgCounts {
+    pub healthy: usize,
+    pub degraded: usize,
+    pub unavailable: usize,
+}
+
+impl PgCounts {
+    /// Of the whole system.
+    pub fn of_all(state: &State) -> Self {
+        Self::of(state, state.pgs().len(), &state.unsettled_pgs())
+    }
+
+    fn of(state: &State, total: usize, unsettled: &[&PgRecord]) -> Self {
+        let count = |health| unsettled.iter().filter(|record| pg_health(state, record) == health).count();
+        let (degraded, unavailable) = (count(PgHealth::Degraded), count(PgHealth::Unavailable));
+        Self { healthy: total - degraded - unavailable, degraded, unavailable }
+    }
+}
+
 /// The group of the metadata manager as one member sees it; `None` before there is a system.
 pub fn cluster_view(
     state: &State,
@@ -160,20 +181,16 @@ pub fn users(state: &State) -> Vec<User> {
 }
 
 fn pool_view(state: &State, view: &LeaderView<'_>, reports: &Reports<'_>, pool: &StoragePool) -> StoragePoolView {
-    let mut counts = (0, 0, 0);
-    for record in state.pgs_of(pool.id) {
-        match pg_health(state, record) {
-            PgHealth::Healthy => counts.0 += 1,
-            PgHealth::Degraded => counts.1 += 1,
-            PgHealth::Unavailable => counts.2 += 1,
-        }
-    }
+    let mut unsettled = state.unsettled_pgs();
+    unsettled.retain(|record| record.config.pg.pool == pool.id);
+    let counts = PgCounts::of(state, state.pgs.count_in(pool.id), &unsettled);
+    let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
     let devices = || {
         let own = state.devices().values().filter(|device| device.pool == pool.id);
         own.filter(|device| matches!(device.state, DeviceState::Normal | DeviceState::Removing))
     };
     let used_bytes = devices().filter_map(|device| reports.get(&device.id)).map(|report| report.used_bytes).sum();
-    let Missing { to_make, awaited, servers } = missing(state, view.observed, reports, pool);
+    let Missing { to_make, awaited, servers } = missing(state, view.observed, reports, pool, &unsettled);
     // A device that cannot be used has no room for anybody.
     let has_problem = |device: DeviceId| reports.get(&device).is_some_and(|report| report.problem.is_some());
     let capacity_bytes: u64 = devices().filter(|d| !has_problem(d.id)).map(|d| d.size_bytes).sum();
@@ -182,9 +199,9 @@ fn pool_view(state: &State, view: &LeaderView<'_>, reports: &Reports<'_>, pool: 
         pool: pool.clone(),
         capacity_bytes,
         used_bytes,
-        healthy_pgs: counts.0,
-        degraded_pgs: counts.1,
-        unavailable_pgs: counts.2,
+        healthy_pgs: count(counts.healthy),
+        degraded_pgs: count(counts.degraded),
+        unavailable_pgs: count(counts.unavailable),
         rebuild_chunks_left: to_make + awaited,
         rebuild_remaining_s: (to_make > 0).then(|| view.observed.seconds_for(pool.id, to_make, view.now)).flatten(),
         // Copies that are being made fill devices, too, but not for long.
@@ -215,7 +232,13 @@ struct Missing {
 
 /// Chunk copies that groups lack: as their primaries count them where they are catching somebody up, else as many as an average
 /// group has.
-fn missing(state: &State, observed: &Observed, reports: &Reports<'_>, pool: &StoragePool) -> Missing {
+fn missing(
+    state: &State,
+    observed: &Observed,
+    reports: &Reports<'_>,
+    pool: &StoragePool,
+    unsettled: &[&PgRecord],
+) -> Missing {
     let mut resyncs: BTreeMap<PgId, &ResyncReport> = BTreeMap::new();
     for (sds, last) in observed.heartbeat_records() {
         for report in last.heartbeat.resync.iter().filter(|report| report.pg.pool == pool.id) {
@@ -228,7 +251,7 @@ fn missing(state: &State, observed: &Observed, reports: &Reports<'_>, pool: &Sto
     // Of whole groups: their chunks are counted at the end.
     let (mut to_make, mut awaited) = (0, 0);
     let (mut found, mut is_balancing) = (Missing::default(), false);
-    for record in state.pgs_of(pool.id) {
+    for record in unsettled {
         is_balancing |=
             record.replacing.is_some_and(|r| record.config.isr.contains(&r.from) && state.is_staying(r.from));
         let staying = record.config.isr.iter().filter(|device| state.is_counted(**device)).count();
@@ -241,7 +264,7 @@ fn missing(state: &State, observed: &Observed, reports: &Reports<'_>, pool: &Sto
         } else {
             (&mut found.to_make, &mut to_make)
         };
-        match resyncs.get(&record.config.pg) {
+        match resyncs.remove(&record.config.pg) {
             Some(report) => *chunks += report.chunks_total.saturating_sub(report.chunks_done),
             None => {
                 let moves = usize::from(record.replacing.is_some_and(|r| record.config.learners.contains(&r.to)));
@@ -249,6 +272,8 @@ fn missing(state: &State, observed: &Observed, reports: &Reports<'_>, pool: &Sto
             }
         }
     }
+    // Groups that are settled by now, though their primaries have yet to say so.
+    found.to_make += resyncs.values().map(|report| report.chunks_total.saturating_sub(report.chunks_done)).sum::<u64>();
     if is_balancing {
         // A few groups move at a time; the others follow.
         let table = PoolTable::of(state, pool.id);

@@ -4,37 +4,71 @@
 //! layer is a volume's own if that volume alone shows its branch as far.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use mdm_api::command::VolumeUse;
 use mdm_api::control::LayerUse;
 use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::{StoragePoolId, VolumeId, VtreeId};
+use mdm_api::ids::{DeviceId, VolumeId, VtreeId};
 
 use crate::observed::Observed;
 use crate::state::State;
 
-/// Bytes by layer.
-pub(crate) type LayerBytes = BTreeMap<(VtreeId, SnapSeq), u64>;
+/// A layer of a tree. A tree lies in one pool.
+type Layer = (VtreeId, SnapSeq);
 
-/// Takes in what a server has said of some layers, in place of what was known of them.
-pub(crate) fn note(known: &mut LayerBytes, told: &LayerUse) {
-    let mut rest = known.split_off(&told.from);
-    if let Some((last, _)) = told.bytes.last().filter(|_| !told.is_end) {
-        let mut later = rest.split_off(last);
-        later.remove(last);
-        known.append(&mut later);
+/// The bytes that layers take, as far as servers have said.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Layers {
+    /// In order of layers.
+    of_device: BTreeMap<DeviceId, Vec<(Layer, u64)>>,
+    /// Of all devices together. None is 0.
+    totals: BTreeMap<Layer, u128>,
+}
+
+impl Layers {
+    /// Takes in what a server has said of some layers, in place of what was known of them.
+    pub(crate) fn note(&mut self, device: DeviceId, told: &LayerUse) {
+        let is_ordered = told.bytes.is_sorted_by(|one, next| one.0 < next.0);
+        if !is_ordered || told.bytes.first().is_some_and(|(first, _)| *first < told.from) {
+            return; // No server says that.
+        }
+        let known = self.of_device.entry(device).or_default();
+        let last = told.bytes.last().filter(|_| !told.is_end).map(|(last, _)| *last);
+        let first = known.partition_point(|(layer, _)| *layer < told.from);
+        let end = known.partition_point(|(layer, _)| last.is_none_or(|last| *layer <= last));
+        if known[first..end] != told.bytes {
+            known.reserve_exact(told.bytes.len().saturating_sub(end - first));
+            for (layer, bytes) in told.bytes.iter().filter(|(_, bytes)| *bytes > 0) {
+                *self.totals.entry(*layer).or_default() += u128::from(*bytes);
+            }
+            known.splice(first..end, told.bytes.iter().copied()).for_each(|old| subtract(&mut self.totals, old));
+        }
     }
-    known.extend(told.bytes.iter().copied());
+
+    /// Forgets the other devices.
+    pub(crate) fn retain(&mut self, stays: impl Fn(DeviceId) -> bool) {
+        self.of_device.retain(|device, known| {
+            stays(*device) || {
+                known.iter().for_each(|old| subtract(&mut self.totals, *old));
+                false
+            }
+        });
+    }
+}
+
+fn subtract(totals: &mut BTreeMap<Layer, u128>, (layer, bytes): (Layer, u64)) {
+    if let Entry::Occupied(mut total) = totals.entry(layer) {
+        *total.get_mut() -= u128::from(bytes);
+        if *total.get() == 0 {
+            total.remove();
+        }
+    }
 }
 
 /// What all volumes take that take something.
 pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
-    let mut layers: BTreeMap<StoragePoolId, LayerBytes> = BTreeMap::new();
-    for (device, known) in observed.layers() {
-        let Some(device) = state.devices().get(device) else { continue };
-        let all = layers.entry(device.pool).or_default();
-        known.iter().for_each(|(layer, bytes)| *all.entry(*layer).or_default() += bytes);
-    }
+    let layers = &observed.layers().totals;
     // Of each branch, up to which layer volumes show it, the farthest last.
     let mut shown: BTreeMap<(VtreeId, u64), Vec<(SnapSeq, VolumeId)>> = BTreeMap::new();
     for volume in state.volumes().values() {
@@ -51,11 +85,10 @@ pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
             continue;
         };
         let copies = u64::from(state.storage_pools().get(&pool).map_or(1, |pool| pool.copies)).max(1);
-        let Some(layers) = layers.get(&pool) else { continue };
         let (mut from, mut before) = (SnapSeq::first_of(branch), 0);
         for (number, (until, volume)) in volumes.iter().enumerate() {
             let new = layers.range((vtree, from)..(vtree, SnapSeq(until.0 + 1)));
-            let new: u64 = new.map(|(_, bytes)| bytes / copies).sum();
+            let new: u64 = new.map(|(_, bytes)| u64::try_from(*bytes).unwrap_or(u64::MAX) / copies).sum();
             let is_own = number + 1 == volumes.len();
             let of = found.entry(*volume).or_insert(VolumeUse { volume: *volume, ..VolumeUse::default() });
             of.own_bytes += if is_own { new } else { 0 };
@@ -84,14 +117,18 @@ mod tests {
         let layer = |number: u64| (VtreeId(1), SnapSeq(number));
         let all =
             |numbers: &[(u64, u64)]| -> Vec<_> { numbers.iter().map(|(at, bytes)| (layer(*at), *bytes)).collect() };
-        let mut known: LayerBytes = all(&[(1, 10), (2, 20), (5, 50), (8, 80)]).into_iter().collect();
-        note(&mut known, &LayerUse { from: layer(2), is_end: false, bytes: all(&[(3, 1), (5, 2)]) });
-        assert_eq!(
-            known.iter().map(|(at, bytes)| (*at, *bytes)).collect::<Vec<_>>(),
-            all(&[(1, 10), (3, 1), (5, 2), (8, 80)])
-        );
-        note(&mut known, &LayerUse { from: layer(5), is_end: true, bytes: all(&[(6, 3)]) });
-        assert_eq!(known.into_iter().collect::<Vec<_>>(), all(&[(1, 10), (3, 1), (6, 3)]));
+        let told = |from, is_end, numbers| LayerUse { from: layer(from), is_end, bytes: all(numbers) };
+        let totals = |known: &Layers| known.totals.iter().map(|(at, bytes)| (*at, *bytes as u64)).collect::<Vec<_>>();
+        let (mut known, one, other) = (Layers::default(), DeviceId(1), DeviceId(2));
+        known.note(one, &told(0, true, &[(1, 10), (2, 20), (5, 50), (8, 80)]));
+        known.note(one, &told(2, false, &[(3, 1), (5, 2)]));
+        assert_eq!(totals(&known), all(&[(1, 10), (3, 1), (5, 2), (8, 80)]));
+        known.note(one, &told(5, true, &[(6, 3)]));
+        known.note(other, &told(0, true, &[(1, 100), (7, 7)]));
+        known.note(other, &told(5, false, &[(2, 9)]));
+        assert_eq!(totals(&known), all(&[(1, 110), (3, 1), (6, 3), (7, 7)]), "a report outside its range is ignored");
+        known.retain(|device| device == other);
+        assert_eq!(totals(&known), all(&[(1, 100), (7, 7)]));
     }
 
     #[test]

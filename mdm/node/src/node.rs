@@ -388,7 +388,9 @@ impl Node {
             }
             _ => {}
         }
-        self.clients_seen.retain(|sdc, _| self.state.sdcs().contains_key(sdc));
+        if self.clients_seen.len() > self.state.sdcs().len() {
+            self.clients_seen.retain(|sdc, _| self.state.sdcs().contains_key(sdc));
+        }
     }
 
     fn heartbeat(&mut self, clock: Clock, connection: ConnectionId, heartbeat: Heartbeat, out: &mut Vec<Action>) {
@@ -411,7 +413,7 @@ impl Node {
             self.observed.clock(sds, wall_s, clock.wall_s);
             // This may be the last confirmation that a request, and the writes held for it, are waiting for: act now, not at the next
             // tick. Earlier heartbeats decide nothing, and scanning all groups on each one would overload a leader of many servers.
-            let awaited = self.deferred.awaited_revision(&self.state).filter(|_| is_news);
+            let awaited = is_news.then(|| self.deferred.awaited_revision(&self.state)).flatten();
             if awaited.is_some_and(|revision| self.observed.all_know(&self.state, revision)) {
                 self.lead(clock, out);
             }

@@ -23,6 +23,7 @@ pub(crate) struct RecentIos {
     /// What was done within the last hour.
     pub(crate) minutes: Minutes,
     pub(crate) usages: Usages,
+    swept_at: Nanos,
 }
 
 /// A device's counters at the beginning of the present span, and what was done in the one before.
@@ -36,7 +37,7 @@ struct Counted {
 impl RecentIos {
     /// A client reports. What is not mapped to it does not count.
     pub(crate) fn note(&mut self, state: &State, sdc: SdcId, report: IoReport, now: Nanos) {
-        self.reported.retain(|_, (at, _)| now.ms_since(*at) < KEPT_MS);
+        self.sweep(state, now);
         for (place, io) in report.volumes.into_iter().enumerate() {
             if state.mappings().contains_key(&(io.volume, sdc)) {
                 self.minutes.count(&io, now);
@@ -50,6 +51,7 @@ impl RecentIos {
 
     /// A server says what its devices have done since they were opened.
     pub(crate) fn note_devices(&mut self, state: &State, reports: &[DeviceReport], now: Nanos) {
+        self.sweep(state, now);
         for report in reports {
             let device = report.device;
             let fresh = || Counted { at: now, io: report.io, latency: report.latency, before: None };
@@ -65,8 +67,16 @@ impl RecentIos {
                 }
                 let before = Some(RecentDeviceIo { device, span_ms, io });
                 *counted = Counted { at: now, io: report.io, latency: report.latency, before };
-                self.devices.retain(|device, _| state.devices().contains_key(device));
             }
+        }
+    }
+
+    /// Drops old reports and removed devices, once in a period.
+    fn sweep(&mut self, state: &State, now: Nanos) {
+        if now.ms_since(self.swept_at) >= REPORT_MS {
+            self.swept_at = now;
+            self.reported.retain(|_, (at, _)| now.ms_since(*at) < KEPT_MS);
+            self.devices.retain(|device, _| state.devices().contains_key(device));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Counts of a member, for its metrics.
 
-use mdm_core::view::{PgHealth, pg_health};
+use mdm_core::view::PgCounts;
 
 use crate::node::Node;
 use crate::people::LoginCounts;
@@ -45,10 +45,11 @@ pub struct Stats {
 }
 
 impl Node {
-    /// What is counted now. Looks at every placement group: for once a second, not for every event.
+    /// What is counted now. Looks at every device: for once a second, not for every event.
     pub fn stats(&self) -> Stats {
         let raft = self.raft.status();
-        let mut stats = Stats {
+        let groups = PgCounts::of_all(&self.state);
+        Stats {
             leads: self.leads_current(),
             term: raft.term,
             committed: raft.committed,
@@ -64,15 +65,9 @@ impl Node {
             deferred: self.deferred.len(),
             dropped_messages: raft.dropped_messages,
             logins: self.login_counts,
-            ..Stats::default()
-        };
-        for record in self.state.pgs().values() {
-            match pg_health(&self.state, record) {
-                PgHealth::Healthy => stats.healthy_pgs += 1,
-                PgHealth::Degraded => stats.degraded_pgs += 1,
-                PgHealth::Unavailable => stats.unavailable_pgs += 1,
-            }
+            healthy_pgs: groups.healthy,
+            degraded_pgs: groups.degraded,
+            unavailable_pgs: groups.unavailable,
         }
-        stats
     }
 }

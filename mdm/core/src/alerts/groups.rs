@@ -23,11 +23,11 @@ const PROMISES_PERCENT: u64 = 50;
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     let (reports, unserved) = (reports(state, view.observed), unserved(state, view.observed, view.now));
-    let pools = state.storage_pools().values();
+    let (pools, unsettled) = (state.storage_pools().values(), state.unsettled_pgs());
     let of = |pool| {
         // Of a pool that is nearly full that says enough.
         let room = fullness(state, &reports, pool).or_else(|| healing(state, &reports, pool));
-        copies(state, &unserved, pool).into_iter().chain(room).chain(paused(pool, view.time_s))
+        copies(state, &unsettled, &unserved, pool).into_iter().chain(room).chain(paused(pool, view.time_s))
     };
     pools.flat_map(of).collect()
 }
@@ -56,15 +56,15 @@ fn healing(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> Option<A
     Some(alert(Severity::Warning, "pool_cannot_heal", format!("storage pool {}", pool.name), message, remedy))
 }
 
-fn copies(state: &State, unserved: &BTreeSet<PgId>, pool: &StoragePool) -> Vec<Alert> {
-    let (mut unavailable, mut thin, mut total, mut whole) = (Vec::new(), Vec::new(), 0, 0);
+fn copies(state: &State, unsettled: &[&PgRecord], unserved: &BTreeSet<PgId>, pool: &StoragePool) -> Vec<Alert> {
+    let total = state.pgs.count_in(pool.id);
+    let (mut unavailable, mut thin, mut whole) = (Vec::new(), Vec::new(), total);
     // While copies are added, groups with as many as before lack nothing.
     let growing = state.growing.get(&pool.id);
     let demanded = growing.map_or(pool.copies, |growing| growing.from.min(pool.copies));
-    for record in state.pgs_of(pool.id) {
-        total += 1;
+    for record in unsettled.iter().copied().filter(|record| record.config.pg.pool == pool.id) {
         let copies = record.config.isr.iter().filter(|device| state.is_fit(**device)).count();
-        whole += usize::from(copies >= usize::from(pool.copies));
+        whole -= usize::from(copies < usize::from(pool.copies));
         match record.config.primary {
             None if unserved.contains(&record.config.pg) => unavailable.push(record),
             Some(_) if copies < usize::from(demanded) => thin.push(record),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::{Alert, Severity};
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::SdcId;
-use mdm_api::model::{Device, DeviceState, Mapping, Mdm, Sdc, Volume};
+use mdm_api::model::{Device, DeviceState, Mapping, Mdm, Sdc, Sds, Volume};
 
 use super::{LeaderView, alert, named};
 use crate::advice::{host_of, is_loopback};
@@ -148,21 +148,24 @@ fn start<'a>(unit: &str, addresses: impl IntoIterator<Item = &'a String>) -> Str
 
 fn devices(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     let reports = reports(state, view.observed);
-    state
-        .devices()
-        .values()
-        .filter_map(|device| one_device(state, view, device, reports.get(&device.id).copied()))
-        .collect()
+    let one = |(device, sds): (&Device, Option<&Sds>)| {
+        one_device(state, view, (device, sds?), reports.get(&device.id).copied())
+    };
+    state.devices_with_servers().filter_map(one).collect()
 }
 
-fn one_device(state: &State, view: &LeaderView<'_>, device: &Device, report: Option<&DeviceReport>) -> Option<Alert> {
-    let sds = state.sds_of(device.id)?;
-    let object = format!("device {} of SDS {}", device.name, sds.name);
-    let disk = state.disks().get(&device.id).map(|disk| format!(" ({disk})")).unwrap_or_default();
-    let replace = || format!("replace the disk{disk}: `scli device replace {} --path PATH`", called(state, device));
+fn one_device(
+    state: &State,
+    view: &LeaderView<'_>,
+    (device, sds): (&Device, &Sds),
+    report: Option<&DeviceReport>,
+) -> Option<Alert> {
+    let object = || format!("device {} of SDS {}", device.name, sds.name);
+    let disk = || state.disks().get(&device.id).map(|disk| format!(" ({disk})")).unwrap_or_default();
+    let replace = || format!("replace the disk{}: `scli device replace {} --path PATH`", disk(), called(state, device));
     if device.state == DeviceState::Failed {
         let why = device.error.as_deref().unwrap_or("cause unknown");
-        let alone = state.pgs().values().map(|record| &record.config).filter(|config| config.isr == [device.id]);
+        let alone = state.pgs.naming(device.id).map(|record| &record.config).filter(|config| config.isr == [device.id]);
         let alone = alone.map(|config| config.pg).collect();
         let volumes = named(volumes_in(state, &alone).map(|volume| volume.name.clone()));
         let (message, remedy) = if volumes.is_empty() {
@@ -173,7 +176,7 @@ fn one_device(state: &State, view: &LeaderView<'_>, device: &Device, report: Opt
                 "reconnect it if you can; `scli device remove --force` with --accept-loss loses this data permanently";
             (message, remedy.to_owned())
         };
-        return Some(alert(Severity::Warning, "device_failed", object, message, remedy));
+        return Some(alert(Severity::Warning, "device_failed", object(), message, remedy));
     }
     // A server that is away says enough for its devices.
     if !sds.connected {
@@ -183,22 +186,22 @@ fn one_device(state: &State, view: &LeaderView<'_>, device: &Device, report: Opt
         let blocks = if lost == 1 { "A block has".to_owned() } else { format!("{lost} blocks have") };
         let message = format!("{blocks} no good copy left: reading fails until it is written again");
         let remedy = "restore the affected files from a backup; `inspect verify` lists the blocks";
-        return Some(alert(Severity::Critical, "blocks_lost", object, message, remedy));
+        return Some(alert(Severity::Critical, "blocks_lost", object(), message, remedy));
     }
     if let Some(problem) = report.and_then(|report| report.problem.as_deref()) {
         let (message, remedy) = (format!("Unavailable: {problem}"), format!("fix the cause, or {}", replace()));
-        return Some(alert(Severity::Warning, "device_unusable", object, message, remedy));
+        return Some(alert(Severity::Warning, "device_unusable", object(), message, remedy));
     }
     let lost_ms = view.observed.lost_ms(device.id, view.now);
     let remedy = "check the log of the SDS (`journalctl -u ashlar-sds`)";
     match device.state {
         DeviceState::Adding if lost_ms >= FORMATTING_MS => {
             let message = "Added but not formatted yet; it holds no data".to_owned();
-            Some(alert(Severity::Warning, "device_not_ready", object, message, remedy))
+            Some(alert(Severity::Warning, "device_not_ready", object(), message, remedy))
         }
         DeviceState::Normal | DeviceState::Removing if lost_ms >= OPENING_MS => {
             let message = "Its SDS is running but has not opened this device".to_owned();
-            Some(alert(Severity::Warning, "device_not_opened", object, message, remedy))
+            Some(alert(Severity::Warning, "device_not_opened", object(), message, remedy))
         }
         _ => None,
     }

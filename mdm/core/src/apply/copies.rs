@@ -93,6 +93,7 @@ impl State {
     /// True if every group of the pool has all its copies in sync.
     pub(crate) fn has_all_copies_of(&self, pool: StoragePoolId) -> bool {
         let copies = self.pools.get(&pool).map_or(0, |pool| usize::from(pool.copies));
-        self.pgs_of(pool).all(|record| self.counted_isr(record).filter(|device| self.is_fit(*device)).count() >= copies)
+        let mut unsettled = self.unsettled_pgs().into_iter().filter(|record| record.config.pg.pool == pool);
+        unsettled.all(|record| self.counted_isr(record).filter(|device| self.is_fit(*device)).count() >= copies)
     }
 }

@@ -306,7 +306,7 @@ impl State {
 
     /// By force only what is not there: a device that works is emptied, whatever hurry there is.
     fn check_force(&self, id: DeviceId) -> Result<(), CommandError> {
-        let alone = self.pgs.values().any(|record| record.config.isr == [id]);
+        let alone = self.pgs.naming(id).any(|record| record.config.isr == [id]);
         if alone && self.is_fit(id) {
             return refuse(
                 ErrorCode::WrongState,

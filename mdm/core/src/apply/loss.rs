@@ -53,7 +53,7 @@ impl State {
         let device = self.find_device(device)?;
         let (id, name) = (device.id, device.name.clone());
         let waits = |record: &&PgRecord| record.config.isr == [id] && record.suspects.contains(&id);
-        let waiting: Vec<PgRecord> = self.pgs.values().filter(waits).cloned().collect();
+        let waiting: Vec<PgRecord> = self.pgs.naming(id).filter(waits).cloned().collect();
         if waiting.is_empty() {
             return refuse(
                 ErrorCode::WrongState,

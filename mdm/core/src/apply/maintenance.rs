@@ -144,7 +144,7 @@ impl State {
             let Some(from) = others().min_by_key(|member| (table.deficit(*member), *member)) else { continue };
             table.unplace(from);
             record.replacing = Some(Replacement { from, to });
-            self.pgs.insert(pg, record);
+            self.pgs.put(record);
         }
     }
 
@@ -158,7 +158,8 @@ impl State {
             let leads = config.primary.iter().chain(&config.transfer_target).any(own);
             leads || protected && config.isr.iter().any(own) && !self.has_all_copies(record)
         };
-        self.pgs.values().filter(needs).count()
+        let named = self.pgs_naming(&self.devices_of(id).into_iter().collect());
+        named.iter().map(|pg| &self.pgs[pg]).filter(needs).count()
     }
 
     fn has_all_copies(&self, record: &PgRecord) -> bool {

@@ -48,7 +48,7 @@ impl State {
                 "to change it: `scli volume set-access` or `scli volume limit`",
             );
         }
-        let others = self.mappings.values().filter(|mapping| mapping.volume == volume).count();
+        let others = self.mappings_of(volume).count();
         if others > 0 && !allow_multiple {
             return refuse(
                 ErrorCode::MappedElsewhere,
@@ -89,9 +89,8 @@ impl State {
         let volume = self.find_volume(volume)?.id;
         let only = sdc.map(|sdc| self.find_sdc(sdc).map(|sdc| sdc.id)).transpose()?;
         let sdcs: Vec<SdcId> = self
-            .mappings
-            .values()
-            .filter(|mapping| mapping.volume == volume && only.is_none_or(|only| only == mapping.sdc))
+            .mappings_of(volume)
+            .filter(|mapping| only.is_none_or(|only| only == mapping.sdc))
             .map(|mapping| mapping.sdc)
             .collect();
         if sdcs.is_empty() {

@@ -1,6 +1,6 @@
 //! Placement groups: fail-over, the primary's own changes, and the leader's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::CommandResult;
 use mdm_api::config::{PgChange, PgChangeKind};
@@ -22,11 +22,8 @@ pub(crate) type Leads = BTreeMap<DeviceId, u32>;
 impl State {
     /// How many groups each device leads now.
     pub(crate) fn leads(&self) -> Leads {
-        let mut leads = Leads::new();
-        for primary in self.pgs.values().filter_map(|record| record.config.primary) {
-            *leads.entry(primary).or_insert(0) += 1;
-        }
-        leads
+        let leading = self.pgs.holdings().iter().filter(|(_, holding)| holding.leads() > 0);
+        leading.map(|(device, holding)| (*device, u32::try_from(holding.leads()).unwrap_or(u32::MAX))).collect()
     }
 
     /// True if the member may be made primary: in sync (I5), held by a living process, its copy not in doubt (I12).
@@ -96,7 +93,7 @@ impl State {
             }
             self.touch(MapKey::Pg(pg));
         }
-        self.pgs.insert(pg, record);
+        self.pgs.put(record);
     }
 
     /// Chooses the primary among the eligible members whose log is not in doubt: `prefer` if it is one, else by preference one that is
@@ -118,10 +115,19 @@ impl State {
         sure().min_by_key(rank).or_else(|| able().find(|_| record.config.isr.len() == 1))
     }
 
+    /// Brings these groups in line, and then the marks of suspect devices.
+    pub(super) fn repoint_each(&mut self, groups: &[PgId]) {
+        if !groups.is_empty() {
+            let mut leads = self.leads();
+            groups.iter().for_each(|pg| self.repoint(*pg, &mut leads));
+            self.refresh_suspicion();
+        }
+    }
+
     /// Brings a group in line with what has become of its members: failed and doubtful ones leave the ISR unless they are
     /// the last (I3, I12), and a primary that is not there any more is replaced at once, or the group becomes unavailable. A group
     /// that was unavailable before stays so until the leader appoints somebody, unless its only member is back.
-    pub(super) fn repoint(&mut self, pg: PgId, leads: &mut Leads) {
+    fn repoint(&mut self, pg: PgId, leads: &mut Leads) {
         let Some(mut record) = self.pgs.get(&pg).cloned() else { return };
         let before = record.config.primary;
         let failed =
@@ -161,18 +167,19 @@ impl State {
             }
         }
         self.put_pg(record);
-        self.refresh_suspicion();
     }
 
     /// Notes in each of its groups what a device's store said of itself when it was opened.
     pub(super) fn note_doubt(&mut self, device: DeviceId, suspect: bool) {
         let revision = self.next_revision();
-        for record in self.pgs.values_mut().filter(|record| record.config.names(device)) {
-            if suspect {
-                record.suspects.insert(device);
-            } else if record.config.isr.contains(&device) {
-                record.uncertain.insert(device, revision);
-            }
+        for pg in self.pgs_naming(&BTreeSet::from([device])) {
+            self.pgs.edit(pg, |record| {
+                if suspect {
+                    record.suspects.insert(device);
+                } else if record.config.isr.contains(&device) {
+                    record.uncertain.insert(device, revision);
+                }
+            });
         }
     }
 
@@ -181,7 +188,7 @@ impl State {
         let marked: Vec<DeviceId> =
             self.devices.values().filter(|device| device.suspect).map(|device| device.id).collect();
         for id in marked {
-            if self.pgs.values().any(|record| record.suspects.contains(&id)) {
+            if self.pgs.busy().any(|record| record.suspects.contains(&id)) {
                 continue;
             }
             if let Some(device) = self.devices.get_mut(&id) {
@@ -411,15 +418,12 @@ impl State {
             return refuse(ErrorCode::TooMany, "Too many changes in one command", "");
         }
         for (pg, epoch) in groups {
-            let Some(record) = self.pgs.get_mut(pg) else { continue };
+            let Some(mut record) = self.pgs.get(pg).cloned() else { continue };
             if record.config.epoch == *epoch && record.config.primary.is_some() {
                 record.earlier_leases_over = true;
                 record.uncertain.clear();
-                if record.config.rest_given_up {
-                    let mut record = record.clone();
-                    record.config.rest_given_up = false;
-                    self.put_pg(record);
-                }
+                record.config.rest_given_up = false;
+                self.put_pg(record);
             }
         }
         done()

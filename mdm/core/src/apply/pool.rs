@@ -2,7 +2,7 @@
 
 use mdm_api::command::{CommandResult, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::map::MapKey;
 use mdm_api::model::{RebuildSpeed, StoragePool};
@@ -98,17 +98,16 @@ impl State {
         object(id.0)
     }
 
-    /// Makes the groups of a pool, at its first volume: by then the devices are there, and nothing has to be moved. What
-    /// it would take is said if there are too few.
-    pub(super) fn make_table(&mut self, pool: StoragePoolId) -> Result<(), CommandError> {
-        let Some(record) = self.pools.get(&pool) else { return Ok(()) };
-        if self.pgs_of(pool).next().is_some() {
-            return Ok(());
-        }
+    /// The members of a pool's groups, chosen at its first volume: by then the devices are there, and nothing has to be moved. Empty if the
+    /// pool has its groups. A refusal says how many devices are missing.
+    pub(super) fn plan_table(&self, pool: StoragePoolId) -> Result<Vec<Vec<DeviceId>>, CommandError> {
+        let Some(record) = self.pools.get(&pool).filter(|_| self.pgs.count_in(pool) == 0) else {
+            return Ok(Vec::new());
+        };
         let copies = usize::from(record.copies);
         let mut ready = slots(self, pool);
         ready.retain(|device, _| self.is_fit(*device));
-        let table = initial_table(&ready, copies, record.pg_count).map_err(|units| {
+        initial_table(&ready, copies, record.pg_count).map_err(|units| {
             CommandError::new(
                 ErrorCode::TooFewFaultUnits,
                 format!(
@@ -120,23 +119,26 @@ impl State {
                     copies - units
                 ),
             )
-        })?;
+        })
+    }
+
+    /// Makes the groups that were planned.
+    pub(super) fn make_table(&mut self, pool: StoragePoolId, table: Vec<Vec<DeviceId>>) {
         let revision = self.next_revision();
         for (index, members) in (0..).zip(table) {
             let pg = PgId { pool, index };
             let device = members[0];
             let incarnation = self.sds_of(device).and_then(|sds| sds.incarnation).expect("a fit device has a process");
-            self.pgs.insert(pg, PgRecord::fresh(pg, &members, Appointment { device, incarnation }, revision));
+            self.pgs.put(PgRecord::fresh(pg, &members, Appointment { device, incarnation }, revision));
             self.touch(MapKey::Pg(pg));
         }
-        Ok(())
     }
 
     /// Drops the groups of a pool that has no volumes: there is nothing in them.
     pub(super) fn discard_table(&mut self, pool: StoragePoolId) {
         let groups: Vec<PgId> = self.pgs_of(pool).map(|record| record.config.pg).collect();
         for pg in groups {
-            self.pgs.remove(&pg);
+            self.pgs.remove(pg);
             self.add_tombstone(MapKey::Pg(pg));
         }
     }

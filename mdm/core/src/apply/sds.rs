@@ -186,10 +186,7 @@ impl State {
 
     /// Brings all groups of the devices in line.
     pub(super) fn repoint_all(&mut self, devices: &BTreeSet<DeviceId>) {
-        let mut leads = self.leads();
-        for pg in self.pgs_naming(devices) {
-            self.repoint(pg, &mut leads);
-        }
+        self.repoint_each(&self.pgs_naming(devices));
     }
 
     /// The process is taken to be dead: one command for all groups that it leads or was to lead. Groups in which it only
@@ -200,18 +197,12 @@ impl State {
             return done();
         }
         let devices: BTreeSet<DeviceId> = self.devices_of(id).into_iter().collect();
-        let led: Vec<_> = self
-            .pgs
-            .values()
-            .filter(|record| {
-                record.config.primary.into_iter().chain(record.config.transfer_target).any(|d| devices.contains(&d))
-            })
-            .map(|record| record.config.pg)
-            .collect();
-        let mut leads = self.leads();
-        for pg in led {
-            self.repoint(pg, &mut leads);
-        }
+        let mut led = self.pgs_naming(&devices);
+        led.retain(|pg| {
+            let config = &self.pgs[pg].config;
+            config.primary.iter().chain(&config.transfer_target).any(|device| devices.contains(device))
+        });
+        self.repoint_each(&led);
         done()
     }
 

@@ -37,15 +37,9 @@ impl State {
         }
         let size_bytes = round_up(size_bytes)?;
         // The table first: without devices the words about missing ones are of more use than those about room.
-        if self.pgs_of(pool).next().is_some() {
-            self.check_room(pool, None, size_bytes)?;
-            self.make_table(pool)?;
-        } else {
-            let mut trial = self.clone();
-            trial.make_table(pool)?;
-            trial.check_room(pool, None, size_bytes)?;
-            *self = trial;
-        }
+        let table = self.plan_table(pool)?;
+        self.check_room(pool, None, size_bytes)?;
+        self.make_table(pool, table);
         let id = VolumeId(self.ids.allocate());
         let vtree = VtreeId(self.ids.allocate());
         let volume = Volume {
@@ -133,7 +127,7 @@ impl State {
         }
         lock::check_unlocked(volume, at_s)?;
         let mut waiting = false;
-        for mapping in self.mappings.values().filter(|mapping| mapping.volume == id) {
+        for mapping in self.mappings_of(id) {
             if !mapping.revoked {
                 return refuse(
                     ErrorCode::VolumeMapped,

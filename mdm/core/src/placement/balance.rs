@@ -26,28 +26,22 @@ impl PoolTable {
         may: impl Fn(DeviceId) -> bool,
     ) -> Option<Move> {
         let two = 2 * i64::try_from(ONE).unwrap_or(i64::MAX);
-        let mut receivers: Vec<(i64, DeviceId)> = self
-            .slots
-            .keys()
-            .filter(|device| may(**device))
-            .map(|device| (self.deficit(*device), *device))
-            .filter(|(deficit, _)| *deficit > 0)
-            .collect();
-        receivers.sort_by_key(|(deficit, device)| (std::cmp::Reverse(*deficit), *device));
         // Most of the time a table is even: nobody looks through all groups then.
-        let most = self.slots.keys().map(|device| -self.deficit(*device)).max().unwrap_or_default();
-        for (deficit, to) in receivers.into_iter().take_while(|(deficit, _)| most + deficit >= two) {
-            let Some(unit) = self.slots.get(&to).map(|slot| slot.unit) else { continue };
+        let most = self.usable().map(|(.., deficit)| -deficit).max().unwrap_or_default();
+        let receivers =
+            self.usable().filter(|(device, _, deficit)| *deficit > 0 && most + deficit >= two && may(*device));
+        let mut receivers: Vec<(DeviceId, FaultUnit, i64)> = receivers.collect();
+        receivers.sort_by_key(|(device, _, deficit)| (std::cmp::Reverse(*deficit), *device));
+        for (to, unit, deficit) in receivers {
             let mut best: Option<(i64, u64, Move)> = None;
             for (pg, members) in groups.clone() {
                 for from in members {
                     let surplus = -self.deficit(*from);
-                    // Hysteresis: a smaller gain is not worth the copying, and could go back and forth.
-                    if surplus + deficit < two || !self.slots.contains_key(from) || !self.fits(members, *from, unit) {
-                        continue;
-                    }
                     let key = (surplus, mix(u64::from(pg.index) ^ to.0));
-                    if best.as_ref().is_none_or(|(most, seed, _)| (*most, *seed) < key) {
+                    // Hysteresis: a smaller gain is not worth the copying, and could go back and forth.
+                    let is_better =
+                        surplus + deficit >= two && best.as_ref().is_none_or(|(most, seed, _)| (*most, *seed) < key);
+                    if is_better && self.slots.contains_key(from) && self.fits(members, *from, unit) {
                         best = Some((key.0, key.1, Move { pg, from: *from, to }));
                     }
                 }

@@ -1,11 +1,15 @@
 //! The first table of a pool.
+//!
+//! Managers of all releases compute it while they apply a command, so the result must never change. A golden test holds it still.
 
 use std::collections::BTreeMap;
 
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, FaultSetId, SdsId};
 
-use super::{ONE, PoolTable, Slot, mix};
+use super::{ONE, Slot, mix, targets};
 use crate::state::FaultUnit;
+
+const ONE_COPY: i64 = ONE as i64;
 
 /// The members of each group, the one to be its primary first. An error says how many fault units there are, if fewer
 /// than copies.
@@ -14,102 +18,102 @@ pub fn initial_table(
     copies: usize,
     pg_count: u32,
 ) -> Result<Vec<Vec<DeviceId>>, usize> {
-    let mut devices_of: BTreeMap<FaultUnit, Vec<DeviceId>> = BTreeMap::new();
-    for (device, slot) in slots {
-        devices_of.entry(slot.unit).or_default().push(*device);
+    let mut devices_of: BTreeMap<FaultUnit, Vec<Device>> = BTreeMap::new();
+    for ((id, slot), target) in slots.iter().zip(targets(slots, copies, pg_count).into_values()) {
+        let deficit = i64::try_from(target).unwrap_or(i64::MAX);
+        devices_of.entry(slot.unit).or_default().push(Device {
+            id: *id,
+            target,
+            deficit,
+            leads: 0,
+            partners: BTreeMap::new(),
+        });
     }
-    if devices_of.len() < copies {
-        return Err(devices_of.len());
+    let count = devices_of.len();
+    if count < copies {
+        return Err(count);
     }
-    let mut builder = Builder {
-        table: PoolTable::new(slots.clone(), copies, pg_count, std::iter::empty()),
-        devices_of,
-        unit_pairs: BTreeMap::new(),
-        device_pairs: BTreeMap::new(),
-        primaries: BTreeMap::new(),
+    let unit = |(unit, devices): (FaultUnit, Vec<Device>)| {
+        let (FaultUnit::FaultSet(FaultSetId(number)) | FaultUnit::Sds(SdsId(number))) = unit;
+        Unit { number, deficit: devices.iter().map(|device| device.deficit).sum(), shared: vec![0; count], devices }
     };
-    Ok((0..pg_count).map(|index| builder.group(index, copies, pg_count)).collect())
+    let mut units = Units(devices_of.into_iter().map(unit).collect());
+    Ok((0..pg_count).map(|index| units.group(index, copies, pg_count)).collect())
 }
 
-struct Builder {
-    table: PoolTable,
-    devices_of: BTreeMap<FaultUnit, Vec<DeviceId>>,
-    /// How many groups two units, and two devices, share.
-    unit_pairs: BTreeMap<(FaultUnit, FaultUnit), u32>,
-    device_pairs: BTreeMap<(DeviceId, DeviceId), u32>,
-    primaries: BTreeMap<DeviceId, u64>,
+struct Device {
+    id: DeviceId,
+    /// The copies that it should have, and how many it lacks, in 2^-20ths.
+    target: u64,
+    deficit: i64,
+    leads: u64,
+    /// How many groups it shares with other devices.
+    partners: BTreeMap<DeviceId, u32>,
 }
 
-impl Builder {
+struct Unit {
+    /// The id of its fault set or server.
+    number: u64,
+    /// That of its devices together.
+    deficit: i64,
+    /// How many groups it shares with each unit.
+    shared: Vec<u32>,
+    devices: Vec<Device>,
+}
+
+/// All fault units, in order.
+struct Units(Vec<Unit>);
+
+/// The place of a unit, and that of a device within it.
+type Member = (usize, usize);
+
+impl Units {
+    fn device(&mut self, (unit, device): Member) -> &mut Device {
+        &mut self.0[unit].devices[device]
+    }
+
     fn group(&mut self, index: u32, copies: usize, pg_count: u32) -> Vec<DeviceId> {
-        let groups_left = i64::from(pg_count - index);
-        let mut units: Vec<FaultUnit> = Vec::with_capacity(copies);
-        let mut members: Vec<DeviceId> = Vec::with_capacity(copies);
-        while units.len() < copies {
-            let unit = self.choose_unit(index, groups_left, &units);
-            let device = self.choose_device(index, unit, &members);
-            for other in &units {
-                *self.unit_pairs.entry(ordered(unit, *other)).or_insert(0) += 1;
+        let mut members: Vec<Member> = Vec::with_capacity(copies);
+        while members.len() < copies {
+            let unit = self.choose_unit(index, i64::from(pg_count - index), &members);
+            let member = (unit, self.choose_device(index, unit, &members));
+            for (one, other) in members.iter().flat_map(|other| [(member, *other), (*other, member)]) {
+                self.0[one.0].shared[other.0] += 1;
+                let id = self.device(other).id;
+                *self.device(one).partners.entry(id).or_insert(0) += 1;
             }
-            for other in &members {
-                *self.device_pairs.entry(ordered(device, *other)).or_insert(0) += 1;
-            }
-            self.table.place(device);
-            units.push(unit);
-            members.push(device);
+            self.0[unit].deficit -= ONE_COPY;
+            self.device(member).deficit -= ONE_COPY;
+            members.push(member);
         }
         // The primary is the device that leads the smallest share of its groups.
-        let leads = |device: &DeviceId| {
-            let target = self.table.targets.get(device).copied().unwrap_or(1).max(1);
-            let leads = self.primaries.get(device).copied().unwrap_or(0);
-            ((leads + 1) * ONE * ONE / target, mix(u64::from(index) ^ device.0))
-        };
-        members.sort_by_key(leads);
-        *self.primaries.entry(members[0]).or_insert(0) += 1;
-        members
+        members.sort_by_key(|member| {
+            let device = self.device(*member);
+            ((device.leads + 1) * ONE * ONE / device.target.max(1), mix(u64::from(index) ^ device.id.0))
+        });
+        self.device(members[0]).leads += 1;
+        members.into_iter().map(|member| self.device(member).id).collect()
     }
 
-    fn choose_unit(&self, index: u32, groups_left: i64, taken: &[FaultUnit]) -> FaultUnit {
-        let one = i64::try_from(ONE).unwrap_or(i64::MAX);
-        let deficit =
-            |unit: &FaultUnit| self.devices_of[unit].iter().map(|device| self.table.deficit(*device)).sum::<i64>();
-        let open: Vec<(FaultUnit, i64)> =
-            self.devices_of.keys().filter(|unit| !taken.contains(unit)).map(|unit| (*unit, deficit(unit))).collect();
-        let best = open.iter().map(|(_, deficit)| *deficit).max().unwrap_or(0);
+    fn choose_unit(&self, index: u32, groups_left: i64, members: &[Member]) -> usize {
+        let open = || self.0.iter().enumerate().filter(|(place, _)| members.iter().all(|(taken, _)| taken != place));
+        let best = open().map(|(_, unit)| unit.deficit).max().unwrap_or(0);
         // A unit that needs one of every group that is left (rounding aside) must be in this one too.
-        let must = best > (groups_left - 1) * one + one / 2;
-        let near = open.iter().filter(|(_, deficit)| if must { *deficit == best } else { *deficit > best - one });
-        let shared = |unit: FaultUnit| -> u32 {
-            taken.iter().map(|other| self.unit_pairs.get(&ordered(unit, *other)).copied().unwrap_or(0)).sum()
-        };
-        let seed = |unit: FaultUnit| {
-            let number = match unit {
-                FaultUnit::FaultSet(id) => id.0,
-                FaultUnit::Sds(id) => id.0,
-            };
-            mix(u64::from(index) ^ number)
-        };
-        near.map(|(unit, _)| *unit)
-            .min_by_key(|unit| (shared(*unit), seed(*unit), *unit))
-            .expect("there are at least as many units as copies, so one is left")
+        let must = best > (groups_left - 1) * ONE_COPY + ONE_COPY / 2;
+        let near = open().filter(|(_, unit)| if must { unit.deficit == best } else { unit.deficit > best - ONE_COPY });
+        let shared = |place: usize| members.iter().map(|(taken, _)| self.0[*taken].shared[place]).sum::<u32>();
+        let ranks = near.map(|(place, unit)| (shared(place), mix(u64::from(index) ^ unit.number), place));
+        ranks.min().expect("there are at least as many units as copies, so one is left").2
     }
 
-    fn choose_device(&self, index: u32, unit: FaultUnit, members: &[DeviceId]) -> DeviceId {
-        let one = i64::try_from(ONE).unwrap_or(i64::MAX);
-        let devices = &self.devices_of[&unit];
-        let best = devices.iter().map(|device| self.table.deficit(*device)).max().unwrap_or(0);
-        let shared = |device: DeviceId| -> u32 {
-            members.iter().map(|other| self.device_pairs.get(&ordered(device, *other)).copied().unwrap_or(0)).sum()
+    fn choose_device(&self, index: u32, unit: usize, members: &[Member]) -> usize {
+        let devices = &self.0[unit].devices;
+        let best = devices.iter().map(|device| device.deficit).max().unwrap_or(0);
+        let shared = |id: DeviceId| -> u32 {
+            members.iter().filter_map(|(unit, device)| self.0[*unit].devices[*device].partners.get(&id)).sum()
         };
-        devices
-            .iter()
-            .filter(|device| self.table.deficit(**device) > best - one)
-            .copied()
-            .min_by_key(|device| (shared(*device), mix(u64::from(index) ^ device.0), *device))
-            .expect("a unit is made of devices")
+        let near = devices.iter().enumerate().filter(|(_, device)| device.deficit > best - ONE_COPY);
+        let ranks = near.map(|(place, device)| (shared(device.id), mix(u64::from(index) ^ device.id.0), place));
+        ranks.min().expect("a unit is made of devices").2
     }
-}
-
-fn ordered<T: Ord>(a: T, b: T) -> (T, T) {
-    if a < b { (a, b) } else { (b, a) }
 }

@@ -38,21 +38,33 @@ pub struct Slot {
 pub struct PoolTable {
     /// Devices that are in use and to stay.
     pub slots: BTreeMap<DeviceId, Slot>,
-    /// Replicas that each should have, in 2^-20ths.
-    targets: BTreeMap<DeviceId, u64>,
-    /// Replicas that each has, the ones on their way included.
-    loads: BTreeMap<DeviceId, u64>,
+    /// Those devices, and all others that have replicas.
+    shares: BTreeMap<DeviceId, Share>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Share {
+    /// `None`: placement may not use the device.
+    unit: Option<FaultUnit>,
+    /// Replicas that it should have, in 2^-20ths.
+    target: u64,
+    /// Replicas that it has, the ones on their way included.
+    load: u64,
+}
+
+impl Share {
+    fn deficit(&self) -> i64 {
+        i64::try_from(self.target).unwrap_or(i64::MAX) - i64::try_from(self.load * ONE).unwrap_or(i64::MAX)
+    }
 }
 
 /// The devices of a pool that placement may use: in use and to stay. Their server may be away for the moment.
 pub fn slots(state: &State, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
-    state
-        .devices()
-        .values()
-        .filter(|device| device.pool == pool && device.state == DeviceState::Normal)
-        .filter_map(|device| {
-            let unit = state.fault_unit(device.id)?;
-            Some((device.id, Slot { unit, weight: device.size_bytes.max(1) }))
+    let usable =
+        state.devices_with_servers().filter(|(device, _)| device.pool == pool && device.state == DeviceState::Normal);
+    usable
+        .filter_map(|(device, sds)| {
+            Some((device.id, Slot { unit: FaultUnit::of(sds?), weight: device.size_bytes.max(1) }))
         })
         .collect()
 }
@@ -63,58 +75,70 @@ impl PoolTable {
         let slots = slots(state, pool);
         let (copies, pg_count) =
             state.storage_pools().get(&pool).map_or((1, 0), |pool| (usize::from(pool.copies), pool.pg_count));
-        let members = state.pgs_of(pool).flat_map(|record| {
-            // A replacement counts where it goes, not where it comes from.
-            let leaving = record.replacing.map(|replacing| replacing.from);
-            record.members().filter(move |member| Some(*member) != leaving)
-        });
-        Self::new(slots, copies, pg_count, members)
+        // A replacement counts where it goes, not where it comes from.
+        let loads = state.pgs.holdings_in(pool).map(|(device, holding)| (device, holding.load()));
+        Self::new(slots, copies, pg_count, loads)
     }
 
     fn new(
         slots: BTreeMap<DeviceId, Slot>,
         copies: usize,
         pg_count: u32,
-        members: impl Iterator<Item = DeviceId>,
+        loads: impl Iterator<Item = (DeviceId, u64)>,
     ) -> Self {
-        let targets = targets(&slots, copies, pg_count);
-        let mut loads = BTreeMap::new();
-        for member in members {
-            *loads.entry(member).or_insert(0) += 1;
-        }
-        Self { slots, targets, loads }
+        let targets = slots.iter().zip(targets(&slots, copies, pg_count).into_values());
+        let mut shares: BTreeMap<DeviceId, Share> = targets
+            .map(|((device, slot), target)| (*device, Share { unit: Some(slot.unit), target, load: 0 }))
+            .collect();
+        loads.for_each(|(device, load)| shares.entry(device).or_default().load += load);
+        Self { slots, shares }
     }
 
     /// How many replicas, in 2^-20ths, the device has too few (negative: too many).
     pub(crate) fn deficit(&self, device: DeviceId) -> i64 {
-        let target = self.targets.get(&device).copied().unwrap_or(0);
-        let load = self.loads.get(&device).copied().unwrap_or(0);
-        i64::try_from(target).unwrap_or(i64::MAX) - i64::try_from(load * ONE).unwrap_or(i64::MAX)
+        self.shares.get(&device).map_or(0, Share::deficit)
+    }
+
+    /// The devices that placement may use, each with its unit and its deficit.
+    fn usable(&self) -> impl Iterator<Item = (DeviceId, FaultUnit, i64)> + Clone {
+        self.shares.iter().filter_map(|(device, share)| Some((*device, share.unit?, share.deficit())))
     }
 
     /// The best device for one more copy beside the ones that stay in those units: of those that `may`, one that has the
     /// most too few; among equals, one that `seed` picks. Counts it in.
     pub fn choose(&mut self, taken: &[FaultUnit], seed: u64, may: impl Fn(DeviceId) -> bool) -> Option<DeviceId> {
-        let fits = |slot: &Slot| !taken.contains(&slot.unit);
-        let candidates = self.slots.iter().filter(|(device, slot)| fits(slot) && may(**device));
+        let candidates = self.usable().filter(|(_, unit, _)| !taken.contains(unit));
+        let (best, _) = greatest(candidates.clone().map(|(device, _, deficit)| (deficit, device)), &may)?;
         // Within one replica of the best, the seed decides: neighbours in the table do not all go to one device.
-        let best = candidates.clone().map(|(device, _)| self.deficit(*device)).max()?;
         let one = i64::try_from(ONE).unwrap_or(i64::MAX);
-        let near = candidates.filter(|(device, _)| self.deficit(**device) > best - one);
-        let chosen = near.map(|(device, _)| *device).max_by_key(|device| (mix(seed ^ device.0), *device))?;
+        let near = candidates.filter(|(.., deficit)| *deficit > best - one);
+        let (_, chosen) = greatest(near.map(|(device, ..)| (mix(seed ^ device.0), device)), &may)?;
         self.place(chosen);
         Some(chosen)
     }
 
     pub(crate) fn place(&mut self, device: DeviceId) {
-        *self.loads.entry(device).or_insert(0) += 1;
+        self.shares.entry(device).or_default().load += 1;
     }
 
     pub(crate) fn unplace(&mut self, device: DeviceId) {
-        if let Some(load) = self.loads.get_mut(&device) {
-            *load = load.saturating_sub(1);
+        if let Some(share) = self.shares.get_mut(&device) {
+            share.load = share.load.saturating_sub(1);
         }
     }
+}
+
+/// The first device with the greatest rank, of those that `may`. That question is costly, so only a device that would win is asked.
+fn greatest<R: Ord + Copy>(
+    ranked: impl Iterator<Item = (R, DeviceId)>,
+    may: impl Fn(DeviceId) -> bool,
+) -> Option<(R, DeviceId)> {
+    ranked.fold(
+        None,
+        |best, (rank, device)| {
+            if best.is_none_or(|(most, _)| rank > most) && may(device) { Some((rank, device)) } else { best }
+        },
+    )
 }
 
 /// A well-known 64-bit finaliser (SplitMix64, Steele et al. 2014).

@@ -35,7 +35,7 @@ fn assert_separate(table: &[Vec<DeviceId>], slots: &BTreeMap<DeviceId, Slot>, co
 }
 
 fn table_of(slots: &BTreeMap<DeviceId, Slot>, table: &[Vec<DeviceId>], copies: usize) -> PoolTable {
-    PoolTable::new(slots.clone(), copies, table.len() as u32, table.iter().flatten().copied())
+    PoolTable::new(slots.clone(), copies, table.len() as u32, table.iter().flatten().map(|device| (*device, 1)))
 }
 
 /// Carries moves out until there are none left.
@@ -188,4 +188,19 @@ fn a_fourth_server_takes_about_a_quarter() {
     let moves = even_out(&four, &mut table, 2);
     assert!((moves as i64 - 256).abs() <= 6, "{moves}");
     assert!(worst_deviation(&four, &table, 2) <= 2 * WHOLE);
+}
+
+/// The digest was computed by the code of release 0.1.0.
+#[test]
+fn the_first_table_of_a_pool_is_the_same_in_every_release() {
+    let mut digest = blake3::Hasher::new();
+    for seed in 0..60 {
+        let draw = |salt: u64, most: u64| 1 + mix(seed << 32 | salt) % most;
+        let weights =
+            |unit: u64| (0..draw(unit, 5)).map(|device| draw(unit << 8 | device, 1 + seed % 3 * 4) << 30).collect();
+        let slots = devices(&(1..3 + draw(0, 24)).map(weights).collect::<Vec<_>>());
+        let table = initial_table(&slots, 2 + seed as usize % 2, 1 << draw(99, 9)).unwrap();
+        table.iter().flatten().for_each(|device| _ = digest.update(&device.0.to_le_bytes()));
+    }
+    assert_eq!(&digest.finalize().to_hex()[..16], "3622b222aeeaad0d");
 }

@@ -12,8 +12,8 @@ use crate::state::{PgRecord, State};
 /// Groups whose primary has said that it is active.
 pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
     let active: Vec<(PgId, Epoch)> = state
-        .pgs()
-        .values()
+        .pgs
+        .busy()
         .filter(|record| !record.earlier_leases_over || !record.uncertain.is_empty() || record.config.rest_given_up)
         .filter(|record| is_active(state, observed, record))
         .map(|record| (record.config.pg, record.config.epoch))

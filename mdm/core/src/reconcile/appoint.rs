@@ -25,8 +25,13 @@ use crate::state::{PgRecord, State};
 /// Primaries for groups that have none.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
     let tails = Tails::of(state, observed);
-    let unavailable = state.pgs().values().filter(|record| record.config.primary.is_none());
-    batch(unavailable.filter_map(|record| appoint(state, observed, timing, now, &tails, record)).collect())
+    let unavailable = state.pgs.busy().filter(|record| record.config.primary.is_none());
+    batch(
+        unavailable
+            .filter_map(|record| appoint(state, observed, timing, now, &tails, record))
+            .take(PG_UPDATES_MAX)
+            .collect(),
+    )
 }
 
 fn appoint(

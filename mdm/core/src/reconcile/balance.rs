@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::ids::PgId;
 use mdm_api::model::RebuildSpeed;
 use mdm_api::timing::Timing;
 
@@ -12,7 +12,7 @@ use crate::command::{Command, PgUpdate, PgUpdateKind};
 use crate::limits::BALANCE_MOVES_MAX;
 use crate::observed::Observed;
 use crate::placement::PoolTable;
-use crate::state::State;
+use crate::state::{PgRecord, State};
 
 /// Moves to begin.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Command> {
@@ -22,31 +22,22 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
             && observed.full_at(device, timing.rebuild_grace_ms).is_none()
     };
     let may = |device| observed.is_well(state, device) && !state.is_in_maintenance(device) && is_free(device);
-    let mut updates = Vec::new();
+    let (mut updates, mut unwhole) = (Vec::new(), state.unsettled_pgs());
+    unwhole.retain(|record| !is_whole(state, record));
     let pools = state.storage_pools().values().filter(|pool| pool.rebuild_speed() != RebuildSpeed::Paused);
     for pool in pools.map(|pool| &pool.id) {
-        let mut under_way = 0;
-        let mut groups: Vec<(PgId, &[DeviceId])> = Vec::new();
-        let mut missing = false;
-        for record in state.pgs_of(*pool) {
-            if is_whole(state, record) {
-                groups.push((record.config.pg, &record.config.isr));
-            } else if record.replacing.is_some_and(|replacing| record.config.isr.contains(&replacing.from)) {
-                under_way += 1;
-            } else {
-                missing = true;
-            }
-        }
-        if missing || groups.is_empty() {
+        let others: Vec<&PgRecord> = unwhole.iter().copied().filter(|record| record.config.pg.pool == *pool).collect();
+        let is_moving =
+            |record: &&PgRecord| record.replacing.is_some_and(|replacing| record.config.isr.contains(&replacing.from));
+        if !others.iter().all(is_moving) || others.len() >= state.pgs.count_in(*pool).min(BALANCE_MOVES_MAX) {
             continue;
         }
         let mut table = PoolTable::of(state, *pool);
-        let mut begun = BTreeSet::new();
-        while under_way < BALANCE_MOVES_MAX {
-            let free = groups.iter().filter(|(pg, _)| !begun.contains(pg)).copied();
-            let Some(found) = table.next_move(free, may) else { break };
-            begun.insert(found.pg);
-            under_way += 1;
+        let mut moving: BTreeSet<PgId> = others.iter().map(|record| record.config.pg).collect();
+        while moving.len() < BALANCE_MOVES_MAX {
+            let free = state.pgs_of(*pool).map(|record| (record.config.pg, record.config.isr.as_slice()));
+            let Some(found) = table.next_move(free.filter(|(pg, _)| !moving.contains(pg)), may) else { break };
+            moving.insert(found.pg);
             let Some(epoch) = state.pg(found.pg).map(|config| config.epoch) else { break };
             let kind = PgUpdateKind::AddLearner { device: found.to, replaces: Some(found.from) };
             updates.push(PgUpdate { pg: found.pg, epoch, kind });

@@ -1,7 +1,5 @@
 //! Final removal of devices that have been emptied or replaced.
 
-use std::collections::BTreeSet;
-
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{Device, DeviceState};
 
@@ -22,7 +20,7 @@ pub fn replaced(state: &State, observed: &Observed) -> Vec<Command> {
     };
     let is_next = |old: &Device| match old.state {
         DeviceState::Normal => has_room(old),
-        DeviceState::Failed => !state.pgs().values().any(|record| record.members().any(|member| member == old.id)),
+        DeviceState::Failed => !state.pgs.holdings().contains_key(&old.id),
         DeviceState::Adding | DeviceState::Removing => false,
     };
     let in_use = state.replaced.iter().filter(|(new, _)| state.is_staying(**new) && state.is_fit(**new));
@@ -33,22 +31,11 @@ pub fn replaced(state: &State, observed: &Observed) -> Vec<Command> {
 
 /// Devices to remove.
 pub fn propose(state: &State) -> Vec<Command> {
-    let mut drained: BTreeSet<DeviceId> = state
-        .devices()
-        .values()
-        .filter(|device| device.state == DeviceState::Removing)
-        .map(|device| device.id)
-        .collect();
+    let removing =
+        state.devices().values().filter(|device| device.state == DeviceState::Removing).map(|device| device.id);
+    let drained: Vec<DeviceId> = removing.filter(|device| !state.pgs.holdings().contains_key(device)).collect();
     if drained.is_empty() {
         return Vec::new();
     }
-    for record in state.pgs().values() {
-        for member in record.members() {
-            drained.remove(&member);
-        }
-    }
-    if drained.is_empty() {
-        return Vec::new();
-    }
-    vec![Command::Leader(LeaderCommand::DevicesDrained(drained.into_iter().collect()))]
+    vec![Command::Leader(LeaderCommand::DevicesDrained(drained))]
 }

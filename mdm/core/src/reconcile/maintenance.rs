@@ -25,7 +25,7 @@ pub fn propose(state: &State) -> Vec<Command> {
         return Vec::new();
     }
     let mut leads = state.leads();
-    let under_way = state.pgs().values().filter(|record| record.config.transfer_target.is_some()).count();
+    let under_way = state.pgs.busy().filter(|record| record.config.transfer_target.is_some()).count();
     let mut step = |record: &PgRecord| {
         let leaves = |device: &DeviceId| state.is_in_maintenance(*device);
         record.config.primary.filter(leaves).filter(|_| record.config.transfer_target.is_none())?;
@@ -35,7 +35,9 @@ pub fn propose(state: &State) -> Vec<Command> {
         Some(PgUpdate { pg: record.config.pg, epoch: record.config.epoch, kind })
     };
     let free = MAINTENANCE_MOVES_MAX.saturating_sub(under_way);
-    batch(state.pgs().values().filter_map(&mut step).take(free).collect())
+    let out = state.devices_with_servers().filter(|(_, sds)| sds.is_some_and(|sds| sds.maintenance.is_some()));
+    let named = state.pgs_naming(&out.map(|(device, _)| device.id).collect());
+    batch(named.iter().map(|pg| &state.pgs()[pg]).filter_map(&mut step).take(free).collect())
 }
 
 #[cfg(test)]

@@ -117,7 +117,7 @@ pub(crate) fn is_settled(state: &State) -> bool {
         && state.devices().values().all(|device| device.state != DeviceState::Removing)
         && state.growing.is_empty()
         && state.replaced.is_empty()
-        && state.pgs().values().all(|record| {
+        && state.unsettled_pgs().into_iter().all(|record| {
             record.earlier_leases_over
                 && record.uncertain.is_empty()
                 && record.config.transfer_target.is_none()
@@ -126,7 +126,7 @@ pub(crate) fn is_settled(state: &State) -> bool {
 }
 
 /// True if the group has all its copies in sync on devices that are there and to stay, and nothing is being moved.
-fn is_whole(state: &State, record: &PgRecord) -> bool {
+pub(crate) fn is_whole(state: &State, record: &PgRecord) -> bool {
     let copies = state.storage_pools().get(&record.config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
     record.config.primary.is_some()
         && record.replacing.is_none()

@@ -31,8 +31,9 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
     let mut view = View { state, observed, timing, now, reports, tables: BTreeMap::new() };
     let mut updates = Vec::new();
     // Groups with the fewest copies first.
-    let mut order: Vec<&PgRecord> = state.pgs().values().filter(|record| needs_repair(state, record)).collect();
-    order.sort_by_key(|record| (state.counted_isr(record).count(), record.config.pg));
+    let mut order = state.unsettled_pgs();
+    order.retain(|record| needs_repair(state, record));
+    order.sort_by_cached_key(|record| (state.counted_isr(record).count(), record.config.pg));
     let mut planned = 0;
     for record in order {
         let is_planned = changes_copies(state, record);

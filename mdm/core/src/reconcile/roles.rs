@@ -11,7 +11,7 @@ use super::{batch, is_whole};
 use crate::command::{Command, PgUpdate, PgUpdateKind};
 use crate::limits::{ROLE_MOVES_MAX, ROLE_STEADY_MS};
 use crate::observed::Observed;
-use crate::state::State;
+use crate::state::{ROLE, State};
 
 /// Roles to move.
 pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
@@ -30,26 +30,29 @@ pub(super) fn is_even(state: &State) -> bool {
     moves(state, |_| true).is_empty()
 }
 
+/// A move ends a difference of two roles. Two more are hysteresis.
+fn is_worth_a_move(from_excess: i64, to_excess: i64) -> bool {
+    from_excess - to_excess >= 4 * ROLE && from_excess >= ROLE
+}
+
 fn moves(state: &State, steady: impl Fn(DeviceId) -> bool) -> Vec<Command> {
-    // Of what a device keeps it should lead one in `copies`; counted in copies-ths to stay with whole numbers.
-    let mut excess: BTreeMap<DeviceId, i64> = BTreeMap::new();
-    for record in state.pgs().values() {
-        let copies = record.config.isr.len() as i64;
-        for member in &record.config.isr {
-            // A move under way counts as done.
-            let leads = i64::from(record.config.transfer_target.or(record.config.primary) == Some(*member));
-            *excess.entry(*member).or_insert(0) += (leads * copies - 1) * 6 / copies;
-        }
+    let in_sync = state.pgs.holdings().iter().filter(|(_, holding)| holding.in_sync() > 0);
+    let mut excess: BTreeMap<DeviceId, i64> =
+        in_sync.map(|(device, holding)| (*device, holding.excess_roles)).collect();
+    let (least, most) = (excess.values().min().copied().unwrap_or(0), excess.values().max().copied().unwrap_or(0));
+    if !is_worth_a_move(most, least) {
+        return Vec::new();
     }
-    let under_way = state.pgs().values().filter(|record| record.config.transfer_target.is_some()).count();
+    let under_way = state.pgs.busy().filter(|record| record.config.transfer_target.is_some()).count();
     let mut updates = Vec::new();
-    for record in
-        state.pgs().values().filter(|record| is_whole(state, record) && record.config.transfer_target.is_none())
-    {
+    for record in state.pgs().values().filter(|record| record.config.transfer_target.is_none()) {
         if under_way + updates.len() >= ROLE_MOVES_MAX {
             break;
         }
         let Some(primary) = record.config.primary else { continue };
+        if !is_worth_a_move(excess[&primary], least) || !is_whole(state, record) {
+            continue;
+        }
         let targets = record.config.isr.iter().copied().filter(|d| *d != primary && steady(*d));
         let Some(target) = targets
             .filter(|d| state.can_lead(record, *d) && !state.is_in_maintenance(*d))
@@ -57,12 +60,11 @@ fn moves(state: &State, steady: impl Fn(DeviceId) -> bool) -> Vec<Command> {
         else {
             continue;
         };
-        // A sixth is the unit: a role is worth six. Two roles of difference are none after the move; hysteresis on top.
-        if excess[&primary] - excess[&target] < 6 * 4 || excess[&primary] < 6 {
+        if !is_worth_a_move(excess[&primary], excess[&target]) {
             continue;
         }
-        *excess.entry(primary).or_insert(0) -= 6;
-        *excess.entry(target).or_insert(0) += 6;
+        *excess.entry(primary).or_insert(0) -= ROLE;
+        *excess.entry(target).or_insert(0) += ROLE;
         let kind = PgUpdateKind::MovePrimary { device: target };
         updates.push(PgUpdate { pg: record.config.pg, epoch: record.config.epoch, kind });
     }

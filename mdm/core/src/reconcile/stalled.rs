@@ -40,7 +40,8 @@ pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
         let device = record.config.isr.iter().copied().find(is_silent).filter(|_| !stalled.contains_key(&primary))?;
         Some(PgUpdate { pg: record.config.pg, epoch: record.config.epoch, kind: PgUpdateKind::SetAside { device } })
     };
-    commands.extend(batch(state.pgs().values().filter_map(step).collect()));
+    let named = state.pgs_naming(&stalled.keys().copied().collect());
+    commands.extend(batch(named.iter().map(|pg| &state.pgs()[pg]).filter_map(step).collect()));
     commands
 }
 
@@ -95,7 +96,7 @@ mod tests {
         let config = world.pg(pg);
         let primary = config.primary.unwrap();
         let other = *config.isr.iter().find(|member| **member != primary).unwrap();
-        world.state.pgs.get_mut(&pg).unwrap().uncertain.insert(other, Revision(1));
+        world.state.pgs.edit(pg, |record| _ = record.uncertain.insert(other, Revision(1)));
         let mut observed = Observed::default();
         let mut now = Nanos(0).plus_ms(1000);
         observed.lead(now);

@@ -63,7 +63,7 @@ pub(super) fn full() -> State {
         sdcs: one(records::sdc().id, records::sdc()),
         volumes: one(records::volume().id, records::volume()),
         mappings: one((records::volume().id, records::sdc().id), records::mapping()),
-        pgs: one(PG, pg),
+        pgs: one(PG, pg).into(),
         keys: one(records::key().id, records::key()),
         users: one(records::user().id, UserRecord { user: records::user(), password_hash: text("$argon2id$") }),
         changes,

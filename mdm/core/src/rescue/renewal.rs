@@ -13,7 +13,7 @@ use mdm_api::model::{DomainKey, Mdm, MdmRole};
 use mdm_api::recollection::CopyContent;
 
 use super::Rescue;
-use crate::state::{Appointment, Changes, PgRecord, State};
+use crate::state::{Appointment, Changes, Groups, PgRecord, State};
 
 /// How far revisions go on beyond the highest that was heard of, and with them epochs, terms and generations: more than a busy
 /// system uses in days. Numbers of snapshots have room for revisions below 2^36.
@@ -35,7 +35,7 @@ impl State {
         state.sdcs.clear();
         state.volumes.clear();
         state.mappings.clear();
-        state.pgs.clear();
+        state.pgs = Groups::default();
         for object in map.objects().cloned() {
             match object {
                 MapObject::System(system) => {
@@ -54,7 +54,7 @@ impl State {
                 MapObject::Mapping(mapping) => drop(state.mappings.insert((mapping.volume, mapping.sdc), mapping)),
                 MapObject::Pg(config) => {
                     let known = self.pgs.get(&config.pg).filter(|known| known.config == config).cloned();
-                    state.pgs.insert(config.pg, known.unwrap_or_else(|| record_of(config)));
+                    state.pgs.put(known.unwrap_or_else(|| record_of(config)));
                 }
                 // Each server knows those of its own domain alone.
                 MapObject::DomainKey(_) => {}
@@ -78,7 +78,7 @@ impl State {
         let mut state = end.clone();
         let State { pools, domains, .. } = end;
         let groups = self.pgs.iter().filter(|(pg, _)| pools.contains_key(&pg.pool));
-        state.pgs.extend(groups.map(|(pg, record)| (*pg, record.clone())));
+        groups.for_each(|(_, record)| state.pgs.put(record.clone()));
         let devices = self.devices.iter().filter(|(_, device)| pools.contains_key(&device.pool));
         state.devices.extend(devices.map(|(id, device)| (*id, device.clone())));
         let is_in_domain = |domain| domains.contains_key(domain);
@@ -180,15 +180,11 @@ impl Rescue {
         let damaged = self.told.values().flat_map(|told| &told.copies);
         let damaged = damaged.filter(|copy| copy.content == CopyContent::Damaged).map(|copy| (copy.pg, copy.device));
         for (pg, device) in damaged {
-            if let Some(record) = state.pgs.get_mut(&pg).filter(|record| record.config.names(device)) {
-                record.suspects.insert(device);
-            }
+            state.pgs.edit(pg, |record| record.suspects.extend(record.config.names(device).then_some(device)));
         }
         for (pg, isr) in changed {
             let revision = state.revision;
-            if let Some(record) = state.pgs.get_mut(&pg) {
-                leave_unled(record, isr, revision);
-            }
+            state.pgs.edit(pg, |record| leave_unled(record, isr, revision));
         }
     }
 
@@ -219,10 +215,7 @@ impl Rescue {
         let over: Vec<PgId> = state.pgs.values().filter(is_over).map(|record| record.config.pg).collect();
         let revision = state.revision;
         for pg in over {
-            if let Some(record) = state.pgs.get_mut(&pg) {
-                let isr = record.config.isr.clone();
-                leave_unled(record, isr, revision);
-            }
+            state.pgs.edit(pg, |record| leave_unled(record, record.config.isr.clone(), revision));
         }
     }
 

@@ -26,6 +26,7 @@ use crate::events::Events;
 
 mod changes;
 mod delta;
+mod groups;
 mod id_allocator;
 mod pg;
 mod recent;
@@ -34,6 +35,7 @@ mod snapshot;
 mod trust;
 
 pub(crate) use changes::Changes;
+pub(crate) use groups::{Groups, ROLE};
 pub(crate) use id_allocator::IdAllocator;
 pub use id_allocator::first_mdm_id;
 pub use pg::{Appointment, FaultUnit, PgRecord, Replacement};
@@ -121,7 +123,7 @@ pub struct State {
     pub(crate) sdcs: BTreeMap<SdcId, Sdc>,
     pub(crate) volumes: BTreeMap<VolumeId, Volume>,
     pub(crate) mappings: BTreeMap<(VolumeId, SdcId), Mapping>,
-    pub(crate) pgs: BTreeMap<PgId, PgRecord>,
+    pub(crate) pgs: Groups,
     pub(crate) keys: BTreeMap<KeyId, DomainKey>,
     pub(crate) users: BTreeMap<UserId, UserRecord>,
     pub(crate) changes: Changes,
@@ -166,6 +168,16 @@ pub struct State {
 
 fn is_unset(time_s: &u64) -> bool {
     *time_s == 0
+}
+
+fn is_fit(device: &Device, sds: Option<&Sds>) -> bool {
+    matches!(device.state, DeviceState::Normal | DeviceState::Removing)
+        && sds.is_some_and(|sds| sds.connected && sds.incarnation.is_some() && device.opened_by == sds.incarnation)
+}
+
+fn is_counted(device: &Device, sds: Option<&Sds>) -> bool {
+    device.state == DeviceState::Normal
+        && sds.and_then(|sds| sds.maintenance).is_none_or(|maintenance| !maintenance.protected)
 }
 
 impl State {
@@ -232,6 +244,11 @@ impl State {
         &self.mappings
     }
 
+    /// The mappings of a volume.
+    pub(crate) fn mappings_of(&self, volume: VolumeId) -> impl Iterator<Item = &Mapping> {
+        self.mappings.range((volume, SdcId(0))..=(volume, SdcId(u64::MAX))).map(|(_, mapping)| mapping)
+    }
+
     /// Placement groups.
     pub fn pgs(&self) -> &BTreeMap<PgId, PgRecord> {
         &self.pgs
@@ -243,7 +260,7 @@ impl State {
     }
 
     /// The groups of a pool, in order of index.
-    pub fn pgs_of(&self, pool: StoragePoolId) -> impl Iterator<Item = &PgRecord> {
+    pub fn pgs_of(&self, pool: StoragePoolId) -> impl Iterator<Item = &PgRecord> + Clone {
         self.pgs.range(PgId { pool, index: 0 }..=PgId { pool, index: u32::MAX }).map(|(_, record)| record)
     }
 
@@ -313,12 +330,33 @@ impl State {
 
     /// True if the device can be counted on now: in use, and held open by the living process of its server.
     pub fn is_fit(&self, device: DeviceId) -> bool {
-        let Some(record) = self.devices.get(&device) else { return false };
-        let Some(sds) = self.sds.get(&record.sds) else { return false };
-        matches!(record.state, DeviceState::Normal | DeviceState::Removing)
-            && sds.connected
-            && sds.incarnation.is_some()
-            && record.opened_by == sds.incarnation
+        self.devices.get(&device).is_some_and(|record| is_fit(record, self.sds.get(&record.sds)))
+    }
+
+    /// All devices, each with its server. A server's devices mostly follow each other, so this takes few look-ups.
+    pub(crate) fn devices_with_servers(&self) -> impl Iterator<Item = (&Device, Option<&Sds>)> {
+        let mut last: Option<&Sds> = None;
+        self.devices.values().map(move |device| {
+            last = last.filter(|sds| sds.id == device.sds).or_else(|| self.sds.get(&device.sds));
+            (device, last)
+        })
+    }
+
+    /// The devices that are not [fit](Self::is_fit), in order.
+    pub(crate) fn unfit_devices(&self) -> impl Iterator<Item = DeviceId> {
+        self.devices_with_servers().filter(|(device, sds)| !is_fit(device, *sds)).map(|(device, _)| device.id)
+    }
+
+    /// The groups that may need attention, in order. All others have a primary and exactly their pool's copies, in sync on devices
+    /// that are fit and counted, and nothing under way or in doubt.
+    pub(crate) fn unsettled_pgs(&self) -> Vec<&PgRecord> {
+        let is_sound = |(device, sds): &(&Device, Option<&Sds>)| is_fit(device, *sds) && is_counted(device, *sds);
+        let mut sound = self.devices_with_servers().filter(is_sound).map(|(device, _)| device.id).peekable();
+        let unsound = self.pgs.holdings().keys().copied().filter(|device| {
+            while sound.next_if(|other| other < device).is_some() {}
+            sound.peek() != Some(device)
+        });
+        self.pgs.busy_or(unsound, |pool| self.pools.get(&pool).map_or(0, |pool| pool.copies.into()))
     }
 
     /// True if the device is in use and to stay so, whether or not its server is there now.
@@ -333,14 +371,12 @@ impl State {
 
     /// True if a copy there is one of those that a pool demands: it stays, and others need not make up for it meanwhile.
     pub fn is_counted(&self, device: DeviceId) -> bool {
-        let maintenance = self.sds_of(device).and_then(|sds| sds.maintenance);
-        self.is_staying(device) && maintenance.is_none_or(|maintenance| !maintenance.protected)
+        self.devices.get(&device).is_some_and(|record| is_counted(record, self.sds.get(&record.sds)))
     }
 
     /// What a device fails with: its fault set, or else its server.
     pub fn fault_unit(&self, device: DeviceId) -> Option<FaultUnit> {
-        let sds = self.sds.get(&self.devices.get(&device)?.sds)?;
-        Some(sds.fault_set.map_or(FaultUnit::Sds(sds.id), FaultUnit::FaultSet))
+        self.sds_of(device).map(FaultUnit::of)
     }
 
     /// The server of a device.
@@ -373,12 +409,10 @@ impl State {
         self.devices.values().filter(|device| device.sds == sds).map(|device| device.id).collect()
     }
 
-    /// Groups that name any of the devices.
+    /// Groups that name any of the devices, in order.
     pub(crate) fn pgs_naming(&self, devices: &BTreeSet<DeviceId>) -> Vec<PgId> {
-        self.pgs
-            .values()
-            .filter(|record| record.members().any(|member| devices.contains(&member)))
-            .map(|record| record.config.pg)
-            .collect()
+        let named =
+            devices.iter().filter_map(|device| self.pgs.holdings().get(device)).flat_map(|holding| &holding.groups);
+        named.copied().collect::<BTreeSet<PgId>>().into_iter().collect()
     }
 }

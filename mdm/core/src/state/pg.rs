@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, Revision, Term};
 use mdm_api::ids::{DeviceId, FaultSetId, PgId, ProcessIncarnation, SdsId};
+use mdm_api::model::Sds;
 use serde::{Deserialize, Serialize};
 
 /// What fails together, and so never holds two copies.
@@ -14,6 +15,13 @@ pub enum FaultUnit {
     FaultSet(FaultSetId),
     /// A server that is in none.
     Sds(SdsId),
+}
+
+impl FaultUnit {
+    /// That of a server's devices.
+    pub(crate) fn of(sds: &Sds) -> Self {
+        sds.fault_set.map_or(Self::Sds(sds.id), Self::FaultSet)
+    }
 }
 
 /// Who was made primary.

@@ -1,0 +1,183 @@
+//! All placement groups, with an index that spares a pass over them.
+//!
+//! Always true: the index is a function of the records alone. It is not stored, and records change only through this type.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::PgRecord;
+
+/// What a primary role weighs in [`Holding::excess_roles`]. Two and three copies divide it.
+pub(crate) const ROLE: i64 = 6;
+
+/// What the groups say of one device.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holding {
+    /// Those that name it, in sync or as a learner.
+    pub(crate) groups: BTreeSet<PgId>,
+    in_sync: i64,
+    leads: i64,
+    leaving: i64,
+    /// How many more roles it has than its share, which is one in `copies` of its groups. A move under way counts as done.
+    pub(crate) excess_roles: i64,
+}
+
+impl Holding {
+    pub(crate) fn in_sync(&self) -> u64 {
+        self.in_sync.unsigned_abs()
+    }
+
+    pub(crate) fn leads(&self) -> u64 {
+        self.leads.unsigned_abs()
+    }
+
+    /// Its copies, without those that are being replaced.
+    pub(crate) fn load(&self) -> u64 {
+        self.groups.len() as u64 - self.leaving.unsigned_abs()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "BTreeMap<PgId, PgRecord>")]
+pub(crate) struct Groups {
+    records: BTreeMap<PgId, PgRecord>,
+    /// Only devices that a group names.
+    holdings: BTreeMap<DeviceId, Holding>,
+    /// See [`is_busy`].
+    busy: BTreeSet<PgId>,
+    /// By pool and number of in-sync members. No set is empty.
+    by_width: BTreeMap<(StoragePoolId, usize), BTreeSet<PgId>>,
+}
+
+/// True if the record itself shows that something is missing, under way or in doubt.
+fn is_busy(record: &PgRecord) -> bool {
+    let config = &record.config;
+    config.primary.is_none()
+        || config.transfer_target.is_some()
+        || config.rest_given_up
+        || !config.learners.is_empty()
+        || !record.earlier_leases_over
+        || !record.uncertain.is_empty()
+        || !record.suspects.is_empty()
+        || record.replacing.is_some()
+}
+
+impl Groups {
+    /// Adds a group, or replaces its record.
+    pub(crate) fn put(&mut self, record: PgRecord) {
+        let pg = record.config.pg;
+        if self.records.get(&pg) != Some(&record) {
+            self.remove(pg);
+            self.index(&record, true);
+            self.records.insert(pg, record);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, pg: PgId) {
+        if let Some(record) = self.records.remove(&pg) {
+            self.index(&record, false);
+        }
+    }
+
+    /// Changes a group's record, if there is one. Epoch and term are the caller's business.
+    pub(crate) fn edit(&mut self, pg: PgId, edit: impl FnOnce(&mut PgRecord)) {
+        if let Some(mut record) = self.records.get(&pg).cloned() {
+            edit(&mut record);
+            self.put(record);
+        }
+    }
+
+    /// Counts a record in, or out.
+    fn index(&mut self, record: &PgRecord, is_in: bool) {
+        let (config, sign) = (&record.config, if is_in { 1 } else { -1 });
+        let mark = |set: &mut BTreeSet<PgId>| _ = if is_in { set.insert(config.pg) } else { set.remove(&config.pg) };
+        let copies = config.isr.len() as i64;
+        for device in record.members() {
+            let holding = self.holdings.entry(device).or_default();
+            mark(&mut holding.groups);
+            holding.leads += sign * i64::from(config.primary == Some(device));
+            holding.leaving += sign * i64::from(record.replacing.is_some_and(|replacing| replacing.from == device));
+            if config.isr.contains(&device) {
+                let will_lead = i64::from(config.transfer_target.or(config.primary) == Some(device));
+                holding.in_sync += sign;
+                holding.excess_roles += sign * ((will_lead * copies - 1) * ROLE / copies);
+            }
+            if holding.groups.is_empty() {
+                self.holdings.remove(&device);
+            }
+        }
+        if is_busy(record) {
+            mark(&mut self.busy);
+        }
+        let width = (config.pg.pool, config.isr.len());
+        let alike = self.by_width.entry(width).or_default();
+        mark(alike);
+        if alike.is_empty() {
+            self.by_width.remove(&width);
+        }
+    }
+
+    pub(crate) fn holdings(&self) -> &BTreeMap<DeviceId, Holding> {
+        &self.holdings
+    }
+
+    /// Those of one pool's devices, in order. A device belongs to one pool.
+    pub(crate) fn holdings_in(&self, pool: StoragePoolId) -> impl Iterator<Item = (DeviceId, &Holding)> {
+        let all = self.holdings.iter().map(|(device, holding)| (*device, holding));
+        all.filter(move |(_, holding)| holding.groups.first().is_some_and(|pg| pg.pool == pool))
+    }
+
+    /// The groups that name a device, in order.
+    pub(crate) fn naming(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
+        self.holdings.get(&device).into_iter().flat_map(|holding| &holding.groups).map(|pg| &self.records[pg])
+    }
+
+    /// The groups whose records show that something is missing, under way or in doubt, in order.
+    pub(crate) fn busy(&self) -> impl Iterator<Item = &PgRecord> {
+        self.busy.iter().map(|pg| &self.records[pg])
+    }
+
+    /// The busy groups, those that name one of these devices, and those that have not `copies` in sync; in order.
+    pub(crate) fn busy_or(
+        &self,
+        devices: impl Iterator<Item = DeviceId>,
+        copies: impl Fn(StoragePoolId) -> usize,
+    ) -> Vec<&PgRecord> {
+        let named = devices.filter_map(|device| self.holdings.get(&device)).flat_map(|holding| &holding.groups);
+        let odd = self.by_width.iter().filter(|((pool, width), _)| *width != copies(*pool)).flat_map(|(_, all)| all);
+        let mut all: Vec<PgId> = self.busy.iter().chain(odd).chain(named).copied().collect();
+        all.sort();
+        all.dedup();
+        all.iter().map(|pg| &self.records[pg]).collect()
+    }
+
+    /// How many groups a pool has.
+    pub(crate) fn count_in(&self, pool: StoragePoolId) -> usize {
+        self.by_width.range((pool, 0)..=(pool, usize::MAX)).map(|(_, alike)| alike.len()).sum()
+    }
+}
+
+impl Deref for Groups {
+    type Target = BTreeMap<PgId, PgRecord>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.records
+    }
+}
+
+impl From<BTreeMap<PgId, PgRecord>> for Groups {
+    fn from(records: BTreeMap<PgId, PgRecord>) -> Self {
+        let mut groups = Self::default();
+        records.values().for_each(|record| groups.index(record, true));
+        Self { records, ..groups }
+    }
+}
+
+impl Serialize for Groups {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.records.serialize(serializer)
+    }
+}
