@@ -199,8 +199,9 @@ impl EventLoop {
     }
 
     fn step(&mut self, event: Event) -> anyhow::Result<()> {
-        let mut actions = Vec::new();
+        let (mut actions, began) = (Vec::new(), std::time::Instant::now());
         self.node.step(clock::now()?, event, &mut actions);
+        self.metrics.stepped(began.elapsed());
         self.carry_out(actions)
     }
 

@@ -24,6 +24,7 @@ pub struct Metrics {
     leader_changes: IntCounter,
     logins: IntCounterVec,
     persist_seconds: Histogram,
+    step_seconds: Histogram,
 }
 
 /// Name, help and source of each gauge.
@@ -80,6 +81,9 @@ impl Metrics {
         let options = HistogramOpts::new("log_persist_seconds", "Time to write and flush a batch of Raft log entries")
             .buckets(buckets);
         let persist_seconds = Histogram::with_opts(options)?;
+        let options = HistogramOpts::new("step_seconds", "Time that the main thread took for one event");
+        let step_seconds = Histogram::with_opts(options.buckets(daemon::metrics::STEP_BUCKETS_S.into()))?;
+        registry.register(Box::new(step_seconds.clone()))?;
         registry.register(Box::new(commands.clone()))?;
         registry.register(Box::new(alerts.clone()))?;
         registry.register(Box::new(pool_capacity.clone()))?;
@@ -100,6 +104,7 @@ impl Metrics {
             leader_changes,
             logins,
             persist_seconds,
+            step_seconds,
         })
     }
 
@@ -150,6 +155,11 @@ impl Metrics {
     /// A batch of the log became durable.
     pub(crate) fn persisted(&self, took: Duration) {
         self.persist_seconds.observe(took.as_secs_f64());
+    }
+
+    /// The member has taken an event.
+    pub(crate) fn stepped(&self, took: Duration) {
+        self.step_seconds.observe(took.as_secs_f64());
     }
 
     /// All of them, as Prometheus reads them.

@@ -1,7 +1,8 @@
 //! Metrics for Prometheus.
 
+use prometheus::core::Collector;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
-use prometheus::{Encoder, TextEncoder};
+use prometheus::{Encoder, HistogramOpts, TextEncoder};
 use sds_api::block::AU_BYTES;
 use sds_node::{OperationKind, Stats, latency_bounds_ns};
 use tokio::sync::watch;
@@ -52,6 +53,12 @@ impl Families {
         };
         self.add(name, help, MetricType::COUNTER, values.iter().map(metric).collect());
     }
+}
+
+/// The times of the event loop's steps.
+pub(crate) fn steps() -> prometheus::Result<prometheus::Histogram> {
+    let options = HistogramOpts::new("ashlar_sds_step_seconds", "Time that the thread that serves I/O took for one event");
+    prometheus::Histogram::with_opts(options.buckets(daemon::metrics::STEP_BUCKETS_S.into()))
 }
 
 const ROLES: [&str; 6] = ["idle", "learner", "secondary", "activating", "primary", "failed"];
@@ -171,9 +178,9 @@ fn devices(f: &Stats, all: &mut Families) {
 }
 
 /// All of them, as Prometheus reads them.
-pub(crate) fn text(metrics: &watch::Receiver<Option<Stats>>) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn text(metrics: &watch::Receiver<Option<Stats>>, steps: &prometheus::Histogram) -> anyhow::Result<Vec<u8>> {
     let families = metrics.borrow().as_ref().map(families).unwrap_or_default();
-    let families: Vec<MetricFamily> = families.into_iter().filter(|f| !f.get_metric().is_empty()).collect();
+    let families: Vec<MetricFamily> = families.into_iter().filter(|f| !f.get_metric().is_empty()).chain(steps.collect()).collect();
     let mut text = Vec::new();
     TextEncoder::new().encode(&families, &mut text)?;
     Ok(text)

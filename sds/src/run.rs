@@ -70,13 +70,14 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let shown = connector.clone();
     let tls = Tls { tunnels: Tunnels::new(move || shown.identity()), runtime: encrypting.handle().clone() };
     let connections = daemon::files::raise().context("cannot raise the limit of open files")?;
+    let steps = metrics::steps()?;
     let heartbeat_ms = timing.heartbeat_ms;
     let wiring =
-        Wiring { events, control_requests, heartbeats, recollections, metrics, devices, heartbeat_ms, connections };
+        Wiring { events, control_requests, heartbeats, recollections, metrics, steps: steps.clone(), devices, heartbeat_ms, connections };
     let listener = listen::for_data(config.listen)?;
     memory.log();
     if let Some(address) = config.metrics_listen {
-        runtime.spawn(daemon::metrics::serve_at(address, move || metrics::text(&metrics_receiver)));
+        runtime.spawn(daemon::metrics::serve_at(address, move || metrics::text(&metrics_receiver, &steps)));
     }
     let members = Members::or_at(membership.members.clone(), config.managers.clone());
     let client = runtime.block_on(async { MdmClient::start(connector.clone(), members.clone(), None) });

@@ -78,3 +78,19 @@ tests:
             exp_annotations:
               summary: No metadata manager leads
               description: Volumes work, but without failover, repair or changes. Start the missing managers.
+
+  - name: repeated long steps are reported, and a single one is not
+    interval: 1m
+    input_series:
+      - { series: 'ashlar_mdm_step_seconds_bucket{instance="mdm1", le="+Inf"}', values: 0+1000x9 10001+1000x20 }
+      - { series: 'ashlar_mdm_step_seconds_bucket{instance="mdm1", le="0.2"}', values: 0+1000x30 }
+      - { series: 'ashlar_sds_step_seconds_bucket{instance="sds1", le="+Inf"}', values: 0+1001x30 }
+      - { series: 'ashlar_sds_step_seconds_bucket{instance="sds1", le="0.2"}', values: 0+1000x30 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: AshlarLongSteps
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: sds1 }
+            exp_annotations:
+              summary: sds1 often takes more than 0.2 s for one event
+              description: Its host may lack CPU time or memory. Longer steps cause failovers.

@@ -38,3 +38,14 @@ groups:
         annotations:
           summary: "Storage pool {{ $labels.pool }} will be full within a week, if data grows as in the last six hours"
           description: Add devices, or remove volumes.
+      # A daemon does nothing else during a step. A data server loses its leases after half a second, and a manager its leadership.
+      - alert: AshlarLongSteps
+        expr: |
+          increase(ashlar_mdm_step_seconds_bucket{le="+Inf"}[15m]) - ignoring (le) increase(ashlar_mdm_step_seconds_bucket{le="0.2"}[15m]) > 2
+          or
+          increase(ashlar_sds_step_seconds_bucket{le="+Inf"}[15m]) - ignoring (le) increase(ashlar_sds_step_seconds_bucket{le="0.2"}[15m]) > 2
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} often takes more than 0.2 s for one event"
+          description: Its host may lack CPU time or memory. Longer steps cause failovers.

@@ -44,6 +44,7 @@ pub(crate) struct Wiring {
     pub(crate) heartbeats: watch::Sender<Option<Heartbeat>>,
     pub(crate) recollections: mpsc::Sender<Box<Recollection>>,
     pub(crate) metrics: watch::Sender<Option<Stats>>,
+    pub(crate) steps: prometheus::Histogram,
     pub(crate) devices: watch::Sender<Vec<KnownDevice>>,
     pub(crate) heartbeat_ms: u64,
     /// How many connections this process may have.
@@ -186,7 +187,9 @@ impl EventLoop {
     /// The time is taken anew for every event: what a lease covers depends on when it is checked (I13).
     fn step(&mut self, event: Event) {
         let mut actions = std::mem::take(&mut self.actions);
-        self.shared.node.borrow_mut().step(clock::now(), event, &mut actions);
+        let began = clock::now();
+        self.shared.node.borrow_mut().step(began, event, &mut actions);
+        self.wiring.steps.observe(clock::now().0.saturating_sub(began.0) as f64 / 1e9);
         for action in actions.drain(..) {
             self.carry_out(action);
         }
@@ -313,7 +316,7 @@ mod tests {
         let (recollections, _fetched) = mpsc::channel(1);
         let (heartbeat_ms, connections) = (100, 100);
         let wiring =
-            Wiring { events, control_requests, heartbeats, recollections, metrics, devices, heartbeat_ms, connections };
+            Wiring { events, control_requests, heartbeats, recollections, metrics, steps: crate::metrics::steps().unwrap(), devices, heartbeat_ms, connections };
         let tls = Tls { tunnels: Tunnels::new(|| None), runtime: tokio::runtime::Handle::current() };
         let inbox = Inbox::default();
         let (disks, opened) = Disks::start(settings.system, EngineChoice::Blocking, inbox.clone());

@@ -20,6 +20,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::listen;
 
+/// The buckets for the times of a daemon's steps, in seconds. An alert rule names 0.2.
+pub const STEP_BUCKETS_S: [f64; 8] = [0.0001, 0.001, 0.005, 0.02, 0.05, 0.2, 0.5, 2.0];
 /// Connections at a time.
 pub const SCRAPES_MAX: usize = 16;
 /// From connecting to the end of the request's head.
