@@ -57,7 +57,8 @@ impl Families {
 
 /// The times of the event loop's steps.
 pub(crate) fn steps() -> prometheus::Result<prometheus::Histogram> {
-    let options = HistogramOpts::new("ashlar_sds_step_seconds", "Time that the thread that serves I/O took for one event");
+    let options =
+        HistogramOpts::new("ashlar_sds_step_seconds", "Time that the thread that serves I/O took for one event");
     prometheus::Histogram::with_opts(options.buckets(daemon::metrics::STEP_BUCKETS_S.into()))
 }
 
@@ -180,7 +181,8 @@ fn devices(f: &Stats, all: &mut Families) {
 /// All of them, as Prometheus reads them.
 pub(crate) fn text(metrics: &watch::Receiver<Option<Stats>>, steps: &prometheus::Histogram) -> anyhow::Result<Vec<u8>> {
     let families = metrics.borrow().as_ref().map(families).unwrap_or_default();
-    let families: Vec<MetricFamily> = families.into_iter().filter(|f| !f.get_metric().is_empty()).chain(steps.collect()).collect();
+    let families: Vec<MetricFamily> =
+        families.into_iter().filter(|f| !f.get_metric().is_empty()).chain(steps.collect()).collect();
     let mut text = Vec::new();
     TextEncoder::new().encode(&families, &mut text)?;
     Ok(text)

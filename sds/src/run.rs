@@ -72,8 +72,17 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let connections = daemon::files::raise().context("cannot raise the limit of open files")?;
     let steps = metrics::steps()?;
     let heartbeat_ms = timing.heartbeat_ms;
-    let wiring =
-        Wiring { events, control_requests, heartbeats, recollections, metrics, steps: steps.clone(), devices, heartbeat_ms, connections };
+    let wiring = Wiring {
+        events,
+        control_requests,
+        heartbeats,
+        recollections,
+        metrics,
+        steps: steps.clone(),
+        devices,
+        heartbeat_ms,
+        connections,
+    };
     let listener = listen::for_data(config.listen)?;
     memory.log();
     if let Some(address) = config.metrics_listen {

@@ -315,8 +315,17 @@ mod tests {
             (watch::Sender::new(None), watch::Sender::new(None), watch::Sender::default());
         let (recollections, _fetched) = mpsc::channel(1);
         let (heartbeat_ms, connections) = (100, 100);
-        let wiring =
-            Wiring { events, control_requests, heartbeats, recollections, metrics, steps: crate::metrics::steps().unwrap(), devices, heartbeat_ms, connections };
+        let wiring = Wiring {
+            events,
+            control_requests,
+            heartbeats,
+            recollections,
+            metrics,
+            steps: crate::metrics::steps().unwrap(),
+            devices,
+            heartbeat_ms,
+            connections,
+        };
         let tls = Tls { tunnels: Tunnels::new(|| None), runtime: tokio::runtime::Handle::current() };
         let inbox = Inbox::default();
         let (disks, opened) = Disks::start(settings.system, EngineChoice::Blocking, inbox.clone());
