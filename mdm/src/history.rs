@@ -68,8 +68,10 @@ impl Recorder {
     /// Asks the leader again and again.
     pub(crate) async fn run(self: Arc<Self>, client: MdmClient, console_port: u16) {
         let mut saved_at = Instant::now();
+        // A manager that has just started needs some seconds to find the leader.
+        let mut timeout = PERIOD;
         loop {
-            match client.request(Request::Usage { console_port }, TIMEOUT).await {
+            match client.request(Request::Usage { console_port }, std::mem::replace(&mut timeout, TIMEOUT)).await {
                 Ok(Response::Usage(usage)) => {
                     lock(&self.consoles).extend(usage.consoles.iter().copied());
                     lock(&self.history).record(&usage, self.now_s());

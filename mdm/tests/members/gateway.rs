@@ -146,7 +146,9 @@ async fn who_hangs_up_during_a_login_leaves_nothing_behind() {
         let text = String::from_utf8(text).expect("text");
         text.lines().find_map(|line| line.strip_prefix("ashlar_mdm_connections ")?.parse::<u32>().ok())
     };
-    until("nobody is connected", async || connections() == Some(0)).await;
+    // The manager calls itself for its certificate and for the console's history, and keeps both connections.
+    let own = 2;
+    until("only the manager is connected", async || connections() == Some(own)).await;
     // After some wrong passwords the next login waits for seconds.
     for _ in 0..6 {
         assert_eq!(caller.ask(&member, "admin:a bad password", "/api/login", None).0, 401);
@@ -154,8 +156,8 @@ async fn who_hangs_up_during_a_login_leaves_nothing_behind() {
     let url = format!("https://{}/api/login", member.gateway_address);
     let arguments = ["-s", "--cacert", &caller.authority, "-u", "admin:a bad password", &url];
     let mut waiting = Command::new("curl").args(arguments).spawn().expect("curl runs");
-    until("somebody waits", async || connections() == Some(1)).await;
+    until("somebody waits", async || connections() == Some(own + 1)).await;
     waiting.kill().unwrap();
     waiting.wait().unwrap();
-    until("nobody is connected again", async || connections() == Some(0)).await;
+    until("that connection is gone", async || connections() == Some(own)).await;
 }
