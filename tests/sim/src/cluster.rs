@@ -229,25 +229,32 @@ impl World {
 fn servers(world: &mut World) -> Result<(), String> {
     let plan = world.core.plan.clone();
     let nodes = world.core.directory.sds_nodes.clone();
-    for (place, node) in nodes.iter().copied().enumerate() {
-        let add = AdminCommand::AddSds {
-            name: format!("sds{place}"),
-            protection_domain: None,
-            fault_set: None,
-            addresses: vec![format!("h{node}:7000")],
-        };
-        let id = SdsId(object(command(world, add)?)?);
-        world.core.directory.sds_ids.insert(id, node);
-        if let Host::Sds(host) = &mut world.hosts[node] {
-            host.id = Some(id);
-        }
-        world.start(node);
+    for place in 0..nodes.len() {
+        add_server(world, place)?;
     }
     for index in 0..plan.devices {
         for place in 0..nodes.len() {
             add_device(world, place, index)?;
         }
     }
+    Ok(())
+}
+
+/// Adds the server that is at a place of the directory, and starts it.
+pub fn add_server(world: &mut World, place: usize) -> Result<(), String> {
+    let node = world.core.directory.sds_nodes[place];
+    let add = AdminCommand::AddSds {
+        name: format!("sds{place}"),
+        protection_domain: None,
+        fault_set: None,
+        addresses: vec![format!("h{node}:7000")],
+    };
+    let id = SdsId(object(command(world, add)?)?);
+    world.core.directory.sds_ids.insert(id, node);
+    if let Host::Sds(host) = &mut world.hosts[node] {
+        host.id = Some(id);
+    }
+    world.start(node);
     Ok(())
 }
 

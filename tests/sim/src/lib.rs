@@ -10,6 +10,7 @@ pub mod core;
 pub mod disk;
 pub mod faults;
 pub mod files;
+pub mod growth;
 pub mod history;
 pub mod host;
 pub mod marking;

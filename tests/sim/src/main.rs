@@ -7,6 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use mdm_api::limits::PG_COUNT_DEFAULT;
+use mdm_api::text::size;
+use sim::check::seconds;
+use sim::growth::Growth;
 use sim::plan::Fault;
 use sim::report::Report;
 use sim::run::{Options, run};
@@ -45,10 +49,17 @@ struct Args {
     /// With one seed that fails: find out which faults it needs.
     #[arg(long)]
     shrink: bool,
+    /// Grow a pool from 3 devices to so many under load, and check that they end about equally full.
+    #[arg(long, value_name = "DEVICES", value_parser = clap::value_parser!(u16).range(4..=400))]
+    #[arg(conflicts_with_all = ["seeds", "minutes", "keep_going", "skip", "with", "shrink"])]
+    grow: Option<u16>,
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if let Some(devices) = args.grow {
+        return grow(args.seed.unwrap_or(1), usize::from(devices), args.trace);
+    }
     let options = Options { skip: args.skip.clone(), with: args.with.clone(), prints: args.trace };
     match (args.seed, args.seeds, args.minutes) {
         (Some(seed), None, None) if args.shrink => shrink_one(seed, &options),
@@ -99,6 +110,33 @@ fn one(seed: u64, options: &Options) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn grow(seed: u64, devices: usize, prints: bool) -> ExitCode {
+    let begun = Instant::now();
+    let outcome = Growth { groups: PG_COUNT_DEFAULT, devices }.run(seed, prints, |step| {
+        println!(
+            "{} devices on {} servers: the fullest holds {}, {:.1} % above the mean; {} requests in {} simulated seconds",
+            step.devices,
+            step.servers,
+            size(step.fullest_bytes),
+            step.excess_percent(),
+            step.answered,
+            seconds(step.simulated)
+        );
+    });
+    println!(
+        "seed {seed}: {} events, {} requests answered, {} copied, {} registers checked, {} undecided, in {:.0} s",
+        outcome.events,
+        outcome.answered,
+        size(outcome.copied_bytes),
+        outcome.checked.registers,
+        outcome.checked.undecided,
+        begun.elapsed().as_secs_f64()
+    );
+    let Some(text) = outcome.failure else { return ExitCode::SUCCESS };
+    println!("seed {seed} FAILS {text}");
+    ExitCode::FAILURE
 }
 
 fn many(args: &Args) -> ExitCode {

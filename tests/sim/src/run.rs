@@ -96,8 +96,13 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     trace.line(0, || format!("{plan:?}"));
     let mut world = World::new(seed, plan, trace);
     world.faults.skip.clone_from(&options.skip);
+    play(world, World::live)
+}
+
+/// Runs a scenario in a world, and sums up what happened.
+pub(crate) fn play(mut world: World, scenario: impl FnOnce(&mut World, &mut Outcome) -> Result<(), String>) -> Outcome {
     let mut outcome = Outcome::default();
-    let result = caught(|| world.live(&mut outcome));
+    let result = caught(|| scenario(&mut world, &mut outcome));
     let is_whole = result.is_ok();
     let result = result.unwrap_or_else(|text| Err(world.panicked(&text)));
     if let Err(text) = result {
@@ -137,6 +142,11 @@ impl World {
         if !is_excused {
             self.reach_least_load()?;
         }
+        self.check_data(outcome, is_excused)
+    }
+
+    /// Reads everything, compares the copies and checks the history. `is_excused`: faults may have destroyed data.
+    pub(crate) fn check_data(&mut self, outcome: &mut Outcome, is_excused: bool) -> Result<(), String> {
         let chunks = self.core.plan.chunks;
         for host in &mut self.hosts {
             if let Host::Sdc(host) = host {
@@ -215,14 +225,14 @@ impl World {
         !self.core.watch.exposed.is_empty() || self.state().is_some_and(is_lost)
     }
 
-    fn wait(&mut self, bound: Time, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), String> {
+    pub(crate) fn wait(&mut self, bound: Time, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), String> {
         if self.run_until(bound, holds) || self.core.watch.failure.is_some() {
             return Ok(());
         }
         Err(format!("liveness: {what} within {}: {}", seconds(bound), self.situation()))
     }
 
-    fn wake_clients(&mut self) {
+    pub(crate) fn wake_clients(&mut self) {
         for node in self.core.directory.sdc_nodes.clone() {
             self.core.later(node, 0, Input::Wake);
             let now = self.core.local(node);
@@ -230,7 +240,7 @@ impl World {
         }
     }
 
-    fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.hosts.iter().all(|host| match host {
             Host::Sdc(host) => host.volumes.iter().all(|volume| volume.is_quiet()),
             _ => true,
