@@ -6,6 +6,7 @@
 
 mod comparison;
 mod delivery;
+mod group_count;
 mod groups;
 mod parts;
 #[cfg(test)]
@@ -82,6 +83,7 @@ pub fn all(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     all.extend(parts::check(state, view));
     all.extend(delivery::check(state, view));
     all.extend(upgrade::check(state, view));
+    all.extend(group_count::check(state));
     all.sort_by_key(|alert| alert.severity != Severity::Critical);
     all
 }
