@@ -154,10 +154,13 @@ async fn report(
             Ok(connection) => {
                 // Ends with this task.
                 let mut sending = JoinSet::new();
-                let (members, reports, events) = (members.clone(), reports.clone(), events.clone());
-                sending.spawn_on(send_reports(connection, members, reports, events), &event_loop);
+                let (members, reports) = (members.clone(), reports.clone());
+                sending.spawn_on(send_reports(connection, members, reports, events.clone()), &event_loop);
                 if let Some(Ok(Err(error))) = sending.join_next().await {
                     tracing::debug!(%address, %error, "a heartbeat connection failed");
+                }
+                if events.send(Event::ManagerLost).await.is_err() {
+                    return; // The event loop is gone only when the process ends.
                 }
             }
             Err(error) => tracing::debug!(%address, %error, "cannot open a heartbeat connection"),

@@ -83,6 +83,8 @@ fn families(f: &Stats) -> Vec<MetricFamily> {
     all.gauges("clients", "Clients with open volumes", &[(&[], f.clients as f64)]);
     all.gauges("volumes_open", "Volumes open on connections", &[(&[], f.handles as f64)]);
     all.gauges("peers", "Connected data servers", &[(&[], f.peers as f64)]);
+    let help = "Connected data servers that are rarely asked for leases, because no shared group has work";
+    all.gauges("peers_quiet", help, &[(&[], f.quiet_peers as f64)]);
     all.counters("peer_messages_total", "Messages sent to copies on other servers", &[(&[], f.peer_messages)]);
     let labels: Vec<[(&str, &str); 1]> = ROLES.iter().map(|role| [("role", *role)]).collect();
     let roles: Vec<(Labels<'_>, f64)> =

@@ -191,11 +191,9 @@ impl Node {
     }
 
     fn send_config(&mut self, pg: PgId, device: DeviceId, current: &GroupConfig) {
-        let Some(group) = self.groups.get_mut(pg, device) else { return };
-        if group.last_sent.as_ref() == Some(current) {
+        if !self.groups.set_config(pg, device, current) {
             return;
         }
-        group.last_sent = Some(current.clone());
         let GroupConfig { config, min_isr, urgency, locations } = current.clone();
         let event = ReplicaEvent::Config { config, min_isr, urgency, locations };
         // Before everything else that waits: a message that is older than this map must not meet a replica that is.
@@ -239,14 +237,8 @@ impl Node {
     /// The servers that share a group with this one.
     pub(crate) fn sharing_servers(&self) -> BTreeMap<SdsId, Vec<String>> {
         let me = self.settings.sds;
-        let mut sharing = BTreeSet::new();
-        for (_, _, group) in self.groups.iter() {
-            if let Some(sent) = &group.last_sent {
-                sharing.extend(sent.locations.iter().map(|location| location.server).filter(|server| *server != me));
-            }
-        }
         let address = |server: SdsId| Some((server, self.map.sds(server)?.addresses.clone()));
-        sharing.into_iter().filter_map(address).collect()
+        self.groups.servers().filter(|server| *server != me).filter_map(address).collect()
     }
 }
 

@@ -115,11 +115,14 @@ pub enum Event {
     },
     /// The map has changed.
     Delta(MapDelta),
-    /// What the clock of the metadata manager that leads shows at this moment: it dates the tickets.
+    /// What the clock of the metadata manager that leads shows at this moment: it dates the tickets. It comes with each
+    /// acknowledged heartbeat, so it also shows that the leader hears this server.
     ManagerTime {
         /// Seconds since 1970.
         wall_s: u64,
     },
+    /// A connection that carried heartbeats has ended: that manager may soon take this server for dead.
+    ManagerLost,
     /// A client wants to use a volume.
     ClientOpen(ClientOpen),
     /// A client is done with a volume.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::config::PgConfig;
 use mdm_api::copy_state::CopyState;
 use mdm_api::epoch::{Nanos, Term};
-use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation};
+use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 use sds_api::block::LayerSet;
 use sds_api::peer::{PeerFrame, PeerMessage};
 use sds_api::store::{Request, Token};
@@ -32,12 +32,18 @@ pub(crate) struct GroupConfig {
 pub(crate) struct Group {
     pub(crate) replica: Replica,
     deadline: Nanos,
+    /// Set only by [`Groups::set_config`].
     pub(crate) last_sent: Option<GroupConfig>,
     /// Members to which it knows of a connection, and to which process.
     pub(crate) connected: BTreeMap<DeviceId, ProcessIncarnation>,
 }
 
 impl Group {
+    /// Where its members are, itself included.
+    pub(crate) fn locations(&self) -> &[MemberLocation] {
+        self.last_sent.as_ref().map_or(&[], |sent| &sent.locations)
+    }
+
     /// True if the metadata managers want to hear of it: a member of an ISR that nobody leads, or a primary with learners.
     fn is_to_be_reported(&self, device: DeviceId) -> bool {
         let leads = |config: &PgConfig| config.primary == Some(device) && !config.learners.is_empty();
@@ -76,6 +82,8 @@ pub(crate) struct Groups {
     deadlines: BTreeSet<(Nanos, PgId, DeviceId)>,
     /// Those that heartbeats speak of: few of thousands.
     reported: BTreeSet<(PgId, DeviceId)>,
+    /// For each server, the replicas whose group has a member there. No set is empty.
+    by_server: BTreeMap<SdsId, BTreeSet<(PgId, DeviceId)>>,
 }
 
 impl Groups {
@@ -123,6 +131,39 @@ impl Groups {
         self.all.range(range).map(|((_, device), _)| *device).collect()
     }
 
+    /// The servers that hold a member of any group, this one included.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = SdsId> {
+        self.by_server.keys().copied()
+    }
+
+    /// The replicas whose group has a member on that server.
+    pub(crate) fn shared_with(&self, sds: SdsId) -> impl Iterator<Item = (PgId, DeviceId)> {
+        self.by_server.get(&sds).into_iter().flatten().copied()
+    }
+
+    /// Records what a replica is sent. False if it has that already, or does not exist.
+    pub(crate) fn set_config(&mut self, pg: PgId, device: DeviceId, config: &GroupConfig) -> bool {
+        let group = self.all.get_mut(&(pg, device));
+        let Some(group) = group.filter(|group| group.last_sent.as_ref() != Some(config)) else { return false };
+        if let Some(before) = group.last_sent.replace(config.clone()) {
+            self.unlist(pg, device, &before.locations);
+        }
+        for location in &config.locations {
+            self.by_server.entry(location.server).or_default().insert((pg, device));
+        }
+        true
+    }
+
+    fn unlist(&mut self, pg: PgId, device: DeviceId, locations: &[MemberLocation]) {
+        for location in locations {
+            let Some(shared) = self.by_server.get_mut(&location.server) else { continue };
+            shared.remove(&(pg, device));
+            if shared.is_empty() {
+                self.by_server.remove(&location.server);
+            }
+        }
+    }
+
     pub(crate) fn insert(&mut self, pg: PgId, device: DeviceId, replica: Replica) {
         let group = Group { replica, deadline: Nanos::NEVER, last_sent: None, connected: BTreeMap::new() };
         self.all.insert((pg, device), group);
@@ -132,6 +173,7 @@ impl Groups {
         let group = self.all.remove(&(pg, device))?;
         self.deadlines.remove(&(group.deadline, pg, device));
         self.reported.remove(&(pg, device));
+        self.unlist(pg, device, group.locations());
         Some(group)
     }
 
@@ -176,8 +218,15 @@ impl Node {
         if forgets {
             group.replica.forget_sessions(|volume, sdc, generation| is_over(&self.map, volume, sdc, generation));
         }
+        let is_config = matches!(event, ReplicaEvent::Config { .. });
         let mut actions = std::mem::take(&mut self.replica_actions);
         group.replica.step(self.now, event, context, &mut actions);
+        // A configuration may mark a member's server as dead. An idle primary must then find out whether it still answers.
+        if group.replica.needs_leases() || is_config && group.replica.role().leads() {
+            for location in group.locations() {
+                self.peers.want_lease(self.now, location.server, (pg, device), &mut context.leases, out);
+            }
+        }
         self.groups.stepped(pg, device, context);
         for action in actions.drain(..) {
             self.carry_out(pg, device, action, out);

@@ -66,3 +66,7 @@ pub const CAPTURES_MAX: u8 = 3;
 const _: () = assert!(sds_replica::limits::STATE_BYTES_MAX <= sds_store::limits::STATE_BYTES_MAX);
 /// A peer that has not been reached this long after it was wanted is reported as unreachable.
 pub const UNREACHABLE_MS: u64 = 300;
+/// How long a peer is asked for leases at the full rate after a group that is led here has last needed it.
+pub const LEASES_WANTED_MS: u64 = 3000;
+/// How often the other peers are asked, so that idle groups also drop a member that has stopped answering.
+pub const QUIET_ASK_MS: u64 = 3000;

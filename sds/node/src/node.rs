@@ -145,7 +145,11 @@ impl Node {
             Event::DeviceGone { device, cause } => self.device_gone(device, cause, out),
             Event::CommandDone { id, result } => self.command_done(id, result, out),
             Event::Delta(delta) => self.delta(&delta, out),
-            Event::ManagerTime { wall_s } => self.clients.manager_time = Some((wall_s, self.now)),
+            Event::ManagerTime { wall_s } => {
+                self.clients.manager_time = Some((wall_s, self.now));
+                self.peers.manager_answered(self.now);
+            }
+            Event::ManagerLost => self.manager_lost(out),
             Event::ClientOpen(open) => self.client_open(open, out),
             Event::ClientClose { connection, handle } => self.clients.close_handle(connection, handle),
             Event::ClientRequest { connection, request } => self.client_request(connection, request, out),

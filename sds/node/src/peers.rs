@@ -1,14 +1,22 @@
 //! Other servers: connections to them, and the leases that are exchanged over these.
+//!
+//! A peer is asked for a lease in every round, `lease_renew_ms` apart, while one of these holds:
+//! - A group that is led here and has a member there had work within [`LEASES_WANTED_MS`].
+//! - The leading manager does not acknowledge this server's heartbeats. The peers then report that it lives (F6, F9).
+//! - It was asked, and this server holds no lease from it.
+//!
+//! Otherwise the peer is *quiet*, and is asked every [`QUIET_ASK_MS`]. Questions of peers are always answered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::{ProcessIncarnation, SdsId};
+use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 use sds_api::peer::{LeaseMessage, PeerFrame};
-use sds_replica::{Event as ReplicaEvent, MemberLocation};
+use sds_replica::{Event as ReplicaEvent, Leases, MemberLocation};
 
 use crate::action::Action;
-use crate::limits::UNREACHABLE_MS;
+use crate::groups::Group;
+use crate::limits::{LEASES_WANTED_MS, QUIET_ASK_MS, UNREACHABLE_MS};
 use crate::node::{Node, Work};
 
 struct Peer {
@@ -20,7 +28,10 @@ struct Peer {
     down_since: Nanos,
     /// It was reset or refused since it was last up.
     was_reset: bool,
-    next_ask: Nanos,
+    /// Until when groups that are led here want its leases.
+    wanted_until: Nanos,
+    /// Replicas that needed its lease and had none: they are stepped when its next grant arrives.
+    waiting: BTreeSet<(PgId, DeviceId)>,
     last_lease: Option<Nanos>,
 }
 
@@ -28,6 +39,11 @@ struct Peer {
 #[derive(Default)]
 pub(crate) struct Peers {
     all: BTreeMap<SdsId, Peer>,
+    next_round: Nanos,
+    /// From when on a round includes the quiet peers.
+    next_full_round: Nanos,
+    /// When the leading manager last acknowledged a heartbeat; none if a connection to a manager has ended since.
+    acknowledged_at: Option<Nanos>,
 }
 
 impl Peers {
@@ -45,9 +61,38 @@ impl Peers {
         self.all.get(&sds).filter(|peer| peer.up.is_some()).map(|peer| peer.version)
     }
 
-    /// When the next question for a lease is due.
+    /// When the next round of questions is due.
     pub(crate) fn deadline(&self) -> Nanos {
-        self.all.values().filter(|peer| peer.up.is_some()).map(|peer| peer.next_ask).min().unwrap_or(Nanos::NEVER)
+        if self.all.is_empty() { Nanos::NEVER } else { self.next_round }
+    }
+
+    /// The leading manager has acknowledged a heartbeat.
+    pub(crate) fn manager_answered(&mut self, now: Nanos) {
+        self.acknowledged_at = Some(now);
+    }
+
+    /// A replica that leads needs that server's lease. A quiet peer is asked at once.
+    pub(crate) fn want_lease(
+        &mut self,
+        now: Nanos,
+        sds: SdsId,
+        replica: (PgId, DeviceId),
+        leases: &mut Leases,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(peer) = self.all.get_mut(&sds) else { return };
+        peer.wanted_until = now.plus_ms(LEASES_WANTED_MS);
+        let Some(process) = peer.up else { return };
+        if leases.is_paused(sds) {
+            ask(now, sds, leases, out);
+        }
+        if leases.held_until(sds, process) <= now {
+            peer.waiting.insert(replica);
+        }
+    }
+
+    pub(crate) fn quiet_count(&self, leases: &Leases) -> usize {
+        self.all.iter().filter(|(sds, peer)| peer.up.is_some() && leases.is_paused(**sds)).count()
     }
 
     pub(crate) fn up_count(&self) -> usize {
@@ -68,6 +113,11 @@ impl Peers {
     }
 }
 
+fn ask(now: Nanos, sds: SdsId, leases: &mut Leases, out: &mut Vec<Action>) {
+    leases.resume(now, sds);
+    out.push(Action::SendPeer { sds, frame: PeerFrame::Lease(leases.ask(now, sds)) });
+}
+
 impl Node {
     /// Servers that cannot be reached, of those that hold a member of a group of this one: without any, they want no connection.
     pub(crate) fn unreachable_servers(&self, now: Nanos) -> Vec<SdsId> {
@@ -75,12 +125,8 @@ impl Node {
             self.map.device(member.device).is_some_and(|device| device.opened_by == Some(member.incarnation))
         };
         let holds_member = |sds: &SdsId| {
-            let mut members = self
-                .groups
-                .iter()
-                .filter_map(|(_, _, group)| group.last_sent.as_ref())
-                .flat_map(|sent| &sent.locations);
-            members.any(|member| member.server == *sds && is_held(member))
+            let groups = self.groups.shared_with(*sds).filter_map(|(pg, device)| self.groups.get(pg, device));
+            groups.flat_map(Group::locations).any(|member| member.server == *sds && is_held(member))
         };
         self.peers.silent(now).filter(holds_member).collect()
     }
@@ -105,7 +151,8 @@ impl Node {
                 version: 0,
                 down_since: now,
                 was_reset: false,
-                next_ask: now,
+                wanted_until: now,
+                waiting: BTreeSet::new(),
                 last_lease: None,
             });
             peer.addresses = addresses.clone();
@@ -121,9 +168,12 @@ impl Node {
             self.peer_down(sds, false);
         }
         let Some(peer) = self.peers.all.get_mut(&sds) else { return };
-        (peer.up, peer.version, peer.was_reset, peer.next_ask) = (Some(incarnation), version, false, now);
-        self.ask_leases(out);
-        for (pg, device) in self.groups.keys() {
+        (peer.up, peer.version, peer.was_reset) = (Some(incarnation), version, false);
+        peer.wanted_until = now.plus_ms(LEASES_WANTED_MS);
+        if let Some(context) = self.context.as_mut() {
+            ask(now, sds, &mut context.leases, out);
+        }
+        for (pg, device) in self.groups.shared_with(sds).collect::<Vec<_>>() {
             self.send_connections(pg, device);
         }
     }
@@ -139,7 +189,7 @@ impl Node {
     }
 
     fn send_peer_lost(&mut self, sds: SdsId, reset: bool) {
-        for (pg, device) in self.groups.keys() {
+        for (pg, device) in self.groups.shared_with(sds).collect::<Vec<_>>() {
             let Some(group) = self.groups.get_mut(pg, device) else { continue };
             let Some(sent) = &group.last_sent else { continue };
             let members =
@@ -155,14 +205,31 @@ impl Node {
         }
     }
 
-    /// Asks for leases where that is due.
+    /// After a reset a manager waits only `remove_after_reset_ms`, so the peers must hear of this server at once (F6).
+    pub(crate) fn manager_lost(&mut self, out: &mut Vec<Action>) {
+        if self.peers.acknowledged_at.take().is_some() {
+            self.ask_leases(out);
+        }
+    }
+
+    /// One round of questions. Peers that need not be asked become quiet.
     pub(crate) fn ask_leases(&mut self, out: &mut Vec<Action>) {
-        let now = self.now;
-        let renew_ms = self.settings.timing.lease_renew_ms;
-        let Some(context) = &self.context else { return };
-        for (sds, peer) in self.peers.all.iter_mut().filter(|(_, peer)| peer.up.is_some() && peer.next_ask <= now) {
-            peer.next_ask = now.next_of_every(renew_ms);
-            out.push(Action::SendPeer { sds: *sds, frame: PeerFrame::Lease(context.leases.ask(now, *sds)) });
+        let (now, timing, peers) = (self.now, self.settings.timing, &mut self.peers);
+        peers.next_round = now.next_of_every(timing.lease_renew_ms);
+        let Some(leases) = self.context.as_mut().map(|context| &mut context.leases) else { return };
+        let is_unheard = peers.acknowledged_at.is_none_or(|at| now.ms_since(at) >= 2 * timing.heartbeat_ms);
+        let asks_all = is_unheard || peers.next_full_round <= now;
+        if asks_all {
+            peers.next_full_round = now.next_of_every(QUIET_ASK_MS);
+        }
+        for (sds, peer) in &peers.all {
+            let Some(process) = peer.up else { continue };
+            let is_unanswered = !leases.is_paused(*sds) && leases.held_until(*sds, process) <= now;
+            if asks_all || now < peer.wanted_until || is_unanswered {
+                ask(now, *sds, leases, out);
+            } else {
+                leases.pause(*sds);
+            }
         }
     }
 
@@ -208,6 +275,10 @@ impl Node {
         let answer = context.leases.receive(now, message);
         if let Some(peer) = self.peers.all.get_mut(&sds) {
             peer.last_lease = Some(now);
+            if matches!(message, LeaseMessage::Grant { .. }) {
+                let wake = |(pg, device)| Work::Replica { pg, device, event: ReplicaEvent::Tick };
+                self.work.extend(std::mem::take(&mut peer.waiting).into_iter().map(wake));
+            }
         }
         if let Some(answer) = answer {
             out.push(Action::SendPeer { sds, frame: PeerFrame::Lease(answer) });

@@ -145,6 +145,8 @@ pub struct Stats {
     pub handles: usize,
     /// Connections to other servers that are up.
     pub peers: usize,
+    /// Of these, servers that are not being asked for leases.
+    pub quiet_peers: usize,
     /// Messages sent to replicas elsewhere.
     pub peer_messages: u64,
     /// Messages of replicas that are not where they should be.
@@ -299,6 +301,7 @@ impl Node {
             clients: self.clients.count(),
             handles: self.clients.handles(),
             peers: self.peers.up_count(),
+            quiet_peers: self.context.as_ref().map_or(0, |context| self.peers.quiet_count(&context.leases)),
             peer_messages: c.peer_messages,
             strange_messages: c.strange_messages,
             map_wanted: c.map_wanted,

@@ -1,9 +1,9 @@
-//! The time at which a replica wants to be stepped though nothing happens.
+//! The time at which a replica wants to be stepped though nothing happens, and whether it needs leases meanwhile.
 
 use mdm_api::epoch::Nanos;
 
 use crate::Context;
-use crate::leader::{Stage, TransferState};
+use crate::leader::{Leader, Stage, TransferState};
 use crate::limits::{RECHECK_IDLE_MS, RECHECK_MS};
 use crate::replica::Replica;
 use crate::role::{ActivationStep, Role};
@@ -20,7 +20,22 @@ impl Replica {
         if leader.transfer == TransferState::Released {
             return leader.advanced_at.plus_ms(RECHECK_MS); // To ask for the target again.
         }
-        let idle = self.role == Role::Primary
+        if self.is_idle(leader) {
+            let commits_due = leader.members.values().map(|member| member.commit_due(self.log.committed()));
+            return commits_due.fold(leader.advanced_at.next_of_every(RECHECK_IDLE_MS), Nanos::min);
+        }
+        leader.advanced_at.plus_ms(RECHECK_MS)
+    }
+
+    /// True if it leads and has work in progress: its server must then ask the members' servers for leases. To be asked after
+    /// each step.
+    pub fn needs_leases(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| !self.is_idle(leader))
+    }
+
+    /// True if it serves, all members are in sync, and nothing is in progress.
+    fn is_idle(&self, leader: &Leader) -> bool {
+        self.role == Role::Primary
             && self.log.committed() == self.log.last().seq
             && leader.requests.is_empty()
             && leader.tidying.is_none()
@@ -31,11 +46,6 @@ impl Replica {
             && leader
                 .members
                 .keys()
-                .all(|device| self.config.as_ref().is_some_and(|config| config.isr.contains(device)));
-        if idle {
-            let commits_due = leader.members.values().map(|member| member.commit_due(self.log.committed()));
-            return commits_due.fold(leader.advanced_at.next_of_every(RECHECK_IDLE_MS), Nanos::min);
-        }
-        leader.advanced_at.plus_ms(RECHECK_MS)
+                .all(|device| self.config.as_ref().is_some_and(|config| config.isr.contains(device)))
     }
 }

@@ -155,11 +155,11 @@ impl Replica {
         if self.now.ms_since(member.progress_at) >= silence_ms {
             return true;
         }
-        // It acknowledges but grants no leases: reads stand still.
+        // It acknowledges but grants no leases: reads stand still. Only the time in which its server was asked counts.
         let covered = self.role != Role::Primary || self.is_covered(self.now, cx.context, device, member);
         let since = match (self.locations.get(&device), member.enrolled) {
             (Some(location), Some(incarnation)) => {
-                cx.context.leases.held_until(location.server, incarnation).max(member.enrolled_at)
+                cx.context.leases.owed_since(location.server, incarnation).max(member.enrolled_at)
             }
             _ => member.progress_at,
         };

@@ -10,6 +10,8 @@
 //! - A grant never covers a group for which the granter knows a term newer than the grantee's (I15): it is on the
 //!   exclusion list of every grant until the grantee confirms that it took it in, and the grantee keeps it after that.
 //! - Nothing here is kept over a restart: a new process waits a whole lease before it leads anything (I14, F31).
+//!
+//! None of this depends on how often a server asks. It may pause its questions; its leases then run out.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +48,8 @@ pub struct Leases {
     timing: Timing,
     started: Nanos,
     held: BTreeMap<SdsId, HeldLease>,
+    /// When the questions to a server were last resumed; `NEVER` while they are paused.
+    resumed: BTreeMap<SdsId, Nanos>,
     granted: BTreeMap<Process, GrantedLease>,
     /// Which process leads each group as far as replicas of this server have promised.
     followed: BTreeMap<PgId, Process>,
@@ -53,6 +57,8 @@ pub struct Leases {
     terms: BTreeMap<PgId, Term>,
     /// Until when grants for a group bind this server, by the process that they were given to.
     bound: BTreeMap<PgId, BTreeMap<Process, Nanos>>,
+    /// When expired grants are next removed.
+    next_sweep: Nanos,
 }
 
 impl Leases {
@@ -64,10 +70,12 @@ impl Leases {
             timing,
             started: now,
             held: BTreeMap::new(),
+            resumed: BTreeMap::new(),
             granted: BTreeMap::new(),
             followed: BTreeMap::new(),
             terms: BTreeMap::new(),
             bound: BTreeMap::new(),
+            next_sweep: now,
         }
     }
 
@@ -76,10 +84,32 @@ impl Leases {
         self.timing
     }
 
-    /// A question to another server; the server around sends one every `lease_renew_ms` to each that it shares groups with.
+    /// A question to another server; the caller sends one every `lease_renew_ms`, unless it has called [`Self::pause`].
     pub fn ask(&self, now: Nanos, to: SdsId) -> LeaseMessage {
         let confirmed = self.held.get(&to).map_or_else(Vec::new, |held| first_groups(&held.unconfirmed));
         LeaseMessage::Ask { from: self.server, incarnation: self.incarnation, sent_at: now, confirmed }
+    }
+
+    /// The caller stops asking that server, so a missing lease is no longer that server's fault.
+    pub fn pause(&mut self, granter: SdsId) {
+        self.resumed.insert(granter, Nanos::NEVER);
+    }
+
+    /// The caller asks that server again from now on. Changes nothing unless the questions were paused.
+    pub fn resume(&mut self, now: Nanos, granter: SdsId) {
+        if self.is_paused(granter) {
+            self.resumed.insert(granter, now);
+        }
+    }
+
+    /// True between [`Self::pause`] and [`Self::resume`].
+    pub fn is_paused(&self, granter: SdsId) -> bool {
+        self.resumed.get(&granter) == Some(&Nanos::NEVER)
+    }
+
+    /// From when on a missing lease counts against that server's process; `NEVER` while it is not asked.
+    pub(crate) fn owed_since(&self, granter: SdsId, incarnation: ProcessIncarnation) -> Nanos {
+        self.held_until(granter, incarnation).max(self.resumed.get(&granter).copied().unwrap_or(Nanos(0)))
     }
 
     /// Takes a message in; the answer, if there is one, goes back to its sender.
@@ -239,7 +269,12 @@ impl Leases {
         self.held.values().filter_map(|held| held.excluded.get(&pg)).copied().filter(|excluded| *excluded > term).max()
     }
 
+    /// This only frees memory, and it visits every peer. So it runs once per lease span, not for each question.
     fn forget_expired(&mut self, now: Nanos) {
+        if now < self.next_sweep {
+            return;
+        }
+        self.next_sweep = now.plus_ms(self.timing.lease_ms);
         self.bound.retain(|_, holders| {
             holders.retain(|_, until| *until > now);
             !holders.is_empty()
@@ -348,6 +383,19 @@ mod tests {
         holder.receive(at(1020), &grant);
         assert!(covers(&holder, at(1020), 0, 1));
         assert!(!holder.covers(at(1020), GRANTER, ProcessIncarnation(2), group(0), Term(1)));
+    }
+
+    #[test]
+    fn a_server_owes_a_lease_only_from_when_it_is_asked_again() {
+        let (mut holder, mut granter) = pair();
+        exchange(&mut holder, &mut granter, at(1000), at(1000));
+        assert_eq!(holder.owed_since(GRANTER, FIRST), at(1528));
+        holder.pause(GRANTER);
+        assert_eq!(holder.owed_since(GRANTER, FIRST), Nanos::NEVER);
+        assert!(!covers(&holder, at(1528), 0, 1), "I13: a pause prolongs no lease");
+        holder.resume(at(5000), GRANTER);
+        holder.resume(at(5150), GRANTER);
+        assert_eq!(holder.owed_since(GRANTER, FIRST), at(5000));
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! Replica::new(identity: Identity, recovered: Option<Recovered>, context: &mut Context) -> Replica
 //! replica.step(now: Nanos, event: Event, context: &mut Context, out: &mut Vec<Action>)
 //! replica.deadline(&context) -> Nanos    // NEVER if nothing waits for time
+//! replica.needs_leases() -> bool         // if false for all, the server may pause its questions
 //! replica.status() -> Status
 //! replica.close(context: &mut Context)   // before it is dropped: gives back what it holds of shared budgets
 //! ```

@@ -7,6 +7,7 @@ mod devices;
 mod life;
 mod lost_blocks;
 mod protected;
+mod quiet;
 mod recollection;
 mod snapshots;
 mod world;

@@ -26,6 +26,7 @@ use sds_api::block::{AU_BYTES, ChunkId};
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientRequest, RequestIdentity};
 use sds_api::client_codec::piece_checksums;
 use sds_api::open::OPEN_VERSION;
+use sds_api::peer::{LeaseMessage, PeerFrame};
 use sds_node::{Action, ClientOpen, CommandFailure, Event, KnownDevice, Node, Settings};
 use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
@@ -47,7 +48,7 @@ const PG_COUNT: u32 = 4;
 
 enum Wire {
     Event(Event),
-    Frame { from: SdsId, incarnation: ProcessIncarnation, frame: sds_api::peer::PeerFrame },
+    Frame { from: SdsId, incarnation: ProcessIncarnation, frame: PeerFrame },
 }
 
 pub struct Server {
@@ -72,6 +73,10 @@ pub struct World {
     pub silent: Vec<SdsId>,
     /// The metadata manager answers nobody.
     pub is_silent: bool,
+    /// Servers whose heartbeats the metadata manager acknowledges.
+    pub heard: BTreeSet<SdsId>,
+    /// Questions for leases so far, by sender and receiver.
+    pub asked: BTreeMap<(SdsId, SdsId), u64>,
     /// What servers speak with each other.
     pub version: u16,
     /// Allocations of all servers so far.
@@ -112,6 +117,8 @@ impl World {
             refusals: Vec::new(),
             silent: Vec::new(),
             is_silent: false,
+            heard: BTreeSet::new(),
+            asked: BTreeMap::new(),
             version: OPEN_VERSION,
             allocated: 0,
             actions: Vec::new(),
@@ -310,8 +317,9 @@ impl World {
                 return;
             }
             self.now = self.now.plus_ms(5);
-            for server in self.servers.values_mut().filter(|server| server.alive) {
-                server.inbox.push_back(Wire::Event(Event::Tick));
+            for (id, server) in self.servers.iter_mut().filter(|(_, server)| server.alive) {
+                let event = if self.heard.contains(id) { Event::ManagerTime { wall_s: 1000 } } else { Event::Tick };
+                server.inbox.push_back(Wire::Event(event));
             }
         }
         panic!("never: {what}");
@@ -399,13 +407,16 @@ impl World {
                 self.servers.get_mut(&id).unwrap().linked.remove(&sds);
             }
             Action::SendPeer { sds, frame } => {
+                if matches!(frame, PeerFrame::Lease(LeaseMessage::Ask { .. })) {
+                    *self.asked.entry((id, sds)).or_default() += 1;
+                }
                 let Some(incarnation) = self.servers[&id].node.incarnation() else { return };
                 let linked = self.servers[&id].linked.contains_key(&sds);
                 if let Some(other) = self.servers.get_mut(&sds).filter(|other| other.alive && linked) {
                     // As bytes, so that what is sent is what can be sent.
                     let encoded = frame.encode();
                     let payload = Bytes::from(encoded.payload.concat());
-                    let frame = sds_api::peer::PeerFrame::decode(&encoded.header, payload).unwrap();
+                    let frame = PeerFrame::decode(&encoded.header, payload).unwrap();
                     other.inbox.push_back(Wire::Frame { from: id, incarnation, frame });
                 }
             }
