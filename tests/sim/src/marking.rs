@@ -35,6 +35,14 @@ impl World {
         if members.iter().filter(|member| down(member)).count() * 2 >= members.len() {
             hit.insert("F22");
         }
+        let is_quiet = |host: &Host| {
+            let Host::Sds(host) = host else { return false };
+            let leading = host.data_node().filter(|data_node| data_node.leaders().next().is_some());
+            leading.map(sds_node::Node::stats).is_some_and(|stats| stats.peers > 0 && stats.quiet_peers == stats.peers)
+        };
+        if self.hosts.iter().any(is_quiet) {
+            hit.insert("quiet");
+        }
         for (primary, others) in &groups {
             let Some(primary) = primary else {
                 hit.insert("dark");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 36] = [
+pub const ROWS: [(&str, &str); 37] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -40,6 +40,7 @@ pub const ROWS: [(&str, &str); 36] = [
     ("F32", "an old device returns"),
     ("F33", "mixed versions"),
     ("F34", "most metadata managers are lost for good"),
+    ("quiet", "a fault while a primary's server renews no leases"),
 ];
 
 /// Invariants; each is hit where it is checked and could have been broken.

@@ -13,6 +13,9 @@ const SMALL_DEVICE: u64 = 80 << 20;
 /// How often a kind that was asked for stands beside those of the seed.
 const WITH_WEIGHT: usize = 5;
 
+/// How long clients send requests between two lulls.
+const LOAD_BETWEEN_LULLS: Time = 3 * SECOND;
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -200,6 +203,8 @@ pub struct Plan {
     pub mix: Mix,
     /// How long writes to a volume stay with one of its chunks before they go on to the next; 0: they go everywhere.
     pub linger: Time,
+    /// All clients pause for so long after every few seconds of load, so that servers stop renewing leases; 0: they never do.
+    pub lull: Time,
     /// The fault phase.
     pub fault_time: Time,
     /// Mean time between faults.
@@ -256,6 +261,7 @@ impl Plan {
                 hot: *rng.pick(&[2, 8, 16]),
             },
             linger: 0,
+            lull: *Rng::new(seed ^ 0x4c55_4c4c).pick(&[0, 0, 0, 0, 0, 0, 4, 8]) * SECOND,
             fault_time: 30 * SECOND + rng.below(10 * SECOND),
             fault_every: *rng.pick(&[700, 1500, 3000, 5000]) * MS,
             faults,
@@ -429,6 +435,12 @@ impl Plan {
             self.linger = *rng.pick(&[2, 4, 7]) * SECOND;
             self.journal_bytes = 8 << 20;
         }
+    }
+
+    /// How long a client that wants to send a request at this time has to wait for the end of a lull.
+    pub fn rest_of_lull(&self, at: Time) -> Time {
+        let period = LOAD_BETWEEN_LULLS + self.lull;
+        if at % period < LOAD_BETWEEN_LULLS { 0 } else { period - at % period }
     }
 
     /// Where the data area of a device begins.

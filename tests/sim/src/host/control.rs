@@ -31,6 +31,8 @@ pub enum Received {
     Delta(MapDelta),
     /// The wall clock of the member that leads, which dates tickets.
     Time(u64),
+    /// A connection that carried heartbeats has ended.
+    Lost,
 }
 
 struct Line {
@@ -180,7 +182,12 @@ impl Control {
                 Some((FrameKind::Control, Ok(message))) => self.message(core, conn, message, out),
                 _ => self.drop_line(core, conn),
             },
-            Signal::Lost { .. } => self.lost(core, conn),
+            Signal::Lost { .. } => {
+                if self.lines.iter().any(|((_, is_heartbeat), line)| *is_heartbeat && line.is_up && line.conn == conn) {
+                    out.push(Received::Lost);
+                }
+                self.lost(core, conn);
+            }
             Signal::Accepted { .. } | Signal::Written => {}
         }
         self.work(core);

@@ -180,7 +180,7 @@ impl SdcHost {
                         .for_each(|session_index| self.step(core, session_index, Event::Map));
                     self.follow_transport(core);
                 }
-                Received::Answer(KEY_REGISTER, _) | Received::Time(_) => {}
+                Received::Answer(KEY_REGISTER, _) | Received::Time(_) | Received::Lost => {}
                 Received::Answer(key, answer) if key > KEY_CREDENTIAL => {
                     self.credential(core, (key - KEY_CREDENTIAL) as u16, answer);
                 }

@@ -344,6 +344,7 @@ impl SdsHost {
                     self.follow_transport(core);
                 }
                 Received::Time(wall_s) => self.step(core, Event::ManagerTime { wall_s }),
+                Received::Lost => self.step(core, Event::ManagerLost),
                 Received::Answer(key, answer) => {
                     let result = match answer {
                         Some(Ok(Response::Command(answer))) => Ok(answer),

@@ -199,6 +199,7 @@ impl Volume {
             Load::Fill(_) => 0,
             Load::Mixed | Load::None => self.rng.around(workers * SECOND / core.plan.rate),
         };
+        let think = think + core.plan.rest_of_lull(core.now + think);
         let worker = &mut self.workers[running.worker];
         worker.busy = false;
         worker.next = Nanos(now.0 + if core.directory.load { think } else { 0 });
