@@ -9,6 +9,7 @@ mod places;
 mod protect;
 mod shared;
 mod socket;
+mod step_cpu;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -27,6 +28,7 @@ use self::alarm::Alarm;
 use self::places::Places;
 pub(crate) use self::protect::Tls;
 use self::shared::Shared;
+use self::step_cpu::StepCpu;
 use crate::control::ControlRequest;
 use crate::disks::{Disks, Opened};
 use crate::inbox::Inbox;
@@ -187,6 +189,7 @@ impl EventLoop {
     /// The time is taken anew for every event: what a lease covers depends on when it is checked (I13).
     fn step(&mut self, event: Event) {
         let mut actions = std::mem::take(&mut self.actions);
+        let cpu = StepCpu::begin(&event);
         let began = clock::now();
         self.shared.node.borrow_mut().step(began, event, &mut actions);
         self.wiring.steps.observe(clock::now().0.saturating_sub(began.0) as f64 / 1e9);
@@ -194,6 +197,9 @@ impl EventLoop {
             self.carry_out(action);
         }
         self.actions = actions;
+        if let Some(cpu) = cpu {
+            cpu.end();
+        }
     }
 
     fn carry_out(&mut self, action: Action) {

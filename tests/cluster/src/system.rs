@@ -34,6 +34,8 @@ pub struct Options {
     pub attach: bool,
     /// Give each node a network of its own, reachable from this machine's bridge.
     pub isolate: bool,
+    /// `ASHLAR_LOG` for the daemons that start with the system.
+    pub log: Option<&'static str>,
 }
 
 impl Default for Options {
@@ -47,6 +49,7 @@ impl Default for Options {
             volumes: vec!["demo:256MiB"],
             attach: false,
             isolate: false,
+            log: None,
         }
     }
 }
@@ -131,7 +134,8 @@ impl System {
             arguments.push("--isolate".to_owned());
         }
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        self.dev(&arguments).map(drop)
+        let log = options.log.map(|filter| ("ASHLAR_LOG", filter));
+        shell::run(self.dev_command(&arguments)?.envs(log)).map(drop)
     }
 
     /// Runs another `dev`, which starts the daemons that are beside it.
