@@ -203,7 +203,7 @@ pub struct Plan {
     pub mix: Mix,
     /// How long writes to a volume stay with one of its chunks before they go on to the next; 0: they go everywhere.
     pub linger: Time,
-    /// All clients pause for so long after every few seconds of load, so that servers stop renewing leases; 0: they never do.
+    /// In the fault phase, all clients pause for so long every few seconds, so that servers stop renewing leases; 0: never.
     pub lull: Time,
     /// The fault phase.
     pub fault_time: Time,

@@ -124,6 +124,7 @@ impl World {
         self.begin_faults();
         self.run_for(self.core.plan.fault_time);
         self.core.directory.load = false;
+        self.core.plan.lull = 0; // The load that follows has a time limit.
         self.heal();
         self.wait(REDUNDANT_WITHIN, "the last member does not go on alone", World::is_recovered)?;
         self.replace_lost_members()?;
