@@ -48,6 +48,8 @@ pub struct Leases {
     timing: Timing,
     started: Nanos,
     held: BTreeMap<SdsId, HeldLease>,
+    /// The newest term for which any granter has excluded each group. A primary looks it up for every write.
+    newest_excluded: BTreeMap<PgId, Term>,
     /// When the questions to a server were last resumed; `NEVER` while they are paused.
     resumed: BTreeMap<SdsId, Nanos>,
     granted: BTreeMap<Process, GrantedLease>,
@@ -70,6 +72,7 @@ impl Leases {
             timing,
             started: now,
             held: BTreeMap::new(),
+            newest_excluded: BTreeMap::new(),
             resumed: BTreeMap::new(),
             granted: BTreeMap::new(),
             followed: BTreeMap::new(),
@@ -183,6 +186,8 @@ impl Leases {
             let excluded = held.excluded.entry(*pg).or_insert(*term);
             *excluded = (*excluded).max(*term);
             held.unconfirmed.insert(*pg, *excluded);
+            let newest = self.newest_excluded.entry(*pg).or_insert(*term);
+            *newest = (*newest).max(*term);
         }
         // What the list no longer names was confirmed and taken off. A late list may name it again: harmless.
         held.unconfirmed.retain(|pg, _| exclude.iter().any(|(listed, _)| listed == pg));
@@ -257,6 +262,9 @@ impl Leases {
 
     /// This server leads the group under `term`: exclusions of it up to that term are history.
     pub fn forget_exclusions(&mut self, pg: PgId, term: Term) {
+        if self.newer_term(pg, term).is_none() {
+            self.newest_excluded.remove(&pg);
+        }
         for held in self.held.values_mut() {
             if held.excluded.get(&pg).is_some_and(|excluded| *excluded <= term) {
                 held.excluded.remove(&pg);
@@ -266,7 +274,7 @@ impl Leases {
 
     /// The newest term that any granter excluded the group for, if it is beyond `term`: somebody else leads by now.
     pub fn newer_term(&self, pg: PgId, term: Term) -> Option<Term> {
-        self.held.values().filter_map(|held| held.excluded.get(&pg)).copied().filter(|excluded| *excluded > term).max()
+        self.newest_excluded.get(&pg).copied().filter(|excluded| *excluded > term)
     }
 
     /// This only frees memory, and it visits every peer. So it runs once per lease span, not for each question.
