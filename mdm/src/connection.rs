@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mdm_api::control::{ControlMessage, PeerRole};
+use mdm_api::control::{ControlMessage, PACKED_SINCE_VERSION, PeerRole, encode, encode_small};
 use mdm_api::error::CommandError;
+use mdm_api::frame::FrameKind;
 use mdm_api::map::MapDelta;
+use mdm_api::map_parts::{Parts, joined};
 use mdm_client::admission::Stranger;
 use mdm_client::{FramedReader, FramedWriter};
 use mdm_node::{ConnectionId, Event, RequestKey};
@@ -35,8 +37,8 @@ pub(crate) enum Outgoing {
     Message(ControlMessage),
     /// An answer: one request less in flight.
     Answer(ControlMessage),
-    /// A map delta: its writing is reported.
-    Push(MapDelta),
+    /// A map delta, as its shared parts and the rest. Its writing is reported.
+    Push(Parts, MapDelta),
     /// The last message.
     Close(CommandError),
 }
@@ -57,13 +59,13 @@ pub(crate) async fn serve(
     inbox: mpsc::Sender<Input>,
     unknown: Option<(Stranger, Arc<Semaphore>)>,
 ) -> anyhow::Result<()> {
-    let Caller { role, certificate, mut reader, mut writer, .. } = caller;
+    let Caller { role, certificate, speaks, bytes_max, mut reader, mut writer, .. } = caller;
     let id = next_id();
     let (out, outgoing) = mpsc::channel(WAITING_MAX);
     if inbox.send(Input::Opened { connection: id, peer: role, host, certificate, out }).await.is_err() {
         return Ok(());
     }
-    reader.bound(role.message_bytes_max());
+    reader.bound(bytes_max);
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let is_known = Notify::new();
     let stays = async {
@@ -75,7 +77,7 @@ pub(crate) async fn serve(
     // Each future runs to its end or is dropped with the connection, so no frame is ever resumed half-way.
     let (by_peer, result) = tokio::select! {
         () = read(id, role, &mut reader, &inbox, &in_flight) => (true, Ok(())),
-        () = write(id, &mut writer, outgoing, &inbox, &in_flight, &is_known) => (false, Ok(())),
+        () = write((id, speaks >= PACKED_SINCE_VERSION), &mut writer, outgoing, &inbox, &in_flight, &is_known) => (false, Ok(())),
         why = stays => (false, Err(why.into())),
     };
     let event = Event::Disconnected { connection: id, was_reset: by_peer };
@@ -136,7 +138,7 @@ async fn read<R: AsyncRead + Unpin>(
 }
 
 async fn write<W: AsyncWrite + Unpin>(
-    id: ConnectionId,
+    (id, takes_packed): (ConnectionId, bool),
     writer: &mut FramedWriter<W>,
     mut outgoing: mpsc::Receiver<Outgoing>,
     inbox: &mpsc::Sender<Input>,
@@ -147,19 +149,27 @@ async fn write<W: AsyncWrite + Unpin>(
         let (is_answer, is_push, is_last) = match &next {
             Outgoing::Message(_) => (false, false, false),
             Outgoing::Answer(_) => (true, false, false),
-            Outgoing::Push(_) => (false, true, false),
+            Outgoing::Push(..) => (false, true, false),
             Outgoing::Close(_) => (false, false, true),
         };
-        let message = match next {
-            Outgoing::Message(message) | Outgoing::Answer(message) => message,
-            Outgoing::Push(delta) => ControlMessage::Push(delta),
-            Outgoing::Close(error) => ControlMessage::Refused { error },
+        let (parts, message) = match next {
+            Outgoing::Message(message) | Outgoing::Answer(message) => (None, message),
+            Outgoing::Push(parts, rest) if takes_packed => (Some(parts), ControlMessage::Push(rest)),
+            Outgoing::Push(parts, rest) => (None, ControlMessage::Push(joined(&parts, rest))),
+            Outgoing::Close(error) => (None, ControlMessage::Refused { error }),
         };
         // Only an authenticated caller gets a successful response.
         if matches!(message, ControlMessage::Response { result: Ok(_), .. }) {
             is_known.notify_one();
         }
-        match tokio::time::timeout(WRITE_TIMEOUT, writer.send(&message)).await {
+        let writing = async {
+            for part in parts.as_deref().unwrap_or_default() {
+                writer.send_frame(FrameKind::Control, part.message()).await?;
+            }
+            let bytes = if takes_packed { encode_small(&message) } else { encode(&message) };
+            writer.send_frame(FrameKind::Control, &bytes).await
+        };
+        match tokio::time::timeout(WRITE_TIMEOUT, writing).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::debug!(%error, "connection lost");

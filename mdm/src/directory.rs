@@ -287,6 +287,10 @@ impl LogDirectory {
                 self.open.remove(file);
                 replace(&self.path, file, bytes)
             }
+            FileOp::ReplaceWithParts { file, parts } => {
+                self.open.remove(file);
+                replace(&self.path, file, &parts.concat())
+            }
             FileOp::Remove { file } => {
                 self.open.remove(file);
                 match fs::remove_file(self.path.join(file)) {

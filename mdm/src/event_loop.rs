@@ -13,12 +13,13 @@ use mdm_api::command::NewAuthority;
 use mdm_api::control::{ControlMessage, MdmAddress, PeerRole, Request, RequestError, Response};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::SystemId;
+use mdm_api::map_parts::Parts;
 use mdm_api::recollection::Recollection;
 use mdm_api::release;
 use mdm_client::pki::{Authority, Terms};
 use mdm_client::token::JoinToken;
 use mdm_client::{pki, token};
-use mdm_node::{Action, Certificate, ConnectionId, Event, Node, Notice, RequestKey, SignOrder};
+use mdm_node::{Action, Certificate, ConnectionId, Event, Node, Notice, RequestKey, SaveOrder, SignOrder};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::clock;
@@ -69,6 +70,8 @@ pub(crate) enum Input {
     Entries(EntriesRequest),
     /// A data server tells what it knows and has. Only [`crate::rescue`] asks for it.
     Recollection { connection: ConnectionId, recollection: Box<Recollection> },
+    /// The thread that encodes the state has panicked.
+    SaveFailed(tokio::task::JoinError),
     /// Anything else.
     Event(Event),
 }
@@ -189,6 +192,7 @@ impl EventLoop {
                 tracing::debug!(?connection, "ignoring an unrequested recovery report from a data server");
                 Ok(())
             }
+            Input::SaveFailed(error) => Err(anyhow!(error).context("cannot save the state")),
             Input::Event(event) => {
                 if let Event::Disconnected { connection, .. } = &event {
                     self.connections.remove(connection);
@@ -216,7 +220,8 @@ impl EventLoop {
                     let message = ControlMessage::HeartbeatAck { revision, leader, wall_s: Some(wall_s) };
                     self.send(connection, Outgoing::Message(message));
                 }
-                Action::Push { connection, delta } => self.send(connection, Outgoing::Push(delta)),
+                Action::Push { connection, delta } => self.send(connection, Outgoing::Push(Parts::default(), delta)),
+                Action::PushParts { connection, parts, rest } => self.send(connection, Outgoing::Push(parts, rest)),
                 Action::Close { connection, error } => self.send(connection, Outgoing::Close(error)),
                 Action::CheckPassword { key, user, hash, password } => {
                     let (checker, inbox) = (self.checker.clone(), self.self_inbox.clone());
@@ -248,6 +253,7 @@ impl EventLoop {
                         }
                     });
                 }
+                Action::Save(order) => self.save(order),
                 Action::Sign(order) => self.sign(*order),
                 Action::MakeAuthority { key, request_id, number, certificate_pem, key_pem } => {
                     let present = Authority { certificate_pem, key_pem, cross_pem: String::new() };
@@ -286,6 +292,20 @@ impl EventLoop {
             let result = visitor::ask(&inbox, address, [Request::Resume { token }, request]).await;
             if out.send(Outgoing::Answer(ControlMessage::Response { id: key.id, result })).await.is_err() {
                 tracing::debug!("a gateway did not wait for its answer");
+            }
+        });
+    }
+
+    /// Encodes the state on a thread for blocking work.
+    fn save(&self, order: SaveOrder) {
+        let (index, inbox) = (order.index, self.self_inbox.clone());
+        tokio::spawn(async move {
+            let input = match tokio::task::spawn_blocking(move || order.run()).await {
+                Ok(state) => Input::Event(Event::Saved { index, state }),
+                Err(error) => Input::SaveFailed(error),
+            };
+            if inbox.send(input).await.is_err() {
+                tracing::debug!("stopped while the state was being saved");
             }
         });
     }

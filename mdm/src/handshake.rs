@@ -10,6 +10,7 @@ use anyhow::{anyhow, bail};
 use mdm_api::control::{CONTROL_VERSION, CONTROL_VERSION_MIN, ControlMessage, MdmAddress, PeerRole};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, SystemId};
+use mdm_api::limits::CONTROL_FRAME_BYTES_MAX;
 use mdm_api::release;
 use mdm_client::pki::{self, Facts};
 use mdm_client::{FramedReader, FramedWriter, serve_here, tune};
@@ -44,6 +45,8 @@ pub(crate) struct Handshake {
     pub(crate) leader: watch::Receiver<Option<MdmAddress>>,
     /// Only the event loop knows which daemons belong to the system.
     pub(crate) event_loop: mpsc::Sender<Input>,
+    /// Data servers are asked for their maps, which can be longer than all their other messages.
+    pub(crate) is_rescue: bool,
 }
 
 /// A caller that was let in.
@@ -55,6 +58,10 @@ pub(crate) struct Caller {
     pub(crate) peer_address: Option<String>,
     /// The version of its software.
     pub(crate) version: String,
+    /// The newest version of the control protocol that it speaks.
+    pub(crate) speaks: u16,
+    /// The longest message that it may send.
+    pub(crate) bytes_max: usize,
     pub(crate) certificate: Option<Certificate>,
     pub(crate) reader: FramedReader<ReadHalf<TlsStream<TcpStream>>>,
     pub(crate) writer: FramedWriter<WriteHalf<TlsStream<TcpStream>>>,
@@ -96,14 +103,16 @@ impl Handshake {
                 let welcome =
                     ControlMessage::Welcome { version: CONTROL_VERSION, system: self.system, mdm: self.mdm, leader };
                 writer.send(&welcome).await?;
-                let (log_rules, peer_address, release) = match hello {
-                    ControlMessage::Hello { log_rules, peer_address, release, .. } => {
-                        (log_rules, peer_address, release)
+                let (log_rules, peer_address, release, speaks) = match hello {
+                    ControlMessage::Hello { log_rules, peer_address, release, version_max, .. } => {
+                        (log_rules, peer_address, release, version_max)
                     }
-                    _ => (0, None, None),
+                    _ => (0, None, None, CONTROL_VERSION_MIN),
                 };
                 let (version, certificate) = (release::reported(release.as_deref()), certificate_of(certified));
-                Ok(Caller { role, log_rules, peer_address, version, certificate, reader, writer })
+                let sends_map = self.is_rescue && matches!(role, PeerRole::Sds(_));
+                let bytes_max = if sends_map { CONTROL_FRAME_BYTES_MAX } else { role.message_bytes_max() };
+                Ok(Caller { role, log_rules, peer_address, version, speaks, bytes_max, certificate, reader, writer })
             }
             Err(error) => {
                 writer.send(&ControlMessage::Refused { error: error.clone() }).await?;

@@ -72,8 +72,14 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     let connector = Connector::of_daemon(identity.clone(), PeerRole::Mdm(id), system)?;
     let connector = connector.reached_at(config.public_peer_address());
     let shown = Shown::new(connector.clone(), &identity, &config.data_directory)?;
-    let handshake =
-        Handshake { tls: shown.acceptor(), system, mdm: id, leader: leader.subscribe(), event_loop: inbox.clone() };
+    let handshake = Handshake {
+        tls: shown.acceptor(),
+        system,
+        mdm: id,
+        leader: leader.subscribe(),
+        event_loop: inbox.clone(),
+        is_rescue: false,
+    };
     let members = leader::follow(leader.subscribe());
     tokio::spawn(shown.clone().keep_young(members.clone()));
     let book: AddressBook = member.peers()?.into_iter().collect();

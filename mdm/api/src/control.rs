@@ -8,7 +8,7 @@
 //!  | Request{id, ..} ------------->  |   any number, answered in any order
 //!  | <-------------- Response{id, ..}|
 //!  | Follow{view, have} ----------->  |   once; then deltas are pushed as the map changes
-//!  | <---------------- Push(MapDelta)|
+//!  | <---------------- Push(MapDelta)|   a large one has `MapPart`s before it
 //!  | Heartbeat -------------------->  |   data servers, on a connection of its own, to every MDM
 //!  | <---------------- HeartbeatAck  |   `mdm rescue` answers Recall, and gets a Recollection
 //! ```
@@ -16,6 +16,9 @@
 //! Messages are MessagePack maps with named fields: an older reader skips what it does not know. Roles other than `Tool` and
 //! `Joiner` need a certificate that names the same role and id; a tool logs in with a password or shows a session token.
 
+use miniz_oxide::deflate::compress_to_vec;
+use miniz_oxide::inflate::decompress_to_vec_with_limit;
+use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
@@ -26,7 +29,7 @@ use crate::error::CommandError;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SystemId, VolumeId, VtreeId};
 use crate::invite::TokenOrder;
 use crate::io::{DeviceIo, IoReport};
-use crate::limits::{HANDSHAKE_BYTES_MAX, SDS_FRAME_BYTES_MAX};
+use crate::limits::{CONTROL_FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX, SDS_FRAME_BYTES_MAX, UNPACKED_BYTES_MAX};
 use crate::map::{MapDelta, MapView};
 use crate::model::UserRole;
 use crate::msgpack;
@@ -35,7 +38,9 @@ use crate::ticket::Credential;
 use crate::usage::{Latency, Usage};
 
 /// The newest version of this conversation.
-pub const CONTROL_VERSION: u16 = 7;
+pub const CONTROL_VERSION: u16 = 8;
+/// The first version whose peers take `MapPart` and `Packed` messages.
+pub const PACKED_SINCE_VERSION: u16 = 8;
 /// The oldest that is still spoken.
 pub const CONTROL_VERSION_MIN: u16 = 1;
 
@@ -120,6 +125,10 @@ pub enum ControlMessage {
     /// `mdm rescue` asks a data server for all that it knows and has, in answer to a heartbeat.
     Recall,
     Recollection(Box<Recollection>),
+    /// Objects that belong to the next `Push`: see [`crate::map_parts`]. Its revisions are not set.
+    MapPart(MapDelta),
+    /// Another message, compressed with DEFLATE. [`decode`] returns that message.
+    Packed(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// Where to find a member.
@@ -346,6 +355,9 @@ pub struct Heartbeat {
     /// The blank disks of its host. Only one heartbeat in several seconds has the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blank_disks: Option<Vec<BlankDisk>>,
+    /// What layers take on all its devices together, some at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layers: Option<LayerUse>,
 }
 
 /// How a device of the server does. One that cannot be opened is reported too, with its `problem` and no bytes.
@@ -378,12 +390,12 @@ pub struct DeviceReport {
     /// How long the reads and writes of clients took that it has led.
     #[serde(default, skip_serializing_if = "Latency::is_none")]
     pub latency: Latency,
-    /// What layers take on it, some at a time.
+    /// What layers take on it, some at a time. Only release 0.1.0 reports this; later ones send [`Heartbeat::layers`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layers: Option<LayerUse>,
 }
 
-/// What layers of volumes take on a device: of all from `from` on, up to the last one that is named or, if `is_end`, to the end.
+/// What layers of volumes take on a device or a server: of all from `from` on, up to the last one that is named or, if `is_end`, to the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerUse {
     /// The first that could be named.
@@ -433,7 +445,30 @@ pub fn encode(message: &ControlMessage) -> Vec<u8> {
 
 /// Decodes one. The error says what is wrong, for the log.
 pub fn decode(bytes: &[u8]) -> Result<ControlMessage, msgpack::Error> {
-    msgpack::from_slice(bytes)
+    decode_within(bytes, CONTROL_FRAME_BYTES_MAX)
+}
+
+/// As [`decode`], but refuses a compressed message that is longer than `bytes_max` when it is unpacked.
+pub fn decode_within(bytes: &[u8], bytes_max: usize) -> Result<ControlMessage, msgpack::Error> {
+    match msgpack::from_slice(bytes)? {
+        ControlMessage::Packed(packed) => match decompress_to_vec_with_limit(&packed, bytes_max) {
+            Ok(bytes) => msgpack::from_slice(&bytes),
+            Err(error) => Err(msgpack::Error::custom(format_args!("cannot unpack a message: {error}"))),
+        },
+        message => Ok(message),
+    }
+}
+
+/// An encoded message, compressed. Only for peers of [`PACKED_SINCE_VERSION`] or later.
+pub fn pack(encoded: &[u8]) -> Vec<u8> {
+    // Higher levels save little here.
+    encode(&ControlMessage::Packed(compress_to_vec(encoded, 3)))
+}
+
+/// As [`encode`], but compresses the lists of a large system. Only for peers of [`PACKED_SINCE_VERSION`] or later.
+pub fn encode_small(message: &ControlMessage) -> Vec<u8> {
+    let encoded = encode(message);
+    if encoded.len() > UNPACKED_BYTES_MAX { pack(&encoded) } else { encoded }
 }
 
 #[cfg(test)]

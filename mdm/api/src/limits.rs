@@ -3,6 +3,8 @@
 /// Longest control frame: a full map of 16 Ki groups and 16 Ki volumes is below 8 MiB; a snapshot of the state travels
 /// between MDMs in one frame.
 pub const CONTROL_FRAME_BYTES_MAX: usize = 256 << 20;
+/// Longer answers are compressed. Shorter ones cross a network in less time than that takes.
+pub const UNPACKED_BYTES_MAX: usize = 4 << 20;
 /// Longest control frame before the peer has said who it is: a handshake is a few hundred bytes, a certificate request
 /// 2 KiB.
 pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
@@ -58,4 +60,4 @@ pub const VOLUME_BYTES_MAX: u64 = 1 << 50;
 /// Placement groups of a pool, unless said otherwise.
 pub const PG_COUNT_DEFAULT: u32 = 1024;
 /// The most placement groups of a pool.
-pub const PG_COUNT_MAX: u32 = 16_384;
+pub const PG_COUNT_MAX: u32 = 65_536;

@@ -132,7 +132,9 @@ impl<R: AsyncRead + Unpin> FramedReader<R> {
     pub async fn next(&mut self) -> io::Result<Option<ControlMessage>> {
         match self.next_frame().await? {
             None => Ok(None),
-            Some((FrameKind::Control, bytes)) => control::decode(&bytes).map(Some).map_err(invalid),
+            Some((FrameKind::Control, bytes)) => {
+                control::decode_within(&bytes, self.bytes_max).map(Some).map_err(invalid)
+            }
             Some((kind, _)) => Err(invalid(format!("unexpected frame of kind {kind:?} on a control connection"))),
         }
     }

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use mdm_api::control::{ControlMessage, MdmAddress};
 use mdm_api::epoch::Revision;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::MdmId;
+use mdm_api::ids::{MdmId, SdcId, SdsId};
 use mdm_api::limits::{FOLLOW_SILENCE_MS, FOLLOW_SILENCE_MS_MAX};
 use mdm_api::map::{MapDelta, MapObject, MapView};
+use mdm_api::map_parts::Joiner;
 use mdm_api::recollection::Led;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
@@ -132,7 +133,7 @@ pub fn follow(connector: Connector, members: Members, view: MapView, have: Revis
     let (deltas, receiver) = mpsc::channel(8);
     tokio::spawn(async move {
         let mut have = have;
-        let mut turn = 0;
+        let mut turn = first_turn(view);
         let mut timeout_ms = FOLLOW_SILENCE_MS;
         let mut last_refusal = None;
         while !deltas.is_closed() {
@@ -154,6 +155,12 @@ pub fn follow(connector: Connector, members: Members, view: MapView, have: Revis
         }
     });
     receiver
+}
+
+/// Followers begin with different members, to spread the load.
+fn first_turn(view: MapView) -> usize {
+    let (MapView::Sds(SdsId(id)) | MapView::Sdc(SdcId(id))) = view;
+    crc32c::crc32c(&id.to_le_bytes()) as usize
 }
 
 struct Following<'a> {
@@ -192,9 +199,14 @@ impl Following<'_> {
     /// Takes what comes until it ends, or nothing comes for too long: `timeout` at first, the usual span once the member
     /// has spoken.
     async fn listen<R: AsyncRead + Unpin>(&mut self, reader: &mut FramedReader<R>, mut timeout: Duration) -> Ended {
+        let mut joiner = Joiner::default();
         while let Some(message) = tokio::time::timeout(timeout, reader.next()).await?? {
             let delta = match message {
-                ControlMessage::Push(delta) => delta,
+                ControlMessage::Push(rest) => joiner.finish(rest),
+                ControlMessage::MapPart(part) => {
+                    joiner.add(part);
+                    continue;
+                }
                 ControlMessage::Refused { error } => return Err(error.into()),
                 _ => continue,
             };

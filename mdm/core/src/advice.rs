@@ -12,9 +12,10 @@ use mdm_api::text::size;
 use crate::affected::volumes_in;
 use crate::alerts::{LeaderView, named};
 use crate::command::{Command, LogEntry};
-use crate::room::{capacity, data_bytes, reports};
+use crate::room::{capacity, data_bytes};
 use crate::state::resolve::is_at;
 use crate::state::{PgRecord, State};
+use crate::survey::Survey;
 use crate::{admit, apply};
 
 /// What a question is about.
@@ -240,8 +241,9 @@ impl Asked<'_> {
                 return refused(format!("{} cannot be removed now.", self.names), &error);
             }
         }
-        let reports = reports(self.state, self.view.observed);
-        let moved = self.devices.iter().filter_map(|device| reports.get(device)).map(|report| report.used_bytes).sum();
+        let survey = Survey::of(self.state, self.view.observed);
+        let moved =
+            self.devices.iter().filter_map(|device| survey.report(*device)).map(|report| report.used_bytes).sum();
         let data = match moved {
             0 => "There is no data to move.".to_owned(),
             bytes => format!("About {} are moved to other devices first.", size(bytes)),
@@ -299,12 +301,12 @@ impl Asked<'_> {
             .filter_map(|device| self.state.devices().get(device))
             .map(|device| device.pool)
             .collect();
-        let reports = reports(self.state, self.view.observed);
+        let survey = Survey::of(self.state, self.view.observed);
         let units: BTreeSet<_> = self.devices.iter().filter_map(|device| self.state.fault_unit(*device)).collect();
         let stays = |device| self.state.fault_unit(device).is_some_and(|unit| !units.contains(&unit));
         let mut room = pools.iter().filter_map(|pool| self.state.storage_pools().get(pool)).map(|pool| {
             let room = capacity(self.state, pool, stays);
-            (room > 0, data_bytes(self.state, &reports, pool) <= room)
+            (room > 0, data_bytes(&survey, pool) <= room)
         });
         let (bytes, first) = (size(bytes), "If it is back within a minute, nothing is copied.");
         match room.clone().find(|(has_servers, fits)| !has_servers || !fits) {
@@ -321,7 +323,7 @@ impl Asked<'_> {
 
     /// Data that has fewer copies without the devices, by the average group of each pool.
     fn thinned(&self) -> Thinned {
-        let reports = reports(self.state, self.view.observed);
+        let survey = Survey::of(self.state, self.view.observed);
         let mut groups: BTreeMap<StoragePoolId, (u64, u64)> = BTreeMap::new();
         for record in self.state.pgs().values() {
             let is_there = |device: &&DeviceId| self.state.can_lead(record, **device);
@@ -336,7 +338,7 @@ impl Asked<'_> {
         let mut thinned = Thinned::default();
         for (pool, (alone, all)) in groups {
             let Some(pool) = self.state.storage_pools().get(&pool) else { continue };
-            let bytes = u128::from(data_bytes(self.state, &reports, pool));
+            let bytes = u128::from(data_bytes(&survey, pool));
             let of =
                 |count: u64| u64::try_from(bytes * u128::from(count) / u128::from(pool.pg_count)).unwrap_or(u64::MAX);
             thinned.alone += of(alone);

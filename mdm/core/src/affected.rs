@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::PgId;
-use mdm_api::model::Volume;
+use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::model::{StoragePool, Volume};
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 
 use crate::observed::Observed;
@@ -15,21 +15,22 @@ const TAKEOVER_MS: u64 = 3000;
 
 /// Groups that nobody serves, and not only for the moment in which another server takes over.
 pub(crate) fn unserved(state: &State, observed: &Observed, now: Nanos) -> BTreeSet<PgId> {
-    let unled = state.pgs.busy().map(|record| &record.config).filter(|config| config.primary.is_none());
-    unled.map(|config| config.pg).filter(|pg| observed.unavailable_ms(*pg, now) >= TAKEOVER_MS).collect()
+    let unled = state.pgs.unled().map(|record| record.config.pg);
+    unled.filter(|pg| observed.unavailable_ms(*pg, now) >= TAKEOVER_MS).collect()
 }
 
 /// The volumes of which at least one chunk lies in one of the groups; those that are being removed are left out.
 pub(crate) fn volumes_in<'a>(state: &'a State, groups: &'a BTreeSet<PgId>) -> impl Iterator<Item = &'a Volume> {
-    state.volumes().values().filter(move |volume| !volume.removing && has_part_in(state, volume, groups))
+    let pools: BTreeSet<StoragePoolId> = groups.iter().map(|pg| pg.pool).collect();
+    let pools: Vec<&StoragePool> = pools.iter().filter_map(|pool| state.storage_pools().get(pool)).collect();
+    let volumes = (!pools.is_empty()).then(|| state.volumes().values()).into_iter().flatten();
+    volumes.filter(move |volume| {
+        let pool = pools.binary_search_by_key(&volume.pool, |pool| pool.id);
+        pool.is_ok_and(|place| !volume.removing && has_part_in(volume, pools[place], groups))
+    })
 }
 
-fn has_part_in(state: &State, volume: &Volume, groups: &BTreeSet<PgId>) -> bool {
-    let (first, last) = (PgId { pool: volume.pool, index: 0 }, PgId { pool: volume.pool, index: u32::MAX });
-    let Some(pool) = state.storage_pools().get(&volume.pool) else { return false };
-    if groups.range(first..=last).next().is_none() {
-        return false;
-    }
+fn has_part_in(volume: &Volume, pool: &StoragePool, groups: &BTreeSet<PgId>) -> bool {
     // As many chunks as there are groups visit every group once.
     let chunks = volume.size_bytes.div_ceil(CHUNK_BYTES);
     let lies_in = |chunk| PgId { pool: pool.id, index: pg_index(volume.vtree, chunk, pool.pg_count) };

@@ -6,6 +6,7 @@ use mdm_api::disk::{BLANK_DISKS_MAX, BlankDisk};
 use mdm_api::ids::SdsId;
 use mdm_api::model::Sds;
 
+use crate::advice::host_of;
 use crate::state::State;
 
 /// The last list of each server.
@@ -14,7 +15,7 @@ pub(crate) struct BlankDisks(BTreeMap<SdsId, Vec<BlankDisk>>);
 
 /// Several servers may run on one host and see the same disks.
 fn host(sds: &Sds) -> &str {
-    sds.addresses.first().and_then(|address| address.rsplit_once(':')).map_or(&sds.name, |(host, _)| host)
+    sds.addresses.first().map_or(&sds.name, |address| host_of(address))
 }
 
 impl BlankDisks {
@@ -29,8 +30,15 @@ impl BlankDisks {
 
     /// A device is recognised by its serial number, and by its path only if it has none: a new disk often gets the path of a failed one.
     pub(crate) fn offered(&self, state: &State) -> Vec<(SdsId, BlankDisk)> {
+        if self.0.values().all(Vec::is_empty) {
+            return Vec::new();
+        }
+        let has_blank = |sds: &&Sds| self.0.get(&sds.id).is_some_and(|disks| !disks.is_empty());
+        let hosts: BTreeSet<&str> = state.sds().values().filter(has_blank).map(host).collect();
         let mut taken = BTreeSet::new();
-        for device in state.devices().values() {
+        for device in
+            state.sds().values().filter(|sds| hosts.contains(host(sds))).flat_map(|sds| state.devices.of(sds.id))
+        {
             let serial = state.disks().get(&device.id).map(|disk| &disk.serial_number).filter(|text| !text.is_empty());
             taken.extend(state.sds().get(&device.sds).map(|sds| (host(sds), serial.unwrap_or(&device.path))));
         }

@@ -223,6 +223,15 @@ pub enum LeaderCommand {
     PausesOver(Vec<(StoragePoolId, u64)>),
     /// The copies of these pools are to be compared again.
     CompareCopies(Vec<StoragePoolId>),
+    /// A part of the first table of a large pool: see [`crate::first_table`].
+    AddGroups {
+        /// The pool.
+        pool: StoragePoolId,
+        /// The index of the first of these groups.
+        first: u32,
+        /// The members of each, its primary first.
+        members: Vec<Vec<DeviceId>>,
+    },
     /// All groups of a pool were compared. The end of the comparison is when this is logged.
     CopiesCompared {
         /// The pool.
@@ -266,6 +275,7 @@ impl LeaderCommand {
             Self::CopiesComplete(_) => "copies_complete",
             Self::PausesOver(_) => "pauses_over",
             Self::CompareCopies(_) => "compare_copies",
+            Self::AddGroups { .. } => "add_groups",
             Self::CopiesCompared { .. } => "copies_compared",
         }
     }

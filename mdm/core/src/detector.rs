@@ -72,8 +72,11 @@ fn classify(state: &State, observed: &Observed, timing: &Timing, now: Nanos, sds
         return Verdict::Dead;
     }
     // Nobody is silent before it was there: a process has one span from its registration to its first heartbeat.
-    let listened = has_listened(observed, timing, now, sds);
     let registered = observed.registered_since(sds.id);
+    if now.ms_since(registered) < timing.remove_after_reset_ms {
+        return Verdict::Unknown; // Spares the looks at all other servers when all have just started.
+    }
+    let listened = has_listened(observed, timing, now, sds);
     let since = if listened { registered } else { registered.max(observed.leader_since()) };
     let last = own.map_or(since, |record| record.at.max(since)).max(observed.listening_since());
     let silent_ms = now.ms_since(last);

@@ -70,7 +70,16 @@ impl Growth {
 
     /// Seconds until so many bytes more are in use on these devices; `None` if that is not in sight.
     pub(crate) fn seconds_for(&self, devices: impl Iterator<Item = DeviceId>, bytes: u64, now: Nanos) -> Option<u64> {
-        let watched: Vec<&Watched> = devices.filter_map(|device| self.0.get(&device)).collect();
+        // Most devices follow the one before.
+        let mut next = self.0.range(..);
+        let find = |device: DeviceId| match next.next() {
+            Some((id, watched)) if *id == device => Some(watched),
+            _ => {
+                next = self.0.range(device..);
+                next.next().filter(|(id, _)| **id == device).map(|(_, watched)| watched)
+            }
+        };
+        let watched: Vec<&Watched> = devices.filter_map(find).collect();
         let span_ms = watched.iter().map(|watched| now.ms_since(watched.older.at)).min()?;
         // What moves from one device to another fills neither.
         let sum = |of: fn(&Watched) -> u64| watched.iter().map(|watched| u128::from(of(watched))).sum::<u128>();

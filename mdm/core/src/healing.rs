@@ -1,54 +1,53 @@
 //! Whether a pool can restore all copies after it has lost its largest failure unit for good. No space is reserved for that: a reserve
 //! would stop writes now to avoid a possible stop later.
 
-use std::collections::BTreeMap;
-
 use mdm_api::advice::Healing;
 use mdm_api::model::StoragePool;
 
-use crate::placement::{slots, usable_bytes};
-use crate::room::{Reports, data_bytes};
-use crate::state::{FaultUnit, State};
+use crate::placement::Units;
+use crate::room::data_bytes;
+use crate::state::FaultUnit;
+use crate::survey::Survey;
 
 /// Percent of the space that data can use: copies are never spread quite evenly.
 const USED_PERCENT_MAX: u64 = 95;
 
-/// The failure unit with the most space, and how much it has.
-pub(crate) fn largest_unit(state: &State, pool: &StoragePool) -> Option<(FaultUnit, u128)> {
-    let mut sizes: BTreeMap<FaultUnit, u128> = BTreeMap::new();
-    for slot in slots(state, pool.id).values() {
-        *sizes.entry(slot.unit).or_insert(0) += u128::from(slot.weight);
-    }
-    sizes.into_iter().max_by_key(|(unit, size)| (*size, *unit))
+fn units(survey: &Survey<'_>, pool: &StoragePool) -> Units {
+    Units::of(survey.in_pool(pool.id).filter_map(|row| row.slot))
+}
+
+/// The failure unit with the most space.
+pub(crate) fn largest_unit(survey: &Survey<'_>, pool: &StoragePool) -> Option<FaultUnit> {
+    units(survey, pool).0.into_iter().max_by_key(|(unit, size)| (*size, *unit)).map(|(unit, _)| unit)
 }
 
 /// The most data that fits on the rest with all copies. `None`: there are too few servers for that.
-pub(crate) fn healable_bytes(state: &State, pool: &StoragePool) -> Option<u64> {
-    let (largest, _) = largest_unit(state, pool)?;
-    let mut rest = slots(state, pool.id);
-    rest.retain(|_, slot| slot.unit != largest);
-    let mut units: Vec<FaultUnit> = rest.values().map(|slot| slot.unit).collect();
-    units.sort_unstable();
-    units.dedup();
-    (units.len() >= usize::from(pool.copies)).then(|| usable_bytes(&rest, pool.copies) / 100 * USED_PERCENT_MAX)
+pub(crate) fn healable_bytes(survey: &Survey<'_>, pool: &StoragePool) -> Option<u64> {
+    without_largest(&units(survey, pool), pool.copies)
+}
+
+fn without_largest(units: &Units, copies: u8) -> Option<u64> {
+    let rest = Units(units.0.get(1..)?.to_vec());
+    (rest.0.len() >= usize::from(copies)).then(|| rest.usable_bytes(copies) / 100 * USED_PERCENT_MAX)
 }
 
 /// Whether all copies fit on the rest. `None`: it has no devices yet.
-pub(crate) fn healing(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> Option<Healing> {
-    largest_unit(state, pool)?;
-    let all: u128 = slots(state, pool.id).values().map(|slot| u128::from(slot.weight)).sum();
-    let Some(fits) = healable_bytes(state, pool) else { return Some(Healing::NeedsServer) };
-    let missing = data_bytes(state, reports, pool).saturating_sub(fits);
+pub(crate) fn healing(survey: &Survey<'_>, pool: &StoragePool) -> Option<Healing> {
+    let units = Some(units(survey, pool)).filter(|units| !units.0.is_empty())?;
+    let Some(fits) = without_largest(&units, pool.copies) else { return Some(Healing::NeedsServer) };
+    let missing = data_bytes(survey, pool).saturating_sub(fits);
     if missing == 0 {
         return Some(Healing::Possible);
     }
     // What fits grows like the servers, if all of them grow alike.
-    let bytes = (all * u128::from(missing)).div_ceil(u128::from(fits.max(1)));
+    let bytes = (units.weight() * u128::from(missing)).div_ceil(u128::from(fits.max(1)));
     Some(Healing::NeedsBytes(u64::try_from(bytes).unwrap_or(u64::MAX)))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, PresentedDevice};
     use mdm_api::control::DeviceReport;
     use mdm_api::ids::{DeviceId, SdsId};
@@ -92,7 +91,7 @@ mod tests {
             DeviceReport { device: *device, used_bytes, free_bytes: GIB, ..DeviceReport::default() }
         };
         let reports: Vec<DeviceReport> = held.iter().map(report).collect();
-        healing(state, &reports.iter().map(|report| (report.device, report)).collect(), pool)
+        healing(&Survey::with(state, |device| reports.iter().find(|report| report.device == device.id)), pool)
     }
 
     #[test]

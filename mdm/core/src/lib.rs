@@ -21,6 +21,7 @@ mod blank_disks;
 pub mod command;
 pub mod detector;
 pub mod events;
+pub mod first_table;
 mod growth;
 mod healing;
 pub mod limits;
@@ -37,6 +38,7 @@ pub mod rescue;
 mod room;
 pub mod rules;
 pub mod state;
+mod survey;
 #[cfg(test)]
 mod testing;
 pub mod versions;

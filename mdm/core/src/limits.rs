@@ -16,16 +16,20 @@ pub const KEY_REPLACED_S: u64 = 2 * 3600;
 pub const CLOCKS_APART_S: u64 = 24 * 3600;
 /// Fault sets of the system.
 pub const FAULT_SETS_MAX: usize = 1024;
-/// Pools of the system: ScaleIO's limit. With 16 Ki groups each the table would be large; the groups are bounded too.
+/// Pools of the system: ScaleIO's limit. With 64 Ki groups each the table would be large; the groups are bounded too.
 pub const STORAGE_POOLS_MAX: usize = 1024;
 /// Placement groups of the system: about 64 MiB of table.
 pub const PGS_MAX: u64 = 262_144;
-/// Data servers: ScaleIO's limit.
-pub const SDS_MAX: usize = 512;
+/// Data servers: what `bench managers` has measured.
+pub const SDS_MAX: usize = 1024;
 /// Devices of one data server: ScaleIO's limit.
 pub const DEVICES_PER_SDS_MAX: usize = 64;
-/// Data clients: ScaleIO's limit.
-pub const SDCS_MAX: usize = 2048;
+/// Data clients.
+pub const SDCS_MAX: usize = 8192;
+/// Data servers, data clients and groups of a pool that managers of release 0.1.0 accept.
+pub(crate) const FIRST_SDS_MAX: usize = 512;
+pub(crate) const FIRST_SDCS_MAX: usize = 2048;
+pub(crate) const FIRST_PG_COUNT_MAX: u32 = 16_384;
 /// Volumes: ScaleIO's limit.
 pub const VOLUMES_MAX: usize = 131_072;
 /// Clients of one volume: ScaleIO's limit.
@@ -72,6 +76,8 @@ pub const NONCES_MAX: usize = 8;
 pub const STATE_BYTES_FULL: usize = 192 << 20;
 /// Group updates in one command of the leader: a large step, and still a short log entry (some 16 KiB).
 pub const PG_UPDATES_MAX: usize = 256;
+/// Groups that get a primary, or are recorded as active, in one tick. After a power cut of all servers that is every group.
+pub const PG_STARTS_MAX: usize = 8 * PG_UPDATES_MAX;
 /// Groups that gain or lose a copy in one step while a pool changes its number of copies. Each change costs the group's servers a
 /// durable write and some messages; 256 at once delayed client writes by 150 ms.
 pub const COPY_CHANGES_MAX: usize = 32;
@@ -88,6 +94,8 @@ pub const ROLE_PERIOD_MS: u64 = 1000;
 pub const MAINTENANCE_MOVES_MAX: usize = 32;
 /// How long the placement of data and of roles is not looked at after it was found to be even, in milliseconds.
 pub const EVEN_REST_MS: u64 = 500;
+/// How long missing copies are not looked at after nothing could be done about them, in milliseconds, unless the state changes.
+pub const REPAIR_REST_MS: u64 = 250;
 /// A server must have been steadily alive this long before roles are moved to it, in milliseconds: a flapping one attracts
 /// none (role storms).
 pub const ROLE_STEADY_MS: u64 = 5000;

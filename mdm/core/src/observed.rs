@@ -19,6 +19,9 @@ use crate::state::{PgRecord, State};
 use crate::versions::Versions;
 use crate::volume_use::Layers;
 
+/// How often a server's heartbeats count for the forecast of full pools.
+const GROWTH_EVERY_MS: u64 = 5000;
+
 /// A server's heartbeats: the last one, and how steadily they come.
 #[derive(Clone, Debug)]
 pub struct HeartbeatRecord {
@@ -26,12 +29,16 @@ pub struct HeartbeatRecord {
     pub at: Nanos,
     /// Since when they come without a long gap, from one process.
     pub steady_since: Nanos,
-    /// The last one.
+    /// The last one, with its tails in order.
     pub heartbeat: Heartbeat,
     /// When its connection here was last reset or refused, if no heartbeat came since.
     pub reset_at: Option<Nanos>,
     /// Seconds between its clock and this member's, when it last said.
     clock_apart_s: Option<u64>,
+    /// When the growth of its devices was last counted.
+    counted_at: Nanos,
+    /// The last heartbeat reports a device with a problem.
+    has_problem: bool,
 }
 
 /// What a server says again and again.
@@ -81,6 +88,8 @@ pub struct Observed {
     layers: Layers,
     /// The registered processes, and since when they are known here as such.
     registered: BTreeMap<SdsId, (ProcessIncarnation, Nanos)>,
+    /// The revision of the map in which they were last looked up.
+    registered_in: Option<Revision>,
     /// Devices that are held by their servers' present processes and have a problem, as these say; true: they are silent.
     stalled: BTreeMap<DeviceId, bool>,
     /// Since when this member leads; while it does not, since it started.
@@ -126,15 +135,25 @@ impl Observed {
         if let Some(disks) = heartbeat.blank_disks.take() {
             self.blank_disks.note(heartbeat.sds, disks);
         }
-        self.growth.count(now, &heartbeat.devices);
-        for (device, told) in
-            heartbeat.devices.iter().filter_map(|report| Some((report.device, report.layers.as_ref()?)))
-        {
-            self.layers.note(device, told);
+        heartbeat.tails.sort_by_key(|report| (report.pg, report.device));
+        let of_devices =
+            heartbeat.devices.iter_mut().filter_map(|report| Some((Some(report.device), report.layers.take()?)));
+        for (device, told) in of_devices.chain(heartbeat.layers.take().map(|told| (None, told))) {
+            self.layers.note(heartbeat.sds, device, &told);
         }
         self.note_complaints(now, &heartbeat, gap_ms);
+        let has_problem = heartbeat.devices.iter().any(|report| report.problem.is_some());
         let Some(last) = self.heartbeats.get_mut(&heartbeat.sds) else {
-            let fresh = HeartbeatRecord { at: now, steady_since: now, reset_at: None, clock_apart_s: None, heartbeat };
+            self.growth.count(now, &heartbeat.devices);
+            let fresh = HeartbeatRecord {
+                at: now,
+                steady_since: now,
+                reset_at: None,
+                clock_apart_s: None,
+                counted_at: now,
+                has_problem,
+                heartbeat,
+            };
             self.heartbeats.insert(fresh.heartbeat.sds, fresh);
             return;
         };
@@ -147,6 +166,11 @@ impl Observed {
         if !same || now.ms_since(last.at) > gap_ms {
             last.steady_since = now;
         }
+        if now.ms_since(last.counted_at) >= GROWTH_EVERY_MS {
+            last.counted_at = now;
+            self.growth.count(now, &heartbeat.devices);
+        }
+        last.has_problem = has_problem;
         self.paces.count(now, &last.heartbeat.resync, &heartbeat.resync);
         last.at = now;
         last.reset_at = None;
@@ -181,6 +205,9 @@ impl Observed {
 
     /// Looks at the state: who is registered, and since when. To be called by every member, now and then.
     pub fn note_registered(&mut self, state: &State, now: Nanos) {
+        if self.registered_in.replace(state.revision()) == Some(state.revision()) {
+            return;
+        }
         self.registered.retain(|sds, _| state.sds().contains_key(sds));
         for (id, incarnation) in state.sds().values().filter_map(|sds| Some((sds.id, sds.incarnation?))) {
             let known = self.registered.entry(id).or_insert((incarnation, now));
@@ -200,11 +227,12 @@ impl Observed {
     pub(crate) fn observe_servers(&mut self, state: &State, now: Nanos) {
         self.note_registered(state, now);
         self.looked_before = std::mem::replace(&mut self.looked_at, now);
-        self.heartbeats.retain(|sds, _| state.sds().contains_key(sds));
-        self.blank_disks.forget_removed(state);
-        let is_known = |sds: &SdsId| state.sds().contains_key(sds);
-        self.cut_off
-            .retain(|(to, from), cut| is_known(from) && is_known(to) && now.ms_since(cut.said_at) < CUT_OFF_KEPT_MS);
+        if !self.heartbeats.keys().eq(state.sds().keys()) {
+            self.heartbeats.retain(|sds, _| state.sds().contains_key(sds));
+            self.blank_disks.forget_removed(state);
+            self.cut_off.retain(|(to, from), _| state.sds().contains_key(to) && state.sds().contains_key(from));
+        }
+        self.cut_off.retain(|_, cut| now.ms_since(cut.said_at) < CUT_OFF_KEPT_MS);
         self.full
             .retain(|device, full| state.devices().contains_key(device) && now.ms_since(full.said_at) < FULL_KEPT_MS);
         self.stalled = self.find_stalled(state);
@@ -217,11 +245,14 @@ impl Observed {
 
     /// The part that only a changed state changes: groups, mappings, pools.
     pub(crate) fn observe_objects(&mut self, state: &State, now: Nanos) {
-        let is_unavailable = |pg: &PgId| state.pg(*pg).is_some_and(|config| config.primary.is_none());
-        self.unavailable_since.retain(|pg, _| is_unavailable(pg));
-        for record in state.pgs.busy().filter(|record| record.config.primary.is_none()) {
-            self.unavailable_since.entry(record.config.pg).or_insert(now);
-        }
+        // After a power cut these are all groups, in every tick: both lists are in order, so nothing is looked up.
+        let mut unled = state.pgs.unled_ids().iter().copied().peekable();
+        let mut new = Vec::new();
+        self.unavailable_since.retain(|pg, _| {
+            new.extend(std::iter::from_fn(|| unled.next_if(|other| other < pg)));
+            unled.next_if_eq(pg).is_some()
+        });
+        self.unavailable_since.extend(new.into_iter().chain(unled).map(|pg| (pg, now)));
         let is_unopened = |mapping: &Mapping| mapping.opened_by == 0 && !mapping.revoked;
         self.unopened_since.retain(|key, _| state.mappings().get(key).is_some_and(is_unopened));
         for (key, _) in state.mappings().iter().filter(|(_, mapping)| is_unopened(mapping)) {
@@ -236,11 +267,14 @@ impl Observed {
         self.others_through.get_or_insert(state.revision());
         self.paces.retain(|pool| state.storage_pools().contains_key(&pool));
         self.growth.observe(state);
-        self.layers.retain(|device| state.devices().contains_key(&device));
+        self.layers.retain(|sds, device| {
+            state.sds().contains_key(&sds) && device.is_none_or(|device| state.devices().contains_key(&device))
+        });
     }
 
     fn find_stalled(&self, state: &State) -> BTreeMap<DeviceId, bool> {
-        let present = state.sds().values().filter_map(|sds| self.heartbeat_of(sds.id, sds.incarnation?));
+        let troubled = self.heartbeats.iter().filter(|(_, last)| last.has_problem);
+        let present = troubled.filter_map(|(sds, _)| self.heartbeat_of(*sds, state.sds().get(sds)?.incarnation?));
         let reports = present.flat_map(|heartbeat| &heartbeat.devices).filter(|report| report.problem.is_some());
         reports.map(|report| (report.device, report.silent)).filter(|(device, _)| state.is_fit(*device)).collect()
     }
@@ -335,6 +369,11 @@ impl Observed {
     /// How long the mapping has waited for its client to open it, in milliseconds; 0 if it has.
     pub fn unopened_ms(&self, volume: VolumeId, sdc: SdcId, now: Nanos) -> u64 {
         self.unopened_since.get(&(volume, sdc)).map_or(0, |since| now.ms_since(*since))
+    }
+
+    /// The clients that have yet to open a mapping.
+    pub(crate) fn clients_with_unopened(&self) -> impl Iterator<Item = SdcId> {
+        self.unopened_since.keys().map(|(_, sdc)| *sdc)
     }
 
     /// How long the snapshots of that revision have been being taken, in milliseconds; none if another leader began them, and

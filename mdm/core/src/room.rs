@@ -4,86 +4,60 @@
 //! Consecutive chunks fall on different groups, so all groups of a pool have about as much data. A device fills up by the number of
 //! groups that it has a copy of, and writes begin to hang when the first device is full.
 
-use std::collections::BTreeMap;
-
 use mdm_api::command::PoolRoom;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
 
-use crate::observed::Observed;
-use crate::placement::{slots, usable_bytes};
+use crate::placement::{Units, slots_in};
 use crate::state::State;
-
-/// What servers say of their own devices.
-pub(crate) type Reports<'a> = BTreeMap<DeviceId, &'a DeviceReport>;
-
-pub(crate) fn reports<'a>(state: &State, observed: &'a Observed) -> Reports<'a> {
-    let servers = observed.heartbeat_records();
-    let all = servers.flat_map(|(sds, last)| last.heartbeat.devices.iter().map(move |report| (*sds, report)));
-    let is_own = |sds, report: &DeviceReport| state.devices().get(&report.device).is_some_and(|own| own.sds == sds);
-    all.filter(|(sds, report)| is_own(*sds, report)).map(|(_, report)| (report.device, report)).collect()
-}
+use crate::survey::{Row, Survey};
 
 /// Bytes of data that the pool can hold once it is spread evenly over those of its devices that stay.
 pub(crate) fn capacity(state: &State, pool: &StoragePool, stays: impl Fn(DeviceId) -> bool) -> u64 {
-    let mut slots = slots(state, pool.id);
-    slots.retain(|device, _| stays(*device));
-    usable_bytes(&slots, pool.copies)
+    let staying = slots_in(state, pool.id).filter(|(device, _)| stays(*device));
+    Units::of(staying.map(|(_, slot)| slot)).usable_bytes(pool.copies)
 }
 
 /// What a pool can hold at present, and what it can still take.
-pub(crate) fn room(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> PoolRoom {
-    let held = copies_held(state, pool);
+pub(crate) fn room(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
+    let holding = survey.in_pool(pool.id).filter(|row| row.copies > 0);
+    let is_new = holding.clone().next().is_none();
     // An unavailable device that holds no copies has been replaced, and does not count.
-    let counts = |device: DeviceId| held.is_empty() || held.contains_key(&device) || state.is_fit(device);
-    let spread = capacity(state, pool, counts);
+    let counted = survey.in_pool(pool.id).filter(|row| is_new || row.copies > 0 || row.is_fit);
+    let spread = Units::of(counted.filter_map(|row| row.slot)).usable_bytes(pool.copies);
     // So much data can all groups together have until this device has so many bytes.
-    let groups = u128::from(pool.pg_count);
-    let of_all = |device, bytes: u64| {
-        u64::try_from(u128::from(bytes) * groups / u128::from(held.get(&device).copied().unwrap_or(1)))
-            .unwrap_or(u64::MAX)
+    let of_all = |row: &Row<'_>, bytes: u64| {
+        u64::try_from(u128::from(bytes) * u128::from(pool.pg_count) / u128::from(row.copies)).unwrap_or(u64::MAX)
     };
     // Devices that were just added get their share of the groups by and by; until then the others may fill up.
-    let sizes = held.keys().filter_map(|device| state.devices().get(device)).map(|own| of_all(own.id, own.size_bytes));
+    let sizes = holding.clone().map(|row| of_all(row, row.device.size_bytes));
     let capacity_bytes = match (sizes.min(), spread) {
         (None, spread) => spread,
         // Too few servers are left for all copies: what there is goes on.
         (Some(present), 0) => present,
         (Some(present), spread) => present.min(spread),
     };
-    let known = held.keys().filter_map(|device| reports.get(device)).filter(|report| is_open(report));
-    let free = known.map(|report| of_all(report.device, report.free_bytes)).min().unwrap_or(capacity_bytes);
-    let free_bytes = capacity_bytes.saturating_sub(data_in(state, reports, pool, &held)).min(free);
+    let free = holding.filter_map(|row| Some(of_all(row, open_report(row)?.free_bytes))).min();
+    let free_bytes = capacity_bytes.saturating_sub(data_bytes(survey, pool)).min(free.unwrap_or(capacity_bytes));
     PoolRoom { capacity_bytes, free_bytes }
 }
 
 /// Bytes of data in the pool, each counted once.
-pub(crate) fn data_bytes(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> u64 {
-    data_in(state, reports, pool, &copies_held(state, pool))
-}
-
-fn data_in(state: &State, reports: &Reports<'_>, pool: &StoragePool, held: &BTreeMap<DeviceId, u64>) -> u64 {
-    let sum = |is_meant: &dyn Fn(DeviceId) -> bool| {
-        let all = held.iter().filter(|(device, _)| is_meant(**device));
-        let known =
-            all.filter_map(|(device, copies)| Some((*copies, reports.get(device).filter(|report| is_open(report))?)));
+pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    let sum = |only_fit: bool| {
+        let holding = survey.in_pool(pool.id).filter(|row| row.copies > 0 && (row.is_fit || !only_fit));
+        let known = holding.filter_map(|row| Some((row.copies, open_report(row)?)));
         known.fold((0, 0), |(copies, bytes), (own, report)| (copies + own, bytes + u128::from(report.used_bytes)))
     };
     // What was last heard of servers that are away is old.
-    let there = Some(sum(&|device| state.is_fit(device))).filter(|(copies, _)| *copies > 0);
-    let (copies, bytes) = there.unwrap_or_else(|| sum(&|_| true));
+    let (copies, bytes) = Some(sum(true)).filter(|(copies, _)| *copies > 0).unwrap_or_else(|| sum(false));
     u64::try_from(bytes * u128::from(pool.pg_count) / u128::from(copies.max(1))).unwrap_or(u64::MAX)
 }
 
-/// How many groups each device has a copy of, or is getting one.
-fn copies_held(state: &State, pool: &StoragePool) -> BTreeMap<DeviceId, u64> {
-    state.pgs.holdings_in(pool.id).map(|(device, holding)| (device, holding.groups.len() as u64)).collect()
-}
-
-/// One that is not open has nothing to say of its room.
-fn is_open(report: &DeviceReport) -> bool {
-    report.used_bytes + report.free_bytes > 0
+/// A device that is not open has nothing to say of its room.
+fn open_report<'a>(row: &Row<'a>) -> Option<&'a DeviceReport> {
+    row.report.filter(|report| report.used_bytes + report.free_bytes > 0)
 }
 
 #[cfg(test)]
@@ -120,13 +94,13 @@ mod tests {
             let free_bytes = state.devices()[&device].size_bytes.saturating_sub(used_bytes);
             DeviceReport { device, used_bytes, free_bytes, ..DeviceReport::default() }
         };
-        copies_held(state, pool).into_iter().map(one).collect()
+        state.pgs.holdings_in(pool.id).map(|(device, held)| (device, held.groups.len() as u64)).map(one).collect()
     }
 
     fn room_with(world: &World, data: u64) -> PoolRoom {
         let pool = world.state.storage_pools().values().next().unwrap();
         let said = filled(&world.state, pool, data);
-        room(&world.state, &said.iter().map(|report| (report.device, report)).collect(), pool)
+        room(&Survey::with(&world.state, |device| said.iter().find(|report| report.device == device.id)), pool)
     }
 
     #[test]

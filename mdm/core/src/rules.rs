@@ -66,6 +66,8 @@ pub const MOOT_REPLACEMENTS: u16 = 7;
 pub const DISK_LABELS: u16 = 7;
 /// Snapshots and clones do not inherit the labels by which the CSI driver identifies a volume.
 pub const CSI_LABELS: u16 = 7;
+/// The limits for data servers, data clients and the groups of a pool are higher, and large tables are made in parts.
+pub const LARGE_SYSTEMS: u16 = 7;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -109,6 +111,7 @@ impl Command {
             Self::Admin(AdminCommand::RehearseFailure { .. }) => REHEARSALS,
             Self::Daemon(DaemonCommand::MoveVolumes { .. }) => MOVES,
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
+            Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,
             Self::Leader(LeaderCommand::DevicesStalled { .. }) => STALLED_DEVICES,
             Self::Admin(AdminCommand::SetAccessLimit { .. }) => ACCESS_LIMITS,
             Self::Admin(AdminCommand::KeepSettings { .. }) => KEPT_SETTINGS,

@@ -1,5 +1,6 @@
 //! A small system for tests: commands in, invariants checked after each.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use mdm_api::audit::By;
@@ -11,6 +12,7 @@ use mdm_api::epoch::{Nanos, Revision, Seq, Term, Version};
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::{DeviceId, Guid, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
 use mdm_api::map::{ClusterMap, MapView};
+use mdm_api::map_parts::joined;
 use mdm_api::model::{AccessMode, DeviceState, Limits};
 use mdm_api::timing::Timing;
 
@@ -18,7 +20,7 @@ use crate::command::{Command, CreateSystem, LeaderCommand, LogEntry};
 use crate::observed::Observed;
 use crate::reconcile::{self, Reconcilers};
 use crate::state::State;
-use crate::state::{Groups, PgRecord};
+use crate::state::{Deltas, Devices, Groups, PgRecord};
 use crate::view::{PgHealth, pg_health};
 
 pub(crate) const GIB: u64 = 1 << 30;
@@ -258,6 +260,7 @@ impl World {
             leads_in_doubt: true,
             comparisons: Vec::new(),
             blank_disks: None,
+            layers: None,
         }
     }
 
@@ -437,6 +440,7 @@ fn stalled_report(device: DeviceId) -> DeviceReport {
 /// The index of groups says what a pass over all groups would find.
 fn check_index(state: &State) {
     assert!(state.pgs == Groups::from(state.pgs().clone()), "the index differs from one that is built anew");
+    assert!(state.devices == Devices::from(state.devices().clone()), "the index of devices differs");
     let unsettled: BTreeSet<PgId> = state.unsettled_pgs().iter().map(|record| record.config.pg).collect();
     for record in state.pgs().values().filter(|record| !unsettled.contains(&record.config.pg)) {
         assert!(reconcile::is_whole(state, record), "the index misses {record:?}");
@@ -510,11 +514,13 @@ fn check_units(state: &State, pg: PgId) {
 pub(crate) struct Follower {
     view: MapView,
     map: ClusterMap,
+    /// Kept from check to check, so that whole maps are put together from an older one and later changes.
+    deltas: RefCell<Deltas>,
 }
 
 impl Follower {
     pub(crate) fn new(view: MapView) -> Self {
-        Self { view, map: ClusterMap::default() }
+        Self { view, map: ClusterMap::default(), deltas: RefCell::default() }
     }
 
     pub(crate) fn follow(&mut self, state: &State) {
@@ -527,6 +533,8 @@ impl Follower {
         let mut whole = ClusterMap::default();
         whole.apply(&state.delta(self.view, Revision(0))).unwrap();
         assert_eq!(self.map, whole, "{:?}", self.view);
+        let (parts, rest) = self.deltas.borrow_mut().of(state, self.view, Revision(0));
+        assert!(joined(&parts, rest).changed.iter().eq(whole.objects()), "{:?}", self.view);
     }
 
     pub(crate) fn map(&self) -> &ClusterMap {

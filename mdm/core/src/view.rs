@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::command::{ClusterView, DeviceView, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView};
+use mdm_api::command::{Alert, ClusterView, DeviceView, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView};
 use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, MdmId, PgId, SdcId, SdsId, VolumeId};
@@ -11,12 +11,13 @@ use mdm_api::model::{DeviceState, StoragePool, User, Volume};
 use mdm_api::placement::CHUNK_BYTES;
 
 use crate::affected::{unserved, volumes_in};
-use crate::alerts::{LeaderView, alerts};
+use crate::alerts::{self, LeaderView};
 use crate::healing::{healable_bytes, healing};
 use crate::observed::Observed;
 use crate::placement::{ONE, PoolTable};
-use crate::room::{Reports, data_bytes, reports, room};
-use crate::state::{PgRecord, State};
+use crate::room::{data_bytes, room};
+use crate::state::{PgRecord, State, of_pool};
+use crate::survey::{Row, Survey};
 use crate::volume_use::volume_use;
 
 /// How a group does.
@@ -32,11 +33,12 @@ pub enum PgHealth {
 
 /// How a group does.
 pub fn pg_health(state: &State, record: &PgRecord) -> PgHealth {
-    let copies = state.storage_pools().get(&record.config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
-    let good = record.config.isr.iter().filter(|device| state.is_fit(**device) && state.is_counted(**device)).count();
+    let copies = || state.storage_pools().get(&record.config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
+    let good =
+        || record.config.isr.iter().filter(|device| state.is_fit(**device) && state.is_counted(**device)).count();
     match record.config.primary {
         None => PgHealth::Unavailable,
-        Some(_) if good < copies => PgHealth::Degraded,
+        Some(_) if good() < copies() => PgHealth::Degraded,
         Some(_) => PgHealth::Healthy,
     }
 }
@@ -116,21 +118,32 @@ pub fn volumes_since(state: &State, from: Revision) -> Option<(Vec<Volume>, Vec<
 
 /// Everything, with the volumes that are to be told.
 pub fn system_view(state: &State, view: &LeaderView<'_>, volumes: Vec<Volume>) -> Option<SystemView> {
+    system_view_with(state, view, volumes, None)
+}
+
+/// The same with alerts that were found a moment ago, if any are given.
+pub fn system_view_with(
+    state: &State,
+    view: &LeaderView<'_>,
+    volumes: Vec<Volume>,
+    alerts: Option<Vec<Alert>>,
+) -> Option<SystemView> {
     let (observed, clients) = (view.observed, view.clients);
-    let reports = reports(state, observed);
+    let survey = Survey::of(state, observed);
     let sdc = |sdc: &mdm_api::model::Sdc| {
         let silent_ms = clients.silent_ms.get(&sdc.id).copied().unwrap_or(0);
-        SdcView { connected: clients.is_connected(sdc.id), silent_ms, sdc: sdc.clone() }
+        SdcView { connected: silent_ms < clients.seen_ms || clients.is_connected(sdc.id), silent_ms, sdc: sdc.clone() }
     };
-    let device = |device: &mdm_api::model::Device| DeviceView {
-        used_bytes: reports.get(&device.id).map_or(0, |report| report.used_bytes),
-        problem: reports.get(&device.id).and_then(|report| report.problem.clone()),
-        disk: state.disks().get(&device.id).cloned(),
-        device: device.clone(),
+    let device = |row: &Row<'_>| DeviceView {
+        used_bytes: row.report.map_or(0, |report| report.used_bytes),
+        problem: row.report.and_then(|report| report.problem.clone()),
+        disk: state.disks().get(&row.id).cloned(),
+        device: row.device.clone(),
     };
-    let pool = |pool| pool_view(state, view, &reports, pool);
+    let unsettled = state.unsettled_pgs();
+    let pool = |pool: &StoragePool| pool_view(state, view, (&survey, of_pool(&unsettled, pool.id)), pool);
     let unserved = unserved(state, observed, view.now);
-    let alerts = alerts(state, view);
+    let alerts = alerts.unwrap_or_else(|| alerts::sum_up(alerts::found(state, view, &survey, &unsettled)));
     Some(SystemView {
         system: state.system()?.system.clone(),
         revision: state.revision(),
@@ -138,7 +151,7 @@ pub fn system_view(state: &State, view: &LeaderView<'_>, volumes: Vec<Volume>) -
         fault_sets: state.fault_sets().values().cloned().collect(),
         storage_pools: state.storage_pools().values().map(pool).collect(),
         sds: state.sds().values().cloned().collect(),
-        devices: state.devices().values().map(device).collect(),
+        devices: survey.all().iter().map(device).collect(),
         sdcs: state.sdcs().values().map(sdc).collect(),
         volumes,
         mappings: state.mappings().values().cloned().collect(),
@@ -166,11 +179,11 @@ pub struct PoolCount {
 
 /// The room of all storage pools.
 pub fn pool_counts(state: &State, observed: &Observed) -> Vec<PoolCount> {
-    let reports = reports(state, observed);
+    let survey = Survey::of(state, observed);
     let one = |pool: &StoragePool| {
         let domain = state.protection_domains().get(&pool.protection_domain);
         let protection_domain = domain.map_or_else(String::new, |domain| domain.name.clone());
-        PoolCount { protection_domain, name: pool.name.clone(), room: room(state, &reports, pool) }
+        PoolCount { protection_domain, name: pool.name.clone(), room: room(&survey, pool) }
     };
     state.storage_pools().values().map(one).collect()
 }
@@ -180,21 +193,23 @@ pub fn users(state: &State) -> Vec<User> {
     state.users().map(|record| record.user.clone()).collect()
 }
 
-fn pool_view(state: &State, view: &LeaderView<'_>, reports: &Reports<'_>, pool: &StoragePool) -> StoragePoolView {
-    let mut unsettled = state.unsettled_pgs();
-    unsettled.retain(|record| record.config.pg.pool == pool.id);
-    let counts = PgCounts::of(state, state.pgs.count_in(pool.id), &unsettled);
+fn pool_view(
+    state: &State,
+    view: &LeaderView<'_>,
+    (survey, unsettled): (&Survey<'_>, &[&PgRecord]),
+    pool: &StoragePool,
+) -> StoragePoolView {
+    let counts = PgCounts::of(state, state.pgs.count_in(pool.id), unsettled);
     let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
     let devices = || {
-        let own = state.devices().values().filter(|device| device.pool == pool.id);
-        own.filter(|device| matches!(device.state, DeviceState::Normal | DeviceState::Removing))
+        survey.in_pool(pool.id).filter(|row| matches!(row.device.state, DeviceState::Normal | DeviceState::Removing))
     };
-    let used_bytes = devices().filter_map(|device| reports.get(&device.id)).map(|report| report.used_bytes).sum();
-    let Missing { to_make, awaited, servers } = missing(state, view.observed, reports, pool, &unsettled);
+    let used_bytes = devices().filter_map(|row| row.report).map(|report| report.used_bytes).sum();
+    let Missing { to_make, awaited, servers } = missing(state, view.observed, survey, pool, unsettled);
     // A device that cannot be used has no room for anybody.
-    let has_problem = |device: DeviceId| reports.get(&device).is_some_and(|report| report.problem.is_some());
-    let capacity_bytes: u64 = devices().filter(|d| !has_problem(d.id)).map(|d| d.size_bytes).sum();
-    let room = room(state, reports, pool);
+    let is_usable = |row: &&Row<'_>| row.report.is_none_or(|report| report.problem.is_none());
+    let capacity_bytes: u64 = devices().filter(is_usable).map(|row| row.device.size_bytes).sum();
+    let room = room(survey, pool);
     StoragePoolView {
         pool: pool.clone(),
         capacity_bytes,
@@ -208,13 +223,13 @@ fn pool_view(state: &State, view: &LeaderView<'_>, reports: &Reports<'_>, pool: 
         full_in_s: (to_make == 0)
             .then(|| {
                 let free_bytes = room.free_bytes.saturating_mul(pool.copies.into());
-                view.observed.seconds_until_used(devices().map(|device| device.id), free_bytes, view.now)
+                view.observed.seconds_until_used(devices().map(|row| row.id), free_bytes, view.now)
             })
             .flatten(),
         awaited: servers.into_iter().collect(),
         room: Some(room),
-        healing: healing(state, reports, pool),
-        healable_bytes: healable_bytes(state, pool),
+        healing: healing(survey, pool),
+        healable_bytes: healable_bytes(survey, pool),
         comparison: state.comparison(pool.id).cloned(),
     }
 }
@@ -235,7 +250,7 @@ struct Missing {
 fn missing(
     state: &State,
     observed: &Observed,
-    reports: &Reports<'_>,
+    survey: &Survey<'_>,
     pool: &StoragePool,
     unsettled: &[&PgRecord],
 ) -> Missing {
@@ -280,7 +295,7 @@ fn missing(
         let too_few = |device: &DeviceId| u64::try_from(table.deficit(*device)).unwrap_or(0) / ONE;
         to_make += table.slots.keys().map(too_few).sum::<u64>();
     }
-    let chunks = data_bytes(state, reports, pool) / CHUNK_BYTES;
+    let chunks = data_bytes(survey, pool) / CHUNK_BYTES;
     let of_groups = |groups: u64| groups.saturating_mul(chunks).div_ceil(u64::from(pool.pg_count.max(1)));
     found.to_make += of_groups(to_make);
     found.awaited += of_groups(awaited);

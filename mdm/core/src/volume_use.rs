@@ -9,7 +9,7 @@ use std::collections::btree_map::Entry;
 use mdm_api::command::VolumeUse;
 use mdm_api::control::LayerUse;
 use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::{DeviceId, VolumeId, VtreeId};
+use mdm_api::ids::{DeviceId, SdsId, VtreeId};
 
 use crate::observed::Observed;
 use crate::state::State;
@@ -20,20 +20,27 @@ type Layer = (VtreeId, SnapSeq);
 /// The bytes that layers take, as far as servers have said.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Layers {
-    /// In order of layers.
-    of_device: BTreeMap<DeviceId, Vec<(Layer, u64)>>,
+    /// In order of layers. Servers of release 0.1.0 report each device, later ones all their devices together.
+    reported: BTreeMap<(SdsId, Option<DeviceId>), Vec<(Layer, u64)>>,
     /// Of all devices together. None is 0.
     totals: BTreeMap<Layer, u128>,
 }
 
 impl Layers {
     /// Takes in what a server has said of some layers, in place of what was known of them.
-    pub(crate) fn note(&mut self, device: DeviceId, told: &LayerUse) {
+    pub(crate) fn note(&mut self, sds: SdsId, device: Option<DeviceId>, told: &LayerUse) {
         let is_ordered = told.bytes.is_sorted_by(|one, next| one.0 < next.0);
         if !is_ordered || told.bytes.first().is_some_and(|(first, _)| *first < told.from) {
             return; // No server says that.
         }
-        let known = self.of_device.entry(device).or_default();
+        if !self.reported.contains_key(&(sds, device)) {
+            // After an upgrade or a downgrade of the server, its other kind of reports would count twice.
+            let own = self.reported.range((sds, None)..=(sds, Some(DeviceId(u64::MAX)))).map(|(key, _)| *key);
+            let other: Vec<_> = own.filter(|(_, other)| other.is_some() != device.is_some()).collect();
+            let gone = other.iter().filter_map(|key| self.reported.remove(key));
+            gone.flatten().for_each(|old| subtract(&mut self.totals, old));
+        }
+        let known = self.reported.entry((sds, device)).or_default();
         let last = told.bytes.last().filter(|_| !told.is_end).map(|(last, _)| *last);
         let first = known.partition_point(|(layer, _)| *layer < told.from);
         let end = known.partition_point(|(layer, _)| last.is_none_or(|last| *layer <= last));
@@ -46,10 +53,10 @@ impl Layers {
         }
     }
 
-    /// Forgets the other devices.
-    pub(crate) fn retain(&mut self, stays: impl Fn(DeviceId) -> bool) {
-        self.of_device.retain(|device, known| {
-            stays(*device) || {
+    /// Forgets the other servers and devices.
+    pub(crate) fn retain(&mut self, stays: impl Fn(SdsId, Option<DeviceId>) -> bool) {
+        self.reported.retain(|(sds, device), known| {
+            stays(*sds, *device) || {
                 known.iter().for_each(|old| subtract(&mut self.totals, *old));
                 false
             }
@@ -68,40 +75,36 @@ fn subtract(totals: &mut BTreeMap<Layer, u128>, (layer, bytes): (Layer, u64)) {
 
 /// What all volumes take that take something.
 pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
-    let layers = &observed.layers().totals;
     // Of each branch, up to which layer volumes show it, the farthest last.
-    let mut shown: BTreeMap<(VtreeId, u64), Vec<(SnapSeq, VolumeId)>> = BTreeMap::new();
-    for volume in state.volumes().values() {
-        for newest in volume.newest_layers() {
-            shown.entry((volume.vtree, newest.branch())).or_default().push((newest, volume.id));
+    let mut shown: Vec<(Layer, usize)> = Vec::with_capacity(state.volumes().len());
+    let (mut found, mut copies) = (Vec::with_capacity(state.volumes().len()), Vec::new());
+    for (place, volume) in state.volumes().values().enumerate() {
+        shown.extend(volume.newest_layers().map(|newest| ((volume.vtree, newest), place)));
+        found.push(VolumeUse { volume: volume.id, ..VolumeUse::default() });
+        copies.push(u64::from(state.storage_pools().get(&volume.pool).map_or(1, |pool| pool.copies)).max(1));
+    }
+    shown.sort();
+    let mut layers = observed.layers().totals.iter().peekable();
+    for tree in shown.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
+        let mut tree_bytes = 0;
+        for branch in tree.chunk_by(|((_, one), _), ((_, other), _)| one.branch() == other.branch()) {
+            let ((vtree, newest), first) = branch[0];
+            while layers.next_if(|(layer, _)| **layer < (vtree, SnapSeq::first_of(newest.branch()))).is_some() {}
+            let mut before = 0;
+            for (number, (until, place)) in branch.iter().enumerate() {
+                let new = std::iter::from_fn(|| layers.next_if(|(layer, _)| *layer <= until));
+                let new: u64 = new.map(|(_, bytes)| u64::try_from(*bytes).unwrap_or(u64::MAX) / copies[first]).sum();
+                let is_own = number + 1 == branch.len();
+                found[*place].own_bytes += if is_own { new } else { 0 };
+                found[*place].shared_bytes += before + if is_own { 0 } else { new };
+                before += new;
+            }
+            tree_bytes += before;
         }
+        tree.iter().for_each(|(_, place)| found[*place].tree_bytes = tree_bytes);
     }
-    let mut found: BTreeMap<VolumeId, VolumeUse> = BTreeMap::new();
-    let mut trees: BTreeMap<VtreeId, u64> = BTreeMap::new();
-    for ((vtree, branch), mut volumes) in shown {
-        volumes.sort_unstable();
-        let Some(pool) = volumes.first().and_then(|(_, volume)| state.volumes().get(volume)).map(|volume| volume.pool)
-        else {
-            continue;
-        };
-        let copies = u64::from(state.storage_pools().get(&pool).map_or(1, |pool| pool.copies)).max(1);
-        let (mut from, mut before) = (SnapSeq::first_of(branch), 0);
-        for (number, (until, volume)) in volumes.iter().enumerate() {
-            let new = layers.range((vtree, from)..(vtree, SnapSeq(until.0 + 1)));
-            let new: u64 = new.map(|(_, bytes)| u64::try_from(*bytes).unwrap_or(u64::MAX) / copies).sum();
-            let is_own = number + 1 == volumes.len();
-            let of = found.entry(*volume).or_insert(VolumeUse { volume: *volume, ..VolumeUse::default() });
-            of.own_bytes += if is_own { new } else { 0 };
-            of.shared_bytes += before + if is_own { 0 } else { new };
-            (from, before) = (SnapSeq(until.0 + 1), before + new);
-        }
-        *trees.entry(vtree).or_default() += before;
-    }
-    for (volume, of) in &mut found {
-        let tree = state.volumes().get(volume).and_then(|volume| trees.get(&volume.vtree));
-        of.tree_bytes = tree.copied().unwrap_or_default();
-    }
-    found.into_values().filter(|volume| volume.own_bytes + volume.shared_bytes > 0).collect()
+    found.retain(|volume| volume.own_bytes + volume.shared_bytes > 0);
+    found
 }
 
 #[cfg(test)]
@@ -119,16 +122,21 @@ mod tests {
             |numbers: &[(u64, u64)]| -> Vec<_> { numbers.iter().map(|(at, bytes)| (layer(*at), *bytes)).collect() };
         let told = |from, is_end, numbers| LayerUse { from: layer(from), is_end, bytes: all(numbers) };
         let totals = |known: &Layers| known.totals.iter().map(|(at, bytes)| (*at, *bytes as u64)).collect::<Vec<_>>();
-        let (mut known, one, other) = (Layers::default(), DeviceId(1), DeviceId(2));
-        known.note(one, &told(0, true, &[(1, 10), (2, 20), (5, 50), (8, 80)]));
-        known.note(one, &told(2, false, &[(3, 1), (5, 2)]));
+        let (mut known, one, other) = (Layers::default(), SdsId(1), SdsId(2));
+        known.note(one, None, &told(0, true, &[(1, 10), (2, 20), (5, 50), (8, 80)]));
+        known.note(one, None, &told(2, false, &[(3, 1), (5, 2)]));
         assert_eq!(totals(&known), all(&[(1, 10), (3, 1), (5, 2), (8, 80)]));
-        known.note(one, &told(5, true, &[(6, 3)]));
-        known.note(other, &told(0, true, &[(1, 100), (7, 7)]));
-        known.note(other, &told(5, false, &[(2, 9)]));
+        known.note(one, None, &told(5, true, &[(6, 3)]));
+        known.note(other, None, &told(0, true, &[(1, 100), (7, 7)]));
+        known.note(other, None, &told(5, false, &[(2, 9)]));
         assert_eq!(totals(&known), all(&[(1, 110), (3, 1), (6, 3), (7, 7)]), "a report outside its range is ignored");
-        known.retain(|device| device == other);
+        known.retain(|sds, _| sds == other);
         assert_eq!(totals(&known), all(&[(1, 100), (7, 7)]));
+        known.note(other, Some(DeviceId(3)), &told(0, true, &[(1, 30)]));
+        known.note(other, Some(DeviceId(4)), &told(0, true, &[(1, 40)]));
+        assert_eq!(totals(&known), all(&[(1, 70)]), "after a downgrade only the reports of devices count");
+        known.note(other, None, &told(0, true, &[(1, 71)]));
+        assert_eq!(totals(&known), all(&[(1, 71)]), "after an upgrade only the server's report counts");
     }
 
     #[test]

@@ -7,9 +7,11 @@ use mdm_api::epoch::Revision;
 use mdm_api::error::CommandError;
 use mdm_api::ids::{MdmId, UserId};
 use mdm_api::map::MapDelta;
+use mdm_api::map_parts::Parts;
 use mdm_raft::{FileOp, PersistId};
 
 use crate::event::{ConnectionId, Person, RequestKey};
+use crate::saving::SaveOrder;
 
 /// A certificate to be signed, and what else the answer to a join holds.
 #[derive(Clone, PartialEq, Eq)]
@@ -78,6 +80,10 @@ pub enum Action {
     },
     /// Send a delta of the map; then [`crate::Event::PushWritten`].
     Push { connection: ConnectionId, delta: MapDelta },
+    /// The same for a large delta, whose parts other followers get too: see [`mdm_api::map_parts`].
+    PushParts { connection: ConnectionId, parts: Parts, rest: MapDelta },
+    /// Run the order on another thread; then [`crate::Event::Saved`].
+    Save(SaveOrder),
     /// End a connection with a reason.
     Close {
         connection: ConnectionId,
@@ -166,6 +172,8 @@ impl std::fmt::Debug for Action {
             Self::Respond { key, result: Err(error) } => write!(f, "Respond({key:?}, {error:?})"),
             Self::HeartbeatAck { connection, revision, .. } => write!(f, "HeartbeatAck({connection:?}, {revision})"),
             Self::Push { connection, delta } => write!(f, "Push({connection:?}, {} to {})", delta.from, delta.to),
+            Self::PushParts { connection, rest, .. } => write!(f, "Push({connection:?}, {} to {})", rest.from, rest.to),
+            Self::Save(order) => write!(f, "Save({})", order.index),
             Self::Close { connection, error } => write!(f, "Close({connection:?}, {error:?})"),
             Self::CheckPassword { key, .. } => write!(f, "CheckPassword({key:?})"),
             Self::AskDirectory { key, .. } => write!(f, "AskDirectory({key:?})"),

@@ -27,7 +27,7 @@ impl Node {
         match action {
             RaftAction::Send { to, bytes, is_snapshot } => out.push(Action::SendPeer { to, bytes, is_snapshot }),
             RaftAction::Persist { id, ops } => out.push(Action::Persist { id, ops }),
-            RaftAction::Apply { index, term, command } => self.committed(clock, index, term, &command, out),
+            RaftAction::Apply { index, term, command } => self.committed(clock, index, term, command, out),
             RaftAction::ApplyMembers { index, term, change, refused } => {
                 let (decided, lost) = self.proposals.applied(index, term);
                 self.lost(lost.into_iter().chain(decided).collect(), out);
@@ -38,7 +38,7 @@ impl Node {
                 out.push(Action::Notice(Notice::Info(text)));
                 self.announce_peers(out);
             }
-            RaftAction::Restore { index, state, .. } => self.restore(index, &state, out),
+            RaftAction::Restore { index, state, .. } => self.restore(index, state, out),
             RaftAction::ReadReady { token, .. } => self.read_ready(clock, token, out),
             RaftAction::Proposed { token, index, term } => {
                 let lost = self.proposals.placed(token, index, term);
@@ -49,15 +49,7 @@ impl Node {
             RaftAction::LeaderChanged { leader, term, is_self } => {
                 self.leader_changed(clock, leader, term, is_self, out);
             }
-            RaftAction::WantSnapshot { through_index } => {
-                let state = Bytes::from(self.state.to_bytes());
-                self.saved_bytes = state.len();
-                if self.saved_bytes > MAX_STATE_BYTES {
-                    let text = format!("the metadata is too large to be saved ({} MiB)", self.saved_bytes >> 20);
-                    Self::warn(format!("{text}: remove volumes, snapshots, labels or mappings"), out);
-                }
-                self.raft_event(clock, mdm_raft::Event::SnapshotTaken { index: through_index, state });
-            }
+            RaftAction::WantSnapshot { through_index } => out.push(Action::Save(self.sources.order(through_index))),
             RaftAction::Refused { by, reason } => Self::warn(format!("MDM {by} rejects this MDM: {reason}"), out),
             RaftAction::PeerRefused { peer, reason } => {
                 Self::warn(format!("rejecting messages from metadata manager {peer}: {reason}"), out);
@@ -71,8 +63,8 @@ impl Node {
         }
     }
 
-    fn committed(&mut self, clock: Clock, index: u64, term: u64, command: &[u8], out: &mut Vec<Action>) {
-        let entry: LogEntry = match msgpack::from_slice(command) {
+    fn committed(&mut self, clock: Clock, index: u64, term: u64, command: Bytes, out: &mut Vec<Action>) {
+        let entry: LogEntry = match msgpack::from_slice(&command) {
             Ok(entry) => entry,
             Err(error) => {
                 // To skip what others carry out would make this member's state another one than theirs.
@@ -82,6 +74,7 @@ impl Node {
             }
         };
         let applied = mdm_core::apply(&mut self.state, &entry);
+        self.sources.applied(index, command);
         self.state_changed();
         let refused = applied.result.as_ref().err().cloned();
         out.push(Action::Notice(Notice::Applied { kind: entry.command.name(), refused }));
@@ -102,6 +95,18 @@ impl Node {
         if let Some(purpose) = decided {
             self.decided(clock, purpose, &entry.command, applied.result, out);
         }
+    }
+
+    pub(crate) fn saved(&mut self, clock: Clock, index: u64, state: Bytes, out: &mut Vec<Action>) {
+        if !self.sources.saved(index, &state) {
+            return;
+        }
+        self.saved_bytes = state.len();
+        if self.saved_bytes > MAX_STATE_BYTES {
+            let text = format!("the metadata is too large to be saved ({} MiB)", self.saved_bytes >> 20);
+            Self::warn(format!("{text}: remove volumes, snapshots, labels or mappings"), out);
+        }
+        self.raft_event(clock, mdm_raft::Event::SnapshotTaken { index, state });
     }
 
     fn state_changed(&mut self) {
@@ -165,10 +170,11 @@ impl Node {
         }
     }
 
-    fn restore(&mut self, index: u64, bytes: &[u8], out: &mut Vec<Action>) {
-        match State::from_bytes(bytes) {
+    fn restore(&mut self, index: u64, bytes: Bytes, out: &mut Vec<Action>) {
+        match State::from_bytes(&bytes) {
             Ok(state) => {
                 (self.state, self.saved_bytes) = (state, bytes.len());
+                self.sources.restored(index, bytes);
                 self.state_changed();
                 let (decided, lost) = self.proposals.applied(index, 0);
                 self.lost(lost.into_iter().chain(decided).collect(), out);
@@ -215,6 +221,9 @@ impl Node {
     fn leader_changed(&mut self, clock: Clock, leader: Option<MdmId>, term: u64, is_self: bool, out: &mut Vec<Action>) {
         (self.leader, self.term) = (leader, term);
         out.push(Action::Notice(Notice::LeaderChanged { leader, term, is_self }));
+        for key in self.tables.take_all() {
+            self.redirect(key, out);
+        }
         if is_self {
             self.observed.lead(clock.now);
             self.leadership = Some(Leadership::new(clock.now));

@@ -112,6 +112,8 @@ pub enum Event {
     },
     /// The last [`crate::Action::Push`] of a connection was written: the next may come.
     PushWritten(ConnectionId),
+    /// The result of a [`crate::SaveOrder`].
+    Saved { index: u64, state: Bytes },
     /// The answer to [`crate::Action::CheckPassword`].
     PasswordChecked {
         /// The login.

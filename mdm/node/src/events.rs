@@ -17,6 +17,8 @@ use crate::proposals::Purpose;
 
 /// How often it is looked at what is wrong.
 const LOOK_MS: u64 = 1000;
+/// With more devices than this, lists show the alerts of the last look, which is up to a second old.
+const FRESH_DEVICES_MAX: usize = 2048;
 /// How long something has to be wrong, or over, before it is an event: a restart of a second is none.
 const HELD_MS: u64 = 3000;
 /// A new leader has to watch for so long before it knows of everything that is wrong.
@@ -32,10 +34,16 @@ pub(crate) struct AlertWatch {
     looked_at: Nanos,
     /// What was wrong then.
     counts: Counts,
+    alerts: Option<Vec<Alert>>,
     changed: BTreeMap<AlertKey, Nanos>,
 }
 
 impl AlertWatch {
+    /// The alerts of the last look, if the system is large and that look is recent.
+    pub(crate) fn recent(&self, now: Nanos) -> Option<Vec<Alert>> {
+        self.alerts.clone().filter(|_| now.ms_since(self.looked_at) <= LOOK_MS)
+    }
+
     /// Notes what has changed; gives what has been so for long enough.
     fn held(&mut self, changed: Vec<AlertKey>, now: Nanos) -> Vec<AlertKey> {
         let before = std::mem::take(&mut self.changed);
@@ -57,6 +65,7 @@ impl Node {
         if let Some(leadership) = &mut self.leadership {
             let watch = &mut leadership.alert_watch;
             (watch.looked_at, watch.counts) = (now, alerts::counts(&current));
+            watch.alerts = (self.state.devices().len() > FRESH_DEVICES_MAX).then(|| alerts::sum_up(current.clone()));
         }
         // Rules come in force by themselves an hour after the last upgrade: until then members may go back.
         if self.state.log_rules() >= EVENTS {

@@ -48,6 +48,8 @@ pub(crate) struct Leadership {
     reconcilers: Reconcilers,
     /// Commands of the last batch that are undecided.
     reconciling: usize,
+    /// The second in which it last checked whether comparisons are due.
+    comparisons_checked_s: u64,
     changing_group: bool,
     /// Which of the steps for the group is tried next, and when.
     group_turn: usize,
@@ -63,6 +65,7 @@ impl Leadership {
             is_current: false,
             reconcilers: Reconcilers::default(),
             reconciling: 0,
+            comparisons_checked_s: 0,
             changing_group: false,
             group_turn: 0,
             group_at: now,
@@ -121,13 +124,17 @@ impl Node {
     }
 
     fn reconcile(&mut self, clock: Clock) {
+        let table_part = self.next_table_part(clock);
         let Some(leadership) = &mut self.leadership else { return };
         let mut commands = leadership.reconcilers.propose(&self.state, &mut self.observed, &self.timing, clock.now);
         commands.extend(trust::propose(&self.state, clock.wall_s));
         commands.extend(maintenance::over(&self.state, clock.wall_s));
         commands.extend(pause::over(&self.state, clock.wall_s));
-        commands.extend(comparison::begin(&self.state, clock.wall_s));
+        if std::mem::replace(&mut leadership.comparisons_checked_s, clock.wall_s) != clock.wall_s {
+            commands.extend(comparison::begin(&self.state, clock.wall_s));
+        }
         commands.extend(comparison::end(&self.state, &self.observed, clock.now));
+        commands.extend(table_part);
         leadership.reconciling = commands.len();
         for command in commands {
             self.propose(clock, 0, command, Purpose::Leader(Slot::Reconcile));
@@ -229,7 +236,8 @@ impl Node {
     }
 
     fn view_with(&self, now: Nanos, volumes: Vec<Volume>) -> Result<SystemView, CommandError> {
-        let view = self.with_view(now, |seen| view::system_view(&self.state, seen, volumes));
+        let alerts = self.leadership.as_ref().and_then(|own| own.alert_watch.recent(now));
+        let view = self.with_view(now, |seen| view::system_view_with(&self.state, seen, volumes, alerts));
         let none = || CommandError::new(ErrorCode::Unavailable, "There is no system yet", "try again in a moment");
         let (io, device_io) = (self.recent_io.all(now), self.recent_io.of_devices(now));
         Ok(SystemView { io, device_io, hour: self.recent_io.minutes.hour(now), ..view.ok_or_else(none)? })
@@ -238,9 +246,13 @@ impl Node {
     pub(crate) fn with_view<T>(&self, now: Nanos, read: impl FnOnce(&LeaderView<'_>) -> T) -> T {
         // A follower whose host is gone stays one until its connection breaks, so it is not heard for being one.
         let leads_ms = now.ms_since(self.observed.leader_since());
-        let silent = |sdc: &SdcId| self.clients_seen.get(sdc).map_or(leads_ms, |at| now.ms_since(*at).min(leads_ms));
+        let mut seen = self.clients_seen.iter().peekable();
+        let mut silent = |sdc: &SdcId| {
+            while seen.next_if(|(other, _)| *other < sdc).is_some() {}
+            seen.next_if(|(other, _)| *other == sdc).map_or(leads_ms, |(_, at)| now.ms_since(*at).min(leads_ms))
+        };
         let sdcs: BTreeMap<SdcId, u64> = self.state.sdcs().keys().map(|sdc| (*sdc, silent(sdc))).collect();
-        let follows: BTreeSet<SdcId> = self.connections.following_clients().collect();
+        let follows: BTreeSet<SdcId> = self.followers.clients().collect();
         let unserved = self.unserved.all(now);
         let clients = view::Clients { silent_ms: sdcs, follows, seen_ms: CLIENT_SEEN_MS, unserved };
         let (cluster, seconds, clocks_apart_s) =

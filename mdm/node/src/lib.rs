@@ -29,6 +29,7 @@ mod connections;
 mod deferred;
 mod event;
 mod events;
+mod followers;
 mod group;
 mod identities;
 mod join;
@@ -41,8 +42,10 @@ mod proposals;
 mod recent_io;
 mod requests;
 mod rules;
+mod saving;
 mod session;
 mod stats;
+mod tables;
 mod task;
 mod time;
 mod unserved;
@@ -53,6 +56,7 @@ pub use event::{Certificate, Clock, ConnectionId, DirectoryAnswer, Event, Person
 pub use logins::PASSWORD_CHECKS_MAX;
 pub use node::{Node, StartError};
 pub use people::LoginCounts;
+pub use saving::SaveOrder;
 pub use session::{SESSION_IDLE_S, SESSION_S, join_secret_hash, new_join_secret};
 pub use stats::Stats;
 

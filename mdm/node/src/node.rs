@@ -23,6 +23,7 @@ use crate::certify::demand_part;
 use crate::connections::Connections;
 use crate::deferred::{Decided, Deferred};
 use crate::event::{Clock, ConnectionId, Event, RequestKey};
+use crate::followers::Followers;
 use crate::identities::Identities;
 use crate::leadership::Leadership;
 use crate::logins::{DIRECTORY_QUESTIONS_MAX, Logins, PASSWORD_CHECKS_MAX};
@@ -30,6 +31,8 @@ use crate::people::LoginCounts;
 use crate::proposals::{Proposals, Purpose};
 use crate::recent_io::RecentIos;
 use crate::rules::Rules;
+use crate::saving::Sources;
+use crate::tables::Tables;
 use crate::time::{self, Time};
 use crate::unserved::UnservedVolumes;
 
@@ -66,6 +69,7 @@ pub struct Node {
     pub(crate) raft: RaftNode,
     backlog: VecDeque<mdm_raft::Action>,
     pub(crate) state: State,
+    pub(crate) sources: Sources,
     /// Its size when it was last saved, or taken over.
     pub(crate) saved_bytes: usize,
     /// When that was last looked at for its own sake.
@@ -77,9 +81,11 @@ pub struct Node {
     /// When this member last gave the leadership away because it heard no data server.
     pub(crate) deaf_at: Option<Nanos>,
     pub(crate) connections: Connections,
+    pub(crate) followers: Followers,
     pub(crate) proposals: Proposals,
     pub(crate) reads: BTreeMap<u64, Read>,
     pub(crate) deferred: Deferred,
+    pub(crate) tables: Tables,
     /// Passwords that are to be checked.
     pub(crate) logins: Logins,
     /// The same for people whom only the directory knows; none if there is no directory.
@@ -206,6 +212,7 @@ impl Node {
             raft,
             backlog: actions.into(),
             state: State::default(),
+            sources: Sources::default(),
             saved_bytes: 0,
             measured_at: Nanos(0),
             observed: Observed::default(),
@@ -214,9 +221,11 @@ impl Node {
             leadership: None,
             deaf_at: None,
             connections: Connections::default(),
+            followers: Followers::default(),
             proposals: Proposals::default(),
             reads: BTreeMap::new(),
             deferred: Deferred::default(),
+            tables: Tables::default(),
             logins: Logins::new(PASSWORD_CHECKS_MAX),
             directory: None,
             login_counts: LoginCounts::default(),
@@ -275,10 +284,8 @@ impl Node {
             Event::Request { key, request } => self.request(clock, key, request, out),
             Event::Heartbeat { connection, heartbeat } => self.heartbeat(clock, connection, *heartbeat, out),
             Event::Follow { connection, view, have } => self.follow(clock, connection, view, have, out),
-            Event::PushWritten(connection) => {
-                self.connections.push_written(connection);
-                self.connections.push_one(connection, &self.state, clock.now, out);
-            }
+            Event::PushWritten(connection) => self.followers.written(connection, &self.state),
+            Event::Saved { index, state } => self.saved(clock, index, state, out),
             Event::PasswordChecked { key, user, right } => self.password_checked(clock, key, user, right, out),
             Event::DirectoryAnswered { key, answer } => self.directory_answered(clock, key, answer, out),
             Event::LookedUp { task, person, answer } => self.looked_up(clock, task, &person, &answer),
@@ -310,7 +317,7 @@ impl Node {
         self.end_the_removed(clock, out);
         // A member that hears of no leader may be cut off from the others: its map may be old, for ever.
         if self.leader.is_some() {
-            self.connections.keep_alive(clock.now, out);
+            self.followers.keep_alive(&self.state, clock.now, out);
         }
     }
 
@@ -332,8 +339,9 @@ impl Node {
     fn publish_changes(&mut self, clock: Clock, out: &mut Vec<Action>) {
         if std::mem::take(&mut self.has_applied) {
             self.decide_deferred(clock, out);
-            self.connections.push(&self.state, clock.now, out);
+            self.followers.state_changed();
         }
+        self.followers.push(&self.state, clock.now, out);
     }
 
     fn decide_deferred(&mut self, clock: Clock, out: &mut Vec<Action>) {
@@ -355,10 +363,14 @@ impl Node {
 
     fn follow(&mut self, clock: Clock, connection: ConnectionId, view: MapView, have: Revision, out: &mut Vec<Action>) {
         let Some(known) = self.connections.get(connection) else { return };
+        let is_own = match view {
+            MapView::Sds(sds) => known.peer == PeerRole::Sds(sds),
+            MapView::Sdc(sdc) => known.peer == PeerRole::Sdc(sdc),
+        };
         if let Err(error) = self.demand_valid(known, clock.wall_s, None) {
             self.close(connection, error, out);
-        } else if self.connections.follow(connection, view, have, clock.now) {
-            self.connections.push_one(connection, &self.state, clock.now, out);
+        } else if is_own {
+            self.followers.add(connection, (view, have), &self.state, clock.now, out);
             if let MapView::Sdc(sdc) = view {
                 self.clients_seen.insert(sdc, clock.now);
             }
@@ -373,6 +385,7 @@ impl Node {
 
     fn disconnected(&mut self, clock: Clock, connection: ConnectionId, was_reset: bool) {
         let Some(gone) = self.connections.remove(connection) else { return };
+        self.followers.remove(connection);
         self.deferred.forget(|key| key.connection == connection);
         let left = gone.ip().filter(|ip| !self.connections.is_there(gone.peer, ip));
         self.identities.disconnected(connection, gone.peer, left);

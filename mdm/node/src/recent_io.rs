@@ -52,6 +52,11 @@ impl RecentIos {
     /// A server says what its devices have done since they were opened.
     pub(crate) fn note_devices(&mut self, state: &State, reports: &[DeviceReport], now: Nanos) {
         self.sweep(state, now);
+        // The spans of a server's devices end together, so the first one speaks for all.
+        let first = reports.first().and_then(|report| self.devices.get(&report.device));
+        if first.is_some_and(|counted| now.ms_since(counted.at) < REPORT_MS) {
+            return;
+        }
         for report in reports {
             let device = report.device;
             let fresh = || Counted { at: now, io: report.io, latency: report.latency, before: None };

@@ -192,7 +192,7 @@ impl Node {
                         for step in appoint::before_removal(&self.state, &self.observed, &command) {
                             self.propose(clock, 0, step, Purpose::Unasked);
                         }
-                        self.propose(clock, request_id, Command::Admin(command), Purpose::Request(key));
+                        self.propose_admitted(clock, key, request_id, command);
                     }
                     Err(error) => self.deny(clock, key, &Request::Admin { request_id, command }, error, out),
                 }

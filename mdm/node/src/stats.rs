@@ -60,7 +60,7 @@ impl Node {
             volumes: self.state.volumes().len(),
             mappings: self.state.mappings().len(),
             connections: self.connections.len(),
-            followers: self.connections.followers(),
+            followers: self.followers.len(),
             proposals: self.proposals.len(),
             deferred: self.deferred.len(),
             dropped_messages: raft.dropped_messages,

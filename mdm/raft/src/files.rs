@@ -59,6 +59,12 @@ pub enum FileOp {
         /// All of its content.
         bytes: Bytes,
     },
+    /// The same with a large content in pieces, so that the member's own thread need not copy it.
+    ReplaceWithParts {
+        file: FileName,
+        /// All of its content, in order.
+        parts: Vec<Bytes>,
+    },
     /// Removes a file. No error if it is not there.
     Remove { file: FileName },
 }

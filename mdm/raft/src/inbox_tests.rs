@@ -25,6 +25,7 @@ fn write(files: &mut Files, actions: &[Action]) {
                     files.insert(file.clone(), whole.into());
                 }
                 FileOp::Replace { file, bytes } => drop(files.insert(file.clone(), bytes.clone())),
+                FileOp::ReplaceWithParts { file, parts } => drop(files.insert(file.clone(), parts.concat().into())),
                 FileOp::Remove { file } => drop(files.remove(file)),
                 FileOp::Sync { .. } => {}
             }

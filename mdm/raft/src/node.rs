@@ -373,8 +373,8 @@ impl RaftNode {
             return;
         }
         let snapshot = Snapshot { index, term: want.term, position: self.pending.before, members: want.members, state };
-        let bytes = snapshot.encode_file(self.stable.store);
-        self.pending.ops.push(FileOp::Replace { file: SNAPSHOT.to_owned(), bytes });
+        let parts = snapshot.file_parts(self.stable.store);
+        self.pending.ops.push(FileOp::ReplaceWithParts { file: SNAPSHOT.to_owned(), parts });
         let through = index.saturating_sub(self.settings.keep_entries);
         self.raw.mut_store().compact(snapshot, through);
         // Removed only after the snapshot is durable: operations are done in order.

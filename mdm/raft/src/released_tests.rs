@@ -71,6 +71,7 @@ fn log() -> BTreeMap<String, Bytes> {
     for op in ops {
         match op {
             FileOp::Replace { file, bytes } => drop(files.insert(file, bytes.to_vec())),
+            FileOp::ReplaceWithParts { file, parts } => drop(files.insert(file, parts.concat())),
             FileOp::Append { file, bytes } => files.get_mut(&file).unwrap().extend_from_slice(&bytes),
             FileOp::Sync { .. } | FileOp::Remove { .. } => {}
         }

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Put, Reader, seal, unseal};
+use crate::codec::{DecodeError, Put, Reader, unseal};
 use crate::identity::StoreId;
 use crate::limits::MAX_STATE_BYTES;
 use crate::members::Members;
@@ -30,14 +30,22 @@ pub struct Snapshot {
 impl Snapshot {
     /// As the content of the snapshot file of the log `store`.
     pub fn encode_file(&self, store: StoreId) -> Bytes {
-        let mut out = Vec::with_capacity(self.state.len() + 256);
-        out.put_u32(MAGIC);
-        out.put_u8(VERSION);
+        Bytes::from(self.file_parts(store).concat())
+    }
+
+    /// The same in pieces. The state is one of them, and is not copied.
+    pub fn file_parts(&self, store: StoreId) -> Vec<Bytes> {
+        let mut head = Vec::new();
+        head.put_u32(MAGIC);
+        head.put_u8(VERSION);
         for field in [store.0, self.index, self.term, self.position] {
-            out.put_u64(field);
+            head.put_u64(field);
         }
-        self.encode_body(&mut out);
-        seal(out)
+        self.members.encode(&mut head);
+        head.put_count(self.state.len());
+        let mut sum = Vec::new();
+        sum.put_u32(crc32c::crc32c_append(crc32c::crc32c(&head), &self.state));
+        vec![head.into(), self.state.clone(), sum.into()]
     }
 
     /// Reads a snapshot file: the log that it belongs to, and the snapshot.

@@ -27,12 +27,18 @@ use crate::run::bind;
 
 /// How often each is asked: what it said last counts.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// Servers that are asked at a time. Each answers with its whole map: some 20 MB in the largest systems.
+const ASKED_AT_ONCE: usize = 16;
+/// After this time without an answer, another server is asked.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Those that have called.
 pub(super) struct Servers {
     inbox: mpsc::Receiver<Input>,
     connections: BTreeMap<ConnectionId, (SdsId, mpsc::Sender<Outgoing>)>,
     asked: BTreeMap<SdsId, Instant>,
+    /// Questions without an answer, and when they were sent.
+    unanswered: BTreeMap<ConnectionId, Instant>,
     accepting: JoinHandle<()>,
 }
 
@@ -53,13 +59,14 @@ impl Servers {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (peers, _) = mpsc::channel(PEER_INBOX);
         let leader = watch::Sender::new(None).subscribe();
-        let handshake = Handshake { tls: shown.acceptor(), system, mdm: id, leader, event_loop: sender.clone() };
+        let handshake =
+            Handshake { tls: shown.acceptor(), system, mdm: id, leader, event_loop: sender.clone(), is_rescue: true };
         let inside = Inside { handshake, inbox: sender, peers, member: Handle::current() };
         let accepting = tokio::spawn(async move {
             let _shown = shown; // For as long as callers are taken.
             listen::accept(listener, Port::Control, places, inside).await;
         });
-        Ok(Self { inbox, connections: BTreeMap::new(), asked: BTreeMap::new(), accepting })
+        Ok(Self { inbox, connections: BTreeMap::new(), asked: BTreeMap::new(), unanswered: BTreeMap::new(), accepting })
     }
 
     /// Takes no more calls.
@@ -89,12 +96,13 @@ impl Servers {
                 }
                 Input::Event(Event::Disconnected { connection, .. }) => drop(self.connections.remove(&connection)),
                 Input::Recollection { connection, recollection } => {
+                    self.unanswered.remove(&connection);
                     let from = self.connections.get(&connection).map(|(sds, _)| *sds);
                     if from == Some(recollection.sds) {
                         return Ok(*recollection);
                     }
                 }
-                Input::Authority { .. } | Input::Entries(_) | Input::Event(_) => {}
+                Input::SaveFailed(_) | Input::Authority { .. } | Input::Entries(_) | Input::Event(_) => {}
             }
         }
     }
@@ -102,7 +110,12 @@ impl Servers {
     /// Asks the server that has sent a heartbeat, unless it was asked lately.
     fn ask(&mut self, connection: ConnectionId) {
         let Some((sds, _)) = self.connections.get(&connection) else { return };
-        if self.asked.get(sds).is_none_or(|asked| asked.elapsed() >= ASK_AGAIN) {
+        self.unanswered.retain(|open, at| self.connections.contains_key(open) && at.elapsed() < ANSWER_TIMEOUT);
+        // With many servers, a longer pause lets those take their turn that have not been asked.
+        let pause = ASK_AGAIN.mul_f64(self.connections.len().div_ceil(4 * ASKED_AT_ONCE) as f64);
+        let is_due = self.asked.get(sds).is_none_or(|asked| asked.elapsed() >= pause);
+        if is_due && self.unanswered.len() < ASKED_AT_ONCE {
+            self.unanswered.insert(connection, Instant::now());
             self.asked.insert(*sds, Instant::now());
             self.send(connection, Outgoing::Message(ControlMessage::Recall));
         }

@@ -1,11 +1,10 @@
-//! Space used by each layer on a device: counted in batches of slots, and reported in batches of layers.
+//! Space used by each layer: counted on each device in batches of slots, and reported for the whole server in batches of layers.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use mdm_api::control::LayerUse;
 use mdm_api::epoch::{Nanos, SnapSeq};
-use mdm_api::ids::VtreeId;
+use mdm_api::ids::{DeviceId, VtreeId};
 
 use crate::devices::Device;
 
@@ -19,83 +18,110 @@ const TOLD_MS: u64 = 500;
 const AGAIN_MS: u64 = 10_000;
 const TOLD_AGAIN_MS: u64 = 60_000;
 
-type Bytes = BTreeMap<(VtreeId, SnapSeq), u64>;
+type Layer = (VtreeId, SnapSeq);
+type Bytes = BTreeMap<Layer, u64>;
 
-/// See the module.
+/// The count of one device.
 #[derive(Default)]
 pub(crate) struct LayerCount {
     /// The next slot, and what those before it have.
     counting: Option<(u32, Bytes)>,
     /// When that was begun, and what the device had written then.
     begun: Option<(Nanos, u64)>,
-    counted: Bytes,
-    /// The batch being reported, and since when.
-    told: Option<(LayerUse, Nanos)>,
-    /// When the last batch had been reported.
-    told_all: Option<Nanos>,
+    /// `None` until the first count has ended.
+    counted: Option<Bytes>,
 }
 
-impl LayerCount {
+/// The report of the server.
+#[derive(Default)]
+pub(crate) struct LayerReport {
+    /// The batch being reported, and since when.
+    told: Option<(LayerUse, Nanos)>,
+    /// When the first batch was last reported, and how many devices had been counted then.
+    begun: Option<(Nanos, usize)>,
+    /// A count has changed since then.
+    is_stale: bool,
+}
+
+impl LayerReport {
     /// The batch being reported.
     pub(crate) fn told(&self) -> Option<&LayerUse> {
         self.told.as_ref().map(|(told, _)| told)
     }
 
-    fn tell_from(&mut self, now: Nanos, from: Bound<(VtreeId, SnapSeq)>) {
-        let mut layers = self.counted.range((from, Bound::Unbounded)).map(|(layer, bytes)| (*layer, *bytes));
-        let bytes: Vec<_> = layers.by_ref().take(LAYERS_AT_ONCE).collect();
-        let is_end = layers.next().is_none();
-        let from = match from {
-            Bound::Included(layer) | Bound::Excluded(layer) => layer,
-            Bound::Unbounded => Default::default(),
-        };
-        // Repeat the last layer of the previous batch, so that the ranges have no gap.
-        let before = self.counted.get(&from).map(|bytes| (from, *bytes)).filter(|one| bytes.first() != Some(one));
-        self.told = Some((LayerUse { from, is_end, bytes: before.into_iter().chain(bytes).collect() }, now));
-    }
-
-    fn advance_telling(&mut self, now: Nanos) {
+    /// Counts and reports a little more. A report runs to its last batch before the next begins.
+    pub(crate) fn advance(&mut self, now: Nanos, devices: &mut BTreeMap<DeviceId, Device>) {
+        devices.values_mut().for_each(|device| self.is_stale |= device.count_layers(now));
+        let counts = || devices.values().filter_map(|device| device.layer_count.counted.as_ref());
+        let is_complete =
+            devices.values().all(|device| device.open().is_none() || device.layer_count.counted.is_some());
+        let is_due = |(at, counted): (Nanos, usize)| now.ms_since(at) >= TOLD_AGAIN_MS || counted != counts().count();
         match &self.told {
             Some((_, since)) if now.ms_since(*since) < TOLD_MS => {}
-            Some((told, _)) if told.is_end => (self.told, self.told_all) = (None, Some(now)),
-            Some((told, _)) => {
-                let last = told.bytes.last().map_or(Bound::Unbounded, |(layer, _)| Bound::Excluded(*layer));
-                self.tell_from(now, last);
+            // A batch begins with the last layer of the one before, so that the ranges have no gap.
+            Some((told, _)) if !told.is_end => {
+                self.told = told.bytes.last().map(|(last, _)| (batch(counts(), *last), now))
             }
-            None if self.told_all.is_some_and(|at| now.ms_since(at) >= TOLD_AGAIN_MS) => {
-                self.tell_from(now, Bound::Unbounded);
+            _ if is_complete && (self.is_stale || self.begun.is_some_and(is_due)) => {
+                (self.begun, self.is_stale) = (Some((now, counts().count())), false);
+                self.told = Some((batch(counts(), Layer::default()), now));
             }
-            None => {}
+            _ => self.told = None,
         }
     }
 }
 
+/// The sums of the first layers from `from` on.
+fn batch<'a>(counts: impl Iterator<Item = &'a Bytes>, from: Layer) -> LayerUse {
+    let mut sums = Bytes::new();
+    for (layer, bytes) in counts.flat_map(|count| count.range(from..).take(LAYERS_AT_ONCE + 1)) {
+        *sums.entry(*layer).or_default() += bytes;
+    }
+    LayerUse { from, is_end: sums.len() <= LAYERS_AT_ONCE, bytes: sums.into_iter().take(LAYERS_AT_ONCE).collect() }
+}
+
 impl Device {
-    /// Counts and tells a little more.
-    pub(crate) fn count_layers(&mut self, now: Nanos) {
-        let mut count = std::mem::take(&mut self.layer_count);
-        let Some(open) = self.open() else { return };
-        count.advance_telling(now);
-        let written = open.store.counters().disk_written_bytes;
+    /// Counts a little more. True if a count has ended with a new result.
+    fn count_layers(&mut self, now: Nanos) -> bool {
+        let Some(written) = self.open().map(|open| open.store.counters().disk_written_bytes) else { return false };
+        let count = &mut self.layer_count;
         let is_due = |(at, then): (Nanos, u64)| now.ms_since(at) >= AGAIN_MS && then != written;
         if count.counting.is_none() && count.begun.is_none_or(is_due) {
             (count.counting, count.begun) = (Some((0, Bytes::new())), Some((now, written)));
         }
-        if let Some((slot, mut bytes)) = count.counting.take() {
-            match open.store.layer_bytes(slot..slot + SLOTS_AT_ONCE) {
-                Some(layers) => {
-                    for (layer, more) in layers.filter(|(_, more)| *more > 0) {
-                        *bytes.entry((layer.chunk.vtree, layer.snap_seq)).or_default() += more;
-                    }
-                    count.counting = Some((slot + SLOTS_AT_ONCE, bytes));
-                }
-                None if bytes != count.counted || count.told_all.is_none() => {
-                    count.counted = bytes;
-                    count.tell_from(now, Bound::Unbounded);
-                }
-                None => {}
-            }
+        let Some((slot, mut bytes)) = count.counting.take() else { return false };
+        let Some(layers) = self.open().and_then(|open| open.store.layer_bytes(slot..slot + SLOTS_AT_ONCE)) else {
+            let is_new = self.layer_count.counted.as_ref() != Some(&bytes);
+            self.layer_count.counted = Some(bytes);
+            return is_new;
+        };
+        for (layer, more) in layers.filter(|(_, more)| *more > 0) {
+            *bytes.entry((layer.chunk.vtree, layer.snap_seq)).or_default() += more;
         }
-        self.layer_count = count;
+        self.layer_count.counting = Some((slot + SLOTS_AT_ONCE, bytes));
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_together_have_the_sum_of_every_layer() {
+        let layer = |number: u64| (VtreeId(1), SnapSeq(number));
+        let every =
+            |step: usize| -> Bytes { (0..3000).step_by(step).map(|number| (layer(number), step as u64)).collect() };
+        let counts = [every(2), every(3), every(1000)];
+        let (mut found, mut from) = (Bytes::new(), Some(Layer::default()));
+        while let Some(first) = from {
+            let told = batch(counts.iter(), first);
+            assert!(told.bytes.len() <= LAYERS_AT_ONCE);
+            from = told.bytes.last().filter(|_| !told.is_end).map(|(last, _)| *last);
+            found.extend(told.bytes);
+        }
+        let sum = |number| counts.iter().filter_map(|count| count.get(&layer(number))).sum::<u64>();
+        let sums: Bytes = (0..3000).map(|number| (layer(number), sum(number))).filter(|(_, sum)| *sum > 0).collect();
+        assert_eq!(found, sums);
     }
 }

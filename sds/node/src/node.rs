@@ -21,6 +21,7 @@ use crate::drops::Drops;
 use crate::event::{Event, Settings};
 use crate::fences::Fences;
 use crate::groups::Groups;
+use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
 use crate::peers::Peers;
 use crate::report::Counters;
@@ -66,6 +67,7 @@ pub struct Node {
     pub(crate) comparisons: Comparisons,
     pub(crate) commands: Commands,
     pub(crate) counters: Counters,
+    pub(crate) layer_report: LayerReport,
     pub(crate) work: VecDeque<Work>,
     /// Devices with operations to hand out at the end of the step.
     pub(crate) touched: BTreeSet<DeviceId>,
@@ -105,6 +107,7 @@ impl Node {
             comparisons: Comparisons::default(),
             commands: Commands::default(),
             counters: Counters::default(),
+            layer_report: LayerReport::default(),
             work: VecDeque::new(),
             touched: BTreeSet::new(),
             replica_actions: Vec::new(),

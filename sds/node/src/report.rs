@@ -177,7 +177,7 @@ pub struct Stats {
 impl Node {
     /// To be called with each heartbeat: counts a little more of what layers take.
     pub fn count_layers(&mut self, now: Nanos) {
-        self.devices.values_mut().for_each(|slot| slot.count_layers(now));
+        self.layer_report.advance(now, &mut self.devices);
     }
 
     /// What is reported to every MDM, every `heartbeat_ms`.
@@ -198,6 +198,7 @@ impl Node {
             leads_in_doubt: true,
             comparisons: self.comparison_reports(),
             blank_disks: None,
+            layers: self.layer_report.told().cloned(),
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();
@@ -273,7 +274,7 @@ impl Node {
                     writes: count(done.disk_writes, done.disk_written_bytes),
                 },
                 latency: slot.open().map(|open| open.latency).unwrap_or_default(),
-                layers: slot.layer_count.told().cloned(),
+                layers: None,
             }
         };
         // One that is being opened and has no trouble has nothing to report.

@@ -37,6 +37,8 @@ pub enum Input {
     Disk(usize, u64),
     /// The operations on files ended.
     Files,
+    /// A manager's state was encoded.
+    Saved(u64),
 }
 
 /// What is to happen.

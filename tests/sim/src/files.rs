@@ -82,6 +82,10 @@ impl Files {
             FileOp::Replace { file, bytes } => {
                 self.files.insert(file, Content { durable: bytes.len(), bytes: bytes.to_vec() });
             }
+            FileOp::ReplaceWithParts { file, parts } => {
+                let bytes = parts.concat();
+                self.files.insert(file, Content { durable: bytes.len(), bytes });
+            }
             FileOp::Remove { file } => drop(self.files.remove(&file)),
         }
     }

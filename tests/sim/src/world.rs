@@ -151,6 +151,7 @@ impl World {
             Input::Start => 1,
             Input::Wake => 2,
             Input::Files => 3,
+            Input::Saved(index) => 5 | index << 8,
             Input::Disk(slot, number) => 4 | (*slot as u64) << 8 | number << 16,
             Input::Net(conn, crate::net::Signal::Frame(frame)) => frame.digest() ^ conn.0 << 32,
             Input::Net(conn, _) => 5 | conn.0 << 8,

@@ -12,6 +12,7 @@ use super::refuse;
 use crate::affected::volumes_in;
 use crate::alerts::named;
 use crate::placement::slots;
+use crate::survey::Survey;
 use crate::{Observed, State, room};
 
 /// Volumes that are to be named one by one; of more than these the storage pool is named.
@@ -88,8 +89,8 @@ fn check_named(state: &State, volumes: &[&Volume], accepted: &[String]) -> Resul
 pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
     let Admin::SetStoragePool { storage_pool, copies, .. } = command else { return Ok(()) };
     let Ok(pool) = state.find_pool(storage_pool).cloned() else { return Ok(()) };
-    let reports = room::reports(state, observed);
-    let (data, copies) = (room::data_bytes(state, &reports, &pool), *copies);
+    let survey = Survey::of(state, observed);
+    let (data, copies) = (room::data_bytes(&survey, &pool), *copies);
     let room = room::capacity(state, &StoragePool { copies, ..pool.clone() }, |_| true);
     if copies <= pool.copies || data <= room {
         return Ok(());
@@ -109,10 +110,10 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
     if leaving.is_empty() {
         return Ok(());
     }
-    let reports = room::reports(state, observed);
+    let survey = Survey::of(state, observed);
     // What is away has its copies made elsewhere, and what is out for protected maintenance has them there already: neither has
     // to be moved.
-    let is_there = |device: DeviceId| state.is_fit(device) && reports.contains_key(&device);
+    let is_there = |device: DeviceId| state.is_fit(device) && survey.report(device).is_some();
     let is_moved = |device: &&DeviceId| is_there(**device) && state.is_counted(**device);
     let pools = leaving.iter().filter(is_moved).filter_map(|id| state.devices().get(id));
     for pool in pools.map(|device| device.pool).collect::<BTreeSet<StoragePoolId>>() {
@@ -123,7 +124,7 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
         if !is_known || !state.volumes().values().any(|volume| volume.pool == pool.id) {
             continue;
         }
-        let (data, room) = (room::data_bytes(state, &reports, pool), room::capacity(state, pool, stays));
+        let (data, room) = (room::data_bytes(&survey, pool), room::capacity(state, pool, stays));
         if data > room {
             let (data, room) = (data >> 20, room >> 20);
             return refuse(

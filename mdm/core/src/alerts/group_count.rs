@@ -6,17 +6,16 @@
 //! While data is being rebalanced, the best possible placement counts. Afterwards the actual one counts: with devices of different
 //! sizes, the balancer can stop well short of the best.
 
-use std::collections::BTreeMap;
-
 use mdm_api::command::{Alert, Severity};
-use mdm_api::ids::{DeviceId, StoragePoolId};
+use mdm_api::ids::DeviceId;
 use mdm_api::limits::PG_COUNT_MAX;
-use mdm_api::model::{DeviceState, StoragePool};
+use mdm_api::model::StoragePool;
 use mdm_api::text::size;
 
 use super::alert;
 use crate::placement::{Slot, usable_bytes};
 use crate::state::{FaultUnit, State};
+use crate::survey::Survey;
 
 /// The fullest device may be this many percent above the mean.
 const EXCESS_PERCENT_MAX: u128 = 15;
@@ -28,14 +27,15 @@ const COPIES_ADVISED: u128 = 14;
 /// The search for the capacity ends when its error is below one part in so many.
 const PRECISION: u64 = 4096;
 
-pub(super) fn check(state: &State) -> Vec<Alert> {
-    let mut pools: BTreeMap<StoragePoolId, Devices> = BTreeMap::new();
-    for (device, sds) in state.devices_with_servers().filter(|(device, _)| device.state == DeviceState::Normal) {
-        let Some(sds) = sds else { continue };
-        let load = state.pgs.holdings().get(&device.id).map_or(0, |holding| holding.load());
-        pools.entry(device.pool).or_default().add(device.id, FaultUnit::of(sds), device.size_bytes.max(1), load);
-    }
-    pools.into_iter().filter_map(|(pool, devices)| too_few(state, state.storage_pools().get(&pool)?, devices)).collect()
+pub(super) fn check(state: &State, survey: &Survey<'_>) -> Vec<Alert> {
+    let of = |pool: &StoragePool| {
+        let mut devices = Devices::default();
+        for (row, slot) in survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))) {
+            devices.add(row.id, slot.unit, slot.weight, row.load);
+        }
+        too_few(state, pool, devices)
+    };
+    state.storage_pools().values().filter_map(of).collect()
 }
 
 fn too_few(state: &State, pool: &StoragePool, mut devices: Devices) -> Option<Alert> {
@@ -169,7 +169,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::Observed;
     use crate::testing::{GIB, Live, World, id};
+
+    fn check(state: &State) -> Vec<Alert> {
+        super::check(state, &Survey::of(state, &Observed::default()))
+    }
 
     /// A pool on servers with devices of these sizes.
     fn pool(servers: &[Vec<u64>], copies: u8, groups: u32) -> World {

@@ -12,8 +12,10 @@ use mdm_api::text::{size, span};
 use super::{LeaderView, alert, named};
 use crate::affected::{unserved, volumes_in};
 use crate::healing;
-use crate::room::{Reports, capacity, reports, room};
-use crate::state::{FaultUnit, PgRecord, State};
+use crate::placement::Units;
+use crate::room::room;
+use crate::state::{FaultUnit, PgRecord, State, of_pool};
+use crate::survey::Survey;
 
 /// Percent of a pool in use that deserve a word, and that are nearly too late.
 const FILLING_PERCENT: u64 = 80;
@@ -21,15 +23,17 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 /// From here on it counts that more was promised than there is.
 const PROMISES_PERCENT: u64 = 50;
 
-pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
-    let (reports, unserved) = (reports(state, view.observed), unserved(state, view.observed, view.now));
-    let (pools, unsettled) = (state.storage_pools().values(), state.unsettled_pgs());
-    let of = |pool| {
+pub(super) fn check(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>, unsettled: &[&PgRecord]) -> Vec<Alert> {
+    let unserved = unserved(state, view.observed, view.now);
+    let of = |pool: &StoragePool| {
         // Of a pool that is nearly full that says enough.
-        let room = fullness(state, &reports, pool).or_else(|| healing(state, &reports, pool));
-        copies(state, &unsettled, &unserved, pool).into_iter().chain(room).chain(paused(pool, view.time_s))
+        let room = fullness(state, survey, pool).or_else(|| healing(state, survey, pool));
+        copies(state, survey, of_pool(unsettled, pool.id), &unserved, pool)
+            .into_iter()
+            .chain(room)
+            .chain(paused(pool, view.time_s))
     };
-    pools.flat_map(of).collect()
+    state.storage_pools().values().flat_map(of).collect()
 }
 
 /// Somebody has paused the copies, and may have forgotten it.
@@ -42,9 +46,9 @@ fn paused(pool: &StoragePool, time_s: u64) -> Option<Alert> {
 }
 
 /// After a failure there would be no room for all copies. Where there are only as many servers as copies, that is so by choice.
-fn healing(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> Option<Alert> {
-    let Some(Healing::NeedsBytes(bytes)) = healing::healing(state, reports, pool) else { return None };
-    let unit = match healing::largest_unit(state, pool)?.0 {
+fn healing(state: &State, survey: &Survey<'_>, pool: &StoragePool) -> Option<Alert> {
+    let Some(Healing::NeedsBytes(bytes)) = healing::healing(survey, pool) else { return None };
+    let unit = match healing::largest_unit(survey, pool)? {
         FaultUnit::Sds(id) => format!("SDS {}", state.sds().get(&id)?.name),
         FaultUnit::FaultSet(id) => format!("fault set {}", state.fault_sets().get(&id)?.name),
     };
@@ -56,25 +60,31 @@ fn healing(state: &State, reports: &Reports<'_>, pool: &StoragePool) -> Option<A
     Some(alert(Severity::Warning, "pool_cannot_heal", format!("storage pool {}", pool.name), message, remedy))
 }
 
-fn copies(state: &State, unsettled: &[&PgRecord], unserved: &BTreeSet<PgId>, pool: &StoragePool) -> Vec<Alert> {
+fn copies(
+    state: &State,
+    survey: &Survey<'_>,
+    unsettled: &[&PgRecord],
+    unserved: &BTreeSet<PgId>,
+    pool: &StoragePool,
+) -> Vec<Alert> {
     let total = state.pgs.count_in(pool.id);
     let (mut unavailable, mut thin, mut whole) = (Vec::new(), Vec::new(), total);
     // While copies are added, groups with as many as before lack nothing.
     let growing = state.growing.get(&pool.id);
     let demanded = growing.map_or(pool.copies, |growing| growing.from.min(pool.copies));
-    for record in unsettled.iter().copied().filter(|record| record.config.pg.pool == pool.id) {
-        let copies = record.config.isr.iter().filter(|device| state.is_fit(**device)).count();
-        whole -= usize::from(copies < usize::from(pool.copies));
+    for record in unsettled.iter().copied() {
+        let copies = || record.config.isr.iter().filter(|device| state.is_fit(**device)).count();
+        whole -= usize::from(growing.is_some() && copies() < usize::from(pool.copies));
         match record.config.primary {
             None if unserved.contains(&record.config.pg) => unavailable.push(record),
-            Some(_) if copies < usize::from(demanded) => thin.push(record),
+            Some(_) if copies() < usize::from(demanded) => thin.push(record),
             _ => {}
         }
     }
     let object = format!("storage pool {}", pool.name);
     let volumes = |groups: &[&PgRecord]| {
         let groups = groups.iter().map(|record| record.config.pg).collect();
-        named(volumes_in(state, &groups).map(|volume| volume.name.clone()))
+        named(volumes_in(state, &groups).map(|volume| &volume.name))
     };
     let not_served = (!unavailable.is_empty()).then(|| {
         let count = unavailable.len();
@@ -104,7 +114,7 @@ fn copies(state: &State, unsettled: &[&PgRecord], unserved: &BTreeSet<PgId>, poo
             volumes(&thin)
         );
         // Copies are made where there are enough servers to keep them apart.
-        let is_rebuilt = capacity(state, pool, |device| state.is_fit(device)) > 0;
+        let is_rebuilt = Units::of(survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.slot)).usable_bytes(pool.copies) > 0;
         let members = || thin.iter().flat_map(|record| record.members());
         let remedy = match missing(state, members(), |sds| !sds.connected) {
             servers if servers.is_empty() && is_rebuilt => "wait: the missing copies are being rebuilt".to_owned(),
@@ -147,10 +157,9 @@ fn missing(
     servers.map(|sds| format!("SDS {}", sds.name)).collect()
 }
 
-fn fullness(state: &State, all: &Reports<'_>, pool: &StoragePool) -> Option<Alert> {
+fn fullness(state: &State, survey: &Survey<'_>, pool: &StoragePool) -> Option<Alert> {
     // What was last heard of a server that is away holds for nobody.
-    let is_there = |device| state.is_fit(device) && state.devices().get(&device).is_some_and(|own| own.pool == pool.id);
-    let reports = || all.values().filter(|report| is_there(report.device));
+    let reports = || survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report);
     let full = reports().filter(|report| report.full).count();
     let object = format!("storage pool {}", pool.name);
     let remedy = "add devices (`scli device add`), free unused blocks (`fstrim`) or remove volumes";
@@ -167,15 +176,18 @@ fn fullness(state: &State, all: &Reports<'_>, pool: &StoragePool) -> Option<Aler
         let remedy = "remove snapshots with `scli snapshot remove`, or add devices with `scli device add`";
         return Some(alert(severity, "pool_nearly_full", object, message, remedy));
     }
-    let room = room(state, all, pool);
+    let room = room(survey, pool);
     let percent = room.used_percent();
+    if percent < PROMISES_PERCENT {
+        return None;
+    }
     let is_promise = |v: &&Volume| v.pool == pool.id && !v.removing && !v.is_copy(|id| state.volumes().get(&id));
     let promised: u64 = state.volumes().values().filter(is_promise).map(|v| v.size_bytes).sum();
     let promises = promised.saturating_mul(100) / room.capacity_bytes.max(1);
     let (severity, code) = match percent {
         NEARLY_FULL_PERCENT.. => (Severity::Critical, "pool_nearly_full"),
         FILLING_PERCENT.. => (Severity::Warning, "pool_nearly_full"),
-        PROMISES_PERCENT.. if promises > 100 => (Severity::Warning, "pool_overpromised"),
+        _ if promises > 100 => (Severity::Warning, "pool_overpromised"),
         _ => return None,
     };
     let outgrow = if promises > 100 {

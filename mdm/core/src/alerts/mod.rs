@@ -21,7 +21,8 @@ use mdm_api::ids::MdmId;
 
 use crate::events::Receiver;
 use crate::observed::Observed;
-use crate::state::State;
+use crate::state::{PgRecord, State};
+use crate::survey::Survey;
 use crate::view::Clients;
 
 /// Alerts of one kind that are listed one by one; the others are summed up in one more.
@@ -78,17 +79,23 @@ pub fn counts(all: &[Alert]) -> Counts {
 
 /// Everything, the most severe first, then in the order of the checks.
 pub fn all(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
-    let mut all = groups::check(state, view);
+    found(state, view, &Survey::of(state, view.observed), &state.unsettled_pgs())
+}
+
+/// The same for a caller that has looked at devices and groups already.
+pub(crate) fn found(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>, unsettled: &[&PgRecord]) -> Vec<Alert> {
+    let mut all = groups::check(state, view, survey, unsettled);
     all.extend(comparison::check(state));
-    all.extend(parts::check(state, view));
+    all.extend(parts::check(state, view, survey));
     all.extend(delivery::check(state, view));
     all.extend(upgrade::check(state, view));
-    all.extend(group_count::check(state));
+    all.extend(group_count::check(state, survey));
     all.sort_by_key(|alert| alert.severity != Severity::Critical);
     all
 }
 
-fn sum_up(all: Vec<Alert>) -> Vec<Alert> {
+/// The list of [`all`] as [`alerts`] gives it.
+pub fn sum_up(all: Vec<Alert>) -> Vec<Alert> {
     let kind = |alert: &Alert| (alert.severity, alert.code.clone());
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for alert in &all {
@@ -116,8 +123,11 @@ fn alert(severity: Severity, code: &str, object: String, message: String, remedy
 }
 
 /// `a, b and 3 more`.
-pub(crate) fn named(names: impl IntoIterator<Item = String>) -> String {
-    let all: Vec<String> = names.into_iter().collect();
-    let shown = all[..all.len().min(NAMED_MAX)].join(", ");
-    if all.len() > NAMED_MAX { format!("{shown} and {} more", all.len() - NAMED_MAX) } else { shown }
+pub(crate) fn named(names: impl IntoIterator<Item = impl Into<String>>) -> String {
+    let mut names = names.into_iter();
+    let shown = names.by_ref().take(NAMED_MAX).map(Into::into).collect::<Vec<String>>().join(", ");
+    match names.count() {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
 }

@@ -11,8 +11,8 @@ use super::{LeaderView, alert, named};
 use crate::advice::{host_of, is_loopback};
 use crate::affected::volumes_in;
 use crate::apply::lock::span;
-use crate::room::reports;
 use crate::state::State;
+use crate::survey::Survey;
 
 /// A device is opened, or formatted, within this time.
 const OPENING_MS: u64 = 10_000;
@@ -22,11 +22,11 @@ const MAPPING_MS: u64 = 30_000;
 /// Clocks that are further apart are not kept by anybody.
 const CLOCKS_S: u64 = 60;
 
-pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
+pub(super) fn check(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>) -> Vec<Alert> {
     let mut found: Vec<Alert> = managers(view).or_else(|| too_few_managers(state, view)).into_iter().collect();
     found.extend(clocks(view));
     found.extend(servers(state, view));
-    found.extend(devices(state, view));
+    found.extend(survey.all().iter().filter_map(|row| one_device(state, view, (row.device, row.sds?), row.report)));
     found.extend(view.seconds.iter().map(|second| {
         let message = format!(
             "Two hosts use this identity: {} and {}. The second is refused and cannot use its volumes or devices",
@@ -74,9 +74,12 @@ fn managers(view: &LeaderView<'_>) -> Option<Alert> {
 /// Fewer than three managers do not outlive the loss of a host. Where all data is on one host, nothing would.
 fn too_few_managers(state: &State, view: &LeaderView<'_>) -> Option<Alert> {
     let managers: Vec<&Mdm> = view.cluster.members.iter().map(|member| &member.mdm).filter(|mdm| mdm.voter).collect();
+    if managers.len() >= 3 {
+        return None;
+    }
     let addresses = state.sds().values().flat_map(|sds| &sds.addresses);
     let servers: BTreeSet<&str> = addresses.map(|address| host_of(address)).filter(|host| !is_loopback(host)).collect();
-    if managers.len() >= 3 || servers.len() < 2 {
+    if servers.len() < 2 {
         return None;
     }
     // Servers and managers of one name are a host.
@@ -141,17 +144,8 @@ fn servers(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
 
 /// How to start daemons on the hosts of these addresses.
 fn start<'a>(unit: &str, addresses: impl IntoIterator<Item = &'a String>) -> String {
-    let host = |address: &'a String| address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).to_owned();
-    let hosts: BTreeSet<String> = addresses.into_iter().map(host).collect();
+    let hosts: BTreeSet<String> = addresses.into_iter().map(|address| host_of(address).to_owned()).collect();
     format!("start it: `systemctl start {unit}` on {}", named(hosts))
-}
-
-fn devices(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
-    let reports = reports(state, view.observed);
-    let one = |(device, sds): (&Device, Option<&Sds>)| {
-        one_device(state, view, (device, sds?), reports.get(&device.id).copied())
-    };
-    state.devices_with_servers().filter_map(one).collect()
 }
 
 fn one_device(
@@ -215,7 +209,11 @@ fn called(state: &State, device: &Device) -> String {
 
 fn clients(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     let mut mappings: BTreeMap<SdcId, Vec<&Mapping>> = BTreeMap::new();
-    for mapping in state.mappings().values().filter(|mapping| !mapping.revoked) {
+    // Most clients have no trouble.
+    let silent = view.clients.silent_ms.iter().filter(|(_, ms)| **ms >= MAPPING_MS).map(|(sdc, _)| *sdc);
+    let complaining = view.clients.unserved.keys().map(|(sdc, _)| *sdc);
+    let troubled: BTreeSet<SdcId> = silent.chain(complaining).chain(view.observed.clients_with_unopened()).collect();
+    for mapping in state.mappings().values().filter(|mapping| !mapping.revoked && troubled.contains(&mapping.sdc)) {
         mappings.entry(mapping.sdc).or_default().push(mapping);
     }
     let mut found = Vec::new();

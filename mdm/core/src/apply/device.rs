@@ -44,7 +44,7 @@ impl State {
         if !path.starts_with('/') {
             return refuse(ErrorCode::InvalidArgument, format!("'{path}' is not an absolute path"), "begin it with /");
         }
-        let own = || self.devices.values().filter(|device| device.sds == sds);
+        let own = || self.devices.of(sds);
         if let Some(device) = own().find(|device| device.path == path) {
             return refuse(
                 ErrorCode::DeviceUnusable,
@@ -93,7 +93,7 @@ impl State {
             error: None,
             stalled: false,
         };
-        self.devices.insert(id, device);
+        self.devices.put(device);
         self.touch(MapKey::Device(id));
         Ok(CommandAnswer::DeviceRecorded { id, incarnation })
     }
@@ -360,7 +360,7 @@ impl State {
 
     /// Removes the record. Its id and incarnation are never used again (I4).
     pub(super) fn delete_device(&mut self, id: DeviceId) {
-        let Some(device) = self.devices.remove(&id) else { return };
+        let Some(device) = self.devices.remove(id) else { return };
         self.replaced.retain(|new, old| *new != id && *old != id);
         self.disks.remove(&id);
         self.add_tombstone(MapKey::Device(id));

@@ -55,6 +55,7 @@ impl State {
                 pools.iter().for_each(|pool| self.compare(*pool, context.at_s));
                 done()
             }
+            LeaderCommand::AddGroups { pool, first, members } => self.add_groups(*pool, *first, members),
             LeaderCommand::CopiesCompared { pool, comparison } => self.compared(*pool, comparison, context.at_s),
             LeaderCommand::DevicesStalled { stalled, well } => self.devices_stalled(stalled, well),
         }

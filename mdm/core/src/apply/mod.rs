@@ -42,7 +42,7 @@ use mdm_api::model::Transport;
 use crate::audit;
 use crate::command::{Applied, Command, Effect, LogEntry};
 use crate::limits::{RECENT_ADMIN_MAX, RECENT_DAEMON_MAX};
-use crate::rules::{AUDIT, EVENTS, TIME};
+use crate::rules::{AUDIT, EVENTS, LARGE_SYSTEMS, TIME};
 use crate::state::State;
 
 /// What a command may use besides the state.
@@ -101,6 +101,27 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
         context.effects.push(Effect::Audited(Box::new(line)));
     }
     Applied { result, effects: context.effects }
+}
+
+/// New rules come in force by themselves after that time.
+const AFTER_THE_UPGRADE: &str = "upgrade all metadata managers, and try again after an hour";
+
+impl State {
+    /// Refuses one more object if there are `max` already, or `first_max` while a manager may be of release 0.1.0.
+    fn check_count(&self, kind: &str, count: usize, first_max: usize, max: usize) -> Result<(), CommandError> {
+        if count >= first_max && self.log_rules < LARGE_SYSTEMS {
+            let text = format!("A system cannot have more than {first_max} {kind} during an upgrade");
+            return refuse(ErrorCode::TooMany, text, AFTER_THE_UPGRADE);
+        }
+        if count >= max {
+            return refuse(
+                ErrorCode::TooMany,
+                format!("There are too many {kind}: the limit is {max}"),
+                "remove one first",
+            );
+        }
+        Ok(())
+    }
 }
 
 fn dispatch(state: &mut State, command: &Command, context: &mut Context<'_>) -> CommandResult {

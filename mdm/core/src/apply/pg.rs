@@ -26,6 +26,12 @@ impl State {
         leading.map(|(device, holding)| (*device, u32::try_from(holding.leads()).unwrap_or(u32::MAX))).collect()
     }
 
+    /// The same for the in-sync members of one group.
+    fn leads_in(&self, record: &PgRecord) -> Leads {
+        let leads = |device: &DeviceId| Some((*device, u32::try_from(self.pgs.holdings().get(device)?.leads()).ok()?));
+        record.config.isr.iter().filter_map(leads).collect()
+    }
+
     /// True if the member may be made primary: in sync (I5), held by a living process, its copy not in doubt (I12).
     pub(crate) fn can_lead(&self, record: &PgRecord, device: DeviceId) -> bool {
         record.config.isr.contains(&device) && self.is_fit(device) && !record.suspects.contains(&device)
@@ -118,8 +124,7 @@ impl State {
     /// Brings these groups in line, and then the marks of suspect devices.
     pub(super) fn repoint_each(&mut self, groups: &[PgId]) {
         if !groups.is_empty() {
-            let mut leads = self.leads();
-            groups.iter().for_each(|pg| self.repoint(*pg, &mut leads));
+            groups.iter().for_each(|pg| self.repoint(*pg));
             self.refresh_suspicion();
         }
     }
@@ -127,7 +132,7 @@ impl State {
     /// Brings a group in line with what has become of its members: failed and doubtful ones leave the ISR unless they are
     /// the last (I3, I12), and a primary that is not there any more is replaced at once, or the group becomes unavailable. A group
     /// that was unavailable before stays so until the leader appoints somebody, unless its only member is back.
-    fn repoint(&mut self, pg: PgId, leads: &mut Leads) {
+    fn repoint(&mut self, pg: PgId) {
         let Some(mut record) = self.pgs.get(&pg).cloned() else { return };
         let before = record.config.primary;
         let failed =
@@ -157,14 +162,8 @@ impl State {
             self.can_lead(&record, primary) && process == Some(record.config.primary_incarnation)
         });
         if !present && (before.is_some() || record.config.isr.len() == 1) {
-            let chosen = self.choose_primary(&record, before, leads);
+            let chosen = self.choose_primary(&record, before, &self.leads_in(&record));
             self.appoint(&mut record, chosen);
-            if let Some(count) = before.and_then(|device| leads.get_mut(&device)) {
-                *count = count.saturating_sub(1);
-            }
-            if let Some(device) = chosen {
-                *leads.entry(device).or_insert(0) += 1;
-            }
         }
         self.put_pg(record);
     }
@@ -185,9 +184,7 @@ impl State {
 
     /// A device is suspect for as long as it is in any of its groups.
     pub(super) fn refresh_suspicion(&mut self) {
-        let marked: Vec<DeviceId> =
-            self.devices.values().filter(|device| device.suspect).map(|device| device.id).collect();
-        for id in marked {
+        for id in self.devices.suspects() {
             if self.pgs.busy().any(|record| record.suspects.contains(&id)) {
                 continue;
             }
@@ -243,7 +240,7 @@ impl State {
     /// The primary was active, so earlier leases are over, and has released its own: nobody holds any, and the next one
     /// need not wait (I14).
     fn hand_over(&mut self, mut record: PgRecord) {
-        let chosen = self.choose_primary(&record, record.config.transfer_target, &self.leads());
+        let chosen = self.choose_primary(&record, record.config.transfer_target, &self.leads_in(&record));
         (record.leader, record.earlier_leases_over) = (None, true);
         self.appoint(&mut record, chosen);
         self.put_pg_of_term(record, true);

@@ -1,5 +1,7 @@
 //! Storage pools and the first table of their groups.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mdm_api::command::{CommandResult, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
@@ -10,10 +12,11 @@ use mdm_api::placement::PLACEMENT_VERSION;
 
 use super::copies::min_isr_for;
 use super::name::{check_name, in_use};
-use super::{object, refuse};
-use crate::limits::{PGS_MAX, STORAGE_POOLS_MAX};
-use crate::placement::{initial_table, slots};
-use crate::state::{Appointment, PgRecord, State};
+use super::{AFTER_THE_UPGRADE, done, object, refuse};
+use crate::limits::{FIRST_PG_COUNT_MAX, PGS_MAX, STORAGE_POOLS_MAX};
+use crate::placement::{Planner, Slot};
+use crate::rules::LARGE_SYSTEMS;
+use crate::state::{Appointment, PgRecord, State, is_fit};
 
 impl State {
     pub(super) fn add_pool(
@@ -36,6 +39,13 @@ impl State {
                 ErrorCode::InvalidArgument,
                 format!("A pool cannot have {pg_count} placement groups"),
                 format!("use a power of two up to {PG_COUNT_MAX}"),
+            );
+        }
+        if pg_count > FIRST_PG_COUNT_MAX && self.log_rules < LARGE_SYSTEMS {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                format!("A pool cannot have more than {FIRST_PG_COUNT_MAX} placement groups during an upgrade"),
+                AFTER_THE_UPGRADE,
             );
         }
         let groups: u64 = self.pools.values().map(|pool| u64::from(pool.pg_count)).sum();
@@ -98,16 +108,21 @@ impl State {
         object(id.0)
     }
 
-    /// The members of a pool's groups, chosen at its first volume: by then the devices are there, and nothing has to be moved. Empty if the
-    /// pool has its groups. A refusal says how many devices are missing.
+    /// The devices that a pool's first table may use.
+    pub(crate) fn ready_slots(&self, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
+        let own = self.devices_with_servers().filter(|(device, sds)| device.pool == pool && is_fit(device, *sds));
+        own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds)?))).collect()
+    }
+
+    /// The members of the groups that a pool lacks, chosen at its first volume: by then the devices are there, and nothing has to be
+    /// moved. A refusal says how many devices are missing.
     pub(super) fn plan_table(&self, pool: StoragePoolId) -> Result<Vec<Vec<DeviceId>>, CommandError> {
-        let Some(record) = self.pools.get(&pool).filter(|_| self.pgs.count_in(pool) == 0) else {
+        let made = self.pgs.count_in(pool);
+        let Some(record) = self.pools.get(&pool).filter(|record| made < record.pg_count as usize) else {
             return Ok(Vec::new());
         };
         let copies = usize::from(record.copies);
-        let mut ready = slots(self, pool);
-        ready.retain(|device, _| self.is_fit(*device));
-        initial_table(&ready, copies, record.pg_count).map_err(|units| {
+        Planner::new(&self.ready_slots(pool), copies, record.pg_count).map(|table| table.skip(made).collect()).map_err(|units| {
             CommandError::new(
                 ErrorCode::TooFewFaultUnits,
                 format!(
@@ -122,16 +137,31 @@ impl State {
         })
     }
 
-    /// Makes the groups that were planned.
-    pub(super) fn make_table(&mut self, pool: StoragePoolId, table: Vec<Vec<DeviceId>>) {
-        let revision = self.next_revision();
-        for (index, members) in (0..).zip(table) {
-            let pg = PgId { pool, index };
-            let device = members[0];
+    /// Makes the groups that were planned, after those that the pool has.
+    pub(super) fn make_table(&mut self, pool: StoragePoolId, table: &[Vec<DeviceId>]) {
+        let (revision, made) = (self.next_revision(), self.pgs.count_in(pool) as u32);
+        for (index, members) in (made..).zip(table) {
+            let (pg, device) = (PgId { pool, index }, members[0]);
             let incarnation = self.sds_of(device).and_then(|sds| sds.incarnation).expect("a fit device has a process");
-            self.pgs.put(PgRecord::fresh(pg, &members, Appointment { device, incarnation }, revision));
+            self.pgs.put(PgRecord::fresh(pg, members, Appointment { device, incarnation }, revision));
             self.touch(MapKey::Pg(pg));
         }
+    }
+
+    /// Makes a part of a large table, unless the pool or its devices have changed since the leader planned it.
+    pub(super) fn add_groups(&mut self, pool: StoragePoolId, first: u32, table: &[Vec<DeviceId>]) -> CommandResult {
+        let Some(record) = self.pools.get(&pool) else { return done() };
+        let ready = self.ready_slots(pool);
+        let is_apart = |members: &Vec<DeviceId>| {
+            let units: BTreeSet<_> = members.iter().filter_map(|device| Some(ready.get(device)?.unit)).collect();
+            units.len() == members.len() && units.len() == usize::from(record.copies)
+        };
+        let is_next =
+            self.pgs.count_in(pool) == first as usize && first as usize + table.len() <= record.pg_count as usize;
+        if is_next && table.iter().all(is_apart) {
+            self.make_table(pool, table);
+        }
+        done()
     }
 
     /// Drops the groups of a pool that has no volumes: there is nothing in them.

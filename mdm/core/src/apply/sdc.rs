@@ -8,7 +8,7 @@ use mdm_api::model::Sdc;
 
 use super::name::{check_name, check_text, in_use};
 use super::{object, refuse};
-use crate::limits::SDCS_MAX;
+use crate::limits::{FIRST_SDCS_MAX, SDCS_MAX};
 use crate::state::State;
 
 impl State {
@@ -57,9 +57,7 @@ impl State {
             );
         }
         self.check_sdc_name(None, name)?;
-        if self.sdcs.len() >= SDCS_MAX {
-            return refuse(ErrorCode::TooMany, "There are too many SDCs", "remove one first");
-        }
+        self.check_count("SDCs", self.sdcs.len(), FIRST_SDCS_MAX, SDCS_MAX)?;
         let id = SdcId(self.ids.allocate());
         self.sdcs.insert(id, Sdc { id, guid, name: name.map(str::to_owned), address, ip: None });
         self.touch(MapKey::Sdc(id));

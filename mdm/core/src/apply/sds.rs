@@ -10,7 +10,7 @@ use mdm_api::model::Sds;
 
 use super::name::{check_addresses, check_name, in_use};
 use super::{done, object, refuse};
-use crate::limits::{DEVICES_PER_SDS_MAX, NONCES_MAX, SDS_MAX};
+use crate::limits::{DEVICES_PER_SDS_MAX, FIRST_SDS_MAX, NONCES_MAX, SDS_MAX};
 use crate::state::{Registration, State};
 
 impl State {
@@ -46,9 +46,7 @@ impl State {
                 "use another address or port",
             );
         }
-        if self.sds.len() >= SDS_MAX {
-            return refuse(ErrorCode::TooMany, "There are too many SDSs", "remove one first");
-        }
+        self.check_count("SDSs", self.sds.len(), FIRST_SDS_MAX, SDS_MAX)?;
         let id = SdsId(self.ids.allocate());
         let sds = Sds {
             id,

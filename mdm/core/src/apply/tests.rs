@@ -588,3 +588,47 @@ fn primaries_are_spread_over_all_devices() {
     let all: BTreeSet<DeviceId> = world.state.devices().keys().copied().collect();
     assert_eq!(leads.keys().copied().collect::<BTreeSet<_>>(), all);
 }
+
+#[test]
+fn the_higher_limits_count_once_all_managers_know_them() {
+    use mdm_api::limits::PG_COUNT_MAX;
+
+    use crate::limits::{FIRST_PG_COUNT_MAX, FIRST_SDCS_MAX, FIRST_SDS_MAX, SDCS_MAX, SDS_MAX};
+    use crate::rules::LARGE_SYSTEMS;
+
+    let server = |number: usize| AdminCommand::AddSds {
+        name: format!("s{number}"),
+        protection_domain: None,
+        fault_set: None,
+        addresses: vec![format!("s{number}:7072")],
+    };
+    let client = |number: usize| AdminCommand::AddSdc { guid: Guid((number as u128 + 1).to_be_bytes()), name: None };
+    let pool = |pg_count| AdminCommand::AddStoragePool {
+        name: format!("p{pg_count}"),
+        protection_domain: None,
+        copies: 2,
+        min_isr: 0,
+        pg_count,
+    };
+    // Without the checks of `World`, which look at the whole state after each command.
+    let run = |state: &mut State, command| {
+        let entry = LogEntry { request_id: 0, at_s: 0, random: [0; 32], command: Command::Admin(command), by: None };
+        super::apply(state, &entry).result
+    };
+    let mut state = World::new(0, 0, 2, 4).state;
+    for (rules, servers, clients, groups) in [
+        (LARGE_SYSTEMS - 1, FIRST_SDS_MAX, FIRST_SDCS_MAX, FIRST_PG_COUNT_MAX),
+        (LARGE_SYSTEMS, SDS_MAX, SDCS_MAX, PG_COUNT_MAX),
+    ] {
+        state.log_rules = rules;
+        (state.sds().len()..servers).for_each(|number| drop(run(&mut state, server(number)).unwrap()));
+        (state.sdcs().len()..clients).for_each(|number| drop(run(&mut state, client(number)).unwrap()));
+        run(&mut state, pool(groups)).unwrap();
+        for (beyond, limit) in
+            [(server(servers), servers), (client(clients), clients), (pool(2 * groups), groups as usize)]
+        {
+            let refusal = run(&mut state, beyond).unwrap_err().to_string();
+            assert!(refusal.contains(&limit.to_string()), "{refusal}");
+        }
+    }
+}

@@ -13,7 +13,7 @@ use mdm_api::model::{LOCK_LABEL, Volume};
 use super::name::check_name;
 use super::{done, lock, object, refuse};
 use crate::limits::{OVERCOMMIT_MAX, VOLUMES_MAX};
-use crate::placement;
+use crate::room::capacity;
 use crate::rules::SHORTER_LOCKS;
 use crate::state::State;
 
@@ -39,7 +39,7 @@ impl State {
         // The table first: without devices the words about missing ones are of more use than those about room.
         let table = self.plan_table(pool)?;
         self.check_room(pool, None, size_bytes)?;
-        self.make_table(pool, table);
+        self.make_table(pool, &table);
         let id = VolumeId(self.ids.allocate());
         let vtree = VtreeId(self.ids.allocate());
         let volume = Volume {
@@ -186,7 +186,7 @@ impl State {
     /// Thin provisioning has an end: a volume that the pool could never hold, and more promised than any growth makes good.
     fn check_room(&self, pool: StoragePoolId, own: Option<VolumeId>, size_bytes: u64) -> Result<(), CommandError> {
         let Some(record) = self.pools.get(&pool) else { return Ok(()) };
-        let usable = placement::usable_bytes(&placement::slots(self, pool), record.copies);
+        let usable = capacity(self, record, |_| true);
         let mib = |bytes: u64| bytes >> 20;
         if size_bytes > usable {
             return refuse(

@@ -15,14 +15,15 @@ mod tests;
 use std::collections::BTreeMap;
 
 use mdm_api::ids::{DeviceId, StoragePoolId};
-use mdm_api::model::DeviceState;
+use mdm_api::model::{DeviceState, Sds};
 
-use crate::state::{FaultUnit, State};
+use crate::state::{Brief, FaultUnit, State};
 
 pub use balance::Move;
+pub(crate) use initial::Planner;
 pub use initial::initial_table;
 pub use share::usable_bytes;
-pub(crate) use share::{ONE, targets};
+pub(crate) use share::{ONE, Units, targets};
 
 /// A device as placement sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,13 +61,21 @@ impl Share {
 
 /// The devices of a pool that placement may use: in use and to stay. Their server may be away for the moment.
 pub fn slots(state: &State, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
-    let usable =
-        state.devices_with_servers().filter(|(device, _)| device.pool == pool && device.state == DeviceState::Normal);
-    usable
-        .filter_map(|(device, sds)| {
-            Some((device.id, Slot { unit: FaultUnit::of(sds?), weight: device.size_bytes.max(1) }))
-        })
-        .collect()
+    slots_in(state, pool).collect()
+}
+
+/// The same, in order.
+pub(crate) fn slots_in(state: &State, pool: StoragePoolId) -> impl Iterator<Item = (DeviceId, Slot)> {
+    let own = state.devices_with_servers().filter(move |(device, _)| device.pool == pool);
+    own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds)?)))
+}
+
+impl Slot {
+    /// `None`: placement may not use the device.
+    pub(crate) fn of(device: &Brief, sds: Option<&Sds>) -> Option<Self> {
+        let slot = Self { unit: FaultUnit::of(sds?), weight: device.size_bytes.max(1) };
+        (device.state == DeviceState::Normal).then_some(slot)
+    }
 }
 
 impl PoolTable {

@@ -13,25 +13,52 @@ use crate::state::FaultUnit;
 /// One replica, in the fraction that shares are counted in.
 pub(crate) const ONE: u64 = 1 << 20;
 
-/// Weights of the fault units, largest first.
-fn units(slots: &BTreeMap<DeviceId, Slot>) -> Vec<(FaultUnit, u128)> {
-    let mut weights: BTreeMap<FaultUnit, u128> = BTreeMap::new();
-    for slot in slots.values() {
-        *weights.entry(slot.unit).or_insert(0) += u128::from(slot.weight);
+/// The fault units of some devices with their weights, the largest first.
+pub(crate) struct Units(pub(crate) Vec<(FaultUnit, u128)>);
+
+impl Units {
+    pub(crate) fn of(slots: impl Iterator<Item = Slot>) -> Self {
+        let mut weights: BTreeMap<FaultUnit, u128> = BTreeMap::new();
+        // The devices of a server mostly follow each other.
+        let mut slots = slots.peekable();
+        while let Some(first) = slots.next() {
+            let weight = weights.entry(first.unit).or_insert(0);
+            *weight += u128::from(first.weight);
+            while let Some(slot) = slots.next_if(|slot| slot.unit == first.unit) {
+                *weight += u128::from(slot.weight);
+            }
+        }
+        let mut units: Vec<(FaultUnit, u128)> = weights.into_iter().collect();
+        units.sort_by_key(|(unit, weight)| (std::cmp::Reverse(*weight), *unit));
+        Self(units)
     }
-    let mut units: Vec<(FaultUnit, u128)> = weights.into_iter().collect();
-    units.sort_by_key(|(unit, weight)| (std::cmp::Reverse(*weight), *unit));
-    units
+
+    pub(crate) fn weight(&self) -> u128 {
+        self.0.iter().map(|(_, weight)| weight).sum()
+    }
+
+    /// See [`usable_bytes`].
+    pub(crate) fn usable_bytes(&self, copies: u8) -> u64 {
+        let (mut left, mut copies) = (self.weight(), u128::from(copies));
+        for (_, weight) in &self.0 {
+            if copies <= 1 || weight * copies <= left {
+                break;
+            }
+            left -= weight;
+            copies -= 1;
+        }
+        u64::try_from(left / copies.max(1)).unwrap_or(u64::MAX)
+    }
 }
 
 /// How many replicas, in 2^-20ths, each device should have. With fewer units than copies every unit has every group.
 pub(crate) fn targets(slots: &BTreeMap<DeviceId, Slot>, copies: usize, pg_count: u32) -> BTreeMap<DeviceId, u64> {
-    let units = units(slots);
+    let units = Units::of(slots.values().copied());
     let whole = u128::from(pg_count) * u128::from(ONE);
-    let mut left: u128 = units.iter().map(|(_, weight)| weight).sum();
+    let mut left = units.weight();
     let mut copies_left = copies as u128;
     let mut share: BTreeMap<FaultUnit, (u128, u128)> = BTreeMap::new();
-    for (unit, weight) in units {
+    for (unit, weight) in units.0 {
         // Largest first: once one is within its share, all that follow are.
         let fair = if weight * copies_left >= left { whole } else { whole * copies_left * weight / left };
         if fair == whole {
@@ -49,14 +76,5 @@ pub(crate) fn targets(slots: &BTreeMap<DeviceId, Slot>, copies: usize, pg_count:
 
 /// Bytes of data that the devices can hold, with all copies: no unit counts for more than one copy of everything.
 pub fn usable_bytes(slots: &BTreeMap<DeviceId, Slot>, copies: u8) -> u64 {
-    let mut left: u128 = slots.values().map(|slot| u128::from(slot.weight)).sum();
-    let mut copies = u128::from(copies);
-    for (_, weight) in units(slots) {
-        if copies <= 1 || weight * copies <= left {
-            break;
-        }
-        left -= weight;
-        copies -= 1;
-    }
-    u64::try_from(left / copies.max(1)).unwrap_or(u64::MAX)
+    Units::of(slots.values().copied()).usable_bytes(copies)
 }

@@ -5,7 +5,7 @@ use mdm_api::epoch::Epoch;
 use mdm_api::ids::PgId;
 
 use crate::command::{Command, LeaderCommand};
-use crate::limits::PG_UPDATES_MAX;
+use crate::limits::{PG_STARTS_MAX, PG_UPDATES_MAX};
 use crate::observed::Observed;
 use crate::state::{PgRecord, State};
 
@@ -14,12 +14,16 @@ pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
     let active: Vec<(PgId, Epoch)> = state
         .pgs
         .busy()
-        .filter(|record| !record.earlier_leases_over || !record.uncertain.is_empty() || record.config.rest_given_up)
-        .filter(|record| is_active(state, observed, record))
+        .filter(|record| is_awaited(record) && is_active(state, observed, record))
         .map(|record| (record.config.pg, record.config.epoch))
-        .take(PG_UPDATES_MAX)
+        .take(PG_STARTS_MAX)
         .collect();
-    if active.is_empty() { Vec::new() } else { vec![Command::Leader(LeaderCommand::PgsActive(active))] }
+    active.chunks(PG_UPDATES_MAX).map(|groups| Command::Leader(LeaderCommand::PgsActive(groups.to_vec()))).collect()
+}
+
+/// True if something in the record ends once its primary is active.
+pub(super) fn is_awaited(record: &PgRecord) -> bool {
+    !record.earlier_leases_over || !record.uncertain.is_empty() || record.config.rest_given_up
 }
 
 fn is_active(state: &State, observed: &Observed, record: &PgRecord) -> bool {

@@ -5,33 +5,34 @@
 //! all have been heard.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use mdm_api::command::AdminCommand;
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::copy_state::CopyState;
-use mdm_api::epoch::{Nanos, Revision};
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::DeviceId;
 use mdm_api::timing::Timing;
 
 use super::batch;
 use crate::admit::devices_removed;
 use crate::command::{Command, LeaderCommand, PgUpdate, PgUpdateKind};
-use crate::limits::PG_UPDATES_MAX;
+use crate::limits::{PG_STARTS_MAX, PG_UPDATES_MAX};
 use crate::observed::Observed;
 use crate::rules::GIVEN_UP;
 use crate::state::{PgRecord, State};
 
 /// Primaries for groups that have none.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
+    if observed.heartbeat_records().all(|(_, last)| last.heartbeat.tails.is_empty()) {
+        return Vec::new();
+    }
     let tails = Tails::of(state, observed);
-    let unavailable = state.pgs.busy().filter(|record| record.config.primary.is_none());
-    batch(
-        unavailable
-            .filter_map(|record| appoint(state, observed, timing, now, &tails, record))
-            .take(PG_UPDATES_MAX)
-            .collect(),
-    )
+    let updates = state.pgs.unled().filter_map(|record| appoint(state, observed, timing, now, &tails, record));
+    batches(&updates.take(PG_STARTS_MAX).collect::<Vec<_>>())
+}
+
+fn batches(updates: &[PgUpdate]) -> Vec<Command> {
+    updates.chunks(PG_UPDATES_MAX).flat_map(|updates| batch(updates.to_vec())).collect()
 }
 
 fn appoint(
@@ -39,7 +40,7 @@ fn appoint(
     observed: &Observed,
     timing: &Timing,
     now: Nanos,
-    tails: &Tails,
+    tails: &Tails<'_>,
     record: &PgRecord,
 ) -> Option<PgUpdate> {
     let pg = record.config.pg;
@@ -47,8 +48,8 @@ fn appoint(
         .config
         .isr
         .iter()
-        .filter(|device| state.can_lead(record, **device))
         .filter_map(|device| Some((*device, tails.get(record, *device)?)))
+        .filter(|(device, _)| state.can_lead(record, *device))
         .collect();
     let all = reported.len() == record.config.isr.len();
     if !all && observed.unavailable_ms(pg, now) < timing.report_grace_ms {
@@ -92,8 +93,7 @@ pub fn before_removal(state: &State, observed: &Observed, command: &AdminCommand
         };
         Some(PgUpdate { pg: record.config.pg, epoch: record.config.epoch, kind: kind? })
     });
-    let in_the_way: Vec<PgUpdate> = in_the_way.collect();
-    in_the_way.chunks(PG_UPDATES_MAX).flat_map(|updates| batch(updates.to_vec())).collect()
+    batches(&in_the_way.collect::<Vec<_>>())
 }
 
 /// To be done before what a primary asks for. It asks to drop a learner whose way into the ISR is undecided, and that is lost: until there
@@ -109,24 +109,14 @@ pub fn before_change(state: &State, change: &PgChange) -> Option<Command> {
 
 /// The ends of logs that count: reported by the present process of the device's server, and after it had seen the group
 /// become unavailable, or a primary that is not active yet, so that nobody has added to the log since.
-pub(super) struct Tails(BTreeMap<(PgId, DeviceId), (CopyState, Revision)>);
+pub(super) struct Tails<'a> {
+    state: &'a State,
+    observed: &'a Observed,
+}
 
-impl Tails {
-    pub(super) fn of(state: &State, observed: &Observed) -> Self {
-        let mut tails = BTreeMap::new();
-        for (sds, last) in observed.heartbeat_records() {
-            let current = state.sds().get(sds).and_then(|sds| sds.incarnation);
-            if current.is_none() || last.heartbeat.incarnation != current {
-                continue;
-            }
-            for report in &last.heartbeat.tails {
-                if state.sds_of(report.device).is_some_and(|owner| owner.id == *sds) {
-                    let holds = CopyState::from_tail(report.tail);
-                    tails.insert((report.pg, report.device), (holds, last.heartbeat.map_revision));
-                }
-            }
-        }
-        Self(tails)
+impl<'a> Tails<'a> {
+    pub(super) fn of(state: &'a State, observed: &'a Observed) -> Self {
+        Self { state, observed }
     }
 
     /// True if all in-sync members have said where their logs end, and none ends later than that of `device`.
@@ -136,7 +126,11 @@ impl Tails {
     }
 
     fn get(&self, record: &PgRecord, device: DeviceId) -> Option<CopyState> {
-        let (tail, revision) = self.0.get(&(record.config.pg, device))?;
-        (*revision >= record.appointed_at).then_some(*tail)
+        let sds = self.state.sds_of(device)?;
+        let heartbeat = self.observed.heartbeat_of(sds.id, sds.incarnation?)?;
+        let place =
+            heartbeat.tails.binary_search_by_key(&(record.config.pg, device), |report| (report.pg, report.device));
+        let tail = heartbeat.tails[place.ok()?].tail;
+        (heartbeat.map_revision >= record.appointed_at).then(|| CopyState::from_tail(tail))
     }
 }

@@ -20,9 +20,16 @@ pub fn begin(state: &State, wall_s: u64) -> Vec<Command> {
     if state.log_rules() < COMPARED_COPIES {
         return Vec::new(); // not what brings newer rules in force
     }
+    let mut first_volumes: BTreeMap<StoragePoolId, u64> = BTreeMap::new();
+    if state.storage_pools().keys().any(|pool| state.comparison(*pool).is_none()) {
+        for volume in state.volumes().values() {
+            let first = first_volumes.entry(volume.pool).or_insert(volume.created_s);
+            *first = volume.created_s.min(*first);
+        }
+    }
     let is_due = |pool: &&StoragePool| {
-        let first = || state.volumes().values().filter(|volume| volume.pool == pool.id).map(|volume| volume.created_s);
-        let last = state.comparison(pool.id).map(|comparison| comparison.number).or_else(|| first().min());
+        let last =
+            state.comparison(pool.id).map(|comparison| comparison.number).or(first_volumes.get(&pool.id).copied());
         // One that lies a day ahead was begun while the clocks were wrong.
         pool.comparing.is_none() && last.is_some_and(|last| last.abs_diff(wall_s) >= COMPARISON_EVERY_S)
     };
@@ -45,11 +52,11 @@ fn result(state: &State, observed: &Observed, pool: StoragePoolId, number: u64, 
     let begun = state.last_change(MapKey::StoragePool(pool))?;
     let unserved = unserved(state, observed, now);
     let (mut reports, mut skipped): (BTreeMap<SdsId, &ComparisonReport>, u32) = (BTreeMap::new(), 0);
-    for record in state.pgs_of(pool) {
-        if unserved.contains(&record.config.pg) {
-            skipped += 1;
-            continue;
-        }
+    for record in state.pgs.unled_in(pool) {
+        unserved.get(&record.config.pg)?;
+        skipped += 1;
+    }
+    for (record, led) in state.pgs.last_appointed(pool) {
         if observed.active_through(state, record)? < begun {
             return None;
         }
@@ -57,7 +64,7 @@ fn result(state: &State, observed: &Observed, pool: StoragePoolId, number: u64, 
         let heartbeat = observed.heartbeat_of(sds, record.config.primary_incarnation)?;
         match heartbeat.comparisons.iter().find(|report| report.pool == pool) {
             // It knows of the comparison and says nothing of it: an earlier release.
-            None => skipped += 1,
+            None => skipped += u32::try_from(led).unwrap_or(u32::MAX),
             Some(report) if report.is_done && report.number == number => _ = reports.insert(sds, report),
             Some(_) => return None,
         }

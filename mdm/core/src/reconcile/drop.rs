@@ -40,8 +40,11 @@ struct Dropped {
 impl Dropped {
     /// `None`: a group has no active primary.
     fn of(state: &State, observed: &Observed, pool: StoragePoolId) -> Option<Self> {
+        if state.pgs.unled_in(pool).next().is_some() {
+            return None;
+        }
         let mut all = Self { through: Revision(u64::MAX), by_server: BTreeMap::new() };
-        for record in state.pgs_of(pool) {
+        for (record, _) in state.pgs.last_appointed(pool) {
             all.through = all.through.min(observed.active_through(state, record)?);
             let sds = state.sds_of(record.config.primary?)?.id;
             let heartbeat = observed.heartbeat_of(sds, record.config.primary_incarnation)?;

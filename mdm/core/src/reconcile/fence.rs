@@ -31,8 +31,20 @@ pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
 
 /// Up to which revision all fences hold in all groups of the pool.
 pub(super) fn pool_through(state: &State, observed: &Observed, pool: StoragePoolId) -> Revision {
-    let all = state.pgs_of(pool).map(|record| pg_through(state, observed, record));
-    all.min().unwrap_or(Revision(u64::MAX))
+    let deciding = state.pgs.last_appointed(pool).map(|(record, _)| record).chain(state.pgs.unled_in(pool));
+    let mut through = Revision(u64::MAX);
+    for record in deciding {
+        through = through.min(pg_through(state, observed, record));
+        if through == Revision(0) {
+            break;
+        }
+    }
+    #[cfg(test)]
+    assert_eq!(
+        state.pgs_of(pool).map(|record| pg_through(state, observed, record)).fold(Revision(u64::MAX), Revision::min),
+        through
+    );
+    through
 }
 
 fn pg_through(state: &State, observed: &Observed, record: &PgRecord) -> Revision {

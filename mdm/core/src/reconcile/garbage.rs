@@ -5,18 +5,19 @@ use mdm_api::model::{Device, DeviceState};
 
 use crate::command::{Command, LeaderCommand};
 use crate::observed::Observed;
-use crate::room::{capacity, data_bytes, reports};
+use crate::room::{capacity, data_bytes};
 use crate::state::State;
+use crate::survey::Survey;
 
 /// Devices to empty, since the disks that replace them are in use and the pool has room for all copies without them.
 pub fn replaced(state: &State, observed: &Observed) -> Vec<Command> {
     if state.replaced.is_empty() {
         return Vec::new();
     }
-    let reports = reports(state, observed);
+    let survey = Survey::of(state, observed);
     let has_room = |old: &Device| {
         let pool = state.storage_pools().get(&old.pool);
-        pool.is_some_and(|pool| data_bytes(state, &reports, pool) <= capacity(state, pool, |device| device != old.id))
+        pool.is_some_and(|pool| data_bytes(&survey, pool) <= capacity(state, pool, |device| device != old.id))
     };
     let is_next = |old: &Device| match old.state {
         DeviceState::Normal => has_room(old),
@@ -32,7 +33,7 @@ pub fn replaced(state: &State, observed: &Observed) -> Vec<Command> {
 /// Devices to remove.
 pub fn propose(state: &State) -> Vec<Command> {
     let removing =
-        state.devices().values().filter(|device| device.state == DeviceState::Removing).map(|device| device.id);
+        state.devices.briefs().iter().filter(|device| device.state == DeviceState::Removing).map(|device| device.id);
     let drained: Vec<DeviceId> = removing.filter(|device| !state.pgs.holdings().contains_key(device)).collect();
     if drained.is_empty() {
         return Vec::new();

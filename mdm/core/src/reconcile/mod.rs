@@ -28,7 +28,7 @@ use mdm_api::timing::Timing;
 
 use crate::command::{Command, LeaderCommand, PgUpdate};
 use crate::detector;
-use crate::limits::{EVEN_REST_MS, PG_UPDATES_MAX, ROLE_PERIOD_MS};
+use crate::limits::{EVEN_REST_MS, PG_STARTS_MAX, PG_UPDATES_MAX, REPAIR_REST_MS, ROLE_PERIOD_MS};
 use crate::observed::Observed;
 use crate::state::{PgRecord, State};
 
@@ -49,6 +49,22 @@ struct Seen {
     is_settled: bool,
     /// Nor is there anything to even out.
     is_even: bool,
+    /// A fence, a snapshot or the removal of a volume is under way.
+    volumes_wait: bool,
+    /// A group has a primary that is not known to be active.
+    primaries_wait: bool,
+    /// When there was last nothing to repair.
+    repaired_at: Option<Nanos>,
+}
+
+impl Seen {
+    fn of(state: &State) -> Self {
+        let volumes_wait = volumes_wait(state);
+        let primaries_wait =
+            state.pgs.busy().any(|record| record.config.primary.is_some() && active::is_awaited(record));
+        let is_settled = !volumes_wait && are_devices_settled(state);
+        Self { is_settled, is_even: false, volumes_wait, primaries_wait, repaired_at: None }
+    }
 }
 
 impl Reconcilers {
@@ -62,22 +78,36 @@ impl Reconcilers {
     /// system at rest has one question at each tick, who is silent.
     pub fn propose(&mut self, state: &State, observed: &mut Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
         observed.observe_servers(state, now);
-        let seen = *self.seen.get_or_insert_with(|| {
+        if self.seen.is_none() {
             observed.observe_objects(state, now);
-            Seen { is_settled: is_settled(state), is_even: false }
-        });
-        let mut commands = detector::propose(state, observed, timing, now);
-        if !seen.is_settled {
-            commands.extend(appoint::propose(state, observed, timing, now));
         }
+        let mut commands = detector::propose(state, observed, timing, now);
+        let appointments = appoint::propose(state, observed, timing, now);
+        let is_flooded = appointments.len() * PG_UPDATES_MAX >= PG_STARTS_MAX;
+        commands.extend(appointments);
+        if is_flooded {
+            // Thousands of groups wait for a primary. The rest can wait for the second or two that this takes.
+            return commands;
+        }
+        let seen = self.seen.get_or_insert_with(|| Seen::of(state));
         commands.extend(stalled::propose(state, observed, now));
-        if !seen.is_settled {
+        if seen.volumes_wait {
             commands.extend(fence::propose(state, observed));
             commands.extend(snapshot::propose(state, observed, now));
-            commands.extend(active::propose(state, observed));
+        }
+        if !seen.is_settled {
+            if seen.primaries_wait {
+                commands.extend(active::propose(state, observed));
+            }
             commands.extend(maintenance::propose(state));
-            commands.extend(repair::propose(state, observed, timing, now));
-            commands.extend(drop::propose(state, observed));
+            if seen.repaired_at.is_none_or(|at| now.ms_since(at) >= REPAIR_REST_MS) {
+                let repairs = repair::propose(state, observed, timing, now);
+                seen.repaired_at = repairs.is_empty().then_some(now);
+                commands.extend(repairs);
+            }
+            if seen.volumes_wait {
+                commands.extend(drop::propose(state, observed));
+            }
             commands.extend(garbage::propose(state));
             commands.extend(garbage::replaced(state, observed));
             commands.extend(copies::propose(state));
@@ -96,9 +126,8 @@ impl Reconcilers {
             }
         }
         self.even_at = (commands.len() == before).then_some(now);
-        let is_even =
+        seen.is_even =
             seen.is_settled && self.even_at.is_some() && observed.stalled().is_empty() && roles::is_even(state);
-        self.seen = Some(Seen { is_even, ..seen });
         commands
     }
 }
@@ -110,11 +139,19 @@ fn batch(mut updates: Vec<PgUpdate>) -> Vec<Command> {
 }
 
 /// True if no reconciler but those for stalled devices and for evenness has anything to do, whatever is observed.
+#[cfg(test)]
 pub(crate) fn is_settled(state: &State) -> bool {
-    state.mappings().values().all(|mapping| mapping.fenced)
-        && state.volumes().values().all(|volume| !volume.removing && volume.cut.is_none())
-        && state.sds().values().all(|sds| sds.maintenance.is_none())
-        && state.devices().values().all(|device| device.state != DeviceState::Removing)
+    Seen::of(state).is_settled
+}
+
+fn volumes_wait(state: &State) -> bool {
+    state.mappings().values().any(|mapping| !mapping.fenced)
+        || state.volumes().values().any(|volume| volume.removing || volume.cut.is_some())
+}
+
+fn are_devices_settled(state: &State) -> bool {
+    state.sds().values().all(|sds| sds.maintenance.is_none())
+        && state.devices.briefs().iter().all(|device| device.state != DeviceState::Removing)
         && state.growing.is_empty()
         && state.replaced.is_empty()
         && state.unsettled_pgs().into_iter().all(|record| {

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::model::StoragePool;
 
 use super::{batch, is_whole};
 use crate::command::{Command, PgUpdate, PgUpdateKind};
@@ -35,21 +36,46 @@ fn is_worth_a_move(from_excess: i64, to_excess: i64) -> bool {
     from_excess - to_excess >= 4 * ROLE && from_excess >= ROLE
 }
 
-fn moves(state: &State, steady: impl Fn(DeviceId) -> bool) -> Vec<Command> {
-    let in_sync = state.pgs.holdings().iter().filter(|(_, holding)| holding.in_sync() > 0);
-    let mut excess: BTreeMap<DeviceId, i64> =
-        in_sync.map(|(device, holding)| (*device, holding.excess_roles)).collect();
-    let (least, most) = (excess.values().min().copied().unwrap_or(0), excess.values().max().copied().unwrap_or(0));
+/// The groups with two members between which a move would be worth it, in order. The index alone says that.
+fn uneven_groups(state: &State, pool: &StoragePool) -> Vec<PgId> {
+    let holdings: Vec<_> =
+        state.pgs.holdings_in(pool.id).map(|(_, holding)| holding).filter(|holding| holding.in_sync() > 0).collect();
+    let excesses = || holdings.iter().map(|holding| holding.excess_roles);
+    let (least, most) = (excesses().min().unwrap_or(0), excesses().max().unwrap_or(0));
     if !is_worth_a_move(most, least) {
         return Vec::new();
     }
+    let mut least_in_group = vec![most; pool.pg_count as usize];
+    for holding in holdings.iter().filter(|holding| is_worth_a_move(most, holding.excess_roles)) {
+        for pg in &holding.groups {
+            least_in_group[pg.index as usize] = least_in_group[pg.index as usize].min(holding.excess_roles);
+        }
+    }
+    let mut uneven = Vec::new();
+    for holding in holdings.iter().filter(|holding| is_worth_a_move(holding.excess_roles, least)) {
+        let is_uneven = |pg: &&PgId| is_worth_a_move(holding.excess_roles, least_in_group[pg.index as usize]);
+        uneven.extend(holding.groups.iter().filter(is_uneven));
+    }
+    uneven.sort();
+    uneven.dedup();
+    uneven
+}
+
+fn moves(state: &State, steady: impl Fn(DeviceId) -> bool) -> Vec<Command> {
+    let uneven: Vec<PgId> = state.storage_pools().values().flat_map(|pool| uneven_groups(state, pool)).collect();
+    if uneven.is_empty() {
+        return Vec::new();
+    }
+    let mut excess: BTreeMap<DeviceId, i64> =
+        state.pgs.holdings().iter().map(|(device, holding)| (*device, holding.excess_roles)).collect();
     let under_way = state.pgs.busy().filter(|record| record.config.transfer_target.is_some()).count();
     let mut updates = Vec::new();
-    for record in state.pgs().values().filter(|record| record.config.transfer_target.is_none()) {
+    for record in uneven.iter().map(|pg| &state.pgs()[pg]).filter(|record| record.config.transfer_target.is_none()) {
         if under_way + updates.len() >= ROLE_MOVES_MAX {
             break;
         }
         let Some(primary) = record.config.primary else { continue };
+        let least = record.config.isr.iter().map(|device| excess[device]).min().unwrap_or(0);
         if !is_worth_a_move(excess[&primary], least) || !is_whole(state, record) {
             continue;
         }

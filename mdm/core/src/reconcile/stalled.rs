@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
-use mdm_api::model::Device;
 
 use super::appoint::Tails;
 use super::batch;
@@ -18,7 +17,7 @@ use crate::command::{Command, LeaderCommand, PgUpdate, PgUpdateKind};
 use crate::limits::STALLED_MS;
 use crate::observed::Observed;
 use crate::rules::STALLED_DEVICES;
-use crate::state::{PgRecord, State};
+use crate::state::{Brief, PgRecord, State};
 
 /// The marks, and for each group with such a device the next step away from it, if another copy answers.
 pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
@@ -28,13 +27,12 @@ pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
         return commands;
     }
     let mut leads = state.leads();
-    let mut tails = None;
+    let tails = Tails::of(state, observed);
     let is_stuck = |device: DeviceId| stalled.contains_key(&device) && observed.lost_ms(device, now) >= STALLED_MS;
     let step = |record: &PgRecord| {
         let primary = record.config.primary?;
         if is_stuck(primary) {
-            let tails = tails.get_or_insert_with(|| Tails::of(state, observed));
-            return replace(state, (stalled, tails), &mut leads, record);
+            return replace(state, (stalled, &tails), &mut leads, record);
         }
         let is_silent = |device: &DeviceId| is_stuck(*device) && stalled.get(device) == Some(&true);
         let device = record.config.isr.iter().copied().find(is_silent).filter(|_| !stalled.contains_key(&primary))?;
@@ -53,10 +51,10 @@ fn mark(state: &State, observed: &Observed, now: Nanos) -> Option<Command> {
     }
     let is_silent =
         |id: DeviceId| observed.stalled().get(&id) == Some(&true) && observed.lost_ms(id, now) >= STALLED_MS;
-    let has_changed = |device: &&Device| {
+    let has_changed = |device: &&Brief| {
         if device.stalled { observed.is_said_well(state, device.id) } else { is_silent(device.id) }
     };
-    let changed: Vec<&Device> = state.devices().values().filter(has_changed).collect();
+    let changed: Vec<&Brief> = state.devices.briefs().iter().filter(has_changed).collect();
     let marked =
         |is_marked| changed.iter().filter(|device| device.stalled == is_marked).map(|device| device.id).collect();
     let command = LeaderCommand::DevicesStalled { stalled: marked(false), well: marked(true) };
@@ -65,7 +63,7 @@ fn mark(state: &State, observed: &Observed, now: Nanos) -> Option<Command> {
 
 fn replace(
     state: &State,
-    (stalled, tails): (&BTreeMap<DeviceId, bool>, &Tails),
+    (stalled, tails): (&BTreeMap<DeviceId, bool>, &Tails<'_>),
     leads: &mut BTreeMap<DeviceId, u32>,
     record: &PgRecord,
 ) -> Option<PgUpdate> {
@@ -84,6 +82,7 @@ fn replace(
 mod tests {
     use mdm_api::control::{DeviceReport, TailReport};
     use mdm_api::epoch::{Revision, Seq, Term, Version};
+    use mdm_api::model::Device;
 
     use super::*;
     use crate::testing::{Live, World};

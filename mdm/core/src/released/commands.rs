@@ -267,6 +267,7 @@ fn leader() -> Vec<Leader> {
         Leader::DevicesReplaced(vec![device]),
         Leader::CopiesComplete(StoragePoolId(5)),
         Leader::PausesOver(vec![(StoragePoolId(5), 1_700_086_400)]),
+        Leader::AddGroups { pool: StoragePoolId(5), first: 2048, members: vec![vec![DeviceId(7), DeviceId(8)]] },
         Leader::CompareCopies(vec![StoragePoolId(5)]),
         Leader::CopiesCompared { pool: StoragePoolId(5), comparison: super::records::comparison() },
     ]

@@ -182,6 +182,7 @@ fn heartbeat() -> Heartbeat {
         leads_in_doubt: false,
         comparisons: vec![],
         blank_disks: None,
+        layers: None,
     }
 }
 
@@ -347,6 +348,8 @@ pub(super) fn all() -> Vec<(String, Message)> {
     let comparing = Heartbeat { comparisons: vec![report], ..heartbeat() };
     let blank = BlankDisk { path: text("/dev/sdb"), size_bytes: 1 << 40, label: DiskLabel::new("PM9A3", "S64", "3") };
     let offering = Heartbeat { blank_disks: Some(vec![blank]), ..heartbeat() };
+    let layers = heartbeat().devices[0].layers.clone().or_else(|| Some(Default::default()));
+    let summing = Heartbeat { layers, ..heartbeat() };
     let push = MapDelta { from: Revision(39), to: Revision(40), changed: records::objects(), removed: records::keys() };
     let mut all = vec![
         ("Hello.Mdm", hello(PeerRole::Mdm(MdmId(2)))),
@@ -361,11 +364,13 @@ pub(super) fn all() -> Vec<(String, Message)> {
         ("Refused", Message::Refused { error: error(E::PermissionDenied) }),
         ("Follow.Sds", Message::Follow { view: MapView::Sds(SdsId(6)), have: Revision(39) }),
         ("Follow.Sdc", Message::Follow { view: MapView::Sdc(SdcId(9)), have: Revision(39) }),
+        ("MapPart", Message::MapPart(push.clone())),
         ("Push", Message::Push(push)),
         ("Heartbeat", Message::Heartbeat(Box::new(heartbeat()))),
         ("Heartbeat.Io", Message::Heartbeat(Box::new(busy))),
         ("Heartbeat.Comparing", Message::Heartbeat(Box::new(comparing))),
         ("Heartbeat.BlankDisks", Message::Heartbeat(Box::new(offering))),
+        ("Heartbeat.Layers", Message::Heartbeat(Box::new(summing))),
         ("HeartbeatAck", Message::HeartbeatAck { revision: Revision(40), leader: Some(MdmId(2)), wall_s: None }),
         ("Response.NotLeader", Message::Response { id: 7, result: Err(elsewhere()) }),
         ("Recall", Message::Recall),

@@ -13,8 +13,8 @@ use super::records::{self, PG, text};
 use crate::apply::copies::Growing;
 use crate::events::{Events, Receiver};
 use crate::state::{
-    Appointment, Changes, Given, IdAllocator, JoinStatus, JoinToken, PgRecord, Recent, Registration, Replacement,
-    State, SystemRecord, Trust, UserRecord,
+    Appointment, Changes, Devices, Given, IdAllocator, JoinStatus, JoinToken, PgRecord, Recent, Registration,
+    Replacement, State, SystemRecord, Trust, UserRecord,
 };
 
 fn one<K: Ord, V>(key: K, value: V) -> BTreeMap<K, V> {
@@ -59,7 +59,7 @@ pub(super) fn full() -> State {
         pools: one(records::pool().id, records::pool()),
         sds: one(records::sds().id, records::sds()),
         registrations: one(records::sds().id, registration),
-        devices: one(records::device().id, records::device()),
+        devices: Devices::from(one(records::device().id, records::device())),
         sdcs: one(records::sdc().id, records::sdc()),
         volumes: one(records::volume().id, records::volume()),
         mappings: one((records::volume().id, records::sdc().id), records::mapping()),

@@ -9,11 +9,11 @@ use mdm_api::epoch::{Epoch, Revision, Term};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, KeyId, MdmId, PgId, ProcessIncarnation};
 use mdm_api::map::{ClusterMap, MapKey, MapObject};
-use mdm_api::model::{DomainKey, Mdm, MdmRole};
+use mdm_api::model::{Device, DomainKey, Mdm, MdmRole};
 use mdm_api::recollection::CopyContent;
 
 use super::Rescue;
-use crate::state::{Appointment, Changes, Groups, PgRecord, State};
+use crate::state::{Appointment, Changes, Devices, Groups, PgRecord, State};
 
 /// How far revisions go on beyond the highest that was heard of, and with them epochs, terms and generations: more than a busy
 /// system uses in days. Numbers of snapshots have room for revisions below 2^36.
@@ -31,7 +31,7 @@ impl State {
         state.fault_sets.clear();
         state.pools.clear();
         state.sds.clear();
-        state.devices.clear();
+        state.devices = Devices::default();
         state.sdcs.clear();
         state.volumes.clear();
         state.mappings.clear();
@@ -48,7 +48,7 @@ impl State {
                 MapObject::FaultSet(set) => drop(state.fault_sets.insert(set.id, set)),
                 MapObject::StoragePool(pool) => drop(state.pools.insert(pool.id, pool)),
                 MapObject::Sds(sds) => drop(state.sds.insert(sds.id, sds)),
-                MapObject::Device(device) => drop(state.devices.insert(device.id, device)),
+                MapObject::Device(device) => state.devices.put(device),
                 MapObject::Sdc(sdc) => drop(state.sdcs.insert(sdc.id, sdc)),
                 MapObject::Volume(volume) => drop(state.volumes.insert(volume.id, volume)),
                 MapObject::Mapping(mapping) => drop(state.mappings.insert((mapping.volume, mapping.sdc), mapping)),
@@ -80,7 +80,7 @@ impl State {
         let groups = self.pgs.iter().filter(|(pg, _)| pools.contains_key(&pg.pool));
         groups.for_each(|(_, record)| state.pgs.put(record.clone()));
         let devices = self.devices.iter().filter(|(_, device)| pools.contains_key(&device.pool));
-        state.devices.extend(devices.map(|(id, device)| (*id, device.clone())));
+        devices.for_each(|(_, device)| state.devices.put(device.clone()));
         let is_in_domain = |domain| domains.contains_key(domain);
         let servers = self.sds.iter().filter(|(_, sds)| is_in_domain(&sds.protection_domain));
         state.sds.extend(servers.clone().map(|(id, sds)| (*id, sds.clone())));
@@ -199,11 +199,8 @@ impl Rescue {
             if let Some(process) = told.incarnation.filter(|process| is_newer(*process)) {
                 sds.incarnation = Some(process);
                 // It presents its devices once it hears that it is the one.
-                state
-                    .devices
-                    .values_mut()
-                    .filter(|device| device.sds == *id)
-                    .for_each(|device| device.opened_by = None);
+                let own: Vec<Device> = state.devices.of(*id).cloned().collect();
+                own.into_iter().for_each(|device| state.devices.put(Device { opened_by: None, ..device }));
             }
         }
         let is_over = |record: &&PgRecord| {

@@ -10,19 +10,21 @@ use crate::limits::TOMBSTONES_MAX;
 
 /// The revision in which each object was last changed, and which ones are gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Stored", into = "Stored")]
+#[serde(from = "Stored")]
 pub(crate) struct Changes {
     at: BTreeMap<MapKey, Revision>,
     /// The same, by revision.
+    #[serde(skip)]
     order: BTreeSet<(Revision, MapKey)>,
     tombstones: BTreeMap<MapKey, Revision>,
+    #[serde(skip)]
     tombstone_order: BTreeSet<(Revision, MapKey)>,
     /// Tombstones up to this revision may have been forgotten.
     floor: Revision,
 }
 
 /// What of it is kept; the rest is derived.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Stored {
     at: BTreeMap<MapKey, Revision>,
     tombstones: BTreeMap<MapKey, Revision>,
@@ -34,12 +36,6 @@ impl From<Stored> for Changes {
         let order = stored.at.iter().map(|(key, revision)| (*revision, *key)).collect();
         let tombstone_order = stored.tombstones.iter().map(|(key, revision)| (*revision, *key)).collect();
         Self { at: stored.at, order, tombstones: stored.tombstones, tombstone_order, floor: stored.floor }
-    }
-}
-
-impl From<Changes> for Stored {
-    fn from(changes: Changes) -> Self {
-        Self { at: changes.at, tombstones: changes.tombstones, floor: changes.floor }
     }
 }
 

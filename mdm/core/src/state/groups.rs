@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use mdm_api::epoch::Revision;
+use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, StoragePoolId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::PgRecord;
@@ -18,6 +19,7 @@ pub(crate) const ROLE: i64 = 6;
 pub(crate) struct Holding {
     /// Those that name it, in sync or as a learner.
     pub(crate) groups: BTreeSet<PgId>,
+    pool: StoragePoolId,
     in_sync: i64,
     leads: i64,
     leaving: i64,
@@ -34,6 +36,19 @@ impl Holding {
         self.leads.unsigned_abs()
     }
 
+    /// Counts one of its groups in or out, apart from [`Self::groups`].
+    fn count(&mut self, device: DeviceId, record: &PgRecord, sign: i64) {
+        let (config, copies) = (&record.config, record.config.isr.len() as i64);
+        self.pool = config.pg.pool;
+        self.leads += sign * i64::from(config.primary == Some(device));
+        self.leaving += sign * i64::from(record.replacing.is_some_and(|replacing| replacing.from == device));
+        if config.isr.contains(&device) {
+            let will_lead = i64::from(config.transfer_target.or(config.primary) == Some(device));
+            self.in_sync += sign;
+            self.excess_roles += sign * ((will_lead * copies - 1) * ROLE / copies);
+        }
+    }
+
     /// Its copies, without those that are being replaced.
     pub(crate) fn load(&self) -> u64 {
         self.groups.len() as u64 - self.leaving.unsigned_abs()
@@ -48,8 +63,12 @@ pub(crate) struct Groups {
     holdings: BTreeMap<DeviceId, Holding>,
     /// See [`is_busy`].
     busy: BTreeSet<PgId>,
+    /// Those that have no primary.
+    unled: BTreeSet<PgId>,
     /// By pool and number of in-sync members. No set is empty.
     by_width: BTreeMap<(StoragePoolId, usize), BTreeSet<PgId>>,
+    /// Those that have a primary, by pool and the primary's process, in order of appointment. No set is empty.
+    by_process: BTreeMap<(StoragePoolId, ProcessIncarnation), BTreeSet<(Revision, u32)>>,
 }
 
 /// True if the record itself shows that something is missing, under way or in doubt.
@@ -65,6 +84,19 @@ fn is_busy(record: &PgRecord) -> bool {
         || record.replacing.is_some()
 }
 
+/// The values of each key.
+fn sets<K: Ord + Copy, V: Ord + Copy>(mut pairs: Vec<(K, V)>) -> BTreeMap<K, BTreeSet<V>> {
+    pairs.sort_by_key(|(key, _)| *key);
+    let set = |alike: &[(K, V)]| (alike[0].0, alike.iter().map(|(_, value)| *value).collect());
+    pairs.chunk_by(|one, next| one.0 == next.0).map(set).collect()
+}
+
+/// Those of one pool, of groups that are in order.
+pub(crate) fn of_pool<'a, 'b>(groups: &'a [&'b PgRecord], pool: StoragePoolId) -> &'a [&'b PgRecord] {
+    let rest = &groups[groups.partition_point(|record| record.config.pg.pool < pool)..];
+    &rest[..rest.partition_point(|record| record.config.pg.pool == pool)]
+}
+
 impl Groups {
     /// Adds a group, or replaces its record.
     pub(crate) fn put(&mut self, record: PgRecord) {
@@ -73,6 +105,34 @@ impl Groups {
             self.remove(pg);
             self.index(&record, true);
             self.records.insert(pg, record);
+        }
+    }
+
+    /// The index of these records, which are in order, without the records.
+    fn index_of(records: &[&PgRecord]) -> Self {
+        let mut members: Vec<(DeviceId, &PgRecord)> = Vec::with_capacity(2 * records.len());
+        records.iter().for_each(|record| members.extend(record.members().map(|device| (device, *record))));
+        members.sort_by_key(|(device, _)| *device);
+        let holding = |own: &[(DeviceId, &PgRecord)]| {
+            let mut holding =
+                Holding { groups: own.iter().map(|(_, record)| record.config.pg).collect(), ..Holding::default() };
+            own.iter().for_each(|(device, record)| holding.count(*device, record, 1));
+            (own[0].0, holding)
+        };
+        let configs = || records.iter().map(|record| (*record, &record.config));
+        let led = configs().filter(|(_, config)| config.primary.is_some());
+        Self {
+            records: BTreeMap::new(),
+            holdings: members.chunk_by(|one, next| one.0 == next.0).map(holding).collect(),
+            busy: configs().filter(|(record, _)| is_busy(record)).map(|(_, config)| config.pg).collect(),
+            unled: configs().filter(|(_, config)| config.primary.is_none()).map(|(_, config)| config.pg).collect(),
+            by_width: sets(configs().map(|(_, config)| ((config.pg.pool, config.isr.len()), config.pg)).collect()),
+            by_process: sets(
+                led.map(|(record, config)| {
+                    ((config.pg.pool, config.primary_incarnation), (record.appointed_at, config.pg.index))
+                })
+                .collect(),
+            ),
         }
     }
 
@@ -94,17 +154,10 @@ impl Groups {
     fn index(&mut self, record: &PgRecord, is_in: bool) {
         let (config, sign) = (&record.config, if is_in { 1 } else { -1 });
         let mark = |set: &mut BTreeSet<PgId>| _ = if is_in { set.insert(config.pg) } else { set.remove(&config.pg) };
-        let copies = config.isr.len() as i64;
         for device in record.members() {
             let holding = self.holdings.entry(device).or_default();
             mark(&mut holding.groups);
-            holding.leads += sign * i64::from(config.primary == Some(device));
-            holding.leaving += sign * i64::from(record.replacing.is_some_and(|replacing| replacing.from == device));
-            if config.isr.contains(&device) {
-                let will_lead = i64::from(config.transfer_target.or(config.primary) == Some(device));
-                holding.in_sync += sign;
-                holding.excess_roles += sign * ((will_lead * copies - 1) * ROLE / copies);
-            }
+            holding.count(device, record, sign);
             if holding.groups.is_empty() {
                 self.holdings.remove(&device);
             }
@@ -118,6 +171,38 @@ impl Groups {
         if alike.is_empty() {
             self.by_width.remove(&width);
         }
+        if config.primary.is_none() {
+            mark(&mut self.unled);
+        } else {
+            let (process, term) =
+                ((config.pg.pool, config.primary_incarnation), (record.appointed_at, config.pg.index));
+            let led = self.by_process.entry(process).or_default();
+            _ = if is_in { led.insert(term) } else { led.remove(&term) };
+            if led.is_empty() {
+                self.by_process.remove(&process);
+            }
+        }
+    }
+
+    /// For each process that leads groups of the pool: the one to which it was appointed last, and how many it leads. A process that
+    /// is active in this group is active in all of them.
+    pub(crate) fn last_appointed(&self, pool: StoragePoolId) -> impl Iterator<Item = (&PgRecord, usize)> {
+        let all = self.by_process.range((pool, ProcessIncarnation(0))..=(pool, ProcessIncarnation(u64::MAX)));
+        all.filter_map(move |(_, led)| Some((&self.records[&PgId { pool, index: led.last()?.1 }], led.len())))
+    }
+
+    /// The groups that have no primary, in order.
+    pub(crate) fn unled(&self) -> impl Iterator<Item = &PgRecord> {
+        self.unled.iter().map(|pg| &self.records[pg])
+    }
+
+    pub(crate) fn unled_ids(&self) -> &BTreeSet<PgId> {
+        &self.unled
+    }
+
+    /// Those of one pool.
+    pub(crate) fn unled_in(&self, pool: StoragePoolId) -> impl Iterator<Item = &PgRecord> {
+        self.unled.range(PgId { pool, index: 0 }..=PgId { pool, index: u32::MAX }).map(|pg| &self.records[pg])
     }
 
     pub(crate) fn holdings(&self) -> &BTreeMap<DeviceId, Holding> {
@@ -127,7 +212,7 @@ impl Groups {
     /// Those of one pool's devices, in order. A device belongs to one pool.
     pub(crate) fn holdings_in(&self, pool: StoragePoolId) -> impl Iterator<Item = (DeviceId, &Holding)> {
         let all = self.holdings.iter().map(|(device, holding)| (*device, holding));
-        all.filter(move |(_, holding)| holding.groups.first().is_some_and(|pg| pg.pool == pool))
+        all.filter(move |(_, holding)| holding.pool == pool)
     }
 
     /// The groups that name a device, in order.
@@ -151,6 +236,16 @@ impl Groups {
         let mut all: Vec<PgId> = self.busy.iter().chain(odd).chain(named).copied().collect();
         all.sort();
         all.dedup();
+        // After a power cut these are most groups, and a pass over all is faster than a look-up for each.
+        if all.len() > self.records.len() / 8 {
+            let mut wanted = all.iter().peekable();
+            return self
+                .records
+                .iter()
+                .filter(|(pg, _)| wanted.next_if_eq(pg).is_some())
+                .map(|(_, record)| record)
+                .collect();
+        }
         all.iter().map(|pg| &self.records[pg]).collect()
     }
 
@@ -170,9 +265,8 @@ impl Deref for Groups {
 
 impl From<BTreeMap<PgId, PgRecord>> for Groups {
     fn from(records: BTreeMap<PgId, PgRecord>) -> Self {
-        let mut groups = Self::default();
-        records.values().for_each(|record| groups.index(record, true));
-        Self { records, ..groups }
+        let index = Self::index_of(&records.values().collect::<Vec<_>>());
+        Self { records, ..index }
     }
 }
 

@@ -26,6 +26,7 @@ use crate::events::Events;
 
 mod changes;
 mod delta;
+mod devices;
 mod groups;
 mod id_allocator;
 mod pg;
@@ -35,7 +36,9 @@ mod snapshot;
 mod trust;
 
 pub(crate) use changes::Changes;
-pub(crate) use groups::{Groups, ROLE};
+pub use delta::Deltas;
+pub(crate) use devices::{Brief, Devices};
+pub(crate) use groups::{Groups, ROLE, of_pool};
 pub(crate) use id_allocator::IdAllocator;
 pub use id_allocator::first_mdm_id;
 pub use pg::{Appointment, FaultUnit, PgRecord, Replacement};
@@ -119,7 +122,7 @@ pub struct State {
     pub(crate) pools: BTreeMap<StoragePoolId, StoragePool>,
     pub(crate) sds: BTreeMap<SdsId, Sds>,
     pub(crate) registrations: BTreeMap<SdsId, Registration>,
-    pub(crate) devices: BTreeMap<DeviceId, Device>,
+    pub(crate) devices: Devices,
     pub(crate) sdcs: BTreeMap<SdcId, Sdc>,
     pub(crate) volumes: BTreeMap<VolumeId, Volume>,
     pub(crate) mappings: BTreeMap<(VolumeId, SdcId), Mapping>,
@@ -170,12 +173,12 @@ fn is_unset(time_s: &u64) -> bool {
     *time_s == 0
 }
 
-fn is_fit(device: &Device, sds: Option<&Sds>) -> bool {
+pub(crate) fn is_fit(device: &Brief, sds: Option<&Sds>) -> bool {
     matches!(device.state, DeviceState::Normal | DeviceState::Removing)
         && sds.is_some_and(|sds| sds.connected && sds.incarnation.is_some() && device.opened_by == sds.incarnation)
 }
 
-fn is_counted(device: &Device, sds: Option<&Sds>) -> bool {
+fn is_counted(device: &Brief, sds: Option<&Sds>) -> bool {
     device.state == DeviceState::Normal
         && sds.and_then(|sds| sds.maintenance).is_none_or(|maintenance| !maintenance.protected)
 }
@@ -330,13 +333,13 @@ impl State {
 
     /// True if the device can be counted on now: in use, and held open by the living process of its server.
     pub fn is_fit(&self, device: DeviceId) -> bool {
-        self.devices.get(&device).is_some_and(|record| is_fit(record, self.sds.get(&record.sds)))
+        self.devices.get(&device).is_some_and(|record| is_fit(&Brief::of(record), self.sds.get(&record.sds)))
     }
 
     /// All devices, each with its server. A server's devices mostly follow each other, so this takes few look-ups.
-    pub(crate) fn devices_with_servers(&self) -> impl Iterator<Item = (&Device, Option<&Sds>)> {
+    pub(crate) fn devices_with_servers(&self) -> impl Iterator<Item = (&Brief, Option<&Sds>)> {
         let mut last: Option<&Sds> = None;
-        self.devices.values().map(move |device| {
+        self.devices.briefs().iter().map(move |device| {
             last = last.filter(|sds| sds.id == device.sds).or_else(|| self.sds.get(&device.sds));
             (device, last)
         })
@@ -350,12 +353,9 @@ impl State {
     /// The groups that may need attention, in order. All others have a primary and exactly their pool's copies, in sync on devices
     /// that are fit and counted, and nothing under way or in doubt.
     pub(crate) fn unsettled_pgs(&self) -> Vec<&PgRecord> {
-        let is_sound = |(device, sds): &(&Device, Option<&Sds>)| is_fit(device, *sds) && is_counted(device, *sds);
-        let mut sound = self.devices_with_servers().filter(is_sound).map(|(device, _)| device.id).peekable();
-        let unsound = self.pgs.holdings().keys().copied().filter(|device| {
-            while sound.next_if(|other| other < device).is_some() {}
-            sound.peek() != Some(device)
-        });
+        let unsound =
+            self.devices_with_servers().filter(|(device, sds)| !is_fit(device, *sds) || !is_counted(device, *sds));
+        let unsound = unsound.map(|(device, _)| device.id);
         self.pgs.busy_or(unsound, |pool| self.pools.get(&pool).map_or(0, |pool| pool.copies.into()))
     }
 
@@ -371,7 +371,7 @@ impl State {
 
     /// True if a copy there is one of those that a pool demands: it stays, and others need not make up for it meanwhile.
     pub fn is_counted(&self, device: DeviceId) -> bool {
-        self.devices.get(&device).is_some_and(|record| is_counted(record, self.sds.get(&record.sds)))
+        self.devices.get(&device).is_some_and(|record| is_counted(&Brief::of(record), self.sds.get(&record.sds)))
     }
 
     /// What a device fails with: its fault set, or else its server.
@@ -406,7 +406,7 @@ impl State {
 
     /// The devices of a server.
     pub(crate) fn devices_of(&self, sds: SdsId) -> Vec<DeviceId> {
-        self.devices.values().filter(|device| device.sds == sds).map(|device| device.id).collect()
+        self.devices.of(sds).map(|device| device.id).collect()
     }
 
     /// Groups that name any of the devices, in order.

@@ -5,26 +5,28 @@
 
 use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::Guid;
+use mdm_api::ids::{
+    DeviceId, FaultSetId, Guid, MdmId, ProtectionDomainId, SdcId, SdsId, StoragePoolId, UserId, VolumeId,
+};
 use mdm_api::model::{Device, FaultSet, Mdm, ProtectionDomain, Sdc, Sds, StoragePool, User, Volume};
 
 use super::State;
 
 fn find<'a, T: 'a>(
-    objects: impl Iterator<Item = &'a T> + Clone,
+    objects: impl Iterator<Item = &'a T>,
     reference: &ObjectRef,
-    id: impl Fn(&T) -> u64,
+    by_id: impl Fn(u64) -> Option<&'a T>,
     is_named: impl Fn(&T, &str) -> bool,
     absent: impl FnOnce() -> CommandError,
     kind: &str,
 ) -> Result<&'a T, CommandError> {
     let text = reference.0.as_str();
     let digits = text.strip_prefix("0x").unwrap_or(text);
-    if digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        let number = u64::from_str_radix(digits, 16).ok();
-        if let Some(object) = objects.clone().find(|object| Some(id(object)) == number) {
-            return Ok(object);
-        }
+    if digits.len() == 16
+        && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && let Some(object) = u64::from_str_radix(digits, 16).ok().and_then(by_id)
+    {
+        return Ok(object);
     }
     let mut named = objects.filter(|object| is_named(object, text));
     match (named.next(), named.next()) {
@@ -56,11 +58,11 @@ fn only<'a, T>(
 }
 
 macro_rules! resolve {
-    ($name:ident, $map:ident, $object:ty, $named:expr, $code:ident, $message:literal, $remedy:literal, $kind:literal) => {
+    ($name:ident, $map:ident, $id:ident, $object:ty, $named:expr, $code:ident, $message:literal, $remedy:literal, $kind:literal) => {
         pub(crate) fn $name(&self, reference: &ObjectRef) -> Result<&$object, CommandError> {
             let absent =
                 || CommandError::new(ErrorCode::$code, format!(concat!($message, " '{}'"), reference.0), $remedy);
-            find(self.$map.values(), reference, |object| object.id.0, $named, absent, $kind)
+            find(self.$map.values(), reference, |id| self.$map.get(&$id(id)), $named, absent, $kind)
         }
     };
 }
@@ -69,6 +71,7 @@ impl State {
     resolve!(
         find_mdm,
         mdms,
+        MdmId,
         Mdm,
         |mdm, text| mdm.name == text,
         MdmNotFound,
@@ -79,6 +82,7 @@ impl State {
     resolve!(
         find_domain,
         domains,
+        ProtectionDomainId,
         ProtectionDomain,
         |domain, text| domain.name == text,
         ProtectionDomainNotFound,
@@ -89,6 +93,7 @@ impl State {
     resolve!(
         find_fault_set,
         fault_sets,
+        FaultSetId,
         FaultSet,
         |set, text| set.name == text,
         FaultSetNotFound,
@@ -99,6 +104,7 @@ impl State {
     resolve!(
         find_pool,
         pools,
+        StoragePoolId,
         StoragePool,
         |pool, text| pool.name == text,
         StoragePoolNotFound,
@@ -109,6 +115,7 @@ impl State {
     resolve!(
         find_sds,
         sds,
+        SdsId,
         Sds,
         |sds, text| sds.name == text || sds.addresses.iter().any(|a| is_at(a, text)),
         SdsNotFound,
@@ -119,6 +126,7 @@ impl State {
     resolve!(
         find_device,
         devices,
+        DeviceId,
         Device,
         |device, text| device.name == text || device.path == text,
         DeviceNotFound,
@@ -126,10 +134,21 @@ impl State {
         "`scli device list` shows all",
         "device"
     );
-    resolve!(find_sdc, sdcs, Sdc, is_sdc, SdcNotFound, "Could not find the SDC", "`scli sdc list` shows all", "SDC");
+    resolve!(
+        find_sdc,
+        sdcs,
+        SdcId,
+        Sdc,
+        is_sdc,
+        SdcNotFound,
+        "Could not find the SDC",
+        "`scli sdc list` shows all",
+        "SDC"
+    );
     resolve!(
         find_volume,
         volumes,
+        VolumeId,
         Volume,
         |volume, text| !volume.removing && volume.name == text,
         VolumeNotFound,
@@ -144,7 +163,14 @@ impl State {
             CommandError::new(ErrorCode::UserNotFound, message, "`scli user list` shows all")
         };
         let users = self.users.values().map(|record| &record.user);
-        find(users, reference, |user| user.id.0, |user, text| user.name == text, absent, "user")
+        find(
+            users,
+            reference,
+            |id| self.users.get(&UserId(id)).map(|record| &record.user),
+            |user, text| user.name == text,
+            absent,
+            "user",
+        )
     }
 
     pub(crate) fn find_domain_or_only(&self, reference: Option<&ObjectRef>) -> Result<&ProtectionDomain, CommandError> {

@@ -11,6 +11,7 @@ use mdm_api::error::ErrorCode;
 use mdm_api::ids::{MdmId, SystemId};
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::map::MapDelta;
+use mdm_api::map_parts::joined;
 use mdm_api::model::{MdmRole, UserRole};
 use mdm_core::events::Receiver;
 use mdm_node::{
@@ -277,12 +278,9 @@ impl World {
                     self.give(id, key.connection, Got::Answer(key.id, result));
                 }
                 Action::HeartbeatAck { connection, .. } => self.give(id, connection, Got::Ack),
-                Action::Push { connection, delta } => {
-                    self.give(id, connection, Got::Push(delta));
-                    if !self.hold_pushes {
-                        self.step(id, Event::PushWritten(connection));
-                    }
-                }
+                Action::Save(order) => self.step(id, Event::Saved { index: order.index, state: order.run() }),
+                Action::Push { connection, delta } => self.push(id, connection, delta),
+                Action::PushParts { connection, parts, rest } => self.push(id, connection, joined(&parts, rest)),
                 Action::Close { connection, error } => self.give(id, connection, Got::Closed(error.code)),
                 Action::CheckPassword { key, user, password, .. } => {
                     let right = user.is_some() && password == "right";
@@ -335,6 +333,13 @@ impl World {
                 Action::JoinToken { key, secret, .. } => self.give(id, key.connection, Got::Token(secret)),
                 Action::Peers(_) | Action::Notice(_) => {}
             }
+        }
+    }
+
+    fn push(&mut self, id: MdmId, connection: ConnectionId, delta: MapDelta) {
+        self.give(id, connection, Got::Push(delta));
+        if !self.hold_pushes {
+            self.step(id, Event::PushWritten(connection));
         }
     }
 
@@ -441,6 +446,7 @@ fn execute(files: &mut BTreeMap<String, Vec<u8>>, op: FileOp) {
         }
         FileOp::Sync { .. } => {}
         FileOp::Replace { file, bytes } => drop(files.insert(file, bytes.to_vec())),
+        FileOp::ReplaceWithParts { file, parts } => drop(files.insert(file, parts.concat())),
         FileOp::Remove { file } => drop(files.remove(&file)),
     }
 }

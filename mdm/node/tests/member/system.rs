@@ -36,12 +36,16 @@ pub struct Server {
 
 impl System {
     pub fn new() -> Self {
-        let mut system = Self::without_servers();
+        Self::with_groups(8)
+    }
+
+    fn with_groups(pg_count: u32) -> Self {
+        let mut system = Self::without_servers(pg_count);
         system.add_hosts();
         system
     }
 
-    fn without_servers() -> Self {
+    fn without_servers(pg_count: u32) -> Self {
         let mut world = World::new();
         let leader = world.leader().unwrap();
         let tool = world.admin(leader);
@@ -53,7 +57,7 @@ impl System {
             protection_domain: None,
             copies: 2,
             min_isr: 0,
-            pg_count: 8,
+            pg_count,
         };
         system.admin(pool);
         system
@@ -189,7 +193,7 @@ impl System {
 
     /// Two more managers join.
     fn with_three_managers() -> Self {
-        let mut system = Self::without_servers();
+        let mut system = Self::without_servers(8);
         for number in 2..=3 {
             system.world.add_member(number);
             system.run(3000);
@@ -257,6 +261,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         leads_in_doubt: true,
         comparisons: Vec::new(),
         blank_disks: None,
+        layers: None,
     }
 }
 
@@ -439,6 +444,54 @@ fn a_client_is_cut_off_with_the_last_servers_word() {
     system.report();
     system.world.deliver();
     assert!(system.answer(asked).is_some(), "no tick is waited for");
+}
+
+#[test]
+fn the_first_volume_of_a_large_pool_waits_for_its_groups() {
+    let mut system = System::with_groups(4096);
+    let add = |name: &str| AdminCommand::AddVolume {
+        name: name.to_owned(),
+        storage_pool: None,
+        size_bytes: 1 << 30,
+        labels: Default::default(),
+    };
+    let asked = [system.ask(add("a")), system.ask(add("b"))];
+    let mut counts = vec![0];
+    while asked.iter().any(|asked| system.answer(*asked).is_none()) {
+        system.report();
+        system.world.run(50);
+        counts.push(system.world.node(system.leader).state().pgs().len());
+        assert!(counts.len() < 20, "{counts:?}");
+    }
+    counts.dedup();
+    assert_eq!(counts, [0, 2048, 4096]);
+    assert!(asked.iter().all(|asked| system.answer(*asked).is_some_and(|answer| answer.is_ok())));
+}
+
+#[test]
+fn many_followers_get_a_burst_of_changes_in_few_deltas_and_all_reach_the_same_map() {
+    let mut system = System::new();
+    let (leader, sds) = (system.leader, system.servers[0].id);
+    let connections: Vec<_> = (0..300).map(|_| system.world.connect(leader, PeerRole::Sds(sds))).collect();
+    for connection in &connections {
+        system
+            .world
+            .step(leader, Event::Follow { connection: *connection, view: MapView::Sds(sds), have: Revision(0) });
+    }
+    for number in 0..20 {
+        system.ask(AdminCommand::AddProtectionDomain { name: format!("domain{number}") });
+        system.world.deliver();
+    }
+    system.run(100);
+    let state = system.world.node(leader).state();
+    assert_eq!(state.protection_domains().len(), 21);
+    let whole = state.delta(MapView::Sds(sds), Revision(0)).changed;
+    for connection in connections {
+        let (pushes, mut map) = (system.world.pushes(leader, connection), ClusterMap::default());
+        assert!(pushes.len() < 10, "{} deltas for 20 changes", pushes.len());
+        pushes.iter().for_each(|push| _ = map.apply(push).unwrap());
+        assert!(map.objects().eq(&whole));
+    }
 }
 
 #[test]

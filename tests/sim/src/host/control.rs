@@ -9,6 +9,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
 use mdm_api::limits::{FOLLOW_SILENCE_MS, FOLLOW_SILENCE_MS_MAX};
 use mdm_api::map::{MapDelta, MapView};
+use mdm_api::map_parts::Joiner;
 
 use crate::core::Core;
 use crate::net::{ConnId, Frame, NodeId, Port, Signal};
@@ -61,6 +62,8 @@ pub struct Control {
     leader: usize,
     follows: Option<(MapView, usize)>,
     following: Option<ConnId>,
+    /// The parts of the next delta on that connection.
+    joiner: Joiner,
     /// When the member that is followed last said something, and how long it may be silent.
     received_at: Nanos,
     timeout_ms: u64,
@@ -83,6 +86,7 @@ impl Control {
             leader: turn,
             follows: follows.map(|view| (view, turn)),
             following: None,
+            joiner: Joiner::default(),
             received_at: Nanos(0),
             timeout_ms: FOLLOW_SILENCE_MS,
             have: Revision(0),
@@ -208,7 +212,9 @@ impl Control {
             // A member that has not received the state yet.
             ControlMessage::Response { id: LOGIN, result: Err(_) } => self.drop_line(core, conn),
             ControlMessage::Response { id, result } => self.answered(core, id, result, out),
-            ControlMessage::Push(delta) if self.following == Some(conn) => {
+            ControlMessage::MapPart(part) if self.following == Some(conn) => self.joiner.add(part),
+            ControlMessage::Push(rest) if self.following == Some(conn) => {
+                let delta = self.joiner.finish(rest);
                 (self.received_at, self.timeout_ms) = (core.local(self.node), FOLLOW_SILENCE_MS);
                 if delta.to <= self.have {
                     return;
@@ -302,7 +308,7 @@ impl Control {
                 Some(conn) => {
                     let message = encode(&ControlMessage::Follow { view, have: self.have });
                     core.send(conn, self.node, Frame::new(FrameKind::Control, message, bytes::Bytes::new()));
-                    self.following = Some(conn);
+                    (self.following, self.joiner) = (Some(conn), Joiner::default());
                     self.received_at = now;
                 }
                 // Down: another one, if this one is not just being called.

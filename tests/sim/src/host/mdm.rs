@@ -10,7 +10,7 @@ use mdm_api::frame::FrameKind;
 use mdm_api::ids::{MdmId, SystemId};
 use mdm_core::State;
 use mdm_core::rescue::OwnLog;
-use mdm_node::{Action, Clock, ConnectionId, CreateSystem, Event, Node, Notice, RequestKey, own_log};
+use mdm_node::{Action, Clock, ConnectionId, CreateSystem, Event, Node, Notice, RequestKey, SaveOrder, own_log};
 use mdm_raft::{Settings, StoreId, recover};
 
 use crate::clock::MS;
@@ -42,6 +42,8 @@ pub struct MdmHost {
     pub birth: Option<Birth>,
     member: Option<Node>,
     pub files: Files,
+    /// States that another thread is encoding, by their last entries.
+    saving: BTreeMap<u64, Bytes>,
     rng: Rng,
     next_tick: Nanos,
     callers: BTreeMap<ConnId, PeerRole>,
@@ -69,6 +71,7 @@ impl MdmHost {
             birth: None,
             member: None,
             files: Files::default(),
+            saving: BTreeMap::new(),
             rng,
             next_tick: Nanos(0),
             callers: BTreeMap::new(),
@@ -101,6 +104,7 @@ impl MdmHost {
     /// The process has ended.
     pub fn ended(&mut self) {
         self.member = None;
+        self.saving.clear();
         self.callers.clear();
         self.inbound.clear();
         self.outbound.clear();
@@ -117,6 +121,11 @@ impl MdmHost {
                 if let Some(id) = self.files.finish() {
                     self.birth = None;
                     self.step(core, Event::Persisted(id));
+                }
+            }
+            Input::Saved(index) => {
+                if let Some(state) = self.saving.remove(&index) {
+                    self.step(core, Event::Saved { index, state });
                 }
             }
             Input::Net(conn, signal) => self.signal(core, conn, signal),
@@ -223,6 +232,7 @@ impl MdmHost {
                     let takes = (150_000 + self.rng.around(150_000)) * self.slowness;
                     core.later(self.node, takes, Input::Files);
                 }
+                Action::Save(order) => self.save(core, order),
                 Action::SendPeer { to, bytes, is_snapshot } => self.send_peer(core, to, bytes, is_snapshot),
                 Action::Peers(peers) => self.peers = peers.into_iter().map(|(id, _)| id).collect(),
                 Action::Respond { key, result } => {
@@ -233,6 +243,13 @@ impl MdmHost {
                     self.send(core, connection, &message, false);
                 }
                 Action::Push { connection, delta } => self.send(core, connection, &ControlMessage::Push(delta), true),
+                Action::PushParts { connection, parts, rest } => {
+                    for part in parts.iter() {
+                        let frame = Frame::new(FrameKind::Control, part.message().to_vec(), Bytes::new());
+                        core.send(ConnId(connection.0), self.node, frame);
+                    }
+                    self.send(core, connection, &ControlMessage::Push(rest), true);
+                }
                 Action::Close { connection, error } => {
                     self.send(core, connection, &ControlMessage::Refused { error }, false);
                     core.close(ConnId(connection.0), self.node);
@@ -280,6 +297,18 @@ impl MdmHost {
                 }
             }
         }
+    }
+
+    /// Takes up to a second, as in a large system.
+    fn save(&mut self, core: &mut Core, order: SaveOrder) {
+        let (index, state) = (order.index, order.run());
+        let unchanged = self.member.as_ref().filter(|member| member.raft_status().applied == index);
+        if unchanged.is_some_and(|member| member.state().to_bytes() != state) {
+            core.watch.fail(core.now, format!("mdm at host {} saves another state than it has", self.node));
+        }
+        self.saving.insert(index, state);
+        let takes = MS << self.rng.below(11);
+        core.later(self.node, takes, Input::Saved(index));
     }
 
     fn notice(&self, core: &mut Core, notice: &Notice) {

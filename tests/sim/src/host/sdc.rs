@@ -94,7 +94,7 @@ impl SdcHost {
             Input::Start => self.start(core),
             Input::Wake => self.wake(core),
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Disk(..) | Input::Files => {}
+            Input::Disk(..) | Input::Files | Input::Saved(_) => {}
         }
         self.work(core);
     }

@@ -219,7 +219,7 @@ impl SdsHost {
             Input::Wake => self.wake(core),
             Input::Disk(slot, number) => self.disk_done(core, slot, number),
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Files => {}
+            Input::Files | Input::Saved(_) => {}
         }
         self.arm(core);
     }

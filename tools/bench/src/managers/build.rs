@@ -7,7 +7,6 @@ use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, ObjectRef};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{Guid, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
-use mdm_api::limits::PG_COUNT_MAX;
 use mdm_api::map::MapView;
 use mdm_api::model::{AccessMode, Limits};
 use mdm_node::Event;
@@ -38,15 +37,15 @@ pub fn map_volume(volume: VolumeId, sdc: SdcId) -> AdminCommand {
 }
 
 impl World {
-    /// Groups are divided among as few pools as the limit of a pool allows. Each server has its devices in one pool.
+    /// Each server has its devices in one pool.
     pub fn build(size: &Size) -> anyhow::Result<Self> {
         let mut manager = Manager::start()?;
         let tool = manager.connect(PeerRole::Tool)?;
         manager.call(tool, |_| Request::Login { user: "admin".to_owned(), password: "any".to_owned() })?;
         manager.call(tool, admin(AdminCommand::AddProtectionDomain { name: "domain".to_owned() }))?;
         let mut pools = Vec::new();
-        for number in 0..size.groups.div_ceil(PG_COUNT_MAX) {
-            let (name, pg_count) = (format!("pool{number}"), size.groups.min(PG_COUNT_MAX));
+        for number in 0..size.pools {
+            let (name, pg_count) = (format!("pool{number}"), size.groups / size.pools);
             let add = AdminCommand::AddStoragePool { name, protection_domain: None, copies: 2, min_isr: 0, pg_count };
             pools.push(StoragePoolId(created(manager.call(tool, admin(add))?)?));
         }
@@ -116,7 +115,9 @@ impl World {
 
     fn add_mapped_volume(&mut self, number: usize) -> anyhow::Result<()> {
         let add = add_volume(format!("volume{number}"), self.pools[number % self.pools.len()]);
-        let volume = VolumeId(created(self.manager.call(self.tool, admin(add))?)?);
+        // The first volume of a pool waits for its groups.
+        let added = self.run_all([add])?.pop().context("there is no answer")?;
+        let volume = VolumeId(created(added)?);
         let place = number % self.clients.len();
         self.manager.call(self.tool, admin(map_volume(volume, self.clients[place].id)))?;
         self.clients[place].volumes.push(volume);

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use mdm_api::command::{AdminCommand, Query};
-use mdm_api::control::{ControlMessage, PeerRole, Request, encode};
+use mdm_api::control::{ControlMessage, PeerRole, Request, encode_small};
 use mdm_api::epoch::Revision;
 use mdm_api::ids::VolumeId;
 use mdm_api::map::MapView;
 use mdm_api::timing::Timing;
-use mdm_core::State;
 use mdm_node::Event;
 use serde::Serialize;
 
 use super::Size;
 use super::build::{add_volume, by_id, map_volume};
+use super::growth::Turn;
 use super::meter::Cost;
 use super::server::Bystander;
 use super::world::{RESTART_MS, World, created};
@@ -24,8 +24,8 @@ const WATCHED_S: u32 = 20;
 /// Volumes that go through their life, and how many at a time.
 const LIVES: usize = 100;
 const AT_ONCE: usize = 20;
-/// Followers whose first maps stand for those of all.
-const FIRST_MAPS: usize = 12;
+/// How often short cells run when growth is measured.
+const REPEATS: usize = 5;
 
 /// One measured value.
 #[derive(Serialize)]
@@ -49,30 +49,58 @@ fn mb(bytes: u64) -> f64 {
     bytes as f64 / 1e6
 }
 
+const CELLS: [(&str, fn(&mut World) -> anyhow::Result<Figures>); 11] = [
+    ("build", build),
+    ("rest", rest),
+    ("list", list),
+    ("state", state),
+    ("first map", first_map),
+    ("one command", one_command),
+    ("delta", delta),
+    ("death", death),
+    ("row", row),
+    ("rebuild", rebuild),
+    ("blackout", blackout),
+];
+
 /// Builds a system and runs all cells on it. `show` gets each figure as soon as it is known.
 pub fn run(size: &Size, mut show: impl FnMut(Figure)) -> anyhow::Result<()> {
     let mut world = World::build(size).context("cannot build the system")?;
-    let cells: [(&str, fn(&mut World) -> anyhow::Result<Figures>); 11] = [
-        ("build", build),
-        ("rest", rest),
-        ("list", list),
-        ("state", state),
-        ("first map", first_map),
-        ("one command", one_command),
-        ("delta", delta),
-        ("death", death),
-        ("row", row),
-        ("rebuild", rebuild),
-        ("blackout", blackout),
-    ];
-    for (cell, measure) in cells {
+    for (cell, measure) in CELLS {
         for (what, unit, value, target) in measure(&mut world).with_context(|| format!("in the cell '{cell}'"))? {
             show(Figure { cell, what, unit, value, target });
         }
-        world.heal().with_context(|| format!("after the cell '{cell}'"))?;
-        world.pass(1000)?;
-        world.manager.cost = Cost::default();
+        recover(&mut world).with_context(|| format!("after the cell '{cell}'"))?;
     }
+    Ok(())
+}
+
+/// The CPU time of each cell, for [`super::growth`]. Short cells are repeated, and their median counts.
+pub fn costs(size: &Size, turn: Turn) -> anyhow::Result<Vec<(&'static str, f64)>> {
+    let mut world = World::build(size).context("cannot build the system")?;
+    world.manager.turn = Some(turn);
+    let mut costs = Vec::new();
+    for (cell, measure) in CELLS {
+        let mut runs = Vec::new();
+        for _ in 0..if ["list", "delta", "death"].contains(&cell) { REPEATS } else { 1 } {
+            let figures = measure(&mut world).with_context(|| format!("in the cell '{cell}'"))?;
+            runs.extend(
+                figures.iter().find(|(what, unit, ..)| *unit == "ms" && *what != "virtual time").map(|figure| figure.2),
+            );
+            recover(&mut world).with_context(|| format!("after the cell '{cell}'"))?;
+        }
+        runs.sort_by(f64::total_cmp);
+        // A larger system is built by more commands, and the cost of one is compared.
+        let commands = if cell == "build" { f64::from(size.volumes) } else { 1.0 };
+        costs.push((cell, runs.get(runs.len() / 2).context("the cell has no CPU time")? / commands));
+    }
+    Ok(costs)
+}
+
+fn recover(world: &mut World) -> anyhow::Result<()> {
+    world.heal()?;
+    world.pass(1000)?;
+    world.manager.cost = Cost::default();
     Ok(())
 }
 
@@ -93,18 +121,25 @@ fn rest(world: &mut World) -> anyhow::Result<Figures> {
 
 fn list(world: &mut World) -> anyhow::Result<Figures> {
     let result = Ok(Box::new(world.manager.call(world.tool, |_| Request::Query(Query::System))?));
-    let (cost, bytes) = (world.manager.cost, encode(&ControlMessage::Response { id: 0, result }).len());
+    let (cost, bytes) = (world.manager.cost, encode_small(&ControlMessage::Response { id: 0, result }).len());
     Ok(vec![("longest step", "ms", ms(cost.longest_step), 30.0), ("sent", "MB", mb(bytes as u64), 5.0)])
 }
 
+/// Commands fill the log until the manager saves its state.
 fn state(world: &mut World) -> anyhow::Result<Figures> {
-    let (memory, mut cost, mut bytes) = (usage::resident_bytes(), Cost::default(), Vec::new());
-    cost.steps([world.state()], |state| bytes = state.to_bytes());
-    anyhow::ensure!(State::from_bytes(&bytes)? == *world.state(), "the saved state differs");
+    world.manager.saving = None;
+    let saving = loop {
+        world.manager.cost = Cost::default();
+        world.run_all([AdminCommand::RenameSystem { name: "bench".to_owned() }])?;
+        if let Some(saving) = world.manager.saving {
+            break saving;
+        }
+    };
     Ok(vec![
-        ("size", "MB", mb(bytes.len() as u64), 50.0),
-        ("step that saves it", "ms", ms(cost.longest_step), 50.0),
-        ("memory of the process", "MB", mb(memory), 500.0),
+        ("memory of the process", "MB", mb(usage::resident_bytes()), 500.0),
+        ("size", "MB", mb(world.state().to_bytes().len() as u64), 50.0),
+        ("CPU of the saving thread", "ms", ms(saving.cpu), 20_000.0),
+        ("longest step of a save", "ms", ms(world.manager.cost.longest_step), 50.0),
     ])
 }
 
@@ -112,14 +147,13 @@ fn first_map(world: &mut World) -> anyhow::Result<Figures> {
     let servers = world.servers.iter().map(|server| (PeerRole::Sds(server.id), MapView::Sds(server.id)));
     let clients = world.clients.iter().map(|client| (PeerRole::Sdc(client.id), MapView::Sdc(client.id)));
     let all: Vec<_> = servers.chain(clients).collect();
-    let sample: Vec<_> = all.iter().step_by(all.len().div_ceil(FIRST_MAPS)).collect();
-    for (peer, view) in &sample {
-        let connection = world.manager.connect(*peer)?;
-        world.manager.feed(vec![Event::Follow { connection, view: *view, have: Revision(0) }])?;
+    for (peer, view) in all {
+        let connection = world.manager.connect(peer)?;
+        world.manager.feed(vec![Event::Follow { connection, view, have: Revision(0) }])?;
         world.manager.feed(vec![Event::Disconnected { connection, was_reset: false }])?;
     }
-    let (cost, times) = (world.manager.cost, all.len() as f64 / sample.len() as f64);
-    Ok(vec![("CPU", "ms", ms(cost.cpu) * times, 5000.0), ("sent", "MB", mb(cost.bytes) * times, 10_000.0)])
+    let cost = world.manager.cost;
+    Ok(vec![("CPU", "ms", ms(cost.cpu), 5000.0), ("sent", "MB", mb(cost.bytes), 10_000.0)])
 }
 
 /// Volumes are created, mapped, opened, unmapped and removed. The heartbeats of that time are included.
@@ -149,7 +183,10 @@ fn one_command(world: &mut World) -> anyhow::Result<Figures> {
 fn delta(world: &mut World) -> anyhow::Result<Figures> {
     let mut bystander = Bystander::start(world)?;
     let device = world.servers[0].devices.first().context("there is no device")?.0;
-    world.run_all([AdminCommand::RenameDevice { device: by_id(device), name: "renamed".to_owned() }])?;
+    world.run_all([AdminCommand::RenameDevice {
+        device: by_id(device),
+        name: format!("renamed{}", world.state().revision().0),
+    }])?;
     Ok(vec![("step of a data server", "ms", ms(bystander.follow(world)?.longest_step), 5.0)])
 }
 

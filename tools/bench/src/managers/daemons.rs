@@ -1,6 +1,6 @@
 //! Stand-ins for data servers and clients: they send a manager what the real ones would.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::config::{PgChange, PgChangeKind, PgConfig};
 use mdm_api::control::{DeviceReport, Heartbeat, LayerUse, Request, ResyncReport, TailReport};
@@ -12,7 +12,7 @@ use mdm_core::State;
 use mdm_node::ConnectionId;
 
 pub const DEVICE_BYTES: u64 = 4 << 40;
-/// A server reports what each volume takes on each device once in this time, in batches that it repeats.
+/// A server reports what each volume takes on its devices once in this time, in batches that it repeats.
 pub const LAYERS_EVERY_MS: u64 = 60_000;
 const BATCH_MS: u64 = 500;
 const BATCH_LAYERS: usize = 512;
@@ -69,15 +69,15 @@ impl News {
 }
 
 /// What a primary asks for next. `copies_end`: learners have caught up.
-pub fn next_change(state: &State, config: &PgConfig, copies_end: bool) -> Option<PgChange> {
-    let lost = config.isr.iter().copied().find(|device| !state.is_fit(*device)).map(PgChangeKind::RemoveIsr);
-    let ready = config.learners.iter().copied().find(|device| copies_end && state.is_fit(*device));
+pub fn next_change(unfit: &BTreeSet<DeviceId>, config: &PgConfig, copies_end: bool) -> Option<PgChange> {
+    let lost = config.isr.iter().copied().find(|device| unfit.contains(device)).map(PgChangeKind::RemoveIsr);
+    let ready = config.learners.iter().copied().find(|device| copies_end && !unfit.contains(device));
     let kind = config.transfer_target.map(|_| PgChangeKind::HandOver).or(lost).or(ready.map(PgChangeKind::AddIsr))?;
     let (pg, epoch, incarnation) = (config.pg, config.epoch, config.primary_incarnation);
     Some(PgChange { pg, epoch, proposer: config.primary?, incarnation, kind })
 }
 
-/// The batch that a server reports at this point of its period. Every tree of a pool has data on each of its devices.
+/// The batch that a server reports at this point of its period. Every tree of a pool has data on each of its servers.
 pub fn layers(trees: &[VtreeId], within_ms: u64) -> Option<LayerUse> {
     let first = (within_ms / BATCH_MS) as usize * BATCH_LAYERS;
     let end = trees.len().min(first + BATCH_LAYERS);
@@ -98,7 +98,7 @@ impl Server {
         &self,
         news: &News,
         silent: &[SdsId],
-        layers: Option<&LayerUse>,
+        layers: Option<LayerUse>,
         (now, wall_s): (Nanos, u64),
     ) -> Heartbeat {
         let requests = now.0 / 1_000_000;
@@ -108,7 +108,6 @@ impl Server {
             used_bytes: DEVICE_BYTES / 4,
             free_bytes: DEVICE_BYTES / 4 * 3,
             io: mdm_api::io::DeviceIo { reads: count, writes: count },
-            layers: layers.cloned(),
             ..DeviceReport::default()
         };
         let (unreachable, leases_with) = self.partners.iter().partition(|other| silent.binary_search(other).is_ok());
@@ -128,6 +127,7 @@ impl Server {
             leads_in_doubt: true,
             comparisons: Vec::new(),
             blank_disks: None,
+            layers,
         }
     }
 }

@@ -6,26 +6,30 @@ use anyhow::{Context, anyhow, bail};
 use mdm_api::control::{ControlMessage, LOG_RULES, PeerRole, Request, RequestError, Response, encode};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::SystemId;
+use mdm_api::map::MapDelta;
+use mdm_api::map_parts::Parts;
 use mdm_core::State;
 use mdm_node::{Action, Clock, ConnectionId, CreateSystem, Event, Node, RequestKey, first_mdm_id};
 use mdm_raft::Settings;
 
+use super::growth::Turn;
 use super::meter::Cost;
 
 pub const SYSTEM: SystemId = SystemId(0x0123_4567_89ab_cdef);
 /// The daemon's period of ticks.
 pub const TICK_MS: u64 = 50;
-/// One in this many map deltas is encoded. A prime, so that the sample does not follow the number of followers.
-const SAMPLED: u32 = 61;
 
 pub struct Manager {
     node: Node,
     pub now: Nanos,
     /// Since it was last taken.
     pub cost: Cost,
+    /// What the last save cost its own thread.
+    pub saving: Option<Cost>,
+    /// Other systems run between two ticks.
+    pub turn: Option<Turn>,
     /// Numbers connections and requests.
     next: u64,
-    pushes: u32,
     /// Map deltas that are being written. Changes of the same moment wait for them, and then go out together.
     writing: Vec<Event>,
     answers: BTreeMap<u64, Option<Result<Box<Response>, RequestError>>>,
@@ -59,8 +63,9 @@ impl Manager {
             node,
             now,
             cost: Cost::default(),
+            saving: None,
+            turn: None,
             next: 0,
-            pushes: 0,
             writing: Vec::new(),
             answers: BTreeMap::new(),
         };
@@ -89,18 +94,16 @@ impl Manager {
     }
 
     fn carry_out(&mut self, actions: Vec<Action>) -> anyhow::Result<Vec<Event>> {
-        let mut events = Vec::new();
+        let (mut events, mut pushes) = (Vec::new(), Vec::new());
         for action in actions {
             match action {
                 Action::Persist { id, .. } => events.push(Event::Persisted(id)),
-                Action::Push { connection, delta } => {
-                    self.pushes = (self.pushes + 1) % SAMPLED;
-                    let times = if delta.from.0 == 0 { 1 } else { SAMPLED };
-                    if self.pushes.is_multiple_of(times) {
-                        let message = ControlMessage::Push(delta);
-                        self.cost.encoding(times, || encode(&message));
-                    }
-                    self.writing.push(Event::PushWritten(connection));
+                Action::Push { connection, delta } => pushes.push((connection, Parts::default(), delta)),
+                Action::PushParts { connection, parts, rest } => pushes.push((connection, parts, rest)),
+                Action::Save(order) => {
+                    let (index, mut cost) = (order.index, Cost::default());
+                    cost.steps([order], |order| events.push(Event::Saved { index, state: order.run() }));
+                    self.saving = Some(cost);
                 }
                 Action::Respond { key, result } => {
                     self.answers.entry(key.id).and_modify(|answer| *answer = Some(result));
@@ -113,7 +116,20 @@ impl Manager {
                 _ => {}
             }
         }
+        self.write(pushes);
         Ok(events)
+    }
+
+    /// Encodes map deltas, as the daemon's connections do.
+    fn write(&mut self, pushes: Vec<(ConnectionId, Parts, MapDelta)>) {
+        if pushes.is_empty() {
+            return;
+        }
+        self.writing.extend(pushes.iter().map(|(connection, ..)| Event::PushWritten(*connection)));
+        let bytes = |(_, parts, rest): (_, Parts, _)| {
+            parts.iter().map(|part| part.message().len()).sum::<usize>() + encode(&ControlMessage::Push(rest)).len()
+        };
+        self.cost.encoding(|| pushes.into_iter().map(bytes).sum());
     }
 
     /// Every follower gets the present map.
@@ -136,6 +152,7 @@ impl Manager {
             self.cost
                 .steps([()], |()| drop(std::hint::black_box((node.stats(), node.alert_counts(), node.pool_counts()))));
         }
+        self.turn.take_if(|turn| !turn.pass());
         Ok(())
     }
 

@@ -32,10 +32,10 @@ impl Cost {
         self.longest_step = self.longest_step.max(longest.min(cpu));
     }
 
-    /// Encodes one message that stands for `times` others. Daemons do that outside their steps.
-    pub fn encoding(&mut self, times: u32, encode: impl FnOnce() -> Vec<u8>) {
+    /// Encodes messages, which returns their size. Daemons do that outside their steps.
+    pub fn encoding(&mut self, encode: impl FnOnce() -> usize) {
         let before = thread_cpu();
-        self.bytes += encode().len() as u64 * u64::from(times);
-        self.cpu += (thread_cpu() - before) * times;
+        self.bytes += encode() as u64;
+        self.cpu += thread_cpu() - before;
     }
 }

@@ -1,6 +1,6 @@
 //! A synthetic system around one manager, and how time passes in it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, PresentedDevice, StoreVerdict};
@@ -130,7 +130,7 @@ impl World {
     /// `within_ms`: the point of the server's period for reporting layers.
     pub fn heartbeat(&self, server: &Server, silent: &[SdsId], within_ms: u64) -> Event {
         let (layers, time) = (layers(&self.trees[server.pool], within_ms), (self.manager.now, self.manager.wall_s()));
-        let heartbeat = Box::new(server.heartbeat(&self.news, silent, layers.as_ref(), time));
+        let heartbeat = Box::new(server.heartbeat(&self.news, silent, layers, time));
         Event::Heartbeat { connection: server.connection, heartbeat }
     }
 
@@ -142,8 +142,10 @@ impl World {
         }
         let living = self.servers.iter().filter(|server| !server.is_silent);
         let connections: BTreeMap<SdsId, ConnectionId> = living.map(|server| (server.id, server.connection)).collect();
+        let unfit: BTreeSet<DeviceId> =
+            state.devices().keys().copied().filter(|device| !state.is_fit(*device)).collect();
         let changes = state.pgs().values().filter_map(|record| {
-            let change = next_change(state, &record.config, self.copies_end)?;
+            let change = next_change(&unfit, &record.config, self.copies_end)?;
             Some((*connections.get(&state.sds_of(change.proposer)?.id)?, DaemonCommand::ChangePg(change)))
         });
         for (connection, change) in changes.collect::<Vec<_>>() {

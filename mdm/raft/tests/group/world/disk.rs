@@ -32,6 +32,9 @@ impl Disk {
             FileOp::Replace { file, bytes } => {
                 self.files.insert(file.clone(), File { durable: bytes.to_vec(), unsynced: Vec::new() });
             }
+            FileOp::ReplaceWithParts { file, parts } => {
+                self.perform(&FileOp::Replace { file: file.clone(), bytes: parts.concat().into() })
+            }
             FileOp::Remove { file } => {
                 self.files.remove(file);
             }

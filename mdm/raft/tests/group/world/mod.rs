@@ -25,6 +25,7 @@ enum Due {
     Tick { id: u64, life: u64 },
     Arrive { from: u64, to: u64, bytes: Bytes },
     Written { id: u64, life: u64, persist: PersistId },
+    Saved { id: u64, life: u64, index: u64, state: Bytes },
 }
 
 /// One member's host.
@@ -178,6 +179,11 @@ impl World {
 
     fn happen(&mut self, due: Due) {
         match due {
+            Due::Saved { id, life, index, state } => {
+                if self.hosts[&id].life == life {
+                    self.feed(id, Event::SnapshotTaken { index, state });
+                }
+            }
             Due::Tick { id, life } => {
                 if self.hosts[&id].life == life && self.hosts[&id].node.is_some() {
                     self.feed(id, Event::Tick);
@@ -239,8 +245,9 @@ impl World {
                 if self.is_oversized {
                     state = vec![0; MAX_STATE_BYTES + 1];
                 }
-                let state = Bytes::from(state);
-                self.feed(id, Event::SnapshotTaken { index: through_index, state });
+                let saved = Due::Saved { id, life: host.life, index: through_index, state: Bytes::from(state) };
+                let takes = self.random.below(20 * self.write_ms * MS + 1);
+                self.later(self.now + takes, saved);
             }
             Action::LeaderChanged { term, is_self: true, .. } => {
                 let leader = *self.leaders.entry(term).or_insert(id);
