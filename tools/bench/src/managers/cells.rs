@@ -187,6 +187,8 @@ fn delta(world: &mut World) -> anyhow::Result<Figures> {
         device: by_id(device),
         name: format!("renamed{}", world.state().revision().0),
     }])?;
+    // Otherwise a small map is still in the processor's cache from being loaded.
+    world.tick()?;
     Ok(vec![("step of a data server", "ms", ms(bystander.follow(world)?.longest_step), 5.0)])
 }
 

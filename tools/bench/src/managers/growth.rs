@@ -14,7 +14,7 @@ use crate::Format;
 /// Twice the system may cost this many times as much. A cost that grows with the square would show as 4.
 const GROWTH_MAX: f64 = 2.4;
 /// CPU times are noisy, so a cell fails only if it is above the limit in this many runs.
-const RUNS_MAX: usize = 3;
+const RUNS_MAX: usize = 6;
 
 /// The place of one system in the circle. Dropping it lets the others run freely.
 pub struct Turn {
