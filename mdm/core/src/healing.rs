@@ -48,12 +48,11 @@ pub(crate) fn healing(survey: &Survey<'_>, pool: &StoragePool) -> Option<Healing
 mod tests {
     use std::collections::BTreeMap;
 
-    use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, PresentedDevice};
     use mdm_api::control::DeviceReport;
     use mdm_api::ids::{DeviceId, SdsId};
 
     use super::*;
-    use crate::testing::{GIB, World, id};
+    use crate::testing::{GIB, World};
 
     /// Servers with a device of each of these sizes in MiB, and a volume.
     fn pool(sizes: &[u64], copies: u8) -> World {
@@ -68,11 +67,7 @@ mod tests {
 
     fn grow(world: &mut World, sds: SdsId, mib: u64) {
         let path = format!("/dev/disk{}", world.state.devices().len());
-        let add = AdminCommand::AddDevice { name: None, sds: id(sds.0), storage_pool: None, path };
-        let Ok(CommandAnswer::DeviceRecorded { id, .. }) = world.admin(add) else { panic!("refused") };
-        let device = PresentedDevice { size_bytes: mib << 20, ..world.presented(id) };
-        let incarnation = world.process(sds);
-        world.daemon(DaemonCommand::DeviceReady { sds, incarnation, device }).unwrap();
+        world.add_device_of(sds, &path, mib << 20);
     }
 
     /// With so many MiB of data, each counted once.

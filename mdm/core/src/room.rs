@@ -62,12 +62,11 @@ fn open_report<'a>(row: &Row<'a>) -> Option<&'a DeviceReport> {
 
 #[cfg(test)]
 mod tests {
-    use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, PresentedDevice};
     use mdm_api::ids::SdsId;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{GIB, World, id};
+    use crate::testing::{GIB, World};
 
     /// A pool of servers with devices of these sizes, and a volume.
     fn pool(servers: &[Vec<u64>], copies: u8) -> World {
@@ -75,12 +74,7 @@ mod tests {
         let ids: Vec<SdsId> = world.state.sds().keys().copied().collect();
         for (sds, sizes) in ids.into_iter().zip(servers) {
             for (number, size_bytes) in sizes.iter().enumerate() {
-                let path = format!("/dev/disk{number}");
-                let add = AdminCommand::AddDevice { name: None, sds: id(sds.0), storage_pool: None, path };
-                let Ok(CommandAnswer::DeviceRecorded { id, .. }) = world.admin(add) else { panic!("refused") };
-                let device = PresentedDevice { size_bytes: *size_bytes, ..world.presented(id) };
-                let incarnation = world.process(sds);
-                world.daemon(DaemonCommand::DeviceReady { sds, incarnation, device }).unwrap();
+                world.add_device_of(sds, &format!("/dev/disk{number}"), *size_bytes);
             }
         }
         world.add_volume("v", 1 << 20);

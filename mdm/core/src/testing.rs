@@ -97,9 +97,13 @@ impl World {
     }
 
     pub(crate) fn add_device(&mut self, sds: SdsId, path: &str) -> DeviceId {
+        self.add_device_of(sds, path, 4 * GIB)
+    }
+
+    pub(crate) fn add_device_of(&mut self, sds: SdsId, path: &str, size_bytes: u64) -> DeviceId {
         let command = AdminCommand::AddDevice { name: None, sds: id(sds.0), storage_pool: None, path: path.to_owned() };
         let Ok(CommandAnswer::DeviceRecorded { id, .. }) = self.admin(command) else { panic!("device refused") };
-        let device = self.presented(id);
+        let device = PresentedDevice { size_bytes, ..self.presented(id) };
         let incarnation = self.process(sds);
         self.daemon(DaemonCommand::DeviceReady { sds, incarnation, device }).unwrap();
         id

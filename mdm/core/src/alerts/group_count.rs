@@ -163,7 +163,7 @@ impl Devices {
 
 #[cfg(test)]
 mod tests {
-    use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, PresentedDevice};
+    use mdm_api::command::AdminCommand;
     use mdm_api::ids::SdsId;
     use mdm_api::limits::PG_COUNT_DEFAULT;
     use proptest::prelude::*;
@@ -187,12 +187,7 @@ mod tests {
         for sizes in servers {
             let sds = world.add_server(0);
             for (number, size_bytes) in sizes.iter().enumerate() {
-                let path = format!("/dev/disk{number}");
-                let add = AdminCommand::AddDevice { name: None, sds: id(sds.0), storage_pool: None, path };
-                let Ok(CommandAnswer::DeviceRecorded { id, .. }) = world.admin(add) else { panic!("refused") };
-                let device = PresentedDevice { size_bytes: *size_bytes, ..world.presented(id) };
-                let incarnation = world.process(sds);
-                world.daemon(DaemonCommand::DeviceReady { sds, incarnation, device }).unwrap();
+                world.add_device_of(sds, &format!("/dev/disk{number}"), *size_bytes);
             }
         }
     }
