@@ -75,6 +75,7 @@ impl Store {
             || aged
             || passes
             || self.scrub.rewrites
+            || self.has_pages_ahead
             || self.meta.dirty_pages() >= DIRTY_PAGES_MAX
             || !self.verdict_changes.is_empty()
     }
@@ -188,6 +189,7 @@ impl Store {
     fn finish_checkpoint(&mut self, out: &mut Vec<Action>) {
         let checkpoint = self.checkpoint.take().expect("it has just ended");
         self.counters.checkpoints += 1;
+        self.has_pages_ahead = false;
         let tail = checkpoint.super_block.checkpoint.tail;
         self.journal.advance_tail(tail);
         self.units.release_before(tail);

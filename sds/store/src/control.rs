@@ -124,6 +124,7 @@ impl Store {
             return Err(StoreError::Malformed);
         }
         let bytes = 64 + 24 * layers.len();
+        self.admit_replacement()?;
         self.admit_control(pg, bytes, Purpose::Control)?;
         let through = self.pgs.get(&pg).map_or(Seq(0), |pg| pg.committed);
         let record = Record::RemoveLayers { pg, through, layers: layers.clone() };
@@ -132,6 +133,7 @@ impl Store {
     }
 
     pub(crate) fn forget_pg(&mut self, token: Token, pg_id: PgId) -> Accepted {
+        self.admit_replacement()?;
         self.admit_control(pg_id, 32, Purpose::Control)?;
         self.pgs.entry(pg_id).or_default().forgetting = true;
         self.commit_dirty.remove(&pg_id);
@@ -145,6 +147,11 @@ impl Store {
             self.add_control(Bytes::new(), 32, &record, Control::Forget { token, pg: pg_id });
         }
         Ok(None)
+    }
+
+    /// A copy or a removal needs a journal position that is later than every record on the device.
+    pub(crate) fn admit_replacement(&self) -> Result<(), StoreError> {
+        if self.has_pages_ahead { Err(StoreError::NoJournalSpace) } else { Ok(()) }
     }
 
     pub(crate) fn add_install(&mut self, record: Record, bytes: usize, id: u64, layer: LayerKey) {

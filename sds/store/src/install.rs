@@ -52,6 +52,7 @@ impl Store {
         if self.layers.get(&key).is_some_and(|layer| layer.version.seq > content.version.seq) {
             return Err(StoreError::Committed);
         }
+        self.admit_replacement()?;
         let copied = (0..CHUNK_AUS).filter(|au| content.present.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
         if !self.has_units_for_copy(key, copied) || !self.has_record_for_copy(key) {
             return Err(StoreError::NoSpace);

@@ -83,6 +83,7 @@ impl Store {
             repairs_waiting: VecDeque::new(),
             open_controls: 0,
             checkpoint: None,
+            has_pages_ahead: false,
             scrub: Scrub::from(super_block.scrub_page),
             last_checkpoint: Nanos(0),
             last_append: Nanos(0),
@@ -277,6 +278,8 @@ impl Store {
     /// Everything has been read: what is pending, reserved, committed follows from it.
     pub(crate) fn finish_replay(&mut self, replay: &mut Replay) -> bool {
         let mut sound = true;
+        // Before the drops: a dropped layer is still in its page.
+        self.rewind_records(self.journal.head());
         let ids: Vec<PgId> = self.pgs.keys().copied().collect();
         ids.iter().for_each(|id| self.drop_again(*id));
         // Writes had been promised records; zeros alone wait where there are none left, whichever group comes first.
@@ -307,6 +310,19 @@ impl Store {
         }
         self.compaction.last_head = head;
         sound
+    }
+
+    /// The journal reuses the positions from `head` on. A record that was made beyond them, in frames that are lost, is older than
+    /// everything that will be written there.
+    fn rewind_records(&mut self, head: u64) {
+        let ahead: Vec<u32> = self.layers.iter().filter(|layer| layer.base > head).map(|layer| layer.slot).collect();
+        self.has_pages_ahead = !ahead.is_empty();
+        for slot in ahead {
+            if let Some(layer) = self.layers.at_mut(slot) {
+                layer.base = head;
+            }
+            self.touch(slot);
+        }
     }
 
     /// What was certain to be dropped was gone, and its records had new owners perhaps, whose entries come next: there may

@@ -136,6 +136,9 @@ pub struct Store {
     /// Truncations and controls that are not durable or not executed: no checkpoint begins meanwhile.
     pub(crate) open_controls: u32,
     pub(crate) checkpoint: Option<Checkpoint>,
+    /// Pages on the device name journal positions beyond the end that the opening found. A replay would skip copies and removals
+    /// below those positions, so none is accepted until a checkpoint has corrected the pages.
+    pub(crate) has_pages_ahead: bool,
     pub(crate) scrub: Scrub,
     pub(crate) last_checkpoint: Nanos,
     pub(crate) last_append: Nanos,

@@ -7,6 +7,7 @@ mod faults;
 mod golden;
 mod killed;
 mod repair;
+mod reused_positions;
 mod room;
 mod scrub;
 #[path = "../support/mod.rs"]
