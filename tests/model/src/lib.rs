@@ -7,7 +7,7 @@
 //! assumed, the drift margin: a lease ends at its holder before it ends at its granter (I13, I14).
 //!
 //! What is checked ([`Protocol::properties`]): there is one order (I6), all that is committed is at the front of the log of
-//! every in-sync replica (I9), and whoever may answer a read has all of it (P2). Each rule can be left out ([`Rule`]), and
+//! every in-sync replica (I9), and whoever may answer a read has all of it (P2), a secondary too (I25). Each rule can be left out ([`Rule`]), and
 //! the checker must then find out what goes wrong: a model in which a rule does not matter is not a model of it.
 //!
 //! | here | there |
@@ -16,9 +16,11 @@
 //! | [`Step::Receive`], [`Step::Lead`] .. [`Step::Commit`] | `sds-replica`: `role`, `activate`, `write` |
 //! | [`Step::ProposeRemoval`], [`Step::ProposeLearner`] | `sds-replica`: `isr` |
 //! | [`Step::Grant`] .. [`Step::ExpireAtGranter`] | `sds-replica`: `lease` |
+//! | [`Step::GrantReads`] .. [`Step::ReadsEndAtGranter`] | `sds-replica`: `read_grants` |
 //! | [`Step::Release`], [`Step::ReceiveRelease`], [`Step::HandOver`] | `sds-replica`: `fence`; decision 0016 |
 //! | [`Step::Recover`] | `mdm-core`: `rescue` |
 
+mod local_reads;
 mod state;
 mod steps;
 
@@ -27,7 +29,9 @@ pub use steps::Step;
 
 use stateright::{Model, Property};
 
-/// Replicas of the group. At the beginning the first one serves and the second one is in sync.
+use local_reads::READER;
+
+/// Replicas of the group. At the beginning the first one serves.
 pub const REPLICAS: usize = 3;
 
 /// A rule that the protocol cannot do without.
@@ -59,10 +63,18 @@ pub enum Rule {
     StopAfterRelease,
     /// Where the last decisions are lost, the logs say who has everything.
     CompareLogs,
+    /// I25: a secondary needs read grants from all other in-sync members, not only from the primary.
+    ReadGrantsFromAll,
+    /// I26: nothing is committed without a member while a read grant to it holds.
+    CommitAfterReadGrants,
+    /// I27: no learner is proposed while a read grant holds.
+    AddAfterReadGrants,
+    /// I27: no read grant is given while a learner is proposed.
+    NoReadGrantsWhileAdding,
 }
 
 impl Rule {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 17] = [
         Self::WaitForGrants,
         Self::WaitAfterRestart,
         Self::CertifyOnlyTheGone,
@@ -76,6 +88,10 @@ impl Rule {
         Self::CommitEpochStart,
         Self::StopAfterRelease,
         Self::CompareLogs,
+        Self::ReadGrantsFromAll,
+        Self::CommitAfterReadGrants,
+        Self::AddAfterReadGrants,
+        Self::NoReadGrantsWhileAdding,
     ];
 }
 
@@ -90,6 +106,10 @@ pub struct Bounds {
     pub restarts: u8,
     /// The managers are lost at some moment, with what nobody else knows; a configuration more comes of that.
     pub recovers: bool,
+    /// Replicas that are in sync at the start.
+    pub copies: usize,
+    /// The second replica asks for read grants, and answers reads while it is a secondary.
+    pub local_reads: bool,
 }
 
 /// The protocol, with all its rules or without one.
@@ -113,10 +133,12 @@ const ONE_ORDER: &str = "there is one order";
 const ON_ALL_COPIES: &str = "what is committed is on every in-sync replica";
 /// P2, I13: a read misses nothing that was committed.
 const READS_ARE_FRESH: &str = "whoever may read has all that is committed";
+/// P2, I25: a secondary's log tells it whether its blocks are current.
+const LOCAL_READS_ARE_FRESH: &str = "a secondary that may read has all that is committed";
 /// I3.
 const PRIMARY_IN_SYNC: &str = "the primary is in sync";
 /// What always holds.
-pub const PROMISES: [&str; 4] = [ONE_ORDER, ON_ALL_COPIES, READS_ARE_FRESH, PRIMARY_IN_SYNC];
+pub const PROMISES: [&str; 5] = [ONE_ORDER, ON_ALL_COPIES, READS_ARE_FRESH, LOCAL_READS_ARE_FRESH, PRIMARY_IN_SYNC];
 
 /// A role moves after a failure.
 const FAILS_OVER: &str = "a second primary serves a write of the first";
@@ -126,15 +148,17 @@ const GROWS: &str = "a learner has come in, and reads go on";
 const SHRINKS: &str = "a member is out, and reads go on";
 /// A role is handed over.
 const HANDS_OVER: &str = "an heir goes on before the leases of the last primary end by themselves";
+/// A read stays on its host.
+const READS_LOCALLY: &str = "a secondary may read after a write";
 /// What the model comes to: else it would promise nothing.
-pub const STORIES: [&str; 4] = [FAILS_OVER, GROWS, SHRINKS, HANDS_OVER];
+pub const STORIES: [&str; 5] = [FAILS_OVER, GROWS, SHRINKS, HANDS_OVER, READS_LOCALLY];
 
 impl Model for Protocol {
     type State = State;
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State::first()]
+        vec![State::first(self.bounds.copies)]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -155,6 +179,12 @@ impl Model for Protocol {
             }),
             Property::always(READS_ARE_FRESH, |model: &Self, state: &State| {
                 (0..REPLICAS).all(|at| !model.may_read(state, at) || state.committed_at(at) == state.order.len())
+            }),
+            Property::always(LOCAL_READS_ARE_FRESH, |model: &Self, state: &State| {
+                !model.may_read_locally(state) || state.replicas[READER].log.starts_with(&state.order)
+            }),
+            Property::sometimes(READS_LOCALLY, |model: &Self, state: &State| {
+                model.may_read_locally(state) && state.order.iter().any(|entry| entry.write > 0)
             }),
             Property::always(PRIMARY_IN_SYNC, |_, state: &State| state.newest().isr.contains(state.newest().primary)),
             Property::sometimes(FAILS_OVER, |model: &Self, state: &State| {

@@ -153,6 +153,8 @@ pub struct State {
     pub replicas: [Replica; REPLICAS],
     /// By holder and granter.
     pub leases: [[Lease; REPLICAS]; REPLICAS],
+    /// Read grants to the second replica, by granter.
+    pub read_grants: [Lease; REPLICAS],
     /// On their way to the manager.
     pub proposals: Vec<Proposal>,
     /// What is committed, as the clients see it.
@@ -168,14 +170,14 @@ pub struct State {
 }
 
 impl State {
-    /// The first replica serves, with a lease from the second one, which is in sync.
-    pub(crate) fn first() -> Self {
-        let (isr, log) = (Set::of(&[0, 1]), vec![Entry { term: 1, write: 0 }]);
+    /// The first replica serves, with leases from the others that are in sync.
+    pub(crate) fn first(copies: usize) -> Self {
+        let (isr, log) = (Set::of(&[0, 1, 2][..copies]), vec![Entry { term: 1, write: 0 }]);
         let leader = Leader {
             term: 1,
             phase: Phase::Serving,
             promised: isr,
-            acks: [1, 1, 0],
+            acks: [1, 1, usize::from(isr.contains(2))],
             answered: Set::default(),
             committed: 1,
             start: Some(1),
@@ -184,7 +186,8 @@ impl State {
         };
         let member = Replica { knows: 1, promised: 1, log: log.clone(), ..Replica::default() };
         let mut leases: [[Lease; REPLICAS]; REPLICAS] = Default::default();
-        leases[0][1] = Lease { got: true, owed: true };
+        leases[0][1..copies].fill(Lease { got: true, owed: true });
+        let third = if isr.contains(2) { member.clone() } else { Replica::default() };
         Self {
             configs: vec![Config {
                 term: 1,
@@ -196,8 +199,9 @@ impl State {
                 certified: None,
                 is_lost: false,
             }],
-            replicas: [Replica { leader: Some(leader), ..member.clone() }, member, Replica::default()],
+            replicas: [Replica { leader: Some(leader), ..member.clone() }, member, third],
             leases,
+            read_grants: Default::default(),
             proposals: Vec::new(),
             order: log,
             forked: false,

@@ -1,6 +1,6 @@
 //! What can happen: which steps are possible in a state, and what each of them does.
 
-use crate::state::{Change, Config, Entry, Leader, Phase, Proposal, Replica, State};
+use crate::state::{Change, Config, Entry, Leader, Lease, Phase, Proposal, Replica, State};
 use crate::{Protocol, REPLICAS, Rule, Set};
 
 /// Something happens. Replicas are named by their places; where two are, the first one is the primary or holder.
@@ -42,6 +42,12 @@ pub enum Step {
     ExpireAtHolder(usize, usize),
     /// It is over at the granter as well.
     ExpireAtGranter(usize, usize),
+    /// A member gives the second replica a read grant.
+    GrantReads(usize),
+    /// The time of that member's read grant is over at the second replica.
+    ReadsEndAtHolder(usize),
+    /// It is over at the granter as well.
+    ReadsEndAtGranter(usize),
     /// The primary has drained, and gives its leases back.
     Release(usize),
     /// A member hears that it does.
@@ -60,6 +66,7 @@ impl Protocol {
     /// What can happen next.
     pub(crate) fn possible(&self, state: &State, steps: &mut Vec<Step>) {
         self.of_the_manager(state, steps);
+        self.of_read_grants(state, steps);
         for at in 0..REPLICAS {
             let replica = &state.replicas[at];
             let news = (replica.knows + 1..=state.configs.len()).filter(|epoch| !state.configs[epoch - 1].is_lost);
@@ -67,7 +74,8 @@ impl Protocol {
             if state.restarts < self.bounds.restarts && replica.knows > 0 {
                 steps.push(Step::Restart(at));
             }
-            if replica.cooling && (0..REPLICAS).all(|holder| state.is_over_at_holder(holder, at)) {
+            let is_forgotten = state.read_grants[at].got && !state.read_grants[at].owed;
+            if replica.cooling && !is_forgotten && (0..REPLICAS).all(|holder| state.is_over_at_holder(holder, at)) {
                 steps.push(Step::Cool(at));
             }
             for granter in 0..REPLICAS {
@@ -136,7 +144,7 @@ impl Protocol {
                         && state.replicas[*other].log != replica.log
                 };
                 steps.extend(others.iter().filter(follows).map(|other| Step::Replicate(at, other)));
-                if self.committable(state, at, leader) > leader.committed {
+                if self.committable(state, at, leader) > leader.committed && !self.waits_for_reader(state, at) {
                     steps.push(Step::Commit(at));
                 }
                 self.of_leases(state, at, leader, others, steps);
@@ -184,7 +192,9 @@ impl Protocol {
             let has_answered = leader.answered.contains(learner) || !self.keeps(Rule::AskLearnersAnew);
             let has_all = leader.promised.contains(learner) && leader.acks[learner] == log.len();
             if is_free && has_answered && has_all {
-                steps.push(Step::ProposeLearner(at, learner));
+                if !state.read_grants[at].owed || !self.keeps(Rule::AddAfterReadGrants) {
+                    steps.push(Step::ProposeLearner(at, learner));
+                }
             } else if !is_gone && replica.promised <= leader.term {
                 steps.push(Step::Feed(at, learner));
             }
@@ -269,6 +279,9 @@ impl Protocol {
             }
             Step::ExpireAtHolder(at, other) => state.leases[at][other].got = false,
             Step::ExpireAtGranter(at, other) => state.leases[at][other].owed = false,
+            Step::GrantReads(at) => state.read_grants[at] = Lease { got: true, owed: true },
+            Step::ReadsEndAtHolder(at) => state.read_grants[at].got = false,
+            Step::ReadsEndAtGranter(at) => state.read_grants[at].owed = false,
             Step::Release(at) => state.lead(at).phase = Phase::Released,
             Step::ReceiveRelease(at, other) => state.leases[at][other].owed = false,
             Step::HandOver(at) => state.propose(at, Change::HandOver),
@@ -381,6 +394,7 @@ impl State {
 
     fn receive(&mut self, at: usize, epoch: usize) {
         let config = self.configs[epoch - 1].clone();
+        self.forget_read_grants(at);
         let replica = &mut self.replicas[at];
         replica.knows = epoch;
         match &mut replica.leader {
@@ -429,6 +443,8 @@ impl State {
 
     fn restart(&mut self, at: usize) {
         self.restarts += 1;
+        self.forget_read_grants(at);
+        self.read_grants[at].owed = false;
         let replica = &mut self.replicas[at];
         (replica.leader, replica.knows, replica.cooling) = (None, 0, true);
         replica.process += 1;

@@ -5,14 +5,20 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 const THREADS: usize = 2;
 /// Two changes of roles or members, without a restart.
-const TWO_CHANGES: Bounds = Bounds { configs: 3, writes: 1, restarts: 0, recovers: false };
+const TWO_CHANGES: Bounds =
+    Bounds { configs: 3, writes: 1, restarts: 0, recovers: false, copies: 2, local_reads: false };
 /// One, with a restart.
-const A_RESTART: Bounds = Bounds { configs: 2, writes: 1, restarts: 1, recovers: false };
+const A_RESTART: Bounds = Bounds { configs: 2, restarts: 1, ..TWO_CHANGES };
 /// Both, which takes minutes and gigabytes.
-const ALL: Bounds = Bounds { configs: 3, writes: 1, restarts: 1, recovers: false };
+const ALL: Bounds = Bounds { restarts: 1, ..TWO_CHANGES };
 
 /// One and a restart, and the managers that know of them are lost.
-const A_LOSS: Bounds = Bounds { configs: 3, writes: 1, restarts: 1, recovers: true };
+const A_LOSS: Bounds = Bounds { recovers: true, ..ALL };
+
+/// The same with a secondary that answers reads.
+const fn with_local_reads(bounds: Bounds, copies: usize) -> Bounds {
+    Bounds { local_reads: true, copies, ..bounds }
+}
 
 fn check(bounds: Bounds) -> Vec<&'static str> {
     let checker = Protocol { bounds, without: None }.checker().threads(THREADS).spawn_bfs().join();
@@ -25,7 +31,8 @@ fn check(bounds: Bounds) -> Vec<&'static str> {
 
 #[test]
 fn no_order_of_events_breaks_a_promise() {
-    let told = [check(A_RESTART), check(TWO_CHANGES)].concat();
+    let all = [with_local_reads(A_RESTART, 2), with_local_reads(TWO_CHANGES, 2), with_local_reads(A_RESTART, 3)];
+    let told = all.map(check).concat();
     let untold: Vec<&str> = STORIES.into_iter().filter(|story| !told.contains(story)).collect();
     assert!(untold.is_empty(), "the model never comes to: {untold:?}");
 }
@@ -44,12 +51,27 @@ fn no_order_of_more_events_breaks_a_promise() {
     check(ALL);
 }
 
+/// Run as above.
+#[test]
+#[ignore = "takes minutes and gigabytes of memory"]
+fn no_order_of_more_events_makes_a_local_read_stale() {
+    check(with_local_reads(Bounds { writes: 0, ..ALL }, 2));
+    check(with_local_reads(Bounds { writes: 0, ..TWO_CHANGES }, 3));
+    check(with_local_reads(Bounds { configs: 4, writes: 0, ..TWO_CHANGES }, 2));
+}
+
 /// Where what goes wrong is within reach.
 fn bounds_for(rule: Rule) -> Bounds {
     match rule {
         Rule::WaitAfterRestart => ALL,
         Rule::StopAfterRelease | Rule::AskLearnersAnew => Bounds { configs: 4, ..TWO_CHANGES },
         Rule::CompareLogs => A_LOSS,
+        // The first entry of a term is enough of a write.
+        Rule::ReadGrantsFromAll => with_local_reads(Bounds { writes: 0, ..TWO_CHANGES }, 3),
+        Rule::CommitAfterReadGrants => with_local_reads(TWO_CHANGES, 2),
+        Rule::AddAfterReadGrants | Rule::NoReadGrantsWhileAdding => {
+            with_local_reads(Bounds { configs: 4, writes: 0, ..TWO_CHANGES }, 2)
+        }
         _ => TWO_CHANGES,
     }
 }
