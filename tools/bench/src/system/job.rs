@@ -19,6 +19,8 @@ pub enum Reach {
     },
     /// To a server, by its URI.
     Nbd(String),
+    /// Wherever these options of fio say: they name an engine, such as `rbd`.
+    Engine(Vec<String>),
 }
 
 /// How long it runs.
@@ -53,6 +55,7 @@ pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<S
             arguments.extend(["--direct=1".to_owned(), "--sync=dsync".to_owned()]);
         }
         Reach::Nbd(uri) => arguments.extend(["--ioengine=nbd".to_owned(), format!("--uri={uri}")]),
+        Reach::Engine(options) => arguments.extend_from_slice(options),
     }
     arguments
 }
@@ -145,6 +148,8 @@ a note behind it
         for part in ["--direct=1 --sync=dsync", "--iodepth=32", "--runtime=5", "--randseed=2", "--rw=randwrite"] {
             assert!(asked.contains(part), "{part}: {asked}");
         }
+        let engine = Reach::Engine(vec!["--ioengine=rbd".to_owned(), "--rbdname=x".to_owned()]);
+        assert!(arguments(&THROUGH, &engine, 1 << 20, Extent::Once).join(" ").ends_with(" --ioengine=rbd --rbdname=x"));
         let through = arguments(&THROUGH, &Reach::Nbd("nbd://x".to_owned()), 1 << 20, Extent::Once).join(" ");
         assert!(through.contains("--uri=nbd://x") && !through.contains("time_based"), "{through}");
     }

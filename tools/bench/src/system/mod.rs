@@ -1,4 +1,4 @@
-//! `bench system`: a whole system on this machine, beside the bare disk, `qemu-nbd` and whoever else serves over NBD.
+//! `bench system`: a whole system on this machine, beside the bare disk, `qemu-nbd` and whoever else `fio` can reach.
 //!
 //! All of them keep a volume of one size on one disk and answer a write when it is durable. `fio` asks each in turn, the same
 //! in every round, so that what disturbs the machine disturbs them all. Whatever was started is taken down at the end, on an
@@ -59,7 +59,8 @@ pub struct Arguments {
     #[arg(long, value_name = "PATTERN")]
     cell: Vec<String>,
     /// One more to measure; may be repeated. The shell runs COMMAND in an empty folder on the same disk. It serves a volume of
-    /// $BENCH_SIZE bytes over NBD, prints the URI as its first line, answers a write when it is durable, and ends on SIGTERM.
+    /// $BENCH_SIZE bytes, answers a write when it is durable, and ends on SIGTERM. Its first line of output is an NBD URI, or
+    /// the options of its own fio engine, beginning with --ioengine=.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = served::peer)]
     peer: Vec<Peer>,
     /// Count system calls by strace, in runs of their own.

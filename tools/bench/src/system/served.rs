@@ -1,4 +1,4 @@
-//! Other people's servers over NBD: `qemu-nbd` on a file, and whatever `--peer` names.
+//! Other people's servers: `qemu-nbd` on a file, and whatever `--peer` names.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -37,7 +37,7 @@ pub fn peer(text: &str) -> Result<Peer, String> {
     if name.is_empty() || !name.chars().all(is_plain) || command.trim().is_empty() {
         return Err("write a peer as NAME=COMMAND, the name of letters, digits, - and _".to_owned());
     }
-    if ["ashlar", "fio", "qemu-nbd", "raw"].contains(&name) {
+    if ["ashlar", "fio", "library", "qemu-nbd", "raw"].contains(&name) {
         return Err(format!("'{name}' is taken: choose another name"));
     }
     Ok(Peer { name: name.to_owned(), command: command.to_owned() })
@@ -104,6 +104,18 @@ fn qemu_with(aio: &str, folder: &Path) -> anyhow::Result<Target> {
     })
 }
 
+/// Reads the first line that a peer prints.
+fn reach(line: &str) -> anyhow::Result<Reach> {
+    if line.starts_with("nbd") {
+        return Ok(Reach::Nbd(line.to_owned()));
+    }
+    let options: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    if !options.iter().all(|option| option.starts_with("--")) || !line.starts_with("--ioengine=") {
+        bail!("its first line must be an NBD URI, or options of fio that begin with --ioengine=, but it is: {line}");
+    }
+    Ok(Reach::Engine(options))
+}
+
 impl Peer {
     /// Starts it, in a folder of its own, and writes its volume through.
     pub fn start(&self, folder: &Path, size: u64) -> anyhow::Result<Target> {
@@ -116,12 +128,10 @@ impl Peer {
             let printed = program.printed()?;
             Ok(printed.split_once('\n').map(|(line, _)| line.trim().to_owned()))
         };
-        let (program, uri) = wait(program, first_line).with_context(|| format!("peer {}", self.name))?;
-        if !uri.starts_with("nbd") {
-            bail!("peer {}: the first line that it prints is no NBD URI: {uri}", self.name);
-        }
+        let (program, line) = wait(program, first_line).with_context(|| format!("peer {}", self.name))?;
+        let reach = reach(&line).with_context(|| format!("peer {}", self.name))?;
         let (name, about) = (self.name.clone(), self.command.clone());
-        let target = Target { name, about, sender: Sender::Fio(Reach::Nbd(uri)), workers: Workers::Tree(program) };
+        let target = Target { name, about, sender: Sender::Fio(reach), workers: Workers::Tree(program) };
         target.written_through(size, folder)
     }
 }
@@ -129,6 +139,15 @@ impl Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_peer_names_an_nbd_uri_or_an_engine_of_fio() {
+        assert!(matches!(reach("nbd://127.0.0.1:10809"), Ok(Reach::Nbd(_))));
+        assert!(matches!(reach("--ioengine=rbd  --pool=p"), Ok(Reach::Engine(options)) if options.len() == 2));
+        for bad in ["", "starting...", "--pool=p", "--ioengine=rbd job.fio"] {
+            assert!(reach(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn a_peer_is_a_plain_name_and_a_command_which_may_hold_anything() {
