@@ -233,7 +233,7 @@ impl Disks {
 
 impl Slot {
     fn pump(&mut self, device: DeviceId) -> Option<Event> {
-        let handle = self.handle.as_ref()?;
+        let handle = self.handle.as_ref().filter(|_| !self.backlog.is_empty())?;
         // What waits for room on the file system under the device takes no place.
         let waiting = if self.in_flight < IN_FLIGHT_MAX { 0 } else { handle.health().waiting };
         let room = (IN_FLIGHT_MAX + waiting).saturating_sub(self.in_flight);

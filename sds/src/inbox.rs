@@ -3,11 +3,11 @@
 //! Completions cannot be refused and are bounded by the operations that the node has handed out; everything else comes
 //! through bounded channels.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use mdm_api::ids::DeviceId;
 use sds_store::io::DiskDone;
-use tokio::sync::Notify;
 
 /// Completions of one opening of one device.
 pub(crate) struct Completions {
@@ -19,36 +19,47 @@ pub(crate) struct Completions {
 
 /// The queue; cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Inbox {
-    queue: Arc<Mutex<Vec<Completions>>>,
-    wake: Arc<Notify>,
+pub(crate) struct Inbox(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    queue: Vec<Completions>,
+    event_loop: Option<Waker>,
 }
 
 impl Inbox {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// From any thread; never blocks for long.
     pub(crate) fn push(&self, completions: Completions) {
-        let was_empty = {
-            let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-            let was_empty = queue.is_empty();
-            queue.push(completions);
-            was_empty
+        let waiting = {
+            let mut state = self.lock();
+            state.queue.push(completions);
+            state.event_loop.take()
         };
-        if was_empty {
-            self.wake.notify_one();
+        if let Some(event_loop) = waiting {
+            event_loop.wake();
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.lock().queue.is_empty()
     }
 
-    /// Everything that is there.
-    pub(crate) fn take(&self) -> Vec<Completions> {
-        std::mem::take(&mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Moves everything to `out`, which is empty: its memory serves for what comes next.
+    pub(crate) fn take(&self, out: &mut Vec<Completions>) {
+        std::mem::swap(&mut self.lock().queue, out);
     }
 
-    /// Returns when something was pushed since the last call.
-    pub(crate) async fn filled(&self) {
-        self.wake.notified().await;
+    /// Ready if there is something.
+    pub(crate) fn poll_filled(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.lock();
+        if !state.queue.is_empty() {
+            return Poll::Ready(());
+        }
+        state.event_loop.get_or_insert_with(|| cx.waker().clone());
+        Poll::Pending
     }
 }

@@ -9,6 +9,7 @@ pub mod admission;
 pub mod clock;
 mod connection;
 mod follow;
+pub mod gate;
 pub mod join;
 mod leader;
 pub mod local;

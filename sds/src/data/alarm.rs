@@ -1,6 +1,7 @@
 //! Wakes the event loop when it is time.
 
 use std::io;
+use std::task::{Context, Poll, ready};
 
 use daemon::timer::Timer;
 use mdm_api::epoch::Nanos;
@@ -27,10 +28,10 @@ impl Alarm {
         Ok(())
     }
 
-    /// Returns when it is time.
-    pub(crate) async fn rung(&mut self) -> io::Result<()> {
-        self.timer.due().await?;
+    /// Ready when it is time.
+    pub(crate) fn poll_rung(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.timer.poll_due(cx))?;
         self.at = Nanos::NEVER;
-        Ok(())
+        Poll::Ready(Ok(()))
     }
 }

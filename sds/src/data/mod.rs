@@ -12,7 +12,10 @@ mod socket;
 mod step_cpu;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -31,8 +34,9 @@ use self::shared::Shared;
 use self::step_cpu::StepCpu;
 use crate::control::ControlRequest;
 use crate::disks::{Disks, Opened};
-use crate::inbox::Inbox;
+use crate::inbox::{Completions, Inbox};
 use mdm_client::clock;
+use mdm_client::gate::Gate;
 
 /// How often metrics are made.
 const STATS_MS: u64 = 1000;
@@ -53,6 +57,14 @@ pub(crate) struct Wiring {
     pub(crate) connections: usize,
 }
 
+/// What wakes the event loop besides requests and completions.
+enum Seldom {
+    Control(Option<Event>),
+    Opened(Opened),
+    Stop,
+    Alarm(std::io::Result<()>),
+}
+
 /// The event loop's state.
 pub(crate) struct EventLoop {
     shared: Rc<Shared>,
@@ -60,7 +72,9 @@ pub(crate) struct EventLoop {
     opened: mpsc::Receiver<Opened>,
     inbox: Inbox,
     wiring: Wiring,
+    seldom: Gate,
     /// Keep their memory from one iteration to the next.
+    completions: Vec<Completions>,
     events: VecDeque<Event>,
     actions: Vec<Action>,
     next_heartbeat: Nanos,
@@ -78,9 +92,20 @@ impl EventLoop {
     ) -> Self {
         let places = Places::of(wiring.connections);
         let shared = Shared::new(settings.system, settings.sds, Node::new(settings), places, tls);
-        let (next_heartbeat, next_stats) = (Nanos(0), Nanos(0));
-        let (events, actions) = (VecDeque::new(), Vec::new());
-        Self { shared, disks, opened, inbox, wiring, events, actions, next_heartbeat, next_stats, stopped: None }
+        Self {
+            shared,
+            disks,
+            opened,
+            inbox,
+            wiring,
+            seldom: Gate::default(),
+            completions: Vec::new(),
+            events: VecDeque::new(),
+            actions: Vec::new(),
+            next_heartbeat: Nanos(0),
+            next_stats: Nanos(0),
+            stopped: None,
+        }
     }
 
     /// Runs until asked to stop, or until the node itself says that it must end: then the error says why.
@@ -123,28 +148,43 @@ impl EventLoop {
             let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
             alarm.set(deadline).context("the timer")?;
         }
-        tokio::select! {
-            biased;
-            event = self.wiring.events.recv() => self.step(event.context("the control threads have ended")?),
-            Some(opened) = self.opened.recv() => {
-                for event in self.disks.opened(opened) {
-                    self.step(event);
+        let mut yielded = pin!(tokio::task::yield_now());
+        let woken = poll_fn(|cx| {
+            let seldom = self.seldom.poll(cx, |cx| {
+                if let Poll::Ready(event) = self.wiring.events.poll_recv(cx) {
+                    Poll::Ready(Seldom::Control(event))
+                } else if let Poll::Ready(Some(opened)) = self.opened.poll_recv(cx) {
+                    Poll::Ready(Seldom::Opened(opened))
+                } else if drain_until.is_none() && Pin::new(&mut *stop).poll(cx).is_ready() {
+                    Poll::Ready(Seldom::Stop)
+                } else {
+                    alarm.poll_rung(cx).map(Seldom::Alarm)
                 }
+            });
+            match seldom {
+                Poll::Ready(seldom) => Poll::Ready(Some(seldom)),
+                Poll::Pending if !is_idle => yielded.as_mut().poll(cx).map(|()| None),
+                Poll::Pending if self.shared.poll_arrived(cx).is_ready() => Poll::Ready(None),
+                Poll::Pending => self.inbox.poll_filled(cx).map(|()| None),
             }
-            _ = stop, if drain_until.is_none() => {
+        });
+        match woken.await {
+            None => {}
+            Some(Seldom::Control(event)) => self.step(event.context("the control threads have ended")?),
+            Some(Seldom::Opened(opened)) => self.disks.opened(opened).into_iter().for_each(|event| self.step(event)),
+            Some(Seldom::Stop) => {
                 *drain_until = Some(clock::now().plus_ms(DRAIN_MS));
                 self.step(Event::Drain);
             }
-            () = tokio::task::yield_now(), if !is_idle => {}
-            () = self.inbox.filled(), if is_idle => {}
-            () = self.shared.arrived(), if is_idle => {}
-            rung = alarm.rung(), if is_idle => rung.context("the timer")?,
+            Some(Seldom::Alarm(rung)) => rung.context("the timer")?,
         }
         Ok(())
     }
 
     fn run_once(&mut self) {
-        for completions in self.inbox.take() {
+        let mut completions = std::mem::take(&mut self.completions);
+        self.inbox.take(&mut completions);
+        for completions in completions.drain(..) {
             if let Some((event, gone)) = self.disks.completed(completions) {
                 self.step(event);
                 if let Some(event) = gone {
@@ -152,6 +192,7 @@ impl EventLoop {
                 }
             }
         }
+        self.completions = completions;
         let mut events = std::mem::take(&mut self.events);
         self.shared.take(&mut events);
         for event in events.drain(..) {
@@ -300,7 +341,6 @@ mod tests {
     use sds_node::Settings;
 
     use super::*;
-    use crate::inbox::Completions;
 
     #[tokio::test]
     async fn a_server_that_always_has_more_to_do_hears_the_managers_and_the_signal_to_stop() {

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{SdsId, SystemId};
@@ -25,7 +26,8 @@ pub(crate) struct Shared {
     pub(crate) sds: SdsId,
     pub(crate) node: RefCell<Node>,
     events: RefCell<VecDeque<Event>>,
-    arrived: Notify,
+    /// The event loop, while it waits for events.
+    waiting: Cell<Option<Waker>>,
     taken: Notify,
     pub(crate) clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     pub(crate) links: RefCell<BTreeMap<SdsId, Links>>,
@@ -45,7 +47,7 @@ impl Shared {
             sds,
             node: RefCell::new(node),
             events: RefCell::default(),
-            arrived: Notify::new(),
+            waiting: Cell::new(None),
             taken: Notify::new(),
             clients: RefCell::default(),
             links: RefCell::default(),
@@ -60,7 +62,9 @@ impl Shared {
     /// Something happened.
     pub(crate) fn push(&self, event: Event) {
         self.events.borrow_mut().push_back(event);
-        self.arrived.notify_one();
+        if let Some(event_loop) = self.waiting.take() {
+            event_loop.wake();
+        }
     }
 
     /// For readers of sockets: waits while too much waits already.
@@ -83,8 +87,13 @@ impl Shared {
         self.events.borrow().is_empty()
     }
 
-    pub(crate) async fn arrived(&self) {
-        self.arrived.notified().await;
+    /// Ready if there are events.
+    pub(crate) fn poll_arrived(&self, cx: &Context<'_>) -> Poll<()> {
+        if !self.is_empty() {
+            return Poll::Ready(());
+        }
+        self.waiting.set(self.waiting.take().or_else(|| Some(cx.waker().clone())));
+        Poll::Pending
     }
 
     /// The socket has something to write.

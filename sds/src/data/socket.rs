@@ -5,9 +5,12 @@
 //! into one buffer as far as it is small; the rest of a long payload goes straight into aligned memory.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::{Poll, Waker};
 
 use bytes::{Buf, Bytes, BytesMut};
 use mdm_api::frame::{FRONT_BYTES, FrameBounds, FrameError, FrameKind, Front};
@@ -63,8 +66,11 @@ pub(crate) struct Socket {
     blocked: Cell<bool>,
     closed: Cell<bool>,
     room: Notify,
+    /// Somebody may wait for `room`.
+    wants_room: Cell<bool>,
     wake_writer: Notify,
-    wake_reader: Notify,
+    /// The task that read last: it hears when the connection is closed here.
+    reader: Cell<Option<Waker>>,
 }
 
 /// The receiving side.
@@ -125,8 +131,9 @@ fn over(sink: Sink, source: Source, transport: Transport) -> (Rc<Socket>, FrameR
         blocked: Cell::new(false),
         closed: Cell::new(false),
         room: Notify::new(),
+        wants_room: Cell::new(false),
         wake_writer: Notify::new(),
-        wake_reader: Notify::new(),
+        reader: Cell::new(None),
     });
     let reader = FrameReader { source, buffer: BytesMut::new(), unsealer: None, socket: socket.clone() };
     (socket, reader)
@@ -183,7 +190,7 @@ impl Socket {
         while !out.is_empty() {
             out.write(|parts| writer.try_write(parts))?;
         }
-        self.room.notify_waiters();
+        self.made_room();
         Ok(())
     }
 
@@ -195,7 +202,9 @@ impl Socket {
             {
                 *sink = Sink::Gone; // ends the stream, after what was handed over
             }
-            self.wake_reader.notify_one();
+            if let Some(reader) = self.reader.take() {
+                reader.wake();
+            }
             self.wake_writer.notify_one();
             self.room.notify_waiters();
         }
@@ -207,11 +216,14 @@ impl Socket {
 
     /// Something that a reader waits for has changed.
     pub(crate) fn made_room(&self) {
-        self.room.notify_waiters();
+        if self.wants_room.replace(false) {
+            self.room.notify_waiters();
+        }
     }
 
     /// Waits until something was written or [`Socket::made_room`] was called.
     pub(crate) async fn room(&self) {
+        self.wants_room.set(true);
         let progress = if let Sink::Tls(outgoing) = &*self.sink.borrow() { Some(outgoing.progress()) } else { None };
         match progress {
             Some(progress) => tokio::select! {
@@ -282,11 +294,17 @@ impl FrameReader {
     /// are those of the moment at which it begins to come.
     pub(crate) async fn next(&mut self, bounds: impl Fn() -> FrameBounds) -> Result<Option<Frame>, ReadError> {
         let socket = self.socket.clone();
-        tokio::select! {
-            biased;
-            () = closed(&socket) => Ok(None),
-            frame = self.read(bounds) => frame,
-        }
+        let mut frame = pin!(self.read(bounds));
+        poll_fn(|cx| {
+            if socket.is_closed() {
+                return Poll::Ready(Ok(None));
+            }
+            socket
+                .reader
+                .set(socket.reader.take().filter(|old| old.will_wake(cx.waker())).or_else(|| Some(cx.waker().clone())));
+            frame.as_mut().poll(cx)
+        })
+        .await
     }
 
     async fn read(&mut self, bounds: impl Fn() -> FrameBounds) -> Result<Option<Frame>, ReadError> {
@@ -342,11 +360,5 @@ impl FrameReader {
             }
         }
         Ok(true)
-    }
-}
-
-async fn closed(socket: &Socket) {
-    while !socket.is_closed() {
-        socket.wake_reader.notified().await;
     }
 }

@@ -2,6 +2,7 @@
 //! all are rounded to milliseconds. That matters because an idle daemon does little but wait for timers.
 
 use std::io;
+use std::task::{Context, Poll, ready};
 
 use mdm_api::epoch::Nanos;
 use rustix::time::{
@@ -36,13 +37,18 @@ impl Timer {
 
     /// Returns once it has come due. Nothing is lost if this is dropped before.
     pub async fn due(&self) -> io::Result<()> {
+        std::future::poll_fn(|cx| self.poll_due(cx)).await
+    }
+
+    /// The same for one task that polls.
+    pub fn poll_due(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            self.timer.readable().await?;
+            ready!(self.timer.poll_read_ready(cx))?;
             match self.timer.try_read(&mut [0; 8]) {
-                Ok(_) => return Ok(()),
+                Ok(_) => return Poll::Ready(Ok(())),
                 // The timer was reset meanwhile and has not expired.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
+                Err(error) => return Poll::Ready(Err(error)),
             }
         }
     }
