@@ -350,10 +350,11 @@ impl Replica {
             last = entry.version;
         }
         if let Some(stream) = &mut self.follower.stream {
-            stream.commit_received = stream.commit_received.max(commit);
-            if entries.is_empty() {
-                stream.last_sent = None; // the primary may want to know its grant
+            // A message with nothing new asks for the grant. A primary that also had a commit to send asks again.
+            if entries.is_empty() && commit <= stream.commit_received {
+                stream.last_sent = None;
             }
+            stream.commit_received = stream.commit_received.max(commit);
         }
         if entries.is_empty() {
             return;
