@@ -37,6 +37,7 @@ mod digest;
 mod direct;
 pub mod error;
 pub mod event;
+pub mod fast_read;
 mod fetch;
 pub mod format;
 mod frames;

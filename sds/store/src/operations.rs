@@ -76,6 +76,15 @@ impl Traffic {
 impl Operations {
     /// Hands an operation out.
     pub(crate) fn submit(&mut self, operation: Operation, class: IoClass, op: DiskOp, out: &mut Vec<Action>) {
+        self.of_jobs += usize::from(operation.is_job());
+        let place = Place::of(&operation, class, &op);
+        let request = self.number(class, op);
+        self.in_flight.insert(request.id, (operation, place));
+        out.push(Action::Disk(request));
+    }
+
+    /// Names and counts an operation.
+    pub(crate) fn number(&mut self, class: IoClass, op: DiskOp) -> DiskRequest {
         let id = OpId(self.next_op);
         self.next_op += 1;
         match &op {
@@ -83,10 +92,7 @@ impl Operations {
             DiskOp::Write { buffers, .. } => self.traffic.written(buffers),
             DiskOp::Flush | DiskOp::Discard { .. } => {}
         }
-        self.of_jobs += usize::from(operation.is_job());
-        let place = Place::of(&operation, class, &op);
-        self.in_flight.insert(id, (operation, place));
-        out.push(Action::Disk(DiskRequest { id, class, op }));
+        DiskRequest { id, class, op }
     }
 
     /// What an operation that has ended was for, and where it read.

@@ -1,0 +1,63 @@
+//! The common read, without any state in the store: blocks that lie together in the data area, with their checksums in memory.
+//!
+//! The caller carries the disk operation out and has the result checked. Whatever is unusual, before or after, it hands to
+//! [`sds_api::store::Request::Read`], which can always start again because a read changes nothing.
+
+use bytes::Bytes;
+use mdm_api::epoch::Nanos;
+use sds_api::block::{AU_BLOCKS, BlockRange, LayerKey};
+use sds_api::checksum::first_mismatch;
+use sds_api::client::Checksums;
+
+use crate::io::{DiskOp, DiskRequest, IoClass};
+use crate::store::Store;
+
+/// What a disk read must bring.
+#[derive(Debug)]
+pub struct FastRead {
+    checksums: Checksums,
+    key: LayerKey,
+    slot: u32,
+    /// `changes` of the layer when the read was planned.
+    changes: u32,
+}
+
+impl Store {
+    /// The one disk read that brings these blocks as seen from that layer, if there is one. Its completion is not for the store.
+    pub fn plan_fast_read(
+        &mut self,
+        now: Nanos,
+        from: LayerKey,
+        blocks: BlockRange,
+    ) -> Option<(DiskRequest, FastRead)> {
+        let unit = blocks.first() / AU_BLOCKS;
+        if self.failed.is_some() || unit != (blocks.end() - 1) / AU_BLOCKS {
+            return None;
+        }
+        let layer = {
+            let is_seen = self.branches.seen_from(from);
+            self.layers.through(from).find(|layer| is_seen(layer.key.snap_seq))?
+        };
+        let lost = self.checksum_cache.lost(layer.slot);
+        let is_in_place = blocks.iter().all(|block| layer.present.contains(block) && !lost.contains(block))
+            && layer.repairs().is_empty()
+            && !layer.pending().any(|pending| pending.blocks.overlaps(blocks))
+            && !self.pgs.get(&layer.pg())?.has_dropped(layer.key);
+        let known = self.checksum_cache.get(layer.slot).filter(|_| is_in_place)?;
+        let checksums = Checksums::from_slice(&known[usize::from(blocks.first())..usize::from(blocks.end())]);
+        let offset = self.super_block.geometry.au_block(layer.aus[usize::from(unit)], blocks.first() % AU_BLOCKS);
+        let read = FastRead { checksums, key: layer.key, slot: layer.slot, changes: layer.changes };
+        self.last_read = self.last_read.max(now);
+        let op = DiskOp::Read { offset, length: blocks.bytes() as u32 };
+        Some((self.operations.number(IoClass::Foreground, op), read))
+    }
+
+    /// The checksums of the bytes, if these are what was planned and the layer has not changed meanwhile (I21).
+    pub fn check_fast_read(&mut self, read: FastRead, bytes: &Bytes) -> Option<Checksums> {
+        let layer = self.layers.at(read.slot).filter(|_| self.failed.is_none())?;
+        let is_right =
+            (layer.key, layer.changes) == (read.key, read.changes) && first_mismatch(bytes, &read.checksums).is_none();
+        self.counters.reads += u64::from(is_right);
+        is_right.then_some(read.checksums)
+    }
+}
