@@ -67,6 +67,16 @@ const ROLES: [&str; 6] = ["idle", "learner", "secondary", "activating", "primary
 fn families(f: &Stats) -> Vec<MetricFamily> {
     let mut all = Families::default();
     operations(f, &mut all);
+    all.counters(
+        "secondary_reads_total",
+        "Reads served by a secondary copy to a client on this host",
+        &[(&[], f.secondary_reads)],
+    );
+    all.counters(
+        "fast_reads_total",
+        "Reads served by one disk read, without waiting for anything else",
+        &[(&[], f.fast_reads)],
+    );
     let results: [(Labels<'_>, u64); 3] = [
         (&[("why", "retry")], f.retries),
         (&[("why", "wrong_primary")], f.wrong_primary),

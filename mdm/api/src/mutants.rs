@@ -63,11 +63,19 @@ pub enum Mutant {
     MergeTheWrongWay,
     /// P4: an opened store counts journal frames that only the device's cache may have.
     OpenWithoutFlush,
+    /// I25: a secondary reads under grants that have run out.
+    ReadAfterGrant,
+    /// I25: a secondary reads blocks that an uncommitted entry changes.
+    ReadUnderUncommitted,
+    /// I26: a primary commits without a member whose read grant still holds.
+    CommitDuringReadGrant,
+    /// I28: read grants do not depend on the cluster maps of granter and holder.
+    ReadUnderOldMap,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 32] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -96,6 +104,10 @@ impl Mutant {
         Self::LateForSnapshot,
         Self::MergeTheWrongWay,
         Self::OpenWithoutFlush,
+        Self::ReadAfterGrant,
+        Self::ReadUnderUncommitted,
+        Self::CommitDuringReadGrant,
+        Self::ReadUnderOldMap,
     ];
 }
 

@@ -48,7 +48,17 @@ impl Timing {
 
     /// How much of a lease its holder may use, in milliseconds since it asked.
     pub const fn usable_lease_ms(&self) -> u64 {
-        self.lease_ms * (100 - self.drift_margin_percent) / 100
+        self.usable_ms(self.lease_ms)
+    }
+
+    /// How much of any grant its holder may use.
+    pub const fn usable_ms(&self, span_ms: u64) -> u64 {
+        span_ms * (100 - self.drift_margin_percent) / 100
+    }
+
+    /// How long a read grant binds its granter. It is over when a killed secondary is dropped, so writes wait no longer for it.
+    pub const fn read_grant_ms(&self) -> u64 {
+        self.lease_ms / 2
     }
 }
 

@@ -3,6 +3,9 @@
 //! A connection opens volumes with tickets (see `open`) and gets a handle for each; requests name the handle. A request
 //! lies within one chunk. Offsets and lengths are bytes, of any alignment: the primary merges what is smaller than a block.
 //!
+//! A client may send a read to a secondary on its own host, under the group's present epoch. If the secondary cannot answer, it says
+//! `WrongPrimary`, and the client asks the primary.
+//!
 //! `tag` matches an answer to its question on one connection. `(session, pg, request)` is the identity of a write: the same
 //! on every retry, over every connection (I16).
 

@@ -20,7 +20,7 @@
 //! receive buffer can be cut without a copy. Whoever decodes verifies block checksums before use (I21).
 
 use bytes::Bytes;
-use mdm_api::epoch::{Epoch, Nanos, Seq, Term, Version};
+use mdm_api::epoch::{Epoch, Nanos, Revision, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 
 use crate::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
@@ -55,6 +55,8 @@ pub enum PeerFrame {
     Replica(PeerMessage),
     /// Between two servers, for all groups that they share.
     Lease(LeaseMessage),
+    /// The same for reads at secondaries. Only between servers that speak [`crate::open::LOCAL_READS_VERSION`].
+    ReadGrant(ReadGrantMessage),
 }
 
 /// From one replica to another.
@@ -336,6 +338,33 @@ pub enum LeaseMessage {
         lease_ms: u64,
         /// Groups in which the granter knows of this newer term: not covered for any older one (I15).
         exclude: Vec<(PgId, Term)>,
+    },
+}
+
+/// Between servers: which secondaries may serve reads, and until when. I25 to I28.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadGrantMessage {
+    /// A question, or its answer.
+    pub kind: ReadGrantKind,
+    /// The process that asks.
+    pub holder: ProcessIncarnation,
+    /// When it asked, by its clock.
+    pub sent_at: Nanos,
+    /// The sender's cluster map.
+    pub revision: Revision,
+    /// At most [`LEASE_GROUPS_MAX`] groups, each under the configuration that the holder knows.
+    pub groups: Vec<(PgId, Epoch)>,
+}
+
+/// Which way a [`ReadGrantMessage`] goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadGrantKind {
+    /// "My secondaries of these groups want to serve reads."
+    Ask,
+    /// "For `span_ms` from the receipt of your question, I commit nothing in these groups without you."
+    Grant {
+        /// The span.
+        span_ms: u64,
     },
 }
 

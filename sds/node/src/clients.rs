@@ -35,6 +35,7 @@ pub(crate) struct InFlight {
     pub(crate) kind: OperationKind,
     pub(crate) bytes: u32,
     pub(crate) since: Nanos,
+    pub(crate) is_at_secondary: bool,
 }
 
 #[derive(Default)]

@@ -44,6 +44,7 @@ impl Node {
         if self.is_superseded(out) {
             return;
         }
+        self.note_rights(delta, out);
         let scope = scope(delta);
         let left = self.follow_volumes(delta);
         self.adopt_devices(out);
@@ -88,6 +89,7 @@ impl Node {
             return;
         }
         self.begin(incarnation);
+        self.note_rights(&MapDelta::default(), out);
         // What an earlier process was told is over.
         self.rehearsal = self.ordered_rehearsal();
         // Nothing was admitted yet that could be late for a snapshot.

@@ -30,6 +30,7 @@ use crate::action::{Action, Severity};
 use crate::commands::Purpose;
 use crate::doubts::Doubts;
 use crate::event::KnownDevice;
+use crate::fast_reads::FastReads;
 use crate::layer_use::LayerCount;
 use crate::loading::Loading;
 use crate::node::{Node, Process, Work};
@@ -60,6 +61,7 @@ pub(crate) struct Open {
     pub(crate) doubts: Doubts,
     /// Of the clients' reads and writes that were led here.
     pub(crate) latency: Latency,
+    pub(crate) fast_reads: FastReads,
 }
 
 pub(crate) enum Stage {
@@ -311,6 +313,7 @@ impl Node {
 
     pub(crate) fn device_disk(&mut self, device: DeviceId, done: Vec<DiskDone>, out: &mut Vec<Action>) {
         for done in done {
+            let Some(done) = self.end_fast_read(device, done, out) else { continue };
             let Some(slot) = self.devices.get_mut(&device) else { return };
             match &mut slot.stage {
                 Stage::Formatting { .. } => self.format_step(device, done, out),
@@ -435,7 +438,8 @@ impl Node {
         slot.refused = None;
         let mut store = *store;
         store.follow_branches(branches);
-        slot.stage = Stage::Open(Box::new(Open { store, facts, recovered, doubts, latency: Latency::default() }));
+        let (latency, fast_reads) = (Latency::default(), FastReads::default());
+        slot.stage = Stage::Open(Box::new(Open { store, facts, recovered, doubts, latency, fast_reads }));
         let text = format!("device {device} at {}: open, {}", slot.path, describe(verdict));
         let severity = if verdict == Verdict::Clean { Severity::Information } else { Severity::Warning };
         out.push(Action::notice(severity, text));

@@ -100,7 +100,7 @@ impl Node {
     /// Asks groups that have come to be led here since, or were not asked for everything: some at a time, in turn. After a fail-over
     /// there may be many groups, and to each all that goes is new.
     pub(crate) fn ask_drops(&mut self) {
-        if self.drops.trees.is_empty() {
+        if self.drops.trees.is_empty() || self.read_grants.has_reader_behind(self.now) {
             return;
         }
         let groups = self.led_groups();

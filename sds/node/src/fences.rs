@@ -5,7 +5,8 @@
 //! leads later got all its requests past the newer map.
 //!
 //! `through` is what a heartbeat reports: every group that this server leads, as of the map that it had then, is active, and
-//! all fences up to that revision hold in it. So it stands still while a group is on its way into service.
+//! all fences up to that revision hold in it. So it stands still while a group is on its way into service, and while
+//! a secondary elsewhere may serve reads by an older map (I28).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,7 +140,7 @@ impl Node {
         if self.fences.through >= revision || !self.is_current() || self.context.is_none() {
             return;
         }
-        if self.fences.waiting.is_empty() && self.leads_all() {
+        if self.fences.waiting.is_empty() && !self.read_grants.has_reader_behind(self.now) && self.leads_all() {
             self.fences.through = revision;
             self.fences.is_awaited = self.is_any_held() || self.map.mappings().any(|mapping| !mapping.fenced);
         }

@@ -32,6 +32,8 @@ pub(crate) struct GroupConfig {
 pub(crate) struct Group {
     pub(crate) replica: Replica,
     deadline: Nanos,
+    /// When a client last asked it for a read as a secondary.
+    pub(crate) read_at: Nanos,
     /// Set only by [`Groups::set_config`].
     pub(crate) last_sent: Option<GroupConfig>,
     /// Members to which it knows of a connection, and to which process.
@@ -131,6 +133,18 @@ impl Groups {
         self.all.range(range).map(|((_, device), _)| *device).collect()
     }
 
+    /// A replica of the group.
+    pub(crate) fn first_of(&self, pg: PgId) -> Option<(DeviceId, &Group)> {
+        let first = self.all.range((pg, DeviceId(0))..).next().filter(|((of, _), _)| *of == pg);
+        first.map(|((_, device), group)| (*device, group))
+    }
+
+    /// The replica of a group, if this server has exactly one.
+    pub(crate) fn only_of(&mut self, pg: PgId) -> Option<(DeviceId, &mut Group)> {
+        let mut all = self.all.range_mut((pg, DeviceId(0))..=(pg, DeviceId(u64::MAX)));
+        all.next().filter(|_| all.next().is_none()).map(|((_, device), group)| (*device, group))
+    }
+
     /// The servers that hold a member of any group, this one included.
     pub(crate) fn servers(&self) -> impl Iterator<Item = SdsId> {
         self.by_server.keys().copied()
@@ -165,7 +179,8 @@ impl Groups {
     }
 
     pub(crate) fn insert(&mut self, pg: PgId, device: DeviceId, replica: Replica) {
-        let group = Group { replica, deadline: Nanos::NEVER, last_sent: None, connected: BTreeMap::new() };
+        let group =
+            Group { replica, deadline: Nanos::NEVER, read_at: Nanos(0), last_sent: None, connected: BTreeMap::new() };
         self.all.insert((pg, device), group);
     }
 
@@ -219,6 +234,7 @@ impl Node {
             group.replica.forget_sessions(|volume, sdc, generation| is_over(&self.map, volume, sdc, generation));
         }
         let is_config = matches!(event, ReplicaEvent::Config { .. });
+        let epoch = group.replica.config().map(|config| config.epoch);
         let mut actions = std::mem::take(&mut self.replica_actions);
         group.replica.step(self.now, event, context, &mut actions);
         // A configuration may mark a member's server as dead. An idle primary must then find out whether it still answers.
@@ -227,7 +243,11 @@ impl Node {
                 self.peers.want_lease(self.now, location.server, (pg, device), &mut context.leases, out);
             }
         }
+        let is_new_epoch = is_config && group.replica.config().map(|config| config.epoch) != epoch;
         self.groups.stepped(pg, device, context);
+        if is_new_epoch {
+            self.refuse_fast_reads(pg, device, out);
+        }
         for action in actions.drain(..) {
             self.carry_out(pg, device, action, out);
         }

@@ -70,3 +70,7 @@ pub const UNREACHABLE_MS: u64 = 300;
 pub const LEASES_WANTED_MS: u64 = 3000;
 /// How often the other peers are asked, so that idle groups also drop a member that has stopped answering.
 pub const QUIET_ASK_MS: u64 = 3000;
+/// A secondary renews its read grants for this long after a client's last read.
+pub const READ_GRANTS_WANTED_MS: u64 = 10_000;
+/// Fast reads that one device has in hand. More go to the replicas, which have limits of their own.
+pub const FAST_READS_MAX: usize = 1024;

@@ -24,6 +24,7 @@ use crate::groups::Groups;
 use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
 use crate::peers::Peers;
+use crate::read_grants::ReadGrants;
 use crate::report::Counters;
 use crate::shares::Shares;
 use crate::stores::Outcome;
@@ -61,6 +62,7 @@ pub struct Node {
     pub(crate) groups: Groups,
     pub(crate) clients: Clients,
     pub(crate) peers: Peers,
+    pub(crate) read_grants: ReadGrants,
     pub(crate) fences: Fences,
     pub(crate) drops: Drops,
     pub(crate) layers: SharedLayers,
@@ -84,6 +86,7 @@ pub struct Node {
     pub(crate) shares: Shares,
     /// What the map last said of rehearsed failures.
     pub(crate) rehearsal: Option<u64>,
+    pub(crate) has_fast_reads: bool,
     pub(crate) stopped: bool,
 }
 
@@ -101,6 +104,7 @@ impl Node {
             groups: Groups::default(),
             clients: Clients::default(),
             peers: Peers::default(),
+            read_grants: ReadGrants::default(),
             fences: Fences::default(),
             drops: Drops::default(),
             layers: SharedLayers::default(),
@@ -120,6 +124,7 @@ impl Node {
             throttles: Throttles::default(),
             shares: Shares::default(),
             rehearsal: None,
+            has_fast_reads: true,
             stopped: false,
         }
     }
@@ -131,7 +136,6 @@ impl Node {
         if self.stopped {
             return;
         }
-        self.pace_resync();
         if !is_routine(&event) {
             self.last_event = self.now;
             self.next_upkeep = self.next_upkeep.min(self.now.next_of_every(UPKEEP_MS));
@@ -194,6 +198,7 @@ impl Node {
         }
         if self.peers.deadline() <= now {
             self.ask_leases(out);
+            self.ask_read_grants(out);
         }
         if self.next_store_tick <= now {
             let works = self.tick_stores() || self.throttles.is_busy(now);
@@ -230,6 +235,9 @@ impl Node {
 
     /// Carries work out until there is none.
     pub(crate) fn run(&mut self, out: &mut Vec<Action>) {
+        if !self.work.is_empty() {
+            self.pace_resync();
+        }
         while let Some(work) = self.work.pop_front() {
             match work {
                 Work::Replica { pg, device, event } => self.step_replica(pg, device, event, out),
@@ -247,6 +255,11 @@ impl Node {
                 out.push(Action::Disk { device, requests });
             }
         }
+    }
+
+    /// The time of the last step.
+    pub fn now(&self) -> Nanos {
+        self.now
     }
 
     /// This process, once it has registered.
@@ -299,5 +312,10 @@ impl Node {
 
 /// True for what comes all the time and changes nothing but how long leases hold.
 fn is_routine(event: &Event) -> bool {
-    matches!(event, Event::Tick | Event::ManagerTime { .. } | Event::PeerFrame { frame: PeerFrame::Lease(_), .. })
+    matches!(
+        event,
+        Event::Tick
+            | Event::ManagerTime { .. }
+            | Event::PeerFrame { frame: PeerFrame::Lease(_) | PeerFrame::ReadGrant(_), .. }
+    )
 }

@@ -245,6 +245,7 @@ impl Node {
         }
         match frame {
             PeerFrame::Lease(message) => self.lease_message(sds, incarnation, &message, out),
+            PeerFrame::ReadGrant(message) => self.read_grant_message((sds, incarnation), message, out),
             PeerFrame::Replica(message) => {
                 let is_theirs = self.map.device(message.from).is_some_and(|device| device.sds == sds);
                 if !is_theirs || message.incarnation != incarnation {

@@ -88,6 +88,8 @@ pub(crate) struct Counters {
     retries: u64,
     wrong_primary: u64,
     errors: u64,
+    pub(crate) secondary_reads: u64,
+    pub(crate) fast_reads: u64,
     pub(crate) bad_blocks: u64,
     pub(crate) repaired_blocks: u64,
     pub(crate) device_failures: u64,
@@ -131,6 +133,10 @@ pub struct DeviceStats {
 pub struct Stats {
     /// By kind, in the order of [`OperationKind::ALL`].
     pub operations: [OperationStats; 4],
+    /// Reads among them that a secondary served.
+    pub secondary_reads: u64,
+    /// Reads among them that needed no step of a replica.
+    pub fast_reads: u64,
     /// Requests answered with "try again".
     pub retries: u64,
     /// Requests sent to the wrong server.
@@ -295,6 +301,8 @@ impl Node {
         let c = &self.counters;
         Stats {
             operations: c.operations,
+            secondary_reads: c.secondary_reads,
+            fast_reads: c.fast_reads,
             retries: c.retries,
             wrong_primary: c.wrong_primary,
             errors: c.errors,

@@ -1,4 +1,4 @@
-//! A client's request, from the wire to the replica that leads: every right that it needs is checked here, against the map
+//! A client's request, from the wire to the replica that serves it: every right that it needs is checked here, against the map
 //! of this moment. The bytes of a write are verified by the replica, once.
 
 use mdm_api::epoch::SnapSeq;
@@ -8,10 +8,11 @@ use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use sds_api::block::LayerKey;
 use sds_api::client::{ClientError, ClientOperation, ClientReply, ClientRequest};
 use sds_api::entry::WriteIdentity;
-use sds_replica::{ClientRef, Event as ReplicaEvent};
+use sds_replica::{ClientRef, Event as ReplicaEvent, Role};
 
 use crate::action::Action;
 use crate::clients::{Handle, InFlight};
+use crate::fast_reads::Read;
 use crate::limits::REQUESTS_PER_CLIENT_MAX;
 use crate::node::{Node, Work};
 use crate::report::OperationKind;
@@ -34,8 +35,8 @@ impl Handle {
 
 /// A request that may be carried out.
 struct Admitted {
-    pg: PgId,
     device: DeviceId,
+    is_at_secondary: bool,
     layer: LayerKey,
     since: Option<SnapSeq>,
     identity: Option<WriteIdentity>,
@@ -43,8 +44,8 @@ struct Admitted {
 
 impl Node {
     pub(crate) fn client_request(&mut self, connection: u64, request: ClientRequest, out: &mut Vec<Action>) {
-        let tag = request.tag;
-        let admitted = match self.admit(connection, &request) {
+        let (tag, pg) = (request.tag, request.pg);
+        let Admitted { device, is_at_secondary, layer, since, identity } = match self.admit(connection, &request) {
             Ok(admitted) => admitted,
             Err(error) => {
                 self.counters.refused(&error);
@@ -53,30 +54,24 @@ impl Node {
             }
         };
         self.throttles.served(self.now);
-        let (_, length) = request.operation.range();
-        let in_flight = InFlight {
-            pg: admitted.pg,
-            device: admitted.device,
-            kind: OperationKind::of(&request.operation),
-            bytes: length,
-            since: self.now,
-        };
-        if !self.clients.began(connection, tag, in_flight) {
+        let (kind, (_, bytes)) = (OperationKind::of(&request.operation), request.operation.range());
+        if !self.clients.began(connection, tag, InFlight { pg, device, kind, bytes, since: self.now, is_at_secondary })
+        {
             let text = format!("two requests with the tag {tag} at once");
             out.push(Action::CloseClient { connection, text });
             return;
         }
-        let event = ReplicaEvent::Client {
-            client: ClientRef { connection, tag },
-            operation: request.operation,
-            identity: admitted.identity,
-            layer: admitted.layer,
-            since: admitted.since,
-        };
-        self.work.push_back(Work::Replica { pg: admitted.pg, device: admitted.device, event });
+        let client = ClientRef { connection, tag };
+        if let ClientOperation::Read { offset, length } = request.operation
+            && self.begin_fast_read(device, Read { client, pg, layer, offset, length }, out).is_some()
+        {
+            return;
+        }
+        let event = ReplicaEvent::Client { client, operation: request.operation, identity, layer, since };
+        self.work.push_back(Work::Replica { pg, device, event });
     }
 
-    fn admit(&self, connection: u64, request: &ClientRequest) -> Result<Admitted, ClientError> {
+    fn admit(&mut self, connection: u64, request: &ClientRequest) -> Result<Admitted, ClientError> {
         let client = self.clients.get(connection).ok_or(ClientError::UnknownHandle)?;
         let handle = client.handles.get(&request.handle).ok_or(ClientError::UnknownHandle)?;
         if client.in_flight.len() >= REQUESTS_PER_CLIENT_MAX {
@@ -85,9 +80,12 @@ impl Node {
         self.check_handle(handle, request)?;
         let snap_seq = self.check_place(handle, request)?;
         let layer = LayerKey { chunk: request.chunk, snap_seq };
-        let since = self.compared_with(request)?;
-        let device = self.leader(request)?;
-        Ok(Admitted { pg: request.pg, device, layer, since, identity: handle.identity(&request.operation) })
+        let (since, identity) = (self.compared_with(request)?, handle.identity(&request.operation));
+        let (device, is_at_secondary) = match self.leader(request) {
+            Ok(device) => (device, false),
+            Err(error) => (self.secondary(request).ok_or(error)?, true),
+        };
+        Ok(Admitted { device, is_at_secondary, layer, since, identity })
     }
 
     /// For observers: the identity under which a client's change is ordered (I16). None for what changes nothing, and for
@@ -127,7 +125,8 @@ impl Node {
         if request.snap_seq < volume.snap_seq && is_change(&request.operation) {
             return Err(ClientError::StaleSnap(volume.snap_seq)); // I18
         }
-        if is_change(&request.operation) && self.is_held(volume) {
+        if is_change(&request.operation) && self.is_held(volume) || self.read_grants.holds_back(self.now, volume.vtree)
+        {
             return Err(ClientError::Retry);
         }
         Ok(volume.snap_seq)
@@ -143,6 +142,13 @@ impl Node {
 
     /// The device of this server that leads the group.
     fn leader(&self, request: &ClientRequest) -> Result<DeviceId, ClientError> {
+        // A replica that serves has the map's configuration, and it is needed next anyway.
+        if let Some((device, group)) = self.groups.first_of(request.pg)
+            && group.replica.role() == Role::Primary
+            && group.replica.config().is_some_and(|config| request.epoch <= config.epoch)
+        {
+            return Ok(device);
+        }
         let config = self.map.pg(request.pg).ok_or(ClientError::Retry)?;
         if request.epoch > config.epoch {
             return Err(ClientError::Retry); // F12: the map is behind the client's
@@ -160,6 +166,22 @@ impl Node {
             return Err(ClientError::Retry);
         }
         Ok(primary)
+    }
+
+    /// The secondary here that may serve a read. A client that knows the present configuration has chosen it on purpose.
+    fn secondary(&mut self, request: &ClientRequest) -> Option<DeviceId> {
+        let (device, group) = self.groups.only_of(request.pg)?;
+        let is_read = matches!(request.operation, ClientOperation::Read { .. });
+        let is_chosen = group.replica.config().is_some_and(|config| config.epoch == request.epoch);
+        if !is_read || !is_chosen || group.replica.role() != Role::Secondary {
+            return None;
+        }
+        group.read_at = self.now;
+        if group.replica.holds_read_grants(self.now) {
+            return Some(device);
+        }
+        self.read_grants.want(request.pg, device);
+        None
     }
 }
 

@@ -159,6 +159,11 @@ impl OpenStore {
         self.store.space()
     }
 
+    /// For [`crate::fast_reads`], which leave nothing to keep track of here.
+    pub(crate) fn for_fast_reads(&mut self) -> Option<&mut Store> {
+        (!self.failed).then_some(&mut self.store)
+    }
+
     /// What is under way, in words.
     pub(crate) fn describe(&self) -> String {
         let held = |(pg, queue): (&PgId, &VecDeque<(Token, Request)>)| {

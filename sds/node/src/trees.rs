@@ -169,7 +169,7 @@ impl Node {
             (self.layers.again, self.layers.is_over) = (None, false);
             self.layers.pass += 1;
         }
-        if self.layers.trees.is_empty() || self.layers.is_over {
+        if self.layers.trees.is_empty() || self.layers.is_over || self.read_grants.has_reader_behind(self.now) {
             return;
         }
         if let Some((pg, device, term)) = self.layers.current {

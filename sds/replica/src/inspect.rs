@@ -7,6 +7,7 @@ use sds_api::block::{BlockRange, LayerKey};
 use sds_api::entry::Entry;
 
 use crate::Context;
+use crate::leader::TransferState;
 use crate::replica::Replica;
 use crate::role::Role;
 
@@ -68,6 +69,14 @@ impl Replica {
     /// True if it would answer a read that had its bytes in hand at this moment (I13).
     pub fn may_answer_reads(&self, now: Nanos, context: &Context) -> bool {
         self.role == Role::Primary && self.is_covered_by_all(now, context)
+    }
+
+    /// True if the committed content of its store is the group's at this moment, so that a read needs no step of the replica.
+    pub fn is_current(&self, now: Nanos, context: &Context) -> bool {
+        match &self.leader {
+            Some(leader) => leader.transfer == TransferState::Idle && self.may_answer_reads(now, context),
+            None => self.holds_read_grants(now),
+        }
     }
 
     /// A layer that is being copied while writes to it are ordered and not committed (I23).

@@ -183,7 +183,8 @@ impl Replica {
 
     /// A learner that is fully synchronous: complete, keeping up, and covered by a lease.
     fn fit_learner(&self, cx: &Cx<'_>) -> Option<DeviceId> {
-        if self.role != Role::Primary {
+        // I27: a new member has promised nothing to secondaries that serve reads.
+        if self.role != Role::Primary || self.now < self.read_grants.given_until() {
             return None;
         }
         let leader = self.leader.as_ref()?;

@@ -191,7 +191,7 @@ impl Leases {
         }
         // What the list no longer names was confirmed and taken off. A late list may name it again: harmless.
         held.unconfirmed.retain(|pg, _| exclude.iter().any(|(listed, _)| listed == pg));
-        let usable_ms = lease_ms.min(self.timing.lease_ms) * (100 - self.timing.drift_margin_percent) / 100;
+        let usable_ms = self.timing.usable_ms(lease_ms.min(self.timing.lease_ms));
         held.until = held.until.max(sent_at.plus_ms(usable_ms));
     }
 
@@ -245,6 +245,14 @@ impl Leases {
     pub fn released(&mut self, pg: PgId, primary: SdsId, incarnation: ProcessIncarnation) {
         if self.followed.get(&pg) == Some(&(primary, incarnation)) {
             self.followed.remove(&pg);
+        }
+    }
+
+    /// A replica has ended whose read grants hold until then: no other one on this server leads the group before (I26).
+    pub(crate) fn bind_until(&mut self, pg: PgId, until: Nanos) {
+        if until > self.started {
+            let bound = self.bound.entry(pg).or_default().entry((self.server, self.incarnation)).or_default();
+            *bound = until.max(*bound);
         }
     }
 

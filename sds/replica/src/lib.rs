@@ -2,7 +2,7 @@
 //!
 //! One [`Replica`] is one group on one device. It is told what happens ([`Event`]) together with the time, and says
 //! what is to be done ([`Action`]): no clock, no randomness, no I/O. Sections 4 to 7 of docs/architecture.md describe
-//! the protocol; the invariants (I1 to I24) and failures (F1 to F34) that are cited by number are in its sections 9 and
+//! the protocol; the invariants (I1 to I28) and failures (F1 to F34) that are cited by number are in its sections 9 and
 //! 10.
 //!
 //! What the server around it does: carries messages and store requests, one `step` at a time; delivers the completions of
@@ -23,7 +23,7 @@
 //! leads from appointment to service; `isr` says who must acknowledge; `resync` feeds learners;
 //! `repair` puts right what a read, a copy or a scrub found bad; `scrub` keeps what the store's scrub found; `trust` says what a
 //! partial or damaged copy may do, and `doubt` saves that; `tidy` merges layers that removed snapshots have left; `comparison`
-//! finds copies that differ.
+//! finds copies that differ; `local_reads` serves reads at a secondary, under the grants of `read_grants`.
 
 mod action;
 mod activate;
@@ -42,10 +42,12 @@ mod isr;
 mod leader;
 mod lease;
 pub mod limits;
+mod local_reads;
 mod log;
 mod lost;
 mod overlap;
 mod primary;
+mod read_grants;
 mod repair;
 mod replica;
 mod resync;

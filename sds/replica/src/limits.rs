@@ -91,3 +91,5 @@ pub const REJOIN_DOUBLINGS_MAX: u32 = 6;
 const _: () = assert!(ENTRY_HEADER_BYTES_MAX <= BLOCK_BYTES, "a header costs at most a block of journal");
 const _: () = assert!(STATE_BYTES_MAX <= PEER_PAYLOAD_BYTES_MAX, "a `Reset` carries a state");
 const _: () = assert!(BATCH_BYTES + CHUNK_BYTES <= PEER_PAYLOAD_BYTES_MAX);
+/// A member that has owed an acknowledgement for this long gets no more read grants. They have run out when it is dropped.
+pub const GRANT_LAG_MS: u64 = 300;

@@ -97,7 +97,12 @@ impl Replica {
         since: Option<SnapSeq>,
     ) -> Result<(), ClientError> {
         let Some(leader) = self.leader.as_mut() else {
-            return Err(ClientError::WrongPrimary(self.config.clone().map(Box::new)));
+            return match operation {
+                ClientOperation::Read { offset, length } if self.holds_read_grants(self.now) => {
+                    self.read_locally(cx, client, layer, (offset, length))
+                }
+                _ => Err(ClientError::WrongPrimary(self.config.clone().map(Box::new))),
+            };
         };
         if leader.transfer != TransferState::Idle {
             return Err(ClientError::Retry); // The next primary will take it.
@@ -337,7 +342,7 @@ fn waits_no_more(cx: &mut Cx<'_>, before: ClientRef, client: ClientRef) {
 }
 
 /// The bytes `skip..skip + length` of some blocks, with one checksum for each block-sized piece.
-fn cut(content: &BlocksData, skip: usize, length: usize) -> ClientAnswer {
+pub(crate) fn cut(content: &BlocksData, skip: usize, length: usize) -> ClientAnswer {
     let mut data: Vec<Bytes> = Vec::new();
     let mut checksums = Checksums::new();
     let (mut position, end) = (0, skip + length);

@@ -24,8 +24,10 @@ use crate::digests::Gathering;
 use crate::event::{Event, Identity, MemberLocation, Recovered, StoreDone, StoreError};
 use crate::leader::Leader;
 use crate::limits::PEERS_MAX;
+use crate::local_reads::LocalRead;
 use crate::log::Log;
 use crate::lost::LostBlocks;
+use crate::read_grants::ReadGrants;
 use crate::role::{ActivationStep, Role};
 use crate::scrub::FoundBlocks;
 use crate::secondary::Follower;
@@ -81,6 +83,8 @@ pub(crate) enum Purpose {
     },
     /// A client's read or status.
     Request(u64),
+    /// A client's read at a secondary.
+    LocalRead(LocalRead),
     /// A block that a partial write is merged into.
     Edge {
         request: u64,
@@ -136,6 +140,7 @@ impl Purpose {
             | Self::StreamWork
             | Self::PatchBase
             | Self::Listing
+            | Self::LocalRead(_)
             | Self::ScrubRepair { .. }
             | Self::Fetch { .. } => true,
             Self::Request(_)
@@ -174,6 +179,7 @@ pub struct Replica {
     next_number: u64,
     pub(crate) follower: Follower,
     pub(crate) leader: Option<Leader>,
+    pub(crate) read_grants: ReadGrants,
     pub(crate) found: FoundBlocks,
     pub(crate) lost: LostBlocks,
     /// Digests that somebody waits for.
@@ -203,6 +209,7 @@ impl Replica {
             next_number: 0,
             follower: Follower::default(),
             leader: None,
+            read_grants: ReadGrants::default(),
             found: FoundBlocks::default(),
             lost: LostBlocks::default(),
             gathering: None,
@@ -339,6 +346,7 @@ impl Replica {
     pub fn close(&mut self, context: &mut Context) {
         self.end_leader(&mut Cx { context, out: &mut Vec::new() }, &Err(ClientError::Retry));
         self.log.close(&mut context.retained);
+        context.leases.bind_until(self.me.pg, self.read_grants.given_until());
         self.role = Role::Failed;
     }
 
@@ -373,6 +381,7 @@ impl Replica {
         if !newer_epoch || self.forgetting {
             return; // If the replica is named again while the store forgets the group, it starts over afterwards.
         }
+        self.end_local_reads(cx);
         if self.leader.is_some() && (newer_term || !self.is_appointed(&config)) {
             self.end_leader(cx, &Err(ClientError::WrongPrimary(Some(Box::new(config.clone())))));
         }
@@ -504,6 +513,7 @@ impl Replica {
             Purpose::Listing => self.listing_done(cx, done),
             Purpose::Fetch { to, term, request, count } => self.fetch_done(cx, to, term, request, count, done),
             Purpose::Request(request) => self.request_read(cx, request, done),
+            Purpose::LocalRead(read) => self.local_read_done(cx, read, done),
             Purpose::Edge { request, block } => self.edge_read(cx, request, block, done),
             Purpose::OwnListing { learner, stream } => self.own_listing_done(cx, learner, stream, done),
             Purpose::Capture { learner, stream } => self.captured(cx, learner, stream, done),

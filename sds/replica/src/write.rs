@@ -291,7 +291,7 @@ impl Replica {
             through = through.min(self.lead().members.get(&device).map_or(Seq(0), |member| member.acked));
         }
         let before = self.log.committed();
-        if through <= before {
+        if through <= before || self.has_reader_left_out() {
             return;
         }
         self.commit_to(cx, through);

@@ -81,7 +81,7 @@ impl Links {
     /// Queues a frame on the connection that it belongs to.
     pub(crate) fn send(&self, shared: &Shared, frame: &PeerFrame) {
         let connected = match frame {
-            PeerFrame::Lease(_) => &self.control,
+            PeerFrame::Lease(_) | PeerFrame::ReadGrant(_) => &self.control,
             PeerFrame::Replica(_) => &self.bulk,
         };
         let Some(Connected { socket, .. }) = connected.as_ref().filter(|_| self.is_up) else { return };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mdm_api::config::PgConfig;
-use mdm_api::epoch::{Epoch, Nanos, RequestNumber, Seq, SnapSeq, Term, Version};
+use mdm_api::epoch::{Epoch, Nanos, RequestNumber, Revision, Seq, SnapSeq, Term, Version};
 use mdm_api::frame::{FRONT_BYTES, FrameBounds, FrameKind, Front, encode_front};
 use mdm_api::ids::{
     DeviceId, KeyId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId, VtreeId,
@@ -30,7 +30,7 @@ use sds_api::digest::{Digest, LayerDigest};
 use sds_api::open::{OPEN_BOUNDS, OpenMessage, OpenRefusal, PeerLink};
 use sds_api::peer::{
     BlocksData, CreditGrant, LeaseMessage, PEER_HEADER_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX, PeerBody, PeerFrame,
-    PeerMessage, Tail, TermStart,
+    PeerMessage, ReadGrantKind, ReadGrantMessage, Tail, TermStart,
 };
 use sds_api::store::LayerContent;
 
@@ -201,7 +201,12 @@ fn peers() -> Vec<PeerFrame> {
         LeaseMessage::Ask { from, incarnation, sent_at, confirmed },
         LeaseMessage::Grant { from, incarnation, to_incarnation, sent_at, lease_ms: 900, exclude },
     ];
-    bodies.into_iter().map(|body| PeerFrame::Replica(message(body))).chain(leases.map(PeerFrame::Lease)).collect()
+    let read_grants = [ReadGrantKind::Ask, ReadGrantKind::Grant { span_ms: 300 }].map(|kind| {
+        let (revision, groups) = (Revision(6), vec![(PG, Epoch(5)); 2]);
+        PeerFrame::ReadGrant(ReadGrantMessage { kind, holder: incarnation, sent_at, revision, groups })
+    });
+    let replicas = bodies.into_iter().map(|body| PeerFrame::Replica(message(body)));
+    replicas.chain(leases.map(PeerFrame::Lease)).chain(read_grants).collect()
 }
 
 /// Makes the checksums of the front right again, and mostly its lengths.

@@ -47,14 +47,18 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::TakeLateForNew => comes(Fault::LatePackets),
         Mutant::ReadBadPlace => comes(Fault::Rot) || comes(Fault::Decay),
         Mutant::FailStalledDevice => comes(Fault::Silence) || comes(Fault::Full),
+        Mutant::ReadAfterGrant | Mutant::ReadUnderUncommitted | Mutant::CommitDuringReadGrant => plan.local_reads,
+        Mutant::ReadUnderOldMap => plan.local_reads && plan.sdcs > 1,
         _ => true,
     }
 }
 
 /// What comes besides the faults of a seed: there are few snapshots in each, and some mutants last for milliseconds.
 fn besides(mutant: Mutant) -> Vec<Fault> {
-    let is_of_snapshots =
-        matches!(mutant, Mutant::SnapshotWithoutHold | Mutant::LateForSnapshot | Mutant::MergeTheWrongWay);
+    let is_of_snapshots = matches!(
+        mutant,
+        Mutant::SnapshotWithoutHold | Mutant::LateForSnapshot | Mutant::MergeTheWrongWay | Mutant::ReadUnderOldMap
+    );
     if is_of_snapshots { vec![Fault::Snapshot] } else { Vec::new() }
 }
 

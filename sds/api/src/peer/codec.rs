@@ -1,12 +1,13 @@
 //! Peer frames as bytes: little-endian, fixed by [`PEER_VERSION`], every length checked before allocation.
 
 use bytes::{BufMut, Bytes};
-use mdm_api::epoch::{Epoch, Nanos, Seq, Term};
+use mdm_api::epoch::{Epoch, Nanos, Revision, Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 
 use super::{
     BlocksData, CreditGrant, EncodedPeer, HISTORY_TERMS_MAX, LAYERS_PER_MESSAGE_MAX, LEASE_GROUPS_MAX, LeaseMessage,
-    PEER_PAYLOAD_BYTES_MAX, PEER_VERSION, PeerBody, PeerFrame, PeerMessage, REPLICATE_ENTRIES_MAX, Tail, TermStart,
+    PEER_PAYLOAD_BYTES_MAX, PEER_VERSION, PeerBody, PeerFrame, PeerMessage, REPLICATE_ENTRIES_MAX, ReadGrantKind,
+    ReadGrantMessage, Tail, TermStart,
 };
 use crate::block::{BLOCK_BYTES, CHUNK_BLOCKS, LayerKey};
 use crate::blockmap::BlockMap;
@@ -66,6 +67,9 @@ mod kind {
     pub(super) const DIGESTS: u8 = 21;
     pub(super) const LEASE_ASK: u8 = 64;
     pub(super) const LEASE_GRANT: u8 = 65;
+    /// These two are not sent to servers of earlier releases.
+    pub(super) const READ_ASK: u8 = 66;
+    pub(super) const READ_GRANT: u8 = 67;
 }
 
 impl PeerBody {
@@ -107,6 +111,7 @@ impl PeerFrame {
         match self {
             Self::Replica(message) => encode_message(message, &mut out),
             Self::Lease(message) => encode_lease(message, &mut out.header),
+            Self::ReadGrant(message) => encode_read_grant(message, &mut out.header),
         }
         out
     }
@@ -120,6 +125,7 @@ impl PeerFrame {
         }
         let frame = match reader.u8()? {
             kind @ (kind::LEASE_ASK | kind::LEASE_GRANT) => Self::Lease(decode_lease(&mut reader, kind)?),
+            kind @ (kind::READ_ASK | kind::READ_GRANT) => Self::ReadGrant(decode_read_grant(&mut reader, kind)?),
             kind => Self::Replica(decode_message(&mut reader, kind)?),
         };
         if !reader.input.is_empty() {
@@ -149,11 +155,11 @@ fn put_grant(out: &mut Vec<u8>, grant: CreditGrant) {
     out.put_u64_le(grant.journal_bytes);
 }
 
-fn put_groups(out: &mut Vec<u8>, groups: &[(PgId, Term)]) {
+fn put_groups<T>(out: &mut Vec<u8>, groups: &[(PgId, T)], number: impl Fn(&T) -> u64) {
     put_count(out, groups.len(), LEASE_GROUPS_MAX);
-    for (pg, term) in groups {
+    for (pg, version) in groups {
         put_pg(out, *pg);
-        out.put_u64_le(term.0);
+        out.put_u64_le(number(version));
     }
 }
 
@@ -317,7 +323,7 @@ fn encode_lease(message: &LeaseMessage, out: &mut Vec<u8>) {
             out.put_u64_le(from.0);
             out.put_u64_le(incarnation.0);
             out.put_u64_le(sent_at.0);
-            put_groups(out, confirmed);
+            put_groups(out, confirmed, |term| term.0);
         }
         LeaseMessage::Grant { from, incarnation, to_incarnation, sent_at, lease_ms, exclude } => {
             out.put_u8(kind::LEASE_GRANT);
@@ -326,9 +332,23 @@ fn encode_lease(message: &LeaseMessage, out: &mut Vec<u8>) {
             out.put_u64_le(to_incarnation.0);
             out.put_u64_le(sent_at.0);
             out.put_u64_le(*lease_ms);
-            put_groups(out, exclude);
+            put_groups(out, exclude, |term| term.0);
         }
     }
+}
+
+fn encode_read_grant(message: &ReadGrantMessage, out: &mut Vec<u8>) {
+    match message.kind {
+        ReadGrantKind::Ask => out.put_u8(kind::READ_ASK),
+        ReadGrantKind::Grant { span_ms } => {
+            out.put_u8(kind::READ_GRANT);
+            out.put_u64_le(span_ms);
+        }
+    }
+    out.put_u64_le(message.holder.0);
+    out.put_u64_le(message.sent_at.0);
+    out.put_u64_le(message.revision.0);
+    put_groups(out, &message.groups, |epoch| epoch.0);
 }
 
 /// What is left of a header and of its payload.
@@ -427,9 +447,9 @@ impl Reader<'_> {
         Ok(CreditGrant { aus: self.u64()?, journal_bytes: self.u64()? })
     }
 
-    fn groups(&mut self) -> Result<Vec<(PgId, Term)>, PeerDecodeError> {
+    fn groups<T>(&mut self, version: impl Fn(u64) -> T) -> Result<Vec<(PgId, T)>, PeerDecodeError> {
         let count = self.count(LEASE_GROUPS_MAX, 20)?;
-        (0..count).map(|_| Ok((get_pg(&mut self.input)?, Term(self.u64()?)))).collect()
+        (0..count).map(|_| Ok((get_pg(&mut self.input)?, version(self.u64()?)))).collect()
     }
 }
 
@@ -548,7 +568,7 @@ fn decode_lease(reader: &mut Reader<'_>, kind: u8) -> Result<LeaseMessage, PeerD
     let from = SdsId(reader.u64()?);
     let incarnation = ProcessIncarnation(reader.u64()?);
     Ok(if kind == kind::LEASE_ASK {
-        LeaseMessage::Ask { from, incarnation, sent_at: Nanos(reader.u64()?), confirmed: reader.groups()? }
+        LeaseMessage::Ask { from, incarnation, sent_at: Nanos(reader.u64()?), confirmed: reader.groups(Term)? }
     } else {
         LeaseMessage::Grant {
             from,
@@ -556,7 +576,17 @@ fn decode_lease(reader: &mut Reader<'_>, kind: u8) -> Result<LeaseMessage, PeerD
             to_incarnation: ProcessIncarnation(reader.u64()?),
             sent_at: Nanos(reader.u64()?),
             lease_ms: reader.u64()?,
-            exclude: reader.groups()?,
+            exclude: reader.groups(Term)?,
         }
+    })
+}
+
+fn decode_read_grant(reader: &mut Reader<'_>, kind: u8) -> Result<ReadGrantMessage, PeerDecodeError> {
+    Ok(ReadGrantMessage {
+        kind: if kind == kind::READ_ASK { ReadGrantKind::Ask } else { ReadGrantKind::Grant { span_ms: reader.u64()? } },
+        holder: ProcessIncarnation(reader.u64()?),
+        sent_at: Nanos(reader.u64()?),
+        revision: Revision(reader.u64()?),
+        groups: reader.groups(Epoch)?,
     })
 }

@@ -189,6 +189,13 @@ fn frame() -> impl Strategy<Value = PeerFrame> {
             lease_ms: n[4],
             exclude,
         })),
+        1 => (any::<[u64; 3]>(), any::<Option<u64>>(), groups()).prop_map(|(n, span, groups)| PeerFrame::ReadGrant(ReadGrantMessage {
+            kind: span.map_or(ReadGrantKind::Ask, |span_ms| ReadGrantKind::Grant { span_ms }),
+            holder: ProcessIncarnation(n[0]),
+            sent_at: Nanos(n[1]),
+            revision: Revision(n[2]),
+            groups: groups.into_iter().map(|(pg, term)| (pg, Epoch(term.0))).collect(),
+        })),
     ]
 }
 

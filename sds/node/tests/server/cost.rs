@@ -4,8 +4,8 @@ use crate::world::{World, device, sds};
 
 const REQUESTS: u32 = 2000;
 /// For a write on two servers, with all that is done for it later; for a read. To be lowered with what makes them fewer.
-const WRITE_ALLOCATIONS: f64 = 35.0;
-const READ_ALLOCATIONS: f64 = 11.0;
+const WRITE_ALLOCATIONS: f64 = 33.0;
+const READ_ALLOCATIONS: f64 = 2.1;
 
 #[test]
 fn a_small_request_allocates_no_more_than_recorded() {

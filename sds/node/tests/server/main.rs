@@ -4,6 +4,7 @@
 mod comparisons;
 mod cost;
 mod devices;
+mod fast_reads;
 mod life;
 mod lost_blocks;
 mod protected;

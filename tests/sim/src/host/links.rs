@@ -222,7 +222,7 @@ impl Links {
     /// Sends a frame to another server.
     pub fn send_peer(&self, core: &mut Core, sds: SdsId, frame: &PeerFrame) {
         let link = match frame {
-            PeerFrame::Lease(_) => PeerLink::Control,
+            PeerFrame::Lease(_) | PeerFrame::ReadGrant(_) => PeerLink::Control,
             PeerFrame::Replica(_) => PeerLink::Bulk,
         };
         let Some(conn) = self.peers.get(&sds).filter(|peer| peer.is_up).and_then(|peer| peer.conns.get(&link)) else {

@@ -598,7 +598,8 @@ impl World {
         let pg = PgId { pool: POOL, index: pg_index(VTREE, chunk, PG_COUNT) };
         let epoch = self.map.pg(pg).map_or(Epoch(0), |config| config.epoch);
         let chunk = ChunkId { vtree: VTREE, index: chunk };
-        let request = ClientRequest { tag, handle, pg, epoch, chunk, snap_seq: SnapSeq(0), operation };
+        let snap_seq = self.map.volume(VOLUME).map_or(SnapSeq(0), |volume| volume.snap_seq);
+        let request = ClientRequest { tag, handle, pg, epoch, chunk, snap_seq, operation };
         let event = Event::ClientRequest { connection: 1, request };
         self.servers.get_mut(&at).unwrap().inbox.push_back(Wire::Event(event));
         tag

@@ -80,6 +80,7 @@ impl World {
         }
         match PeerFrame::decode(header, payload).expect("what was encoded decodes") {
             PeerFrame::Replica(message) => self.step(to, Event::Peer(message)),
+            PeerFrame::ReadGrant(_) => unreachable!("only whole servers send read grants"),
             PeerFrame::Lease(message) => {
                 let now = self.local(to);
                 let grant = matches!(message, LeaseMessage::Grant { .. });
