@@ -6,9 +6,11 @@ use anyhow::Context;
 use sdc_nbd::grant::Grants;
 use serde::Deserialize;
 
+use crate::data_thread::THREADS_MAX;
+
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, managers, control_socket, nbd_socket, nbd_mode, nbd_group, nbd_network, \
-                    run_directory, metrics_listen, attach, attach_volumes, encryption";
+                    run_directory, metrics_listen, data_threads, attach, attach_volumes, encryption";
 
 /// `sdc.toml`. Unknown keys are refused.
 #[derive(Clone, Debug, Deserialize)]
@@ -38,6 +40,8 @@ pub struct Config {
     pub run_directory: Option<PathBuf>,
     /// ip:port where Prometheus finds metrics; nowhere if left out.
     pub metrics_listen: Option<String>,
+    /// Threads that carry I/O; by the number of processors if left out.
+    pub data_threads: Option<usize>,
     /// Which mapped volumes become block devices by themselves.
     #[serde(default)]
     pub attach: AttachPolicy,
@@ -110,6 +114,9 @@ impl Config {
         let config: Self = daemon::config::read(path, KEYS)?;
         if config.attach != AttachPolicy::Listed && !config.attach_volumes.is_empty() {
             anyhow::bail!("in {}: attach_volumes requires attach = \"listed\"", path.display());
+        }
+        if config.data_threads.is_some_and(|count| !(1..=THREADS_MAX).contains(&count)) {
+            anyhow::bail!("in {}: data_threads must be between 1 and {THREADS_MAX}", path.display());
         }
         config.encryption.check().with_context(|| format!("in {}", path.display()))?;
         Ok(config)

@@ -1,5 +1,5 @@
 //! The threads that carry I/O. Each volume has one: its session, the connections to data servers and those of its users are
-//! served there, so a request wakes nobody but it. Everything else runs beside them.
+//! served there, so a request wakes nobody but it. Under a deep queue the others take a share of its reads. Everything else runs beside them.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use sdc_client::runtime::{Client, Cluster};
 use tokio::runtime::{Builder, Handle};
 
 /// Each has a connection to each data server for each pool, and servers have places for four of each host and pool.
-const THREADS_MAX: usize = 4;
+pub const THREADS_MAX: usize = 4;
 
 /// The number of data threads for this many processors, which are shared with the applications that use the volumes.
 fn count(processors: usize) -> usize {
@@ -31,16 +31,38 @@ pub struct DataThreads(Vec<Arc<DataThread>>);
 impl DataThreads {
     /// Starts them. Must run inside the runtime of everything else.
     pub fn start(cluster: &Arc<dyn Cluster>, system: SystemId, sdc: SdcId) -> anyhow::Result<Self> {
-        let count = count(thread::available_parallelism().map_or(1, usize::from));
+        Self::start_with(None, cluster, system, sdc)
+    }
+
+    /// The same with that many threads, if the number is given.
+    pub fn start_with(
+        wanted: Option<usize>,
+        cluster: &Arc<dyn Cluster>,
+        system: SystemId,
+        sdc: SdcId,
+    ) -> anyhow::Result<Self> {
+        let count = wanted.unwrap_or_else(|| count(thread::available_parallelism().map_or(1, usize::from)));
         let start = |number| {
             let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
             let handle = runtime.handle().clone();
             let thread = thread::Builder::new().name(format!("data-{number}"));
             thread.spawn(move || runtime.block_on(pending::<()>())).context("cannot start a thread")?;
-            let client = Client::start_on(&handle, Arc::clone(cluster), system, sdc);
-            Ok(Arc::new(DataThread { runtime: handle, client }))
+            Ok(handle)
         };
-        Ok(Self((0..count).map(start).collect::<anyhow::Result<_>>()?))
+        let runtimes: Vec<Handle> = (0..count).map(start).collect::<anyhow::Result<_>>()?;
+        let clients = Client::start_together(&runtimes, cluster, system, sdc);
+        Ok(Self(
+            runtimes
+                .into_iter()
+                .zip(clients)
+                .map(|(runtime, client)| Arc::new(DataThread { runtime, client }))
+                .collect(),
+        ))
+    }
+
+    /// The I/Os that each has served.
+    pub fn requests(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|thread| thread.client.requests())
     }
 
     /// The one that the fewest volumes have, for one more, which holds it for as long as it is served.

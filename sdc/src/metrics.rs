@@ -19,6 +19,7 @@ pub struct Metrics {
     requests: IntCounterVec,
     bytes: IntCounterVec,
     latency: HistogramVec,
+    thread_requests: IntCounterVec,
     /// Volumes whose I/O is counted.
     counted: Arc<Mutex<BTreeMap<VolumeId, Arc<VolumeSeries>>>>,
     /// Mapped volumes.
@@ -89,6 +90,10 @@ impl Metrics {
             requests: counter("ashlar_sdc_io_total", "I/O requests started")?,
             bytes: counter("ashlar_sdc_io_bytes_total", "Bytes of the I/O requests started")?,
             latency: HistogramVec::new(latency, &["operation"])?,
+            thread_requests: IntCounterVec::new(
+                Opts::new("ashlar_sdc_thread_io_total", "I/O requests served, by data thread"),
+                &["thread"],
+            )?,
             counted: Arc::default(),
             volumes: IntGauge::new("ashlar_sdc_volumes", "Volumes mapped to this host")?,
             attached: IntGauge::new("ashlar_sdc_volumes_attached", "Volumes attached as block devices on this host")?,
@@ -98,6 +103,7 @@ impl Metrics {
         metrics.registry.register(Box::new(metrics.requests.clone()))?;
         metrics.registry.register(Box::new(metrics.bytes.clone()))?;
         metrics.registry.register(Box::new(metrics.latency.clone()))?;
+        metrics.registry.register(Box::new(metrics.thread_requests.clone()))?;
         for gauge in [&metrics.volumes, &metrics.attached, &metrics.map_revision] {
             metrics.registry.register(Box::new(gauge.clone()))?;
         }
@@ -128,6 +134,15 @@ impl Metrics {
         let both =
             |of: &VolumeSeries| of_one(&of.reads).unwrap_or_default().plus(&of_one(&of.writes).unwrap_or_default());
         self.counted().iter().map(|(id, of)| (*id, both(of))).collect()
+    }
+
+    /// Takes over what the data threads have counted.
+    pub fn count_threads(&self, requests: impl Iterator<Item = u64>) {
+        let _one_at_a_time = self.counted();
+        for (thread, requests) in requests.enumerate() {
+            let counter = self.thread_requests.with_label_values(&[thread.to_string()]);
+            counter.inc_by(requests.saturating_sub(counter.get()));
+        }
     }
 
     /// All of them, as Prometheus reads them.

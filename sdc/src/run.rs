@@ -41,11 +41,9 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     let membership = Membership::load(&config.data_directory)?;
     let guid = identity::guid(&config.data_directory)?;
     let metrics = Metrics::new()?;
-    if let Some(address) = &config.metrics_listen {
-        let address = address.parse().with_context(|| format!("metrics_listen {address}: write it as ip:port"))?;
-        let metrics = metrics.clone();
-        tokio::spawn(daemon::metrics::serve_at(address, move || metrics.text()));
-    }
+    let parse =
+        |address: &String| address.parse().with_context(|| format!("metrics_listen {address}: write it as ip:port"));
+    let metrics_address = config.metrics_listen.as_ref().map(parse).transpose()?;
     let control = local::listen(&config.control_socket)?;
     if let Some(parent) = config.nbd_socket.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
@@ -70,11 +68,18 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
 
     let link = Arc::new(SystemLink::connect_or_at(&membership, config.managers.clone())?);
     let cluster: Arc<dyn Cluster> = link.clone();
-    let threads = DataThreads::start(&cluster, membership.system, membership.sdc)?;
+    let threads = DataThreads::start_with(config.data_threads, &cluster, membership.system, membership.sdc)?;
     let attach = attach_config(&config, &membership)?;
     let name = config.name.clone();
     let manager =
         Arc::new(Manager::new(config, guid, membership.system, link.clone(), threads, metrics.clone(), attach));
+    if let Some(address) = metrics_address {
+        let (metrics, manager) = (metrics.clone(), manager.clone());
+        tokio::spawn(daemon::metrics::serve_at(address, move || {
+            metrics.count_threads(manager.data_threads().requests());
+            metrics.text()
+        }));
+    }
     let serving = manager.clone();
     tokio::spawn(async move { listener.run(serving.server()).await });
     if let Some((listener, network)) = network {

@@ -15,6 +15,15 @@ pub const PIECES_PER_OPERATION_MAX: u32 = 64;
 /// requests is this long for each session (I16).
 pub const REQUEST_WINDOW: u64 = 128;
 
+/// After a secondary has refused a read, the group's reads go to the primary for this long. A secondary learns of a commit in that time.
+pub const LOCAL_AGAIN_MS: u64 = 100;
+/// A read that a secondary has not answered for this long goes to the primary.
+pub const LOCAL_SILENCE_MS: u64 = 500;
+/// Reads that a session has under way at secondaries. More go to the primaries: a deep queue gains more from the disks of all hosts.
+pub const LOCAL_LOAD_MAX: u32 = 16;
+/// A read counts towards [`LOCAL_LOAD_MAX`] once for each of so many bytes.
+pub const LOCAL_LOAD_BYTES: u32 = 64 << 10;
+
 /// The first wait before a request is sent again, doubled for each further one.
 pub const BACKOFF_MS_MIN: u64 = 5;
 /// The longest wait before a request is sent again: a fail-over is over within a second.

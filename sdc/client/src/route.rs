@@ -80,3 +80,9 @@ pub fn route(map: &ClusterMap, config: &PgConfig) -> Option<Route> {
     let device = map.device(config.primary?)?;
     Some(Route { sds: device.sds, epoch: config.epoch, term: config.term })
 }
+
+/// The servers whose secondaries may serve reads. A group with learners has none (I27).
+pub fn secondaries(map: &ClusterMap, config: &PgConfig) -> impl Iterator<Item = SdsId> {
+    let members = config.isr.iter().filter(|member| config.primary != Some(**member) && config.learners.is_empty());
+    members.filter_map(|member| Some(map.device(*member)?.sds))
+}

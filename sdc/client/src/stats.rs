@@ -29,6 +29,8 @@ pub struct Stats {
     pub waited_for_order: u64,
     /// Requests to servers, retries included.
     pub requests: u64,
+    /// Read requests that a secondary on this host answered.
+    pub secondary_reads: u64,
     /// Requests that were sent again.
     pub retries: u64,
     /// Answers "not the primary".

@@ -79,6 +79,11 @@ impl Answer {
         self.finish(|state| state.outcome = Some(outcome));
     }
 
+    /// False once the receiver is gone.
+    pub fn is_awaited(&self) -> bool {
+        self.cell.as_ref().is_some_and(|cell| Arc::strong_count(cell) > 1)
+    }
+
     fn finish(&mut self, change: impl FnOnce(&mut State)) {
         let Some(cell) = self.cell.take() else { return };
         let waker = {

@@ -80,6 +80,8 @@ pub(super) struct Wire {
     pub writer: FrameWriter,
     /// Of the data protocol.
     pub version: u16,
+    /// It runs over the server's unix socket.
+    pub is_local: bool,
     sds: SdsId,
     server_nonce: Nonce,
     client_nonce: Nonce,
@@ -89,8 +91,9 @@ pub(super) struct Wire {
 pub(super) async fn connect(target: Target) -> Result<Wire, ConnectError> {
     if let Some(stream) = same_host::connect(target.system, target.sds).await {
         match within_time(handshake(stream.into(), &target)).await {
+            Ok(wire) => return Ok(Wire { is_local: true, ..wire }),
             // The same process would not answer over TCP either.
-            made @ (Ok(_) | Err(ConnectError::TimedOut)) => return made,
+            Err(ConnectError::TimedOut) => return Err(ConnectError::TimedOut),
             Err(error) => {
                 tracing::debug!(sds = %target.sds, %error, "cannot connect to the data server through its local socket")
             }
@@ -147,7 +150,7 @@ async fn handshake(socket: OwnedFd, target: &Target) -> Result<Wire, ConnectErro
     getrandom::fill(&mut client_nonce).map_err(io::Error::other)?;
     let hello = OpenMessage::ClientHello { version, system, sdc, nonce: client_nonce, transport };
     writer.push(FrameKind::DataOpen, &hello.encode(), []);
-    let mut wire = Wire { stream, reader, writer, version, sds, server_nonce, client_nonce };
+    let mut wire = Wire { stream, reader, writer, version, is_local: false, sds, server_nonce, client_nonce };
     if transport == Transport::Signed {
         wire.bind(sdc, &target.credential).await?;
     } else {

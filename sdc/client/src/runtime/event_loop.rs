@@ -3,6 +3,8 @@
 //! Each turn it takes what has come (answers, I/Os, a map, the time), steps the sessions, and writes what they want sent:
 //! one write call per server and turn, however many requests.
 
+mod spread;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -16,10 +18,13 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
 use mdm_api::map::ClusterMap;
 use mdm_api::ticket::Credential;
+use mdm_client::gate::Gate;
 use sds_api::open::OpenRefusal;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(super) use self::spread::Threads;
+use self::spread::{Guest, Lending, Loan, Repaid};
 use super::answer::Answer;
 use super::clock;
 use super::cluster::{Cluster, Opening};
@@ -58,7 +63,15 @@ fn trim_pool(now: Nanos) {
     }
 }
 
-/// What handles ask of the event loop.
+/// Ends with the next map; never, if none can come any more.
+async fn changed(mut maps: watch::Receiver<Arc<ClusterMap>>) -> watch::Receiver<Arc<ClusterMap>> {
+    if maps.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+    maps
+}
+
+/// What handles and other data threads ask of the event loop.
 #[derive(Debug)]
 pub(super) enum Command {
     Open {
@@ -85,13 +98,20 @@ pub(super) enum Command {
     Close {
         session_index: u16,
     },
+    /// Reads of another thread's volume.
+    Lend(Box<Loan>),
+    /// Reads that were lent, with their outcomes.
+    Repay(Repaid),
 }
 
 /// An I/O whose user waits, or whose permit is still held.
+#[derive(Debug)]
 struct Pending {
     token: u64,
     answer: Option<Answer>,
     _permit: Permit,
+    /// First byte and length.
+    range: (u64, u64),
 }
 
 /// A session and what belongs to it.
@@ -111,6 +131,9 @@ struct SessionEntry {
     state: watch::Sender<VolumeState>,
     /// The deadline that is noted for it.
     armed: Nanos,
+    lending: Lending,
+    /// Set if it only reads for a session on another thread.
+    guest: Option<Guest>,
 }
 
 struct Renewed {
@@ -141,6 +164,7 @@ pub(super) struct EventLoop {
     renewals: (mpsc::Sender<Renewed>, mpsc::Receiver<Renewed>),
     /// For what takes time and is no I/O.
     beside: Handle,
+    threads: Threads,
     now: Nanos,
     // Reused from turn to turn.
     actions: Vec<Action>,
@@ -149,7 +173,7 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     /// Must run inside the runtime that does what is no I/O.
-    pub fn new(cluster: Arc<dyn Cluster>, system: SystemId, sdc: SdcId) -> Self {
+    pub fn new(cluster: Arc<dyn Cluster>, system: SystemId, sdc: SdcId, threads: Threads) -> Self {
         let map = cluster.map().borrow().clone();
         Self {
             cluster,
@@ -166,6 +190,7 @@ impl EventLoop {
             deadlines: BTreeSet::new(),
             renewals: mpsc::channel(RENEWALS_MAX),
             beside: Handle::current(),
+            threads,
             now: clock::now(),
             actions: Vec::new(),
             polled: Vec::new(),
@@ -176,49 +201,59 @@ impl EventLoop {
     pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let mut maps = self.cluster.map();
         self.map = maps.borrow_and_update().clone(); // it may have moved since the event loop was made
-        let mut maps_end = false;
         let mut batch = Vec::with_capacity(COMMANDS_PER_TURN);
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
         let mut sleep = pin!(tokio::time::sleep(HOUSEKEEPING));
-        let mut armed = Nanos(0);
+        let mut next_map = pin!(changed(maps.clone()));
+        let (seldom, mut armed) = (Gate::default(), Nanos(0));
         loop {
-            let (mut clean, mut new_map) = (false, false);
-            // The order gives answers their turn first; whatever else is due is handled in every turn below.
-            tokio::select! {
-                biased;
-                () = poll_fn(|cx| self.poll_links(cx)) => {}
-                count = commands.recv_many(&mut batch, COMMANDS_PER_TURN) => if count == 0 { return },
-                () = &mut sleep => armed = Nanos(0),
-                changed = maps.changed(), if !maps_end => (new_map, maps_end) = (changed.is_ok(), changed.is_err()),
-                _ = housekeeping.tick() => clean = true,
+            let (mut clean, mut is_over) = (false, false);
+            poll_fn(|cx| {
+                let timers = seldom.poll(cx, |cx| {
+                    clean = housekeeping.poll_tick(cx).is_ready();
+                    if let Poll::Ready(maps) = next_map.as_mut().poll(cx) {
+                        next_map.set(changed(maps));
+                    } else if sleep.as_mut().poll(cx).is_ready() {
+                        armed = Nanos(0);
+                    } else if let Poll::Ready(Some(renewed)) = self.renewals.1.poll_recv(cx) {
+                        self.take_renewed(renewed);
+                    } else if !clean {
+                        return Poll::Pending;
+                    }
+                    Poll::Ready(())
+                });
+                let links = self.poll_links(cx);
+                let taken = commands.poll_recv_many(cx, &mut batch, COMMANDS_PER_TURN);
+                is_over = taken == Poll::Ready(0);
+                if timers.is_ready() || links.is_ready() || taken.is_ready() { Poll::Ready(()) } else { Poll::Pending }
+            })
+            .await;
+            if is_over {
+                return;
             }
             self.now = clock::now();
-            while batch.len() < COMMANDS_PER_TURN
-                && let Ok(command) = commands.try_recv()
-            {
-                batch.push(command);
-            }
-            if new_map || maps.has_changed().unwrap_or(false) {
+            // After the commands were taken: a read that another thread has lent is served by a map at least as new as that thread's.
+            if maps.has_changed().unwrap_or(false) {
                 self.map = maps.borrow_and_update().clone();
                 self.follow_transport();
                 self.events.extend(self.sessions.keys().map(|session_index| (*session_index, Event::Map)));
-            }
-            while let Ok(renewed) = self.renewals.1.try_recv() {
-                self.take_renewed(renewed);
             }
             self.handle_link_events();
             batch.drain(..).for_each(|command| self.handle_command(command));
             if clean {
                 self.check_links();
                 self.renew_in_time();
+                self.close_idle_guests();
                 trim_pool(self.now);
             }
             self.take_due();
             self.step_sessions();
+            self.send_loans();
             let next = self.deadlines.first().map_or(Nanos::NEVER, |(at, _)| *at);
             if next != armed {
                 armed = next;
                 sleep.as_mut().reset(tokio::time::Instant::now() + clock::until(self.now, next));
+                seldom.open();
             }
         }
     }
@@ -226,13 +261,11 @@ impl EventLoop {
     /// Writes what is queued and collects what has come; ready if there is any.
     fn poll_links(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut progress = false;
-        let now = clock::now();
         for (key, link) in &mut self.links {
-            match link.flush(cx) {
-                Ok(()) => progress |= link.poll(cx, now, &mut self.polled).is_ready(),
-                Err(error) => self.polled.push(LinkEvent::Lost(error)),
+            progress |= link.drive(cx, &mut self.polled).is_ready();
+            if !self.polled.is_empty() {
+                self.link_events.extend(self.polled.drain(..).map(|event| (*key, event)));
             }
-            self.link_events.extend(self.polled.drain(..).map(|event| (*key, event)));
         }
         if progress || !self.link_events.is_empty() { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -254,7 +287,9 @@ impl EventLoop {
                     let entry = self.sessions.get_mut(&session_index);
                     if let Some(entry) = entry.filter(|entry| entry.pool == pool) {
                         entry.renewed = false;
-                        self.events.push_back((session_index, Event::Opened(sds, handle)));
+                        let is_local = self.links.get(&key).is_some_and(Link::has_local_reads);
+                        let event = if is_local { Event::OpenedLocally } else { Event::Opened };
+                        self.events.push_back((session_index, event(sds, handle)));
                     }
                 }
                 LinkEvent::OpenRefused { session_index, code, text } => {
@@ -319,12 +354,13 @@ impl EventLoop {
                 }
             }
             Command::Submit { session_index, token, request, permit, answer } => {
-                let Some(entry) = self.sessions.get_mut(&session_index) else { return };
-                entry.last_id += 1;
-                let id = IoId(entry.last_id);
-                entry.pending.push(id, Pending { token, answer: Some(answer), _permit: permit });
-                self.events.push_back((session_index, Event::Submit(id, request)));
+                let pending = Pending { token, answer: Some(answer), _permit: permit, range: request.range() };
+                if let Some(pending) = self.lend(session_index, &request, pending) {
+                    self.submit(session_index, request, pending);
+                }
             }
+            Command::Lend(loan) => self.borrow(*loan),
+            Command::Repay(repaid) => self.take_back(repaid),
             Command::Cancel { session_index, token } => {
                 let Some(entry) = self.sessions.get(&session_index) else { return };
                 let id = entry.pending.iter().find(|(_, pending)| pending.token == token).map(|(id, _)| id);
@@ -333,11 +369,20 @@ impl EventLoop {
             Command::Stats { session_index, answer } => {
                 if let Some(entry) = self.sessions.get(&session_index) {
                     // A caller that has gone away does not want it.
-                    let _ = answer.send(entry.session.stats());
+                    let _ = answer.send(entry.lending.added_to(entry.session.stats()));
                 }
             }
             Command::Close { session_index } => self.close(session_index),
         }
+    }
+
+    fn submit(&mut self, session_index: u16, request: IoRequest, pending: Pending) {
+        let Some(entry) = self.sessions.get_mut(&session_index) else { return };
+        entry.last_id += 1;
+        let id = IoId(entry.last_id);
+        entry.pending.push(id, pending);
+        self.threads.count_request();
+        self.events.push_back((session_index, Event::Submit(id, request)));
     }
 
     fn add_session(
@@ -368,6 +413,8 @@ impl EventLoop {
             last_id: 0,
             state,
             armed: Nanos::NEVER,
+            lending: Lending::new(policy),
+            guest: None,
         };
         self.last_session_index = session_index;
         self.sessions.insert(session_index, entry);
@@ -426,9 +473,10 @@ impl EventLoop {
                 }
             }
             Action::Complete(id, result) => {
-                let entry = self.sessions.get_mut(&session_index);
-                let pending = entry.and_then(|entry| entry.pending.get_mut(id));
-                if let Some(answer) = pending.and_then(|pending| pending.answer.take()) {
+                let Some(entry) = self.sessions.get_mut(&session_index) else { return };
+                if let Some(guest) = &entry.guest {
+                    self.threads.repay(guest, entry.pending.remove(id).map(|pending| (pending, result)));
+                } else if let Some(answer) = entry.pending.get_mut(id).and_then(|pending| pending.answer.take()) {
                     answer.send(result);
                 }
             }

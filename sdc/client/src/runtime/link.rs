@@ -14,11 +14,13 @@ use mdm_api::epoch::Nanos;
 use mdm_api::frame::FrameKind;
 use mdm_api::model::Transport;
 use mdm_api::ticket::Credential;
+use mdm_client::gate::Gate;
 use sds_api::block::BlockRange;
 use sds_api::client::{ClientAnswer, ClientOperation, ClientReply, ClientRequest};
 use sds_api::client_codec::CLIENT_BOUNDS;
-use sds_api::open::{DIFFERENCES_VERSION, OpenMessage, OpenRefusal};
+use sds_api::open::{DIFFERENCES_VERSION, LOCAL_READS_VERSION, OpenMessage, OpenRefusal};
 
+use super::clock;
 use super::connect::{ConnectError, Wire};
 
 /// Answers that one link delivers before others have their turn.
@@ -64,6 +66,8 @@ pub(super) struct Link {
     handles: BTreeMap<u16, u32>,
     pub last_received: Nanos,
     header: Vec<u8>,
+    /// Open when there is something to write, or the connection has news.
+    gate: Gate,
 }
 
 impl Link {
@@ -77,11 +81,17 @@ impl Link {
             handles: BTreeMap::new(),
             last_received: now,
             header: Vec::new(),
+            gate: Gate::default(),
         }
     }
 
     pub fn is_up(&self) -> bool {
         matches!(self.state, State::Up(_))
+    }
+
+    /// True if the server runs on this host, and its secondaries serve reads.
+    pub fn has_local_reads(&self) -> bool {
+        matches!(&self.state, State::Up(wire) if wire.is_local && wire.version >= LOCAL_READS_VERSION)
     }
 
     /// True if no volume uses it.
@@ -98,6 +108,7 @@ impl Link {
     pub fn open(&mut self, session_index: u16, credential: Credential, now: Nanos) {
         let State::Up(wire) = &mut self.state else { return };
         self.next_request += 1;
+        self.gate.open();
         wire.push_open(self.next_request, &credential);
         self.handles.remove(&session_index);
         self.openings.insert(self.next_request, OpeningUnderWay { session_index, credential, at: now });
@@ -114,6 +125,7 @@ impl Link {
             let anything = ClientAnswer::Status(vec![true; usize::from(blocks)]);
             return Some(ClientReply { tag: request.tag, result: Ok(anything) });
         }
+        self.gate.open();
         self.header.clear();
         request.encode_header(&mut self.header);
         wire.writer.push(FrameKind::ClientRequest, &self.header, [request.payload()]);
@@ -125,12 +137,30 @@ impl Link {
         self.waiting.retain(|waiting| *waiting != session_index);
         self.openings.retain(|_, opening| opening.session_index != session_index);
         if let (Some(handle), State::Up(wire)) = (self.handles.remove(&session_index), &mut self.state) {
+            self.gate.open();
             wire.writer.push(FrameKind::DataOpen, &OpenMessage::Close { handle }.encode(), []);
         }
     }
 
+    /// Writes what is queued and collects what has come. `Ready` if there may be more at once.
+    pub fn drive(&mut self, cx: &Context<'_>, out: &mut Vec<LinkEvent>) -> Poll<()> {
+        let Some(pass) = self.gate.pass(cx) else { return Poll::Pending };
+        let cx = &mut Context::from_waker(&pass);
+        let polled = match self.flush(cx) {
+            Ok(()) => self.poll(cx, out),
+            Err(error) => {
+                out.push(LinkEvent::Lost(error));
+                Poll::Ready(())
+            }
+        };
+        if polled.is_ready() {
+            self.gate.open();
+        }
+        polled
+    }
+
     /// Writes what is queued, as far as the socket takes it.
-    pub fn flush(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectError> {
+    fn flush(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectError> {
         let State::Up(wire) = &mut self.state else { return Ok(()) };
         if wire.writer.frames() > FRAMES_MAX {
             return Err(ConnectError::Io(io::ErrorKind::TimedOut.into()));
@@ -143,12 +173,12 @@ impl Link {
     }
 
     /// Collects what has come, at most one turn's worth. `Pending` once there is nothing more at the moment.
-    pub fn poll(&mut self, cx: &mut Context<'_>, now: Nanos, out: &mut Vec<LinkEvent>) -> Poll<()> {
+    fn poll(&mut self, cx: &mut Context<'_>, out: &mut Vec<LinkEvent>) -> Poll<()> {
         if let State::Connecting(connecting) = &mut self.state {
             match connecting.as_mut().poll(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(wire)) => {
-                    self.last_received = now;
+                    self.last_received = clock::now();
                     self.state = State::Up(Box::new(wire));
                     out.push(LinkEvent::Up);
                 }
@@ -156,11 +186,13 @@ impl Link {
             }
             return Poll::Ready(());
         }
-        for _ in 0..FRAMES_PER_TURN {
+        for count in 0..FRAMES_PER_TURN {
             match self.poll_event(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(event)) => {
-                    self.last_received = now;
+                    if count == 0 {
+                        self.last_received = clock::now();
+                    }
                     out.extend(event);
                 }
                 Poll::Ready(Err(error)) => {
@@ -205,6 +237,7 @@ impl Link {
                 // An answer to an opening that was closed meanwhile is nobody's; the handle is given back.
                 let State::Up(wire) = &mut self.state else { return Ok(None) };
                 let Some(opening) = self.openings.remove(&request) else {
+                    self.gate.open();
                     wire.writer.push(FrameKind::DataOpen, &OpenMessage::Close { handle }.encode(), []);
                     return Ok(None);
                 };

@@ -1,7 +1,8 @@
 //! The imperative shell: connections to data servers, the clock, and handles for users.
 //!
 //! One task, the event loop, owns every session of the client and does all of its socket I/O: no locks and no hand-over
-//! between tasks on the way of an I/O but one from the user to the event loop and one back.
+//! between tasks on the way of an I/O but one from the user to the event loop and one back. Under a deep queue it lends
+//! reads to the event loops of other threads (`event_loop::spread`).
 
 mod answer;
 mod changes;
@@ -17,6 +18,7 @@ mod tests;
 mod volume;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use mdm_api::error::CommandError;
@@ -31,7 +33,7 @@ pub use volume::{Pause, Volume, VolumeState};
 
 use crate::io::IoError;
 use crate::session::Policy;
-use event_loop::{Command, EventLoop};
+use event_loop::{Command, EventLoop, Threads};
 
 /// Commands on their way to the event loop; the permits of volumes bound what can wait behind them.
 const COMMANDS_MAX: usize = 1024;
@@ -61,6 +63,7 @@ pub struct Client {
     cluster: Arc<dyn Cluster>,
     sdc: SdcId,
     commands: mpsc::Sender<Command>,
+    requests: Arc<AtomicU64>,
 }
 
 impl Client {
@@ -72,9 +75,25 @@ impl Client {
     /// As [`Client::start`], with the event loop on another runtime. If that runtime is single-threaded and the caller runs on it
     /// too, an I/O never changes threads. TLS and ticket renewal stay on the current runtime.
     pub fn start_on(runtime: &Handle, cluster: Arc<dyn Cluster>, system: SystemId, sdc: SdcId) -> Self {
-        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        runtime.spawn(EventLoop::new(Arc::clone(&cluster), system, sdc).run(receiver));
-        Self { cluster, sdc, commands }
+        Self::start_together(std::slice::from_ref(runtime), &cluster, system, sdc).swap_remove(0)
+    }
+
+    /// As [`Client::start_on`] for each of the runtimes. A volume with a deep queue spreads its reads over all of them, for as long
+    /// as their clients are kept.
+    pub fn start_together(runtimes: &[Handle], cluster: &Arc<dyn Cluster>, system: SystemId, sdc: SdcId) -> Vec<Self> {
+        let (senders, receivers): (Vec<_>, Vec<_>) = runtimes.iter().map(|_| mpsc::channel(COMMANDS_MAX)).unzip();
+        let start = |(own, (runtime, receiver)): (usize, (&Handle, _))| {
+            let requests = Arc::new(AtomicU64::new(0));
+            let threads = Threads::new(&senders, own, Arc::clone(&requests));
+            runtime.spawn(EventLoop::new(Arc::clone(cluster), system, sdc, threads).run(receiver));
+            Self { cluster: Arc::clone(cluster), sdc, commands: senders[own].clone(), requests }
+        };
+        runtimes.iter().zip(receivers).enumerate().map(start).collect()
+    }
+
+    /// I/Os that its event loop has taken on, for its own volumes and for those of others.
+    pub fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
     }
 
     /// Opens a volume that is mapped to this client: a new session, which fences older ones of this client.

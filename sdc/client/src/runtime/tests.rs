@@ -1,6 +1,7 @@
 //! Promises of the client over real sockets.
 
 mod server;
+mod spread;
 mod transport;
 
 use std::net::SocketAddr;

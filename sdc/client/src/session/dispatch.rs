@@ -11,10 +11,9 @@ use sds_api::open::OpenRefusal;
 
 use super::operation::backoff_ms;
 use super::piece::{Piece, Slot, State, Work};
-use super::{Action, Path, Ready, Session, Step};
+use super::{Action, Path, Ready, Session, Step, local};
 use crate::io::{IoError, IoId, IoRequest};
 use crate::limits::{PIECES_PER_OPERATION_MAX, SILENCE_CHECK_MS};
-use crate::route::{newest, route};
 use crate::split::first_part;
 
 /// Bits of a tag below the session's index.
@@ -49,6 +48,7 @@ impl Session {
                 uncertain: false,
                 was_sent: false,
                 state: State::Ready,
+                is_at_secondary: false,
                 attempts: 0,
                 resends: 0,
                 damaged: 0,
@@ -82,22 +82,33 @@ impl Session {
             }
         }
         let pg = PgId { pool: self.geometry.pool, index: piece.group };
-        group.route = newest(step.map, pg, group.redirected.as_ref()).and_then(|config| route(step.map, config));
+        if group.routed_by != Some(step.map.revision()) {
+            group.find_route(step.map, pg);
+        }
         let Some(route) = group.route else { return self.back_off(step, slot) };
         match self.paths.get(&route.sds).copied() {
-            Some(Path::Open { handle, .. }) => self.send(step, slot, route.sds, handle),
+            Some(Path::Open { handle, is_local, .. }) => {
+                if is_local || !self.send_locally(step, slot) {
+                    self.send(step, slot, route.sds, handle);
+                }
+            }
             Some(Path::Opening { .. }) => piece.state = State::Parked(route.sds),
             Some(Path::Closed { retry_at, .. }) if retry_at > step.now => self.wait(slot, retry_at),
-            closed => {
-                let attempts = if let Some(Path::Closed { attempts, .. }) = closed { attempts } else { 0 };
+            Some(Path::Closed { .. }) | None => {
                 piece.state = State::Parked(route.sds);
-                self.paths.insert(route.sds, Path::Opening { attempts });
-                step.out.push(Action::Open(route.sds));
+                self.open_path(step, route.sds);
             }
         }
     }
 
-    fn send(&mut self, step: &mut Step<'_>, slot: Slot, sds: SdsId, handle: u32) {
+    /// Opens a path that is closed or new.
+    pub(super) fn open_path(&mut self, step: &mut Step<'_>, sds: SdsId) {
+        let attempts = if let Some(Path::Closed { attempts, .. }) = self.paths.get(&sds) { *attempts } else { 0 };
+        self.paths.insert(sds, Path::Opening { attempts });
+        step.out.push(Action::Open(sds));
+    }
+
+    pub(super) fn send(&mut self, step: &mut Step<'_>, slot: Slot, sds: SdsId, handle: u32) {
         let (Some(piece), session_index) = (self.pieces.get_mut(slot), self.identity.session_index) else { return };
         let group = self.groups.entry(piece.group).or_default();
         self.last_tag += 1;
@@ -127,7 +138,10 @@ impl Session {
 
     /// Takes a piece out of the structure that its state names.
     pub(super) fn unlink(&mut self, slot: Slot) {
-        let Some(piece) = self.pieces.get(slot) else { return };
+        let Some(piece) = self.pieces.get_mut(slot) else { return };
+        if std::mem::take(&mut piece.is_at_secondary) {
+            self.local_load -= local::load(piece);
+        }
         match piece.state {
             State::Ready | State::Held | State::Parked(_) => {}
             State::Queued => {
@@ -206,7 +220,7 @@ impl Session {
         }
     }
 
-    pub(super) fn on_opened(&mut self, sds: SdsId, handle: u32) {
+    pub(super) fn on_opened(&mut self, sds: SdsId, handle: u32, is_local: bool) {
         if self.failed.is_some() {
             return;
         }
@@ -214,7 +228,7 @@ impl Session {
             Some(Path::Opening { attempts }) => *attempts,
             _ => 0,
         };
-        self.paths.insert(sds, Path::Open { handle, attempts });
+        self.paths.insert(sds, Path::Open { handle, attempts, is_local });
         self.make_ready_all(|piece| piece.state == State::Parked(sds));
     }
 
@@ -256,15 +270,18 @@ impl Session {
     pub(super) fn follow_group(&mut self, step: &Step<'_>, index: u32) {
         let pg = PgId { pool: self.geometry.pool, index };
         let Some(group) = self.groups.get_mut(&index) else { return };
-        let config = newest(step.map, pg, group.redirected.as_ref());
-        let new = config.and_then(|config| route(step.map, config));
+        let old = group.route;
+        group.find_route(step.map, pg);
+        let new = group.route;
         if step.map.pg(pg).is_some_and(|held| group.redirected.as_ref().is_some_and(|newer| newer.epoch <= held.epoch))
         {
             group.redirected = None;
         }
         let leads = |route: crate::route::Route| (route.sds, route.term);
-        let changed = group.route.map(leads) != new.map(leads);
-        group.route = new;
+        let changed = old.map(leads) != new.map(leads);
+        if old != new {
+            self.make_ready_all(|piece| piece.group == index && piece.is_at_secondary);
+        }
         let Some(new) = new.filter(|_| changed) else { return };
         if let Some(Path::Closed { retry_at, .. }) = self.paths.get_mut(&new.sds) {
             *retry_at = step.now;

@@ -19,7 +19,9 @@ pub enum Event {
     Reply(SdsId, ClientReply),
     /// The volume is open there, under this handle.
     Opened(SdsId, u32),
-    /// It is not, and why.
+    /// The same on a server of this host whose secondaries serve reads.
+    OpenedLocally(SdsId, u32),
+    /// It is not open, and why.
     OpenRefused(SdsId, OpenRefusal),
     /// The metadata managers say that this opening does not count any more.
     Revoked,

@@ -6,12 +6,14 @@
 use std::collections::VecDeque;
 
 use mdm_api::config::PgConfig;
-use mdm_api::epoch::RequestNumber;
+use mdm_api::epoch::{Nanos, RequestNumber, Revision};
+use mdm_api::ids::{PgId, SdsId};
+use mdm_api::map::ClusterMap;
 use smallvec::SmallVec;
 
 use super::piece::Slot;
 use crate::limits::REQUEST_WINDOW;
-use crate::route::Route;
+use crate::route::{Route, newest, route, secondaries};
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -24,6 +26,12 @@ pub(super) struct Group {
     pub redirected: Option<PgConfig>,
     /// Where requests went last.
     pub route: Option<Route>,
+    /// The servers of the members that may serve reads besides the primary.
+    pub secondaries: SmallVec<[SdsId; 2]>,
+    /// The map that both were read from.
+    pub routed_by: Option<Revision>,
+    /// No read goes to a secondary before this.
+    pub local_again: Nanos,
 }
 
 impl Default for Group {
@@ -34,11 +42,22 @@ impl Default for Group {
             queue: VecDeque::new(),
             redirected: None,
             route: None,
+            secondaries: SmallVec::new(),
+            routed_by: None,
+            local_again: Nanos(0),
         }
     }
 }
 
 impl Group {
+    /// Looks its members up.
+    pub fn find_route(&mut self, map: &ClusterMap, pg: PgId) {
+        let config = newest(map, pg, self.redirected.as_ref());
+        self.route = config.and_then(|config| route(map, config));
+        self.secondaries = config.into_iter().flat_map(|config| secondaries(map, config)).collect();
+        self.routed_by = Some(map.revision());
+    }
+
     /// All below were answered.
     pub fn oldest_unacked(&self) -> RequestNumber {
         self.unanswered.first().copied().unwrap_or(self.next)

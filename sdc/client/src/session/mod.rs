@@ -20,6 +20,7 @@ mod action;
 mod dispatch;
 mod event;
 mod group;
+mod local;
 mod operation;
 mod piece;
 mod place;
@@ -36,8 +37,8 @@ use mdm_api::model::AccessMode;
 
 use crate::io::{IoError, IoId, IoRequest};
 use crate::limits::{
-    BYTES_MAX, IO_BYTES_MAX, OPERATIONS_MAX, RESEND_DOUBLINGS_MAX, RESEND_MS, SILENCE_CHECK_MS, SILENCE_MS,
-    STATUS_BYTES_MAX,
+    BYTES_MAX, IO_BYTES_MAX, LOCAL_SILENCE_MS, OPERATIONS_MAX, RESEND_DOUBLINGS_MAX, RESEND_MS, SILENCE_CHECK_MS,
+    SILENCE_MS, STATUS_BYTES_MAX,
 };
 use crate::order::Order;
 use crate::ordered::Ordered;
@@ -79,6 +80,7 @@ enum Path {
     Open {
         handle: u32,
         attempts: u32,
+        is_local: bool,
     },
 }
 
@@ -108,6 +110,8 @@ pub struct Session {
     /// Those of pools where the volume was before.
     left: BTreeMap<StoragePoolId, BTreeMap<u32, Group>>,
     paths: BTreeMap<SdsId, Path>,
+    /// What is under way at secondaries.
+    local_load: u32,
     /// Pieces in state `Waiting`.
     waiting: BTreeSet<(Nanos, Slot)>,
     deadlines: BTreeSet<(Nanos, IoId)>,
@@ -159,6 +163,7 @@ impl Session {
             groups: BTreeMap::new(),
             left: BTreeMap::new(),
             paths: BTreeMap::new(),
+            local_load: 0,
             waiting: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             next_check: Nanos::NEVER,
@@ -176,7 +181,8 @@ impl Session {
             Event::Cancel(id) => self.cancel(&mut step, id),
             Event::Map => self.on_map(&mut step),
             Event::Reply(sds, reply) => self.on_reply(&mut step, sds, reply),
-            Event::Opened(sds, handle) => self.on_opened(sds, handle),
+            Event::Opened(sds, handle) => self.on_opened(sds, handle, false),
+            Event::OpenedLocally(sds, handle) => self.on_opened(sds, handle, true),
             Event::OpenRefused(sds, code) => self.on_open_refused(&mut step, sds, code),
             Event::Revoked => self.fail(&mut step, IoError::Revoked),
             Event::Down(sds) => self.on_down(&step, sds),
@@ -360,17 +366,20 @@ impl Session {
 
     fn suspect_silent_paths(&mut self, step: &mut Step<'_>) {
         self.next_check = if self.sent.is_empty() { Nanos::NEVER } else { step.now.plus_ms(SILENCE_CHECK_MS) };
-        let (mut silent, mut forgotten) = (BTreeSet::new(), Vec::new());
+        let (mut silent, mut forgotten, mut for_primary) = (BTreeSet::new(), Vec::new(), Vec::new());
         for (slot, piece) in self.pieces.iter() {
             let State::Sent { sds, at, .. } = piece.state else { continue };
             let unanswered_ms = step.now.ms_since(at);
             if unanswered_ms >= SILENCE_MS {
                 silent.insert(sds);
             }
-            if unanswered_ms >= RESEND_MS << piece.resends.min(RESEND_DOUBLINGS_MAX) {
+            if piece.is_at_secondary && unanswered_ms >= LOCAL_SILENCE_MS {
+                for_primary.push(slot);
+            } else if unanswered_ms >= RESEND_MS << piece.resends.min(RESEND_DOUBLINGS_MAX) {
                 forgotten.push(slot);
             }
         }
+        for_primary.into_iter().for_each(|slot| self.ask_primary(step, slot));
         step.out.extend(silent.into_iter().map(Action::Suspect));
         // A server that lives and does not answer has long work to do, or has lost the request. Sent once more, under the
         // same identity, it takes effect once (I16).
@@ -420,6 +429,7 @@ impl Session {
         self.order = Order::default();
         self.payload_bytes = 0;
         self.uncertain = 0;
+        self.local_load = 0;
         self.flushes.clear();
         self.pieces.clear();
         self.sent = Ordered::default();

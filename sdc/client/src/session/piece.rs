@@ -67,6 +67,8 @@ pub(super) struct Piece {
     /// It was sent before.
     pub was_sent: bool,
     pub state: State,
+    /// It is on its way to a secondary.
+    pub is_at_secondary: bool,
     /// Times it was told to come again, since it last looked better.
     pub attempts: u32,
     /// Times it was sent again because no answer came, though its connection lived.

@@ -36,8 +36,14 @@ impl Session {
             *attempts = 0;
         }
         self.sent.remove(reply.tag);
+        let is_at_secondary = piece.is_at_secondary;
         match reply.result.map(|answer| accept(piece, answer)) {
-            Ok(Ok(outcome)) => self.complete_piece(step, slot, Ok(outcome)),
+            Ok(Ok(outcome)) => {
+                self.stats.secondary_reads += u64::from(is_at_secondary);
+                self.complete_piece(step, slot, Ok(outcome));
+            }
+            Err(ClientError::UnknownHandle) if is_at_secondary => self.reopen(step, (sds, handle), slot),
+            _ if is_at_secondary => self.ask_primary(step, slot),
             Ok(Err(Misfit::Damaged)) => self.damaged(step, slot),
             Ok(Err(Misfit::Protocol)) => {
                 self.complete_piece(step, slot, Err(IoError::Protocol("the response does not match the request")));
@@ -98,7 +104,7 @@ impl Session {
     }
 
     fn reopen(&mut self, step: &mut Step<'_>, (sds, handle): (SdsId, u32), slot: Slot) {
-        if let Some(Path::Open { handle: open, attempts }) = self.paths.get(&sds).copied()
+        if let Some(Path::Open { handle: open, attempts, .. }) = self.paths.get(&sds).copied()
             && open == handle
         {
             self.paths.insert(sds, Path::Opening { attempts });

@@ -1,5 +1,6 @@
 //! Promises of a session, against model servers.
 
+mod local;
 mod world;
 
 use bytes::Bytes;

@@ -268,7 +268,7 @@ impl<E: Export, W: AsyncWrite + Unpin + Send + 'static> Connection<E, W> {
     /// Writes replies until there are none.
     async fn write_replies(&self, mut writing: Writing<'_, Admission>, batch: &mut Batch<Admission>) {
         // Workers that are about to end in the same moment have their turn first: one call writes for all.
-        let mut had_turn = false;
+        let mut had_turn = self.requests.available_permits() + 1 == self.request_limit as usize;
         poll_fn(|cx| {
             if std::mem::replace(&mut had_turn, true) {
                 return Poll::Ready(());

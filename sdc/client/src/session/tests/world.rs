@@ -132,7 +132,7 @@ pub(super) struct World {
     next_id: u64,
 }
 
-fn config(pg: u32, primary: u64, epoch: u64) -> PgConfig {
+pub(super) fn config(pg: u32, primary: u64, epoch: u64) -> PgConfig {
     PgConfig {
         pg: PgId { pool: POOL, index: pg },
         epoch: Epoch(epoch),
@@ -182,7 +182,7 @@ pub(super) fn mapping(generation: u64, revoked: bool, access: AccessMode) -> Map
     })
 }
 
-fn first_map() -> ClusterMap {
+pub(super) fn first_map() -> ClusterMap {
     let mut changed = vec![
         volume(SIZE, SnapSeq(0)),
         mapping(3, false, AccessMode::ReadWrite),

@@ -1,0 +1,49 @@
+//! Reads from a secondary on this host, which save the way over the network.
+//!
+//! Each piece tries the secondary once. It goes to the primary after a refusal, a damaged answer, silence, or a change of the group.
+
+use super::piece::{Piece, Slot, Work};
+use super::{Path, Session, Step};
+use crate::limits::{LOCAL_AGAIN_MS, LOCAL_LOAD_BYTES, LOCAL_LOAD_MAX};
+
+/// What a read counts towards [`LOCAL_LOAD_MAX`].
+pub(super) fn load(piece: &Piece) -> u32 {
+    piece.length.div_ceil(LOCAL_LOAD_BYTES)
+}
+
+impl Session {
+    /// Sends a read whose primary is on another host to a secondary on this one, if there is one. Only an open path says where a
+    /// server is, so this opens the paths to the group's other members.
+    pub(super) fn send_locally(&mut self, step: &mut Step<'_>, slot: Slot) -> bool {
+        let is_first_read = |piece: &&Piece| matches!(piece.work, Work::Read) && !piece.was_sent;
+        let group = self.pieces.get(slot).filter(is_first_read).and_then(|piece| self.groups.get(&piece.group));
+        let Some(group) = group.filter(|group| group.local_again <= step.now && self.local_load < LOCAL_LOAD_MAX)
+        else {
+            return false;
+        };
+        for sds in group.secondaries.clone() {
+            match self.paths.get(&sds).copied() {
+                Some(Path::Open { handle, is_local: true, .. }) => {
+                    self.send(step, slot, sds, handle);
+                    if let Some(piece) = self.pieces.get_mut(slot) {
+                        piece.is_at_secondary = true;
+                        self.local_load += load(piece);
+                    }
+                    return true;
+                }
+                Some(Path::Closed { retry_at, .. }) if retry_at > step.now => {}
+                Some(Path::Closed { .. }) | None => self.open_path(step, sds),
+                Some(Path::Open { .. } | Path::Opening { .. }) => {}
+            }
+        }
+        false
+    }
+
+    /// The secondary has not served the piece. The group's next reads leave it alone for a while too.
+    pub(super) fn ask_primary(&mut self, step: &Step<'_>, slot: Slot) {
+        if let Some(group) = self.pieces.get(slot).and_then(|piece| self.groups.get_mut(&piece.group)) {
+            group.local_again = step.now.plus_ms(LOCAL_AGAIN_MS);
+        }
+        self.make_ready(slot);
+    }
+}
