@@ -85,10 +85,12 @@ pub fn hosts(world: &mut World) {
         let slots = (0..plan.devices).map(|index| slot(index, core.rng.fork())).collect();
         world.hosts.push(Host::Sds(Box::new(SdsHost::new(node, SYSTEM, slots, core.rng.fork()))));
     }
-    for _ in 0..plan.sdcs {
+    for place in 0..plan.sdcs {
         let node = world.hosts.len();
         core.directory.sdc_nodes.push(node);
-        world.hosts.push(Host::Sdc(Box::new(SdcHost::new(node, SYSTEM, core.rng.fork()))));
+        let mut host = SdcHost::new(node, SYSTEM, core.rng.fork());
+        host.local_server = core.directory.sds_nodes.get(place).copied().filter(|_| plan.local_reads);
+        world.hosts.push(Host::Sdc(Box::new(host)));
     }
     core.directory.operator = world.hosts.len();
     world.hosts.push(Host::Operator(Box::new(Operator::new(world.hosts.len()))));

@@ -44,7 +44,7 @@ pub const ROWS: [(&str, &str); 37] = [
 ];
 
 /// Invariants; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 24] = [
+pub const INVARIANTS: [(&str, &str); 25] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -69,6 +69,7 @@ pub const INVARIANTS: [(&str, &str); 24] = [
     ("I22", "a store fails"),
     ("I23", "copies of a chunk are compared"),
     ("I24", "a write waits for space, or is refused"),
+    ("I25", "a secondary holds read grants"),
 ];
 
 /// What seeds reach seldom or never, and what speaks for it: a story (`tests/sim/stories`), or a test of real processes.

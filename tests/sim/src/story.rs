@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! cluster sds 2 groups 1     mdms, sds, devices, sdcs, volumes, copies, min-isr, groups, chunks, device-mib, retained-kib;
-//!                            the rest by default
+//!                            local-reads 1 puts sdc0 on the host of sds0, and so on; the rest by default
 //! write a at 0 [by sdc1]     a block gets a value, which the story names
 //! read 0 [by sdc1]           what a block holds
 //! answers                    what came of requests that had no answer in time
@@ -18,7 +18,8 @@
 //! run 500 ms                 time passes
 //! groups                     who keeps what
 //! copied                     what went to learners since their servers started, chunks and parts of chunks
-//! unmap sdc0, map sdc0       by the operator; also remove-volume, replace sds0, return sds0
+//! secondary-reads            how many reads secondaries have answered since their servers started
+//! unmap sdc0, map sdc0       by the operator; also snapshot, remove-volume, replace sds0, return sds0
 //! give-up sds0               its first device is removed by force; also accept-loss sds0
 //! verify                     the copies are compared; falsify sds0 changes a block there with its checksum while it does not run,
 //!                            recopy sds0 has its copies made anew
@@ -27,9 +28,10 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef};
 use mdm_api::comparison::Difference;
 use mdm_api::ids::DeviceId;
+use sds_node::Stats;
 
 use crate::check::copies::Copy;
 use crate::check::linear;
@@ -106,6 +108,7 @@ impl Story {
         plan.retained_bytes = (number(words, "retained-kib", 1 << 16)? as usize) << 10;
         plan.volumes = number(words, "volumes", 1)? as usize;
         plan.scrub_period_ms = number(words, "scrub-ms", 0)?;
+        plan.local_reads = number(words, "local-reads", 0)? == 1;
         (plan.shares, plan.workers, plan.journal_bytes) = (1, 4, 8 << 20);
         (plan.clock_spread_ppm, plan.doubles_ppm, plan.faults, plan.linger) = (0, 0, Vec::new(), 0);
         let mut world = World::new(1, plan, Trace::new(prints));
@@ -193,13 +196,12 @@ impl Story {
                 world.run_for(count * if *unit == "s" { SECOND } else { MS });
                 Ok(Vec::new())
             }
-            ["copied"] => {
-                let data_nodes = world.hosts.iter().filter_map(|host| match host {
-                    Host::Sds(host) => host.data_node(),
-                    _ => None,
-                });
-                let bytes: u64 = data_nodes.map(|data_node| data_node.stats().resync_bytes_total).sum();
-                Ok(vec![format!("{} KiB", bytes >> 10)])
+            ["copied"] => Ok(vec![format!("{} KiB", self.sum(|stats| stats.resync_bytes_total) >> 10)]),
+            ["secondary-reads"] => Ok(vec![self.sum(|stats| stats.secondary_reads).to_string()]),
+            ["snapshot"] => {
+                let volume = ObjectRef(world.core.directory.volumes[0].to_string());
+                let snapshots = vec![NewSnapshot { volume, name: "snapshot".to_owned(), labels: BTreeMap::new() }];
+                Ok(self.operate(AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false }))
             }
             ["groups"] => Ok(self.groups()),
             ["unmap", host] => {
@@ -262,6 +264,15 @@ impl Story {
             }
             _ => Err("no such command".to_owned()),
         }
+    }
+
+    /// A figure of all data servers that run.
+    fn sum(&self, figure: impl Fn(Stats) -> u64) -> u64 {
+        let data_nodes = self.world.hosts.iter().filter_map(|host| match host {
+            Host::Sds(host) => host.data_node(),
+            _ => None,
+        });
+        data_nodes.map(|data_node| figure(data_node.stats())).sum()
     }
 
     fn falsify(&mut self, host: &str) -> Result<Vec<String>, String> {

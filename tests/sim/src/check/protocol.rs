@@ -1,13 +1,13 @@
 //! What replicas do, step by step: one order for each group, nothing lost of it, nobody serving out of turn.
 //!
 //! The checker sees all servers at once, which no server does. It keeps what was committed as it happened and compares
-//! every replica that had an event with it (I5 to I12, I16, I17, I23); who may answer reads is compared across servers (I13
+//! every replica that had an event with it (I5 to I12, I16, I17, I23, I25); who may answer reads is compared across servers (I13
 //! to I15).
 
 use std::collections::BTreeMap;
 
 use mdm_api::config::PgConfig;
-use mdm_api::epoch::{AttachGeneration, RequestNumber, Seq, Term, Version};
+use mdm_api::epoch::{AttachGeneration, Nanos, RequestNumber, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, VolumeId};
 use sds_api::block::LayerSet;
 use sds_api::entry::{Entry, EntryBody, WriteIdentity};
@@ -101,6 +101,7 @@ impl Protocol {
             match data_node.replica(*pg, *device) {
                 Some(replica) => {
                     let checked = self.check_replica(*pg, *device, data_node.incarnation(), replica, around);
+                    let checked = checked.and_then(|()| self.check_reader(*pg, data_node.now(), replica, around));
                     checked.map_err(|text| format!("{text}: {pg} on {device}, {:?}", replica.status()))?;
                 }
                 // Forgotten in good order, or its device is gone for good.
@@ -165,6 +166,16 @@ impl Protocol {
                     seen.holds = seen.holds.max(commits);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// I25 to I27: a secondary that may serve reads has all that is committed.
+    fn check_reader(&self, pg: PgId, now: Nanos, replica: &Replica, around: &mut Around<'_>) -> Result<(), String> {
+        let may_read = replica.holds_read_grants(now);
+        around.marks.hit_if("I25", may_read);
+        if may_read && replica.durable() < self.committed(pg) && !around.may_lose {
+            return Err(format!("I25: a secondary may read, and entries through {} are committed", self.committed(pg)));
         }
         Ok(())
     }

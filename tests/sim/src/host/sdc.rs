@@ -53,6 +53,8 @@ pub struct SdcHost {
     pub guid: Guid,
     /// The volumes that it uses; the index of a session is its place in this list, from 1.
     pub volumes: Vec<Volume>,
+    /// The data server that it would reach by a unix socket.
+    pub local_server: Option<NodeId>,
     map: ClusterMap,
     control: Option<Control>,
     links: BTreeMap<SdsId, Link>,
@@ -71,6 +73,7 @@ impl SdcHost {
             id: None,
             guid: Guid(guid),
             volumes: Vec::new(),
+            local_server: None,
             map: ClusterMap::default(),
             control: None,
             links: BTreeMap::new(),
@@ -445,7 +448,10 @@ impl SdcHost {
                         return None;
                     }
                 }
-                self.step(core, session_index, Event::Opened(sds, handle));
+                let is_local =
+                    self.local_server.is_some() && core.net.other_end(link.conn, self.node) == self.local_server;
+                let event = if is_local { Event::OpenedLocally } else { Event::Opened };
+                self.step(core, session_index, event(sds, handle));
                 Some(())
             }
             OpenMessage::OpenRefused { request, code, text } => {
