@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
+use crate::nbd::Address;
 use crate::shell;
 
 /// Longest that a round of verification may take.
@@ -33,6 +34,15 @@ pub fn run(folder: &Path, jobs: &str, limit: Duration) -> anyhow::Result<Vec<Job
     let mut command = shell::limited(limit, "fio", &["--output-format=json"]);
     command.arg(&file).current_dir(folder).stdin(Stdio::null());
     report(&mut command)
+}
+
+/// Random reads of 4 KiB all over a volume, for so many seconds. Returns how many were answered.
+pub fn read_at_random(folder: &Path, address: &Address, depth: u32, seconds: u64) -> anyhow::Result<u64> {
+    let job = format!(
+        "[read]\nioengine=nbd\nuri={}\nrw=randread\nbs=4k\niodepth={depth}\ntime_based\nruntime={seconds}\n",
+        address.uri
+    );
+    Ok(run(folder, &job, ROUND_MAX)?.iter().map(|job| job.reads).sum())
 }
 
 /// What came of rounds of verification.

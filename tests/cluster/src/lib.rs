@@ -35,6 +35,7 @@ pub mod blocks;
 pub mod clocks;
 pub mod copies;
 pub mod document;
+pub mod figures;
 pub mod file_system;
 pub mod fio;
 pub mod gaps;

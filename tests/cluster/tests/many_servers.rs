@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use cluster::figures::{cpu_ns, metric};
 use cluster::nbd::Client;
 use cluster::shell;
 use cluster::system::{Options, System, with_system_in};
@@ -18,21 +19,6 @@ const RESTARTED: &str = "sds7";
 const CHUNKS: u64 = 256;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// CPU time of all threads of a process, in nanoseconds.
-fn cpu_ns(process: u32) -> anyhow::Result<u64> {
-    let mut sum = 0;
-    for task in std::fs::read_dir(format!("/proc/{process}/task"))? {
-        let text = std::fs::read_to_string(task?.path().join("schedstat"))?;
-        sum += text.split(' ').next().context("schedstat is empty")?.parse::<u64>()?;
-    }
-    Ok(sum)
-}
-
-fn gauge(metrics: &str, name: &str) -> anyhow::Result<f64> {
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
-}
-
 /// Waits until the work of the start is done, and returns the data servers' processes.
 fn idle_servers(system: &System) -> anyhow::Result<Vec<u32>> {
     system.wait_healthy(TIMEOUT)?;
@@ -41,8 +27,8 @@ fn idle_servers(system: &System) -> anyhow::Result<Vec<u32>> {
     for (name, _) in &servers {
         shell::wait_until(&format!("{name} is quiet"), TIMEOUT, || {
             let metrics = system.metrics(name)?;
-            let peers = gauge(&metrics, "ashlar_sds_peers")?;
-            Ok(peers > 0.0 && gauge(&metrics, "ashlar_sds_peers_quiet")? >= peers)
+            let peers = metric(&metrics, "ashlar_sds_peers")?;
+            Ok(peers > 0.0 && metric(&metrics, "ashlar_sds_peers_quiet")? >= peers)
         })?;
     }
     Ok(servers.into_iter().map(|(_, process)| process).collect())
@@ -50,7 +36,7 @@ fn idle_servers(system: &System) -> anyhow::Result<Vec<u32>> {
 
 /// Messages that the replicas of a system have sent to other servers so far. Leases are not among them.
 fn messages(system: &System) -> anyhow::Result<u64> {
-    let of_server = |name: &String| Ok(gauge(&system.metrics(name)?, "ashlar_sds_peer_messages_total")? as u64);
+    let of_server = |name: &String| Ok(metric(&system.metrics(name)?, "ashlar_sds_peer_messages_total")? as u64);
     system.nodes("sds")?.iter().map(of_server).sum()
 }
 

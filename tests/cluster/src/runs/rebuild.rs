@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use crate::figures;
 use crate::gaps::percentile;
 use crate::nbd::{Address, Client};
 use crate::runs::{HEALING, Moments, let_pass};
@@ -65,17 +66,10 @@ fn options(volumes: Vec<&'static str>) -> Options {
     Options { devices: 1, device_size: "8GiB", volumes, ..Options::default() }
 }
 
-/// A counter of a server, as it tells it to Prometheus.
-fn counter(system: &System, server: &str, name: &str) -> anyhow::Result<u64> {
-    let text = system.metrics(server)?;
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    let value: f64 = value.with_context(|| format!("{server} has no counter {name}"))?.trim().parse()?;
-    Ok(value as u64)
-}
-
 /// Bytes that each server has copied to others since its start.
 pub fn copied(system: &System, servers: &[&str]) -> anyhow::Result<Vec<u64>> {
-    servers.iter().map(|server| counter(system, server, "ashlar_sds_resync_bytes_total")).collect()
+    let copied = |server: &&str| Ok(figures::metric(&system.metrics(server)?, "ashlar_sds_resync_bytes_total")? as u64);
+    servers.iter().map(copied).collect()
 }
 
 /// 4 GiB, one server away while 64 MiB of them are overwritten, block by block.

@@ -1,0 +1,92 @@
+//! One volume on two data threads, beside the same volume on one.
+
+use anyhow::ensure;
+use cluster::figures::{cpu_ns, metric};
+use cluster::fio;
+use cluster::nbd::{Address, Client};
+use cluster::runs::HEALING;
+use cluster::system::{Options, System, with_system};
+
+const DEPTH: u32 = 64;
+const ROUNDS: usize = 9;
+const CPU_RATIO_MAX: f64 = 1.1;
+
+/// Runs a system in which `sdc1` has one data thread and `sdc2` two. Both serve the volume.
+fn with_clients(body: impl FnOnce(&System, [Address; 2]) -> anyhow::Result<()>) {
+    let options = Options { mdm: 1, sdc: 2, devices: 1, ..Options::default() };
+    let run = |system: &System| {
+        system.scli(&["volume", "map", "demo", "--sdc", "sdc2", "--allow-multiple"])?;
+        for (client, threads) in [("sdc1", 1), ("sdc2", 2)] {
+            system.stop(client)?;
+            let path = system.directory().join(format!("{client}.toml"));
+            std::fs::write(&path, format!("data_threads = {threads}\n{}", std::fs::read_to_string(&path)?))?;
+            system.start(client)?;
+        }
+        system.wait_healthy(HEALING)?;
+        body(system, [system.nbd_at("demo", "sdc1")?, system.nbd_at("demo", "sdc2")?])
+    };
+    with_system(&options, run).unwrap();
+}
+
+/// The requests that each thread of `sdc2` has served.
+fn served(system: &System) -> anyhow::Result<[f64; 2]> {
+    let metrics = system.metrics("sdc2")?;
+    let of = |thread: u8| metric(&metrics, &format!("ashlar_sdc_thread_io_total{{thread=\"{thread}\"}}"));
+    Ok([of(0)?, of(1)?])
+}
+
+fn check_shares(system: &System) -> anyhow::Result<()> {
+    let [first, second] = served(system)?;
+    let share = first / (first + second);
+    println!("the threads served {:.1} and {:.1} % of the requests", 100.0 * share, 100.0 * (1.0 - share));
+    ensure!((0.4..=0.6).contains(&share), "the threads served {first} and {second} requests");
+    Ok(())
+}
+
+#[test]
+fn two_threads_share_the_reads_of_a_deep_queue() {
+    with_clients(|system, [_, two]| {
+        let shallow = fio::read_at_random(system.directory(), &two, 1, 1)? as f64;
+        let counts = served(system)?;
+        ensure!(counts.contains(&0.0) && counts.contains(&shallow), "one thread serves depth 1, not {counts:?}");
+        fio::read_at_random(system.directory(), &two, DEPTH, 4)?;
+        check_shares(system)
+    });
+}
+
+/// Microseconds of CPU time for each read: of that client, and of it and the data servers.
+fn cpu_us(system: &System, client: &str, address: &Address) -> anyhow::Result<[f64; 2]> {
+    let processes = system.processes()?;
+    let sum = |counts: &dyn Fn(&str) -> bool| -> anyhow::Result<u64> {
+        processes.iter().filter(|(name, _)| counts(name)).map(|(_, id)| cpu_ns(*id)).sum()
+    };
+    let sample = || anyhow::Ok([sum(&|name| name == client)?, sum(&|name| name == client || name.starts_with("sds"))?]);
+    let before = sample()?;
+    let reads = fio::read_at_random(system.directory(), address, DEPTH, 2)? as f64;
+    let after = sample()?;
+    Ok([0, 1].map(|which| (after[which] - before[which]) as f64 / reads / 1e3))
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// `cargo test --release --workspace --test data_threads -- --ignored --nocapture`
+#[test]
+#[ignore = "measures CPU time, and needs an idle machine"]
+fn a_second_thread_costs_at_most_a_tenth_more_for_each_read() {
+    with_clients(|system, [one, two]| {
+        Client::connect(&one)?.fill()?;
+        let round = |_| anyhow::Ok([cpu_us(system, "sdc1", &one)?, cpu_us(system, "sdc2", &two)?]);
+        let rounds: Vec<[[f64; 2]; 2]> = (0..ROUNDS).map(round).collect::<anyhow::Result<_>>()?;
+        let ratio = |which: usize| median(rounds.iter().map(|[one, two]| two[which] / one[which]));
+        for (which, name) in ["client", "client and servers"].into_iter().enumerate() {
+            let [one, two] = [0, 1].map(|client| median(rounds.iter().map(|round| round[client][which])));
+            println!("{name}: {one:.1} us with one thread, {two:.1} us with two, ratio {:.2}", ratio(which));
+        }
+        ensure!(ratio(1) <= CPU_RATIO_MAX, "a read takes {:.2} times the CPU time", ratio(1));
+        check_shares(system)
+    });
+}

@@ -1,0 +1,102 @@
+//! Three hosts with two copies, and a client on the first: it reads from that host, also where the primary is elsewhere.
+
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use cluster::figures::metric;
+use cluster::nbd::Address;
+use cluster::registers::Registers;
+use cluster::runs::HEALING;
+use cluster::system::{Options, System, with_system};
+use cluster::{fio, programs, shell};
+
+const SERVERS: [&str; 3] = ["sds1", "sds2", "sds3"];
+const READS: &str = "ashlar_sds_operation_seconds_count{op=\"read\"}";
+const SECONDARY_READS: &str = "ashlar_sds_secondary_reads_total";
+/// A host has a copy of two thirds of the groups.
+const LOCAL_SHARE_MIN: f64 = 0.6;
+
+/// A data client that the test has started itself.
+struct Daemon(Child);
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
+            eprintln!("cannot end the data client: {error}");
+        }
+    }
+}
+
+/// Starts `sdc1` again, in the network namespace of `sds1`.
+fn move_client(system: &System) -> anyhow::Result<Daemon> {
+    let server = system.processes()?.into_iter().find(|(name, _)| name == SERVERS[0]).context("sds1 does not run")?;
+    system.stop("sdc1")?;
+    let log = std::fs::File::create(system.directory().join("sdc1-on-sds1.log"))?;
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net=/proc/{}/ns/net", server.1)).arg("--").arg(programs::path("sdc")?);
+    command.args(["run", "--config"]).arg(system.directory().join("sdc1.toml"));
+    Ok(Daemon(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?))
+}
+
+fn of_servers(system: &System, name: &str) -> anyhow::Result<Vec<f64>> {
+    SERVERS.iter().map(|server| metric(&system.metrics(server)?, name)).collect()
+}
+
+fn most_reads_stay_on_the_host(system: &System, local: &Address) -> anyhow::Result<()> {
+    let reads = fio::read_at_random(system.directory(), local, 4, 6)? as f64;
+    let mut served = Vec::new();
+    shell::wait_until("the servers have counted all reads", Duration::from_secs(20), || {
+        served = of_servers(system, READS)?;
+        Ok(served.iter().sum::<f64>() >= reads)
+    })?;
+    let (share, by_secondaries) = (served[0] / reads, of_servers(system, SECONDARY_READS)?);
+    println!(
+        "{:.1} % of {reads} reads stayed on the host, {:.1} % at secondaries",
+        100.0 * share,
+        100.0 * by_secondaries[0] / reads
+    );
+    ensure!(share >= LOCAL_SHARE_MIN, "only {share:.2} of the reads stayed on the host: {served:?}");
+    ensure!(by_secondaries[1..] == [0.0, 0.0], "secondaries of other hosts served reads: {by_secondaries:?}");
+    Ok(())
+}
+
+/// Waits until the local secondaries have served some more reads.
+fn local_reads_go_on(system: &System) -> anyhow::Result<()> {
+    let served = || metric(&system.metrics(SERVERS[0])?, SECONDARY_READS);
+    let before = served()?;
+    shell::wait_until("secondaries serve reads", HEALING, || Ok(served()? >= before + 100.0))
+}
+
+/// Both clients use the same blocks, while the others go on without the local server, and then without a primary elsewhere.
+fn local_reads_are_never_stale(system: &System, clients: &[Address]) -> anyhow::Result<()> {
+    let registers = Registers::start(clients, 6, 1)?;
+    local_reads_go_on(system)?;
+    for (server, strike, undo) in [(SERVERS[0], "pause", "resume"), (SERVERS[1], "kill", "start")] {
+        system.dev(&[strike, server])?;
+        // Reads all over the volume end only when the others have taken the server's groups over.
+        fio::read_at_random(system.directory(), &clients[1], 4, 2)?;
+        system.dev(&[undo, server])?;
+        system.wait_healthy(HEALING)?;
+        local_reads_go_on(system)?;
+    }
+    println!("{} requests are linearizable", registers.finish()?.steps);
+    Ok(())
+}
+
+#[test]
+fn a_client_reads_current_data_from_the_copies_on_its_own_host() {
+    // One chunk in each placement group.
+    let volumes = vec!["demo:1GiB"];
+    let options =
+        Options { mdm: 1, sdc: 2, devices: 1, device_size: "4GiB", volumes, isolate: true, ..Options::default() };
+    let run = |system: &System| {
+        system.scli(&["volume", "map", "demo", "--sdc", "sdc2", "--allow-multiple"])?;
+        let _client = move_client(system)?;
+        let clients = [system.nbd_at("demo", "sdc1")?, system.nbd_at("demo", "sdc2")?];
+        system.wait_healthy(HEALING)?;
+        most_reads_stay_on_the_host(system, &clients[0])?;
+        local_reads_are_never_stale(system, &clients)
+    };
+    with_system(&options, run).unwrap();
+}
