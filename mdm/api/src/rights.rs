@@ -185,6 +185,10 @@ mod tests {
                 Call::JoinToken(order) => Request::NewJoinToken(order),
                 Call::May(question) => Request::Query(Query::May(question)),
                 Call::Places(of) => Request::Query(Query::Places(of)),
+                Call::MayStopHost(_) => Request::Query(Query::System),
+                Call::MaintainHost(sds, _) => {
+                    Request::Admin { request_id, command: AdminCommand::EndMaintenance { sds } }
+                }
             };
             assert_eq!(request.role(), Some(verb.role), "{} {}", verb.noun, verb.verb);
             assert!(request.is_for(verb.role), "{} {}", verb.noun, verb.verb);

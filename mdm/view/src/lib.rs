@@ -1,6 +1,7 @@
 //! Objects of the system as people see them: rows of named fields, of which tables, pages and JSON are made.
 
 pub mod cells;
+pub mod hosts;
 pub mod managers;
 pub mod rows;
 pub mod status;

@@ -17,6 +17,8 @@ use mdm_api::places::Place;
 pub use mdm_api::text::{size, span};
 use serde_json::{Value, json};
 
+use crate::hosts::hosts;
+
 /// An object's fields, in the order of the table's columns.
 #[derive(Clone, Debug)]
 pub struct Row(pub Vec<(&'static str, Value)>);
@@ -63,7 +65,8 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "protection-domain" => protection_domains(view),
         "fault-set" => fault_sets(view),
         "storage-pool" => storage_pools(view),
-        "sds" => servers(view),
+        "sds" => view.sds.iter().map(|sds| server(view, sds)).collect(),
+        "host" => hosts(view).iter().map(|host| host.row(view)).collect(),
         "device" => devices(view),
         "sdc" => clients(view),
         "volume" => volumes(view, |_| true),
@@ -183,7 +186,7 @@ fn version(view: &SystemView, daemon: PeerRole) -> (&'static str, Value) {
     ("version", json!(view.version_of(daemon)))
 }
 
-fn domain_name(view: &SystemView, domain: mdm_api::ids::ProtectionDomainId) -> Value {
+pub(crate) fn domain_name(view: &SystemView, domain: mdm_api::ids::ProtectionDomainId) -> Value {
     name_of(&view.protection_domains, &domain, |d| (&d.id, &d.name))
 }
 
@@ -270,28 +273,29 @@ pub fn waits_for<'a>(view: &SystemView, awaited: impl IntoIterator<Item = &'a Sd
     (!all.is_empty()).then(|| all.join("; "))
 }
 
-fn servers(view: &SystemView) -> Vec<Row> {
-    let rows = view.sds.iter().map(|sds| {
-        let set = sds.fault_set.map_or(Value::Null, |set| name_of(&view.fault_sets, &set, |f| (&f.id, &f.name)));
-        let maintenance = sds.maintenance.map_or(Value::Null, |maintenance| {
-            let kind = if maintenance.protected { "protected" } else { "instant" };
-            json!(format!("{kind}, until {}", date(maintenance.until_s)))
-        });
-        let mut row = Row(vec![
-            ("id", id(sds.id)),
-            ("name", json!(sds.name)),
-            ("protection_domain", domain_name(view, sds.protection_domain)),
-            ("fault_set", set),
-            ("connected", json!(sds.connected)),
-            ("maintenance", maintenance),
-            ("addresses", json!(sds.addresses)),
-            ("devices", json!(view.devices.iter().filter(|d| d.device.sds == sds.id).count())),
-        ]);
-        row.0.extend(disk_rates(view, |device| device.sds == sds.id));
-        row.0.push(version(view, PeerRole::Sds(sds.id)));
-        row
-    });
-    rows.collect()
+pub(crate) fn fault_set_name(view: &SystemView, sds: &Sds) -> Value {
+    sds.fault_set.map_or(Value::Null, |set| name_of(&view.fault_sets, &set, |f| (&f.id, &f.name)))
+}
+
+pub(crate) fn maintenance_in_words(is_protected: bool, until_s: u64) -> String {
+    format!("{}, until {}", if is_protected { "protected" } else { "instant" }, date(until_s))
+}
+
+/// One data server.
+pub fn server(view: &SystemView, sds: &Sds) -> Row {
+    let mut row = Row(vec![
+        ("id", id(sds.id)),
+        ("name", json!(sds.name)),
+        ("protection_domain", domain_name(view, sds.protection_domain)),
+        ("fault_set", fault_set_name(view, sds)),
+        ("connected", json!(sds.connected)),
+        ("maintenance", json!(sds.maintenance.map(|one| maintenance_in_words(one.protected, one.until_s)))),
+        ("addresses", json!(sds.addresses)),
+        ("devices", json!(view.devices.iter().filter(|d| d.device.sds == sds.id).count())),
+    ]);
+    row.0.extend(disk_rates(view, |device| device.sds == sds.id));
+    row.0.push(version(view, PeerRole::Sds(sds.id)));
+    row
 }
 
 fn devices(view: &SystemView) -> Vec<Row> {
@@ -338,7 +342,7 @@ pub fn places(view: &SystemView, places: &[Place]) -> Vec<Row> {
 }
 
 /// What disks read and write at present.
-fn disk_rates(view: &SystemView, is_meant: impl Fn(&Device) -> bool) -> [(&'static str, Value); 4] {
+pub(crate) fn disk_rates(view: &SystemView, is_meant: impl Fn(&Device) -> bool) -> [(&'static str, Value); 4] {
     let is_meant = |id| view.devices.iter().any(|view| view.device.id == id && is_meant(&view.device));
     rates(IoRate::of_devices(view.device_io.iter().filter(|recent| is_meant(recent.device))))
 }

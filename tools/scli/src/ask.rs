@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail};
 use argon2::password_hash::{PasswordHasher, SaltString};
+use mdm_api::advice::{Advice, Question};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
@@ -11,11 +12,12 @@ use mdm_api::invite::TokenOrder;
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::{LIMIT_AS_IT_IS, Limits};
 use mdm_api::verbs::{AccountChange, Argument, Call, Values, Verb};
+use mdm_view::hosts;
 use mdm_view::rows::{self, Row};
 use serde_json::Value;
 
 use crate::session::{FORMAT_TIMEOUT, QUERY_TIMEOUT, Session, TIMEOUT, read_password};
-use crate::{answer, host, managers, report, sync};
+use crate::{answer, host, maintenance, managers, report, sync};
 
 /// The answer to a verb.
 pub enum Outcome {
@@ -65,6 +67,11 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
     match (verb.make)(&with_container_names(session, verb, values).await?)? {
         Call::Change(command) => change(session, verb, command).await,
         Call::Account(account) => change(session, verb, with_password(account)?).await,
+        Call::MaintainHost(host, change) => maintenance::run(session, &host, change).await,
+        Call::MayStopHost(host) => {
+            let question = hosts::find(&system_view(session).await?, &host)?.stop_question();
+            Ok(answer::advice(advice(session, question).await?))
+        }
         Call::List if verb.noun == "user" => {
             let QueryAnswer::Users(users) = query(session, Query::Users).await? else { bail!("unexpected answer") };
             Ok(Outcome::Rows { rows: rows::users(&users), single: false })
@@ -85,7 +92,10 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
         }
         Call::Show(object) => {
             let view = system_view(session).await?;
-            let row = find(rows::rows(&view, verb.noun), verb, &object)?;
+            let row = match verb.noun {
+                "host" => hosts::find(&view, &object)?.details(&view),
+                noun => find(rows::rows(&view, noun), verb, &object)?,
+            };
             Ok(Outcome::Rows { rows: vec![row], single: true })
         }
         Call::Audit(filter) => match query(session, Query::Audit(filter)).await? {
@@ -97,10 +107,7 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             QueryAnswer::Events(events) => Ok(Outcome::Report { rows: rows::events(&events), text: report::events }),
             _ => bail!("unexpected answer"),
         },
-        Call::May(question) => match query(session, Query::May(question)).await? {
-            QueryAnswer::May(advice) => Ok(answer::advice(advice)),
-            _ => bail!("unexpected answer"),
-        },
+        Call::May(question) => Ok(answer::advice(advice(session, question).await?)),
         Call::Places(of) => {
             let QueryAnswer::Places(places) = query(session, Query::Places(of)).await? else {
                 bail!("unexpected answer")
@@ -161,6 +168,14 @@ async fn with_container_names(session: &Session, verb: &Verb, values: &Values) -
 pub async fn system_view(session: &Session) -> anyhow::Result<SystemView> {
     match query(session, Query::System).await? {
         QueryAnswer::System(view) => Ok(*view),
+        _ => bail!("unexpected answer"),
+    }
+}
+
+/// Asks whether something is safe.
+pub async fn advice(session: &Session, question: Question) -> anyhow::Result<Advice> {
+    match query(session, Query::May(question)).await? {
+        QueryAnswer::May(advice) => Ok(advice),
         _ => bail!("unexpected answer"),
     }
 }

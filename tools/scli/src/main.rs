@@ -11,6 +11,7 @@ mod classic;
 mod diff;
 mod follow;
 mod host;
+mod maintenance;
 mod managers;
 mod marks;
 mod moving;

@@ -62,6 +62,10 @@ pub enum Call {
     Change(AdminCommand),
     /// A change of an account, whose password the caller still has to ask for and hash.
     Account(AccountChange),
+    /// The same change of maintenance mode for all data servers of a host.
+    MaintainHost(ObjectRef, HostMaintenance),
+    /// May a host be stopped?
+    MayStopHost(ObjectRef),
     /// All objects of the verb's noun.
     List,
     /// One object of the verb's noun.
@@ -83,6 +87,20 @@ pub enum Call {
         /// And those that are still to come.
         follow: bool,
     },
+}
+
+/// A change of a host's maintenance mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostMaintenance {
+    /// Enters it, or renews it.
+    Start {
+        /// For how many seconds.
+        for_s: u64,
+        /// Create extra copies first.
+        protected: bool,
+    },
+    /// Leaves it.
+    End,
 }
 
 /// Changes that need a password.
@@ -123,6 +141,7 @@ fn about_noun(noun: &str) -> &'static str {
         "fault-set" => "Fault sets: data servers that can fail together, such as a rack",
         "storage-pool" => "Storage pools: devices that share the same settings",
         "sds" => "Data servers",
+        "host" => "Hosts with data servers: all data servers of a host as one server",
         "device" => "Devices: the disks of the data servers",
         "sdc" => "Data clients",
         "volume" => "Volumes and their mappings to data clients",

@@ -7,7 +7,7 @@ use super::entry::{
     ADMINISTRATOR, CONFIGURE, MONITOR, NAME, NEW_NAME, SINCE, change, list, optional, required, show, since, target,
     verb,
 };
-use super::{Call, Verb};
+use super::{Call, HostMaintenance, Verb};
 use crate::advice::{Plan, Question};
 use crate::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
@@ -39,6 +39,19 @@ const ACCESS: Kind = Kind::Choice(&["read-write", "read-only"]);
 const IOPS: Argument = optional("iops", Kind::Number { min: 0, max: u64::MAX }, "Maximum IOPS; 0: no limit");
 const BANDWIDTH: Argument =
     optional("bandwidth", Kind::Size, "Maximum bandwidth per second, such as 100MiB; 0: no limit");
+
+const HOST: Argument = target("host", "The host: its address, or the name of any of its data servers");
+const FOR: Argument = optional("for", Kind::Span, "Maximum duration, such as 30min or 12h; default 1h");
+const PROTECTED: Argument = optional(
+    "protected",
+    Kind::Flag,
+    "Create a full extra copy of its data on other servers first; takes as long as a rebuild",
+);
+const END: Argument = optional("end", Kind::Flag, "End maintenance mode after the server has started again");
+
+fn maintenance_s(v: &Values) -> Result<u64, CommandError> {
+    v.text_opt(FOR.name).map_or(Ok(MAINTENANCE_S), |text| parse_span(&text))
+}
 
 /// A bare number is GiB, as everywhere. Nobody reads or writes so many in a second: from here on bytes are meant.
 const BARE_GIB_MAX: u64 = 4096;
@@ -401,16 +414,7 @@ pub(super) const VERBS: &[Verb] = &[
         "sds",
         "maintenance",
         "Put a data server into maintenance mode; stop it only after this command has succeeded",
-        &[
-            target("sds", "The server"),
-            optional("for", Kind::Span, "Maximum duration, such as 30min or 12h; default 1h"),
-            optional(
-                "protected",
-                Kind::Flag,
-                "Create a full extra copy of its data on other servers first; takes as long as a rebuild",
-            ),
-            optional("end", Kind::Flag, "End maintenance mode after the server has started again"),
-        ],
+        &[target("sds", "The server"), FOR, PROTECTED, END],
         ADMINISTRATOR,
         &[E::SdsNotFound, E::WrongState, E::TooFewFaultUnits, E::TimedOut],
         |v| {
@@ -418,8 +422,7 @@ pub(super) const VERBS: &[Verb] = &[
             if v.flag("end") {
                 return change(Admin::EndMaintenance { sds });
             }
-            let for_s = v.text_opt("for").map_or(Ok(MAINTENANCE_S), |text| parse_span(&text))?;
-            change(Admin::MaintainSds { sds, for_s, protected })
+            change(Admin::MaintainSds { sds, for_s: maintenance_s(v)?, protected })
         },
     ),
     verb(
@@ -432,6 +435,24 @@ pub(super) const VERBS: &[Verb] = &[
         |v| {
             let (force, accept_loss) = (v.flag("force"), v.texts("accept-loss"));
             change(Admin::RemoveSds { sds: v.object("sds"), force, accept_loss })
+        },
+    ),
+    // Hosts.
+    list("host", "List the hosts, each with the sums of its data servers"),
+    show("host", "Show a host and name its data servers", &[Argument { name: "object", ..HOST }], &[E::SdsNotFound]),
+    verb("host", "can-stop", "Check whether a host can be stopped safely", &[HOST], MONITOR, &[E::SdsNotFound], |v| {
+        Ok(Call::MayStopHost(v.object("host")))
+    }),
+    verb(
+        "host",
+        "maintenance",
+        "Put all data servers of a host into maintenance mode; stop them only after this command has succeeded",
+        &[HOST, FOR, PROTECTED, END],
+        ADMINISTRATOR,
+        &[E::SdsNotFound, E::WrongState, E::TooFewFaultUnits, E::TimedOut],
+        |v| {
+            let start = HostMaintenance::Start { for_s: maintenance_s(v)?, protected: v.flag("protected") };
+            Ok(Call::MaintainHost(v.object("host"), if v.flag("end") { HostMaintenance::End } else { start }))
         },
     ),
     // Devices.

@@ -84,12 +84,14 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
             Call::Account(AccountChange::SetPassword { user }) => {
                 admin(request_id, AdminCommand::SetPassword { user, password_hash })
             }
+            Call::MaintainHost(sds, _) => admin(request_id, AdminCommand::EndMaintenance { sds }),
             Call::JoinToken(_) => Request::JoinToken,
             Call::List
             | Call::Show(_)
             | Call::Audit(_)
             | Call::Events { .. }
             | Call::May(_)
+            | Call::MayStopHost(_)
             | Call::Places(_)
             | Call::Status => continue,
         };

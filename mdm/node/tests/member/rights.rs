@@ -71,9 +71,10 @@ impl Accounts {
             Call::Account(AccountChange::SetPassword { user }) => {
                 self.change(AdminCommand::SetPassword { user, password_hash: hash() })
             }
+            Call::MaintainHost(sds, _) => self.change(AdminCommand::EndMaintenance { sds }),
             Call::List if verb.noun == "user" => Request::Query(Query::Users),
             Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
-            Call::List | Call::Show(_) | Call::Status => Request::Query(Query::System),
+            Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status => Request::Query(Query::System),
             Call::JoinToken(order) => Request::NewJoinToken(order),
             Call::Events { filter, .. } => Request::Query(Query::Events(filter)),
             Call::Audit(filter) => Request::Query(Query::Audit(filter)),
