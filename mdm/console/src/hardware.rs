@@ -16,7 +16,7 @@ use crate::storage::disk_bars;
 use crate::volume::mappings;
 use crate::widgets::{FILLING, Tone, action, bar, creation, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, sentence};
-use crate::{form, links};
+use crate::{form, host, links};
 
 /// Volumes of a disk, and disks of a pool, that are named.
 const SHOWN: usize = 8;
@@ -110,33 +110,55 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
 }
 
 pub fn server(seen: &Seen<'_>, sds: &Sds) -> Sheet {
-    let view = seen.view;
-    let disks: Vec<&DeviceView> = view.devices.iter().filter(|disk| disk.device.sds == sds.id).collect();
+    let mut sheet =
+        Sheet { state: tag(server_state(sds)), ..server_sheet(seen, "sds", &[sds], &sds.addresses.join(", ")) };
+    if let Some(host) = host::above(seen.view, sds.id) {
+        let (name, id) = (host.name(), host.first().id);
+        let text = html! {
+            "This is one of " (host.processes().len()) " processes of server " (links::to("host", id.0, name))
+            ". To stop the host, start maintenance on that page."
+        };
+        sheet.parts.insert(0, html! { p { (text) } });
+        sheet.above = Some((name.to_owned(), links::show("host", id)));
+    }
+    sheet
+}
+
+/// What the pages of a data server and of a host have in common. `noun`: which of them it is.
+pub fn server_sheet(seen: &Seen<'_>, noun: &str, processes: &[&Sds], addresses: &str) -> Sheet {
+    let (view, sds) = (seen.view, processes[0]);
+    let is_own = |disk: &&DeviceView| processes.iter().any(|sds| sds.id == disk.device.sds);
+    let disks: Vec<&DeviceView> = view.devices.iter().filter(is_own).collect();
+    // A new disk goes to the process that has the fewest.
+    let load = |sds: &&&Sds| (!sds.connected, disks.iter().filter(|disk| disk.device.sds == sds.id).count());
+    let emptiest = processes.iter().min_by_key(load).unwrap_or(&sds);
+    let until_s: Vec<u64> = processes.iter().filter_map(|sds| Some(sds.maintenance?.until_s)).collect();
+    let is_in_maintenance = until_s.len() == processes.len();
     let facts = html! {
         dl.facts {
-            (fact("Addresses", sds.addresses.join(", ")))
+            (fact("Addresses", addresses))
             (fact("Domain", links::named(view, "protection-domain", &sds.protection_domain.to_string())))
             @if let Some(set) = sds.fault_set { (fact("Fault set", links::named(view, "fault-set", &set.to_string()))) }
             (fact("Maintenance", html! {
-                @match &sds.maintenance {
-                    Some(maintenance) => { "Until " (date(maintenance.until_s)) ". After that its copies are rebuilt elsewhere." }
+                @match until_s.iter().min() {
+                    Some(_) if !is_in_maintenance => "Only for some processes. Start maintenance for all before you stop it.",
+                    Some(until_s) => { "Until " (date(*until_s)) ". After that its copies are rebuilt elsewhere." }
                     None => "No. Start maintenance before you stop it, so that no volume pauses.",
                 }
             }))
         }
     };
-    let ends = seen.may("sds", "maintenance").filter(|_| sds.maintenance.is_some());
+    let ends = seen.may(noun, "maintenance").filter(|_| !until_s.is_empty());
     let tools = html! {
         @if let Some(verb) = ends { a.button.main href={ (links::form_for(verb, sds.id)) "&end=true" } { "End maintenance" } }
-        @else { (action(seen, "sds", "maintenance", sds.id, "main")) }
-        (creation(seen, "device", "add", &[("sds", sds.id.to_string())], ""))
+        @if !is_in_maintenance { (action(seen, noun, "maintenance", sds.id, "main")) }
+        (creation(seen, "device", "add", &[("sds", emptiest.id.to_string())], ""))
     };
     Sheet {
-        state: tag(server_state(sds)),
         tools,
         parts: vec![
             html! { div.columns { (plain_panel("Disks", &disk_bars(view, &disks))) (plain_panel("Server", &facts)) } },
-            blank_disks(seen, sds),
+            blank_disks(seen, emptiest),
         ],
         chart_note: OF_DISKS,
         offered: &["maintenance"],

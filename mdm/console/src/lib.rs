@@ -15,6 +15,7 @@ mod form;
 mod frame;
 mod hardware;
 pub mod history;
+mod host;
 mod links;
 mod list;
 mod login;

@@ -5,6 +5,7 @@ use mdm_api::command::SystemView;
 use mdm_api::ids::{DeviceId, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::model::Volume;
 use mdm_api::verbs::Verb;
+use mdm_view::hosts::hosts;
 
 /// The page of an object.
 pub fn show(noun: &str, id: impl ToString) -> String {
@@ -39,6 +40,7 @@ pub fn names<'a>(view: &'a SystemView, noun: &str) -> Box<dyn Iterator<Item = (u
             Box::new(view.sdcs.iter().map(|one| (one.sdc.id.0, one.sdc.name.as_deref().unwrap_or(&one.sdc.address))))
         }
         "sds" => Box::new(view.sds.iter().map(|one| (one.id.0, one.name.as_str()))),
+        "host" => Box::new(hosts(view).into_iter().map(|host| (host.first().id.0, host.name()))),
         "device" => Box::new(view.devices.iter().map(|one| (one.device.id.0, one.device.name.as_str()))),
         "storage-pool" => Box::new(view.storage_pools.iter().map(|one| (one.pool.id.0, one.pool.name.as_str()))),
         "protection-domain" => Box::new(view.protection_domains.iter().map(|one| (one.id.0, one.name.as_str()))),

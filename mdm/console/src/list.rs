@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use maud::{Markup, html};
 use mdm_api::command::SystemView;
 use mdm_view::cells::cell;
+use mdm_view::hosts::{Host, hosts};
 use mdm_view::rows::Row;
 use serde_json::Value;
 
@@ -12,7 +13,7 @@ use crate::form::Typed;
 use crate::frame::Content;
 use crate::seen::Seen;
 use crate::widgets::{Tone, bar, creation, percent, tag};
-use crate::{links, words};
+use crate::{host, links, words};
 
 /// Rows on a page.
 const PAGE: usize = 50;
@@ -56,6 +57,22 @@ fn usual(noun: &str) -> Usual {
         }
         "sds" => usual(
             &["name", "connected", "devices", "addresses", "requests", "maintenance", "version"],
+            "name",
+            &[],
+            &[],
+        ),
+        "host" => usual(
+            &[
+                "name",
+                "state",
+                "devices",
+                "capacity_bytes",
+                "address",
+                "requests",
+                "processes",
+                "maintenance",
+                "version",
+            ],
             "name",
             &[],
             &[],
@@ -171,7 +188,7 @@ fn natural(text: &str) -> String {
     .collect()
 }
 
-fn field<'a>(row: &'a Row, key: &str) -> &'a Value {
+pub fn field<'a>(row: &'a Row, key: &str) -> &'a Value {
     row.0.iter().find(|(own, _)| *own == key).map_or(&Value::Null, |(_, value)| value)
 }
 
@@ -207,6 +224,10 @@ pub fn value(view: &SystemView, key: &str, value: &Value) -> Markup {
         ("state", Value::String(state)) if ["failed", "offline", "unavailable"].contains(&state.as_str()) => {
             tag((Tone::Bad, state))
         }
+        ("state", Value::String(state)) => match host::tone(state) {
+            Some(tone) => tag((tone, &words::capital(state))),
+            None => html! { (cell(key, value)) },
+        },
         ("used_percent", _) => html! { span.gauge { (bar(value.as_u64().unwrap_or_default(), None)) (value) " %" } },
         ("requests", _) => html! { (words::number(value.as_u64().unwrap_or_default())) },
         ("object" | "objects" | "message" | "remedy", _) => links::linked(view, &cell(key, value)),
@@ -223,8 +244,9 @@ pub fn value(view: &SystemView, key: &str, value: &Value) -> Markup {
 }
 
 pub fn content(seen: &Seen<'_>, listing: &Listing) -> Content {
-    let (noun, usual) = (listing.noun, usual(listing.noun));
-    let mut rows = seen.rows(noun);
+    let noun = listing.noun;
+    let shown_as = if noun == "sds" && hosts(seen.view).iter().any(Host::has_several) { "host" } else { noun };
+    let (usual, mut rows) = (usual(shown_as), seen.rows(shown_as));
     if noun == "volume" {
         // Snapshots have a list of their own. Rows are in the order of the view.
         let mut volumes = seen.view.volumes.iter();
@@ -336,11 +358,12 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
                     tbody {
                         @for row in rows {
                             @let (id, name) = (row.text("id"), cell(columns[0], field(row, columns[0])));
+                            @let noun = field(row, "processes").as_u64().map_or(listing.noun, |count| host::noun(count as usize));
                             tr data-key=[id] {
                                 @if !together.is_empty() { td.pick { input type="checkbox" name="selected" value=[id] aria-label={ "Select " (name) }; } }
                                 th scope="row" {
                                     @match id {
-                                        Some(id) => a href=(links::show(listing.noun, id)) { (if name == "-" { id } else { &name }) },
+                                        Some(id) => a href=(links::show(noun, id)) { (if name == "-" { id } else { &name }) },
                                         None => (value(seen.view, columns[0], field(row, columns[0]))),
                                     }
                                 }

@@ -1,7 +1,9 @@
 //! The page of one object: its alerts, what matters about its kind, its charts, its actions, and last all its fields.
 
 use maud::{Markup, html};
+use mdm_api::ids::SdsId;
 use mdm_api::verbs::VERBS;
+use mdm_view::hosts;
 
 use crate::chart::performance;
 use crate::frame::Content;
@@ -10,7 +12,7 @@ use crate::list::value;
 use crate::page::is_action;
 use crate::seen::Seen;
 use crate::widgets::{actions, fact, plain_panel, problems, tag};
-use crate::{hardware, links, volume, words};
+use crate::{hardware, host, links, volume, words};
 
 /// What a kind of object has of its own.
 #[derive(Default)]
@@ -35,6 +37,7 @@ fn sheet(seen: &Seen<'_>, noun: &str, id: u64) -> Option<Sheet> {
         "volume" => view.volumes.iter().find(|one| one.id.0 == id).map(|one| volume::sheet(seen, one)),
         "device" => view.devices.iter().find(|one| one.device.id.0 == id).map(|one| hardware::disk(seen, one)),
         "sds" => view.sds.iter().find(|one| one.id.0 == id).map(|one| hardware::server(seen, one)),
+        "host" => hosts::of(view, SdsId(id)).map(|one| host::sheet(seen, &one)),
         "storage-pool" => {
             view.storage_pools.iter().find(|one| one.pool.id.0 == id).map(|one| hardware::pool(seen, one))
         }
@@ -68,7 +71,10 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
         .filter(|verb| verb.arguments.iter().any(|argument| argument.positional) && !own.offered.contains(&verb.verb));
     let verbs: Vec<_> = verbs.map(|verb| (verb, links::form_for(verb, id))).collect();
     let actions = html! { @if !verbs.is_empty() { (plain_panel("Other actions", &actions(verbs))) } };
-    let mut parts = vec![problems(seen, 5, |alert| links::mentions(seen.view, &alert.object, number))];
+    let host = if noun == "host" { hosts::of(seen.view, SdsId(number)) } else { None };
+    let ids = host.map_or(vec![number], |host| host.processes().iter().map(|sds| sds.id.0).collect());
+    let mut parts =
+        vec![problems(seen, 5, |alert| ids.iter().any(|id| links::mentions(seen.view, &alert.object, *id)))];
     let is_generic = own.parts.is_empty();
     parts.extend(own.parts);
     parts.extend([performance(seen, range, own.chart_note), own.below]);

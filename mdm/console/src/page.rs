@@ -2,11 +2,12 @@
 
 use mdm_api::advice::{Plan, Question};
 use mdm_api::audit::AuditFilter;
-use mdm_api::command::{ObjectRef, Query};
+use mdm_api::command::{ObjectRef, Query, SystemView};
 use mdm_api::event::EventFilter;
 use mdm_api::places::PlacesOf;
 use mdm_api::usage::SYSTEM;
 use mdm_api::verbs::{self, Verb};
+use mdm_view::hosts;
 
 use crate::form::{Typed, typed};
 use crate::history::Range;
@@ -58,6 +59,7 @@ impl Page {
             ["activity"] => Self::Activity,
             ["settings"] => Self::Settings,
             ["search"] => Self::Search { text: given.text("name").unwrap_or_default().trim().to_owned() },
+            ["list", "host"] => Self::List(Listing::of("sds", &given)),
             ["list", name] => Self::List(Listing::of(noun(name)?, &given)),
             ["show", name, id] => Self::Object { noun: noun(name)?, id: id.to_owned(), range },
             ["do", noun, name] => Self::Form { verb: verbs::find(noun, name).filter(|verb| is_action(verb))?, given },
@@ -65,13 +67,14 @@ impl Page {
         })
     }
 
-    /// The kind of object that it is about.
+    /// The kind of object that it is about. Hosts count as servers.
     pub fn noun(&self) -> Option<&'static str> {
-        match self {
-            Self::List(Listing { noun, .. }) | Self::Object { noun, .. } => Some(noun),
-            Self::Form { verb, .. } => Some(verb.noun),
-            _ => None,
-        }
+        let noun = match self {
+            Self::List(Listing { noun, .. }) | Self::Object { noun, .. } => noun,
+            Self::Form { verb, .. } => verb.noun,
+            _ => return None,
+        };
+        Some(if noun == "host" { "sds" } else { noun })
     }
 
     /// Gives a list the columns that its cookie names. If the user has just chosen others, returns the cookie to set.
@@ -104,6 +107,16 @@ impl Page {
             (_, Some("join-token")) => vec![Query::JoinTokens],
             _ => Vec::new(),
         }
+    }
+
+    /// For the maintenance form of a host: whether it can be stopped. Only the view tells which data servers it has.
+    pub fn host_query(&self, view: &SystemView) -> Option<Query> {
+        let Self::Form { verb: verb @ Verb { noun: "host", verb: "maintenance", .. }, given } = self else {
+            return None;
+        };
+        let [host] = given.targets(verb)[..] else { return None };
+        // The form reports an unknown host when it is sent.
+        Some(Query::May(hosts::find(view, &host.into()).ok()?.stop_question()))
     }
 
     /// The object whose history it shows.

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use mdm_api::command::{DeviceView, SystemView};
-use mdm_api::model::Sds;
+use mdm_view::hosts::{Host, hosts};
 use mdm_view::rows::size;
 
 use crate::frame::Content;
-use crate::hardware::{disk_state, manager_state, server_state};
-use crate::links;
+use crate::hardware::{disk_state, manager_state};
 use crate::seen::Seen;
 use crate::widgets::{Tone, actions, bar, creation, percent, plain_panel, tag};
 use crate::words::count;
+use crate::{host, links};
 
 /// Servers that are drawn; their list has all.
 const SHOWN: usize = 60;
@@ -21,14 +21,18 @@ pub fn content(seen: &Seen<'_>) -> Content {
     let view = seen.view;
     let mut disks: BTreeMap<_, Vec<&DeviceView>> = view.sds.iter().map(|sds| (sds.id, Vec::new())).collect();
     view.devices.iter().for_each(|disk| disks.entry(disk.device.sds).or_default().push(disk));
-    let mut servers: Vec<&Sds> = view.sds.iter().collect();
-    servers.sort_by_cached_key(|sds| {
-        let worst = disks[&sds.id].iter().map(|disk| disk_state(view, disk).0).fold(server_state(sds).0, Tone::min);
+    let disks = |host: &Host<'_>| -> Vec<&DeviceView> {
+        host.processes().iter().flat_map(|sds| &disks[&sds.id]).copied().collect()
+    };
+    let mut servers = hosts(view);
+    servers.sort_by_cached_key(|host| {
+        let worst = disks(host).iter().map(|disk| disk_state(view, disk).0).fold(host::state(host).0, Tone::min);
+        let sds = host.first();
         (worst, sds.protection_domain, sds.fault_set, &sds.name)
     });
     let cards = html! {
         @if servers.is_empty() { p { "There is no data server yet." } }
-        div.cards { @for sds in servers.iter().take(SHOWN) { (server(view, sds, &disks[&sds.id])) } }
+        div.cards { @for host in servers.iter().take(SHOWN) { (server(view, host, &disks(host))) } }
         @if servers.len() > SHOWN { p { a href=(links::list("sds")) { "All " (count(servers.len(), "sds")) } } }
     };
     let managers = html! {
@@ -45,13 +49,15 @@ pub fn content(seen: &Seen<'_>) -> Content {
     Content { tools, ..Content::new("Storage", parts) }
 }
 
-fn server(view: &SystemView, sds: &Sds, disks: &[&DeviceView]) -> Markup {
+fn server(view: &SystemView, host: &Host<'_>, disks: &[&DeviceView]) -> Markup {
+    let (sds, processes, (tone, word)) = (host.first(), host.processes().len(), host::state(host));
     html! {
         section.panel data-key=(sds.id) aria-label={ "Server " (sds.name) } {
-            div.row.apart { h2 { (links::to("sds", sds.id.0, &sds.name)) } (tag(server_state(sds))) }
+            div.row.apart { h2 { (links::to(host::noun(processes), sds.id.0, &sds.name)) } (tag((tone, &word))) }
             p.quiet {
                 "Domain " (links::named(view, "protection-domain", &sds.protection_domain.to_string()))
                 @if let Some(set) = sds.fault_set { ", fault set " (links::named(view, "fault-set", &set.to_string())) }
+                @if host.has_several() { ", " (processes) " processes" }
             }
             (disk_bars(view, disks))
         }

@@ -4,11 +4,12 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 14] = [
+const NOUNS: [(&str, &str, &str); 15] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("sdc", "client", "Clients"),
     ("sds", "server", "Servers"),
+    ("host", "server", "Servers"),
     ("device", "disk", "Disks"),
     ("storage-pool", "pool", "Pools"),
     ("protection-domain", "protection domain", "Protection domains"),
@@ -93,7 +94,7 @@ pub fn button(verb: &Verb) -> String {
         ("system", "drop-former-authority") => "Stop trusting",
         ("join-token", "remove") => "Revoke",
         ("user", "set-password") => "Change password",
-        ("can", _) => "Check",
+        ("can", _) | ("host", "can-stop") => "Check",
         (noun @ ("volume" | "storage-pool"), "add") => return format!("Create {}", one(noun)),
         (noun, "add") => return format!("Add {}", one(noun)),
         (_, verb) => return capital(&verb.replace('-', " ")),

@@ -188,7 +188,7 @@ impl Gateway {
         let view = self.view(session).await?;
         let columns = page.remember_columns(&asked.cookies);
         let mut answers = Answers::default();
-        for query in page.queries() {
+        for query in page.queries().into_iter().chain(page.host_query(&view)) {
             let is_list = !matches!(query, Query::May(_) | Query::Places(_));
             match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
                 Ok(Response::Query(answer)) => answers.add(answer),

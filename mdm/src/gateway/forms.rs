@@ -1,11 +1,14 @@
 //! Forms of the console that were sent: carried out, or shown again with what was typed.
 
-use mdm_api::advice::Advice;
-use mdm_api::command::{CommandAnswer, Query, QueryAnswer};
+use futures_util::future::join_all;
+use mdm_api::advice::{Advice, Question};
+use mdm_api::command::{CommandAnswer, ObjectRef, Query, QueryAnswer};
 use mdm_api::control::{Request, Response};
-use mdm_api::verbs::{Call, Verb};
+use mdm_api::error::ErrorCode;
+use mdm_api::verbs::{Call, HostMaintenance, Verb};
 use mdm_console::{Answers, Seen, Typed, Why};
 use mdm_gateway::Refusal;
+use mdm_view::hosts;
 
 use super::console::{ROOT, Reply, words};
 use super::{Gateway, QUERY_TIMEOUT, Session, unanswered, unexpected, with_password};
@@ -86,13 +89,43 @@ impl Gateway {
                 return self.change(session, command).await.map(Outcome::Changed);
             }
             Call::JoinToken(order) => Request::NewJoinToken(order),
-            Call::May(question) => Request::Query(Query::May(question)),
+            Call::May(question) => return self.advice(session, question).await.map(Outcome::Advice),
+            Call::MaintainHost(host, change) => return self.maintain_host(session, &host, change).await,
+            Call::MayStopHost(host) => {
+                let question = hosts::find(&*self.view(session).await?, &host)?.stop_question();
+                return self.advice(session, question).await.map(Outcome::Advice);
+            }
             _ => return Err(Refusal::unknown("There is no such form")),
         };
         match self.ask(session, request, QUERY_TIMEOUT).await? {
             Response::JoinToken { token } => Ok(Outcome::JoinToken(token)),
-            Response::Query(QueryAnswer::May(advice)) => Ok(Outcome::Advice(advice)),
             _ => Err(unexpected()),
         }
+    }
+
+    async fn advice(&self, session: &Session, question: Question) -> Result<Advice, Refusal> {
+        match self.ask(session, Request::Query(Query::May(question)), QUERY_TIMEOUT).await? {
+            Response::Query(QueryAnswer::May(advice)) => Ok(advice),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Succeeds only if it does for every data server of the host.
+    async fn maintain_host(
+        &self,
+        session: &Session,
+        host: &ObjectRef,
+        change: HostMaintenance,
+    ) -> Result<Outcome, Refusal> {
+        let view = self.view(session).await?;
+        let host = hosts::find(&view, host)?;
+        if let Some(question) = host.check(change) {
+            host.demand(&question, &self.advice(session, question.clone()).await?)?;
+        }
+        let answers = join_all(host.commands(change).map(|command| self.change(session, command))).await;
+        // A refusal matters more than a wait that is not over.
+        let refusals = answers.into_iter().filter_map(Result::err);
+        let worst = refusals.min_by_key(|refusal| refusal.code == ErrorCode::TimedOut.number());
+        worst.map_or(Ok(Outcome::Changed(CommandAnswer::Done)), Err)
     }
 }

@@ -8,4 +8,5 @@ mod daemon;
 mod directory;
 mod events;
 mod gateway;
+mod hosts;
 mod people;
