@@ -112,7 +112,11 @@ impl Install<'_> {
     }
 
     pub(crate) fn run(&self, host: &Host, what: &str, script: &str) -> anyhow::Result<String> {
-        eprintln!("{:<16} {what}", host.node.address);
+        say(host, what);
+        self.run_silently(host, what, script)
+    }
+
+    fn run_silently(&self, host: &Host, what: &str, script: &str) -> anyhow::Result<String> {
         self.ssh
             .run(&host.node, script)
             .with_context(|| format!("row {}, {}: {what}", host.node.row, host.node.address))
@@ -240,7 +244,13 @@ impl Install<'_> {
     }
 
     /// Has a daemon of a host join, unless it has.
-    pub(crate) fn join(
+    fn join(&self, host: &Host, daemon: &Daemon, config: &str, token_for: &str, options: &str) -> anyhow::Result<()> {
+        say(host, &format!("joining the system ({})", daemon.files));
+        self.join_silently(host, daemon, config, token_for, options)
+    }
+
+    /// The same without a line of progress.
+    pub(crate) fn join_silently(
         &self,
         host: &Host,
         daemon: &Daemon,
@@ -262,7 +272,7 @@ impl Install<'_> {
             _ => String::new(),
         };
         let script = format!("{config}\n{script}\nsystemctl enable --now {unit}");
-        self.run(host, &format!("joining the system ({files})"), &script).map(drop)
+        self.run_silently(host, &format!("joining the system ({files})"), &script).map(drop)
     }
 
     /// The key that leads every daemon to the metadata managers when they have new addresses.
@@ -336,6 +346,11 @@ impl Install<'_> {
             std::thread::sleep(PAUSE);
         }
     }
+}
+
+/// Prints a line of progress.
+pub(crate) fn say(host: &Host, what: &str) {
+    eprintln!("{:<16} {what}", host.node.address);
 }
 
 /// Says what is missing or under way, if something is.

@@ -167,19 +167,20 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     say_completed(&install)
 }
 
-/// Says which disks will be formatted, and gives the question to ask before.
+/// Says which servers have several processes and which disks will be formatted, and gives the question to ask before.
 fn say_disks(install: &Install<'_>) -> anyhow::Result<&'static str> {
     let known = match install.first()?.facts.is_manager {
-        true => install.list("device"),
-        false => Ok(Vec::new()),
+        true => install.list("device").and_then(|devices| Ok((devices, install.list("sds")?))),
+        false => Ok(Default::default()),
     };
-    let known = match known {
+    let (known, servers) = match known {
         Ok(known) => known,
         Err(error) => {
             println!("Cannot list the disks that the system uses: {error:#}");
             return Ok("Disks in the table that the system does not use will be formatted.");
         }
     };
+    install.hosts.iter().filter_map(|host| servers::planned(host, &servers)).for_each(|line| println!("{line}"));
     for disks in disks::list(install.hosts, &known, Disk::GivenUp) {
         println!("Skipped, removed from the system earlier: {disks}. To use a disk again, run `scli device add`.");
     }

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::disks::{self, Disk};
-use crate::install::{Daemon, Host, Install, config};
+use crate::install::{Daemon, Host, Install, config, say};
 use crate::plan::{NAME_BYTES_MAX, Server};
 
 /// With fewer processors a host has one data server, unless the table says more; from there on one for each two.
@@ -68,6 +68,18 @@ fn wanted(server: &Server, processors: usize) -> u16 {
     u16::try_from(count).unwrap_or(u16::MAX)
 }
 
+/// The fault set of a host's data servers. Several always have one.
+fn fault_set<'a>(host: &'a Host, server: &'a Server) -> Option<&'a str> {
+    server.fault_set.as_deref().or((wanted(server, host.facts.processors) > 1).then_some(host.name()))
+}
+
+/// The plan's line for a host that will have several data servers. `known`: those that the system has.
+pub fn planned(host: &Host, known: &[Value]) -> Option<String> {
+    let server = host.node.server.as_ref()?;
+    let count = own(host, known, fault_set(host, server), wanted(server, host.facts.processors)).len();
+    (count > 1).then(|| format!("Server {} runs {count} processes, which share its disks.", host.name()))
+}
+
 /// Ports at which a host's data servers will listen.
 pub fn ports(server: &Server, processors: usize) -> impl Iterator<Item = u16> {
     (1..=wanted(server, processors)).map(port)
@@ -83,7 +95,7 @@ impl<'a> Install<'a> {
         for host in self.hosts {
             let Some(server) = &host.node.server else { continue };
             let wanted = wanted(server, host.facts.processors);
-            let fault_set = server.fault_set.as_deref().or((wanted > 1).then_some(host.name()));
+            let fault_set = fault_set(host, server);
             let own = own(host, &known, fault_set, wanted);
             ensure!(
                 server.count.is_none() || own.len() >= usize::from(wanted),
@@ -116,8 +128,16 @@ impl<'a> Install<'a> {
 
     /// Has a host's data servers join.
     pub fn join_servers(&self, host: &Host, servers: &[DataServer]) -> anyhow::Result<()> {
+        let processes = if servers.len() > 1 { format!(", {} processes", servers.len()) } else { String::new() };
+        say(host, &format!("joining the system (sds{processes})"));
         servers.iter().try_for_each(|one| {
-            self.join(host, &one.daemon(), &one.config(host, &self.managers()), &format!("--for sds:{}", one.name), "")
+            self.join_silently(
+                host,
+                &one.daemon(),
+                &one.config(host, &self.managers()),
+                &format!("--for sds:{}", one.name),
+                "",
+            )
         })
     }
 
@@ -138,7 +158,7 @@ impl<'a> Install<'a> {
                     continue;
                 }
                 let Some(((count, number), one)) = counts.pop_first() else { continue };
-                eprintln!("{:<16} adding device {path}", host.node.address);
+                say(host, &format!("adding device {path}"));
                 let name = disks::name(host.name(), path, &names);
                 self.scli(&format!("device add --name {name} --sds {} --storage-pool {pool} --path {path}", one.name))?;
                 names.insert(name);
@@ -197,6 +217,14 @@ mod tests {
         let both = ["host1", "host1-2"].map(|name| json!({"name": name, "fault_set": "host1"}));
         let one = own(&host, &both, None, 1);
         assert_eq!(one.len(), 2, "what is there stays, whatever the table says now");
+    }
+
+    #[test]
+    fn the_plan_names_processes_only_where_a_host_will_have_several() {
+        let two = host("/dev/b /dev/c", "2");
+        assert_eq!(planned(&two, &[]).unwrap(), "Server host1 runs 2 processes, which share its disks.");
+        assert_eq!(planned(&two, &[json!({"name": "host1", "fault_set": null})]), None);
+        assert_eq!(planned(&host("/dev/b /dev/c", "1"), &[]), None);
     }
 
     #[test]
