@@ -31,8 +31,7 @@ fn check(bounds: Bounds) -> Vec<&'static str> {
 
 #[test]
 fn no_order_of_events_breaks_a_promise() {
-    let all = [with_local_reads(A_RESTART, 2), with_local_reads(TWO_CHANGES, 2), with_local_reads(A_RESTART, 3)];
-    let told = all.map(check).concat();
+    let told = [with_local_reads(A_RESTART, 2), TWO_CHANGES].map(check).concat();
     let untold: Vec<&str> = STORIES.into_iter().filter(|story| !told.contains(story)).collect();
     assert!(untold.is_empty(), "the model never comes to: {untold:?}");
 }
@@ -55,6 +54,8 @@ fn no_order_of_more_events_breaks_a_promise() {
 #[test]
 #[ignore = "takes minutes and gigabytes of memory"]
 fn no_order_of_more_events_makes_a_local_read_stale() {
+    check(with_local_reads(TWO_CHANGES, 2));
+    check(with_local_reads(A_RESTART, 3));
     check(with_local_reads(Bounds { writes: 0, ..ALL }, 2));
     check(with_local_reads(Bounds { writes: 0, ..TWO_CHANGES }, 3));
     check(with_local_reads(Bounds { configs: 4, writes: 0, ..TWO_CHANGES }, 2));
@@ -76,10 +77,24 @@ fn bounds_for(rule: Rule) -> Bounds {
     }
 }
 
+/// Their counterexamples lie behind millions of states.
+const DEEP_RULES: [Rule; 3] = [Rule::ReadGrantsFromAll, Rule::AddAfterReadGrants, Rule::NoReadGrantsWhileAdding];
+
 #[test]
 fn without_any_rule_something_goes_wrong() {
+    assert_needed(Rule::ALL.into_iter().filter(|rule| !DEEP_RULES.contains(rule)));
+}
+
+/// Run as above.
+#[test]
+#[ignore = "takes minutes and gigabytes of memory"]
+fn without_any_rule_of_read_grants_a_local_read_is_stale() {
+    assert_needed(DEEP_RULES);
+}
+
+fn assert_needed(rules: impl IntoIterator<Item = Rule>) {
     let mut missed = Vec::new();
-    for rule in Rule::ALL {
+    for rule in rules {
         let checker = Protocol { bounds: bounds_for(rule), without: Some(rule) }.checker().threads(THREADS);
         let checker = checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
         let broken = PROMISES.into_iter().find_map(|promise| Some((promise, checker.discovery(promise)?)));
