@@ -382,6 +382,7 @@ impl World {
             Fault::LoseAnswers => self.lose_answers(),
             Fault::LagAndWipe => self.lag_and_wipe(),
             Fault::LateNews => self.late_news(),
+            Fault::StaleHost => self.stale_host(),
             Fault::LatePackets => self.late_packets(),
             Fault::Unmap => self.unmap(),
             Fault::Guest => self.invite(false),

@@ -75,6 +75,7 @@ pub enum Fault {
     LoseMajority,
     Rehearse,
     Evacuate,
+    StaleHost,
 }
 
 impl Fault {
@@ -83,7 +84,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 56] = [
+    pub const ALL: [Self; 57] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -140,6 +141,7 @@ impl Fault {
         Self::LoseMajority,
         Self::Rehearse,
         Self::Evacuate,
+        Self::StaleHost,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -288,6 +290,7 @@ impl Plan {
         plan.lose_majority(&mut Rng::new(seed ^ 0x4c4f_5353));
         plan.rehearse(&mut Rng::new(seed ^ 0x5245_4845));
         plan.evacuate(&mut Rng::new(seed ^ 0x4556_4143));
+        plan.delay_maps(&mut Rng::new(seed ^ 0x5354_414c));
         plan.faults.retain(|fault| !Fault::ON_REQUEST.contains(fault));
         plan.with(&[])
     }
@@ -418,6 +421,14 @@ impl Plan {
         if rng.one_in(8) && !self.faults.iter().any(is_other) {
             let weight = rng.between(1, 3);
             self.faults.extend((0..weight).map(|_| Fault::LoseMajority));
+        }
+    }
+
+    /// In some seeds with local reads, a host gets the cluster map late.
+    fn delay_maps(&mut self, rng: &mut Rng) {
+        if self.local_reads && rng.one_in(2) {
+            let weight = rng.between(2, 8);
+            self.faults.extend((0..weight).map(|_| Fault::StaleHost));
         }
     }
 

@@ -15,9 +15,14 @@ use sim::run::{Options, run};
 const SEEDS_MAX: u64 = 2000;
 const THREADS: usize = 2;
 /// Seeds hardly tell these: a bad place is answered from the other copy again, and a cache rarely has the end of a journal alone. Tests
-/// of the store find them, `repair` and `killed`. The last two matter for milliseconds of a snapshot: 2000 seeds did not find them.
-const LEFT_OUT: [Mutant; 4] =
-    [Mutant::ReadBadPlace, Mutant::OpenWithoutFlush, Mutant::SnapshotWithoutHold, Mutant::LateForSnapshot];
+/// of the store find them, `repair` and `killed`. The last three matter for a short time around a snapshot: 2000 seeds did not find them.
+const LEFT_OUT: [Mutant; 5] = [
+    Mutant::ReadBadPlace,
+    Mutant::OpenWithoutFlush,
+    Mutant::SnapshotWithoutHold,
+    Mutant::LateForSnapshot,
+    Mutant::ReadUnderOldMap,
+];
 
 /// What came of the search for a mutant.
 #[derive(Clone)]
@@ -47,8 +52,9 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::TakeLateForNew => comes(Fault::LatePackets),
         Mutant::ReadBadPlace => comes(Fault::Rot) || comes(Fault::Decay),
         Mutant::FailStalledDevice => comes(Fault::Silence) || comes(Fault::Full),
-        Mutant::ReadAfterGrant | Mutant::ReadUnderUncommitted | Mutant::CommitDuringReadGrant => plan.local_reads,
-        Mutant::ReadUnderOldMap => plan.local_reads && plan.sdcs > 1,
+        Mutant::ReadAfterGrant | Mutant::ReadUnderUncommitted => plan.local_reads,
+        Mutant::CommitDuringReadGrant => comes(Fault::StaleHost),
+        Mutant::ReadUnderOldMap => comes(Fault::StaleHost) && plan.sdcs > 1,
         _ => true,
     }
 }
@@ -113,4 +119,14 @@ fn every_mutant_is_found() {
         mutants.iter().zip(&found).filter(|(_, found)| found.is_none()).map(|(m, _)| m).collect();
     println!("{} of {} found, in {} runs", found.len() - missed.len(), found.len(), total.load(Ordering::Relaxed));
     assert!(missed.is_empty(), "not found within {SEEDS_MAX} seeds: {missed:?}");
+}
+
+#[test]
+fn a_story_finds_reads_under_an_old_map() {
+    let told = include_str!("../stories/I28-secondary-with-an-old-map.txt");
+    choose(Some(Mutant::ReadUnderOldMap));
+    let happened = sim::story::play(told, false);
+    choose(None);
+    let failure = happened.expect_err("a read is stale");
+    assert!(failure.contains("not linearizable (P2)"), "{failure}");
 }

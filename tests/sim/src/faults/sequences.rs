@@ -7,6 +7,7 @@ use super::Undo;
 use crate::clock::{MS, SECOND, Time};
 use crate::host::Host;
 use crate::net::NodeId;
+use crate::plan::Fault;
 use crate::world::World;
 
 /// Members of the metadata manager in three parts, none of which has a majority without another.
@@ -140,6 +141,22 @@ impl World {
         self.undo_after(away, Undo::Start(learner));
         self.undo_after(away + 6 * SECOND, Undo::Links(links));
         true
+    }
+
+    /// A client and the server on its host get the cluster map late, while a snapshot is taken in seeds that have some (I28).
+    pub(super) fn stale_host(&mut self) -> bool {
+        let directory = self.core.directory.clone();
+        let place = self.faults.rng.index(directory.sdc_nodes.len().min(directory.sds_nodes.len()));
+        let host = [directory.sds_nodes[place], directory.sdc_nodes[place]];
+        let links: Vec<(NodeId, NodeId)> =
+            directory.mdm_nodes.iter().flat_map(|member| host.map(|node| (*member, node))).collect();
+        let slowness = self.faults.rng.between(500, 3000);
+        for (from, to) in &links {
+            self.core.net.link(*from, *to).slowness = slowness;
+        }
+        let lasts = self.faults.rng.between(500, 3000) * MS;
+        self.undo_after(lasts, Undo::Links(links));
+        !self.core.plan.faults.contains(&Fault::Snapshot) || self.snapshot()
     }
 
     /// What a client sends to a server is held up. It gives its connection up and asks again over a new one, over which
