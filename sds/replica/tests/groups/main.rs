@@ -5,6 +5,7 @@ mod comparison;
 mod dead_host;
 mod forced;
 mod moves;
+mod read_grants;
 mod scenarios;
 mod scrub_repair;
 mod seeds;

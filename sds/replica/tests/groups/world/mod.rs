@@ -282,7 +282,7 @@ impl World {
         }
     }
 
-    fn local(&self, node: usize) -> Nanos {
+    pub fn local(&self, node: usize) -> Nanos {
         let node = &self.nodes[node];
         Nanos(node.offset + self.now / 100 * node.rate_percent)
     }
