@@ -80,7 +80,8 @@ impl Group {
 /// All replicas, and when each wants to be woken.
 #[derive(Default)]
 pub(crate) struct Groups {
-    all: BTreeMap<(PgId, DeviceId), Group>,
+    /// Boxed: a group takes kilobytes, and a look-up would touch a page for each node of the tree.
+    all: BTreeMap<(PgId, DeviceId), Box<Group>>,
     deadlines: BTreeSet<(Nanos, PgId, DeviceId)>,
     /// Those that heartbeats speak of: few of thousands.
     reported: BTreeSet<(PgId, DeviceId)>,
@@ -107,15 +108,15 @@ impl Groups {
     }
 
     pub(crate) fn get(&self, pg: PgId, device: DeviceId) -> Option<&Group> {
-        self.all.get(&(pg, device))
+        self.all.get(&(pg, device)).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, pg: PgId, device: DeviceId) -> Option<&mut Group> {
-        self.all.get_mut(&(pg, device))
+        self.all.get_mut(&(pg, device)).map(Box::as_mut)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
-        self.all.iter().map(|((pg, device), group)| (*pg, *device, group))
+        self.all.iter().map(|((pg, device), group)| (*pg, *device, &**group))
     }
 
     /// Those that heartbeats speak of.
@@ -136,13 +137,13 @@ impl Groups {
     /// A replica of the group.
     pub(crate) fn first_of(&self, pg: PgId) -> Option<(DeviceId, &Group)> {
         let first = self.all.range((pg, DeviceId(0))..).next().filter(|((of, _), _)| *of == pg);
-        first.map(|((_, device), group)| (*device, group))
+        first.map(|((_, device), group)| (*device, &**group))
     }
 
     /// The replica of a group, if this server has exactly one.
     pub(crate) fn only_of(&mut self, pg: PgId) -> Option<(DeviceId, &mut Group)> {
         let mut all = self.all.range_mut((pg, DeviceId(0))..=(pg, DeviceId(u64::MAX)));
-        all.next().filter(|_| all.next().is_none()).map(|((_, device), group)| (*device, group))
+        all.next().filter(|_| all.next().is_none()).map(|((_, device), group)| (*device, &mut **group))
     }
 
     /// The servers that hold a member of any group, this one included.
@@ -181,7 +182,7 @@ impl Groups {
     pub(crate) fn insert(&mut self, pg: PgId, device: DeviceId, replica: Replica) {
         let group =
             Group { replica, deadline: Nanos::NEVER, read_at: Nanos(0), last_sent: None, connected: BTreeMap::new() };
-        self.all.insert((pg, device), group);
+        self.all.insert((pg, device), Box::new(group));
     }
 
     fn remove(&mut self, pg: PgId, device: DeviceId) -> Option<Group> {
@@ -189,7 +190,7 @@ impl Groups {
         self.deadlines.remove(&(group.deadline, pg, device));
         self.reported.remove(&(pg, device));
         self.unlist(pg, device, group.locations());
-        Some(group)
+        Some(*group)
     }
 
     /// The replica was stepped: it may want to be woken at another time, and to be reported or not.
