@@ -209,6 +209,13 @@ impl Disks {
         self.slots.iter_mut().filter_map(|(device, slot)| slot.pump(*device)).collect()
     }
 
+    /// Moves completions that the kernel has ready to the inbox, without a system call.
+    pub(crate) fn reap(&self) {
+        for handle in self.slots.values().filter(|slot| slot.in_flight > 0).filter_map(|slot| slot.handle.as_ref()) {
+            handle.reap();
+        }
+    }
+
     /// Completions have come. The event for the node, and one more to follow it.
     pub(crate) fn completed(&mut self, completions: Completions) -> Option<(Event, Option<Event>)> {
         let Completions { device, opening, done } = completions;

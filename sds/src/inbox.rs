@@ -44,6 +44,14 @@ impl Inbox {
         }
     }
 
+    /// Wakes the event loop if it waits.
+    pub(crate) fn nudge(&self) {
+        let waiting = self.lock().event_loop.take();
+        if let Some(event_loop) = waiting {
+            event_loop.wake();
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().queue.is_empty()
     }

@@ -93,7 +93,8 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let (kept, directory) = (membership.clone(), config.data_directory.clone());
     let keep = move |identity: &Identity, members| kept.keep(&directory, identity, members);
     runtime.spawn(keep_certificate(client.clone(), connector.clone(), members.clone(), keep));
-    let shard = tokio::runtime::Builder::new_current_thread().enable_all().build().context("shard thread")?;
+    let inbox = Inbox::default();
+    let shard = shard_runtime(inbox.clone()).context("shard thread")?;
     let (found_disks, blank_disks) = watch::channel(Vec::new());
     runtime.spawn(crate::blank_disks::watch(found_disks));
     runtime.spawn(control::run(
@@ -123,7 +124,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let event_loop = std::thread::Builder::new()
         .name("event-loop".to_owned())
         .spawn(move || {
-            let result = run_event_loop(shard, settings, engine, (wiring, tls), listener, known, stopping);
+            let result = run_event_loop((shard, inbox), settings, engine, (wiring, tls), listener, known, stopping);
             // The waiting side is gone only if the process is ending anyhow.
             let _ = ended_sender.send(());
             result
@@ -152,8 +153,14 @@ async fn wait(stop: oneshot::Sender<()>, mut ended: oneshot::Receiver<()>) -> an
     Ok(())
 }
 
+/// A disk completion interrupts the thread's `epoll_wait`, which reports it only in the next call. So the event loop looks for
+/// completions itself whenever the thread wakes.
+fn shard_runtime(inbox: Inbox) -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().on_thread_unpark(move || inbox.nudge()).build()
+}
+
 fn run_event_loop(
-    runtime: Runtime,
+    (runtime, inbox): (Runtime, Inbox),
     settings: Settings,
     engine: sds_disk::EngineChoice,
     wiring: (Wiring, Tls),
@@ -163,7 +170,6 @@ fn run_event_loop(
 ) -> anyhow::Result<()> {
     let local = tokio::task::LocalSet::new();
     let result = local.block_on(&runtime, async move {
-        let inbox = Inbox::default();
         let (disks, opened) = Disks::start(settings.system, engine, inbox.clone());
         let listener = TcpListener::from_std(listener).context("listening socket")?;
         // A task like those that read from sockets: it runs once all of those have run that were woken with it, and

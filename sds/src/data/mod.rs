@@ -165,7 +165,10 @@ impl EventLoop {
                 Poll::Ready(seldom) => Poll::Ready(Some(seldom)),
                 Poll::Pending if !is_idle => yielded.as_mut().poll(cx).map(|()| None),
                 Poll::Pending if self.shared.poll_arrived(cx).is_ready() => Poll::Ready(None),
-                Poll::Pending => self.inbox.poll_filled(cx).map(|()| None),
+                Poll::Pending => {
+                    self.disks.reap();
+                    self.inbox.poll_filled(cx).map(|()| None)
+                }
             }
         });
         match woken.await {
