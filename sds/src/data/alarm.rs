@@ -6,24 +6,33 @@ use std::task::{Context, Poll, ready};
 use daemon::timer::Timer;
 use mdm_api::epoch::Nanos;
 
-/// One timer for all deadlines. It is reset only for an earlier deadline: most deadlines are postponed before they are reached,
-/// and one spurious wake-up costs less than setting a timer for every request.
+/// The alarm may be late by an eighth of the wait, and by this much at most.
+const SLACK_NS_MAX: u64 = 2_000_000;
+
+/// One timer for all deadlines. Most deadlines are postponed before they are reached, so it is not reset for every request.
+///
+/// It rings a little late. Under load a request wakes the event loop first, which then meets the deadline without another wake-up.
 pub(crate) struct Alarm {
     timer: Timer,
     /// What it is set for, until it has rung.
-    at: Nanos,
+    deadline: Nanos,
+}
+
+/// When to ring for a deadline.
+fn with_slack(now: Nanos, deadline: Nanos) -> Nanos {
+    Nanos(deadline.0.saturating_add((deadline.0.saturating_sub(now.0) / 8).min(SLACK_NS_MAX)))
 }
 
 impl Alarm {
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self { timer: Timer::new()?, at: Nanos::NEVER })
+        Ok(Self { timer: Timer::new()?, deadline: Nanos::NEVER })
     }
 
-    /// It rings at the deadline at the latest.
-    pub(crate) fn set(&mut self, deadline: Nanos) -> io::Result<()> {
-        if deadline < self.at {
-            self.timer.set(deadline)?;
-            self.at = deadline;
+    /// Everything that was due at `now` is done, and this is the next deadline.
+    pub(crate) fn set(&mut self, now: Nanos, deadline: Nanos) -> io::Result<()> {
+        if deadline < self.deadline || self.deadline <= now {
+            self.timer.set(with_slack(now, deadline))?;
+            self.deadline = deadline;
         }
         Ok(())
     }
@@ -31,7 +40,33 @@ impl Alarm {
     /// Ready when it is time.
     pub(crate) fn poll_rung(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.timer.poll_due(cx))?;
-        self.at = Nanos::NEVER;
+        self.deadline = Nanos::NEVER;
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use mdm_client::clock;
+
+    use super::*;
+
+    #[test]
+    fn near_deadlines_get_less_slack_and_past_ones_none() {
+        let now = Nanos(1000);
+        let slack = |deadline: Nanos| with_slack(now, deadline).0 - deadline.0;
+        assert_eq!([Nanos(0), now, now.plus_ms(8), now.plus_ms(1000)].map(slack), [0, 0, 1_000_000, SLACK_NS_MAX]);
+    }
+
+    #[tokio::test]
+    async fn a_deadline_that_was_met_does_not_ring_and_the_next_one_does() {
+        let (mut alarm, now) = (Alarm::new().unwrap(), clock::now());
+        let (first, second) = (now.plus_ms(10), now.plus_ms(60));
+        alarm.set(now, first).unwrap();
+        alarm.set(first, second).unwrap();
+        poll_fn(|cx| alarm.poll_rung(cx)).await.unwrap();
+        assert!(clock::now() >= second);
     }
 }

@@ -77,6 +77,8 @@ pub(crate) struct EventLoop {
     completions: Vec<Completions>,
     events: VecDeque<Event>,
     actions: Vec<Action>,
+    /// When the last iteration looked for what is due.
+    now: Nanos,
     next_heartbeat: Nanos,
     next_stats: Nanos,
     stopped: Option<String>,
@@ -102,6 +104,7 @@ impl EventLoop {
             completions: Vec::new(),
             events: VecDeque::new(),
             actions: Vec::new(),
+            now: Nanos(0),
             next_heartbeat: Nanos(0),
             next_stats: Nanos(0),
             stopped: None,
@@ -146,7 +149,7 @@ impl EventLoop {
         let is_idle = self.shared.is_empty() && self.inbox.is_empty();
         if is_idle {
             let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
-            alarm.set(deadline).context("the timer")?;
+            alarm.set(self.now, deadline).context("the timer")?;
         }
         let mut yielded = pin!(tokio::task::yield_now());
         let woken = poll_fn(|cx| {
@@ -203,6 +206,7 @@ impl EventLoop {
         }
         self.events = events;
         let now = clock::now();
+        self.now = now;
         let due = self.shared.node.borrow().next_deadline() <= now;
         if due {
             self.step(Event::Tick);
