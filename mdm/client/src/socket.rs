@@ -1,7 +1,7 @@
 //! Both ends of a stream socket, unix or TCP, for as few wake-ups as there can be.
 //!
 //! A unix socket signals writability whenever its peer reads, which would cost one more wake-up per reply. So writability is watched only
-//! while the socket is full.
+//! while the socket is full. `recv` and `sendmsg` skip the file checks of `read` and `writev`.
 
 #![allow(unsafe_code)]
 
@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use rustix::io::Errno;
-use rustix::net::Shutdown;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, recv, recvmsg, send, sendmsg,
+};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 
@@ -58,7 +60,10 @@ impl Reader {
     /// Reads into all parts with one call; 0 bytes at the end of the stream.
     pub fn poll_read_vectored(&mut self, cx: &mut Context<'_>, into: &mut [IoSliceMut<'_>]) -> Poll<io::Result<usize>> {
         let room = into.iter().map(|part| part.len()).sum();
-        self.poll(cx, room, |socket| rustix::io::readv(socket, into))
+        self.poll(cx, room, |socket| match into {
+            [only] => recv(socket, &mut **only, RecvFlags::empty()).map(|(count, _)| count),
+            _ => recvmsg(socket, into, &mut RecvAncillaryBuffer::default(), RecvFlags::empty()).map(|got| got.bytes),
+        })
     }
 
     fn poll(
@@ -89,10 +94,9 @@ impl AsyncRead for Reader {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // SAFETY: nothing that was written there is undone.
         let room = unsafe { into.unfilled_mut() };
-        let count =
-            ready!(self.poll(cx, room.len(), |socket| {
-                rustix::io::read(socket, &mut *room).map(|(filled, _)| filled.len())
-            }))?;
+        let count = ready!(self.poll(cx, room.len(), |socket| {
+            recv(socket, &mut *room, RecvFlags::empty()).map(|((filled, _), _)| filled.len())
+        }))?;
         // SAFETY: the kernel has filled that much.
         unsafe { into.assume_init(count) };
         into.advance(count);
@@ -106,7 +110,10 @@ impl Writer {
     /// # Errors
     /// `WouldBlock` if it is full: [`Writer::room`] waits for it. Others end the connection.
     pub fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        Ok(rustix::io::retry_on_intr(|| rustix::io::writev(&self.socket, parts))?)
+        Ok(rustix::io::retry_on_intr(|| match parts {
+            [only] => send(&self.socket, only, SendFlags::NOSIGNAL),
+            _ => sendmsg(&self.socket, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL),
+        })?)
     }
 
     /// Waits until the peer has closed its end, whether or not somebody reads what came before.
