@@ -157,6 +157,11 @@ pub(crate) fn open_exclusively(path: &Path) -> Result<Media, OpenError> {
         return Err(OpenError::io(path, "opening", source));
     }
     lock(path, &fd, limits::LOCK_TIMEOUT)?;
+    // Reads then skip the access time. Only the owner may ask for that.
+    match rustix::fs::fcntl_setfl(&fd, flags | OFlags::NOATIME) {
+        Ok(()) | Err(Errno::PERM) => {}
+        Err(errno) => return Err(OpenError::io(path, "opening", errno)),
+    }
     let mut geometry = if is_block {
         geometry::of_block_device(fd.as_fd(), &stat).map_err(|errno| OpenError::io(path, "examining", errno))?
     } else {
