@@ -45,7 +45,7 @@ impl Inbox {
     }
 
     /// Wakes the event loop if it waits.
-    pub(crate) fn nudge(&self) {
+    pub(crate) fn wake(&self) {
         let waiting = self.lock().event_loop.take();
         if let Some(event_loop) = waiting {
             event_loop.wake();

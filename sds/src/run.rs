@@ -156,7 +156,7 @@ async fn wait(stop: oneshot::Sender<()>, mut ended: oneshot::Receiver<()>) -> an
 /// A disk completion interrupts the thread's `epoll_wait`, which reports it only in the next call. So the event loop looks for
 /// completions itself whenever the thread wakes.
 fn shard_runtime(inbox: Inbox) -> std::io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().on_thread_unpark(move || inbox.nudge()).build()
+    tokio::runtime::Builder::new_current_thread().enable_all().on_thread_unpark(move || inbox.wake()).build()
 }
 
 fn run_event_loop(
