@@ -39,6 +39,16 @@ fn move_client(system: &System) -> anyhow::Result<Daemon> {
     Ok(Daemon(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?))
 }
 
+/// `dev` does not know the moved client, and never calls this system healthy.
+fn wait_for_all_copies(system: &System) -> anyhow::Result<()> {
+    shell::wait_until("all copies are in sync", HEALING, || {
+        let status = system.status()?;
+        let mut servers = status["nodes"].as_array().context("no nodes")?.iter().filter(|node| node["role"] == "sds");
+        let groups = &status["placement_groups"];
+        Ok(servers.all(|server| server["state"] == "healthy") && groups["dark"] == 0 && groups["degraded"] == 0)
+    })
+}
+
 fn of_servers(system: &System, name: &str) -> anyhow::Result<Vec<f64>> {
     SERVERS.iter().map(|server| metric(&system.metrics(server)?, name)).collect()
 }
@@ -77,7 +87,7 @@ fn local_reads_are_never_stale(system: &System, clients: &[Address]) -> anyhow::
         // Reads all over the volume end only when the others have taken the server's groups over.
         fio::read_at_random(system.directory(), &clients[1], 4, 2)?;
         system.dev(&[undo, server])?;
-        system.wait_healthy(HEALING)?;
+        wait_for_all_copies(system)?;
         local_reads_go_on(system)?;
     }
     println!("{} requests are linearizable", registers.finish()?.steps);
@@ -94,7 +104,7 @@ fn a_client_reads_current_data_from_the_copies_on_its_own_host() {
         system.scli(&["volume", "map", "demo", "--sdc", "sdc2", "--allow-multiple"])?;
         let _client = move_client(system)?;
         let clients = [system.nbd_at("demo", "sdc1")?, system.nbd_at("demo", "sdc2")?];
-        system.wait_healthy(HEALING)?;
+        wait_for_all_copies(system)?;
         most_reads_stay_on_the_host(system, &clients[0])?;
         local_reads_are_never_stale(system, &clients)
     };
