@@ -12,7 +12,7 @@ const ROUNDS: usize = 9;
 const CPU_RATIO_MAX: f64 = 1.1;
 
 /// Runs a system in which `sdc1` has one data thread and `sdc2` two. Both serve the volume.
-fn with_clients(body: impl FnOnce(&System, [Address; 2]) -> anyhow::Result<()>) {
+fn with_clients(body: impl FnOnce(&System, [Address; 2]) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let options = Options { mdm: 1, sdc: 2, devices: 1, ..Options::default() };
     let run = |system: &System| {
         system.scli(&["volume", "map", "demo", "--sdc", "sdc2", "--allow-multiple"])?;
@@ -25,7 +25,7 @@ fn with_clients(body: impl FnOnce(&System, [Address; 2]) -> anyhow::Result<()>) 
         system.wait_healthy(HEALING)?;
         body(system, [system.nbd_at("demo", "sdc1")?, system.nbd_at("demo", "sdc2")?])
     };
-    with_system(&options, run).unwrap();
+    with_system(&options, run)
 }
 
 /// The requests that each thread of `sdc2` has served.
@@ -51,7 +51,8 @@ fn two_threads_share_the_reads_of_a_deep_queue() {
         ensure!(counts.contains(&0.0) && counts.contains(&shallow), "one thread serves depth 1, not {counts:?}");
         fio::read_at_random(system.directory(), &two, DEPTH, 4)?;
         check_shares(system)
-    });
+    })
+    .unwrap();
 }
 
 /// Microseconds of CPU time for each read: of that client, and of it and the data servers.
@@ -88,5 +89,6 @@ fn a_second_thread_costs_at_most_a_tenth_more_for_each_read() {
         }
         ensure!(ratio(1) <= CPU_RATIO_MAX, "a read takes {:.2} times the CPU time", ratio(1));
         check_shares(system)
-    });
+    })
+    .unwrap();
 }
