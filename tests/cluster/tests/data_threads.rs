@@ -8,7 +8,7 @@ use cluster::runs::HEALING;
 use cluster::system::{Options, System, with_system};
 
 const DEPTH: u32 = 64;
-const ROUNDS: usize = 9;
+const ROUNDS: usize = 21;
 const CPU_RATIO_MAX: f64 = 1.1;
 
 /// Runs a system in which `sdc1` has one data thread and `sdc2` two. Both serve the volume.
@@ -63,7 +63,7 @@ fn cpu_us(system: &System, client: &str, address: &Address) -> anyhow::Result<[f
     };
     let sample = || anyhow::Ok([sum(&|name| name == client)?, sum(&|name| name == client || name.starts_with("sds"))?]);
     let before = sample()?;
-    let reads = fio::read_at_random(system.directory(), address, DEPTH, 2)? as f64;
+    let reads = fio::read_at_random(system.directory(), address, DEPTH, 1)? as f64;
     let after = sample()?;
     Ok([0, 1].map(|which| (after[which] - before[which]) as f64 / reads / 1e3))
 }

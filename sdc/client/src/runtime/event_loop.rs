@@ -3,6 +3,7 @@
 //! Each turn it takes what has come (answers, I/Os, a map, the time), steps the sessions, and writes what they want sent:
 //! one write call per server and turn, however many requests.
 
+mod shares;
 mod spread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

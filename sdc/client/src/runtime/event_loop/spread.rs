@@ -18,6 +18,7 @@ use mdm_api::placement::CHUNK_BYTES;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Sender, WeakSender};
 
+use super::shares::Shares;
 use super::{Command, EventLoop, Pending};
 use crate::io::{IoError, IoOutput, IoRequest};
 use crate::runtime::Opening;
@@ -73,6 +74,7 @@ pub(super) struct Lending {
     /// The present window: its requests, and its deepest queue.
     window: (u32, usize),
     not_before: Nanos,
+    shares: Shares,
     /// What other threads have served: reads, and their bytes.
     served: (u64, u64),
 }
@@ -81,7 +83,7 @@ impl Lending {
     pub(super) fn new(policy: Policy) -> Self {
         // Two sessions in turn would take longer than the user allows.
         let not_before = if policy.give_up_ms.is_some() { Nanos::NEVER } else { Nanos(0) };
-        Self { threads: 1, lent: 0, window: (0, 0), not_before, served: (0, 0) }
+        Self { threads: 1, lent: 0, window: (0, 0), not_before, shares: Shares::default(), served: (0, 0) }
     }
 
     /// Notes a request that finds `own` others on the volume's thread. Returns how many threads to use.
@@ -90,6 +92,9 @@ impl Lending {
         self.window = (self.window.0 + 1, self.window.1.max(depth));
         if self.window.0 == WINDOW {
             self.threads = std::mem::take(&mut self.window).1.div_ceil(DEPTH_PER_THREAD).min(most);
+            if self.threads == 1 {
+                self.shares = Shares::default();
+            }
         }
         if now < self.not_before || own + self.lent == 0 { 1 } else { self.threads }
     }
@@ -137,8 +142,12 @@ impl EventLoop {
         let (entry, threads) = (self.sessions.get_mut(&session_index)?, &mut self.threads);
         let (offset, length) = pending.range;
         let count = entry.lending.threads_for(self.now, entry.pending.len(), length, threads.all.len());
-        let step = (offset / CHUNK_BYTES % count as u64) as usize;
-        if step == 0 || !matches!(request, IoRequest::Read { .. }) {
+        if count == 1 || !matches!(request, IoRequest::Read { .. }) {
+            return Some(pending);
+        }
+        let place = entry.lending.shares.place_of(&self.map, entry.session.identity().volume, offset / CHUNK_BYTES);
+        let step = entry.lending.shares.thread_of(place, count);
+        if step == 0 {
             return Some(pending);
         }
         entry.lending.lent += 1;
