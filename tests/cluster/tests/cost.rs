@@ -12,8 +12,8 @@ const BLOCK: usize = 4096;
 const REQUESTS: u64 = 2000;
 
 /// Calls of servers and client for one request at a time, as measured. To be lowered with what makes them fewer.
-const READ_CALLS: f64 = 11.8;
-const WRITE_CALLS: f64 = 23.6;
+const READ_CALLS: f64 = 9.9;
+const WRITE_CALLS: f64 = 21.6;
 /// What a run may have more, in parts of the figure.
 const TOLERANCE: f64 = 0.15;
 
