@@ -94,6 +94,11 @@ pub struct Faults {
     pub counts: BTreeMap<Fault, u64>,
 }
 
+fn speed_command(speed: RebuildSpeed) -> AdminCommand {
+    let (storage_pool, rebuild) = (ObjectRef("pool".to_owned()), Some(speed));
+    AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild }
+}
+
 impl Faults {
     /// None yet.
     pub fn new(mut rng: Rng) -> Self {
@@ -473,8 +478,16 @@ impl World {
     }
 
     fn set_speed(&mut self, speed: RebuildSpeed) {
-        let (storage_pool, rebuild) = (ObjectRef("pool".to_owned()), Some(speed));
-        self.operator().command(AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild });
+        self.operator().command(speed_command(speed));
+    }
+
+    /// A pause and its end may both have waited for a leader, and then have been carried out in the other order.
+    pub fn resume_rebuilds(&mut self) -> Result<(), String> {
+        let pools = self.state().into_iter().flat_map(|state| state.storage_pools().values());
+        if pools.map(|pool| pool.rebuild_speed()).any(|speed| speed == RebuildSpeed::Paused) {
+            crate::cluster::command(self, speed_command(RebuildSpeed::Gentle))?;
+        }
+        Ok(())
     }
 
     fn crash_one(&mut self, nodes: &[NodeId]) -> bool {

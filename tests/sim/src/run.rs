@@ -136,6 +136,7 @@ impl World {
         if !is_excused {
             self.wait(ANSWERED_WITHIN, "volumes are not renamed and removed", World::guests_are_gone)?;
             self.wait(ANSWERED_WITHIN, "not every request was answered", World::is_quiet)?;
+            self.resume_rebuilds()?;
             self.wait(REDUNDANT_WITHIN, "redundancy did not come back", World::is_redundant)?;
         } else {
             self.run_until(REDUNDANT_WITHIN, |world| world.is_quiet() && world.is_redundant());
