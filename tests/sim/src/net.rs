@@ -197,8 +197,9 @@ pub struct Effects {
     pub later: Vec<(Time, Later)>,
 }
 
-/// Bytes that wait in one direction before the sender ends the connection: what every shell bounds.
-const PIPE_BYTES_MAX: usize = 48 << 20;
+/// Bytes that wait in one direction before the sender ends the connection: what every shell bounds. A data server may send
+/// all its retained entries at once to a peer that comes back, so the bound is far above that, as in the daemon.
+const PIPE_BYTES_MAX: usize = 4 * sds_node::limits::RETAINED_BYTES;
 /// Time after which a call that is not taken is given up.
 const DIAL_MS: Time = 1000;
 
