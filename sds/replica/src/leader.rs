@@ -17,7 +17,7 @@ use crate::comparison::Comparison;
 use crate::digests::Question;
 use crate::event::{ClientRef, Event};
 use crate::fence::PendingFence;
-use crate::limits::{BATCH_BYTES, COMMIT_HEARTBEAT_MS, COPY_STANDS_STILL_MS, WINDOW_BYTES};
+use crate::limits::{BATCH_BYTES, COMMIT_HEARTBEAT_MS, COPY_STANDS_STILL_MS, LEARNER_PROBE_MS, WINDOW_BYTES};
 use crate::overlap::Overlaps;
 use crate::primary::Request;
 use crate::repair::Repair;
@@ -398,14 +398,16 @@ impl Replica {
     }
 
     /// Sends the last commit to an idle member, or asks it for its grant: grants travel only with acknowledgements, and a primary
-    /// that waits for a grant sends nothing to acknowledge (I24).
+    /// that waits for a grant sends nothing to acknowledge (I24). The same message probes a learner, which reports a lost stream only
+    /// when it receives something.
     fn send_commit(&mut self, cx: &mut Cx<'_>, device: DeviceId) {
-        let (commit, now) = (self.log.committed(), self.now);
+        let (commit, now, is_learner) = (self.log.committed(), self.now, !self.is_required(device));
         let Some(leader) = self.leader.as_mut() else { return };
         let term = leader.term;
         let Some(member) = leader.members.get_mut(&device) else { return };
         let due = now.ms_since(member.sent_at) >= COMMIT_HEARTBEAT_MS;
-        let is_wanted = member.commit_sent < commit || member.wants_grant;
+        let is_probe = is_learner && now.ms_since(member.sent_at) >= LEARNER_PROBE_MS;
+        let is_wanted = member.commit_sent < commit || member.wants_grant || is_probe;
         if member.stage == Stage::Streaming && is_wanted && due {
             (member.commit_sent, member.sent_at, member.wants_grant) = (commit, now, false);
             let (stream, number) = (member.stream, member.next_number());

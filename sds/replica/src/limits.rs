@@ -60,6 +60,8 @@ pub const STUCK_AGAIN_MS: u64 = 5000;
 pub const COPY_STANDS_STILL_MS: u64 = 1000;
 /// How long a learner may make no progress on what it was sent, after a volume was removed, before it is compared again.
 pub const LEARNER_STARVED_MS: u64 = 5000;
+/// How often a learner that gets no entries is probed: it may have lost its stream.
+pub const LEARNER_PROBE_MS: u64 = 3000;
 /// How often an unanswered `Activate` is repeated: a member may be waiting for its map.
 pub const ACTIVATE_AGAIN_MS: u64 = 50;
 /// How often a proposal of unknown outcome is repeated.

@@ -115,6 +115,10 @@ impl Replica {
             // The primary asks again; until then the map may have come.
             PeerBody::Activate { .. } if self.epoch() < epoch => self.want_map(cx, epoch),
             PeerBody::Activate { ask, .. } => self.on_activate(cx, Ask { ask, term, from, incarnation }),
+            // It was dropped and added again, and has forgotten the group. The primary has skipped both configurations.
+            PeerBody::Replicate { stream, .. } if self.promised < term => {
+                self.send(cx, from, term, PeerBody::AskStream { stream });
+            }
             // Everything else builds on an answered question, and so on a durable promise.
             _ if self.promise_durable < term => {}
             PeerBody::Follow { stream, after, commit } => self.on_follow(cx, from, stream, after, commit),

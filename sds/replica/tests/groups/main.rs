@@ -4,6 +4,7 @@
 mod comparison;
 mod dead_host;
 mod forced;
+mod learners;
 mod moves;
 mod read_grants;
 mod scenarios;

@@ -5,7 +5,7 @@ use crate::world::{MS, Options, World, device, server};
 const GRANT_MS: u64 = 5000;
 
 /// The primary gives a grant to the secondary on that node. Returns when it ends.
-fn grant(world: &mut World, holder: usize) -> u64 {
+pub fn grant(world: &mut World, holder: usize) -> u64 {
     let primary = world.primary().unwrap();
     let (now, epoch) = (world.local(primary), world.manager.config.epoch);
     let replica = world.nodes[primary].replica.as_mut().unwrap();
