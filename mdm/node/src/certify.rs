@@ -40,12 +40,7 @@ pub(crate) fn demand_part(state: &State, peer: PeerRole, certificate: Option<Cer
         PeerRole::Tool | PeerRole::Joiner => return Ok(()),
     };
     if !is_there && !state.was_given(id) {
-        let message = format!("This metadata manager does not know {kind} {id:016x} yet");
-        return Err(CommandError::new(
-            ErrorCode::Unavailable,
-            message,
-            "try again in a moment, or use another metadata manager",
-        ));
+        return Err(unknown_here(&format!("{kind} {id:016x}")));
     }
     if !is_there {
         let message = format!("The {kind} {id:016x} was removed from the system");
@@ -55,13 +50,25 @@ pub(crate) fn demand_part(state: &State, peer: PeerRole, certificate: Option<Cer
             "stop it; to use the host again, empty the daemon's data directory and join again",
         ));
     }
-    if certificate.is_some_and(|certificate| !state.accepts_certificate(id, certificate.serial)) {
+    if let Some(Certificate { serial, .. }) = certificate
+        && !state.accepts_certificate(id, serial)
+    {
+        // This member missed the renewal. If it refused a leader for that, it could never catch up.
+        if !state.was_given(serial) {
+            return Err(unknown_here(&format!("the new certificate of {kind} {id:016x}")));
+        }
         let message = format!("The certificate of {kind} {id:016x} was revoked: it was renewed or reset");
         let remedy =
             "if this host is a clone, stop it; otherwise run `scli sds reset` or `scli sdc reset`, then join again";
         return Err(CommandError::new(ErrorCode::PermissionDenied, message, remedy));
     }
     Ok(())
+}
+
+/// The refusal of a member whose state is behind.
+fn unknown_here(what: &str) -> CommandError {
+    let message = format!("This metadata manager does not know {what} yet");
+    CommandError::new(ErrorCode::Unavailable, message, "try again in a moment, or use another metadata manager")
 }
 
 fn expired() -> CommandError {

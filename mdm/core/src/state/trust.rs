@@ -65,6 +65,8 @@ impl State {
 
     /// True if the daemon's certificate of that number is one that it may show.
     pub fn accepts_certificate(&self, daemon: u64, serial: u64) -> bool {
+        // The first manager signs its first certificate before the log exists, with its own id as the number.
+        let serial = if serial == daemon { UNNUMBERED } else { serial };
         self.trust.certificates.get(&daemon).is_none_or(|given| given.holds.contains(&serial))
     }
 

@@ -161,6 +161,55 @@ fn a_certificate_is_renewed_at_half_time_and_the_one_before_is_void_once_the_new
 }
 
 #[test]
+fn the_first_certificate_of_the_first_manager_stays_valid_until_the_next_one_is_shown() {
+    let mut system = System::new();
+    let (leader, role) = (system.leader, PeerRole::Mdm(system.leader));
+    let first = Certificate { serial: leader.0, until_s: 67_000_000_000 };
+    let old = system.world.connect_with(leader, role, first.serial, first.until_s);
+    assert!(held(&mut system, old));
+    renewed(&mut system, old);
+    assert!(held(&mut system, old), "the manager crashed before it stored the new one, and asks again");
+    let next = renewed(&mut system, old);
+    let fresh = system.world.connect_with(leader, role, next.serial, next.until_s);
+    assert!(!held(&mut system, fresh));
+    let refusal = system.world.node(leader).demand_welcome(role, Some(first), false).unwrap_err();
+    assert_eq!(refusal.code, ErrorCode::PermissionDenied);
+}
+
+#[test]
+fn a_member_that_missed_a_renewal_listens_to_the_leader_and_sends_other_daemons_elsewhere() {
+    let mut system = System::new();
+    system.world.add_member(2);
+    system.world.add_member(3);
+    system.run(5000);
+    let leader = system.leader;
+    let behind = *system.world.members.keys().find(|id| **id != leader).unwrap();
+    let renew = |system: &mut System, role, old: Certificate| {
+        let connection = system.world.connect_with(leader, role, old.serial, old.until_s);
+        let next = renewed(system, connection);
+        let connection = system.world.connect_with(leader, role, next.serial, next.until_s);
+        assert!(!held(system, connection));
+        next
+    };
+    let (manager, client) = (PeerRole::Mdm(leader), PeerRole::Sdc(system.sdc.0));
+    let stored = Certificate { serial: 0, until_s: 67_000_000_000 };
+    let old = [manager, client].map(|role| renew(&mut system, role, stored));
+    system.run(1000);
+    system.world.cut.insert(behind);
+    let new = [renew(&mut system, manager, old[0]), renew(&mut system, client, old[1])];
+
+    let node = system.world.node(behind);
+    assert_eq!(node.demand_welcome(manager, Some(new[0]), true), Ok(()));
+    assert_eq!(node.demand_welcome(client, Some(new[1]), false).unwrap_err().code, ErrorCode::Unavailable);
+    assert_eq!(node.demand_welcome(manager, Some(stored), true).unwrap_err().code, ErrorCode::PermissionDenied);
+    system.world.cut.clear();
+    system.run(5000);
+    let node = system.world.node(behind);
+    assert_eq!(node.demand_welcome(client, Some(new[1]), false), Ok(()));
+    assert_eq!(node.demand_welcome(manager, Some(old[0]), true).unwrap_err().code, ErrorCode::PermissionDenied);
+}
+
+#[test]
 fn an_expired_certificate_is_good_for_nothing_but_the_next_one() {
     let mut system = System::new();
     let (leader, role) = (system.leader, PeerRole::Sdc(system.sdc.0));
