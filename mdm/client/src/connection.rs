@@ -223,12 +223,19 @@ pub struct Connector {
 struct Shown {
     tls: Arc<ClientConfig>,
     identity: Option<Identity>,
+    /// How often the certificate was replaced.
+    renewals: u64,
 }
 
 impl Connector {
     /// `tls` by [`super::pki::client_config`]; `system` is left out only by a tool that knows nothing but an address.
     pub fn new(tls: Arc<ClientConfig>, role: PeerRole, system: Option<SystemId>) -> Self {
-        Self { shown: Arc::new(Mutex::new(Shown { tls, identity: None })), role, system, peer_address: None }
+        Self {
+            shown: Arc::new(Mutex::new(Shown { tls, identity: None, renewals: 0 })),
+            role,
+            system,
+            peer_address: None,
+        }
     }
 
     /// In which role it calls.
@@ -239,7 +246,7 @@ impl Connector {
     /// For a daemon, which has a certificate.
     pub fn of_daemon(identity: Identity, role: PeerRole, system: SystemId) -> Result<Self, PkiError> {
         let tls = pki::client_config(&identity.authority_pem, Some(&identity))?;
-        let shown = Arc::new(Mutex::new(Shown { tls, identity: Some(identity) }));
+        let shown = Arc::new(Mutex::new(Shown { tls, identity: Some(identity), renewals: 0 }));
         Ok(Self { shown, role, system: Some(system), peer_address: None })
     }
 
@@ -251,8 +258,14 @@ impl Connector {
     /// Shows this certificate from the next connection on.
     pub fn show(&self, identity: Identity) -> Result<(), PkiError> {
         let tls = pki::client_config(&identity.authority_pem, Some(&identity))?;
-        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Shown { tls, identity: Some(identity) };
+        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        *shown = Shown { tls, identity: Some(identity), renewals: shown.renewals + 1 };
         Ok(())
+    }
+
+    /// How often the certificate was replaced. A connection from before the last time shows an outdated one.
+    pub(crate) fn renewals(&self) -> u64 {
+        self.shown.lock().unwrap_or_else(PoisonError::into_inner).renewals
     }
 
     /// What a daemon shows at present.

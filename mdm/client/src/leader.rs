@@ -72,6 +72,7 @@ impl MdmClient {
                 last_error: String::from("not tried"),
                 hint: None,
                 speaks: 1,
+                renewals: 0,
             }
             .run(),
         );
@@ -102,6 +103,8 @@ struct RequestTask {
     hint: Option<MdmAddress>,
     /// The version of the conversation that the member speaks which is asked.
     speaks: u16,
+    /// The connector's count of renewals before the last call of a member.
+    renewals: u64,
 }
 
 /// The answer of a member that was called.
@@ -132,10 +135,14 @@ impl RequestTask {
             }
             let hinted = self.hint.take().map(|hint| hint.address);
             let candidates = self.candidates(hinted.clone(), turn);
+            self.renewals = self.connector.renewals();
             match call(&self.connector, &candidates).await {
                 None => self.last_error = "no address of a metadata manager is known".to_owned(),
                 Some(Err(error)) => self.last_error = error.to_string(),
                 Some(Ok((0, Called::Refused(error)))) if hinted.is_some() => self.last_error = error.to_string(),
+                Some(Ok((_, Called::Refused(error)))) if self.is_outdated(&error) => {
+                    self.last_error = error.to_string()
+                }
                 Some(Ok((_, Called::Refused(error)))) => {
                     // A clear no of one member is everybody's: the same system, role and certificate.
                     for job in waiting.drain(..) {
@@ -170,6 +177,12 @@ impl RequestTask {
                 self.pause(&mut waiting).await;
             }
         }
+    }
+
+    /// True if the refusal may be for a certificate that was renewed meanwhile. A new connection shows the new one.
+    fn is_outdated(&self, refusal: &CommandError) -> bool {
+        matches!(refusal.code, ErrorCode::PermissionDenied | ErrorCode::Unavailable)
+            && self.renewals != self.connector.renewals()
     }
 
     /// Addresses to try: the reported leader, then all other members in turn.
@@ -373,6 +386,11 @@ impl RequestTask {
                 let Some(job) = in_flight.remove(&id) else { return Ok(()) };
                 match result {
                     Ok(response) => drop(job.answer.send(Ok(*response))),
+                    Err(RequestError::Refused(error)) if self.is_outdated(&error) => {
+                        self.last_error = error.to_string();
+                        waiting.push(job);
+                        return Err(());
+                    }
                     Err(RequestError::Refused(error)) => drop(job.answer.send(Err(ClientError::Refused(error)))),
                     Err(RequestError::NotLeader(leader)) => {
                         self.last_error = "no leader is known yet".to_owned();
@@ -470,6 +488,7 @@ mod tests {
                 last_error: String::new(),
                 hint: None,
                 speaks: CONTROL_VERSION,
+                renewals: 0,
             },
             jobs,
         )

@@ -110,6 +110,32 @@ async fn only_who_is_known_is_let_in_and_only_as_what_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_is_not_refused_while_its_certificate_is_renewed() {
+    let mut member = Member::new("mdm1");
+    member.create();
+    member.start();
+    let addresses = vec![member.address.clone()];
+    let token = join_token(&admin(&authority(&member.data()), &addresses).await, Invited::Hosts).await;
+    let (joined, key_pem) = join_sdc(&token).await.unwrap();
+    let (role, system) = (PeerRole::Sdc(SdcId(joined.id)), joined.system);
+    let identity = Identity { certificate_pem: joined.certificate_pem, key_pem, authority_pem: joined.authority_pem };
+    let connector = Connector::of_daemon(identity, role, system).unwrap();
+    let connect = || MdmClient::start(connector.clone(), Members::new(addresses.clone()), None);
+
+    let client = connect();
+    for _ in 0..3 {
+        let (key_pem, csr_pem) = pki::new_request().unwrap();
+        let answer = client.request(Request::RenewCertificate { csr_pem }, TIMEOUT).await;
+        let Ok(Response::Joined(new)) = answer else { panic!("{answer:?}") };
+        let identity = Identity { certificate_pem: new.certificate_pem, key_pem, authority_pem: new.authority_pem };
+        connector.show(identity).unwrap();
+        connect().request(Request::CertificateHeld, TIMEOUT).await.unwrap();
+        // Its connection still shows the certificate that was just revoked.
+        client.request(Request::Present, TIMEOUT).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_forgotten_password_is_set_on_the_host_of_a_running_manager() {
     let mut member = Member::new("mdm1");
     member.create();
