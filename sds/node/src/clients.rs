@@ -15,6 +15,7 @@ use crate::event::ClientOpen;
 use crate::limits::{CLIENTS_MAX, HANDLES_MAX, OPEN_TIMEOUT_MS, TICKET_SKEW_S, TICKET_WARNING_MS, WAITING_OPENS_MAX};
 use crate::node::{Node, Work};
 use crate::report::OperationKind;
+use crate::rights::Rights;
 
 /// A volume that is open on a connection.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +26,8 @@ pub(crate) struct Handle {
     pub(crate) access: AccessMode,
     /// The key that its ticket was signed under.
     key: KeyId,
+    /// What the map allowed at its last request.
+    pub(crate) last_rights: Option<Rights>,
 }
 
 /// A request that a replica has.
@@ -59,6 +62,10 @@ pub(crate) struct Clients {
 impl Clients {
     pub(crate) fn get(&self, connection: u64) -> Option<&Client> {
         self.all.get(&connection)
+    }
+
+    pub(crate) fn get_mut(&mut self, connection: u64) -> Option<&mut Client> {
+        self.all.get_mut(&connection)
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -235,7 +242,14 @@ impl Node {
         let (volume, sdc) = (ticket.volume, ticket.sdc);
         client.handles.insert(
             handle,
-            Handle { volume, sdc, generation: ticket.generation, access: ticket.access, key: ticket.key },
+            Handle {
+                volume,
+                sdc,
+                generation: ticket.generation,
+                access: ticket.access,
+                key: ticket.key,
+                last_rights: None,
+            },
         );
         out.push(Action::Opened { connection, request, handle, proof });
     }

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation};
-use sds_replica::{ClientRef, Event as ReplicaEvent, Role};
+use sds_replica::{ClientRef, Event as ReplicaEvent, Role, Settled};
 use sds_store::fast_read::FastRead;
 use sds_store::io::{DiskDone, OpId};
 
 use crate::action::Action;
-use crate::devices::{Open, Stage};
+use crate::devices::Stage;
+use crate::groups::Group;
 use crate::limits::FAST_READS_MAX;
 use crate::node::{Node, Work};
 
@@ -59,24 +60,44 @@ impl Node {
     /// Hands the disk read out, if the read can go this way.
     pub(crate) fn begin_fast_read(&mut self, device: DeviceId, read: Read, out: &mut Vec<Action>) -> Option<()> {
         let blocks = read.whole_blocks().filter(|_| self.has_fast_reads)?;
-        let (now, group, context) = (self.now, self.groups.get(read.pg, device)?, self.context.as_mut()?);
-        if !group.replica.is_current(now, context) || group.replica.is_changing(read.layer, blocks) {
+        let settled = self.groups.settled(read.pg).filter(|settled| settled.device == device).copied();
+        let is_changing = |group: &Group| group.replica.is_changing(read.layer, blocks);
+        if !self.is_replica_current(read.pg, device)
+            || settled.is_none() && self.groups.get(read.pg, device).is_none_or(is_changing)
+        {
             return None;
         }
         let slot = self.devices.get_mut(&device)?;
         let Stage::Open(open) = &mut slot.stage else { return None };
         let store = open.store.for_fast_reads().filter(|_| open.fast_reads.0.len() < FAST_READS_MAX)?;
-        let (request, planned) = store.plan_fast_read(now, read.layer, blocks)?;
+        let (request, planned) = store.plan_fast_read(self.now, read.layer, blocks)?;
         open.fast_reads.0.insert(request.id, (read, planned));
         slot.outbox.push(request);
         self.touched.insert(device);
-        if group.replica.role().leads() {
-            for location in group.locations() {
-                self.peers.want_lease(now, location.server, (read.pg, device), &mut context.leases, out);
-            }
-        }
+        self.keep_leases(read.pg, device, settled, out);
         self.stepped.push((read.pg, device));
         Some(())
+    }
+
+    /// True if the committed content of the replica's store is the group's at this moment (I13, I25).
+    fn is_replica_current(&self, pg: PgId, device: DeviceId) -> bool {
+        let Some(context) = &self.context else { return false };
+        match self.groups.settled(pg).filter(|settled| settled.device == device) {
+            Some(settled) => settled.is_current(self.now, &context.leases),
+            None => self.groups.get(pg, device).is_some_and(|group| group.replica.is_current(self.now, context)),
+        }
+    }
+
+    /// A primary that serves reads goes on asking for leases.
+    fn keep_leases(&mut self, pg: PgId, device: DeviceId, settled: Option<Settled>, out: &mut Vec<Action>) {
+        let Some(context) = &mut self.context else { return };
+        let want = |server| self.peers.want_lease(self.now, server, (pg, device), &mut context.leases, out);
+        if let Some(settled) = settled {
+            settled.servers().for_each(want);
+        } else if let Some(group) = self.groups.get(pg, device).filter(|group| group.replica.role().leads()) {
+            group.locations().iter().map(|location| location.server).for_each(want);
+            self.groups.summarise(pg, device);
+        }
     }
 
     /// Takes the completion if it is that of a fast read; gives it back otherwise.
@@ -89,13 +110,11 @@ impl Node {
         let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else {
             return Some(done);
         };
-        let Open { store, fast_reads, .. } = &mut **open;
-        let Some((read, planned)) = fast_reads.0.remove(&done.id) else { return Some(done) };
+        let Some((read, planned)) = open.fast_reads.0.remove(&done.id) else { return Some(done) };
         // I13, I25: checked with the bytes in hand.
-        let replica = self.groups.get(read.pg, device).map(|group| &group.replica).zip(self.context.as_ref());
-        let is_current = replica.is_some_and(|(replica, context)| replica.is_current(self.now, context));
-        let answer = done.result.ok().filter(|_| is_current).and_then(|bytes| {
-            let checksums = store.for_fast_reads()?.check_fast_read(planned, &bytes)?;
+        let answer = done.result.ok().filter(|_| self.is_replica_current(read.pg, device)).and_then(|bytes| {
+            let Stage::Open(open) = &mut self.devices.get_mut(&device)?.stage else { return None };
+            let checksums = open.store.for_fast_reads()?.check_fast_read(planned, &bytes)?;
             Some(ClientAnswer::Data { checksums, data: vec![bytes] })
         });
         match answer {

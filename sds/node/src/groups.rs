@@ -9,7 +9,7 @@ use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 use sds_api::block::LayerSet;
 use sds_api::peer::{PeerFrame, PeerMessage};
 use sds_api::store::{Request, Token};
-use sds_replica::{Context, Event as ReplicaEvent, MemberLocation, Replica, Role, Urgency};
+use sds_replica::{Context, Event as ReplicaEvent, MemberLocation, Replica, Role, Settled, Urgency};
 
 use crate::action::{Action, Severity};
 use crate::configs::Scope;
@@ -17,6 +17,7 @@ use crate::devices::Stage;
 use crate::fences::is_over;
 use crate::limits::STORE_TICK_MS;
 use crate::node::{Node, Work};
+use crate::settled::SettledTable;
 use crate::stores::Outcome;
 
 /// What a replica needs to know of its group.
@@ -32,6 +33,8 @@ pub(crate) struct GroupConfig {
 pub(crate) struct Group {
     pub(crate) replica: Replica,
     deadline: Nanos,
+    /// The table of settled primaries may have its summary.
+    is_summarised: bool,
     /// When a client last asked it for a read as a secondary.
     pub(crate) read_at: Nanos,
     /// Set only by [`Groups::set_config`].
@@ -41,6 +44,21 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    fn summarise(&mut self, table: &mut SettledTable) {
+        if let Some(settled) = self.replica.settled() {
+            table.insert(settled);
+            self.is_summarised = true;
+        }
+    }
+
+    /// Drops its summary, which a change would outdate.
+    fn for_change(&mut self, pg: PgId, table: &mut SettledTable) -> &mut Self {
+        if std::mem::take(&mut self.is_summarised) {
+            table.remove(pg);
+        }
+        self
+    }
+
     /// Where its members are, itself included.
     pub(crate) fn locations(&self) -> &[MemberLocation] {
         self.last_sent.as_ref().map_or(&[], |sent| &sent.locations)
@@ -82,6 +100,7 @@ impl Group {
 pub(crate) struct Groups {
     /// Boxed: a group takes kilobytes, and a look-up would touch a page for each node of the tree.
     all: BTreeMap<(PgId, DeviceId), Box<Group>>,
+    settled: SettledTable,
     deadlines: BTreeSet<(Nanos, PgId, DeviceId)>,
     /// Those that heartbeats speak of: few of thousands.
     reported: BTreeSet<(PgId, DeviceId)>,
@@ -112,7 +131,19 @@ impl Groups {
     }
 
     pub(crate) fn get_mut(&mut self, pg: PgId, device: DeviceId) -> Option<&mut Group> {
-        self.all.get_mut(&(pg, device)).map(Box::as_mut)
+        self.all.get_mut(&(pg, device)).map(|group| group.for_change(pg, &mut self.settled))
+    }
+
+    /// The summary of the group's primary, if that is here and settled. It may be missing even then.
+    pub(crate) fn settled(&self, pg: PgId) -> Option<&Settled> {
+        self.settled.get(pg)
+    }
+
+    /// Stores the summary of a replica, if it is a settled primary.
+    pub(crate) fn summarise(&mut self, pg: PgId, device: DeviceId) {
+        if let Some(group) = self.all.get_mut(&(pg, device)) {
+            group.summarise(&mut self.settled);
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
@@ -143,7 +174,8 @@ impl Groups {
     /// The replica of a group, if this server has exactly one.
     pub(crate) fn only_of(&mut self, pg: PgId) -> Option<(DeviceId, &mut Group)> {
         let mut all = self.all.range_mut((pg, DeviceId(0))..=(pg, DeviceId(u64::MAX)));
-        all.next().filter(|_| all.next().is_none()).map(|((_, device), group)| (*device, &mut **group))
+        let ((_, device), group) = all.next().filter(|_| all.next().is_none())?;
+        Some((*device, group.for_change(pg, &mut self.settled)))
     }
 
     /// The servers that hold a member of any group, this one included.
@@ -180,13 +212,22 @@ impl Groups {
     }
 
     pub(crate) fn insert(&mut self, pg: PgId, device: DeviceId, replica: Replica) {
-        let group =
-            Group { replica, deadline: Nanos::NEVER, read_at: Nanos(0), last_sent: None, connected: BTreeMap::new() };
+        let group = Group {
+            replica,
+            deadline: Nanos::NEVER,
+            is_summarised: false,
+            read_at: Nanos(0),
+            last_sent: None,
+            connected: BTreeMap::new(),
+        };
         self.all.insert((pg, device), Box::new(group));
+        self.settled.remove(pg);
+        self.settled.fit(self.all.len());
     }
 
     fn remove(&mut self, pg: PgId, device: DeviceId) -> Option<Group> {
         let group = self.all.remove(&(pg, device))?;
+        self.settled.remove(pg);
         self.deadlines.remove(&(group.deadline, pg, device));
         self.reported.remove(&(pg, device));
         self.unlist(pg, device, group.locations());
@@ -196,6 +237,7 @@ impl Groups {
     /// The replica was stepped: it may want to be woken at another time, and to be reported or not.
     fn stepped(&mut self, pg: PgId, device: DeviceId, context: &Context) {
         let Some(group) = self.all.get_mut(&(pg, device)) else { return };
+        group.summarise(&mut self.settled);
         let deadline = group.replica.deadline(context);
         if deadline != group.deadline {
             self.deadlines.remove(&(group.deadline, pg, device));

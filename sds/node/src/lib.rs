@@ -46,6 +46,8 @@ mod rehearsal;
 mod replies;
 mod report;
 mod requests;
+mod rights;
+mod settled;
 mod shares;
 mod stall;
 mod stores;

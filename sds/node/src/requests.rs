@@ -3,7 +3,7 @@
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::{DeviceId, PgId};
-use mdm_api::model::{AccessMode, Volume};
+use mdm_api::model::Volume;
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use sds_api::block::LayerKey;
 use sds_api::client::{ClientError, ClientOperation, ClientReply, ClientRequest};
@@ -16,6 +16,7 @@ use crate::fast_reads::Read;
 use crate::limits::REQUESTS_PER_CLIENT_MAX;
 use crate::node::{Node, Work};
 use crate::report::OperationKind;
+use crate::rights::Rights;
 
 impl Handle {
     /// The same over every connection that the session ever has (I16).
@@ -72,15 +73,15 @@ impl Node {
     }
 
     fn admit(&mut self, connection: u64, request: &ClientRequest) -> Result<Admitted, ClientError> {
-        let client = self.clients.get(connection).ok_or(ClientError::UnknownHandle)?;
-        let handle = client.handles.get(&request.handle).ok_or(ClientError::UnknownHandle)?;
+        let client = self.clients.get_mut(connection).ok_or(ClientError::UnknownHandle)?;
+        let handle = client.handles.get_mut(&request.handle).ok_or(ClientError::UnknownHandle)?;
         if client.in_flight.len() >= REQUESTS_PER_CLIENT_MAX {
             return Err(ClientError::Retry);
         }
-        self.check_handle(handle, request)?;
-        let snap_seq = self.check_place(handle, request)?;
-        let layer = LayerKey { chunk: request.chunk, snap_seq };
-        let (since, identity) = (self.compared_with(request)?, handle.identity(&request.operation));
+        let (rights, identity) = (handle.rights(&self.map)?, handle.identity(&request.operation));
+        self.check_place(&rights, request)?;
+        let (layer, since) =
+            (LayerKey { chunk: request.chunk, snap_seq: rights.snap_seq }, self.compared_with(request)?);
         let (device, is_at_secondary) = match self.leader(request) {
             Ok(device) => (device, false),
             Err(error) => (self.secondary(request).ok_or(error)?, true),
@@ -94,42 +95,30 @@ impl Node {
         self.clients.get(connection)?.handles.get(&request.handle)?.identity(&request.operation)
     }
 
-    /// I17: the mapping is in force, in the generation that the volume was opened under.
-    fn check_handle(&self, handle: &Handle, request: &ClientRequest) -> Result<(), ClientError> {
-        let mapping = self.map.mapping(handle.volume, handle.sdc).ok_or(ClientError::Fenced)?;
-        if mapping.revoked || mapping.generation != handle.generation {
-            return Err(ClientError::Fenced);
-        }
+    /// The bytes lie within the volume, the group is the one that keeps them, and the client may act on them now.
+    fn check_place(&self, rights: &Rights, request: &ClientRequest) -> Result<(), ClientError> {
         let is_change = is_change(&request.operation);
-        if is_change && (handle.access == AccessMode::ReadOnly || mapping.access == AccessMode::ReadOnly) {
+        if is_change && rights.is_read_only {
             return Err(ClientError::ReadOnly);
         }
-        Ok(())
-    }
-
-    /// The bytes lie within the volume, and the group is the one that keeps them. The snapshot sequence to act under.
-    fn check_place(&self, handle: &Handle, request: &ClientRequest) -> Result<SnapSeq, ClientError> {
-        let volume = self.map.volume(handle.volume).filter(|volume| !volume.removing).ok_or(ClientError::Fenced)?;
-        let pool = self.map.storage_pool(volume.pool).ok_or(ClientError::Retry)?;
         let (offset, length) = request.operation.range();
         let end = u64::from(offset) + u64::from(length);
         let start = request.chunk.index.checked_mul(CHUNK_BYTES).ok_or(ClientError::OutOfRange)?;
-        let is_within = end <= CHUNK_BYTES && start.checked_add(end).is_some_and(|end| end <= volume.size_bytes);
-        let group = PgId { pool: pool.id, index: pg_index(volume.vtree, request.chunk.index, pool.pg_count) };
-        if !is_within || request.chunk.vtree != volume.vtree || request.pg != group {
+        let is_within = end <= CHUNK_BYTES && start.checked_add(end).is_some_and(|end| end <= rights.size_bytes);
+        let group = PgId { pool: rights.pool, index: pg_index(rights.vtree, request.chunk.index, rights.pg_count) };
+        if !is_within || request.chunk.vtree != rights.vtree || request.pg != group {
             return Err(ClientError::OutOfRange);
         }
-        if request.snap_seq > volume.snap_seq {
+        if request.snap_seq > rights.snap_seq {
             return Err(ClientError::Retry); // the map is behind the client's
         }
-        if request.snap_seq < volume.snap_seq && is_change(&request.operation) {
-            return Err(ClientError::StaleSnap(volume.snap_seq)); // I18
+        if request.snap_seq < rights.snap_seq && is_change {
+            return Err(ClientError::StaleSnap(rights.snap_seq)); // I18
         }
-        if is_change(&request.operation) && self.is_held(volume) || self.read_grants.holds_back(self.now, volume.vtree)
-        {
+        if is_change && self.is_held(rights.cut) || self.read_grants.holds_back(self.now, rights.vtree) {
             return Err(ClientError::Retry);
         }
-        Ok(volume.snap_seq)
+        Ok(())
     }
 
     /// The layer that a volume is compared with: of another one that shares layers with it, for as long as that is there.
@@ -143,6 +132,11 @@ impl Node {
     /// The device of this server that leads the group.
     fn leader(&self, request: &ClientRequest) -> Result<DeviceId, ClientError> {
         // A replica that serves has the map's configuration, and it is needed next anyway.
+        if let Some(settled) = self.groups.settled(request.pg).filter(|_| self.has_fast_reads)
+            && request.epoch <= settled.epoch
+        {
+            return Ok(settled.device);
+        }
         if let Some((device, group)) = self.groups.first_of(request.pg)
             && group.replica.role() == Role::Primary
             && group.replica.config().is_some_and(|config| request.epoch <= config.epoch)

@@ -137,9 +137,9 @@ impl Node {
         !self.layers.held_since.is_empty()
     }
 
-    /// True if the volume takes no writes for the moment: snapshots are being taken, and not every primary knows (I18).
-    pub(crate) fn is_held(&self, volume: &Volume) -> bool {
-        let since = volume.cut.and_then(|taken| self.layers.held_since.get(&taken));
+    /// True if a volume with that `cut` takes no writes for the moment: snapshots are being taken, and not every primary knows (I18).
+    pub(crate) fn is_held(&self, cut: Option<Revision>) -> bool {
+        let since = cut.and_then(|taken| self.layers.held_since.get(&taken));
         since.is_some_and(|since| self.now.ms_since(*since) < SNAPSHOT_HELD_MS)
             && !mutants::is_on(Mutant::SnapshotWithoutHold)
     }

@@ -54,6 +54,7 @@ mod resync;
 mod role;
 mod scrub;
 mod secondary;
+mod settled;
 mod state;
 mod tidy;
 mod tree;
@@ -71,6 +72,7 @@ pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered
 pub use lease::Leases;
 pub use replica::Replica;
 pub use role::{ActivationStep, Role};
+pub use settled::Settled;
 pub use tree::{Tree, Trees};
 
 /// What all replicas of one server share.

@@ -41,6 +41,8 @@ pub(crate) struct Client {
     socket: Rc<Socket>,
     under_way: RefCell<BTreeMap<u64, usize>>,
     bytes: Cell<usize>,
+    /// Memory for the header of an answer.
+    header: RefCell<Vec<u8>>,
     /// A ticket was accepted.
     is_known: Cell<bool>,
     becomes_known: Notify,
@@ -49,7 +51,8 @@ pub(crate) struct Client {
 impl Client {
     /// Sends an answer.
     pub(crate) fn reply(&self, shared: &Shared, reply: &ClientReply) {
-        let mut header = Vec::with_capacity(64);
+        let mut header = self.header.borrow_mut();
+        header.clear();
         reply.encode_header(&mut header);
         self.socket.queue(FrameKind::ClientReply, &header, reply.payload());
         if let Some(bytes) = self.under_way.borrow_mut().remove(&reply.tag) {
@@ -117,6 +120,7 @@ pub(crate) async fn serve(
         socket,
         under_way: RefCell::default(),
         bytes: Cell::new(0),
+        header: RefCell::default(),
         is_known: Cell::new(false),
         becomes_known: Notify::new(),
     });

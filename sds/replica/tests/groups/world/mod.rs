@@ -441,6 +441,7 @@ impl World {
         let mut actions = Vec::new();
         let before = replica.status().role;
         replica.step(now, event, &mut entry.context, &mut actions);
+        check_summary(replica, now, &entry.context);
         let after = replica.status().role;
         let deadline = replica.deadline(&entry.context);
         if before != after {
@@ -586,5 +587,14 @@ impl World {
         config.isr.len() == self.options.nodes
             && config.primary.is_some_and(|primary| self.role(node_of(primary)) == Role::Primary)
             && (0..self.options.nodes).all(|node| self.nodes[node].revision == self.manager.revision)
+    }
+}
+
+/// The summary of a settled primary allows a read exactly when the replica does, also after the leases have run out.
+fn check_summary(replica: &Replica, now: Nanos, context: &Context) {
+    let Some(settled) = replica.settled() else { return };
+    assert_eq!(replica.committed(), replica.last());
+    for at in [0, 300, 600, 5000].map(|ms| now.plus_ms(ms)) {
+        assert_eq!(settled.is_current(at, &context.leases), replica.is_current(at, context), "{settled:?}");
     }
 }
