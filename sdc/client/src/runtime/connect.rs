@@ -122,7 +122,7 @@ async fn call(address: &str, target: &Target) -> Result<Wire, ConnectError> {
 
 async fn handshake(socket: OwnedFd, target: &Target) -> Result<Wire, ConnectError> {
     let mut stream = Stream::plain(socket)?;
-    let (mut reader, mut writer) = (FrameReader::default(), FrameWriter::default());
+    let (mut reader, mut writer) = (FrameReader::sharing(), FrameWriter::default());
     let (version_min, version_max, its_system, its_sds, server_nonce) = match receive(&mut reader, &mut stream).await? {
         OpenMessage::Challenge { version_min, version_max, system, sds, nonce, .. } => {
             (version_min, version_max, system, sds, nonce)
@@ -144,7 +144,7 @@ async fn handshake(socket: OwnedFd, target: &Target) -> Result<Wire, ConnectErro
             return Err(ConnectError::Protocol);
         }
         stream = encrypt(stream, target).await?;
-        reader = FrameReader::default(); // nothing that came before counts
+        reader = FrameReader::sharing(); // nothing that came before counts
     }
     let mut client_nonce = [0; 32];
     getrandom::fill(&mut client_nonce).map_err(io::Error::other)?;

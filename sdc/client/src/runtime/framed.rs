@@ -17,8 +17,10 @@ use sds_api::queue::FrameQueue;
 use sds_api::seal::{SEAL_BYTES, Sealer, Unsealer};
 use tokio::io::AsyncWrite;
 
-/// Bytes of the read buffer: a dozen small answers with their data.
-const BUFFER_BYTES: usize = 64 << 10;
+use super::read_buffer::{BUFFER_BYTES, ReadBuffer};
+
+/// Unread bytes from which sharing the read buffer is cheaper than copying out of it.
+const SHARED_FROM_BYTES: usize = 8 << 10;
 
 /// What frames travel over.
 #[derive(Debug)]
@@ -44,8 +46,10 @@ struct Payload {
 }
 
 /// Cuts a stream into frames.
+#[derive(Default)]
 pub struct FrameReader {
-    buffer: Box<[u8]>,
+    buffer: ReadBuffer,
+    shares_buffer: bool,
     start: usize,
     end: usize,
     header: Vec<u8>,
@@ -53,14 +57,12 @@ pub struct FrameReader {
     unsealer: Option<Unsealer>,
 }
 
-impl Default for FrameReader {
-    fn default() -> Self {
-        let buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
-        Self { buffer, start: 0, end: 0, header: Vec::new(), payload: None, unsealer: None }
-    }
-}
-
 impl FrameReader {
+    /// A reader whose small payloads may be slices of its buffer, and so are not aligned.
+    pub(super) fn sharing() -> Self {
+        Self { shares_buffer: true, ..Self::default() }
+    }
+
     /// The next frame's kind and payload; its header is in [`Self::header`] until the next call. `None` when the peer has
     /// closed the stream between two frames. Any error ends the stream.
     pub fn poll_frame(
@@ -81,11 +83,7 @@ impl FrameReader {
                 }
                 return Poll::Ready(Ok(Some((kind, payload))));
             }
-            let count = match stream {
-                Stream::Plain(reader, _) => ready!(self.poll_socket(cx, reader))?,
-                Stream::Tls(tunnel) => ready!(self.poll_tunnel(cx, tunnel))?,
-            };
-            if count == 0 {
+            if ready!(self.poll_fill(cx, stream))? == 0 {
                 let is_whole = self.payload.is_none() && self.start == self.end;
                 return Poll::Ready(if is_whole { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) });
             }
@@ -116,6 +114,9 @@ impl FrameReader {
             if front.payload_bytes == 0 {
                 return Ok(Some((front.kind, Bytes::new())));
             }
+            if let Some(payload) = self.shared_payload(front.payload_bytes) {
+                return Ok(Some((front.kind, payload)));
+            }
             self.payload =
                 Some(Payload { kind: front.kind, bytes: AlignedBuf::to_fill(front.payload_bytes), filled: 0 });
         }
@@ -131,37 +132,36 @@ impl FrameReader {
         Ok(self.payload.take().map(|payload| (payload.kind, payload.bytes.freeze())))
     }
 
-    fn compact(&mut self) {
-        self.buffer.copy_within(self.start..self.end, 0);
+    /// The next bytes as a slice of the buffer, if they are all there and sharing pays.
+    fn shared_payload(&mut self, length: usize) -> Option<Bytes> {
+        let unread = self.end - self.start;
+        if length > unread {
+            return None;
+        }
+        if self.shares_buffer && unread >= SHARED_FROM_BYTES {
+            self.buffer.share();
+        }
+        let payload = self.buffer.slice(self.start..self.start + length)?;
+        self.start += length;
+        Some(payload)
+    }
+
+    /// Reads what has come: into the payload that is incomplete, if there is one, and into the buffer.
+    fn poll_fill(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {
+        let room = self.buffer.room_after(self.start..self.end);
         (self.start, self.end) = (0, self.end - self.start);
-    }
-
-    fn poll_tunnel(&mut self, cx: &mut Context<'_>, tunnel: &mut Tunnel) -> Poll<io::Result<usize>> {
-        self.compact();
-        let Some(payload) = &mut self.payload else {
-            let count = ready!(tunnel.incoming.poll_read(cx, &mut self.buffer[self.end..]))?;
-            self.end += count;
-            return Poll::Ready(Ok(count));
-        };
-        let count = ready!(tunnel.incoming.poll_read(cx, &mut payload.bytes[payload.filled..]))?;
-        payload.filled += count;
-        Poll::Ready(Ok(count))
-    }
-
-    fn poll_socket(&mut self, cx: &mut Context<'_>, reader: &mut socket::Reader) -> Poll<io::Result<usize>> {
-        self.compact();
-        let Some(payload) = &mut self.payload else {
-            let count = ready!(reader.poll_read_vectored(cx, &mut [IoSliceMut::new(&mut self.buffer[self.end..])]))?;
-            self.end += count;
-            return Poll::Ready(Ok(count));
-        };
-        // The buffer is empty: what it had went into the payload.
-        let filled = payload.filled;
-        let (rest, room) = (&mut payload.bytes[filled..], &mut self.buffer[self.end..]);
+        // With an incomplete payload the buffer is empty: what it had went into the payload.
+        let rest = self.payload.as_mut().map(|payload| &mut payload.bytes[payload.filled..]).unwrap_or_default();
         let missing = rest.len();
-        let count = ready!(reader.poll_read_vectored(cx, &mut [IoSliceMut::new(rest), IoSliceMut::new(room)]))?;
-        payload.filled += count.min(missing);
-        self.end += count - count.min(missing);
+        let count = ready!(match stream {
+            Stream::Plain(reader, _) if missing == 0 => reader.poll_read_vectored(cx, &mut [IoSliceMut::new(room)]),
+            Stream::Plain(reader, _) => reader.poll_read_vectored(cx, &mut [rest, room].map(IoSliceMut::new)),
+            Stream::Tls(tunnel) => tunnel.incoming.poll_read(cx, if missing == 0 { room } else { rest }),
+        })?;
+        if let Some(payload) = &mut self.payload {
+            payload.filled += count.min(missing);
+        }
+        self.end += count.saturating_sub(missing);
         Poll::Ready(Ok(count))
     }
 }
@@ -225,5 +225,62 @@ impl FrameWriter {
         }
         self.frames = 0;
         writer.poll_flush(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::io::Write;
+    use std::os::unix::net::UnixStream;
+
+    use random::Random;
+    use sds_api::buf::is_aligned;
+    use sds_api::client_codec::CLIENT_BOUNDS;
+
+    use super::*;
+
+    /// Sends frames with payloads of these lengths in writes of random size, and keeps all that the reader makes of them.
+    async fn payloads_of(mut reader: FrameReader, lengths: &[usize], random: &mut Random) -> Vec<Bytes> {
+        let mut queue = FrameQueue::default();
+        let mut sent = Vec::new();
+        for (number, length) in lengths.iter().enumerate() {
+            let mut payload = vec![0; *length];
+            random.fill(&mut payload);
+            sent.push(Bytes::from(payload));
+            queue.push(FrameKind::ClientReply, &number.to_le_bytes(), &sent[number..]);
+        }
+        let all = queue.hand_over(|parts| parts.drain(..).collect::<Vec<_>>().concat());
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        ours.set_nonblocking(true).unwrap();
+        let piece = random.between(10_000, 100_000) as usize;
+        let writer = std::thread::spawn(move || all.chunks(piece).try_for_each(|piece| theirs.write_all(piece)));
+        let (mut stream, mut got) = (Stream::plain(ours).unwrap(), Vec::new());
+        while let Some((_, payload)) = poll_fn(|cx| reader.poll_frame(cx, &mut stream, CLIENT_BOUNDS)).await.unwrap() {
+            assert_eq!(reader.header(), got.len().to_le_bytes());
+            got.push(payload);
+        }
+        writer.join().unwrap().unwrap();
+        assert!(got == sent, "the payloads differ");
+        got
+    }
+
+    #[tokio::test]
+    async fn payloads_stay_whole_while_later_ones_are_read() {
+        let mut random = Random(1);
+        for _ in 0..20 {
+            let length = |_| [0, 512, 4096, 4096, 4096, 20_000, 100_000][random.below(7) as usize];
+            let lengths: Vec<usize> = (0..100).map(length).collect();
+            payloads_of(FrameReader::sharing(), &lengths, &mut random).await;
+            let copied = payloads_of(FrameReader::default(), &lengths, &mut random).await;
+            assert!(copied.iter().all(|payload| payload.is_empty() || is_aligned(payload)));
+        }
+    }
+
+    #[tokio::test]
+    async fn payloads_that_are_held_keep_only_a_few_read_buffers_alive() {
+        let held = payloads_of(FrameReader::sharing(), &[4096; 4000], &mut Random(2)).await;
+        let shared = held.iter().filter(|payload| !is_aligned(payload)).count();
+        assert!(shared <= (4 << 20) / 4096, "{shared} payloads are slices");
     }
 }

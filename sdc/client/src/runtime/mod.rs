@@ -12,6 +12,7 @@ mod connect;
 mod event_loop;
 pub mod framed;
 mod link;
+mod read_buffer;
 mod renewal;
 #[cfg(test)]
 mod tests;
