@@ -18,6 +18,11 @@ fn count(processors: usize) -> usize {
     processors.min(2).max(processors / 4).min(THREADS_MAX)
 }
 
+/// True if the threads share the reads of a deep queue. On two processors that only costs, unless it was asked for.
+fn shares_reads(wanted: Option<usize>, processors: usize) -> bool {
+    wanted.is_some() || processors > 2
+}
+
 pub struct DataThread {
     /// What runs there.
     pub runtime: Handle,
@@ -41,7 +46,8 @@ impl DataThreads {
         system: SystemId,
         sdc: SdcId,
     ) -> anyhow::Result<Self> {
-        let count = wanted.unwrap_or_else(|| count(thread::available_parallelism().map_or(1, usize::from)));
+        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let count = wanted.unwrap_or_else(|| count(processors));
         let start = |number| {
             let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
             let handle = runtime.handle().clone();
@@ -50,7 +56,9 @@ impl DataThreads {
             Ok(handle)
         };
         let runtimes: Vec<Handle> = (0..count).map(start).collect::<anyhow::Result<_>>()?;
-        let clients = Client::start_together(&runtimes, cluster, system, sdc);
+        let together = if shares_reads(wanted, processors) { THREADS_MAX } else { 1 };
+        let start = |runtimes| Client::start_together(runtimes, cluster, system, sdc);
+        let clients: Vec<Client> = runtimes.chunks(together).flat_map(start).collect();
         Ok(Self(
             runtimes
                 .into_iter()
@@ -77,5 +85,11 @@ mod tests {
     #[test]
     fn large_hosts_have_up_to_four_data_threads() {
         assert_eq!([1, 2, 4, 8, 12, 16, 64].map(super::count), [1, 2, 2, 2, 3, 4, 4]);
+    }
+
+    #[test]
+    fn on_two_processors_threads_share_reads_only_if_their_number_is_set() {
+        let shares = |(wanted, processors)| super::shares_reads(wanted, processors);
+        assert_eq!([(None, 2), (Some(2), 2), (None, 4)].map(shares), [false, true, true]);
     }
 }
