@@ -43,12 +43,14 @@ struct Volume {
     nbd_uri: String,
 }
 
+/// The client that serves NBD.
+const DAEMON: &str = "sdc1";
 /// The client whose place the library takes, and its volume.
 const LIBRARY: (&str, &str) = ("sdc2", "library");
 
 /// Starts three managers, three servers with a device each, and a client that serves a volume of that size; another volume is open
 /// in this process. Writes both through.
-pub fn start(dev: Option<&Path>, scratch: &Path, size: u64) -> anyhow::Result<[Target; 2]> {
+pub fn start(dev: Option<&Path>, scratch: &Path, size: u64, data_threads: Option<u8>) -> anyhow::Result<[Target; 2]> {
     let dev = match dev {
         Some(path) => path.to_path_buf(),
         None => std::env::current_exe().context("where is this program")?.with_file_name("dev"),
@@ -70,20 +72,23 @@ pub fn start(dev: Option<&Path>, scratch: &Path, size: u64) -> anyhow::Result<[T
     system.scli(&["volume", "unmap", other])?;
     system.scli(&["volume", "map", other, "--sdc", client])?;
     system.ask(&["kill", client])?;
-    let output = system.ask(&["status", "--output", "json"])?;
-    let status: Status = serde_json::from_str(&output).context("'dev status' gives no JSON that is known here")?;
+    // Before the restart: a client lists a volume only once it is open.
+    let served = system.status()?.volumes.into_iter().next().context("no volume is served")?;
+    if let Some(count) = data_threads {
+        system.set_data_threads(count)?;
+    }
     let daemon = |node: Node| {
         let id = node.pid.with_context(|| format!("{} does not run", node.name))?;
         Ok(Process { id, name: node.name, program: node.role })
     };
-    let nodes = status.nodes.into_iter().filter(|node| node.name != client);
+    let nodes = system.status()?.nodes.into_iter().filter(|node| node.name != client);
     system.daemons = nodes.map(daemon).collect::<anyhow::Result<_>>()?;
     let servers = system.daemons.iter().filter(|daemon| daemon.program != "sdc").cloned().collect();
     let library = Library::open(&system.folder.join(client), other)?;
     let target = Target {
         name: "ashlar".to_owned(),
         about: "3 managers, 3 servers with a device each, 2 copies, 1 client, over NBD".to_owned(),
-        sender: Sender::Fio(Reach::Nbd(status.volumes.into_iter().next().context("no volume is served")?.nbd_uri)),
+        sender: Sender::Fio(Reach::Nbd(served.nbd_uri)),
         workers: Workers::System(system),
     };
     let library = Target {
@@ -101,6 +106,22 @@ impl System {
         let mut command = Command::new(&self.dev);
         command.arg("--dir").arg(&self.folder);
         answer(command.args(arguments))
+    }
+
+    fn status(&self) -> anyhow::Result<Status> {
+        let output = self.ask(&["status", "--output", "json"])?;
+        serde_json::from_str(&output).context("'dev status' gives no JSON that is known here")
+    }
+
+    /// Restarts the client that serves NBD with that setting.
+    fn set_data_threads(&self, count: u8) -> anyhow::Result<()> {
+        self.ask(&["kill", DAEMON])?;
+        let path = self.folder.join(format!("{DAEMON}.toml"));
+        let settings = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        std::fs::write(&path, format!("data_threads = {count}\n{settings}"))
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        self.ask(&["start", DAEMON])?;
+        Ok(())
     }
 
     /// Administers the system.

@@ -20,9 +20,10 @@ const fn cell(name: &'static str, pattern: &'static str, bytes: u64, depth: u32)
 }
 
 /// All of them, in the order of measuring.
-const ALL: [Cell; 6] = [
+const ALL: [Cell; 7] = [
     cell("4k-read-d1", "randread", 4 << 10, 1),
     cell("4k-read-d32", "randread", 4 << 10, 32),
+    cell("4k-read-d64", "randread", 4 << 10, 64),
     cell("4k-write-d1", "randwrite", 4 << 10, 1),
     cell("4k-write-d32", "randwrite", 4 << 10, 32),
     cell("1m-read-d8", "read", 1 << 20, 8),

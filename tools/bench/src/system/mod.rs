@@ -63,6 +63,9 @@ pub struct Arguments {
     /// the options of its own fio engine, beginning with --ioengine=.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = served::peer)]
     peer: Vec<Peer>,
+    /// The setting data_threads of Ashlar's client daemon; its own default if not given.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=4))]
+    data_threads: Option<u8>,
     /// Count system calls by strace, in runs of their own.
     #[arg(long)]
     calls: bool,
@@ -122,7 +125,7 @@ fn start(arguments: &Arguments, scratch: &Path) -> anyhow::Result<Vec<Target>> {
     let size = arguments.size;
     let mut targets = vec![raw::start(scratch, size)?];
     targets.extend(served::qemu(scratch, size)?);
-    targets.extend(ashlar::start(arguments.dev.as_deref(), scratch, size)?);
+    targets.extend(ashlar::start(arguments.dev.as_deref(), scratch, size, arguments.data_threads)?);
     for peer in &arguments.peer {
         targets.push(peer.start(scratch, size)?);
     }
