@@ -8,7 +8,8 @@ use cluster::runs::HEALING;
 use cluster::system::{Options, System, with_system};
 
 const DEPTH: u32 = 64;
-const ROUNDS: usize = 21;
+/// Single rounds vary by a tenth, so their mean has a standard error of about 0.01.
+const ROUNDS: usize = 100;
 const CPU_RATIO_MAX: f64 = 1.1;
 
 /// Runs a system in which `sdc1` has one data thread and `sdc2` two. Both serve the volume.
@@ -68,26 +69,38 @@ fn cpu_us(system: &System, client: &str, address: &Address) -> anyhow::Result<[f
     Ok([0, 1].map(|which| (after[which] - before[which]) as f64 / reads / 1e3))
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+/// The geometric mean, and its relative standard error.
+fn mean(values: impl Iterator<Item = f64>) -> (f64, f64) {
+    let logs: Vec<f64> = values.map(f64::ln).collect();
+    let count = logs.len() as f64;
+    let mean = logs.iter().sum::<f64>() / count;
+    let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    (mean.exp(), (variance / count).sqrt())
 }
 
 /// `cargo test --release --workspace --test data_threads -- --ignored --nocapture`
 #[test]
 #[ignore = "measures CPU time, and needs an idle machine"]
 fn a_second_thread_costs_at_most_a_tenth_more_for_each_read() {
-    with_clients(|system, [one, two]| {
-        Client::connect(&one)?.fill()?;
-        let round = |_| anyhow::Ok([cpu_us(system, "sdc1", &one)?, cpu_us(system, "sdc2", &two)?]);
+    with_clients(|system, addresses| {
+        Client::connect(&addresses[0])?.fill()?;
+        let round = |number: usize| {
+            let mut round = [[0.0; 2]; 2];
+            // Each comes first in every other round.
+            for client in [number % 2, 1 - number % 2] {
+                round[client] = cpu_us(system, ["sdc1", "sdc2"][client], &addresses[client])?;
+            }
+            anyhow::Ok(round)
+        };
         let rounds: Vec<[[f64; 2]; 2]> = (0..ROUNDS).map(round).collect::<anyhow::Result<_>>()?;
-        let ratio = |which: usize| median(rounds.iter().map(|[one, two]| two[which] / one[which]));
+        let ratio = |which: usize| mean(rounds.iter().map(|[one, two]| two[which] / one[which]));
         for (which, name) in ["client", "client and servers"].into_iter().enumerate() {
-            let [one, two] = [0, 1].map(|client| median(rounds.iter().map(|round| round[client][which])));
-            println!("{name}: {one:.1} us with one thread, {two:.1} us with two, ratio {:.2}", ratio(which));
+            let [(one, _), (two, _)] = [0, 1].map(|client| mean(rounds.iter().map(|round| round[client][which])));
+            let (ratio, error) = ratio(which);
+            println!("{name}: {one:.1} us with one thread, {two:.1} us with two, ratio {ratio:.3}, error {error:.3}");
         }
-        ensure!(ratio(1) <= CPU_RATIO_MAX, "a read takes {:.2} times the CPU time", ratio(1));
+        let (together, _) = ratio(1);
+        ensure!(together <= CPU_RATIO_MAX, "a read takes {together:.3} times the CPU time");
         check_shares(system)
     })
     .unwrap();
