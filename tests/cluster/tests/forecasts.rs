@@ -147,7 +147,8 @@ fn copies_are_added_and_taken_away_under_load_and_while_servers_die() {
         system.wait_healthy(TIMEOUT)?;
         let set = |copies: &str| system.scli(&["storage-pool", "set", "pool1", "--copies", copies]).map(drop);
         let writer = gaps::Writer::start(&system.nbd("demo")?)?;
-        let limit = Duration::from_millis(if turn::is_shared() { 1000 } else { 100 });
+        // Another system on the same disk can hold up a flush for longer than any step of this one takes.
+        let limit = if turn::is_shared() { PAUSE } else { Duration::from_millis(100) };
         for copies in [3, 2] {
             let since = Instant::now();
             set(&copies.to_string())?;
