@@ -38,7 +38,7 @@ use crate::ticket::Credential;
 use crate::usage::{Latency, Usage};
 
 /// The newest version of this conversation.
-pub const CONTROL_VERSION: u16 = 8;
+pub const CONTROL_VERSION: u16 = 9;
 /// The first version whose peers take `MapPart` and `Packed` messages.
 pub const PACKED_SINCE_VERSION: u16 = 8;
 /// The oldest that is still spoken.
@@ -46,7 +46,7 @@ pub const CONTROL_VERSION_MIN: u16 = 1;
 
 /// By which rules this release reads and applies entries of the managers' log. Grows with each release that adds kinds of
 /// entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = 7;
+pub const LOG_RULES: u16 = 8;
 
 /// Who a peer says it is; its certificate must say the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

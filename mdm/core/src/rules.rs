@@ -69,6 +69,9 @@ pub const CSI_LABELS: u16 = 7;
 /// The limits for data servers, data clients and the groups of a pool are higher, and large tables are made in parts.
 pub const LARGE_SYSTEMS: u16 = 7;
 
+/// The rules that release 0.3.0 adds. They come with version 7 of the stored state.
+pub const RELEASE_0_3: u16 = 8;
+
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
     pub fn since(&self) -> u16 {

@@ -97,7 +97,7 @@ spec:
       containers:
         -
           name: driver
-          image: "ashlar/csi:0.2.0"
+          image: "ashlar/csi:0.3.0"
           resources:
             requests: { cpu: 10m, memory: 32Mi }
           env:
@@ -182,7 +182,7 @@ spec:
       containers:
         -
           name: driver
-          image: "ashlar/csi:0.2.0"
+          image: "ashlar/csi:0.3.0"
           resources:
             requests: { cpu: 10m, memory: 32Mi }
           env:
