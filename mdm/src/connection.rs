@@ -102,6 +102,11 @@ async fn read<R: AsyncRead + Unpin>(
         let message = match tokio::time::timeout(idle, reader.next()).await {
             Ok(Ok(Some(message))) => message,
             Ok(Ok(None)) => return,
+            // A caller that looks for the leader leaves without reading the remaining responses.
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionReset => {
+                tracing::debug!(?role, %error, "the peer closed the connection");
+                return;
+            }
             Ok(Err(error)) => {
                 tracing::info!(?role, %error, "connection closed");
                 return;

@@ -20,6 +20,7 @@ use mdm_client::pki::{Authority, Terms};
 use mdm_client::token::JoinToken;
 use mdm_client::{pki, token};
 use mdm_node::{Action, Certificate, ConnectionId, Event, Node, Notice, RequestKey, SaveOrder, SignOrder};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::clock;
@@ -278,10 +279,12 @@ impl EventLoop {
     /// Hands a message to a connection; one whose queue is full has a reader that is too slow, and is ended.
     fn send(&mut self, connection: ConnectionId, message: Outgoing) {
         let Some(out) = self.connections.get(&connection) else { return };
-        if out.try_send(message).is_err() {
-            tracing::info!("the peer reads its responses too slowly; connection closed");
-            self.connections.remove(&connection);
+        match out.try_send(message) {
+            Ok(()) => return,
+            Err(TrySendError::Full(_)) => tracing::info!("the peer reads its responses too slowly; connection closed"),
+            Err(TrySendError::Closed(_)) => tracing::debug!("the peer disconnected before it received a message"),
         }
+        self.connections.remove(&connection);
     }
 
     /// Runs a request on behalf of a user of another member's gateway.

@@ -16,6 +16,7 @@ use mdm_api::io::{
 use mdm_api::map::{ClusterMap, MapDelta, MapView};
 use mdm_api::ticket::Credential;
 use mdm_api::usage::Latency;
+use mdm_client::outage::OnceAMinute;
 use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{ClientError, Connector, MdmClient, Members, follow, keep_certificate};
@@ -180,7 +181,12 @@ impl SystemLink {
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
                 Err(ClientError::Refused(error)) => return Err(error),
-                Err(error @ ClientError::Unavailable(_)) => tracing::warn!(%error, "trying again"),
+                Err(error @ ClientError::Unavailable(_)) => {
+                    static UNANSWERED: OnceAMinute = OnceAMinute::new();
+                    if UNANSWERED.is_due() {
+                        tracing::warn!(%error, "trying again; this is logged at most once a minute");
+                    }
+                }
             }
         }
     }

@@ -13,6 +13,7 @@ use mdm_api::epoch::Revision;
 use mdm_api::ids::SdsId;
 use mdm_api::map::MapView;
 use mdm_api::recollection::Recollection;
+use mdm_client::outage::OnceAMinute;
 use mdm_client::{Connection, Connector, MdmClient, Members, follow};
 use sds_node::{CommandFailure, CommandId, Event};
 use tokio::runtime::Handle;
@@ -126,7 +127,10 @@ async fn ask(client: MdmClient, id: CommandId, command: DaemonCommand, events: m
                     Err(CommandFailure::Refused(error))
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the metadata manager has not responded to a command yet");
+                    static UNANSWERED: OnceAMinute = OnceAMinute::new();
+                    if UNANSWERED.is_due() {
+                        tracing::warn!(%error, "commands wait for a metadata manager; this is logged at most once a minute");
+                    }
                     Err(CommandFailure::Unknown)
                 }
             }

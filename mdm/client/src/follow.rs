@@ -20,6 +20,8 @@ use super::search::first_answer;
 
 /// Pause before the next member is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// After so long without a report of a leader, the next report is news even if it names the same member.
+const LEADERLESS: Duration = Duration::from_secs(2);
 
 /// The members' addresses (last known, updated from the map, and configured) and the last reported leader. Shared and cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -74,8 +76,8 @@ impl Members {
     /// A member has said who leads.
     pub fn led_by(&self, leader: MdmId) {
         let mut known = self.lock();
-        known.led_at = Some(Instant::now());
-        if known.leader.replace(leader) != Some(leader) {
+        let is_back = known.led_at.replace(Instant::now()).is_some_and(|last| last.elapsed() >= LEADERLESS);
+        if known.leader.replace(leader) != Some(leader) || is_back {
             known.leader_changes += 1;
         }
     }
@@ -87,7 +89,7 @@ impl Members {
         Some(Led { by: known.leader?, ms_ago: u64::try_from(ms_ago).unwrap_or(u64::MAX) })
     }
 
-    /// How many times the member that is said to lead has changed.
+    /// How many times the member that is said to lead has changed, or has returned after a time without a leader.
     pub(super) fn leader_changes(&self) -> u64 {
         self.lock().leader_changes
     }

@@ -17,12 +17,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::connection::{ConnectError, Connection, Connector, FramedWriter};
 use super::follow::Members;
+use super::outage::{Backoff, PAUSE_MIN};
 use super::search::first_answer;
 
 /// Requests that wait in this process at the most; more wait in their callers.
 const QUEUE: usize = 256;
-/// Pause before another member is tried when none leads.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A member that has not answered for so long is left, if another one is said to lead: it may be cut off, and no connection
 /// says so for seconds. If nobody has said so, the others are asked; again after twice as long each time, for a leader may
 /// have its reasons.
@@ -73,6 +72,7 @@ impl MdmClient {
                 hint: None,
                 speaks: 1,
                 renewals: 0,
+                backoff: Backoff::default(),
             }
             .run(),
         );
@@ -105,6 +105,7 @@ struct RequestTask {
     speaks: u16,
     /// The connector's count of renewals before the last call of a member.
     renewals: u64,
+    backoff: Backoff,
 }
 
 /// The answer of a member that was called.
@@ -195,9 +196,18 @@ impl RequestTask {
         all
     }
 
-    /// Waits a little and gives up what is past its deadline.
+    /// Waits before the next attempt. News of a leader ends the pause, and requests still fail at their deadlines.
     async fn pause(&mut self, waiting: &mut Vec<Job>) {
-        sleep_until(Instant::now() + RETRY_PAUSE).await;
+        let (now, changes) = (Instant::now(), self.members.leader_changes());
+        let end = now + self.backoff.failed(now.into_std());
+        while Instant::now() < end && self.members.leader_changes() == changes {
+            sleep_until(end.min(Instant::now() + PAUSE_MIN)).await;
+            self.expire_waiting(waiting);
+        }
+    }
+
+    /// Takes new requests, and gives up those that are past their deadline.
+    fn expire_waiting(&mut self, waiting: &mut Vec<Job>) {
         while waiting.len() < QUEUE
             && let Ok(job) = self.queue.try_recv()
         {
@@ -384,6 +394,9 @@ impl RequestTask {
             }
             Some(Ok(Some(ControlMessage::Response { id, result }))) => {
                 let Some(job) = in_flight.remove(&id) else { return Ok(()) };
+                if result.is_ok() {
+                    self.backoff = Backoff::default();
+                }
                 match result {
                     Ok(response) => drop(job.answer.send(Ok(*response))),
                     Err(RequestError::Refused(error)) if self.is_outdated(&error) => {
@@ -489,6 +502,7 @@ mod tests {
                 hint: None,
                 speaks: CONTROL_VERSION,
                 renewals: 0,
+                backoff: Backoff::default(),
             },
             jobs,
         )

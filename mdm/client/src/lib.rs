@@ -15,6 +15,7 @@ mod leader;
 pub mod local;
 mod lock;
 pub mod managers;
+pub mod outage;
 pub mod pki;
 mod renew;
 pub mod resolve;

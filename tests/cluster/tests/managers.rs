@@ -196,3 +196,27 @@ fn people_log_in_while_a_name_server_does_not_answer() {
     })
     .unwrap();
 }
+
+#[test]
+fn daemons_without_a_majority_of_managers_log_one_line_a_minute_and_go_on_when_it_returns() {
+    let options = Options { sds: 2, devices: 1, volumes: vec!["demo:64MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let lines = |node: &str, text: &str| -> anyhow::Result<u64> {
+            Ok(std::fs::read_to_string(system.directory().join(format!("{node}.log")))?.matches(text).count() as u64)
+        };
+        let demo = system.nbd("demo")?;
+        let (waiting, began) = ("commands wait for a metadata manager", std::time::Instant::now());
+        ["mdm1", "mdm2", "sds2"].into_iter().try_for_each(|node| system.kill(node))?;
+        // The write makes sds1 ask to go on without sds2, once for each placement group.
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| Client::connect(&demo)?.write(0, &vec![1; 16 << 20]));
+            let logged = shell::wait_until("the outage is logged", TIMEOUT, || Ok(lines("sds1", waiting)? > 0));
+            system.start("mdm1").and(logged)?;
+            writer.join().map_err(|_| anyhow::anyhow!("the writer has panicked"))?
+        })?;
+        ensure!(lines("sds1", waiting)? <= 1 + began.elapsed().as_secs() / 60, "the line is repeated");
+        ensure!(lines("mdm3", "too slowly")? == 0, "a peer that left is called slow");
+        Ok(())
+    })
+    .unwrap();
+}
