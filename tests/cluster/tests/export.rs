@@ -92,7 +92,11 @@ fn volumes_are_exported_from_the_devices_that_are_left() {
 /// All copies of one server are gone, and of each of the others one block has rotted.
 fn without_one_server(dead: &Dead, file_system: &Path) -> anyhow::Result<()> {
     let left = dead.devices[1..].concat();
-    shell::run(&mut dead.export(&["--volume", "db", "--to", "db.img"], &left)?)?;
+    let said: Value =
+        serde_json::from_str(&shell::run(&mut dead.export(&["--volume", "db", "--to", "db.img"], &left)?)?)?;
+    let not_given = said["in_sync_devices_not_given"].as_array().context("no list of devices")?;
+    ensure!(not_given.len() == 1 && not_given[0].to_string().contains("of SDS sds1"), "{said}");
+    ensure!(said["may_be_outdated"] == true && said["state_date"].is_string(), "{said}");
     let image = dead.folder.join("db.img");
     dead.expected.check_image(&image)?;
     ensure!(image.metadata()?.blocks() * 512 < 40 * MIB, "the image has no holes");
@@ -121,7 +125,9 @@ fn interrupted(dead: &Dead) -> anyhow::Result<()> {
     ensure!(!shell::output(&mut limited)?.status.success(), "it was not interrupted");
     let left = missing(&dead.folder.join("again.img.missing"))?;
     ensure!([64, 128].iter().any(|begin| left == (*begin..160).collect()), "left to do: {left:?}");
-    shell::run(&mut dead.export(&["--volume", "db", "--to", "again.img"], &all)?)?;
+    let said: Value =
+        serde_json::from_str(&shell::run(&mut dead.export(&["--volume", "db", "--to", "again.img"], &all)?)?)?;
+    ensure!(said["may_be_outdated"] == false, "{said}");
     ensure!(!dead.folder.join("again.img.missing").exists());
     same(&dead.folder.join("again.img"), &dead.folder.join("db.img"))
 }

@@ -8,9 +8,16 @@ use bytes::Bytes;
 use mdm_api::msgpack;
 use mdm_core::{LogEntry, State};
 
+/// What a manager knew.
+pub struct Known {
+    pub state: State,
+    /// When its last command was logged, in seconds since 1970. `None` if the folder does not say.
+    pub at_s: Option<u64>,
+}
+
 /// The state in the folder of a manager, or in a copy of it. Commands of which the manager did not know yet that they are
 /// committed count too, as they would if it led: one of them may have made the layers that the last writes went to.
-pub fn read(folder: &Path) -> anyhow::Result<State> {
+pub fn read(folder: &Path) -> anyhow::Result<Known> {
     let log = folder.join("raft");
     let log = if log.is_dir() { log } else { folder.to_owned() };
     let of_folder = || format!("{} is not a readable data directory of a metadata manager", folder.display());
@@ -30,10 +37,12 @@ pub fn read(folder: &Path) -> anyhow::Result<State> {
     let (saved, commands) = recovered.commands().with_context(of_folder)?;
     let saved = saved.context("this metadata manager has no data yet: specify the data directory of another one")?;
     let mut state = State::from_bytes(&saved).with_context(of_folder)?;
+    let mut at_s = state.changed_s();
     for command in commands {
         let entry: LogEntry = msgpack::from_slice(&command).with_context(of_folder)?;
+        at_s = at_s.max(entry.at_s);
         // What was refused then is refused now, and changes nothing.
         let _decided_then = mdm_core::apply(&mut state, &entry).result;
     }
-    Ok(state)
+    Ok(Known { state, at_s: (at_s > 0).then_some(at_s) })
 }

@@ -103,7 +103,7 @@ impl Trees {
 
 /// `inspect trees`.
 pub fn list(devices: &[PathBuf], state: Option<&PathBuf>, format: Format) -> anyhow::Result<bool> {
-    let state = state.map_or_else(|| Ok(State::default()), |folder| managers::read(folder))?;
+    let state = state.map_or_else(|| Ok(State::default()), |folder| managers::read(folder).map(|known| known.state))?;
     let mut trees = Trees::default();
     for device in devices {
         let mut store = OfflineStore::open(device)?;

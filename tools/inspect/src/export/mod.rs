@@ -7,6 +7,7 @@
 //! ```
 
 mod file;
+mod freshness;
 mod origin;
 mod reader;
 mod ring;
@@ -26,6 +27,7 @@ use sdc_client::cipher::VolumeCipher;
 use sds_store::store::Store;
 use serde_json::json;
 
+use self::freshness::Freshness;
 use self::origin::{Group, Origin};
 use self::reader::Reader;
 use self::ring::Source;
@@ -99,21 +101,23 @@ struct Lacking {
 /// Carries it out. True if nothing is missing.
 pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
     let folder = arguments.state.as_deref().or(arguments.volume.as_ref().map(|_| Path::new(MANAGER)));
-    let state = folder.map(managers::read).transpose().map_err(|error| {
+    let known = folder.map(managers::read).transpose().map_err(|error| {
         anyhow!(
             "{error:#}. Without such a folder, pick a tree from `inspect trees` and export it with --tree \
              and --size"
         )
     })?;
+    let state = known.as_ref().map(|known| &known.state);
     let devices = open(&arguments.devices)?;
-    let volume = match (&state, &arguments.volume, arguments.tree) {
+    let volume = match (state, &arguments.volume, arguments.tree) {
         (Some(state), Some(name), _) => Volume::named(state, name, &devices.trees)?,
         (_, _, tree) => {
             Volume::of_tree(tree.context("specify --volume or --tree")?, &arguments.layers, &devices.trees)?
         }
     };
     let volume = volume.sized(arguments.size, &devices.trees)?;
-    let (devices, origin) = find_copies(&volume, devices.stores, state.as_ref(), arguments.accept_loss);
+    let (devices, origin) = find_copies(&volume, devices.stores, state, arguments.accept_loss);
+    let freshness = Freshness::of(&origin, known.as_ref());
     let (source, lacking) = source(&volume, devices, &origin);
     let mut reader = Reader::new(ring::start(source)?, volume.size_bytes);
     if let Some(path) = &arguments.key_file {
@@ -125,11 +129,12 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
     match (&arguments.to, &arguments.serve) {
         (Some(path), _) => {
             let missing = file::write(&reader, path, &origin)?;
-            report(&volume, path, missing, &lacking, format)
+            report(&volume, path, missing, &lacking, &freshness, format)
         }
         (None, address) => {
             let address = address.as_deref().context("specify --to or --serve")?;
             lacking.sentences().iter().for_each(|sentence| eprintln!("inspect: {sentence} Reads of them fail."));
+            freshness.sentences().iter().for_each(|sentence| eprintln!("inspect: {sentence}"));
             serve::serve(&reader, address, || {
                 print_line(&format!("{} is served at {address} until this program is stopped.", volume.name))
             })?;
@@ -234,6 +239,7 @@ fn report(
     path: &Path,
     missing: Option<(PathBuf, u64)>,
     lacking: &Lacking,
+    freshness: &Freshness,
     format: Format,
 ) -> anyhow::Result<bool> {
     let missing_bytes = missing.as_ref().map_or(0, |(_, bytes)| *bytes);
@@ -247,19 +253,29 @@ fn report(
             "placement_groups": lacking.of,
             "placement_groups_absent": lacking.absent,
             "placement_groups_outdated": lacking.outdated,
+            "state_date": freshness.state_date,
+            "may_be_outdated": freshness.is_in_doubt(),
+            "in_sync_devices_not_given": freshness.not_given,
         });
         print_line(&serde_json::to_string_pretty(&value)?)?;
         return Ok(missing.is_none());
     }
-    let Some((list, bytes)) = missing else {
-        print_line(&format!("{}: exported all {} of {}.", path.display(), text::size(volume.size_bytes), volume.name))?;
-        return Ok(true);
-    };
-    lacking.sentences().iter().try_for_each(|sentence| print_line(sentence))?;
-    let (missing, list) = (text::size(bytes), list.display());
-    print_line(&format!(
-        "{missing} of {} are missing and read as zeros. The missing ranges are listed in {list}.",
-        volume.name
-    ))?;
-    Ok(false)
+    let (file, size, name) = (path.display(), text::size(volume.size_bytes), &volume.name);
+    let mut lines = Vec::new();
+    match &missing {
+        None if freshness.is_in_doubt() => {
+            lines.push(format!("{file}: exported {size} of {name}, but the data may be outdated."))
+        }
+        None => lines.push(format!("{file}: exported all {size} of {name}.")),
+        Some((list, bytes)) => {
+            let (bytes, list) = (text::size(*bytes), list.display());
+            lines.extend(lacking.sentences());
+            lines.push(format!(
+                "{bytes} of {name} are missing and read as zeros. The missing ranges are listed in {list}."
+            ));
+        }
+    }
+    lines.extend(freshness.sentences());
+    print_line(&lines.join("\n"))?;
+    Ok(missing.is_none())
 }
