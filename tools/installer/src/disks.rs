@@ -10,12 +10,15 @@ use crate::servers::{DataServer, joined};
 /// The longest part of a device's name that comes from its path.
 const LABEL_BYTES_MAX: usize = 18;
 
-/// Sets the shell variable `end` to where the last MiB of `$device` begins.
+/// Sets the shell variable `end` to where the last 4 MiB of `$device` begin.
 pub const FIND_END: &str =
-    "end=$(($(blockdev --getsize64 $device 2>/dev/null || stat -Lc %s $device) - 1048576)); [ $end -ge 0 ] || end=0";
+    "end=$(($(blockdev --getsize64 $device 2>/dev/null || stat -Lc %s $device) - 4194304)); [ $end -ge 0 ] || end=0";
+
+/// Succeeds if `$device` starts with a super block, or with the mark of a format in progress.
+pub const IS_ASHLAR: &str = "head -c 8 $device | grep -qaxE 'ASHLAR(SB|FM)'";
 
 /// Empties both ends of `$device`: one has its super block and partition table, the other has the copies.
-pub const EMPTY_ENDS: &str = "for at in 0 $end; do dd if=/dev/zero of=$device bs=1M count=1 conv=notrunc oflag=seek_bytes seek=$at status=none; done";
+pub const EMPTY_ENDS: &str = "for at in 0 $end; do dd if=/dev/zero of=$device bs=1M count=4 conv=notrunc oflag=seek_bytes seek=$at status=none; done";
 
 /// What a disk of the table is to a system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::disks::{EMPTY_ENDS, FIND_END};
+use crate::disks::{EMPTY_ENDS, FIND_END, IS_ASHLAR};
 use crate::plan::Node;
 use crate::servers::ports;
 use crate::ssh::Ssh;
@@ -38,8 +38,7 @@ pub struct Facts {
 
 /// Looks, and changes nothing.
 pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
-    let devices = node.server.iter().flat_map(|server| &server.devices).cloned().collect::<Vec<_>>().join(" ");
-    // Both ends of a blank disk are zeros. One of ours says so.
+    let disks = check_disks(node.server.as_ref().map_or(&[], |server| &server.devices));
     let said = ssh.run(
         node,
         &format!(
@@ -59,28 +58,40 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
                 [ -z \"$({})\" ] || {{ member=yes; echo member; break; }}
             done
             [ -z \"$({})\" ] || echo manager
-            for device in {devices}; do
-                [ -e $device ] || {{ echo problem there is no $device; continue; }}
-                {FIND_END}
-                empty=\"device=$device end=$end; wipefs --all \\$device; {}\"
-                if [ \"$(head -c 8 $device)\" = ASHLARSB ]; then
-                    [ -z \"$member\" ] || {{ echo used $device; continue; }}
-                    echo \"problem $device contains data of an Ashlar system. To erase it: $empty\"
-                elif [ -n \"$(lsblk -nro MOUNTPOINT $device 2>/dev/null)\" ] ||
-                    grep -q \"^$(readlink -f $device)[0-9p]*[[:space:]]\" /proc/mounts /proc/swaps; then
-                    echo problem $device is in use
-                elif [ $({{ head -c 1048576 $device; dd if=$device bs=1M iflag=skip_bytes skip=$end status=none; }} |
-                    tr -d '\\000' | wc -c) -gt 0 ]; then
-                    echo \"problem $device contains data. To erase it: $empty\"
-                fi
-            done
+            {disks}
             true",
             has_joined("$daemon"),
             has_joined("mdm"),
-            EMPTY_ENDS.replace('$', "\\$")
         ),
     )?;
     Ok(facts(&said, now_s))
+}
+
+/// A script that says which disks are not blank. Both ends of a blank disk are zeros. It reads the shell variable `member`.
+fn check_disks(devices: &[String]) -> String {
+    let devices = devices.join(" ");
+    format!(
+        "seen=
+        for device in {devices}; do
+            [ -e $device ] || {{ echo problem there is no $device; continue; }}
+            real=$(readlink -f $device)
+            case \"$seen \" in *\" $real \"*) echo problem $real is listed twice, also as $device; continue ;; esac
+            seen=\"$seen $real\"
+            {FIND_END}
+            empty=\"device=$device end=$end; wipefs --all \\$device; {}\"
+            if {IS_ASHLAR}; then
+                [ -z \"$member\" ] || {{ echo used $device; continue; }}
+                echo \"problem $device contains data of an Ashlar system. To erase it: $empty\"
+            elif [ -n \"$(lsblk -nro MOUNTPOINT $device 2>/dev/null)\" ] ||
+                grep -q \"^${{real}}[0-9p]*[[:space:]]\" /proc/mounts /proc/swaps; then
+                echo problem $device is in use
+            elif [ $({{ head -c 4194304 $device; dd if=$device bs=1M iflag=skip_bytes skip=$end status=none; }} |
+                tr -d '\\000' | wc -c) -gt 0 ]; then
+                echo \"problem $device contains data. To erase it: $empty\"
+            fi
+        done",
+        EMPTY_ENDS.replace('$', "\\$")
+    )
 }
 
 /// Where a host will listen for the others, as bash calls it: `address/port`.
@@ -140,7 +151,33 @@ fn facts(said: &str, now_s: u64) -> Facts {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{FileExt, symlink};
+
     use super::*;
+
+    #[test]
+    fn a_disk_with_data_near_either_end_or_with_two_paths_is_a_problem() {
+        const SIZE: u64 = (16 << 20) + 512;
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name).display().to_string();
+        let problems = |names: &[&str]| {
+            let script = check_disks(&names.iter().map(|name| path(name)).collect::<Vec<_>>());
+            let output =
+                std::process::Command::new("bash").args(["-euc", &format!("member=\n{script}")]).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            facts(&String::from_utf8_lossy(&output.stdout), 0).problems
+        };
+        for at in [1 << 20, (4 << 20) - 1, SIZE - (4 << 20), SIZE - 1] {
+            let disk = std::fs::File::create(path("disk")).unwrap();
+            disk.set_len(SIZE).and_then(|()| disk.write_all_at(&[1], at)).unwrap();
+            let said = problems(&["disk"]).concat();
+            let (_, advice) = said.split_once("contains data. To erase it: ").unwrap();
+            std::process::Command::new("bash").args(["-c", advice]).output().unwrap();
+            assert!(problems(&["disk"]).is_empty(), "the advice erases a byte at {at}");
+        }
+        symlink(path("disk"), path("link")).unwrap();
+        assert!(problems(&["disk", "link"]).concat().contains("is listed twice"));
+    }
 
     #[test]
     fn what_a_host_says_becomes_facts_and_problems() {

@@ -86,11 +86,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     let path = arguments.plan.as_deref().context("specify the CSV file with the table of hosts")?;
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let plan::Plan { nodes, unused } =
+    let plan::Plan { nodes, unused, ignored } =
         plan::read(&bytes).map_err(|wrong| anyhow::anyhow!("{}:\n  {}", path.display(), wrong.join("\n  ")))?;
     if !unused.is_empty() {
         println!("ignoring unknown columns (check their spelling): {}", unused.join(", "));
     }
+    ignored.iter().for_each(|note| println!("{note}"));
     let packages = packages(&arguments.packages)?;
     let ssh = Ssh::new(arguments.ssh_options.clone())?;
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
@@ -182,7 +183,9 @@ fn say_disks(install: &Install<'_>) -> anyhow::Result<&'static str> {
     };
     install.hosts.iter().filter_map(|host| servers::planned(host, &servers)).for_each(|line| println!("{line}"));
     for disks in disks::list(install.hosts, &known, Disk::GivenUp) {
-        println!("Skipped, removed from the system earlier: {disks}. To use a disk again, run `scli device add`.");
+        println!(
+            "Skipped, removed from the system earlier: {disks}. To use a disk again, run `scli device add --erase`."
+        );
     }
     let fresh = disks::list(install.hosts, &known, Disk::New);
     fresh.iter().for_each(|disks| println!("New, will be formatted: {disks}"));

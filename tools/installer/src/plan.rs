@@ -132,6 +132,8 @@ pub struct Plan {
     pub nodes: Vec<Node>,
     /// Titles of columns that mean nothing here. One may be misspelled.
     pub unused: Vec<String>,
+    /// What rows say without effect, each with its row.
+    pub ignored: Vec<String>,
 }
 
 /// Reads a table; or says all that is wrong with it.
@@ -152,21 +154,24 @@ pub fn read(bytes: &[u8]) -> Result<Plan, Vec<String>> {
     };
     let columns: Vec<Option<Column>> = rows[at].1.iter().map(column).collect();
     let (mut nodes, mut wrong): (Vec<Node>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut ignored = Vec::new();
     for (number, row) in rows[at + 1..].iter().filter(|(_, row)| row.iter().any(|cell| !cell.is_empty())) {
-        match node(*number, &columns, row) {
+        let mut notes = Vec::new();
+        match check_titles(&rows[at].1, row).and_then(|()| node(*number, &columns, row, &mut notes)) {
             Ok(node) if nodes.iter().any(|other| other.address == node.address) => {
                 wrong.push(format!("row {number}: {} is listed twice", node.address));
             }
             Ok(node) => nodes.push(node),
             Err(error) => wrong.push(format!("row {number}: {error}")),
         }
+        ignored.extend(notes.iter().map(|note| format!("row {number}: {note}")));
     }
     let managers = nodes.iter().filter(|node| node.manager.is_some()).count();
     if wrong.is_empty() && ![1, 3, 5].contains(&managers) {
         wrong.push(format!("{managers} hosts are metadata managers: a system needs 1, 3 or 5"));
     }
     let unused = rows[at].1.iter().filter(|title| !title.is_empty() && column(title).is_none()).map(str::to_owned);
-    if wrong.is_empty() { Ok(Plan { nodes, unused: unused.collect() }) } else { Err(wrong) }
+    if wrong.is_empty() { Ok(Plan { nodes, unused: unused.collect(), ignored }) } else { Err(wrong) }
 }
 
 /// What Excel and others save: UTF-8, UTF-16 with a byte order mark, or Windows-1252.
@@ -221,16 +226,39 @@ fn column(title: &str) -> Option<Column> {
     COLUMNS.iter().find(|(name, _)| *name == plain).map(|(_, column)| *column)
 }
 
-fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord) -> Result<Node, String> {
-    let text = |wanted: Column| {
-        let mut found = columns.iter().zip(cells).filter(|(column, cell)| **column == Some(wanted) && !cell.is_empty());
-        found.next().map(|(_, cell)| cell.to_owned())
-    };
+/// Refuses a value under no title. Usually a list has lost its quotes, and has shifted the cells after it.
+fn check_titles(titles: &StringRecord, cells: &StringRecord) -> Result<(), String> {
+    let has_no_title = |at: &usize| titles.get(*at).is_none_or(str::is_empty) && !cells[*at].is_empty();
+    // The value is not repeated: it may be a password.
+    match (0..cells.len()).find(has_no_title) {
+        Some(at) => Err(format!(
+            "column {} has a value but no title: put a list of disks in quotes, or give the column a title",
+            at + 1
+        )),
+        None => Ok(()),
+    }
+}
+
+/// `notes` gets what the row says without effect.
+fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mut Vec<String>) -> Result<Node, String> {
+    let filled = || columns.iter().zip(cells).enumerate().filter(|(_, (_, cell))| !cell.is_empty());
+    let all = |wanted: Column| filled().filter(move |(_, (column, _))| **column == Some(wanted));
+    let text = |wanted: Column| all(wanted).next().map(|(_, (_, cell))| cell.to_owned());
     let several = |wanted: Column| -> Vec<String> {
-        let text = text(wanted).unwrap_or_default();
-        let parts = text.split(|c: char| c.is_whitespace() || ",;".contains(c)).filter(|part| !part.is_empty());
-        parts.map(str::to_owned).collect()
+        let parts = all(wanted).flat_map(|(_, (_, cell))| cell.split(|c: char| c.is_whitespace() || ",;".contains(c)));
+        let mut seen = BTreeSet::new();
+        parts.filter(|part| !part.is_empty() && seen.insert(*part)).map(str::to_owned).collect()
     };
+    for (at, (column, cell)) in filled() {
+        let single = column.filter(|column| ![Column::Address, Column::Devices].contains(column));
+        if let Some((first, _)) = single.and_then(|column| all(column).next()).filter(|(_, (_, first))| *first != cell)
+        {
+            notes.push(format!("ignoring column {}: column {} has the same meaning, and is used", at + 1, first + 1));
+        }
+        if column.is_none() && cell.starts_with("/dev/") {
+            notes.push(format!("ignoring {cell} in column {}: disks belong in SDS Device List", at + 1));
+        }
+    }
     let is_plain = |text: &String| {
         text.chars().all(|c| c.is_ascii_alphanumeric() || "=+/._-".contains(c)) && !text.starts_with('-')
     };
@@ -245,21 +273,31 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord) -> Result<
         Some(name) => Ok(name),
         None => Ok(otherwise.to_owned()),
     };
-    let address = address(several(Column::Address).first().ok_or("the address is missing")?)?;
+    let addresses = several(Column::Address);
+    let (first, others) = addresses.split_first().ok_or("the address is missing")?;
+    let address = address(first)?;
+    if !others.is_empty() {
+        notes
+            .push(format!("ignoring {}: the installer uses only a host's first address, {address}", others.join(", ")));
+    }
     let manager = match text(Column::Manager).unwrap_or_default().to_lowercase().as_str() {
         "primary" | "secondary" | "master" | "slave" | "manager" => Some(Manager::Full),
         "tb" | "tie-breaker" | "tiebreaker" => Some(Manager::TieBreaker),
         other => is_yes(other)?.then_some(Manager::Full),
     };
     let is_server = is_yes(&text(Column::Server).unwrap_or_default())?;
-    let mut devices = several(Column::Devices);
-    let mut seen = BTreeSet::new();
-    devices.retain(|path| seen.insert(path.clone()));
+    let devices = several(Column::Devices);
     if let Some(path) = devices.iter().find(|path| !is_path(path)) {
         return Err(format!("'{path}' is not the path of a disk, such as /dev/sdb"));
     }
     if is_server && devices.is_empty() {
         return Err("a data server needs a disk: name it in SDS Device List".to_owned());
+    }
+    if !is_server && !devices.is_empty() {
+        if text(Column::Server).is_none() {
+            return Err(format!("Is SDS is empty: write yes to use {}, or no to leave them out", devices.join(", ")));
+        }
+        notes.push(format!("ignoring {}: Is SDS says no", devices.join(", ")));
     }
     let count = match text(Column::Count).map(|text| (text.parse(), text)) {
         None => None,
@@ -307,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_table_is_the_same_however_it_was_saved() {
-        let Plan { nodes, unused } = read(TABLE.as_bytes()).unwrap();
+        let Plan { nodes, unused, .. } = read(TABLE.as_bytes()).unwrap();
         assert_eq!(unused, ["Operating System"]);
         assert_eq!(nodes[0].server.as_ref().unwrap().devices, ["/dev/sdb", "/dev/sdc"]);
         let managers: Vec<_> = nodes.iter().map(|node| node.manager).collect();
@@ -350,6 +388,30 @@ mod tests {
         assert!(read(b"what,ever\n1,2\n").unwrap_err()[0].contains("no header row found"));
         for bad in ["-oProxyCommand=x", "10.0.0.1'", "$(id)", "10.0.0.300", "fe80::1%eth0"] {
             assert!(read(TABLE.replace("10.0.0.3", bad).as_bytes()).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn no_disk_or_address_is_dropped_without_a_word() {
+        let plan = |more_titles: &str, row: &str| read(format!("IPs,MDM,SDS,Devices{more_titles}\n{row}\n").as_bytes());
+        let two_columns = plan(",SDS Device List", "10.0.0.1,yes,yes,/dev/sdb,/dev/sdd").unwrap();
+        assert_eq!(two_columns.nodes[0].server.as_ref().unwrap().devices, ["/dev/sdb", "/dev/sdd"]);
+        assert!(two_columns.ignored.is_empty());
+        for (more_titles, row, refusal) in [
+            ("", "10.0.0.1,yes,yes,/dev/sdb,/dev/sdd", "row 2: column 5 has a value but no title"),
+            (",,", "10.0.0.1,yes,yes,/dev/sdb,/dev/sdd,", "row 2: column 5 has a value but no title"),
+            ("", "10.0.0.1,yes,,/dev/sdb", "row 2: Is SDS is empty"),
+        ] {
+            assert!(plan(more_titles, row).unwrap_err()[0].starts_with(refusal), "{row}");
+        }
+        for (more_titles, row, note) in [
+            ("", "10.0.0.1,yes,no,/dev/sdb", "row 2: ignoring /dev/sdb"),
+            (",Remark", "10.0.0.1,yes,yes,/dev/sdb,/dev/sdd", "row 2: ignoring /dev/sdd"),
+            ("", "\"10.0.0.1,10.0.1.1\",yes,yes,/dev/sdb", "row 2: ignoring 10.0.1.1"),
+            (",MDM Mgmt IP", "10.0.0.1,yes,yes,/dev/sdb,10.0.1.1", "row 2: ignoring 10.0.1.1"),
+            (",Pool,Storage Pool", "10.0.0.1,yes,yes,/dev/sdb,fast,slow", "row 2: ignoring column 6"),
+        ] {
+            assert!(plan(more_titles, row).unwrap().ignored[0].starts_with(note), "{row}");
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use crate::disks::{EMPTY_ENDS, FIND_END};
+use crate::disks::{EMPTY_ENDS, FIND_END, IS_ASHLAR};
 use crate::install::{Host, Install};
 
 impl Install<'_> {
@@ -49,7 +49,7 @@ impl Install<'_> {
             let devices = host.node.server.iter().flat_map(|server| &server.devices).cloned().collect::<Vec<_>>();
             let script = format!(
                 "for device in {}; do
-                    [ \"$(head -c 8 $device)\" = ASHLARSB ] || continue
+                    {IS_ASHLAR} || continue
                     {FIND_END}
                     {EMPTY_ENDS}
                 done
