@@ -179,6 +179,29 @@ impl ClusterMap {
         }
     }
 
+    /// The revision at which the last `mdm rescue` continued; 0 if there was none.
+    pub fn rescued_at(&self) -> Revision {
+        match self.objects.get(&MapKey::System) {
+            Some(MapObject::System(System { rescue_notes: Some(notes), .. })) => notes.rescued_at,
+            _ => Revision(0),
+        }
+    }
+
+    /// The whole map, as a delta from revision 0.
+    pub fn to_delta(&self) -> MapDelta {
+        MapDelta {
+            from: Revision(0),
+            to: self.revision,
+            changed: self.objects().cloned().collect(),
+            removed: Vec::new(),
+        }
+    }
+
+    /// The object of any kind with this key.
+    pub fn object(&self, key: MapKey) -> Option<&MapObject> {
+        self.objects.get(&key)
+    }
+
     lookup!(/// A member of the metadata manager.
         mdm, mdms, Mdm, MdmId, Mdm, MdmId(0), MdmId(u64::MAX));
     lookup!(/// A protection domain.

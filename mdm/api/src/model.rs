@@ -12,6 +12,7 @@ use crate::ids::{
     DeviceId, DeviceIncarnation, FaultSetId, Guid, KeyId, MdmId, ProcessIncarnation, ProtectionDomainId, SdcId, SdsId,
     StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
 };
+use crate::recollection::RescueNotes;
 
 /// The system itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +21,9 @@ pub struct System {
     pub id: SystemId,
     /// Its name.
     pub name: String,
+    /// Kept by managers of release 0.3.0 and later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rescue_notes: Option<RescueNotes>,
 }
 
 /// What a member of the metadata manager's group does.

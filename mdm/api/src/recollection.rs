@@ -1,10 +1,12 @@
 //! What a data server tells a metadata manager that has lost most of its group for good: the map that it goes by, and the
 //! copies that it has. Asked for by `mdm rescue` alone.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
-use crate::epoch::{Term, Version};
-use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdsId};
+use crate::epoch::{Revision, SnapSeq, Term, Version};
+use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdsId, StoragePoolId, VolumeId, VtreeId};
 use crate::map::MapDelta;
 
 /// Everything that a data server knows and has.
@@ -14,7 +16,7 @@ pub struct Recollection {
     pub sds: SdsId,
     /// Its process, if it has registered. One that has not has acted on no map.
     pub incarnation: Option<ProcessIncarnation>,
-    /// Its whole map, from revision 0; nothing in it: it has none.
+    /// The newest map that it has received or stored, from revision 0. Empty if it has none.
     pub map: MapDelta,
     /// Devices that it has open.
     pub devices: Vec<DeviceId>,
@@ -25,6 +27,41 @@ pub struct Recollection {
     /// Which metadata manager led when it last heard that one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<Led>,
+    /// The layers on its open devices. Release 0.2.0 does not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layers: Option<Vec<LayerReport>>,
+}
+
+/// A layer that a data server holds in at least one chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayerReport {
+    /// The pool of its placement groups.
+    pub pool: StoragePoolId,
+    /// Its V-Tree.
+    pub vtree: VtreeId,
+    /// Its number.
+    pub snap_seq: SnapSeq,
+    /// The index of its last chunk, plus one. 0 if the server is in service and its map has the tree.
+    pub end_chunk: u64,
+}
+
+/// The part of the managers' state that only `mdm rescue` reads. It is in the map so that data servers store it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RescueNotes {
+    /// Pools that are getting more copies: the previous number of copies, and `min_isr` once all copies exist.
+    pub growing: BTreeMap<StoragePoolId, (u8, u8)>,
+    /// New devices, each with the device that it replaces.
+    pub replaced: BTreeMap<DeviceId, DeviceId>,
+    /// Data servers that are removed with their last device.
+    pub removing: BTreeSet<SdsId>,
+    /// By daemon id: certificates that were issued before this value of the id counter are revoked.
+    pub revoked_before: BTreeMap<u64, u64>,
+    /// No removed volume had a newer id than this one or an existing volume.
+    pub last_removed_volume: VolumeId,
+    /// The revision at which the last rescue continued; 0 if there was none.
+    pub rescued_at: Revision,
 }
 
 /// A manager that led.

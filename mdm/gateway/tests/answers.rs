@@ -121,7 +121,7 @@ fn view() -> SystemView {
         remedy: name("replace it"),
     };
     SystemView {
-        system: System { id: SYSTEM, name: name("house") },
+        system: System { id: SYSTEM, name: name("house"), rescue_notes: None },
         revision: Revision(9),
         protection_domains: vec![ProtectionDomain {
             id: DOMAIN,

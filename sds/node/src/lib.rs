@@ -38,6 +38,8 @@ mod fences;
 mod groups;
 mod layer_use;
 mod loading;
+mod map_file;
+mod map_store;
 mod node;
 mod peers;
 mod read_grants;
@@ -58,6 +60,8 @@ mod trees;
 
 pub use action::{Action, CommandId, Notice, Severity};
 pub use event::{ClientOpen, CommandFailure, Event, KnownDevice, Settings};
+pub use map_file::MapWrite;
+pub use map_store::{MapAction, MapEvent, MapStore};
 pub use node::Node;
 pub use report::{DeviceStats, OperationKind, OperationStats, Stats, latency_bounds_ns};
 pub use translate::recovered;

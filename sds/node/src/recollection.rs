@@ -1,19 +1,17 @@
 //! What this server tells a metadata manager that has lost most of its group for good (`mdm rescue`).
 
-use mdm_api::epoch::Revision;
-use mdm_api::ids::{DeviceId, PgId};
-use mdm_api::map::MapDelta;
-use mdm_api::recollection::{CopyContent, CopyReport, Recollection};
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::ids::{DeviceId, PgId, VtreeId};
+use mdm_api::recollection::{CopyContent, CopyReport, LayerReport, Recollection};
 use sds_replica::{Identity, Recovered, Replica};
 
 use crate::devices::Device;
 use crate::node::Node;
 
 impl Node {
-    /// Everything that it knows and has. A server that has just started has no map, but it has its copies.
+    /// Everything that it knows and has. A server that has just started has no map here: [`crate::MapStore`] adds the stored one.
     pub fn recollection(&self) -> Recollection {
-        let changed = self.map.objects().cloned().collect();
-        let map = MapDelta { from: Revision(0), to: self.map.revision(), changed, removed: Vec::new() };
         let open = || self.devices.iter().filter_map(|(device, slot)| Some((*device, slot.open()?)));
         let kept = open().flat_map(|(device, open)| {
             open.recovered.iter().map(move |(pg, recovered)| self.report_recovered(*pg, device, recovered.clone()))
@@ -23,13 +21,31 @@ impl Node {
         Recollection {
             sds: self.settings.sds,
             incarnation: self.incarnation(),
-            map,
+            map: self.map.to_delta(),
             devices: open().map(|(device, _)| device).collect(),
             copies: kept.chain(begun.map(|(pg, device, group)| report(pg, device, &group.replica))).collect(),
             // Both are known where it is sent.
             wall_s: 0,
             led: None,
+            layers: Some(self.report_layers()),
         }
+    }
+
+    /// A server in service does not visit the chunks of known trees: that would delay its clients.
+    fn report_layers(&self) -> Vec<LayerReport> {
+        let known: BTreeSet<VtreeId> =
+            self.map.volumes().filter(|_| self.is_current()).map(|volume| volume.vtree).collect();
+        let mut ends = BTreeMap::new();
+        for open in self.devices.values().filter_map(Device::open) {
+            for (pg, vtree, snap_seq, chunks) in open.store.layers_by_group() {
+                let end: &mut u64 = ends.entry((pg.pool, vtree, snap_seq)).or_default();
+                if !known.contains(&vtree) {
+                    *end = chunks.map(|index| index + 1).fold(*end, u64::max);
+                }
+            }
+        }
+        let report = |((pool, vtree, snap_seq), end_chunk)| LayerReport { pool, vtree, snap_seq, end_chunk };
+        ends.into_iter().map(report).collect()
     }
 
     /// A copy for which there is no replica yet, as one would find it.

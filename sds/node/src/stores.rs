@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use mdm_api::epoch::{Nanos, Seq};
-use mdm_api::ids::PgId;
+use mdm_api::epoch::{Nanos, Seq, SnapSeq};
+use mdm_api::ids::{PgId, VtreeId};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::branches::Branches;
 use sds_api::entry::Entry;
@@ -177,6 +177,11 @@ impl OpenStore {
     /// See [`Store::layer_bytes`].
     pub(crate) fn layer_bytes(&self, slots: Range<u32>) -> Option<impl Iterator<Item = (LayerKey, u64)>> {
         self.store.layer_bytes(slots)
+    }
+
+    /// See [`Store::layers_by_group`].
+    pub(crate) fn layers_by_group(&self) -> impl Iterator<Item = (PgId, VtreeId, SnapSeq, impl Iterator<Item = u64>)> {
+        self.store.layers_by_group()
     }
 
     pub(crate) fn counters(&self) -> sds_store::counters::Counters {

@@ -328,6 +328,16 @@ impl Store {
         known.then(|| layers.map(|layer| (layer.key, layer.units().count() as u64 * AU_BYTES as u64)))
     }
 
+    /// The layers of each group, applied or not, each with the indexes of its chunks.
+    pub fn layers_by_group(&self) -> impl Iterator<Item = (PgId, VtreeId, SnapSeq, impl Iterator<Item = u64>)> {
+        self.pgs.iter().flat_map(move |(pg, group)| {
+            group.layers.iter().map(move |((vtree, snap_seq), slots)| {
+                let chunks = slots.iter().filter_map(|slot| self.layers.at(*slot)).map(|layer| layer.key.chunk.index);
+                (*pg, *vtree, *snap_seq, chunks)
+            })
+        })
+    }
+
     /// Room, for credits (I24).
     pub fn space(&self) -> Space {
         Space {

@@ -20,11 +20,16 @@ impl State {
         let in_use = match self.trust.certificates.get(&daemon) {
             _ if !is_renewal => None,
             None => Some(UNNUMBERED),
-            Some(given) if given.holds.is_empty() => {
-                return refuse(ErrorCode::Stale, "The certificate of this daemon was revoked", "join again");
-            }
+            Some(given) if given.holds.is_empty() => match self.trust.accepted_from.get(&daemon) {
+                // It has joined again through managers that were lost. The first accepted number stands for its certificate.
+                Some(from) => Some(from.rotate_left(32)),
+                None => return refuse(ErrorCode::Stale, "The certificate of this daemon was revoked", "join again"),
+            },
             Some(given) => given.holds.first().copied(),
         };
+        if !is_renewal && self.trust.certificates.contains_key(&daemon) {
+            self.void_certificates(daemon);
+        }
         let serial = self.ids.allocate();
         let holds = in_use.into_iter().chain([serial]).collect();
         self.trust.certificates.insert(daemon, Given { holds, at_s: context.at_s, turn: self.trust.turn });
@@ -35,6 +40,7 @@ impl State {
     pub(super) fn certificate_held(&mut self, daemon: u64, serial: u64) -> CommandResult {
         if let Some(given) = self.trust.certificates.get_mut(&daemon).filter(|given| given.holds.contains(&serial)) {
             given.holds = vec![serial];
+            self.trust.accepted_from.remove(&daemon);
         }
         done()
     }
@@ -43,11 +49,15 @@ impl State {
     pub(super) fn void_certificates(&mut self, daemon: u64) {
         let given = self.trust.certificates.entry(daemon).or_default();
         given.holds.clear();
+        self.trust.accepted_from.remove(&daemon);
+        self.note_revocation(daemon);
     }
 
     /// The daemon is gone, and its certificates with it.
     pub(super) fn forget_certificates(&mut self, daemon: u64) {
         self.trust.certificates.remove(&daemon);
+        self.trust.accepted_from.remove(&daemon);
+        self.forget_revocation(daemon);
     }
 
     fn has_daemon(&self, id: u64) -> bool {

@@ -23,6 +23,7 @@ mod pool;
 mod rebuild;
 mod rehearsal;
 mod replacing;
+mod rescue_notes;
 mod sdc;
 mod sds;
 mod session;
@@ -68,6 +69,9 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
     let next = state.next_revision();
     let mut context = Context { at_s: entry.at_s, random: &entry.random, effects: Vec::new() };
     let result = dispatch(state, &entry.command, &mut context);
+    if result.is_ok() {
+        state.update_rescue_notes(&entry.command);
+    }
     let changed = state.changes.has(next);
     if let Ok(answer) = &result {
         if changed {

@@ -42,7 +42,7 @@ impl State {
         };
         let admin = User { id: UserId(self.ids.allocate()), name: "admin".to_owned(), role: UserRole::SuperUser };
         self.system = Some(SystemRecord {
-            system: System { id: create.system, name: create.name.clone() },
+            system: System { id: create.system, name: create.name.clone(), rescue_notes: None },
             authority_certificate_pem: create.authority_certificate_pem.clone(),
             authority_key_pem: create.authority_key_pem.clone(),
             join_token_hash: create.join_token_hash,

@@ -330,6 +330,7 @@ fn recollection() -> Recollection {
         copies: [CopyContent::Whole, CopyContent::Partial, CopyContent::Damaged].map(|all| copy(13, all)).to_vec(),
         wall_s: 1_790_000_000,
         led: Some(Led { by: MdmId(2), ms_ago: 1500 }),
+        layers: None,
     }
 }
 

@@ -17,11 +17,12 @@ use std::path::PathBuf;
 
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::control::TimeReport;
-use mdm_api::model::{Device, Mapping, ProtectionDomain, RebuildSpeed, Sds, StoragePool, Volume};
+use mdm_api::model::{Device, Mapping, ProtectionDomain, RebuildSpeed, Sds, StoragePool, System, Volume};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::command::PgUpdateKind;
+use crate::state::Trust;
 
 /// Recorded bytes, by name: printable ones as they are, the others as `\xNN`.
 struct Golden {
@@ -100,6 +101,7 @@ fn name_of(command: &crate::Command) -> String {
 fn control_messages_are_read_and_written_as_they_were_released() {
     let mut golden = Golden::read("messages.txt");
     golden.check("TimeReport", &TimeReport { clock_s: 1_700_000_000, time_s: Some(1_700_000_001) });
+    golden.check("LayerReport", &records::layer_report());
     for (name, message) in messages::all() {
         golden.check(&name, &message);
     }
@@ -144,6 +146,8 @@ fn the_state_is_read_and_written_as_it_was_released() {
     golden.check("State.labelled", &state::labelled());
     golden.check("State.compared", &state::compared());
     golden.check("Trust", &state::trust());
+    golden.check("Trust.rescued", &Trust { accepted_from: BTreeMap::from([(6, 92)]), ..state::trust() });
+    golden.check("System.notes", &System { rescue_notes: Some(records::rescue_notes()), ..records::system() });
     golden.check("Sds.maintenance", &records::sds_in_maintenance());
     golden.check("Sds.rehearsal", &Sds { rehearsal_s: Some(1_700_000_000), ..records::sds() });
     golden.check("Volume.snapshot", &records::snapshot());

@@ -17,6 +17,7 @@ use mdm_api::model::{
     AccessMode, Device, DeviceState, DomainKey, FaultSet, Limits, Maintenance, Mapping, Mdm, MdmRole, Origin,
     ProtectionDomain, RebuildSpeed, Sdc, Sds, StoragePool, System, Transport, User, UserRole, Volume,
 };
+use mdm_api::recollection::{LayerReport, RescueNotes};
 
 pub(super) const PG: PgId = PgId { pool: StoragePoolId(5), index: 7 };
 
@@ -25,7 +26,7 @@ pub(super) fn text(text: &str) -> String {
 }
 
 pub(super) fn system() -> System {
-    System { id: SystemId(0x0102_0304_0506_0708), name: text("system") }
+    System { id: SystemId(0x0102_0304_0506_0708), name: text("system"), rescue_notes: None }
 }
 
 pub(super) fn mdm() -> Mdm {
@@ -234,4 +235,18 @@ pub(super) fn objects() -> Vec<MapObject> {
 
 pub(super) fn keys() -> Vec<MapKey> {
     objects().iter().map(MapObject::key).collect()
+}
+
+pub(super) fn rescue_notes() -> RescueNotes {
+    let mut notes = RescueNotes::default();
+    notes.growing.insert(pool().id, (2, 2));
+    notes.replaced.insert(DeviceId(14), device().id);
+    notes.removing.insert(sds().id);
+    notes.revoked_before.insert(sds().id.0, 92);
+    (notes.last_removed_volume, notes.rescued_at) = (volume().id, Revision(1 << 30));
+    notes
+}
+
+pub(super) fn layer_report() -> LayerReport {
+    LayerReport { pool: pool().id, vtree: volume().vtree, snap_seq: SnapSeq(3), end_chunk: 64 }
 }

@@ -83,6 +83,7 @@ pub(super) fn trust() -> Trust {
         authorities: 2,
         cross_pem: text("by the one before"),
         former_pem: Some(text("certificate")),
+        accepted_from: Default::default(),
     }
 }
 

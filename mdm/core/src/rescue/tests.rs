@@ -38,6 +38,7 @@ fn recollection(world: &World, sds: SdsId, seq: u64) -> Recollection {
         copies: copies.collect(),
         wall_s: NOW_S,
         led: None,
+        layers: Some(Vec::new()),
     }
 }
 

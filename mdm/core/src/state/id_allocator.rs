@@ -31,6 +31,11 @@ impl IdAllocator {
         self.next = self.next.max(id.rotate_right(32).saturating_add(1)).saturating_add(count);
     }
 
+    /// The value of the counter from which the next id is made.
+    pub(crate) fn counter(&self) -> u64 {
+        self.next
+    }
+
     /// True if this number was allocated.
     pub(crate) fn was_allocated(&self, id: u64) -> bool {
         id.rotate_right(32) < self.next

@@ -44,6 +44,10 @@ pub(crate) struct Trust {
     pub(crate) cross_pem: String,
     /// The certificate of the authority before, while it is trusted.
     pub(crate) former_pem: Option<String>,
+    /// After a rescue: lost managers may have renewed a daemon's certificate. So certificates that were issued from this value of the
+    /// id counter on are accepted too, until the daemon has a known one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) accepted_from: BTreeMap<u64, u64>,
 }
 
 impl Trust {
@@ -67,7 +71,8 @@ impl State {
     pub fn accepts_certificate(&self, daemon: u64, serial: u64) -> bool {
         // The first manager signs its first certificate before the log exists, with its own id as the number.
         let serial = if serial == daemon { UNNUMBERED } else { serial };
-        self.trust.certificates.get(&daemon).is_none_or(|given| given.holds.contains(&serial))
+        let is_newer = self.trust.accepted_from.get(&daemon).is_some_and(|from| serial.rotate_right(32) >= *from);
+        is_newer || self.trust.certificates.get(&daemon).is_none_or(|given| given.holds.contains(&serial))
     }
 
     /// True if the daemon has yet to say that it holds the certificate of that number.

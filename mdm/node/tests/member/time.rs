@@ -139,10 +139,11 @@ fn a_member_of_an_earlier_release_is_told_nothing_and_the_leader_goes_by_its_own
         world.run(3000);
     }
     let leader = world.leader().unwrap();
-    world.rules_of = world.members.keys().filter(|id| **id != leader).map(|id| (*id, LOG_RULES - 1)).collect();
+    world.rules_of =
+        world.members.keys().filter(|id| **id != leader).map(|id| (*id, mdm_core::rules::TIME - 1)).collect();
     world.ahead_s.insert(leader, MONTHS_S);
     world.run(3_700_000);
-    assert_eq!(world.node(leader).state().log_rules(), LOG_RULES - 1);
+    assert_eq!(world.node(leader).state().log_rules(), mdm_core::rules::TIME - 1);
     assert!(written_late_s(&mut world, leader, "before") >= MONTHS_S - 3);
     world.rules_of.clear();
     world.run(3_700_000);

@@ -308,6 +308,14 @@ impl Session {
         }
     }
 
+    /// After a rescue, the session may know a snapshot that reached no data server. No server orders a change under its sequence.
+    pub(super) fn forget_lost_snapshots(&mut self, seq: SnapSeq) {
+        self.snap_seq = self.snap_seq.min(seq);
+        if self.switching.take().is_some() {
+            self.make_ready_all(|piece| piece.state == State::Held);
+        }
+    }
+
     /// Switches to the newer snapshot sequence once no change may be ordered under the old one.
     pub(super) fn switch_if_drained(&mut self) {
         if self.uncertain == 0

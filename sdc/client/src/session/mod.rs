@@ -30,7 +30,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mdm_api::epoch::{AttachGeneration, Nanos, SnapSeq};
+use mdm_api::epoch::{AttachGeneration, Nanos, Revision, SnapSeq};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
@@ -94,6 +94,8 @@ pub struct Session {
     /// What changes are sent under, and what to switch to once none is under way.
     snap_seq: SnapSeq,
     switching: Option<SnapSeq>,
+    /// The last rescue that the map has shown.
+    rescued_at: Revision,
     /// Changes that may be ordered under `snap_seq` without our knowing.
     uncertain: usize,
     operations: Operations,
@@ -151,6 +153,7 @@ impl Session {
             access,
             snap_seq: geometry.snap_seq,
             switching: None,
+            rescued_at: map.rescued_at(),
             uncertain: 0,
             operations: Operations::default(),
             last_id: IoId(0),
@@ -411,6 +414,9 @@ impl Session {
         self.geometry = geometry;
         if is_let_go {
             self.retry_changes();
+        }
+        if std::mem::replace(&mut self.rescued_at, step.map.rescued_at()) != self.rescued_at {
+            self.forget_lost_snapshots(geometry.snap_seq);
         }
         self.learn_snap_seq(geometry.snap_seq);
         self.switch_if_drained();

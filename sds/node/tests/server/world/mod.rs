@@ -129,7 +129,7 @@ impl World {
             starts: 0,
         };
         let mut objects = vec![
-            MapObject::System(System { id: SYSTEM, name: "test".to_owned() }),
+            MapObject::System(System { id: SYSTEM, name: "test".to_owned(), rescue_notes: None }),
             MapObject::ProtectionDomain(ProtectionDomain {
                 id: DOMAIN,
                 name: "d".to_owned(),

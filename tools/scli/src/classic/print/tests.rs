@@ -141,7 +141,7 @@ fn view() -> SystemView {
         authority_pem: None,
     };
     SystemView {
-        system: System { id: cluster.system, name: "sysname".to_owned() },
+        system: System { id: cluster.system, name: "sysname".to_owned(), rescue_notes: None },
         revision: Revision(9),
         protection_domains: vec![ProtectionDomain {
             id: domain,
