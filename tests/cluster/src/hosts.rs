@@ -1,5 +1,5 @@
 //! Hosts on this machine: each has a network namespace with an address on a common bridge, and a mount namespace in which
-//! `/etc`, `/var`, `/run`, `/usr/local` and the home folder are its own. So a guide can be carried out literally.
+//! `/etc`, `/var`, `/run`, `/usr/local`, the links in `/dev` and the home folder are its own. So a guide can be carried out literally.
 //!
 //! Each has a systemd of its own ([`init`](crate::init)), which `systemctl poweroff` only has end all units, until
 //! [`Hosts::boot`] starts those that are enabled. `ssh` and `scp` stand in for a secure shell to another of these hosts.
@@ -184,6 +184,8 @@ impl Hosts {
                  mount -t overlay overlay -o lowerdir={folder},upperdir={home}/layers/{index}/upper,workdir={home}/layers/{index}/work {folder}\n"
             ));
         }
+        // The links to volumes. This machine may have volumes of the same names.
+        script.push_str("for links in /dev/ashlar /dev/disk; do mkdir -p $links; mount -t tmpfs tmpfs $links; done\n");
         // Devices of the guide are files of some size: they lie on this machine's disk, not in memory.
         script.push_str(&format!("mkdir -p {home}/data /var/lib/ashlar\nmount --bind {home}/data /var/lib/ashlar\n"));
         script.push_str(&format!("mount --bind {home}/run /run/host\nmount --bind {all}/hosts /run/hosts\n"));
@@ -209,7 +211,9 @@ impl Hosts {
         command.args(["--target", &host.holder.id().to_string(), "--mount", "--net", "--", "bash", "-c", &script]);
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("/run/stand-ins:/usr/local/bin:{path}")).env("HOME", "/run/home");
-        for name in ["CARGO", "CARGO_MANIFEST_DIR", "ASHLAR_MDM", "ASHLAR_CA", "ASHLAR_SESSION", "ASHLAR_JOIN_TOKEN"] {
+        command.env_remove("CARGO").env_remove("CARGO_MANIFEST_DIR");
+        // The caller's variables may lead to a real system.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ASHLAR_")) {
             command.env_remove(name);
         }
         shell::run(&mut command)

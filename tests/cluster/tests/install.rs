@@ -1,5 +1,6 @@
 //! The installation guide is carried out on three hosts, block by block, as it is written.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -20,9 +21,9 @@ fn the_installation_guide_ends_with_a_mounted_volume() {
             panic!("docs/install.md: {error:#}");
         }
     }
-    // What the guide took away is gone: nothing of it is left on this machine.
-    let device = std::path::Path::new("/dev/ashlar/data");
-    let gone = shell::wait_until("the block device is gone", Duration::from_secs(10), || Ok(!device.exists()));
+    // The guide ends by removing its volume.
+    let is_gone = || hosts.type_on("host1", "[ ! -L /dev/ashlar/data ]").map(|_| true);
+    let gone = shell::wait_until("the block device is gone", Duration::from_secs(10), is_gone);
     if let Err(error) = gone {
         hosts.complain();
         panic!("{error:#}");
@@ -101,6 +102,10 @@ fn hosts_reach_each_other_and_have_folders_of_their_own() {
     hosts.type_on("host2", "mkdir -p /etc/ashlar; [ -d /var/lib/ashlar ] && [ ! -d /var/lib/ashlar/mdm ]").unwrap();
     hosts.type_on("host1", "scp /etc/ashlar/file host2:/etc/ashlar/").unwrap();
     assert_eq!(hosts.type_on("host2", "cat /etc/ashlar/file").unwrap(), "one\n");
+    hosts.type_on("host1", "touch /dev/ashlar/of-host1 /dev/disk/of-host1").unwrap();
+    assert_eq!(hosts.type_on("host2", "find /dev/ashlar /dev/disk -mindepth 1").unwrap(), "");
+    assert!(!Path::new("/dev/ashlar/of-host1").exists() && !Path::new("/dev/disk/of-host1").exists());
+    assert_eq!(hosts.type_on("host1", "echo ${!ASHLAR_*}").unwrap(), "\n", "variables of the caller");
     let unit = "[Service]\nExecStart=/usr/bin/sleep 1000\n";
     hosts.type_on("host1", &format!("printf '{unit}' > /etc/systemd/system/x.service")).unwrap();
     hosts.type_on("host1", "systemctl daemon-reload; systemctl enable --now x; systemctl is-active x").unwrap();
