@@ -12,6 +12,8 @@ use crate::{programs, shell};
 /// A release of which `stored/` has a whole system and a record of what programs rely on.
 pub struct Release {
     commit: &'static str,
+    /// The version that its daemons report.
+    pub version: &'static str,
     /// Of its files in `stored/`.
     name: &'static str,
     /// The folder in which the system was stored: its configuration names this path.
@@ -21,10 +23,19 @@ pub struct Release {
 }
 
 /// The first one, by whose formats everything that is stored can be read.
-pub const FIRST: Release = Release { commit: "633ea34b4f", name: "first-release", home: "/tmp/compat", inner: "." };
+pub const FIRST: Release =
+    Release { commit: "633ea34b4f", version: "0.1.0", name: "first-release", home: "/tmp/compat", inner: "." };
+/// The first one with snapshots, backups and the REST API.
+pub const SECOND: Release =
+    Release { commit: "aa08975447", version: "0.1.0", name: "aa08975", home: "/tmp/compat-head", inner: "compat-head" };
 /// The one before this.
-pub const LATEST: Release =
-    Release { commit: "aa08975447", name: "aa08975", home: "/tmp/compat-head", inner: "compat-head" };
+pub const LATEST: Release = Release {
+    commit: "d5f0eab3fc",
+    version: "0.2.0",
+    name: "d5f0eab",
+    home: "/tmp/stored-d5f0eab3",
+    inner: "stored-d5f0eab3",
+};
 
 /// Programs that a running system consists of.
 const DAEMONS: [&str; 3] = ["mdm", "sds", "sdc"];

@@ -1,5 +1,6 @@
 //! What earlier releases stored and started goes on under this one.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use cluster::blocks::Writer;
 use cluster::nbd::Client;
-use cluster::released::{Daemons, FIRST, LATEST, Release};
+use cluster::released::{Daemons, FIRST, LATEST, Release, SECOND};
 use cluster::system::{System, with_stored};
 use cluster::{interface, programs, shell};
 use mdm_api::release::VERSION;
@@ -18,8 +19,20 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const KEEP: &str = "eccd18e4cfcf963a5bd46b2df40201557499585bb7a8adec94b9edf8397c98bd";
 
 /// What `scli volume list` shows of a volume that is neither measured nor counted.
-const STORED_FIELDS: [&str; 9] =
-    ["created_s", "id", "labels", "mapped_to", "name", "read_only", "size_bytes", "storage_pool", "taken_of"];
+const VOLUME_FIELDS: &[&str] =
+    &["created_s", "labels", "mapped_to", "name", "read_only", "size_bytes", "storage_pool", "taken_of"];
+/// The same for each list that the latest release stored with its system. Join tokens are missing because they expire.
+const LISTS: [(&str, &[&str]); 9] = [
+    ("device", &["name", "path", "sds", "size_bytes", "storage_pool"]),
+    ("fault-set", &["name", "protection_domain", "sds"]),
+    ("protection-domain", &["name", "sds", "storage_pools", "transport"]),
+    ("sdc", &["guid", "name", "volumes"]),
+    ("sds", &["addresses", "devices", "fault_set", "maintenance", "name", "protection_domain"]),
+    ("snapshot", VOLUME_FIELDS),
+    ("storage-pool", &["copies", "min_in_sync", "name", "placement_groups", "protection_domain", "rebuild"]),
+    ("user", &["name", "role"]),
+    ("volume", VOLUME_FIELDS),
+];
 
 fn sum(system: &System, volume: &str) -> anyhow::Result<String> {
     let read = format!("nbdcopy '{}' - | sha256sum", system.nbd(volume)?.uri);
@@ -71,52 +84,107 @@ fn wait_whole(system: &System) -> anyhow::Result<()> {
     })
 }
 
-/// Its snapshots, clones, moved, restored, grown and encrypted volumes, accounts and backups.
+/// A file that was stored beside the system.
+fn beside(system: &System, name: &str) -> String {
+    system.directory().with_file_name(name).display().to_string()
+}
+
+fn read(system: &System, name: &str) -> anyhow::Result<String> {
+    std::fs::read_to_string(beside(system, name)).with_context(|| format!("no {name}"))
+}
+
+/// The volumes that a stored file lists, each with the SHA-256 of its content.
+fn checksums(system: &System, file: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let pair = |line: &str| {
+        let (sum, volume) = line.split_once(' ').context("a checksum and a volume")?;
+        Ok((volume.trim().to_owned(), sum.to_owned()))
+    };
+    read(system, file)?.lines().map(pair).collect()
+}
+
+fn check_contents(system: &System) -> anyhow::Result<()> {
+    for (volume, expected) in checksums(system, "checksums")? {
+        ensure!(sum(system, &volume)? == expected, "{volume} has another content");
+    }
+    Ok(())
+}
+
+/// Each object of a stored list still exists, with the same values in these fields.
+fn check_list(system: &System, noun: &str, file: &str, fields: &[&str]) -> anyhow::Result<()> {
+    let stored: Vec<Value> = serde_json::from_str(&read(system, file)?)?;
+    let listed: Vec<Value> = serde_json::from_str(&system.scli(&["-o", "json", noun, "list"])?)?;
+    for object in &stored {
+        let now = listed.iter().find(|now| now["id"] == object["id"]);
+        let now = now.with_context(|| format!("{noun} {} is gone", object["name"]))?;
+        for field in fields {
+            let (was, is) = (object.get(field).with_context(|| format!("{file} has no {field}"))?, &now[field]);
+            ensure!(was == is, "{noun} {}: {field} is {is}, not {was}", now["name"]);
+        }
+    }
+    Ok(())
+}
+
+/// Runs `scli backup` on the stored backups of a volume. Those of `secret` have a key.
+fn backup(system: &System, volume: &str, words: &[&str]) -> anyhow::Result<String> {
+    let (folder, key) = match volume {
+        "secret" => ("backups-with-key", Some(beside(system, "backup.key"))),
+        _ => ("backups", None),
+    };
+    let place = format!("file://{}", beside(system, folder));
+    let key: Vec<&str> = key.iter().flat_map(|key| ["--key-file", key]).collect();
+    system.scli(&[&["-o", "json", "backup"], words, &["--from", &place], &key].concat())
+}
+
+fn verify_backups(system: &System) -> anyhow::Result<()> {
+    for volume in ["keep", "secret"] {
+        let backups: Vec<Value> = serde_json::from_str(&backup(system, volume, &["list"])?)?;
+        ensure!(!backups.is_empty(), "{volume} has no backups");
+        for listed in backups {
+            backup(system, volume, &["verify", listed["id"].as_str().context("a backup without an id")?])?;
+        }
+    }
+    Ok(())
+}
+
+fn log_in_with_each_role(system: &System) -> anyhow::Result<()> {
+    let password = beside(system, "password");
+    for role in ["monitor", "configure", "administrator", "security", "superuser"] {
+        std::fs::write(&password, format!("Stored-{role}-1"))?;
+        system.scli(&["login", "--username", &format!("u-{role}"), "--password-file", &password])?;
+    }
+    Ok(())
+}
+
+/// Its snapshots, clones, moved, restored, grown and encrypted volumes, users and backups.
+#[test]
+fn a_system_that_the_second_release_stored_opens_whole() {
+    with_stored(&SECOND, &programs::path("dev").unwrap(), |system| {
+        wait_whole(system)?;
+        check_contents(system)?;
+        check_list(system, "volume", "volumes.json", VOLUME_FIELDS)?;
+        verify_backups(system)?;
+        log_in_with_each_role(system)
+    })
+    .unwrap();
+}
+
+/// It also has a rescued manager, a replaced device, and writes that are only in the journals of its data servers.
 #[test]
 fn a_system_that_the_latest_release_stored_opens_whole() {
     with_stored(&LATEST, &programs::path("dev").unwrap(), |system| {
         wait_whole(system)?;
-        let home = system.directory().parent().context("a folder around the system")?;
-        let read = |name: &str| std::fs::read_to_string(home.join(name)).with_context(|| format!("no {name}"));
-        for line in read("checksums")?.lines() {
-            let (expected, volume) = line.split_once("  ").context("a checksum and a volume")?;
-            ensure!(sum(system, volume)? == expected, "{volume} has another content");
+        check_contents(system)?;
+        for (noun, fields) in LISTS {
+            check_list(system, noun, &format!("lists/{noun}.json"), fields)?;
         }
-        let volumes = |text: &str| -> anyhow::Result<Value> { Ok(serde_json::from_str(text)?) };
-        let (was, is) = (volumes(&read("volumes.json")?)?, volumes(&system.scli(&["-o", "json", "volume", "list"])?)?);
-        for volume in was.as_array().context("a list")? {
-            let now = is.as_array().into_iter().flatten().find(|now| now["id"] == volume["id"]);
-            let now = now.with_context(|| format!("{} is gone", volume["name"]))?;
-            for field in STORED_FIELDS {
-                let (was, is) = (&volume[field], &now[field]);
-                ensure!(was == is, "{}: {field} is {is}, not {was}", now["name"]);
-            }
+        verify_backups(system)?;
+        for (volume, expected) in checksums(system, "backup-checksums")? {
+            let restored = format!("{volume}-restored");
+            backup(system, &volume, &["restore", &volume, "--name", &restored, "--storage-pool", "pool1"])?;
+            system.scli(&["volume", "map", &restored, "--sdc", "sdc1"])?;
+            ensure!(sum(system, &restored)? == expected, "the backup of {volume} has another content");
         }
-        for (folder, key) in [("backups", None), ("backups-with-key", Some("backup.key"))] {
-            let (place, key) = (format!("file://{}", home.join(folder).display()), key.map(|key| home.join(key)));
-            let key: Vec<String> =
-                key.iter().flat_map(|key| ["--key-file".into(), key.display().to_string()]).collect();
-            let key: Vec<&str> = key.iter().map(String::as_str).collect();
-            let of =
-                |words: &[&str]| system.scli(&[&["-o", "json", "backup"], words, &["--from", &place], &key].concat());
-            let backups: Value = serde_json::from_str(&of(&["list"])?)?;
-            let backups = backups.as_array().filter(|backups| !backups.is_empty()).context("no backups")?;
-            for backup in backups {
-                of(&["verify", backup["id"].as_str().context("a backup without an id")?])?;
-            }
-        }
-        for role in ["monitor", "configure", "administrator", "security", "superuser"] {
-            let password = home.join("password");
-            std::fs::write(&password, format!("Stored-{role}-1"))?;
-            system.scli(&[
-                "login",
-                "--username",
-                &format!("u-{role}"),
-                "--password-file",
-                &password.display().to_string(),
-            ])?;
-        }
-        Ok(())
+        log_in_with_each_role(system)
     })
     .unwrap();
 }
@@ -155,8 +223,20 @@ fn what_programs_relied_on_in_the_first_release_is_still_offered() {
 }
 
 #[test]
+fn what_programs_relied_on_in_the_second_release_is_still_offered() {
+    still_offers(&SECOND, wait_whole).unwrap();
+}
+
+#[test]
 fn what_programs_relied_on_in_the_latest_release_is_still_offered() {
-    still_offers(&LATEST, wait_whole).unwrap();
+    // Lists show their fields only if they have rows, so the system needs an alert and an event.
+    let with_alert = |system: &System| {
+        wait_whole(system)?;
+        system.kill("sdc2")?;
+        let has_alert = |noun| Ok(system.scli(&["-o", "json", noun, "list"])?.contains("sdc_away"));
+        ["alert", "event"].into_iter().try_for_each(|noun| shell::wait_until(noun, TIMEOUT, || has_alert(noun)))
+    };
+    still_offers(&LATEST, with_alert).unwrap();
 }
 
 /// Ends a daemon in good order and starts the one that is beside a `dev`.
@@ -190,7 +270,7 @@ fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
     with_stored(release, &first, |system| {
         system.wait_healthy(TIMEOUT)?;
         system.scli(&["login", "--password-file", &system.directory().join("admin-password").display().to_string()])?;
-        system.scli(&["volume", "add", "--name", "demo", "--size", "64MiB"])?;
+        system.scli(&["volume", "add", "--name", "demo", "--size", "64MiB", "--storage-pool", "pool1"])?;
         system.scli(&["volume", "map", "demo", "--sdc", "sdc1"])?;
         let writer = Writer::start(&system.nbd("demo")?, 64)?;
         let (managers, servers) = (system.nodes("mdm")?, system.nodes("sds")?);
@@ -198,7 +278,7 @@ fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
         for name in steps.clone() {
             replace(system, name, &today)?;
         }
-        wait_for_versions(system, [VERSION, VERSION, "0.1.0"])?;
+        wait_for_versions(system, [VERSION, VERSION, release.version])?;
         // Nothing new was used: there is a way back, in the opposite order.
         for name in steps.clone().rev() {
             replace(system, name, &first)?;
@@ -208,8 +288,10 @@ fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
         }
         let written = writer.finish()?;
         ensure!(!written.has_failed() && written.answered() > 64, "{} writes, and then an error", written.answered());
-        // The client last: who has its volumes by a socket connects again.
-        replace(system, "sdc1", &today)?;
+        // The clients last: programs that use their volumes through a socket must connect again.
+        for name in system.nodes("sdc")? {
+            replace(system, &name, &today)?;
+        }
         wait_for_versions(system, [VERSION; 3])?;
         written.check(&system.nbd("demo")?)?;
         ensure!(sum(system, stored.0)? == stored.1, "the volume is another one");
@@ -227,5 +309,5 @@ fn a_running_system_of_the_first_release_is_upgraded_daemon_by_daemon_and_back()
 #[test]
 #[ignore = "builds another release"]
 fn a_running_system_of_the_latest_release_is_upgraded_daemon_by_daemon_and_back() {
-    upgrade(&LATEST, ("grown", "7fd798f683c7a5a0c0e12bb71e815e9cb66c8fcf319c024d64cf7e8ede2b0f24")).unwrap();
+    upgrade(&LATEST, ("grown", "69a64ee3ecd92f8f58a26c4ffdec42a180c2663f72b9bbc1dcc55537eeff8869")).unwrap();
 }
