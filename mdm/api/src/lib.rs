@@ -25,6 +25,7 @@ pub mod invite;
 pub mod io;
 pub mod limits;
 pub mod map;
+pub mod map_file;
 pub mod map_parts;
 pub mod model;
 pub mod msgpack;

@@ -39,6 +39,11 @@ fn new_branch(revision: Revision, number: usize) -> SnapSeq {
 }
 
 impl State {
+    /// The revision in which the branch of a layer began.
+    pub(crate) fn branch_revision(layer: SnapSeq) -> Revision {
+        Revision(layer.branch() >> BRANCH_BITS)
+    }
+
     /// Takes snapshots of volumes, all as of one moment.
     pub(super) fn add_snapshots(
         &mut self,

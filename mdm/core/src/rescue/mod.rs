@@ -2,14 +2,16 @@
 //! alone, and the state that it goes on with.
 //!
 //! The lost managers may have decided what this one never heard of: its own log may be old. Two things show it. Every data
-//! server that runs has the whole map, and acts on nothing else; and every copy of a placement group has a log, whose terms
+//! server stores the whole map before it acts on a change other than of roles; and every copy of a placement group has a log, whose terms
 //! and length show who was the last to acknowledge writes ([`copies`]). So this waits until every device was heard of, or
 //! was given up by name. It decides nothing by time, except that no other manager may have led within the last minute.
 //!
 //! Always true of the new state: every member of an ISR has every write that was acknowledged, unless devices were given up
 //! that alone had it; all numbers that are given from then on are above those that lost entries of the log may have used.
 
+mod access;
 mod copies;
+mod layers;
 mod renewal;
 #[cfg(test)]
 mod tests;
@@ -20,14 +22,17 @@ use std::fmt;
 use mdm_api::command::ObjectRef;
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Nanos, Revision};
+use mdm_api::error::CommandError;
 use mdm_api::ids::{DeviceId, MdmId, PgId, ProtectionDomainId, SdsId, StoragePoolId};
 use mdm_api::limits::FOLLOW_SILENCE_MS_MAX;
 use mdm_api::map::{ClusterMap, MapDelta, MapView};
-use mdm_api::model::{DeviceState, DomainKey};
+use mdm_api::model::{DeviceState, DomainKey, Mdm};
 use mdm_api::recollection::{CopyReport, Recollection};
 
+use crate::command::{Command, CreateSystem, LogEntry};
 use crate::state::State;
 use copies::{Judgement, judge};
+pub use layers::{Cause, Doubt};
 
 /// Another manager must not have led for so long, in milliseconds.
 pub const LED_MS: u64 = 60_000;
@@ -177,6 +182,8 @@ pub struct Rescue {
     keys: BTreeMap<ProtectionDomainId, (Revision, Vec<DomainKey>)>,
     told: BTreeMap<SdsId, Recollection>,
     led: Option<(MdmId, Nanos)>,
+    /// All managers are lost, and the log is that of a new, empty system.
+    is_from_map: bool,
 }
 
 impl Rescue {
@@ -192,7 +199,26 @@ impl Rescue {
             keys: BTreeMap::new(),
             told: BTreeMap::new(),
             led: None,
+            is_from_map: false,
         }
+    }
+
+    /// As [`Rescue::new`], after the loss of all managers. `create` gives what no map has: the certificate authority, the administrator,
+    /// and the new manager. `map` is the stored map of any data server.
+    pub fn from_map(
+        now: Nanos,
+        mdm: MdmId,
+        create: CreateSystem,
+        map: ClusterMap,
+        given_up: Vec<ObjectRef>,
+    ) -> Result<Self, CommandError> {
+        let (mut empty, command) = (State::default(), Command::CreateSystem(Box::new(create)));
+        crate::apply(&mut empty, &LogEntry { request_id: 0, at_s: 0, random: [0; 32], by: None, command }).result?;
+        empty.mdms = std::mem::take(&mut empty.mdms).into_values().map(|own| (mdm, Mdm { id: mdm, ..own })).collect();
+        let log = OwnLog { committed: empty.clone(), end: empty, at: Box::new(|_| None) };
+        let mut rescue = Self { newest: map, is_from_map: true, ..Self::new(now, mdm, log, given_up) };
+        rescue.state = rescue.state_by_map();
+        Ok(rescue)
     }
 
     /// A data server tells what it knows and has. What it told before is void.
@@ -204,7 +230,9 @@ impl Rescue {
             }
         }
         let is_settled = told.led.is_none_or(|led| led.ms_ago >= SETTLED_MS);
+        // Only the revision is kept: the maps of a thousand servers would not fit in memory.
         let delta = std::mem::take(&mut told.map);
+        told.map.to = delta.to;
         self.take_keys(told.sds, &delta);
         let is_newer = delta.to > self.newest.revision() && delta.to > self.log.committed.revision();
         if is_newer && self.newest.apply(&delta) == Ok(true) {
@@ -221,8 +249,16 @@ impl Rescue {
         let known = (self.log.at)(self.newest.revision());
         match known.filter(|known| map_of(known, sds).as_ref() == Some(&self.newest)) {
             Some(known) => known.with_end(&self.log.end),
-            None => self.log.end.with_map(&self.newest),
+            None => self.state_by_map(),
         }
+    }
+
+    fn state_by_map(&self) -> State {
+        let mut state = self.log.end.with_map(&self.newest);
+        if self.is_from_map {
+            state.mdms.extend(self.log.end.mdms.clone());
+        }
+        state
     }
 
     /// Each server has the keys of its own protection domain alone.
@@ -357,12 +393,22 @@ impl Rescue {
     /// The names of volumes that may lack their newest writes: only what was given up may have these.
     pub fn doubtful_volumes(&self) -> Vec<String> {
         let given_up = self.given_up();
-        let configs = self.state.pgs().values().map(|record| &record.config);
-        let doubtful = configs.filter(|config| !self.is_led(config, &given_up));
-        let doubtful = doubtful.filter(|config| given_up.iter().any(|device| config.names(*device)));
-        let pools: BTreeSet<StoragePoolId> = doubtful.map(|config| config.pg.pool).collect();
+        // The configuration of a group without a running primary may be old, so any device of the pool may have had it.
+        let pools = given_up.iter().filter_map(|device| self.state.devices().get(device)).map(|device| device.pool);
+        let mut pools: BTreeSet<StoragePoolId> = pools.collect();
+        pools.retain(|pool| self.state.pgs_of(*pool).any(|record| !self.is_led(&record.config, &given_up)));
         let volumes = self.state.volumes().values().filter(|volume| pools.contains(&volume.pool));
         volumes.map(|volume| volume.name.clone()).collect()
+    }
+
+    /// The names of snapshots that were being created. The lost managers may have completed them; the new one may remove them.
+    pub fn unfinished_snapshots(&self) -> Vec<String> {
+        self.state
+            .volumes()
+            .values()
+            .filter(|volume| volume.is_incomplete())
+            .map(|volume| volume.name.clone())
+            .collect()
     }
 
     /// From now on the clock of this host decides alone.

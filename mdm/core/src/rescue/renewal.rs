@@ -9,11 +9,12 @@ use mdm_api::epoch::{Epoch, Revision, Term};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, KeyId, MdmId, PgId, ProcessIncarnation};
 use mdm_api::map::{ClusterMap, MapKey, MapObject};
-use mdm_api::model::{Device, DomainKey, Mdm, MdmRole};
+use mdm_api::model::{Device, DomainKey, Mdm, MdmRole, System};
 use mdm_api::recollection::CopyContent;
 
 use super::Rescue;
-use crate::state::{Appointment, Changes, Devices, Groups, PgRecord, State};
+use crate::apply::copies::Growing;
+use crate::state::{Appointment, Changes, Devices, Groups, JoinStatus, PgRecord, State};
 
 /// How far revisions go on beyond the highest that was heard of, and with them epochs, terms and generations: more than a busy
 /// system uses in days. Numbers of snapshots have room for revisions below 2^36.
@@ -40,7 +41,9 @@ impl State {
             match object {
                 MapObject::System(system) => {
                     if let Some(record) = &mut state.system {
-                        record.system = system;
+                        // A server of release 0.2.0 drops the notes.
+                        let rescue_notes = system.rescue_notes.clone().or(record.system.rescue_notes.take());
+                        record.system = System { rescue_notes, ..system };
                     }
                 }
                 MapObject::Mdm(mdm) => drop(state.mdms.insert(mdm.id, mdm)),
@@ -63,8 +66,11 @@ impl State {
         let State { sds, .. } = &state;
         state.registrations =
             sds.keys().map(|id| (*id, self.registrations.get(id).cloned().unwrap_or_default())).collect();
-        // Daemons may have newer certificates than are known here. Those that they show are good until they get their next ones.
-        state.trust.certificates.clear();
+        if let Some(MapObject::System(System { rescue_notes: Some(notes), .. })) = map.object(MapKey::System) {
+            let growing = notes.growing.iter().map(|(pool, &(from, min_isr))| (*pool, Growing { from, min_isr }));
+            (state.growing, state.replaced) = (growing.collect(), notes.replaced.clone());
+            state.registrations.iter_mut().for_each(|(sds, known)| known.removing = notes.removing.contains(sds));
+        }
         state.forget_tasks();
         state
     }
@@ -137,7 +143,14 @@ impl Rescue {
         self.renew_groups(&mut state);
         self.renew_servers(&mut state);
         self.renew_keys(&mut state, secret);
-        let former: Vec<MdmId> = state.mdms.keys().copied().filter(|id| *id != self.mdm).collect();
+        self.renew_access(&mut state);
+        self.adopt_layers(&mut state, at_s);
+        if let Some(record) = &mut state.system {
+            record.system.rescue_notes.get_or_insert_default().rescued_at = state.revision;
+        }
+        let mut former: Vec<MdmId> = state.mdms.keys().copied().filter(|id| *id != self.mdm).collect();
+        // A new manager may have the id of the only lost one, whose removal must count too.
+        former.extend(self.is_from_map.then_some(MdmId(0)));
         state.mdms.retain(|id, _| *id == self.mdm);
         for mdm in state.mdms.values_mut() {
             (mdm.role, mdm.voter) = (MdmRole::Manager, true);
@@ -158,7 +171,8 @@ impl Rescue {
     fn highest_revision(&self) -> Revision {
         let copies = self.told.values().flat_map(|told| &told.copies);
         let terms = copies.map(|copy| copy.tail.term.max(copy.promised).0).max().unwrap_or_default();
-        Revision(terms.max(self.state.revision.0).max(self.log.end.revision.0))
+        let branches = self.reported_layers().map(|layer| State::branch_revision(layer.snap_seq));
+        branches.fold(Revision(terms).max(self.state.revision).max(self.log.end.revision), Revision::max)
     }
 
     /// Ids grow with the number that they are made of.
@@ -170,7 +184,8 @@ impl Rescue {
         let told = self.told.values().map(|told| told.incarnation.unwrap_or_default().0);
         let keys = self.keys.values().flat_map(|(_, keys)| keys).map(|key| key.id.0);
         let rest = state.sdcs.keys().map(|id| id.0).chain(state.mdms.keys().map(|id| id.0));
-        let all = sds.chain(devices).chain(volumes).chain(told).chain(keys).chain(rest);
+        let trees = self.reported_layers().map(|layer| layer.vtree.0);
+        let all = sds.chain(trees).chain(devices).chain(volumes).chain(told).chain(keys).chain(rest);
         all.max_by_key(|id| id.rotate_right(32)).unwrap_or_default()
     }
 
@@ -191,7 +206,9 @@ impl Rescue {
     /// A server may have registered with managers that are lost.
     fn renew_servers(&self, state: &mut State) {
         for (id, told) in &self.told {
-            state.join_status.remove(&id.0);
+            if state.join_status.get(&id.0) != Some(&JoinStatus::Reset) {
+                state.join_status.remove(&id.0);
+            }
             let Some(sds) = state.sds.get_mut(id) else { continue };
             let is_newer = |process: ProcessIncarnation| {
                 sds.incarnation.is_none_or(|known| known.0.rotate_right(32) < process.0.rotate_right(32))

@@ -1,5 +1,7 @@
 //! Nothing acknowledged is missing after a recovery, whatever the manager that is left has missed.
 
+mod knowledge;
+
 use mdm_api::command::AdminCommand;
 use mdm_api::config::{PgChangeKind, PgConfig};
 use mdm_api::epoch::{Epoch, Seq, Term, Version};
