@@ -92,7 +92,7 @@ pub enum Action {
     },
     /// A scrub found something else damaged, and it is being put right from what is in memory.
     Damaged { damage: Damage },
-    /// The device has failed, for good; said once (I22). All requests that are open have been answered with the failure.
+    /// The store has failed; said once (I22). All requests that are open have been answered with the failure.
     Failed {
         /// The first cause.
         cause: DiskError,

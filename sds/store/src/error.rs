@@ -7,7 +7,7 @@ use crate::io::DiskError;
 /// Why a request was not done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The device failed for good (I22). Nothing was acknowledged after the first error, nothing will be.
+    /// The store has failed (I22). It acknowledges nothing after the first error. The device must be opened again.
     #[error("the device has failed: {0}")]
     Failed(DiskError),
     /// The journal has no room for it; nothing happened. Room comes back as entries are committed, applied and
@@ -52,7 +52,7 @@ pub enum BlockError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// No super block anywhere.
-    #[error("no Ashlar data found: the disk was erased or replaced. Remove the device, then add it again")]
+    #[error("no Ashlar data found: the disk was erased, or another disk is at this path")]
     NotFormatted,
     /// It belongs to another system.
     #[error("the device belongs to system {found}, not to {expected}: it is refused, so that no data is mixed up")]

@@ -1,11 +1,15 @@
 //! The opening of a device: from bytes to a running store, or to the reason why not.
 //!
 //! ```text
-//! super blocks 0, 3 (else a search for 1) -> 1, 2 -> root -> directory -> pages -> ring, once around -> super blocks 0, 1 -> 2, 3 -> Opened
+//! super blocks 0, 3 (else a search for 1) -> 1, 2 -> root -> directory -> pages -> ring, once around
+//!   -> last frames again -> flush -> one unreadable block again -> super blocks 0, 1 -> 2, 3 -> Opened
 //! ```
 //!
-//! Nothing is written before everything was read, and then only the super block: with the open count one higher, and with
-//! what was found wrong, so that a restart does not forget it.
+//! Nothing is written before everything was read. The super block gets a higher open count, and records what was found wrong, so
+//! that a restart does not forget it.
+//!
+//! After a failed write or flush, a cache may return data that it will never write to the medium. A new flush does not help. So the
+//! frames that were not known to be durable are written again. All other unflushed data is written again by the replay.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +19,7 @@ use mdm_api::mutants::{self, Mutant};
 
 use crate::error::OpenError;
 use crate::io::{DiskDone, DiskError, DiskOp, DiskRequest, IoClass, OpId};
-use crate::journal::scan::{EndVerdict, JournalEnd, Scanned, Scanner};
+use crate::journal::scan::{EndVerdict, Scanned, Scanner};
 use crate::layout::{
     Geometry, PAGE, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE, SUPER_AREA_BYTES, SUPER_COPIES, default_journal_bytes,
     last_super_offset,
@@ -62,6 +66,8 @@ struct Reader {
     first_slot: u64,
     in_flight: BTreeMap<OpId, (u64, usize, u32)>,
     next_op: u64,
+    /// The first block that could not be read.
+    unreadable: Option<u64>,
 }
 
 struct Slot {
@@ -111,10 +117,13 @@ impl Reader {
             }
             return;
         }
-        if result.is_err() && tries < READ_TRIES {
+        if result.is_err() {
             let offset = slot.offset + part as u64 * PAGE;
-            self.send((number, part, tries + 1), offset, length, out);
-            return;
+            if tries < READ_TRIES {
+                self.send((number, part, tries + 1), offset, length, out);
+                return;
+            }
+            self.unreadable.get_or_insert(offset);
         }
         slot.parts[part].1 = Some(result);
         self.pump(out);
@@ -162,11 +171,22 @@ enum Phase {
     Directory,
     Pages,
     Ring(Box<Scanner>),
+    /// The last frames of the journal.
+    Rewrite,
     /// What was read may be in the device's cache only: a process that was killed has not made it durable.
     Flush,
+    /// The device works now. If a block that was unreadable can be read, the error has passed and must not count as damage.
+    Recheck,
     WriteFirst,
     WriteSecond,
     Ended,
+}
+
+impl Phase {
+    /// True once the verdict is known.
+    fn is_concluded(&self) -> bool {
+        matches!(self, Self::Rewrite | Self::Flush | Self::Recheck | Self::WriteFirst | Self::WriteSecond | Self::Ended)
+    }
 }
 
 /// Bytes gathered from several reads.
@@ -233,8 +253,8 @@ impl Opener {
     /// Takes a result; at the end returns the store.
     pub fn step(&mut self, done: DiskDone, out: &mut Vec<DiskRequest>) -> Option<Result<Opened, OpenError>> {
         let result = match self.phase {
-            Phase::Flush | Phase::WriteFirst | Phase::WriteSecond => self.written(done, out),
             Phase::Ended => return None,
+            _ if self.phase.is_concluded() => self.written(done, out),
             _ => {
                 self.reader.done(done, out);
                 self.advance(out).map(|()| None)
@@ -290,13 +310,16 @@ impl Opener {
                     }
                     self.scan()?;
                 }
-                Phase::Flush | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
+                Phase::Rewrite
+                | Phase::Flush
+                | Phase::Recheck
+                | Phase::WriteFirst
+                | Phase::WriteSecond
+                | Phase::Ended => {}
             }
             self.reader.pump(out);
         }
-        while self.reader.is_done()
-            && !matches!(self.phase, Phase::Flush | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended)
-        {
+        while self.reader.is_done() && !self.phase.is_concluded() {
             self.next_phase(out)?;
             self.reader.pump(out);
         }
@@ -362,11 +385,8 @@ impl Opener {
                 self.reader.want(self.geometry().page_location(0, 0), 2 * PAGE * self.page_end);
             }
             Phase::Pages => self.begin_ring(),
-            Phase::Ring(scanner) => {
-                let end = scanner.end();
-                self.conclude(&end, out)?;
-            }
-            Phase::Flush | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
+            Phase::Ring(scanner) => self.conclude(&scanner, out),
+            Phase::Rewrite | Phase::Flush | Phase::Recheck | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
         }
         Ok(())
     }
@@ -515,13 +535,15 @@ impl Opener {
     }
 
     /// All is read: the verdict, and the super block that remembers it.
-    fn conclude(&mut self, end: &JournalEnd, out: &mut Vec<DiskRequest>) -> Result<(), OpenError> {
+    fn conclude(&mut self, scanner: &Scanner, out: &mut Vec<DiskRequest>) {
+        let end = &scanner.end();
         let store = self.store.as_mut().expect("chosen before");
         let mut replay = std::mem::take(&mut self.replay);
         self.sound &= store.finish_replay(&mut replay);
         let twice = replay.twice;
         let block = &mut store.super_block;
         let known = block.checkpoint.durable;
+        let unconfirmed = scanner.unconfirmed_from(known.max(block.resumed_at));
         let contradiction = self.contradiction.or((!self.sound).then_some(end.lsn));
         let why = match end.verdict {
             EndVerdict::Corrupt => Some(Suspicion::JournalCorrupt { lsn: end.lsn }),
@@ -551,12 +573,27 @@ impl Opener {
         if mutants::is_on(Mutant::OpenWithoutFlush) {
             self.phase = Phase::WriteFirst;
             self.write_supers(0, out);
-            return Ok(());
+            return;
         }
-        self.phase = Phase::Flush;
-        self.writes_left = 1;
-        out.push(DiskRequest { id: self.next_op(), class: IoClass::Foreground, op: DiskOp::Flush });
-        Ok(())
+        for (lsn, frame) in unconfirmed {
+            let mut rest = frame.clone();
+            for (offset, length) in self.geometry().ring_pieces(*lsn, frame.len() as u64) {
+                if length > 0 {
+                    let buffers = vec![rest.split_to(length as usize)];
+                    self.ask(Phase::Rewrite, DiskOp::Write { offset, buffers, durable: false }, out);
+                }
+            }
+        }
+        if self.writes_left == 0 {
+            self.ask(Phase::Flush, DiskOp::Flush, out);
+        }
+    }
+
+    /// One more operation of a phase after the verdict.
+    fn ask(&mut self, phase: Phase, op: DiskOp, out: &mut Vec<DiskRequest>) {
+        self.phase = phase;
+        self.writes_left += 1;
+        out.push(DiskRequest { id: self.next_op(), class: IoClass::Foreground, op });
     }
 
     fn next_op(&mut self) -> OpId {
@@ -577,13 +614,28 @@ impl Opener {
     }
 
     fn written(&mut self, done: DiskDone, out: &mut Vec<DiskRequest>) -> Result<Option<Opened>, OpenError> {
-        done.result?;
+        match (&self.phase, done.result) {
+            // The next opening reads everything again.
+            (Phase::Recheck, Ok(_)) => return Err(DiskError::Io.into()),
+            (Phase::Recheck, Err(_)) | (_, Ok(_)) => {}
+            (_, Err(error)) => return Err(error.into()),
+        }
         self.writes_left -= 1;
         if self.writes_left > 0 {
             return Ok(None);
         }
+        let unreadable = self.reader.unreadable.filter(|_| matches!(self.verdict, Verdict::Suspect { .. }));
+        let step = match (&self.phase, unreadable) {
+            (Phase::Rewrite, _) => Some((Phase::Flush, DiskOp::Flush)),
+            (Phase::Flush, Some(offset)) => Some((Phase::Recheck, DiskOp::Read { offset, length: PAGE as u32 })),
+            _ => None,
+        };
+        if let Some((phase, op)) = step {
+            self.ask(phase, op, out);
+            return Ok(None);
+        }
         let next = match self.phase {
-            Phase::Flush => Some((Phase::WriteFirst, 0)),
+            Phase::Flush | Phase::Recheck => Some((Phase::WriteFirst, 0)),
             Phase::WriteFirst => Some((Phase::WriteSecond, 2)),
             _ => None,
         };

@@ -105,6 +105,8 @@ pub struct Scanner {
     known_durable: bool,
     /// From this position on there is nothing that was written under an older open count than this one.
     resumed: (u64, u64),
+    /// The last frames, by position, that no later frame knew as durable.
+    unconfirmed: VecDeque<(u64, Bytes)>,
     /// A mutant: neither chains nor lives are checked.
     pub(crate) ignores_chain: bool,
 }
@@ -125,6 +127,7 @@ impl Scanner {
             later: BTreeMap::new(),
             known_durable: false,
             resumed: (0, 0),
+            unconfirmed: VecDeque::new(),
             ignores_chain: false,
         }
     }
@@ -188,6 +191,11 @@ impl Scanner {
         JournalEnd { lsn: self.next, chain: self.chain, incarnation: self.incarnation, verdict }
     }
 
+    /// The accepted frames from `lsn` on whose writes may have failed, with their positions.
+    pub(crate) fn unconfirmed_from(&self, lsn: u64) -> impl Iterator<Item = &(u64, Bytes)> {
+        self.unconfirmed.iter().filter(move |(at, _)| *at >= lsn)
+    }
+
     fn try_frame(&mut self) -> Result<Scanned, Stop> {
         if self.next >= self.limit {
             return Err(Stop::NothingOfThisLap);
@@ -225,6 +233,11 @@ impl Scanner {
         }
         match decode_records(&head, &whole) {
             Ok(Some(records)) => {
+                self.unconfirmed.retain(|(lsn, _)| *lsn >= head.durable_through);
+                if self.unconfirmed.len() == FRAMES_IN_FLIGHT {
+                    self.unconfirmed.pop_front();
+                }
+                self.unconfirmed.push_back((self.next, whole));
                 self.next += head.total_bytes();
                 self.chain = head.crc;
                 self.incarnation = head.incarnation;

@@ -6,6 +6,7 @@ mod document;
 mod faults;
 mod golden;
 mod killed;
+mod passing_errors;
 mod repair;
 mod reused_positions;
 mod room;

@@ -171,6 +171,13 @@ impl Disk {
         self.next += 1;
     }
 
+    /// The first write on its way fails. The cache returns its data, but no flush ever covers it.
+    pub fn strand_first_write(&mut self) {
+        let before = self.cache.len();
+        self.orphan_first_write();
+        self.cache[before..].iter_mut().for_each(|(id, ..)| *id = u64::MAX);
+    }
+
     /// Nothing that was not flushed reaches the medium.
     pub fn without_cache(&self) -> Self {
         Self { durable: self.durable.clone(), size: self.size, ..Self::default() }
