@@ -77,13 +77,14 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     daemon::files::replace(path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Joins the system of the token.
+/// Joins the system of the token. A server that has joined it before gets a new certificate, if the managers allow that.
 pub fn join(config_path: &Path, token: &str) -> anyhow::Result<Membership> {
     let config = Config::read(config_path)?;
     let token = JoinToken::parse(token)?;
     let _lock = lock(&config.data_directory)?;
     let path = config.data_directory.join("identity");
-    if path.exists() {
+    let before = path.exists().then(|| Membership::load(&config.data_directory)).transpose()?;
+    if before.as_ref().is_some_and(|before| before.system != token.system) {
         bail!(
             "{} exists: this server has joined already; to join another system use another data_directory",
             path.display()
@@ -92,6 +93,14 @@ pub fn join(config_path: &Path, token: &str) -> anyhow::Result<Membership> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
     let (joined, identity) = runtime.block_on(join::join(&token, JoinRole::Sds { name: config.name.clone() }))?;
+    if before.is_some_and(|before| before.sds != SdsId(joined.id)) {
+        bail!(
+            "{} belongs to another data server than '{}', or to one that was removed: empty the data directory, then \
+             join again with the same token",
+            path.display(),
+            config.name
+        );
+    }
     let members = joined.members.into_iter().map(|member| member.address).collect();
     let membership = Membership { system: joined.system, sds: SdsId(joined.id), identity, members };
     write_private(&path, &serde_json::to_vec_pretty(&membership)?)?;

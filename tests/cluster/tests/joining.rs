@@ -61,6 +61,15 @@ fn a_token_makes_nobody_a_manager_or_a_server_that_is_there() {
         })?;
         system.start("sds1")?;
         system.wait_healthy(TIMEOUT)?;
+
+        // A reset shuts out a server that runs. It joins again with its data directory as it is.
+        system.scli(&["sds", "reset", "sds2"])?;
+        system.kill("sds2")?;
+        let (config, token) =
+            (system.directory().join("sds2.toml"), system.scli(&["system", "join-token", "--for", "sds:sds2"])?);
+        shell::wait_until("it has joined again", TIMEOUT, || Ok(join("sds", &config, &token)?.status.success()))?;
+        system.start("sds2")?;
+        system.wait_healthy(TIMEOUT)?;
         let tokens = system.scli(&["join-token", "list"])?;
         ensure!(tokens.lines().any(|line| line.contains("sds:sds1") && line.contains("used")), "{tokens}");
         ensure!(!tokens.contains("ashlar1."), "a secret is shown once: {tokens}");
