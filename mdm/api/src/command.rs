@@ -158,6 +158,10 @@ pub enum AdminCommand {
     KeepDevice {
         device: ObjectRef,
     },
+    /// The server of a failed device opens it again. Answered when the device is in use, or has failed again.
+    ClearDeviceError {
+        device: ObjectRef,
+    },
     /// Discards the device's copies in groups whose copies differ, and rebuilds them from the other copies.
     RecopyDevice {
         device: ObjectRef,
@@ -389,8 +393,16 @@ pub enum DaemonCommand {
     DeviceReady { sds: SdsId, incarnation: ProcessIncarnation, device: PresentedDevice },
     /// It cannot be: `reason` for people.
     DeviceRefused { sds: SdsId, incarnation: ProcessIncarnation, device: DeviceId, reason: String },
-    /// Write or flush error, or hung: failed for good (F13).
-    DeviceFailed { sds: SdsId, incarnation: ProcessIncarnation, device: DeviceId, reason: String },
+    /// The device had a write or flush error (F13), or could not be opened again. The process no longer uses it.
+    DeviceFailed {
+        sds: SdsId,
+        incarnation: ProcessIncarnation,
+        device: DeviceId,
+        reason: String,
+        /// The last opening that has ended. A late report does not affect a later opening. Earlier releases do not send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        open_count: Option<u64>,
+    },
     /// A primary asks for a change of its group.
     ChangePg(PgChange),
     /// A data client has started. `ip` is filled in by the leader, which sees where the client calls from.

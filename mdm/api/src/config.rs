@@ -73,6 +73,13 @@ impl PgConfig {
         }
         Ok(())
     }
+
+    /// True if I/O hangs until this failed device of the group's pool returns: it has the last copy, or too few copies are left for
+    /// writes. `spread` counts the fault units of some devices.
+    pub fn waits_for(&self, device: DeviceId, min_isr: u8, spread: impl Fn(&[DeviceId]) -> usize) -> bool {
+        let needed = usize::from(min_isr);
+        self.isr == [device] || self.isr.len() <= needed && spread(&self.isr) < needed
+    }
 }
 
 /// What a primary asks of the metadata manager. Compare-and-set: refused unless `epoch` is the current one.

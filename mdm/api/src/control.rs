@@ -228,6 +228,7 @@ impl Request {
     /// does not know.
     pub fn since(&self) -> u16 {
         match self {
+            Self::Admin { command: AdminCommand::ClearDeviceError { .. }, .. } => 9,
             Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,

@@ -253,7 +253,7 @@ pub enum DeviceState {
     Adding,
     /// In use.
     Normal,
-    /// Failed for good: its contents are not counted on any more.
+    /// It had a write or flush error, and is not used until its server has opened it again.
     Failed,
     /// Being emptied before it is removed.
     Removing,
@@ -285,7 +285,7 @@ pub struct Device {
     pub state: DeviceState,
     /// The store could not vouch for its journal's end (I12): never primary before a full resync.
     pub suspect: bool,
-    /// Why it failed, in words for people.
+    /// Why it failed, in words for people. A failed device has none after an operator has cleared the error.
     pub error: Option<String>,
     /// It does not do what it is asked, and others go on without it: its copies do not come in-sync before it is well again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -293,10 +293,10 @@ pub struct Device {
 }
 
 impl Device {
-    /// True if the device has failed for what passes. Earlier releases failed devices for good that were silent for some
-    /// seconds, or whose file system was full; all that they acknowledged is there, and their servers may present them again.
+    /// True if the device has failed and its server may present it again, even if no data waits for it. Either its error was cleared,
+    /// or an earlier release failed it for a stall or a full file system.
     pub fn may_return(&self) -> bool {
-        self.state == DeviceState::Failed && self.error.as_deref().is_some_and(Self::is_error_of_a_stall)
+        self.state == DeviceState::Failed && self.error.as_deref().is_none_or(Self::is_error_of_a_stall)
     }
 
     /// True for the errors that are recorded of such devices.

@@ -64,6 +64,7 @@ impl AdminCommand {
             Self::RemoveDevice { .. } => ("remove_device", Administrator),
             Self::ReplaceDevice { .. } => ("replace_device", Administrator),
             Self::KeepDevice { .. } => ("keep_device", Administrator),
+            Self::ClearDeviceError { .. } => ("clear_device_error", Administrator),
             Self::RecopyDevice { .. } => ("recopy_device", Administrator),
             Self::AcceptLoss { .. } => ("accept_loss", Administrator),
             Self::AddSdc { .. } => ("add_sdc", Administrator),

@@ -100,11 +100,14 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
     let is_leaving = device.state == DeviceState::Removing;
     Sheet {
         state: tag(disk_state(view, disk)),
-        tools: action(seen, "device", if is_leaving { "keep" } else { "replace" }, device.id, "main"),
+        tools: html! {
+            @if device.state == DeviceState::Failed { (action(seen, "device", "clear-error", device.id, "")) }
+            (action(seen, "device", if is_leaving { "keep" } else { "replace" }, device.id, "main"))
+        },
         above: server.map(|sds| (sds.name.clone(), links::show("sds", sds.id))),
         parts: vec![html! { div.columns { (plain_panel("Disk", &facts)) (plain_panel("What it holds", &holds)) } }],
         chart_note: OF_DISKS,
-        offered: &["keep", "replace"],
+        offered: &["clear-error", "keep", "replace"],
         ..Sheet::default()
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use mdm_api::command::{AdminCommand as Admin, DaemonCommand as Daemon, ObjectRef};
-use mdm_api::control::JoinRole;
+use mdm_api::control::{JoinRole, PeerRole};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, VtreeId};
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
@@ -112,6 +112,13 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
             return refuse(ErrorCode::Unavailable, message, "upgrade them to this release");
         }
     }
+    if let Admin::ClearDeviceError { device } = &command
+        && let Some(sds) = state.find_device(device).ok().and_then(|device| state.sds().get(&device.sds))
+        && matches!(observed.versions.of(PeerRole::Sds(sds.id)), Some("0.1.0" | "0.2.0"))
+    {
+        let message = format!("SDS '{}' runs a release without `clear-error`", sds.name);
+        return refuse(ErrorCode::Unavailable, message, "upgrade it, then try again");
+    }
     if let Admin::AcceptLoss { device } = &command
         && let Some(sds) = state.find_device(device).ok().and_then(|device| state.sds().get(&device.sds))
         && sds.connected
@@ -143,8 +150,8 @@ pub fn daemon(state: &State, command: Daemon, ip: Option<&str>) -> Daemon {
         Daemon::DeviceRefused { sds, incarnation, device, reason } => {
             Daemon::DeviceRefused { sds, incarnation, device, reason: printable(reason) }
         }
-        Daemon::DeviceFailed { sds, incarnation, device, reason } => {
-            Daemon::DeviceFailed { sds, incarnation, device, reason: printable(reason) }
+        Daemon::DeviceFailed { sds, incarnation, device, reason, open_count } => {
+            Daemon::DeviceFailed { sds, incarnation, device, reason: printable(reason), open_count }
         }
         command => command,
     }

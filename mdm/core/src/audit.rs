@@ -181,7 +181,9 @@ impl Subject<'_> {
             Admin::RenameDevice { device, name } => (vec![self.device(device)], to(name)),
             Admin::RemoveDevice { device, force, .. } => (vec![self.device(device)], forced(*force)),
             Admin::ReplaceDevice { device, path } => (vec![self.device(device)], format!("path {path}")),
-            Admin::KeepDevice { device } => (vec![self.device(device)], String::new()),
+            Admin::KeepDevice { device } | Admin::ClearDeviceError { device } => {
+                (vec![self.device(device)], String::new())
+            }
             Admin::RecopyDevice { device } => (vec![self.device(device)], String::new()),
             Admin::AcceptLoss { device } => (vec![self.device(device)], String::new()),
             Admin::AddSdc { guid, name } => {

@@ -24,6 +24,7 @@ enum Step {
     RemoveDevice(usize, bool),
     ReplaceDevice(usize, bool),
     KeepDevice(usize),
+    Reopen(usize, bool),
     SetCopies(u8, u8),
     SetRebuild(RebuildSpeed),
     AcceptLoss(usize),
@@ -56,6 +57,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (n.clone(), any::<bool>()).prop_map(|(a, b)| Step::RemoveDevice(a, b)),
         1 => (n.clone(), any::<bool>()).prop_map(|(a, b)| Step::ReplaceDevice(a, b)),
         1 => n.clone().prop_map(Step::KeepDevice),
+        2 => (n.clone(), any::<bool>()).prop_map(|(a, b)| Step::Reopen(a, b)),
         1 => (2..=3_u8, 0..=3_u8).prop_map(|(a, b)| Step::SetCopies(a, b)),
         1 => prop_oneof![Just(RebuildSpeed::Fast), Just(RebuildSpeed::Paused)].prop_map(Step::SetRebuild),
         1 => n.clone().prop_map(Step::AcceptLoss),
@@ -136,7 +138,13 @@ fn run(live: &mut Live, names: &mut Names, step: &Step) -> Option<()> {
             let incarnation = live.world.state.sds()[&sds].incarnation?;
             if failed < 2 {
                 let reason = "EIO".to_owned();
-                let _ = live.world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device, reason });
+                let _ = live.world.daemon(DaemonCommand::DeviceFailed {
+                    sds,
+                    incarnation,
+                    device,
+                    reason,
+                    open_count: None,
+                });
             }
         }
         Step::RemoveDevice(index, force) => {
@@ -164,6 +172,15 @@ fn run(live: &mut Live, names: &mut Names, step: &Step) -> Option<()> {
         Step::KeepDevice(index) => {
             let device = id(device(live, *index)?.0);
             let _ = live.world.admin(AdminCommand::KeepDevice { device });
+        }
+        Step::Reopen(index, is_cleared) => {
+            let failed = live.world.state.devices().values().filter(|device| device.state == DeviceState::Failed);
+            let (device, sds) = pick(failed.map(|device| (device.id, device.sds)), *index)?;
+            if *is_cleared {
+                let _ = live.world.admin(AdminCommand::ClearDeviceError { device: id(device.0) });
+            }
+            let (incarnation, device) = (live.world.process(sds), live.world.presented(device));
+            let _ = live.world.daemon(DaemonCommand::PresentDevice { sds, incarnation, device });
         }
         Step::SetCopies(copies, min_isr) => {
             let storage_pool = id(live.world.state.storage_pools().keys().next()?.0);

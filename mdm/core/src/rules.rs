@@ -71,6 +71,12 @@ pub const LARGE_SYSTEMS: u16 = 7;
 
 /// The rules that release 0.3.0 adds. They come with version 7 of the stored state.
 pub const RELEASE_0_3: u16 = 8;
+/// A failed device returns if its error is cleared, or if data waits for it.
+pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
+/// In-sync copies in one fault unit count as one.
+pub const SPREAD_COPIES: u16 = RELEASE_0_3;
+/// A new disk can have the path of the device that it replaces, and a replacement that waits can be cancelled.
+pub const FREER_REPLACEMENTS: u16 = RELEASE_0_3;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -112,6 +118,7 @@ impl Command {
             Self::Leader(LeaderCommand::SnapshotsComplete { .. } | LeaderCommand::SnapshotsAbandoned { .. })
             | Self::Admin(AdminCommand::AddSnapshots { .. } | AdminCommand::RestoreVolume { .. }) => SNAPSHOTS,
             Self::Admin(AdminCommand::RehearseFailure { .. }) => REHEARSALS,
+            Self::Admin(AdminCommand::ClearDeviceError { .. }) => CLEARED_ERRORS,
             Self::Daemon(DaemonCommand::MoveVolumes { .. }) => MOVES,
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,

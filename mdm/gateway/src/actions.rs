@@ -132,6 +132,7 @@ const ACTIONS: &[Action] = &[
         ],
     ),
     act(Device, "setDeviceName", ("device", "rename", "device"), &[NEW_NAME]),
+    act(Device, "clearDeviceError", ("device", "clear-error", "device"), &[]),
     act(Device, "removeDevice", ("device", "remove", "device"), &[("force", From::Flag("forceRemove"))]),
     act(System, "approveSdc", ("sdc", "add", ""), &[("guid", From::Text(&["sdcGuid", "guid"])), NAME]),
     act(Sdc, "setSdcName", ("sdc", "rename", "sdc"), &[NEW_NAME]),

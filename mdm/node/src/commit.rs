@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mdm_api::command::{AdminCommand, CommandAnswer};
 use mdm_api::control::Response;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{MdmId, VolumeId};
+use mdm_api::ids::{DeviceId, MdmId, VolumeId};
 use mdm_api::msgpack;
 use mdm_core::{Command, Effect, LogEntry, State};
 use mdm_raft::limits::MAX_STATE_BYTES;
@@ -242,6 +242,9 @@ impl Node {
 /// The removal of a volume is complete when its record is gone; another access holds once the one before is fenced.
 fn waits_after(command: &Command, answer: &CommandAnswer) -> Option<Until> {
     match (command, answer) {
+        (Command::Admin(AdminCommand::ClearDeviceError { .. }), CommandAnswer::Object { id }) => {
+            Some(Until::DeviceBack { device: DeviceId(*id) })
+        }
         (Command::Admin(AdminCommand::RemoveVolume { .. }), CommandAnswer::Object { id }) => {
             Some(Until::Removed { volume: VolumeId(*id) })
         }

@@ -40,6 +40,8 @@ const NAMED_MAX: usize = 8;
 pub(crate) enum Until {
     /// The device is in use.
     DeviceReady { device: DeviceId },
+    /// The failed device is in use again.
+    DeviceBack { device: DeviceId },
     /// The mappings are gone: every server refuses the clients (I17).
     Unmapped { volume: VolumeId, sdcs: Vec<SdcId>, fence_revision: Revision },
     /// The volume's record is gone.
@@ -99,7 +101,7 @@ impl Deferred {
             return Err(CommandError::new(ErrorCode::Busy, "Too many requests are waiting", "try again in a moment"));
         }
         let timeout_ms = match &until {
-            Until::DeviceReady { .. } => DEVICE_TIMEOUT_MS,
+            Until::DeviceReady { .. } | Until::DeviceBack { .. } => DEVICE_TIMEOUT_MS,
             Until::Unmapped { .. } | Until::Usable { .. } | Until::Snapshots { .. } => FENCE_TIMEOUT_MS,
             Until::Removed { .. } => REMOVAL_TIMEOUT_MS,
             Until::MayStop { .. } => MAINTENANCE_TIMEOUT_MS,
@@ -121,7 +123,7 @@ impl Deferred {
     /// The lowest map revision that a waiting request needs the data servers to know.
     pub(crate) fn awaited_revision(&self, state: &State) -> Option<Revision> {
         let revision = |waiting: &Waiting| match &waiting.until {
-            Until::DeviceReady { .. } | Until::MayStop { .. } => None,
+            Until::DeviceReady { .. } | Until::DeviceBack { .. } | Until::MayStop { .. } => None,
             Until::Unmapped { fence_revision, .. } => Some(*fence_revision),
             Until::Snapshots { taken, .. } => Some(*taken),
             Until::Removed { volume } => state.last_change(MapKey::Volume(*volume)),
@@ -182,6 +184,11 @@ fn decide(
                 DeviceState::Normal | DeviceState::Removing => Some(Ok(command_answer(waiting))),
                 DeviceState::Failed => Some(Err(refused_device(record.error.as_deref().unwrap_or("it failed")))),
             },
+        },
+        Until::DeviceBack { device } => match state.devices().get(device) {
+            None => Some(Err(device_not_back("it was removed in the meantime"))),
+            Some(record) if record.state != DeviceState::Failed => Some(Ok(command_answer(waiting))),
+            Some(record) => record.error.as_deref().map(|reason| Err(device_not_back(reason))),
         },
         Until::Unmapped { volume, sdcs, .. } => {
             // I17: if the volume was mapped again meanwhile, the unmap is complete once the older generations are fenced.
@@ -274,6 +281,11 @@ fn refused_device(reason: &str) -> CommandError {
     )
 }
 
+fn device_not_back(reason: &str) -> CommandError {
+    let remedy = "check the disk and the kernel log of its server, then try again";
+    CommandError::new(ErrorCode::DeviceUnusable, format!("The device still cannot be used: {reason}"), remedy)
+}
+
 fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box<Response>, CommandError> {
     match &waiting.until {
         Until::DeviceReady { device } => Err(CommandError::new(
@@ -283,6 +295,11 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
                 state.devices().get(device).map_or_else(|| device.to_string(), |record| record.name.clone())
             ),
             "formatting continues; check `scli device list` and the log of the SDS",
+        )),
+        Until::DeviceBack { .. } => Err(CommandError::new(
+            ErrorCode::TimedOut,
+            "The error was cleared, but the SDS has not finished opening the device",
+            "opening continues; check `scli device list` and the log of the SDS",
         )),
         // It is out of everybody's reach already; its space comes back by itself.
         Until::Removed { .. } => Ok(command_answer(waiting)),

@@ -20,10 +20,12 @@ use crate::node::{Node, Process};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Register,
-    Present(DeviceId),
+    /// With the open count of the opening.
+    Present(DeviceId, u64),
     Ready(DeviceId),
     Refuse(DeviceId, String),
-    Fail(DeviceId, String),
+    /// With the open count of the last opening that has ended.
+    Fail(DeviceId, u64, String),
     Change(PgId, Epoch, PgChangeKind),
 }
 
@@ -87,8 +89,9 @@ impl Node {
         }
         let incarnation = self.incarnation()?;
         Some(match purpose {
-            Purpose::Present(device) => {
-                DaemonCommand::PresentDevice { sds, incarnation, device: self.presented_device(*device)? }
+            Purpose::Present(device, open_count) => {
+                let device = self.presented_device(*device).filter(|device| device.open_count == *open_count)?;
+                DaemonCommand::PresentDevice { sds, incarnation, device }
             }
             Purpose::Ready(device) => {
                 DaemonCommand::DeviceReady { sds, incarnation, device: self.presented_device(*device)? }
@@ -96,8 +99,9 @@ impl Node {
             Purpose::Refuse(device, reason) => {
                 DaemonCommand::DeviceRefused { sds, incarnation, device: *device, reason: reason.clone() }
             }
-            Purpose::Fail(device, reason) => {
-                DaemonCommand::DeviceFailed { sds, incarnation, device: *device, reason: reason.clone() }
+            Purpose::Fail(device, open_count, reason) => {
+                let (device, open_count, reason) = (*device, Some(*open_count), reason.clone());
+                DaemonCommand::DeviceFailed { sds, incarnation, device, reason, open_count }
             }
             Purpose::Register | Purpose::Change(..) => return None,
         })
@@ -155,7 +159,9 @@ impl Node {
                 self.notice_once(format!("the system rejects this data server: {text}"), out);
                 self.ask_again(Purpose::Register);
             }
-            (Purpose::Present(device) | Purpose::Ready(device), Err(CommandFailure::Refused(error))) => {
+            // That opening has ended since.
+            (Purpose::Present(device, open_count), _) if self.open_count(device) != Some(open_count) => {}
+            (Purpose::Present(device, _) | Purpose::Ready(device), Err(CommandFailure::Refused(error))) => {
                 let reason = format!("the system rejects the device: {error}");
                 if self.is_adding(device) {
                     self.not_opened(device, reason, out); // The user who adds it is waiting for the result.
@@ -170,7 +176,7 @@ impl Node {
                     format!("the system ignored a report about a device: {error}"),
                 ));
             }
-            (Purpose::Present(_) | Purpose::Ready(_) | Purpose::Refuse(..) | Purpose::Fail(..), Ok(_)) => {}
+            (Purpose::Present(..) | Purpose::Ready(_) | Purpose::Refuse(..) | Purpose::Fail(..), Ok(_)) => {}
         }
     }
 

@@ -7,11 +7,12 @@
 //!               └──▶ Absent (tried again)          presented by PresentDevice, DeviceReady or RegisterSds
 //! ```
 //!
-//! A device is used by replicas only while it is `Open` and the map says that this very process holds it.
+//! A device is used by replicas only while it is `Open` and the map says that this very process holds it. A device that has
+//! failed can go from `Stopped` to `Asked` again: see [`crate::returning`].
 
 use std::collections::BTreeMap;
 
-use mdm_api::command::PresentedDevice;
+use mdm_api::command::{PresentedDevice, StoreVerdict};
 use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId};
@@ -35,11 +36,14 @@ use crate::layer_use::LayerCount;
 use crate::loading::Loading;
 use crate::node::{Node, Process, Work};
 use crate::report::DeviceStats;
+use crate::returning::Failure;
 use crate::stall::Stalls;
 use crate::stores::{OpenStore, Outcome};
 
 /// How often a device that could not be opened is tried again.
 const REOPEN_MS: u64 = 2000;
+/// How long a device waits while another one is being opened at the same path.
+const PATH_BUSY_MS: u64 = 200;
 /// How long a starting server waits for a device that is being opened: the others are needed.
 const OPEN_TIMEOUT_MS: u64 = 8000;
 
@@ -86,7 +90,7 @@ pub(crate) enum Stage {
     Absent {
         again: Nanos,
     },
-    /// Of no use to this process any more.
+    /// Closed after a failure or a refusal.
     Stopped {
         reason: String,
     },
@@ -106,9 +110,34 @@ pub(crate) struct Device {
     pub(crate) layer_count: LayerCount,
     /// Operations of a formatter that have not ended. What comes after it uses the same numbers.
     format_operations: usize,
+    /// Set from a failure until the device is in use again.
+    pub(crate) failure: Option<Failure>,
+    /// The highest open count of the openings that have ended.
+    pub(crate) last_open_count: u64,
 }
 
 impl Device {
+    fn new(path: String, stage: Stage, now: Nanos) -> Self {
+        Self {
+            path,
+            stage,
+            outbox: Vec::new(),
+            since: now,
+            refused: None,
+            label: None,
+            stalls: Stalls::default(),
+            layer_count: LayerCount::default(),
+            format_operations: 0,
+            failure: None,
+            last_open_count: 0,
+        }
+    }
+
+    /// True if it is neither open nor being opened.
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self.stage, Stage::Absent { .. } | Stage::Stopped { .. })
+    }
+
     pub(crate) fn open(&self) -> Option<&Open> {
         match &self.stage {
             Stage::Open(open) => Some(open),
@@ -145,20 +174,20 @@ impl Node {
         self.register_when_ready(out);
     }
 
-    fn open_device(&mut self, device: DeviceId, path: String, out: &mut Vec<Action>) {
-        let slot = Device {
-            path: path.clone(),
-            stage: Stage::Requested,
-            outbox: Vec::new(),
-            since: self.now,
-            refused: self.devices.remove(&device).and_then(|before| before.refused),
-            label: None,
-            stalls: Stalls::default(),
-            layer_count: LayerCount::default(),
-            format_operations: 0,
-        };
+    pub(crate) fn open_device(&mut self, device: DeviceId, path: String, out: &mut Vec<Action>) {
+        let mut slot = Device::new(path.clone(), Stage::Requested, self.now);
+        if let Some(before) = self.devices.remove(&device) {
+            (slot.refused, slot.failure, slot.last_open_count) =
+                (before.refused, before.failure, before.last_open_count);
+        }
+        // A new disk may have the path of the device that it replaces. Only one of them can lock it at a time.
+        let is_in_the_way = |other: &Device| other.path == path && !other.is_closed() && other.open().is_none();
+        if self.devices.values().any(is_in_the_way) {
+            slot.stage = Stage::Absent { again: self.now.plus_ms(PATH_BUSY_MS) };
+        } else {
+            out.push(Action::OpenDevice { device, path });
+        }
         self.devices.insert(device, slot);
-        out.push(Action::OpenDevice { device, path });
     }
 
     pub(crate) fn register_when_ready(&mut self, out: &mut Vec<Action>) {
@@ -169,42 +198,52 @@ impl Node {
         }
     }
 
-    /// Compares with the map: new devices, lost ones, removed ones.
+    /// Compares with the map: new devices, failed ones, removed ones.
     pub(crate) fn adopt_devices(&mut self, out: &mut Vec<Action>) {
         let sds = self.settings.sds;
         if !self.is_current() {
             return;
         }
-        // A device that was failed for a stall is intact: a process that reopens it may present it.
-        let is_lost = |device: &model::Device| device.state == DeviceState::Failed && !device.may_return();
-        let mine = self.map.devices().filter(|device| device.sds == sds && !is_lost(device));
-        let wanted: BTreeMap<DeviceId, String> = mine.map(|device| (device.id, device.path.clone())).collect();
+        let mine = self.map.devices().filter(|device| device.sds == sds);
+        let wanted: BTreeMap<DeviceId, model::Device> = mine.map(|device| (device.id, device.clone())).collect();
         let gone: Vec<DeviceId> = self.devices.keys().filter(|device| !wanted.contains_key(device)).copied().collect();
         for device in gone {
             self.drop_device(device, out);
         }
-        for (device, path) in wanted {
-            if !self.devices.contains_key(&device) {
-                self.open_device(device, path, out);
+        for (device, record) in wanted {
+            if self.devices.contains_key(&device) {
+                self.present(device, out);
+            } else if record.state == DeviceState::Failed {
+                let stage = Stage::Stopped { reason: record.error.unwrap_or_else(|| "it has failed".to_owned()) };
+                self.devices.insert(device, Device::new(record.path, stage, self.now));
+            } else {
+                self.open_device(device, record.path, out);
             }
-            self.present(device, out);
         }
+        self.attend_failed_devices(out);
     }
 
     /// Tells the system that this process holds the device, if it does not know.
     fn present(&mut self, device: DeviceId, out: &mut Vec<Action>) {
-        let is_open = self.devices.get(&device).is_some_and(|slot| slot.open().is_some());
-        let Some(record) = self.map.device(device) else { return };
-        if !is_open || !self.is_current() || record.opened_by == self.incarnation() {
+        let (Some(open_count), Some(record)) = (self.open_count(device), self.map.device(device)) else { return };
+        let has_failed = self.devices.get(&device).is_some_and(|slot| slot.failure.is_some());
+        let is_due = record.state == DeviceState::Failed || !has_failed && record.opened_by != self.incarnation();
+        if !is_due || !self.is_current() {
             return;
         }
         let is_new = record.state == DeviceState::Adding;
-        self.command(if is_new { Purpose::Ready(device) } else { Purpose::Present(device) }, out);
+        self.command(if is_new { Purpose::Ready(device) } else { Purpose::Present(device, open_count) }, out);
+    }
+
+    /// Which opening of the device this is, while it is open.
+    pub(crate) fn open_count(&self, device: DeviceId) -> Option<u64> {
+        Some(self.devices.get(&device)?.open()?.facts.open_count)
     }
 
     pub(crate) fn reopen_devices(&mut self, out: &mut Vec<Action>) {
         let now = self.now;
-        let due = |slot: &Device| matches!(slot.stage, Stage::Absent { again, .. } if again <= now);
+        let due =
+            |slot: &Device| slot.failure.is_none() && matches!(slot.stage, Stage::Absent { again } if again <= now);
         let due: Vec<(DeviceId, String)> =
             self.devices.iter().filter(|(_, slot)| due(slot)).map(|(id, slot)| (*id, slot.path.clone())).collect();
         for (device, path) in due {
@@ -470,15 +509,7 @@ impl Node {
         self.queue_outcomes(device);
     }
 
-    /// I22, F13, F14: the store has failed, once and for good. Everything on it ends here, and the system is told.
-    pub(crate) fn device_failed(&mut self, device: DeviceId, reason: String, out: &mut Vec<Action>) {
-        self.counters.device_failures += 1;
-        self.command(Purpose::Fail(device, reason.clone()), out);
-        self.stop_device(device, reason, out);
-        self.register_when_ready(out);
-    }
-
-    /// The device is of no use to this process any more.
+    /// Ends everything on the device, and closes it.
     pub(crate) fn stop_device(&mut self, device: DeviceId, reason: String, out: &mut Vec<Action>) {
         self.end_groups_of(device, out);
         let Some(slot) = self.devices.get_mut(&device) else { return };
@@ -486,6 +517,10 @@ impl Node {
             return;
         }
         out.push(Action::notice(Severity::Error, format!("device {device} at {}: {reason}", slot.path)));
+        if let Stage::Loading { facts, .. } = &slot.stage {
+            slot.last_open_count = slot.last_open_count.max(facts.open_count);
+        }
+        slot.last_open_count = slot.last_open_count.max(slot.open().map_or(0, |open| open.facts.open_count));
         slot.outbox.clear();
         slot.stage = Stage::Stopped { reason };
         out.push(Action::CloseDevice { device });
@@ -495,7 +530,7 @@ impl Node {
     fn drop_device(&mut self, device: DeviceId, out: &mut Vec<Action>) {
         self.end_groups_of(device, out);
         if let Some(slot) = self.devices.remove(&device)
-            && !matches!(slot.stage, Stage::Stopped { .. } | Stage::Absent { .. })
+            && !slot.is_closed()
         {
             let text = format!("device {device} at {}: no longer part of the system", slot.path);
             out.push(Action::notice(Severity::Information, text));
@@ -530,12 +565,13 @@ impl Node {
         let slot = self.devices.get(&device)?;
         let open = slot.open()?;
         let is_moved = self.map.device(device).is_none_or(|record| record.path != slot.path);
+        let is_rolled_back = open.facts.open_count <= slot.last_open_count;
         Some(PresentedDevice {
             device,
             incarnation: open.facts.incarnation,
             open_count: open.facts.open_count,
             size_bytes: open.store.space().aus_total * AU_BYTES as u64,
-            verdict: open.facts.verdict.summary(),
+            verdict: if is_rolled_back { StoreVerdict::Suspect } else { open.facts.verdict.summary() },
             path: is_moved.then(|| slot.path.clone()),
             disk: slot.label.clone(),
         })
@@ -543,8 +579,12 @@ impl Node {
 
     /// True if replicas may use the device: it is open, and the map says that this process holds it.
     pub(crate) fn is_usable(&self, device: DeviceId) -> bool {
-        let is_held = self.map.device(device).is_some_and(|record| record.opened_by == self.incarnation());
-        is_held && self.devices.get(&device).is_some_and(|slot| slot.open().is_some())
+        let (Some(slot), Some(record)) = (self.devices.get(&device), self.map.device(device)) else { return false };
+        let Some(open) = slot.open() else { return false };
+        // After a failure the map may still describe an earlier opening by this process.
+        let is_new = open.facts.open_count > slot.last_open_count;
+        let is_meant = slot.failure.is_none() || is_new && record.open_count == open.facts.open_count;
+        record.state != DeviceState::Failed && record.opened_by == self.incarnation() && is_meant
     }
 
     /// Applies and checkpoints everything, for an orderly stop.

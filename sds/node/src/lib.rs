@@ -48,6 +48,7 @@ mod rehearsal;
 mod replies;
 mod report;
 mod requests;
+mod returning;
 mod rights;
 mod settled;
 mod shares;

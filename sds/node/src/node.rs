@@ -215,11 +215,12 @@ impl Node {
     fn rests(&self) -> bool {
         self.now.ms_since(self.last_event) >= UPKEEP_REST_MS
             && self.is_current()
-            && self.devices.values().all(|slot| slot.open().is_some())
+            && self.devices.values().all(|slot| slot.open().is_some() || slot.failure.is_some())
     }
 
     /// What need not be done at once.
     fn upkeep(&mut self, out: &mut Vec<Action>) {
+        self.attend_failed_devices(out);
         self.reopen_devices(out);
         self.register_when_ready(out);
         self.renew_shares();

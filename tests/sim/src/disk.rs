@@ -29,6 +29,8 @@ pub struct Condition {
     pub read_errors_ppm: u64,
     /// Every write and flush fails from now on.
     pub fails_writes: bool,
+    /// Every write and flush fails for the time being. What they carried may stay readable, although it never reaches the medium.
+    pub errs: bool,
     /// The next flush fails, and takes with it what it was to make durable; all goes on as if nothing had been.
     pub fails_flush: bool,
     /// No operation ends any more.
@@ -125,6 +127,8 @@ pub struct Disk {
     pages: BTreeMap<u64, Bytes>,
     /// Completed and not flushed: versions in order.
     cached: BTreeMap<u64, Vec<(u64, Bytes)>>,
+    /// Pages that the cache returns after an error and never writes, as Linux does with its page cache.
+    stranded: BTreeMap<u64, Bytes>,
     running: BTreeMap<u64, Running>,
     unreadable: BTreeSet<u64>,
     /// Pages that do not hold what was last written to them, each with the write that went wrong; 0: none did.
@@ -145,6 +149,7 @@ impl Disk {
             size,
             pages: BTreeMap::new(),
             cached: BTreeMap::new(),
+            stranded: BTreeMap::new(),
             running: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             damaged: BTreeMap::new(),
@@ -159,6 +164,11 @@ impl Disk {
     /// Bytes.
     pub fn size(&self) -> u64 {
         self.size
+    }
+
+    /// True while operations are under way.
+    pub fn is_busy(&self) -> bool {
+        !self.running.is_empty()
     }
 
     /// Takes an operation: its number, and how long it takes. `None`: it hangs.
@@ -229,11 +239,16 @@ impl Disk {
 
     fn page(&self, page: u64) -> Option<Bytes> {
         let cached = self.cached.get(&page).and_then(|versions| versions.last()).map(|(_, bytes)| bytes);
-        cached.or_else(|| self.pages.get(&page)).cloned()
+        self.stranded.get(&page).or(cached).or_else(|| self.pages.get(&page)).cloned()
     }
 
     fn write(&mut self, offset: u64, buffers: &[Bytes], durable: bool) -> Result<Bytes, DiskError> {
-        if self.condition.fails_writes {
+        if self.condition.errs && self.rng.one_in(2) {
+            self.damage.write_errors += 1;
+            self.stranded.extend(split(offset, buffers));
+            return Err(DiskError::Io);
+        }
+        if self.condition.fails_writes || self.condition.errs {
             self.damage.write_errors += 1;
             // Some of it may have got there all the same.
             let parts = split(offset, buffers);
@@ -261,6 +276,7 @@ impl Disk {
         self.writes += 1;
         for (page, bytes) in parts {
             self.unreadable.remove(page);
+            self.stranded.remove(page);
             if durable {
                 self.cached.remove(page);
                 self.heal(*page, self.writes);
@@ -289,6 +305,15 @@ impl Disk {
     fn flush(&mut self, through: u64) -> Result<Bytes, DiskError> {
         if self.condition.fails_writes {
             self.damage.write_errors += 1;
+            return Err(DiskError::Io);
+        }
+        if self.condition.errs {
+            self.damage.write_errors += 1;
+            for (page, mut versions) in std::mem::take(&mut self.cached) {
+                if let Some((_, bytes)) = versions.pop().filter(|_| self.rng.one_in(2)) {
+                    self.stranded.entry(page).or_insert(bytes);
+                }
+            }
             return Err(DiskError::Io);
         }
         if std::mem::take(&mut self.condition.fails_flush) {
@@ -339,6 +364,7 @@ impl Disk {
 
     /// The power goes.
     pub fn power_lost(&mut self) {
+        self.stranded.clear();
         let mut candidates = std::mem::take(&mut self.cached);
         for (_, running) in std::mem::take(&mut self.running) {
             if let DiskOp::Write { offset, buffers, .. } = running.request.op {
@@ -371,6 +397,7 @@ impl Disk {
     /// Everything on it is gone: another device, or this one wiped.
     pub fn wipe(&mut self) {
         self.pages.clear();
+        self.stranded.clear();
         self.cached.clear();
         self.unreadable.clear();
         self.damaged.clear();

@@ -25,6 +25,7 @@ mod limits;
 mod majority;
 mod members;
 mod old_pages;
+mod passing_errors;
 mod sequences;
 mod snapshots;
 
@@ -53,6 +54,8 @@ enum Undo {
     Links(Vec<(NodeId, NodeId)>),
     Disk(NodeId, usize),
     Stall,
+    Errors(Vec<(NodeId, usize)>),
+    ClearErrors,
     Files(NodeId),
     Map(VolumeId, SdcId),
     Lift(VolumeId),
@@ -213,6 +216,8 @@ impl World {
                 }
             }
             Undo::Stall => self.unstall(),
+            Undo::Errors(disks) => self.end_errors(&disks),
+            Undo::ClearErrors => self.clear_errors_early(),
             // The rest of a sequence does not come if faults end before.
             Undo::Crash(_) | Undo::Cut(..) | Undo::Unmap if self.faults.is_over => {}
             Undo::Crash(node) => {
@@ -396,6 +401,7 @@ impl World {
             Fault::Limit => self.limit(),
             Fault::MoveServer => self.move_server(),
             Fault::Silence | Fault::Full => self.stall(fault),
+            Fault::PassingErrors => self.begin_errors(),
             Fault::ReplaceMember => self.replace_member(),
             Fault::Evacuate => self.evacuate(),
             Fault::LoseMajority => self.lose_majority(),
@@ -590,7 +596,7 @@ impl World {
         (process.is_some() && record.opened_by == process).then_some(record.open_count)
     }
 
-    /// True if every group has all its copies in sync.
+    /// True if every group has all its copies in sync, each in a fault unit of its own.
     pub fn is_redundant(&self) -> bool {
         let Some(state) = self.state() else { return false };
         let copies = usize::from(self.core.plan.copies).min(self.core.plan.sds);
@@ -598,7 +604,7 @@ impl World {
             && state.pgs().values().all(|record| {
                 let config = &record.config;
                 config.primary.is_some()
-                    && config.isr.len() >= copies
+                    && state.spread(config.isr.iter().copied()) >= copies
                     && config.isr.iter().all(|device| state.is_fit(*device))
             })
     }

@@ -76,6 +76,7 @@ pub enum Fault {
     Rehearse,
     Evacuate,
     StaleHost,
+    PassingErrors,
 }
 
 impl Fault {
@@ -84,7 +85,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -142,6 +143,7 @@ impl Fault {
         Self::Rehearse,
         Self::Evacuate,
         Self::StaleHost,
+        Self::PassingErrors,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -291,6 +293,7 @@ impl Plan {
         plan.rehearse(&mut Rng::new(seed ^ 0x5245_4845));
         plan.evacuate(&mut Rng::new(seed ^ 0x4556_4143));
         plan.delay_maps(&mut Rng::new(seed ^ 0x5354_414c));
+        plan.pass_errors(&mut Rng::new(seed ^ 0x4552_5253));
         plan.faults.retain(|fault| !Fault::ON_REQUEST.contains(fault));
         plan.with(&[])
     }
@@ -429,6 +432,14 @@ impl Plan {
         if self.local_reads && rng.one_in(2) {
             let weight = rng.between(2, 8);
             self.faults.extend((0..weight).map(|_| Fault::StaleHost));
+        }
+    }
+
+    /// In some seeds disks fail all writes for a while (F13, F14).
+    fn pass_errors(&mut self, rng: &mut Rng) {
+        if rng.below(5) < 2 {
+            let weight = rng.between(4, 12);
+            self.faults.extend((0..weight).map(|_| Fault::PassingErrors));
         }
     }
 

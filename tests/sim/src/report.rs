@@ -96,6 +96,7 @@ impl Report {
         for other in ["shrunk", "grown", "appointed", "handed over", "moved in vain", "dark", "stale", "merged"] {
             println!("  {other:<13} {:>4}", self.marks.count(other));
         }
+        println!("{} seeds with passing disk errors", self.marks.count("passing errors"));
         println!(
             "{} requests answered, {} unanswered, {} registers with {} steps checked ({} undecided), {} copies of chunks compared",
             self.answered, self.unanswered, self.registers, self.steps, self.undecided, self.copies

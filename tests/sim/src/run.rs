@@ -131,6 +131,7 @@ impl World {
         self.wait(ANSWERED_WITHIN, "a member is not replaced", World::members_are_whole)?;
         self.replace_wiped_member()?;
         self.map_again()?;
+        self.await_failed_devices()?;
         self.replace_failed(outcome)?;
         let is_excused = outcome.lost_groups > 0 || !self.core.watch.exposed.is_empty();
         if !is_excused {

@@ -13,14 +13,14 @@
 //! fill                       whole chunks are written, one after the other, until there is no answer
 //! crash sds0, start sds0     also: power-off, power-on, pause, resume
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
-//! disk sds0 fails-writes     also: fails-flush, hangs, rots, rots-journal, wipes, notes and rolls-back
+//! disk sds0 fails-writes     also: fails-flush, errs and recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
 //! groups                     who keeps what
 //! copied                     what went to learners since their servers started, chunks and parts of chunks
 //! secondary-reads            how many reads secondaries have answered since their servers started
 //! unmap sdc0, map sdc0       by the operator; also snapshot, remove-volume, replace sds0, return sds0
-//! give-up sds0               its first device is removed by force; also accept-loss sds0
+//! give-up sds0               its first device is removed by force; also accept-loss sds0, clear-error sds0
 //! verify                     the copies are compared; falsify sds0 changes a block there with its checksum while it does not run,
 //!                            recopy sds0 has its copies made anew
 //! hit F4c                    whether the row was reached
@@ -241,6 +241,10 @@ impl Story {
                 self.world.core.watch.may_lose_blocks = true;
                 Ok(self.operate(AdminCommand::AcceptLoss { device }))
             }
+            ["clear-error", host] => {
+                let device = ObjectRef(self.first_device(host)?.to_string());
+                Ok(self.operate(AdminCommand::ClearDeviceError { device }))
+            }
             ["falsify", host] => self.falsify(host),
             ["verify"] => {
                 let found = world.differences()?;
@@ -397,6 +401,7 @@ impl Story {
         match what {
             "fails-writes" => slot.disk.condition.fails_writes = true,
             "fails-flush" => slot.disk.condition.fails_flush = true,
+            "errs" | "recovers" => slot.disk.condition.errs = what == "errs",
             "hangs" => slot.disk.condition.hangs = true,
             "rots" => {
                 self.world.core.watch.may_lose_blocks = true;

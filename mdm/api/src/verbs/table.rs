@@ -491,6 +491,15 @@ pub(super) const VERBS: &[Verb] = &[
     ),
     verb(
         "device",
+        "clear-error",
+        "Use a failed device again; for errors whose cause has passed, such as a loose cable",
+        &[target("device", "The device")],
+        ADMINISTRATOR,
+        &[E::DeviceNotFound, E::WrongState, E::DeviceUnusable, E::TimedOut],
+        |v| change(Admin::ClearDeviceError { device: v.object("device") }),
+    ),
+    verb(
+        "device",
         "recopy",
         "Rebuild the mismatched copies of a device; discards its copies that differ and rebuilds them from other devices",
         &[target("device", "The device whose copies are wrong")],
@@ -501,7 +510,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "device",
         "keep",
-        "Cancel the removal of a device; data is rebalanced onto it automatically",
+        "Cancel the removal or replacement of a device; data is rebalanced onto it automatically",
         &[target("device", "The device")],
         ADMINISTRATOR,
         &[E::DeviceNotFound, E::WrongState],

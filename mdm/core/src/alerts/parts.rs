@@ -6,12 +6,14 @@ use mdm_api::command::{Alert, Severity};
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::SdcId;
 use mdm_api::model::{Device, DeviceState, Mapping, Mdm, Sdc, Sds, Volume};
+use mdm_api::text::size;
 
 use super::{LeaderView, alert, named};
 use crate::advice::{host_of, is_loopback};
 use crate::affected::volumes_in;
 use crate::apply::lock::span;
-use crate::state::State;
+use crate::reconcile::garbage::{missing_bytes, superseded};
+use crate::state::{JoinStatus, State};
 use crate::survey::Survey;
 
 /// A device is opened, or formatted, within this time.
@@ -27,6 +29,7 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>) -
     found.extend(clocks(view));
     found.extend(servers(state, view));
     found.extend(survey.all().iter().filter_map(|row| one_device(state, view, (row.device, row.sds?), row.report)));
+    found.extend(superseded(state).filter_map(|old| waiting_replacement(state, survey, old)));
     found.extend(view.seconds.iter().map(|second| {
         let message = format!(
             "Two hosts use this identity: {} and {}. The second is refused and cannot use its volumes or devices",
@@ -131,7 +134,8 @@ fn servers(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
                 1 => "Disconnected: its device is offline".to_owned(),
                 devices => format!("Disconnected: its {devices} devices are offline"),
             };
-            let remedy = start("ashlar-sds", &sds.addresses);
+            let remedy =
+                join_again(state, sds.id.0, "sds", &sds.name).unwrap_or_else(|| start("ashlar-sds", &sds.addresses));
             found.push(alert(Severity::Warning, "sds_away", object, message, remedy));
         } else if let Some(apart) = view.observed.clock_apart_s(sds.id).filter(|apart| *apart >= CLOCKS_S) {
             let message = format!("Its clock differs from that of the leading metadata manager by {apart} s");
@@ -158,17 +162,21 @@ fn one_device(
     let disk = || state.disks().get(&device.id).map(|disk| format!(" ({disk})")).unwrap_or_default();
     let replace = || format!("replace the disk{}: `scli device replace {} --path PATH`", disk(), called(state, device));
     if device.state == DeviceState::Failed {
-        let why = device.error.as_deref().unwrap_or("cause unknown");
+        let why = device.error.as_deref().unwrap_or("its error was cleared, and its SDS is opening it");
+        let clear = format!("`scli device clear-error {}`", called(state, device));
         let alone = state.pgs.naming(device.id).map(|record| &record.config).filter(|config| config.isr == [device.id]);
         let alone = alone.map(|config| config.pg).collect();
         let volumes = named(volumes_in(state, &alone).map(|volume| volume.name.clone()));
         let (message, remedy) = if volumes.is_empty() {
-            (format!("Failed ({why}); its data is rebuilt from the other copies"), replace())
+            let remedy = format!("if the cause has passed, use it again: {clear}. Otherwise {}", replace());
+            (format!("Failed ({why}); its data is rebuilt from the other copies"), remedy)
         } else {
             let message = format!("Failed ({why}), and has the last copies of parts of the volumes {volumes}");
-            let remedy =
-                "reconnect it if you can; `scli device remove --force` with --accept-loss loses this data permanently";
-            (message, remedy.to_owned())
+            let remedy = format!(
+                "keep this disk{} and fix the cause, such as a cable. Its SDS tries it again every 10 s; {clear} tries it now",
+                disk()
+            );
+            (message, remedy)
         };
         return Some(alert(Severity::Warning, "device_failed", object(), message, remedy));
     }
@@ -199,6 +207,40 @@ fn one_device(
         }
         _ => None,
     }
+}
+
+/// The new disk is too small, so the old one is not emptied.
+fn waiting_replacement(state: &State, survey: &Survey<'_>, old: &Device) -> Option<Alert> {
+    let missing =
+        Some(missing_bytes(state, survey, old)).filter(|bytes| *bytes > 0 && old.state == DeviceState::Normal)?;
+    let (sds, pool) = (state.sds().get(&old.sds)?, state.storage_pools().get(&old.pool)?);
+    let message = format!(
+        "Its replacement waits for space: without this device, {} of the data in storage pool {} would not fit",
+        size(missing),
+        pool.name
+    );
+    let remedy = format!(
+        "add another device to SDS {}, or remove volumes. To cancel the replacement: `scli device keep {}`",
+        sds.name,
+        called(state, old)
+    );
+    Some(alert(
+        Severity::Warning,
+        "replacement_waits",
+        format!("device {} of SDS {}", old.name, sds.name),
+        message,
+        remedy,
+    ))
+}
+
+/// How a daemon comes back that was reset: its certificate is revoked, so a start does not help.
+fn join_again(state: &State, id: u64, program: &str, name: &str) -> Option<String> {
+    (state.join_status.get(&id) == Some(&JoinStatus::Reset)).then(|| {
+        format!(
+            "it was reset and must join again: create a token with `scli system join-token --for {program}:{name}`. \
+             On its host, stop ashlar-{program}, run `{program} join` with the token, and start it"
+        )
+    })
 }
 
 /// The name of a device; its id where servers have devices of the same name.
@@ -247,6 +289,7 @@ fn clients(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
             };
             ("volume_not_served", message, "check the log of the SDC on that host (`journalctl -u ashlar-sdc`)")
         };
+        let remedy = join_again(state, sdc.id.0, "sdc", &name(sdc)).unwrap_or_else(|| remedy.to_owned());
         found.push(alert(Severity::Warning, code, format!("SDC {}", name(sdc)), message, remedy));
     }
     found

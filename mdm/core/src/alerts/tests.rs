@@ -236,6 +236,56 @@ fn devices_are_not_emptied_where_the_others_have_no_room_for_it() {
 }
 
 #[test]
+fn a_replacement_that_is_too_small_raises_an_alert_and_can_be_cancelled() {
+    let mut watch = Watch::new(2);
+    let old = watch.live.world.state.devices().values().next().unwrap().clone();
+    let replace = AdminCommand::ReplaceDevice { device: id(old.id.0), path: "/dev/small".to_owned() };
+    watch.live.world.admin(replace).unwrap();
+    let new = *watch.live.world.state.replaced.keys().next().unwrap();
+    let device = mdm_api::command::PresentedDevice { size_bytes: GIB / 2, ..watch.live.world.presented(new) };
+    let incarnation = watch.live.world.process(old.sds);
+    watch.live.world.daemon(DaemonCommand::DeviceReady { sds: old.sds, incarnation, device }).unwrap();
+    watch.report(|report| (report.used_bytes, report.free_bytes) = (3 * GIB, GIB));
+    let waits = |watch: &Watch| watch.alerts().into_iter().find(|alert| alert.code == "replacement_waits");
+    let alert = waits(&watch).unwrap();
+    assert!(alert.message.contains("GiB") && alert.remedy.contains("scli device keep disk0-old"), "{alert:?}");
+    watch.live.world.admin(AdminCommand::KeepDevice { device: "disk0-old".into() }).unwrap();
+    assert_eq!(waits(&watch), None);
+    watch
+        .live
+        .world
+        .admin(AdminCommand::ReplaceDevice { device: id(old.id.0), path: "/dev/large".to_owned() })
+        .unwrap();
+}
+
+#[test]
+fn a_server_that_was_reset_is_told_to_join_again() {
+    let mut watch = Watch::new(3);
+    let sds = *watch.live.world.state.sds().keys().next().unwrap();
+    watch.live.world.admin(AdminCommand::ResetSds { sds: id(sds.0) }).unwrap();
+    watch.live.kill(sds);
+    watch.live.pass(3000);
+    let alert = watch.alerts().into_iter().find(|alert| alert.code == "sds_away").unwrap();
+    assert!(alert.remedy.contains("--for sds:sds1") && alert.remedy.contains("`sds join`"), "{alert:?}");
+}
+
+#[test]
+fn the_alerts_of_failed_devices_advise_what_loses_no_data() {
+    let mut watch = Watch::new(2);
+    for (device, sds) in watch.live.world.state.devices().values().map(|d| (d.id, d.sds)).collect::<Vec<_>>() {
+        let (incarnation, reason) = (watch.live.world.process(sds), "EIO".to_owned());
+        let failed = DaemonCommand::DeviceFailed { sds, incarnation, device, reason, open_count: None };
+        watch.live.world.daemon(failed).unwrap();
+    }
+    let failed: Vec<Alert> = watch.alerts().into_iter().filter(|alert| alert.code == "device_failed").collect();
+    assert_eq!(failed.len(), 4);
+    for Alert { message, remedy, .. } in failed {
+        assert!(remedy.contains("scli device clear-error") && !remedy.contains("--force"), "{remedy}");
+        assert_eq!(remedy.contains("device replace"), !message.contains("last copies"), "{remedy}");
+    }
+}
+
+#[test]
 fn snapshots_promise_nothing() {
     let mut watch = Watch::new(2);
     let volume = watch.live.world.add_volume("large", 3 * GIB);

@@ -14,7 +14,7 @@ use super::{Context, done, object, refuse};
 use crate::command::Effect;
 use crate::limits::{DEVICE_BYTES_MIN, DEVICES_PER_SDS_MAX};
 use crate::placement::{self, Slot};
-use crate::rules::{DISK_LABELS, REFUSED_DEVICES, RETURNING_DEVICES};
+use crate::rules::{CLEARED_ERRORS, DISK_LABELS, REFUSED_DEVICES};
 use crate::state::{FaultUnit, State};
 
 #[cfg(test)]
@@ -49,7 +49,10 @@ impl State {
             return refuse(
                 ErrorCode::DeviceUnusable,
                 format!("'{path}' is already device '{}' of SDS '{sds_name}'", device.name),
-                "choose another path, or remove that device first",
+                format!(
+                    "choose another path; if a new disk is in its place: `scli device replace {} --path {path}`",
+                    device.id
+                ),
             );
         }
         if own().count() >= DEVICES_PER_SDS_MAX {
@@ -132,6 +135,7 @@ impl State {
         presented: &PresentedDevice,
     ) -> Result<(), String> {
         let id = presented.device;
+        let refusal = self.refusal_of_failed(id);
         let Some(device) = self.devices.get_mut(&id) else {
             return Err(format!("device {id} was removed from this system: erase it, then add it again"));
         };
@@ -141,14 +145,16 @@ impl State {
         if device.incarnation != presented.incarnation {
             return Err(format!("device {id} has been replaced: erase this one, then add it again"));
         }
-        if device.state == DeviceState::Failed && (self.log_rules < RETURNING_DEVICES || !device.may_return()) {
-            return Err(format!("device {id} has failed permanently: remove it, erase it, then add it again"));
+        if let Some(refusal) = refusal {
+            return Err(refusal);
         }
-        if device.opened_by == Some(process) && device.open_count != presented.open_count {
+        let is_returning = device.state == DeviceState::Failed && self.log_rules >= CLEARED_ERRORS;
+        let is_held = device.opened_by == Some(process) && !is_returning;
+        if is_held && device.open_count != presented.open_count {
             return Err(format!("device {id} appears twice on this SDS: one of the two is a clone"));
         }
-        // Each process opens it once more than the one before.
-        let expected = device.open_count + u64::from(device.opened_by != Some(process));
+        // Each opening has a higher count than the one before.
+        let expected = device.open_count + u64::from(!is_held);
         if presented.open_count < expected {
             // What it acknowledged since is gone. Marked, so that opening it often enough does not hide it.
             let fresh = !device.suspect;
@@ -181,6 +187,9 @@ impl State {
             self.disks.insert(id, DiskLabel::new(&disk.model, &disk.serial_number, &disk.slot));
         }
         self.touch(MapKey::Device(id));
+        if is_returning {
+            self.device_returned(id);
+        }
         if presented.verdict != StoreVerdict::Clean {
             self.note_doubt(id, suspect);
         }
@@ -195,6 +204,7 @@ impl State {
         presented: &PresentedDevice,
     ) -> CommandResult {
         self.check_process(sds, process)?;
+        self.check_not_late(presented)?;
         // A refusal that leaves a mark on the device is an answer, not an error: errors change nothing.
         match self.accept_device(sds, process, presented) {
             Ok(()) => {
@@ -236,28 +246,6 @@ impl State {
             self.audit.refuse("add_device", device.0, &reason);
         }
         context.effects.push(Effect::DeviceRefused { device, reason });
-        done()
-    }
-
-    /// A write or flush error: failed for good. All its groups change in this one command (F13, F14).
-    pub(super) fn device_failed(
-        &mut self,
-        sds: SdsId,
-        process: ProcessIncarnation,
-        device: DeviceId,
-        reason: &str,
-    ) -> CommandResult {
-        self.check_process(sds, process)?;
-        let Some(record) = self.devices.get_mut(&device).filter(|record| record.sds == sds) else {
-            return refuse(ErrorCode::DeviceNotFound, format!("Could not find the device {device}"), "");
-        };
-        if record.state == DeviceState::Failed {
-            return done();
-        }
-        record.state = DeviceState::Failed;
-        record.error = Some(clip(reason));
-        self.touch(MapKey::Device(device));
-        self.repoint_all(&BTreeSet::from([device]));
         done()
     }
 
@@ -324,10 +312,10 @@ impl State {
             return refuse(
                 ErrorCode::WrongState,
                 format!("Device '{}' has failed and holds the only copy of some data", device.name),
-                "--force removes it; that data is then lost for good",
+                "reconnect the disk: it returns automatically. If it is beyond repair, --force removes it, and that data is lost",
             );
         }
-        let remedy = "add a device on another server first";
+        let remedy = "add a device on another server first, or put a new disk in its place with `scli device replace`";
         let stays = |other, _: &Slot| !leaving.contains(&other);
         self.check_units_without(device.pool, &format!("device '{}'", device.name), remedy, stays)
     }

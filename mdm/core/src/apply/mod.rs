@@ -24,6 +24,7 @@ mod rebuild;
 mod rehearsal;
 mod replacing;
 mod rescue_notes;
+mod returning;
 mod sdc;
 mod sds;
 mod session;
@@ -185,6 +186,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RemoveDevice { device, force, .. } => state.remove_device(device, *force),
         A::ReplaceDevice { device, path } => state.replace_device(device, path),
         A::KeepDevice { device } => state.keep_device(device),
+        A::ClearDeviceError { device } => state.clear_device_error(device),
         A::RecopyDevice { device } => state.recopy_device(device),
         A::AcceptLoss { device } => state.accept_loss(device),
         A::AddSdc { guid, name } => state.add_sdc(*guid, name.as_deref()),
@@ -238,8 +240,8 @@ fn daemon(state: &mut State, command: &DaemonCommand, context: &mut Context<'_>)
         D::DeviceRefused { sds, incarnation, device, reason } => {
             state.device_refused(*sds, *incarnation, *device, reason, context)
         }
-        D::DeviceFailed { sds, incarnation, device, reason } => {
-            state.device_failed(*sds, *incarnation, *device, reason)
+        D::DeviceFailed { sds, incarnation, device, reason, open_count } => {
+            state.device_failed(*sds, *incarnation, *device, reason, *open_count)
         }
         D::ChangePg(change) => state.change_pg(change),
         D::RegisterSdc { guid, name, address, ip } => {

@@ -14,6 +14,7 @@ use mdm_api::mutants::{self, Mutant};
 use super::{done, refuse};
 use crate::command::{PgUpdate, PgUpdateKind};
 use crate::limits::PG_UPDATES_MAX;
+use crate::rules::SPREAD_COPIES;
 use crate::state::{Appointment, PgRecord, Replacement, State};
 
 /// How many groups each device leads.
@@ -262,7 +263,7 @@ impl State {
         let replacing = record.replacing.is_some_and(|replacing| replacing.to == device);
         // One in maintenance catches up although another copy was made for it.
         let is_needed = replacing || self.is_in_maintenance(device);
-        if !is_needed && self.counted_isr(record).count() >= copies {
+        if !is_needed && self.count_copies(self.counted_isr(record)) >= copies {
             return wrong_member(pg, device, "not needed any more");
         }
         Ok(())
@@ -276,6 +277,17 @@ impl State {
     /// In-sync members that are copies which the pool demands.
     pub(crate) fn counted_isr<'a>(&'a self, record: &'a PgRecord) -> impl Iterator<Item = DeviceId> + 'a {
         record.config.isr.iter().copied().filter(|device| self.is_counted(*device))
+    }
+
+    /// How many copies these devices count as: those in one fault unit fail together (P6). A group has two such copies while one
+    /// moves within a server or fault set.
+    pub fn spread(&self, devices: impl Iterator<Item = DeviceId>) -> usize {
+        devices.filter_map(|device| self.fault_unit(device)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// The same by the rules that are in force.
+    pub(super) fn count_copies(&self, devices: impl Iterator<Item = DeviceId>) -> usize {
+        if self.log_rules >= SPREAD_COPIES { self.spread(devices) } else { devices.count() }
     }
 
     /// True if the device shares no fault unit with an in-sync member that stays beside it.
@@ -388,7 +400,8 @@ impl State {
             }
             PgUpdateKind::RemoveSurplus { device } => {
                 let copies = usize::from(self.pools.get(&record.config.pg.pool).map_or(u8::MAX, |pool| pool.copies));
-                let left = self.counted_isr(record).filter(|member| *member != device && self.is_fit(*member)).count();
+                let left = self.counted_isr(record).filter(|member| *member != device && self.is_fit(*member));
+                let left = self.count_copies(left);
                 let allowed = record.config.primary.is_some_and(|primary| primary != device)
                     && record.config.isr.contains(&device)
                     && left >= copies;

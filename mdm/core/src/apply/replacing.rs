@@ -9,7 +9,8 @@ use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::map::MapKey;
 use mdm_api::model::{Device, DeviceState};
 
-use super::{done, object, refuse};
+use super::{AFTER_THE_UPGRADE, done, object, refuse};
+use crate::rules::FREER_REPLACEMENTS;
 use crate::state::{Replacement, State};
 
 impl State {
@@ -27,26 +28,48 @@ impl State {
             return refuse(
                 ErrorCode::WrongState,
                 format!("Device '{}' is already being replaced", old.name),
-                "wait until it is done: see `scli device list`",
+                "wait until it is done, or cancel it: `scli device keep` with the name of the old device",
             );
         }
         if old.path == path {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                format!("'{path}' is the path of the old device"),
-                "name the new disk by another path, such as one below /dev/disk/by-id",
-            );
+            self.check_path_is_vacant(&old)?;
         }
         let mut trial = self.clone();
         let name = trial.old_name(&old);
         trial.rename(old.id, name);
         let (sds, pool) = (ObjectRef(old.sds.to_string()), ObjectRef(old.pool.to_string()));
+        // The path of the old device is the only one that the new device may share.
+        trial.set_path(old.id, String::new());
         let answer = trial.add_device(Some(&old.name), &sds, Some(&pool), path)?;
+        trial.set_path(old.id, old.path);
         if let CommandAnswer::DeviceRecorded { id, .. } = &answer {
             trial.replaced.insert(*id, old.id);
         }
         *self = trial;
         Ok(answer)
+    }
+
+    /// A new disk in the slot of a dead one has its path. Refuses if the old disk may still be there, or is still needed.
+    fn check_path_is_vacant(&self, old: &Device) -> Result<(), CommandError> {
+        let remedy = if self.is_fit(old.id) {
+            "that disk is in use; give the path of the new disk".to_owned()
+        } else if self.log_rules < FREER_REPLACEMENTS {
+            format!("name the new disk by a path below /dev/disk/by-id, or {AFTER_THE_UPGRADE}")
+        } else if self.sds_of(old.id).is_none_or(|sds| !sds.connected) {
+            "start its SDS, then try again".to_owned()
+        } else if self.pgs.naming(old.id).any(|record| record.config.isr == [old.id]) {
+            "the old disk has the last copies of some data: put it back. If it is beyond repair, remove it with --force first"
+                .to_owned()
+        } else {
+            return Ok(());
+        };
+        refuse(ErrorCode::InvalidArgument, format!("'{}' is the path of the old device", old.path), remedy)
+    }
+
+    fn set_path(&mut self, id: DeviceId, path: String) {
+        if let Some(device) = self.devices.get_mut(&id) {
+            device.path = path;
+        }
     }
 
     /// `sdb-old`, or what else is free on its server.
@@ -94,15 +117,20 @@ impl State {
         done()
     }
 
-    /// A device that is being emptied stays. Groups that already left it are brought back where the others have too many.
+    /// A device that is being emptied or replaced stays. Groups that already left it are brought back where the others have too many.
     pub(super) fn keep_device(&mut self, device: &ObjectRef) -> CommandResult {
         let (id, sds, state, name) =
             self.find_device(device).map(|device| (device.id, device.sds, device.state, device.name.clone()))?;
         if state != DeviceState::Removing {
+            if self.log_rules >= FREER_REPLACEMENTS && self.replaced.values().any(|old| *old == id) {
+                // Emptying has not begun. The new disk stays, as one more device.
+                self.replaced.retain(|_, old| *old != id);
+                return object(id.0);
+            }
             return refuse(
                 ErrorCode::WrongState,
                 format!("Device '{name}' is not being removed"),
-                "there is nothing to cancel",
+                "to cancel a replacement, name the old device; its name ends in -old",
             );
         }
         // All or nothing: tried on a copy.

@@ -289,7 +289,15 @@ fn a_failed_device_leaves_all_its_groups_at_once_but_never_an_empty_one() {
     world.change(pg, PgChangeKind::RemoveIsr(secondary)).unwrap();
     let sds = server(&world, primary);
     let incarnation = world.process(sds);
-    world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device: primary, reason: "EIO".to_owned() }).unwrap();
+    world
+        .daemon(DaemonCommand::DeviceFailed {
+            sds,
+            incarnation,
+            device: primary,
+            reason: "EIO".to_owned(),
+            open_count: None,
+        })
+        .unwrap();
     let alone = world.pg(pg);
     assert_eq!((alone.primary, alone.isr.as_slice()), (None, [primary].as_slice()));
     for other in world.pg_ids().into_iter().filter(|other| *other != pg) {

@@ -15,19 +15,25 @@ pub fn replaced(state: &State, observed: &Observed) -> Vec<Command> {
         return Vec::new();
     }
     let survey = Survey::of(state, observed);
-    let has_room = |old: &Device| {
-        let pool = state.storage_pools().get(&old.pool);
-        pool.is_some_and(|pool| data_bytes(&survey, pool) <= capacity(state, pool, |device| device != old.id))
-    };
     let is_next = |old: &Device| match old.state {
-        DeviceState::Normal => has_room(old),
+        DeviceState::Normal => missing_bytes(state, &survey, old) == 0,
         DeviceState::Failed => !state.pgs.holdings().contains_key(&old.id),
         DeviceState::Adding | DeviceState::Removing => false,
     };
-    let in_use = state.replaced.iter().filter(|(new, _)| state.is_staying(**new) && state.is_fit(**new));
-    let old = in_use.filter_map(|(_, old)| state.devices().get(old)).filter(|old| is_next(old));
-    let old: Vec<DeviceId> = old.map(|old| old.id).collect();
+    let old: Vec<DeviceId> = superseded(state).filter(|old| is_next(old)).map(|old| old.id).collect();
     if old.is_empty() { Vec::new() } else { vec![Command::Leader(LeaderCommand::DevicesReplaced(old))] }
+}
+
+/// The devices whose replacements are in use.
+pub(crate) fn superseded(state: &State) -> impl Iterator<Item = &Device> {
+    let in_use = state.replaced.iter().filter(|(new, _)| state.is_staying(**new) && state.is_fit(**new));
+    in_use.filter_map(|(_, old)| state.devices().get(old))
+}
+
+/// How many bytes of data would not fit into the device's pool without it.
+pub(crate) fn missing_bytes(state: &State, survey: &Survey<'_>, old: &Device) -> u64 {
+    let Some(pool) = state.storage_pools().get(&old.pool) else { return 0 };
+    data_bytes(survey, pool).saturating_sub(capacity(state, pool, |device| device != old.id))
 }
 
 /// Devices to remove.

@@ -36,7 +36,9 @@ fn open_volume(live: &mut Live) -> (VolumeId, SdcId) {
 fn fail_device(live: &mut Live, sds: SdsId) {
     let device = live.world.state.devices().values().find(|device| device.sds == sds).unwrap().id;
     let incarnation = live.world.process(sds);
-    live.world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device, reason: "EIO".to_owned() }).unwrap();
+    live.world
+        .daemon(DaemonCommand::DeviceFailed { sds, incarnation, device, reason: "EIO".to_owned(), open_count: None })
+        .unwrap();
 }
 
 fn loads(live: &Live) -> BTreeMap<DeviceId, usize> {

@@ -150,6 +150,7 @@ pub(super) fn admin() -> Vec<Admin> {
         Admin::SetStoragePool { storage_pool: name("pool"), copies: 3, min_isr: 2, rebuild: None },
         Admin::ReplaceDevice { device: name("disk1"), path: text("/dev/sdd") },
         Admin::KeepDevice { device: name("disk1") },
+        Admin::ClearDeviceError { device: name("disk1") },
         Admin::VerifyStoragePool { storage_pool: name("pool") },
         Admin::RecopyDevice { device: name("disk1") },
         Admin::SetMappingAccess { volume: name("volume"), sdc: name("host1"), access: AccessMode::ReadOnly },
@@ -193,7 +194,7 @@ fn daemon() -> Vec<Daemon> {
         Daemon::PresentDevice { sds, incarnation, device: presented(StoreVerdict::Clean) },
         Daemon::DeviceReady { sds, incarnation, device: presented(StoreVerdict::Clean) },
         Daemon::DeviceRefused { sds, incarnation, device, reason: text("why") },
-        Daemon::DeviceFailed { sds, incarnation, device, reason: text("why") },
+        Daemon::DeviceFailed { sds, incarnation, device, reason: text("why"), open_count: None },
         Daemon::ChangePg(PgChange {
             pg: PG,
             epoch: Epoch(31),

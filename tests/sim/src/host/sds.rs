@@ -40,6 +40,8 @@ pub struct Slot {
     image: Option<(Image, u64)>,
     /// It is not the device any more that the system knows.
     pub is_lost: bool,
+    /// It has had errors that pass.
+    pub has_erred: bool,
 }
 
 impl Slot {
@@ -55,6 +57,7 @@ impl Slot {
             stalled: None,
             image: None,
             is_lost: false,
+            has_erred: false,
         }
     }
 
@@ -441,7 +444,8 @@ impl SdsHost {
     fn open(&mut self, device: DeviceId, path: &str) -> Event {
         let result = match self.slots.iter_mut().find(|slot| slot.path == path) {
             None => Err(format!("there is no {path}: correct the path")),
-            Some(slot) if slot.open.is_some() => Err(format!("{path} is in use")),
+            // A closed device stays locked until its last operation has ended.
+            Some(slot) if slot.open.is_some() || slot.disk.is_busy() => Err(format!("{path} is in use")),
             Some(slot) => {
                 slot.open = Some(device);
                 slot.openings += 1;

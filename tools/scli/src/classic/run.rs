@@ -29,6 +29,7 @@ const SDC: [&str; 4] = ["sdc_id", "sdc_name", "sdc_guid", "sdc_ip"];
 const DOMAIN: [&str; 2] = ["protection_domain_id", "protection_domain_name"];
 const POOL: [&str; 2] = ["storage_pool_id", "storage_pool_name"];
 const SDS: [&str; 3] = ["sds_id", "sds_name", "sds_ip"];
+const DEVICE: [&str; 6] = ["device_id", "device_name", "device_path", "sds_id", "sds_name", "sds_ip"];
 
 /// What every command takes and none needs: scripts put them everywhere.
 const ACCEPTED: [&str; 2] = ["--approve_certificate", "--accept_license"];
@@ -80,6 +81,8 @@ pub static COMMANDS: &[Classic] = &[
     classic("rename_sdc", &["sdc_id", "sdc_name", "sdc_guid", "sdc_ip", "new_name"], &[]),
     classic("enter_maintenance_mode", &SDS, &["protected"]),
     classic("exit_maintenance_mode", &SDS, &[]),
+    classic("clear_device_error", &DEVICE, &[]),
+    classic("clear_sds_device_error", &DEVICE, &[]),
     classic("version", &[], &[]),
 ];
 
@@ -243,6 +246,21 @@ fn server<'a>(view: &'a SystemView, flags: &Flags) -> Result<&'a Sds, Failure> {
     found.ok_or_else(|| Failure::Refused("Could not find SDS".to_owned()))
 }
 
+/// A device, by its id, or by its name or path on a server.
+fn device(view: &SystemView, flags: &Flags) -> Result<ObjectRef, Failure> {
+    let wanted = flags.need(&DEVICE[..3])?;
+    let sds = flags.any(&SDS).map(|_| server(view, flags)).transpose()?;
+    let devices = view.devices.iter().map(|view| &view.device).filter(|own| sds.is_none_or(|sds| own.sds == sds.id));
+    let mut found = devices.filter(|own| ask::means(wanted, &own.name, own.id) || own.path == wanted);
+    match (found.next(), found.next()) {
+        (Some(only), None) => Ok(ObjectRef(only.id.to_string())),
+        (Some(_), Some(_)) => {
+            Err(Failure::Usage(format!("several devices match {wanted}: give --sds_name or --device_id")))
+        }
+        (None, _) => Err(Failure::Refused("Could not find the device".to_owned())),
+    }
+}
+
 /// A client, which the classic spelling may also name by address.
 fn client(view: &SystemView, flags: &Flags) -> Result<ObjectRef, Failure> {
     let wanted = flags.need(&SDC)?;
@@ -292,6 +310,7 @@ async fn change(session: &Session, view: &SystemView, name: &str, flags: &Flags)
             Admin::MaintainSds { sds, for_s: MAINTENANCE_S_MAX, protected: flags.has("protected") }
         }
         "exit_maintenance_mode" => Admin::EndMaintenance { sds: ObjectRef(server(view, flags)?.id.to_string()) },
+        "clear_device_error" | "clear_sds_device_error" => Admin::ClearDeviceError { device: device(view, flags)? },
         "rename_sdc" => Admin::RenameSdc { sdc: client(view, flags)?, name: new_name()? },
         other => return Err(Failure::Usage(format!("--{other} cannot be used here"))),
     };

@@ -10,7 +10,7 @@ use crate::testing::{GIB, World};
 fn fail(world: &mut World, device: DeviceId, reason: &str) {
     let sds = world.state.devices()[&device].sds;
     let (incarnation, reason) = (world.process(sds), reason.to_owned());
-    world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device, reason }).unwrap();
+    world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device, reason, open_count: None }).unwrap();
 }
 
 fn present(world: &mut World, device: PresentedDevice) -> SdsId {
@@ -44,7 +44,7 @@ fn devices_that_were_failed_for_a_stall_return_with_all_they_hold() {
 
 // I22, F13.
 #[test]
-fn a_device_that_failed_with_an_error_stays_failed() {
+fn a_restart_alone_does_not_bring_back_a_failed_device_that_no_data_waits_for() {
     let mut world = World::new(2, 1, 2, 4);
     let device = *world.state.devices().keys().next().unwrap();
     fail(&mut world, device, "input/output error");

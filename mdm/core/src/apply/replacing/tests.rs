@@ -1,11 +1,14 @@
 //! Disks are replaced and kept without a moment in which data has fewer copies than before.
 
 use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, DaemonCommand};
+use mdm_api::config::PgChangeKind;
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::{DeviceId, SdsId};
 use mdm_api::model::DeviceState;
 
+use crate::state::PgRecord;
 use crate::testing::{GIB, Live, World, code, id};
+use crate::view::{PgHealth, pg_health};
 
 /// Two servers with a device each, where nothing can be emptied before there is another device.
 fn system() -> (Live, SdsId, DeviceId) {
@@ -53,12 +56,35 @@ fn a_new_disk_takes_the_name_and_the_data_of_the_old_one() {
 fn a_disk_that_failed_is_replaced_by_the_same_command() {
     let (mut live, sds, old) = system();
     let (reason, incarnation) = ("EIO".to_owned(), live.world.process(sds));
-    live.world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device: old, reason }).unwrap();
+    live.world.daemon(DaemonCommand::DeviceFailed { sds, incarnation, device: old, reason, open_count: None }).unwrap();
     live.pass(2000);
     let new = recorded(replace(&mut live, old, "/dev/new"));
     ready(&mut live, sds, new);
     live.pass(150_000);
     assert!(!live.world.state.devices().contains_key(&old) && live.all_healthy());
+}
+
+#[test]
+fn a_new_disk_can_have_the_path_of_a_dead_one() {
+    let (mut live, sds, old) = system();
+    let path = live.world.state.devices()[&old].path.clone();
+    assert_eq!(code(replace(&mut live, old, &path)), ErrorCode::InvalidArgument, "the old disk is in use");
+    live.world.register_with(sds, Vec::clear);
+    live.pass(2000);
+    let new = recorded(replace(&mut live, old, &path));
+    ready(&mut live, sds, new);
+    live.pass(150_000);
+    assert!(!live.world.state.devices().contains_key(&old) && live.all_healthy());
+}
+
+#[test]
+fn a_disk_with_last_copies_is_not_replaced_at_its_own_path() {
+    let (mut live, sds, old) = system();
+    live.kill(*live.world.state.sds().keys().find(|other| **other != sds).unwrap());
+    live.pass(5000);
+    live.world.register_with(sds, Vec::clear);
+    let path = live.world.state.devices()[&old].path.clone();
+    assert!(replace(&mut live, old, &path).unwrap_err().remedy.contains("last copies"));
 }
 
 #[test]
@@ -110,4 +136,25 @@ fn a_device_that_stays_after_all_never_holds_a_second_copy_beside_its_successor(
         live.pass(60_000);
         assert!(live.all_healthy(), "after {pause_ms} ms");
     }
+}
+
+// P6.
+#[test]
+fn a_copy_that_moves_within_a_server_does_not_displace_the_copy_on_the_other_server() {
+    let (mut live, sds, old) = system();
+    let other = *live.world.state.devices().keys().find(|device| **device != old).unwrap();
+    live.resync = false;
+    let new = live.world.add_device(sds, "/dev/second");
+    live.pass(2000);
+    let is_moving = |record: &&PgRecord| record.config.learners == [new] && record.config.primary == Some(old);
+    let pg = live.world.state.pgs().values().find(is_moving).unwrap().config.pg;
+    live.world.change(pg, PgChangeKind::AddIsr(new)).unwrap();
+    // The other server pauses before the old copy is removed.
+    live.world.change(pg, PgChangeKind::RemoveIsr(other)).unwrap();
+    live.pass(2000);
+    assert_eq!(pg_health(&live.world.state, &live.world.state.pgs()[&pg]), PgHealth::Degraded);
+    assert_eq!(live.world.pg(pg).learners, [other]);
+    live.resync = true;
+    live.pass(5000);
+    assert_eq!(live.world.pg(pg).isr, [other, new]);
 }
