@@ -34,8 +34,7 @@ pub enum PgHealth {
 /// How a group does.
 pub fn pg_health(state: &State, record: &PgRecord) -> PgHealth {
     let copies = || state.storage_pools().get(&record.config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
-    let good =
-        || record.config.isr.iter().filter(|device| state.is_fit(**device) && state.is_counted(**device)).count();
+    let good = || state.spread(state.counted_isr(record).filter(|device| state.is_fit(*device)));
     match record.config.primary {
         None => PgHealth::Unavailable,
         Some(_) if good() < copies() => PgHealth::Degraded,
@@ -269,7 +268,7 @@ fn missing(
     for record in unsettled {
         is_balancing |=
             record.replacing.is_some_and(|r| record.config.isr.contains(&r.from) && state.is_staying(r.from));
-        let staying = record.config.isr.iter().filter(|device| state.is_counted(**device)).count();
+        let staying = state.spread(state.counted_isr(record));
         let lacks = usize::from(pool.copies).saturating_sub(staying);
         let servers = awaited_servers(state, record);
         let waits = lacks > 0 && servers.len() >= lacks;

@@ -177,9 +177,12 @@ impl Node {
         let pool = self.map.storage_pool(pg.pool);
         let (copies, min_isr) = pool.map_or((0, 1), |pool| (usize::from(pool.copies), pool.min_isr));
         let stays = |device: &&DeviceId| self.map.device(**device).is_some_and(|own| own.state == DeviceState::Normal);
-        let urgency = match config.isr.len() {
+        // A copy that moves within a fault unit is in sync on two devices, and counts once. Replicas count devices.
+        let doubled = config.isr.len() - self.spread(&config.isr).max(1);
+        let min_isr = min_isr.saturating_add(u8::try_from(doubled).unwrap_or(u8::MAX));
+        let urgency = match config.isr.len() - doubled {
             1 => Urgency::LastCopy,
-            _ if config.isr.iter().filter(stays).count() < copies => Urgency::MissingCopy,
+            spread if spread.min(config.isr.iter().filter(stays).count()) < copies => Urgency::MissingCopy,
             _ => Urgency::Balance,
         };
         let location = |device: &DeviceId| {

@@ -73,7 +73,7 @@ fn copies(
     let growing = state.growing.get(&pool.id);
     let demanded = growing.map_or(pool.copies, |growing| growing.from.min(pool.copies));
     for record in unsettled.iter().copied() {
-        let copies = || record.config.isr.iter().filter(|device| state.is_fit(**device)).count();
+        let copies = || state.spread(record.config.isr.iter().copied().filter(|device| state.is_fit(*device)));
         whole -= usize::from(growing.is_some() && copies() < usize::from(pool.copies));
         match record.config.primary {
             None if unserved.contains(&record.config.pg) => unavailable.push(record),

@@ -94,6 +94,7 @@ impl State {
     pub(crate) fn has_all_copies_of(&self, pool: StoragePoolId) -> bool {
         let copies = self.pools.get(&pool).map_or(0, |pool| usize::from(pool.copies));
         let mut unsettled = self.unsettled_pgs().into_iter().filter(|record| record.config.pg.pool == pool);
-        unsettled.all(|record| self.counted_isr(record).filter(|device| self.is_fit(*device)).count() >= copies)
+        unsettled
+            .all(|record| self.count_copies(self.counted_isr(record).filter(|device| self.is_fit(*device))) >= copies)
     }
 }

@@ -86,7 +86,7 @@ impl State {
             let is_there = |device: DeviceId| self.can_lead(record, device) && !self.is_in_maintenance(device);
             let others = || record.members().filter(|member| !leaving.contains(member));
             let needed = self.pools.get(&record.config.pg.pool).map_or(1, |pool| usize::from(pool.min_isr.max(1)));
-            if others().filter(|member| is_there(*member)).count() < needed {
+            if self.count_copies(others().filter(|member| is_there(*member))) < needed {
                 shortage.groups.insert(record.config.pg);
                 let away = others().filter(|member| !is_there(*member)).filter_map(|member| self.sds_of(member));
                 shortage.awaited.extend(away.map(|sds| sds.id));
@@ -164,7 +164,7 @@ impl State {
 
     fn has_all_copies(&self, record: &PgRecord) -> bool {
         let PgId { pool, .. } = record.config.pg;
-        let there = self.counted_isr(record).filter(|device| self.is_fit(*device)).count();
+        let there = self.spread(self.counted_isr(record).filter(|device| self.is_fit(*device)));
         there >= self.pools.get(&pool).map_or(0, |pool| usize::from(pool.copies))
     }
 

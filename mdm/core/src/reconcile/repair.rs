@@ -33,7 +33,7 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
     // Groups with the fewest copies first.
     let mut order = state.unsettled_pgs();
     order.retain(|record| needs_repair(state, record));
-    order.sort_by_cached_key(|record| (state.counted_isr(record).count(), record.config.pg));
+    order.sort_by_cached_key(|record| (state.spread(state.counted_isr(record)), record.config.pg));
     let mut planned = 0;
     for record in order {
         let is_planned = changes_copies(state, record);
@@ -76,7 +76,7 @@ impl View<'_> {
     /// The next step of a group: one at a time, since each changes its epoch.
     fn step(&mut self, record: &PgRecord) -> Option<PgUpdateKind> {
         let copies = usize::from(self.state.storage_pools().get(&record.config.pg.pool)?.copies);
-        let in_sync = self.state.counted_isr(record).count();
+        let in_sync = self.state.spread(self.state.counted_isr(record));
         if in_sync >= copies { self.tidy(record, copies) } else { self.restore(record, copies - in_sync) }
     }
 
@@ -107,7 +107,7 @@ impl View<'_> {
             .state
             .counted_isr(record)
             .filter(|member| *member != device && self.observed.is_well(self.state, *member));
-        if left.count() < copies {
+        if self.state.spread(left) < copies {
             return None;
         }
         if record.config.primary != Some(device) {
@@ -124,12 +124,14 @@ impl View<'_> {
         targets.next().map(|device| PgUpdateKind::MovePrimary { device })
     }
 
-    /// Of one copy too many without a plan the one that goes: on the device that has the most too many, and never the primary.
+    /// Of one copy too many without a plan the one that goes, never the primary: one that shares its fault unit, or else the one on the
+    /// device that has the most too many.
     fn surplus(&mut self, record: &PgRecord) -> Option<DeviceId> {
         let (state, pool) = (self.state, record.config.pg.pool);
         let table = self.tables.entry(pool).or_insert_with(|| PoolTable::of(state, pool));
         let others = state.counted_isr(record).filter(|device| Some(*device) != record.config.primary);
-        let device = others.min_by_key(|device| (table.deficit(*device), *device))?;
+        let is_alone = |device: DeviceId| state.is_separate(record, device);
+        let device = others.min_by_key(|device| (is_alone(*device), table.deficit(*device), *device))?;
         table.unplace(device);
         Some(device)
     }

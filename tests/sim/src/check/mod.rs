@@ -135,7 +135,9 @@ impl Watch {
                     self.configs += 1;
                     trace.word(config.epoch.0);
                     trace.line(now, || format!("mdm@{node}: {}", describe(config)));
-                    if let Err(text) = self.check(config, is_news, is_next, marks) {
+                    let before = self.newest.get(pg).filter(|_| is_next);
+                    let spread = before.map_or(Ok(()), |before| check_spread(state, before, config));
+                    if let Err(text) = spread.and_then(|()| self.check(config, is_news, is_next, marks)) {
                         return self.fail(now, format!("{text}: {config:?} after {:?}", self.newest.get(pg)));
                     }
                     self.by_epoch.insert((*pg, config.epoch), config.clone());
@@ -257,6 +259,25 @@ impl Watch {
         if let Err(text) = self.protocol.check(data_node, &mut around) {
             self.fail(now, text);
         }
+    }
+}
+
+/// P6: two copies in one fault unit count as one. For their sake, a group never gives up a usable member in another unit.
+fn check_spread(state: &State, before: &PgConfig, config: &PgConfig) -> Result<(), String> {
+    let copies = state.storage_pools().get(&config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
+    let spread = state.spread(config.isr.iter().copied());
+    if spread >= copies || config.isr.iter().filter(|device| state.is_counted(**device)).count() < copies {
+        return Ok(());
+    }
+    let members = || config.isr.iter().chain(&config.learners).copied();
+    // A learner may also be dropped because it is leaving, or because another one is nearer to the end.
+    let is_needed = |device: &&DeviceId| {
+        let counts = before.isr.contains(device) || state.is_counted(**device) && config.learners.is_empty();
+        counts && state.is_fit(**device) && state.spread(members().chain([**device])) > state.spread(members())
+    };
+    match before.isr.iter().chain(&before.learners).find(is_needed) {
+        Some(device) => Err(format!("P6: {device} is dropped, and the copies left are in {spread} fault units")),
+        None => Ok(()),
     }
 }
 
