@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use daemon::printing::print;
 use mdm_api::ids::VolumeId;
 use sdc_api::client::{ask_here, status_here};
+use sdc_api::mounts::file_systems;
 use sdc_api::{LocalAnswer, LocalRequest, LocalStatus};
 use sdc_nbd::attach::links::Links;
 
@@ -18,6 +19,8 @@ const LET_GO: Duration = Duration::from_secs(45);
 const WRITTEN_WITHIN: Duration = Duration::from_secs(25);
 /// Before what was in use is tried again.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Between two checks whether a program has ended. Short, because what is written between the sync and the detach is lost.
+const POLL: Duration = Duration::from_millis(5);
 
 const HELP: &str = "Queries the data client of this host; compatible with ScaleIO's drv_cfg. Give one of:
 
@@ -27,6 +30,9 @@ const HELP: &str = "Queries the data client of this host; compatible with ScaleI
   --query_version   the version
   --rescan          read the list of mapped volumes again
   --detach_all      unmount and detach all volumes, as at shutdown
+
+--detach_all waits 45 seconds for volumes that are in use, or as long as --wait SECONDS
+says. Then it writes out their cached data and detaches them by force.
 ";
 
 fn main() -> ExitCode {
@@ -54,7 +60,11 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
             query_links(&Links::of_system(0), device, &former, is_mounted)?
         }
         // For the host's shutdown: see sdc/systemd.
-        ["--detach_all"] => detach_all()?,
+        ["--detach_all"] => detach_all(LET_GO)?,
+        ["--detach_all", "--wait", seconds] => {
+            let seconds: u32 = seconds.parse().context("--wait takes a whole number of seconds")?;
+            detach_all(Duration::from_secs(seconds.into()))?
+        }
         ["--rescan"] => match ask_here(&LocalRequest::Rescan)? {
             LocalAnswer::Done => String::new(),
             other => bail!("unexpected response: {other:?}"),
@@ -69,9 +79,9 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
 }
 
 /// Unmounts the file systems on volumes and detaches their devices. Remaining users get a grace period; then the device is
-/// detached by force, because a device without a server would hang the host.
-fn detach_all() -> anyhow::Result<String> {
-    let deadline = Instant::now() + LET_GO;
+/// synced and detached by force, because a device without a server would hang the host.
+fn detach_all(grace: Duration) -> anyhow::Result<String> {
+    let deadline = Instant::now() + grace;
     loop {
         let devices: Vec<_> =
             status_here()?.volumes.into_iter().filter_map(|volume| Some((volume.volume, volume.device?))).collect();
@@ -96,18 +106,42 @@ fn detach(volume: VolumeId, device: &Path, deadline: Instant) -> anyhow::Result<
     loop {
         for point in mount_points(device)? {
             // What is still in use is tried again, and `umount` says by whom. It may wait for writes that nobody answers any more.
-            let mut unmounting = Command::new("umount").arg(&point).spawn().context("cannot run umount")?;
-            while unmounting.try_wait()?.is_none() && Instant::now() < deadline + WRITTEN_WITHIN {
-                std::thread::sleep(PAUSE);
-            }
+            run_until(Command::new("umount").arg(&point), deadline + WRITTEN_WITHIN)?;
         }
         let force = Instant::now() > deadline;
+        if force && let Err(error) = write_out(device, deadline + WRITTEN_WITHIN) {
+            eprintln!("drv_cfg: the last writes to {} may be lost: {error:#}", device.display());
+        }
         match ask_here(&LocalRequest::Detach { volume: volume.to_string(), force })? {
             LocalAnswer::Refused(error) if force => return Err(error.into()),
             LocalAnswer::Refused(error) => eprintln!("drv_cfg: {error}"),
             _ => return Ok(()),
         }
         std::thread::sleep(PAUSE);
+    }
+}
+
+/// Writes out what the host has cached for a device, also for file systems that only containers have mounted.
+fn write_out(device: &Path, until: Instant) -> anyhow::Result<()> {
+    let mut is_written = true;
+    for path in file_systems(device).context("cannot read the mount tables")? {
+        is_written &= run_until(Command::new("sync").arg("-f").arg(path), until)?;
+    }
+    // For a raw device, and for a file system that was unmounted lazily and is in no table any more.
+    is_written &= run_until(Command::new("blockdev").arg("--flushbufs").arg(device), until)?;
+    ensure!(is_written, "the sync failed or did not end in time");
+    Ok(())
+}
+
+/// Runs a program, and leaves it behind if it has not ended by a time. True if it succeeded. It reports its own errors.
+fn run_until(command: &mut Command, until: Instant) -> anyhow::Result<bool> {
+    let mut child = command.spawn().with_context(|| format!("cannot run {}", command.get_program().display()))?;
+    loop {
+        match child.try_wait()? {
+            Some(status) => return Ok(status.success()),
+            None if Instant::now() >= until => return Ok(false),
+            None => std::thread::sleep(POLL),
+        }
     }
 }
 
