@@ -5,7 +5,8 @@
 //! it overlaps was answered. Reads wait for nobody: a read and a write that are under way together may come in either
 //! order, as on any disk (P2).
 //!
-//! Always true: a change waits only for earlier ones, so there is no circle and the oldest waits for none.
+//! Always true: there is no cycle. A change waits only for earlier ones, except that a write waits for a discard that has passed it. Such
+//! a discard waits only for earlier discards, and for writes that wait for nothing.
 
 use crate::io::IoId;
 use crate::ordered::Ordered;
@@ -14,7 +15,7 @@ use crate::ordered::Ordered;
 struct Change {
     start: u64,
     end: u64,
-    /// Later changes that overlap this one.
+    /// Overlapping changes that wait for this one.
     dependents: Vec<IoId>,
 }
 
@@ -46,6 +47,28 @@ impl Order {
     /// have left already.
     pub fn leave(&mut self, id: IoId) -> Vec<IoId> {
         self.changes.remove(id).map(|change| change.dependents).unwrap_or_default()
+    }
+
+    /// The changes that wait for this one; some of them may have left already.
+    pub fn dependents(&self, id: IoId) -> &[IoId] {
+        self.changes.get(id).map_or(&[], |change| &change.dependents)
+    }
+
+    /// Wherever a change that `passes` waits for one that `is_passed`, the latter waits for the former from now on. Returns these pairs,
+    /// the passed change first.
+    pub fn reverse(&mut self, is_passed: impl Fn(IoId) -> bool, passes: impl Fn(IoId) -> bool) -> Vec<(IoId, IoId)> {
+        let passed: Vec<IoId> = self.changes.iter().map(|(id, _)| id).filter(|id| is_passed(*id)).collect();
+        let mut pairs = Vec::new();
+        for id in passed {
+            let Some(change) = self.changes.get_mut(id) else { continue };
+            pairs.extend(change.dependents.extract_if(.., |later| passes(*later)).map(|later| (id, later)));
+        }
+        for (passed, passing) in &pairs {
+            if let Some(change) = self.changes.get_mut(*passing) {
+                change.dependents.push(*passed);
+            }
+        }
+        pairs
     }
 
     /// The oldest change that is not answered.

@@ -49,7 +49,6 @@ impl<K: Ord + Copy, V> Ordered<K, V> {
         std::mem::take(&mut self.0).into_iter()
     }
 
-    #[cfg(feature = "runtime")]
     pub fn iter(&self) -> impl Iterator<Item = (K, &V)> {
         self.0.iter().map(|(key, value)| (*key, value))
     }

@@ -15,7 +15,17 @@ use mdm_api::epoch::{Epoch, RequestNumber, SnapSeq};
 use mdm_api::ids::{PgId, VolumeId};
 use smallvec::SmallVec;
 
-use crate::block::ChunkId;
+use crate::block::{BLOCK_BYTES, ChunkId};
+
+/// A server stops reading a connection while its unanswered requests have this many bytes ([`ClientOperation::held_bytes`]).
+pub const CONNECTION_BYTES_MAX: usize = 32 << 20;
+/// A server stops reading a connection while this many of its requests are unanswered.
+pub const CONNECTION_REQUESTS_MAX: usize = 1024;
+
+/// True if the bytes cover no block in part. Zeroing them is a discard: it needs no space.
+pub fn is_whole_blocks(offset: u64, length: u64) -> bool {
+    offset.is_multiple_of(BLOCK_BYTES as u64) && length.is_multiple_of(BLOCK_BYTES as u64)
+}
 
 /// Checksums of the blocks of a request or an answer. Those of up to 32 KiB need no memory of their own.
 pub type Checksums = SmallVec<[u32; 8]>;
@@ -80,6 +90,16 @@ pub enum ClientOperation {
         /// Known from [`crate::open::DIFFERENCES_VERSION`] on.
         since: Option<VolumeId>,
     },
+}
+
+impl ClientOperation {
+    /// The bytes of memory that a server may need for it. None for a discard.
+    pub fn held_bytes(&self) -> usize {
+        match self {
+            Self::Zero { offset, length, .. } if is_whole_blocks(u64::from(*offset), u64::from(*length)) => 0,
+            _ => self.range().1 as usize,
+        }
+    }
 }
 
 /// Number of a changing request within (session, group), and the low watermark.

@@ -12,7 +12,7 @@ use mdm_api::ids::SdcId;
 use mdm_api::model::Transport;
 use mdm_api::ticket::Nonce;
 use mdm_client::admission::Stranger;
-use sds_api::client::{ClientReply, ClientRequest};
+use sds_api::client::{CONNECTION_BYTES_MAX, CONNECTION_REQUESTS_MAX, ClientReply, ClientRequest};
 use sds_api::client_codec::CLIENT_BOUNDS;
 use sds_api::open::{OPEN_BOUNDS, OPEN_BYTES_MAX, OpenMessage};
 use sds_node::{ClientOpen, Event};
@@ -21,11 +21,6 @@ use tokio::sync::Notify;
 use super::shared::Shared;
 use super::socket::{Frame, FrameReader, Socket};
 use mdm_client::clock;
-
-/// Bytes of data under way for one client: thirty-two whole chunks.
-const BYTES_MAX: usize = 32 << 20;
-/// Requests under way for one client.
-const REQUESTS_MAX: usize = 1024;
 
 const BOUNDS: FrameBounds = FrameBounds {
     header_bytes_max: if OPEN_BYTES_MAX > CLIENT_BOUNDS.header_bytes_max {
@@ -92,15 +87,15 @@ impl Client {
     }
 
     fn is_full(&self) -> bool {
-        self.bytes.get() >= BYTES_MAX
-            || self.under_way.borrow().len() >= REQUESTS_MAX
-            || self.socket.out_bytes() >= BYTES_MAX
+        self.bytes.get() >= CONNECTION_BYTES_MAX
+            || self.under_way.borrow().len() >= CONNECTION_REQUESTS_MAX
+            || self.socket.out_bytes() >= CONNECTION_BYTES_MAX
     }
 
     fn began(&self, request: &ClientRequest) {
-        let (_, length) = request.operation.range();
-        if self.under_way.borrow_mut().insert(request.tag, length as usize).is_none() {
-            self.bytes.set(self.bytes.get() + length as usize);
+        let bytes = request.operation.held_bytes();
+        if self.under_way.borrow_mut().insert(request.tag, bytes).is_none() {
+            self.bytes.set(self.bytes.get() + bytes);
         }
     }
 }

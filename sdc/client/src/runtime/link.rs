@@ -22,6 +22,7 @@ use sds_api::open::{DIFFERENCES_VERSION, LOCAL_READS_VERSION, OpenMessage, OpenR
 
 use super::clock;
 use super::connect::{ConnectError, Wire};
+use super::window::Window;
 
 /// Answers that one link delivers before others have their turn.
 const FRAMES_PER_TURN: usize = 64;
@@ -66,6 +67,7 @@ pub(super) struct Link {
     handles: BTreeMap<u16, u32>,
     pub last_received: Nanos,
     header: Vec<u8>,
+    window: Window,
     /// Open when there is something to write, or the connection has news.
     gate: Gate,
 }
@@ -81,6 +83,7 @@ impl Link {
             handles: BTreeMap::new(),
             last_received: now,
             header: Vec::new(),
+            window: Window::new(),
             gate: Gate::default(),
         }
     }
@@ -125,16 +128,24 @@ impl Link {
             let anything = ClientAnswer::Status(vec![true; usize::from(blocks)]);
             return Some(ClientReply { tag: request.tag, result: Ok(anything) });
         }
+        if self.window.admit(request) {
+            self.push(request);
+        }
+        None
+    }
+
+    fn push(&mut self, request: &ClientRequest) {
+        let State::Up(wire) = &mut self.state else { return };
         self.gate.open();
         self.header.clear();
         request.encode_header(&mut self.header);
         wire.writer.push(FrameKind::ClientRequest, &self.header, [request.payload()]);
-        None
     }
 
     /// The session is done with the server.
     pub fn close(&mut self, session_index: u16) {
         self.waiting.retain(|waiting| *waiting != session_index);
+        self.window.close(session_index);
         self.openings.retain(|_, opening| opening.session_index != session_index);
         if let (Some(handle), State::Up(wire)) = (self.handles.remove(&session_index), &mut self.state) {
             self.gate.open();
@@ -221,6 +232,12 @@ impl Link {
         match kind {
             FrameKind::ClientReply => {
                 let reply = ClientReply::decode(wire.reader.header(), payload).map_err(io::Error::other)?;
+                if !matches!(reply.result, Ok(ClientAnswer::Data { .. })) {
+                    self.window.answered(reply.tag);
+                    while let Some(request) = self.window.release() {
+                        self.push(&request);
+                    }
+                }
                 Ok(Some(LinkEvent::Reply(reply)))
             }
             FrameKind::DataOpen => {

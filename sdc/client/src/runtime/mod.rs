@@ -17,6 +17,7 @@ mod renewal;
 #[cfg(test)]
 mod tests;
 mod volume;
+mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

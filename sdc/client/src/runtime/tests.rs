@@ -501,6 +501,41 @@ async fn a_pool_that_answers_nothing_stops_no_volume_of_another_one() {
     assert_eq!(lost, Err(IoError::TimedOut));
 }
 
+#[tokio::test]
+async fn reads_and_discards_go_on_while_a_server_holds_the_writes_of_another_volume() {
+    let (count, bytes) = (48, 1 << 20);
+    let set = Set::up().await;
+    let other = VolumeId(8);
+    let record = MapObject::Volume(Volume_ { id: other, ..volume_record(SIZE) });
+    set.cluster.change(vec![volume_object(64 << 20), record, mapping_of(other, false)]);
+    let writer = set.open(Policy::default()).await;
+    // Shorter than the silence after which a new connection would help for a moment.
+    let policy = Policy { give_up_ms: Some(crate::limits::SILENCE_MS - 1000), ..Policy::default() };
+    let reader = set.client.open(other, policy).await.unwrap();
+    reader.read(0, 4096).await.unwrap();
+    set.disk.lock().unwrap().holds_writes = true;
+    let (mut writes, data) = (tokio::task::JoinSet::new(), pattern(1, bytes));
+    for index in 0..count {
+        let (writer, data) = (writer.clone(), data.clone());
+        writes.spawn(async move { writer.write(index << 20, data).await });
+    }
+    while writer.stats().await.unwrap().requests < count {}
+    reader.read(0, 4096).await.unwrap();
+    reader.zero(0, SIZE).await.unwrap();
+}
+
+#[tokio::test]
+async fn writes_beyond_the_window_of_a_connection_follow_the_answers() {
+    let set = Set::up().await;
+    let size = crate::limits::IO_BYTES_MAX;
+    set.disk.lock().unwrap().content.resize(size, 0);
+    set.cluster.change(vec![volume_object(size as u64)]);
+    let (volume, data) = (set.open(Policy::default()).await, Bytes::from(vec![7; size]));
+    volume.write(0, data.clone()).await.unwrap();
+    assert!(set.disk.lock().unwrap().content == data);
+    assert_eq!(volume.stats().await.unwrap().retries, 0);
+}
+
 /// What a request of 4 KiB allocates: a change that allocates more is noticed.
 const WRITE_ALLOCATIONS: f64 = 0.1;
 /// The handle by which the bytes are shared, and the list of pieces.

@@ -47,6 +47,7 @@ impl Session {
                 number: None,
                 uncertain: false,
                 was_sent: false,
+                has_lost_send: false,
                 state: State::Ready,
                 is_at_secondary: false,
                 attempts: 0,
@@ -64,7 +65,11 @@ impl Session {
 
     /// Takes a ready piece as far as it goes: to its server, or to what it has to wait for.
     pub(super) fn dispatch(&mut self, step: &mut Step<'_>, slot: Slot) {
-        let Some(piece) = self.pieces.get_mut(slot).filter(|piece| piece.state == State::Ready) else { return };
+        let Some(piece) = self.pieces.get(slot).filter(|piece| piece.state == State::Ready) else { return };
+        if piece.changes() && piece.number.is_none() && self.gives_way(step, slot) {
+            return;
+        }
+        let Some(piece) = self.pieces.get_mut(slot) else { return };
         let group = self.groups.entry(piece.group).or_default();
         if piece.changes() {
             if piece.number.is_none() {
@@ -143,7 +148,7 @@ impl Session {
             self.local_load -= local::load(piece);
         }
         match piece.state {
-            State::Ready | State::Held | State::Parked(_) => {}
+            State::Ready | State::Held | State::Passed | State::Parked(_) => {}
             State::Queued => {
                 if let Some(group) = self.groups.get_mut(&piece.group) {
                     group.queue.retain(|queued| *queued != slot);
@@ -152,13 +157,12 @@ impl Session {
             State::Waiting(at) => {
                 self.waiting.remove(&(at, slot));
             }
-            State::Sent { tag, .. } => {
-                self.sent.remove(tag);
-            }
+            // An answer would have taken the tag out.
+            State::Sent { tag, .. } => piece.has_lost_send |= self.sent.remove(tag).is_some(),
         }
     }
 
-    fn put(&mut self, slot: Slot, state: State) {
+    pub(super) fn put(&mut self, slot: Slot, state: State) {
         self.unlink(slot);
         if let Some(piece) = self.pieces.get_mut(slot) {
             piece.state = state;
@@ -190,7 +194,7 @@ impl Session {
         self.put(slot, State::Held);
     }
 
-    fn make_ready_all(&mut self, which: impl Fn(&Piece) -> bool) {
+    pub(super) fn make_ready_all(&mut self, which: impl Fn(&Piece) -> bool) {
         let slots: Vec<Slot> = self.pieces.iter().filter(|(_, piece)| which(piece)).map(|(slot, _)| slot).collect();
         slots.into_iter().for_each(|slot| self.make_ready(slot));
     }

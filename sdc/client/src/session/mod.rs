@@ -11,7 +11,8 @@
 //!
 //! Always true:
 //! * I16: a change keeps its number through every retry, so it takes effect once; see `group`.
-//! * Of two overlapping changes the later one is first sent after the earlier one was answered; see `order`.
+//! * Of two overlapping changes the later one is first sent after the earlier one was answered; see `order`. Only a discard
+//!   passes a write that waits for space, with the same result; see `full_pool`.
 //! * No changes of two snapshot sequences are under way together: hold, drain, switch.
 //! * Nothing fails but for the reasons in [`IoError`]; whatever else happens is retried, from a deadline, never in a loop.
 //! * Every I/O gets one `Complete` (none if it was cancelled), then one `Released` when nothing of it is under way.
@@ -19,6 +20,7 @@
 mod action;
 mod dispatch;
 mod event;
+mod full_pool;
 mod group;
 mod local;
 mod operation;
@@ -281,13 +283,15 @@ impl Session {
             self.stats.waited_for_order += u64::from(operation.blockers > 0);
         }
         let starts = operation.blockers == 0;
-        let flush = operation.request == IoRequest::Flush;
+        let (flush, is_discard) = (operation.request == IoRequest::Flush, operation.discard().is_some());
         self.operations.push(id, operation);
         if flush {
             self.flushes.push_back(id);
             self.finish_flushes(step);
         } else if starts {
             self.ready.push_back(Ready::Feed(id));
+        } else if is_discard {
+            self.let_discards_pass();
         }
     }
 
@@ -453,6 +457,7 @@ impl Session {
         self.payload_bytes -= operation.request.payload_bytes();
         self.deadlines.remove(&(operation.deadline, id));
         let changes = operation.request.changes();
+        let discarded = operation.discard().filter(|_| !operation.abandoned && operation.error.is_none());
         if operation.request == IoRequest::Flush {
             self.flushes.retain(|flush| *flush != id);
         }
@@ -465,13 +470,26 @@ impl Session {
         step.out.push(Action::Released(id));
         if changes {
             for dependent in self.order.leave(id) {
-                let Some(operation) = self.operations.get_mut(dependent) else { continue };
-                operation.blockers -= 1;
-                if operation.blockers == 0 {
-                    self.ready.push_back(Ready::Feed(dependent));
+                if let Some(bytes) = discarded.clone().filter(|_| dependent < id)
+                    && let Some(passed) = self.operations.get_mut(dependent)
+                {
+                    passed.note_discarded(bytes);
                 }
+                self.unblock(dependent);
             }
             self.finish_flushes(step);
+        }
+    }
+
+    /// A change waits for one change fewer.
+    fn unblock(&mut self, id: IoId) {
+        let Some(operation) = self.operations.get_mut(id) else { return };
+        operation.blockers -= 1;
+        if operation.blockers == 0 {
+            self.ready.push_back(Ready::Feed(id));
+            if operation.live > 0 {
+                self.make_ready_all(|piece| piece.io == id && piece.state == State::Passed);
+            }
         }
     }
 

@@ -1,7 +1,10 @@
 //! I/Os under way: the pieces still to be cut, and the results that came back.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use mdm_api::epoch::Nanos;
+use sds_api::client::is_whole_blocks;
 use smallvec::SmallVec;
 
 use crate::io::{IoError, IoId, IoOutput, IoRequest};
@@ -28,8 +31,10 @@ pub(super) struct Operation {
     pub cut: usize,
     /// Pieces under way.
     pub live: u32,
-    /// Earlier overlapping changes that are not answered.
+    /// Overlapping changes that go first and are not answered.
     pub blockers: usize,
+    /// Bytes of a write that later discards have replaced. No range contains another.
+    pub discarded: Vec<Range<u64>>,
     /// What came back, by piece; only for reads and status. Most have one piece.
     outcomes: SmallVec<[Outcome; 1]>,
     /// The first error; the I/O fails with it once its other pieces are completed.
@@ -53,6 +58,7 @@ impl Operation {
             cut: 0,
             live: 0,
             blockers: 0,
+            discarded: Vec::new(),
             outcomes: std::iter::repeat_with(Outcome::default).take(count).collect(),
             error: None,
             abandoned: false,
@@ -63,6 +69,21 @@ impl Operation {
     /// True if there is more to cut.
     pub fn has_more(&self) -> bool {
         self.next < self.end && self.error.is_none() && !self.abandoned
+    }
+
+    /// Its bytes if it is a discard: zeros in whole blocks, which need no space.
+    pub fn discard(&self) -> Option<Range<u64>> {
+        let IoRequest::Zero { offset, length } = self.request else { return None };
+        is_whole_blocks(offset, length).then_some(offset..offset + length)
+    }
+
+    /// A later discard of these bytes is done.
+    pub fn note_discarded(&mut self, bytes: Range<u64>) {
+        let contains = |outer: &Range<u64>, inner: &Range<u64>| outer.start <= inner.start && inner.end <= outer.end;
+        if !self.discarded.iter().any(|known| contains(known, &bytes)) {
+            self.discarded.retain(|known| !contains(&bytes, known));
+            self.discarded.push(bytes);
+        }
     }
 
     /// Takes in what a piece brought.

@@ -11,12 +11,16 @@
 //! ```
 //!
 //! Always true: a piece is in the one structure that its state names; a change that was ever sent keeps its number until
-//! it is answered (I16).
+//! it is answered (I16). A write without a number is `Passed` while a discard goes first; see `full_pool`.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, RequestNumber};
 use mdm_api::ids::{SdsId, VolumeId};
+use mdm_api::placement::CHUNK_BYTES;
 use sds_api::client::{Checksums, ClientOperation, RequestIdentity};
+use sds_api::client_codec::piece_checksums;
 
 use crate::io::IoId;
 
@@ -41,6 +45,8 @@ pub(super) enum State {
     Queued,
     /// A change that waits for the switch to a newer snapshot sequence.
     Held,
+    /// A write that waits for a later discard of its blocks.
+    Passed,
     /// The volume is being opened on this server.
     Parked(SdsId),
     /// To be dispatched at this moment.
@@ -66,6 +72,8 @@ pub(super) struct Piece {
     pub uncertain: bool,
     /// It was sent before.
     pub was_sent: bool,
+    /// A send got no answer, so it may still reach a server.
+    pub has_lost_send: bool,
     pub state: State,
     /// It is on its way to a secondary.
     pub is_at_secondary: bool,
@@ -85,6 +93,30 @@ impl Piece {
     /// True if it changes the volume.
     pub fn changes(&self) -> bool {
         matches!(self.work, Work::Write { .. } | Work::Zero)
+    }
+
+    /// Its bytes in the volume.
+    pub fn bytes(&self) -> Range<u64> {
+        let start = self.chunk * CHUNK_BYTES + u64::from(self.offset);
+        start..start + u64::from(self.length)
+    }
+
+    /// The same change for some of its bytes. It must have no number.
+    pub fn part(&self, bytes: Range<u64>) -> Self {
+        let (skipped, length) = ((bytes.start - self.bytes().start) as u32, (bytes.end - bytes.start) as u32);
+        let offset = self.offset + skipped;
+        let work = match &self.work {
+            // Bytes that changed in memory must not get good checksums (P3).
+            Work::Write { data, checksums } => {
+                let is_intact = piece_checksums(self.offset, [data]) == *checksums;
+                let data = data.slice(skipped as usize..(skipped + length) as usize);
+                let checksums =
+                    piece_checksums(offset, [&data]).into_iter().map(|sum| sum ^ u32::from(!is_intact)).collect();
+                Work::Write { data, checksums }
+            }
+            _ => Work::Zero,
+        };
+        Self { offset, length, work, ..*self }
     }
 
     /// What to ask of the server.

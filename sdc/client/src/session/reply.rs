@@ -5,11 +5,11 @@ use sds_api::block::BlockRange;
 use sds_api::client::{ClientAnswer, ClientError, ClientReply};
 use sds_api::client_codec::piece_checksums;
 
-use super::operation::{NoSpacePolicy, Outcome};
+use super::operation::Outcome;
 use super::piece::{Piece, Slot, State, Work};
 use super::{Action, Path, Ready, Session, Step};
 use crate::io::IoError;
-use crate::limits::{DAMAGED_ANSWERS_MAX, NO_SPACE_BACKOFF_MS, NO_SPACE_CERTAIN_MS, OUT_OF_RANGE_MS_MAX};
+use crate::limits::{DAMAGED_ANSWERS_MAX, OUT_OF_RANGE_MS_MAX};
 use crate::route::newest;
 
 /// Why a good answer is not good.
@@ -113,18 +113,6 @@ impl Session {
         self.back_off(step, slot);
     }
 
-    /// A server may say so although its devices have room again: it learns that when it is asked, and a checkpoint may still free space.
-    fn no_space(&mut self, step: &mut Step<'_>, slot: Slot) {
-        self.stats.no_space += 1;
-        let Some(piece) = self.pieces.get_mut(slot) else { return };
-        let since = *piece.no_space_since.get_or_insert(step.now);
-        match self.policy.no_space {
-            NoSpacePolicy::Hold => self.wait(slot, step.now.plus_ms(NO_SPACE_BACKOFF_MS)),
-            NoSpacePolicy::Fail if step.now.ms_since(since) < NO_SPACE_CERTAIN_MS => self.back_off(step, slot),
-            NoSpacePolicy::Fail => self.complete_piece(step, slot, Err(IoError::NoSpace)),
-        }
-    }
-
     /// The client's map has these bytes. The server's map may be behind, for a while.
     fn out_of_range(&mut self, step: &mut Step<'_>, slot: Slot) {
         let Some(piece) = self.pieces.get_mut(slot) else { return };
@@ -133,8 +121,7 @@ impl Session {
             return self.back_off(step, slot);
         }
         let size = self.geometry.size_bytes;
-        let offset = piece.chunk * mdm_api::placement::CHUNK_BYTES + u64::from(piece.offset);
-        let length = u64::from(piece.length);
+        let (offset, length) = (piece.bytes().start, u64::from(piece.length));
         self.complete_piece(step, slot, Err(IoError::OutOfRange { offset, length, size }));
     }
 
@@ -164,16 +151,24 @@ impl Session {
         }
     }
 
-    /// A piece has come to its end.
-    fn complete_piece(&mut self, step: &mut Step<'_>, slot: Slot, outcome: Result<Outcome, IoError>) {
+    /// The request of a piece is answered for good.
+    pub(super) fn give_number_back(&mut self, slot: Slot) {
         self.certain(slot);
-        self.unlink(slot);
-        let Some(piece) = self.pieces.remove(slot) else { return };
-        if let Some(number) = piece.number {
-            self.groups.entry(piece.group).or_default().answered(number);
-            self.pump(piece.group);
+        if let Some(piece) = self.pieces.get_mut(slot)
+            && let Some(number) = piece.number.take()
+        {
+            let group = piece.group;
+            self.groups.entry(group).or_default().answered(number);
+            self.pump(group);
         }
         self.switch_if_drained();
+    }
+
+    /// A piece has come to its end.
+    pub(super) fn complete_piece(&mut self, step: &mut Step<'_>, slot: Slot, outcome: Result<Outcome, IoError>) {
+        self.unlink(slot);
+        self.give_number_back(slot);
+        let Some(piece) = self.pieces.remove(slot) else { return };
         let Some(operation) = self.operations.get_mut(piece.io) else { return };
         operation.complete_piece(piece.index, outcome);
         if operation.has_more() {

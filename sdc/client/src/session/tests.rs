@@ -1,5 +1,6 @@
 //! Promises of a session, against model servers.
 
+mod full_pool;
 mod local;
 mod world;
 

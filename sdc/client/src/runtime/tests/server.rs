@@ -11,7 +11,10 @@ use mdm_api::frame::FrameKind;
 use mdm_api::ids::{KeyId, ProcessIncarnation, ProtectionDomainId, SdcId, SdsId, SystemId, VolumeId};
 use mdm_api::model::{DomainKey, Transport};
 use mdm_api::ticket::{Ticket, bind_proof, bound_proof, client_proof, server_proof};
-use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientReply, ClientRequest};
+use sds_api::client::{
+    CONNECTION_BYTES_MAX, CONNECTION_REQUESTS_MAX, ClientAnswer, ClientError, ClientOperation, ClientReply,
+    ClientRequest,
+};
 use sds_api::client_codec::{CLIENT_BOUNDS, piece_checksums};
 use sds_api::open::{OPEN_BOUNDS, OPEN_VERSION, OPEN_VERSION_MIN, OpenMessage, OpenRefusal, admit};
 use sds_api::seal::SealKeys;
@@ -42,6 +45,8 @@ pub(super) struct Disk {
     pub deaf: bool,
     /// Read nothing more from a connection on which a request for this one came.
     pub stuck: Option<VolumeId>,
+    /// Answer no write, and stop reading at the limits of a real server.
+    pub holds_writes: bool,
     /// Derive proofs from another key.
     pub impostor: bool,
     pub closed_handles: u32,
@@ -121,6 +126,7 @@ impl Peer {
         writer.push(FrameKind::DataOpen, &challenge.encode(), []);
         poll_fn(|cx| writer.poll_flush(cx, &mut self.stream)).await?;
         let mut bounds = OPEN_BOUNDS;
+        let (mut held, mut held_bytes) = (0, 0);
         while let Some((kind, payload)) = poll_fn(|cx| reader.poll_frame(cx, &mut self.stream, bounds)).await? {
             match kind {
                 FrameKind::DataOpen => {
@@ -144,6 +150,15 @@ impl Peer {
                 FrameKind::ClientRequest => {
                     let request = ClientRequest::decode(reader.header(), payload).unwrap();
                     if self.disk.lock().unwrap().deaf {
+                        continue;
+                    }
+                    if self.disk.lock().unwrap().holds_writes
+                        && matches!(request.operation, ClientOperation::Write { .. })
+                    {
+                        (held, held_bytes) = (held + 1, held_bytes + request.operation.held_bytes());
+                        if held >= CONNECTION_REQUESTS_MAX || held_bytes >= CONNECTION_BYTES_MAX {
+                            std::future::pending::<()>().await;
+                        }
                         continue;
                     }
                     let volume = self.handles.get(&request.handle).copied();

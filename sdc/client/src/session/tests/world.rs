@@ -117,6 +117,10 @@ pub(super) struct World {
     pub content: Vec<u64>,
     pub snap_seq: SnapSeq,
     pub fenced: bool,
+    /// Only discards are accepted.
+    pub is_full: bool,
+    /// Sends that were refused for space. A copy of one on the same connection is refused too.
+    refused: BTreeSet<u64>,
     /// Requests that reached a server and took effect.
     pub applied: u64,
     pub renewals: u64,
@@ -243,6 +247,8 @@ impl World {
             content: vec![0; (SIZE / CELL) as usize],
             snap_seq: SnapSeq(0),
             fenced: false,
+            is_full: false,
+            refused: BTreeSet::new(),
             applied: 0,
             renewals: 0,
             happenings: BTreeMap::new(),
@@ -386,7 +392,7 @@ impl World {
                     let completes = !matches!(
                         reply.result,
                         Err(ClientError::Retry | ClientError::WrongPrimary(_) | ClientError::UnknownHandle)
-                            | Err(ClientError::Damaged | ClientError::NoSpace)
+                            | Err(ClientError::Damaged)
                     );
                     if completes {
                         self.under_way.retain(|_, (tag, _)| *tag != reply.tag);
@@ -540,7 +546,9 @@ impl World {
             return Err(ClientError::StaleSnap(self.snap_seq));
         }
         assert_eq!(request.snap_seq, self.snap_seq, "the client cannot know more");
-        let no_space = self.rng.chance(self.faults.no_space);
+        let no_space = self.rng.chance(self.faults.no_space)
+            || self.is_full && request.operation.held_bytes() > 0
+            || self.refused.contains(&request.tag);
         let truth = &mut self.pgs[request.pg.index as usize];
         let content = (request.chunk.index, cells.start as u32, cells.len() as u32, value);
         assert_eq!(*truth.content.entry(number).or_insert(content), content, "I16: a number was used twice");
@@ -552,6 +560,7 @@ impl World {
             return Ok(ClientAnswer::Done);
         }
         if no_space {
+            self.refused.insert(request.tag);
             return Err(ClientError::NoSpace);
         }
         truth.done.insert(number);
