@@ -175,14 +175,57 @@ pub async fn check(name: &str, device: &Device, filesystem: FileSystem) -> Resul
     }
 }
 
+/// Mounts a file system. A read-only mount writes nothing, and so ignores the journal.
 pub async fn mount(device: &Device, spec: &Spec, filesystem: Option<FileSystem>, point: &Path) -> Result<(), Failure> {
+    mount_with(device, spec, filesystem, point, spec.read_only).await
+}
+
+/// True if the kernel mounts the file system without writing to it. `staging` is an empty directory of ours.
+pub async fn is_clean(device: &Device, spec: &Spec, filesystem: FileSystem, staging: &Path) -> Result<bool, Failure> {
+    // On a writable device the kernel would replay the journal, even for a read-only mount.
+    if !is_read_only(device)? {
+        return Ok(false);
+    }
+    unmount_all(staging, UnmountFlags::empty()).await?;
+    match mount_with(device, spec, Some(filesystem), staging, false).await {
+        Ok(()) => unmount_all(staging, UnmountFlags::empty()).await.map(|()| true),
+        // Whatever else is wrong, the mount for the replay will report it.
+        Err(failure) if failure.is_final => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Replays the journal of a file system and leaves it clean. `staging` is an empty directory of ours.
+pub async fn replay(device: &Device, spec: &Spec, filesystem: FileSystem, staging: &Path) -> Result<(), Failure> {
+    if is_read_only(device)? {
+        return Err(passing(format!("{} is still read-only", device.path)));
+    }
+    unmount_all(staging, UnmountFlags::empty()).await?;
+    // With the volume's options: XFS drops its quotas if it is mounted without them.
+    let mount_options = spec.mount_options.split(',').filter(|option| *option != "ro").collect::<Vec<_>>().join(",");
+    mount(device, &Spec { read_only: false, mount_options, ..spec.clone() }, Some(filesystem), staging).await?;
+    unmount_all(staging, UnmountFlags::empty()).await
+}
+
+fn is_read_only(device: &Device) -> Result<bool, Failure> {
+    let path = format!("/sys/dev/block/{}:{}/ro", device.number.0, device.number.1);
+    let flag = std::fs::read_to_string(&path).map_err(|error| passing(format!("cannot read {path}: {error}")))?;
+    Ok(flag.trim() == "1")
+}
+
+async fn mount_with(
+    device: &Device,
+    spec: &Spec,
+    filesystem: Option<FileSystem>,
+    point: &Path,
+    ignores_journal: bool,
+) -> Result<(), Failure> {
     make_directory(point)?;
     // A host that ends unmounts it before it takes its network down.
     let mut options = vec!["_netdev", if spec.read_only { "ro" } else { "rw" }];
     match filesystem {
-        // Nothing is written, not even the replay of a journal.
-        Some(FileSystem::Ext4) if spec.read_only => options.push("noload"),
-        Some(FileSystem::Xfs) if spec.read_only => options.extend(["norecovery", "nouuid"]),
+        Some(FileSystem::Ext4) if ignores_journal => options.push("noload"),
+        Some(FileSystem::Xfs) if ignores_journal => options.extend(["norecovery", "nouuid"]),
         // A container may still hold the dead mount of an earlier mapping.
         Some(FileSystem::Xfs) => options.push("nouuid"),
         Some(FileSystem::Ext4) | None => {}

@@ -18,9 +18,9 @@ use tokio::task::JoinHandle;
 
 use crate::core::facts::{Facts, InSystem, Use};
 use crate::core::labels::{FORMATTED, MakeState, Owner};
-use crate::core::machine::{Action, Answer, Event, Failure, Machine, Outcome, Refusal, Step};
-use crate::core::mounts;
+use crate::core::machine::{Action, Answer, Event, Failure, JournalStep, Machine, Outcome, Refusal, Step};
 use crate::core::record::Record;
+use crate::core::{mounts, replay};
 use crate::host::{Host, device_of};
 use crate::scan::{HostSnapshot, all_mounts};
 use crate::store::Store;
@@ -290,6 +290,42 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
         Step::Grow { device, filesystem } => tools::grow(&device, filesystem, &point).await.map(done),
         Step::Unmount => tools::unmount_all(&point, UnmountFlags::empty()).await.map(done),
         Step::DropMount => tools::unmount_all(&point, UnmountFlags::DETACH).await.map(done),
+        Step::Journal(step) => attempt_for_journal(context, name, step).await,
+    }
+}
+
+async fn attempt_for_journal(
+    context: &impl FrontEnd,
+    name: &str,
+    step: JournalStep,
+) -> std::result::Result<Outcome, Failure> {
+    let (staging, sdc) = (context.host().staging(name), context.host().sdc().await?);
+    match step {
+        JournalStep::Test { device, spec, filesystem } => {
+            return Ok(Outcome::Journal { is_clean: tools::is_clean(&device, &spec, filesystem, &staging).await? });
+        }
+        JournalStep::Announce { volume, .. } => change(context, replay::announce(volume, sdc)).await.map(drop)?,
+        JournalStep::Borrow { volume } => set_access(context, volume, sdc, AccessMode::ReadWrite).await?,
+        JournalStep::Replay { device, spec, filesystem } => tools::replay(&device, &spec, filesystem, &staging).await?,
+        JournalStep::GiveBack { volume } => {
+            set_access(context, volume, sdc, AccessMode::ReadOnly).await?;
+            change(context, replay::withdraw(volume, sdc)).await?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Changes the access of a mapping. A mapping that is gone is no error: the next facts show it.
+async fn set_access(
+    context: &impl FrontEnd,
+    volume: VolumeId,
+    sdc: SdcId,
+    access: AccessMode,
+) -> std::result::Result<(), Failure> {
+    let command = AdminCommand::SetMappingAccess { volume: reference(volume), sdc: reference(sdc), access };
+    match context.system().change(command, CHANGE_TIMEOUT).await {
+        Err(ClientError::Refused(error)) if error.code == ErrorCode::NotMapped => Ok(()),
+        changed => changed.map(drop).map_err(refused),
     }
 }
 

@@ -12,6 +12,7 @@ use plugin_volumes::core::conflict::{Conflict, conflict};
 use plugin_volumes::core::facts::InSystem;
 use plugin_volumes::core::labels::Owner;
 use plugin_volumes::core::record::Purpose;
+use plugin_volumes::core::replay;
 use plugin_volumes::volume_task::reference;
 use tokio::time::Instant;
 use tonic::Status;
@@ -79,6 +80,10 @@ impl Controller {
     }
 
     async fn map(&self, system: &InSystem, node: SdcId, access: &Access, until: Instant) -> Result<(), Status> {
+        if system.replays.is_announced {
+            // The node lost its last mapping during a journal replay. The label would make it treat the new one as read-only.
+            self.ensure(replay::withdraw(system.volume, node), &[], until).await?;
+        }
         let spec = &system.spec;
         let command = AdminCommand::MapVolume {
             volume: reference(system.volume),

@@ -7,6 +7,7 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits, Mapping, Volume};
 
 use super::labels::{Owner, Spec};
+use super::replay::Replays;
 
 /// Major and minor number of a block device.
 pub type DeviceNumber = (u32, u32);
@@ -57,6 +58,8 @@ pub struct InSystem {
     pub own_mapping: Option<OwnMapping>,
     /// The mappings of others.
     pub holders: Vec<Holder>,
+    /// The hosts that replay its journal. Their mappings appear as read-only above.
+    pub replays: Replays,
 }
 
 impl Facts {
@@ -90,26 +93,28 @@ impl InSystem {
     /// A volume as the host `own` has it.
     pub fn of(view: &SystemView, volume: &Volume, own: SdcId, owner: Owner) -> Self {
         let of_volume = || view.mappings.iter().filter(|mapping| mapping.volume == volume.id);
+        let replays = Replays::of(view, volume, own);
         let own_mapping = of_volume().find(|mapping| mapping.sdc == own).map(|mapping| OwnMapping {
-            access: mapping.access,
+            access: if replays.is_announced { AccessMode::ReadOnly } else { mapping.access },
             limits: mapping.limits,
             is_going: mapping.revoked,
             revision: mapping.fence_revision.0.max(mapping.mapped.0),
         });
-        let holders = of_volume().filter(|mapping| mapping.sdc != own).map(|mapping| holder(view, mapping)).collect();
+        let holders =
+            of_volume().filter(|mapping| mapping.sdc != own).map(|mapping| holder(view, mapping, &replays)).collect();
         let mut spec = Spec::for_owner(owner, &volume.labels);
         // Nobody gets more of it than its limit allows.
         spec.read_only |= volume.is_read_only();
-        Self { volume: volume.id, size_bytes: volume.size_bytes, spec, own_mapping, holders }
+        Self { volume: volume.id, size_bytes: volume.size_bytes, spec, own_mapping, holders, replays }
     }
 }
 
-fn holder(view: &SystemView, mapping: &Mapping) -> Holder {
+fn holder(view: &SystemView, mapping: &Mapping, replays: &Replays) -> Holder {
     let client = view.sdcs.iter().find(|client| client.sdc.id == mapping.sdc);
     Holder {
         sdc: mapping.sdc,
         name: client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| mapping.sdc.to_string()),
-        access: mapping.access,
+        access: if replays.others.contains(&mapping.sdc) { AccessMode::ReadOnly } else { mapping.access },
         silent_ms: client.map_or(u64::MAX, |client| client.silent_ms),
         is_going: mapping.revoked,
     }

@@ -11,3 +11,4 @@ pub mod names;
 pub mod options;
 pub mod placement;
 pub mod record;
+pub mod replay;

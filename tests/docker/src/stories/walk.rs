@@ -108,9 +108,16 @@ pub fn a_volume_begins_with_the_content_of_another_one(site: &mut Site) -> anyho
             let found = host.container(&["-v", &format!("{name}:/d")], "cat /d/f && echo third > /d/f")?;
             ensure!(found == content, "{kind} {of}: {found}");
         }
+        // This file is only in the journal, which a read-only mount does not replay by itself.
+        host.docker(&["exec", "c1", "sh", "-c", "echo synced | dd of=/d/new conv=fsync"])?;
+        site.scli(&["snapshot", "add", "origin", "--name", "late"])?;
+        host.docker(&["volume", "create", "-d", "ashlar", "-o", "from-snapshot=late", "-o", "read-only=true", "read"])?;
+        let found = host.container(&["-v", "read:/d"], "cat /d/new && ! touch /d/other")?;
+        ensure!(found == "synced", "{kind}, read-only: {found}");
         ensure!(host.docker(&["exec", "c1", "cat", "/d/f"])? == "second");
         host.docker(&["rm", "--force", "c1"])?;
-        host.docker(&["volume", "rm", "origin", "older", "copy"])?;
+        host.docker(&["volume", "rm", "origin", "older", "copy", "read"])?;
+        site.scli(&["snapshot", "remove", "late"])?;
         site.scli(&["snapshot", "remove", "kept"])?;
     }
     Ok(())

@@ -73,6 +73,23 @@ pub enum Step {
     Unmount,
     /// Take a mount away whose device is no more.
     DropMount,
+    /// Prepare a read-only mount.
+    Journal(JournalStep),
+}
+
+/// The steps that replay the journal of a file system before it is mounted read-only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JournalStep {
+    /// Find out, without writing, whether the file system can be mounted as it is.
+    Test { device: Device, spec: Spec, filesystem: FileSystem },
+    /// Set this host's label.
+    Announce { volume: VolumeId, filesystem: FileSystem },
+    /// Make this host's mapping writable.
+    Borrow { volume: VolumeId },
+    /// Mount the file system read-write, and unmount it.
+    Replay { device: Device, spec: Spec, filesystem: FileSystem },
+    /// Make this host's mapping read-only, then remove the label.
+    GiveBack { volume: VolumeId },
 }
 
 /// What is to be done outside.
@@ -166,5 +183,8 @@ pub(super) fn describe(step: &Step) -> String {
         Step::Grow { .. } => "grow the file system".to_owned(),
         Step::Unmount => "unmount the file system".to_owned(),
         Step::DropMount => "remove the stale mount".to_owned(),
+        Step::Journal(JournalStep::Test { .. }) => "check the journal of the file system".to_owned(),
+        Step::Journal(JournalStep::GiveBack { .. }) => "make the mapping read-only again".to_owned(),
+        Step::Journal(_) => "replay the journal of the file system".to_owned(),
     }
 }

@@ -120,6 +120,11 @@ pub enum Outcome {
     Attached(Device),
     /// To `Probe`.
     Probed(Content),
+    /// To `Journal(Test)`.
+    Journal {
+        /// The file system needs no replay.
+        is_clean: bool,
+    },
     /// It did not work.
     Failed(Failure),
 }

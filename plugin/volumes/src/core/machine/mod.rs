@@ -19,10 +19,11 @@
 //! - Every request is answered by its deadline; a failed mount leaves no id in the record, and a pending mount has its id there.
 //! - Nothing is unmounted, detached or unmapped while a container is seen to have the volume, whatever was counted.
 //!
-//! The module `staging` has what differs for CSI.
+//! The module `staging` has what differs for CSI, and `journal` what precedes a read-only mount.
 
 mod action;
 mod event;
+mod journal;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -38,8 +39,9 @@ use super::facts::{Facts, OwnMapping};
 use super::labels::{FileSystem, MakeState};
 use super::record::{IDS_MAX, Record};
 use action::describe;
-pub use action::{Action, Answer, Reason, Refusal, Staged, Step};
+pub use action::{Action, Answer, JournalStep, Reason, Refusal, Staged, Step};
 pub use event::{Event, Failure, Outcome, Policy, Preempt};
+use journal::Progress;
 use staging::Staging;
 use users::Watch;
 
@@ -123,6 +125,9 @@ pub struct Machine {
     facts: Option<Facts>,
     content: Option<Content>,
     is_checked: bool,
+    /// None: not tested since the facts were gathered.
+    is_journal_clean: Option<bool>,
+    progress: Progress,
     /// The file system is known to fill a device of this size.
     grown_to_bytes: u64,
     /// The file system could not grow, and is not tried again before.
@@ -152,6 +157,8 @@ impl Machine {
             facts: None,
             content: None,
             is_checked: false,
+            is_journal_clean: None,
+            progress: Progress::Idle,
             grown_to_bytes: 0,
             grow_after: None,
             watch: Watch::default(),
@@ -408,6 +415,7 @@ impl Machine {
         self.needs_inspection = false;
         self.trouble.clear();
         self.watch = Watch::default();
+        self.progress = Progress::Idle;
         self.waiters.retain(|token, waiter| match waiter.wants {
             Wants::Cleared => {
                 out.push(Action::Answer { token: *token, answer: Ok(Answer::Done) });
@@ -439,6 +447,7 @@ impl Machine {
 
     fn fail_mounts(&mut self, now: Nanos, why: &Refusal, out: &mut Vec<Action>) {
         self.fail_staging(why, out);
+        self.progress = Progress::Idle;
         let failed: Vec<(u64, String)> = self
             .waiters
             .iter()
@@ -468,6 +477,10 @@ impl Machine {
                 out.push(Action::Log(format!("cannot grow the file system, so it keeps its size: {}", failure.text)));
                 return;
             }
+            if matches!(step, Step::Journal(JournalStep::Replay { .. })) {
+                // The next attempt gets a new device.
+                self.progress = Progress::Idle;
+            }
             self.facts = None;
             let is_news = self.trouble != failure.text;
             self.trouble.clone_from(&failure.text);
@@ -483,10 +496,10 @@ impl Machine {
             return;
         }
         self.failure_count = 0;
-        self.learn(step, outcome);
+        self.learn(step, outcome, out);
     }
 
-    fn learn(&mut self, step: Step, outcome: Outcome) {
+    fn learn(&mut self, step: Step, outcome: Outcome, out: &mut Vec<Action>) {
         match (step, outcome) {
             (Step::SaveRecord(record), _) => {
                 self.is_on_disk = true;
@@ -502,6 +515,7 @@ impl Machine {
                 self.apply_purpose();
                 self.content = None;
                 self.is_checked = false;
+                self.is_journal_clean = None;
             }
             (Step::Map { access, limits, .. }, Outcome::Mapped { revision }) => {
                 if let Some(Ok(Some(system))) = self.facts.as_mut().map(|facts| &mut facts.system) {
@@ -544,6 +558,7 @@ impl Machine {
                 }
             }
             (Step::Grow { device, .. }, _) => self.grown_to_bytes = device.size_bytes,
+            (Step::Journal(step), outcome) => self.learn_of_journal(&step, &outcome, out),
             // After these steps the facts must be gathered again.
             _ => self.facts = None,
         }

@@ -1,7 +1,7 @@
 //! The machine for CSI, where an orchestrator stages and unstages volumes and its controller maps them.
 //!
 //! Always true:
-//! - Nothing is mapped or unmapped from here.
+//! - Nothing is mapped or unmapped from here. Only a journal replay changes the access of a mapping, for a moment.
 //! - A repeated request does not count twice, and a request that times out is not undone: the orchestrator repeats it.
 //! - A volume that was staged stays so until it is unstaged or loses its mapping.
 //! - A first staging that fails for good leaves nothing behind.

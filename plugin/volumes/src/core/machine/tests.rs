@@ -7,13 +7,15 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::AccessMode;
 use proptest::prelude::*;
 
-use super::{Action, Answer, Event, Failure, Machine, Outcome, Policy, Preempt, Reason, Step};
+use super::{Action, Answer, Event, Failure, JournalStep, Machine, Outcome, Policy, Preempt, Reason, Step};
 use crate::core::content::Content;
 use crate::core::facts::{Device, Facts, Holder, InSystem, OwnMapping, Use};
 use crate::core::labels::{MakeState, Spec};
 use crate::core::record::{Purpose, Record};
+use crate::core::replay::Replays;
 
 mod containers;
+mod journal;
 mod staging;
 
 const VOLUME: VolumeId = VolumeId(7);
@@ -36,6 +38,11 @@ struct World {
     answers: BTreeMap<u64, Result<Answer, String>>,
     reasons: BTreeMap<u64, Reason>,
     made: u32,
+    /// Synced files are only in the journal.
+    is_dirty: bool,
+    /// The kernel can replay the journal.
+    may_replay: bool,
+    replayed: u32,
     next_minor: u32,
     /// The mapping that the device belongs to.
     attached_revision: u64,
@@ -58,8 +65,14 @@ fn holder(silent_ms: u64) -> Holder {
 impl World {
     fn new(preempt: Preempt, state: MakeState, content: Content) -> Self {
         let policy = Policy { preempt, grace_ms: 10_000, release_unused_ms: Some(120_000) };
-        let system =
-            InSystem { volume: VOLUME, size_bytes: 1 << 30, spec: spec(state), own_mapping: None, holders: vec![] };
+        let system = InSystem {
+            volume: VOLUME,
+            size_bytes: 1 << 30,
+            spec: spec(state),
+            own_mapping: None,
+            holders: vec![],
+            replays: Replays::default(),
+        };
         Self {
             machine: Machine::new(policy, Record::new("db", "boot"), false),
             now: Nanos(SECOND),
@@ -74,6 +87,9 @@ impl World {
             answers: BTreeMap::new(),
             reasons: BTreeMap::new(),
             made: 0,
+            is_dirty: false,
+            may_replay: true,
+            replayed: 0,
             next_minor: 1,
             attached_revision: 0,
             is_precious: state == MakeState::Made,
@@ -149,7 +165,9 @@ impl World {
             }
             Step::Map { access, limits, .. } => {
                 assert!(self.on_disk.is_some(), "mapped before the record was kept");
-                assert!(self.system().holders.is_empty(), "mapped while another host has it");
+                let reads = |holder: &Holder| (holder.access, access) == (AccessMode::ReadOnly, AccessMode::ReadOnly);
+                assert!(self.system().holders.iter().all(reads), "mapped while another host has it");
+                assert!(!self.system().replays.is_announced, "mapped under the label of an earlier mapping");
                 self.system().own_mapping = Some(OwnMapping { access, limits, is_going: false, revision: 3 });
                 return Outcome::Mapped { revision: 3 };
             }
@@ -206,8 +224,41 @@ impl World {
                 self.mounted = None;
             }
             Step::DropMount => self.mounted = None,
+            Step::Journal(step) => return self.perform_for_journal(&step),
         }
         Outcome::Done
+    }
+
+    fn perform_for_journal(&mut self, step: &JournalStep) -> Outcome {
+        match step {
+            JournalStep::Test { .. } => return Outcome::Journal { is_clean: !self.is_dirty },
+            JournalStep::Announce { .. } => self.system().replays.is_announced = true,
+            JournalStep::Borrow { .. } => {
+                assert!(self.system().replays.is_announced, "writable without a label");
+                self.set_writable(true);
+            }
+            JournalStep::Replay { .. } if !self.may_replay => {
+                return Outcome::Failed(Failure { text: "bad superblock".to_owned(), is_final: true });
+            }
+            JournalStep::Replay { .. } => {
+                let revision = self.system().own_mapping.expect("mapped").revision;
+                assert!(self.system().replays.is_writable && self.attached_revision == revision, "a read-only device");
+                (self.is_dirty, self.replayed) = (false, self.replayed + 1);
+            }
+            JournalStep::GiveBack { .. } => {
+                self.set_writable(false);
+                self.system().replays.is_announced = false;
+            }
+        }
+        Outcome::Done
+    }
+
+    /// To the data client, a mapping with another access is a new mapping.
+    fn set_writable(&mut self, is_writable: bool) {
+        if std::mem::replace(&mut self.system().replays.is_writable, is_writable) != is_writable {
+            assert!(self.device.is_none(), "the access changed under a device");
+            self.system().own_mapping.iter_mut().for_each(|mapping| mapping.revision += 1);
+        }
     }
 
     /// Until nothing is under way and nothing would happen by itself within `seconds`.

@@ -5,6 +5,7 @@ use crate::core::conflict::{Conflict, conflict};
 use crate::core::content::Content;
 use crate::core::facts::{Device, InSystem, OwnMapping, Use};
 use crate::core::labels::{FileSystem, MakeState};
+use crate::core::machine::journal::give_back;
 use crate::core::machine::staging::raw;
 use crate::core::machine::{Action, CONFLICT_PAUSE_MS};
 use crate::core::record::Purpose;
@@ -33,6 +34,12 @@ impl Machine {
             Ok(device) => device.as_ref(),
             Err(why) => return Next::Wait { pause_ms: ASK_PAUSE_MS, why: why.clone() },
         };
+        if system.own_mapping.is_none()
+            && let Some(next) = give_back(facts)
+        {
+            // The label of an earlier mapping must not apply to the next one.
+            return next;
+        }
         let own_mapping = match self.mapped(system) {
             Ok(own_mapping) => own_mapping,
             Err(next) => return *next,
@@ -44,6 +51,11 @@ impl Machine {
         let is_stale = facts.mounted.is_some_and(|number| device.is_some_and(|device| device.number != number));
         if is_stale {
             return Next::Do(Step::DropMount);
+        }
+        if facts.mounted.is_none()
+            && let Some(next) = self.replay(facts, system, own_mapping.revision)
+        {
+            return next;
         }
         if own_mapping.access != system.spec.access() && facts.mounted.is_none() {
             // Made read-only or writable since.
@@ -160,6 +172,12 @@ impl Machine {
         if !self.is_checked && !spec.read_only && !is_mounted {
             return Next::Do(Step::Check { device: device.clone(), filesystem });
         }
+        if spec.read_only
+            && !is_mounted
+            && let Some(next) = self.before_reading(system, device, filesystem)
+        {
+            return next;
+        }
         mount(Some(filesystem))
     }
 
@@ -189,6 +207,9 @@ impl Machine {
         if facts.mounted.is_some() {
             // Whether its mapping is still there or not: a lost one is dropped, a living one unmounted in good order.
             return Next::Do(if facts.is_lost() { Step::DropMount } else { Step::Unmount });
+        }
+        if let Some(next) = give_back(facts) {
+            return next;
         }
         if let Some(staging) = &self.staging {
             // The orchestrator's controller unmaps it, so the metadata managers are not needed here.
@@ -223,6 +244,11 @@ impl Machine {
     /// The inspection of a volume that containers hold, and for which nobody waits.
     pub(super) fn inspect(&self, out: &mut Vec<Action>) -> Next {
         let Some(facts) = &self.facts else { return Next::Do(Step::GatherFacts) };
+        if facts.mounted.is_none()
+            && let Some(next) = give_back(facts)
+        {
+            return next;
+        }
         if facts.mounted.is_none() && self.staging.is_some() {
             return if facts.is_unmapped() { Next::Unpublished } else { Next::Reached };
         }

@@ -10,11 +10,11 @@ use crate::core::labels::{FileSystem, MakeState};
 use crate::core::machine::{Answer, Event, Machine, Preempt, Reason, Step};
 use crate::core::record::{Purpose, Record};
 
-const FILES: Purpose = Purpose::FileSystem { kind: None, options: String::new() };
-const EXT4: Content = Content::Ext4 { size_bytes: 1 << 30 };
+pub(super) const FILES: Purpose = Purpose::FileSystem { kind: None, options: String::new() };
+pub(super) const EXT4: Content = Content::Ext4 { size_bytes: 1 << 30 };
 
 impl World {
-    fn published(state: MakeState, content: Content) -> Self {
+    pub(super) fn published(state: MakeState, content: Content) -> Self {
         let mut world = Self::new(Preempt::Never, state, content);
         world.restart_driver();
         world.publish(3);
@@ -26,14 +26,14 @@ impl World {
         self.system().own_mapping = Some(OwnMapping { access, limits, is_going: false, revision });
     }
 
-    fn restart_driver(&mut self) {
+    pub(super) fn restart_driver(&mut self) {
         let record = self.on_disk.clone().unwrap_or_else(|| Record::new("db", "boot"));
         self.machine = Machine::staging(VOLUME, self.machine.policy, record, self.on_disk.is_some());
         self.working = None;
         self.event(Event::Tick);
     }
 
-    fn stage(&mut self, token: u64, purpose: Purpose) {
+    pub(super) fn stage(&mut self, token: u64, purpose: Purpose) {
         self.event(Event::Stage { token, path: "/stage".to_owned(), purpose, deadline: self.now.plus_ms(5000) });
     }
 
@@ -41,7 +41,7 @@ impl World {
         self.event(Event::Clear { token, deadline: self.now.plus_ms(5000) });
     }
 
-    fn is_staged(&mut self, token: u64) -> bool {
+    pub(super) fn is_staged(&mut self, token: u64) -> bool {
         self.run_until_idle(6);
         matches!(self.answers[&token], Ok(Answer::Staged(_)))
     }
