@@ -22,7 +22,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::device_setup::set_up;
 use super::state::{Mechanism, Record, Records};
-use super::{AttachConfig, AttachError, VolumeSpec, failed, loop_device, users};
+use super::{AttachConfig, AttachError, VolumeSpec, failed, loop_device, reservation, users};
 
 /// How long the kernel may take to let go of a loop device that nobody uses.
 const LET_GO: Duration = Duration::from_secs(5);
@@ -211,12 +211,15 @@ fn wait_cleared(record: &Record) -> Result<(), AttachError> {
     Ok(())
 }
 
-pub(super) fn clean(record: &Record) -> Result<(), AttachError> {
+pub(super) fn clean(config: &AttachConfig, record: &Record) -> Result<(), AttachError> {
     if owns_loop(record).map_err(cannot_read_state(record))? {
         let device = users::claim(&record.device)?;
+        let is_reserved = reservation::reserve(&config.holder, &record.device);
         loop_device::clear(&device).map_err(failed(format!("cannot clear {}", record.device.display())))?;
         drop(device);
-        wait_cleared(record)?;
+        if !is_reserved {
+            wait_cleared(record)?;
+        }
     }
     remove_file(&record.file)
 }

@@ -12,7 +12,8 @@
 //! the real devices: it adopts live ones, cleans up dead ones, and reports dead ones that are still in use.
 //!
 //! Always true: one operation on a volume at a time; a device in use is never taken away unless forced; links exist
-//! only for devices that were ready and are removed before the device.
+//! only for devices that were ready and are removed before the device; the number of a removed device stays reserved while its
+//! file is mounted somewhere.
 
 pub(crate) mod device_setup;
 mod error;
@@ -23,6 +24,7 @@ mod motion;
 pub mod nbd;
 pub mod netlink;
 mod pace;
+pub(crate) mod reservation;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -397,8 +399,11 @@ impl Inner {
             Mechanism::FuseLoop => users::claim(&record.device).ok(),
         };
         self.config.links.remove(&record.volume.name, record.volume.id)?;
+        let is_reserved = reservation::reserve(&self.config.holder, &record.device);
         match record.mechanism {
             Mechanism::Nbd => nbd::detach(&record, exclusive)?,
+            // The loop device stays, so its I/O must be made to fail.
+            Mechanism::FuseLoop if is_reserved => fuse_loop::detach(&record, None, true)?,
             Mechanism::FuseLoop => fuse_loop::detach(&record, exclusive, force)?,
         }
         self.records.remove(record.volume.id)
@@ -442,7 +447,7 @@ impl Inner {
         match record.mechanism {
             // A kernel device whose record does not match any more is somebody else's now.
             Mechanism::Nbd => {}
-            Mechanism::FuseLoop => fuse_loop::clean(record)?,
+            Mechanism::FuseLoop => fuse_loop::clean(&self.config, record)?,
         }
         self.records.remove(record.volume.id)
     }

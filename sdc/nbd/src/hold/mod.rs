@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::attach::device_setup;
+use crate::attach::{device_setup, reservation};
 use crate::client::{Client, ClientError, query};
 use crate::wire::{Command, command_flags, errno};
 use fuse::{FuseRequest, IN_HEADER, IO_ARGUMENTS, MAX_IO};
@@ -91,16 +91,17 @@ impl Changes {
 
 /// Runs the holder: `arguments` are SOCKET EXPORT SIZE THREADS, the size in bytes, standard input is an open `/dev/fuse` that is mounted.
 ///
-/// With `settle` in front they are those of another task for the daemon, see [`device_setup`], after which it ends.
+/// With `settle` or `reserve` in front they are those of another task for the daemon, after which it ends: see [`device_setup`] and
+/// [`reservation`].
 ///
 /// The program that calls this for `main` is started once by the daemon; it starts itself again in a new session,
 /// prints the new process's id and ends, so that nobody is left to wait for. The second one serves.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> io::Result<()> {
     let arguments: Vec<OsString> = arguments.collect();
-    if let [verb, rest @ ..] = arguments.as_slice()
-        && verb == device_setup::VERB
-    {
-        return device_setup::main(rest);
+    match arguments.as_slice() {
+        [verb, rest @ ..] if verb == device_setup::VERB => return device_setup::main(rest),
+        [verb, rest @ ..] if verb == reservation::VERB => return reservation::main(rest),
+        _ => {}
     }
     let [socket, export, size_bytes, threads] = arguments.as_slice() else {
         return Err(io::Error::other(

@@ -1,0 +1,127 @@
+//! Reservations of device numbers.
+//!
+//! A container gets a raw volume as a bind mount of its device file, and that file names only a number. The kernel gives the number to
+//! the next device as soon as nobody has the old one open. So if such a mount exists when a device is removed, a separate process keeps
+//! the dead device open until the last of these mounts is gone. The process outlives the daemon.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+/// First argument of the process.
+pub(crate) const VERB: &str = "reserve";
+/// How long a detach waits for the process to open the device. Opening may wait for requests that only the detach ends.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two scans of the mount tables.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A device file, as mount tables name it.
+struct DeviceFile {
+    /// The number of the file system that it is in, such as `0:5`.
+    file_system: String,
+    name: String,
+}
+
+impl DeviceFile {
+    fn of(device: &Path) -> io::Result<Self> {
+        let number = fs::metadata(device)?.dev();
+        let name = device.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Self { file_system: format!("{}:{}", libc::major(number), libc::minor(number)), name })
+    }
+
+    /// True if a mount table has a bind mount of this file, or of the file of a partition.
+    fn is_in(&self, mountinfo: &str) -> bool {
+        mountinfo.lines().any(|line| {
+            let mut words = line.split(' ').skip(2);
+            let (file_system, root) = (words.next(), words.next().unwrap_or_default());
+            let file = root.trim_end_matches("//deleted").rsplit('/').next().unwrap_or_default();
+            let is_own = file.strip_prefix(&self.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('p'));
+            is_own && file_system == Some(&self.file_system)
+        })
+    }
+
+    /// True if any mount namespace has one.
+    fn is_mounted(&self) -> io::Result<bool> {
+        let mut seen = BTreeSet::new();
+        Ok(fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).any(|process| {
+            // Other entries have no namespace, and neither has a process that ends meanwhile.
+            let Ok(namespace) = fs::read_link(process.join("ns/mnt")) else { return false };
+            if seen.contains(&namespace) {
+                return false;
+            }
+            let Ok(table) = fs::read(process.join("mountinfo")) else { return false };
+            seen.insert(namespace);
+            self.is_in(&String::from_utf8_lossy(&table))
+        }))
+    }
+}
+
+/// Reserves the number of a device that is about to be removed, if its file is mounted somewhere. True if the device is then held open.
+/// A failure is only logged: the device must go in any case.
+pub(super) fn reserve(holder: &[OsString], device: &Path) -> bool {
+    start(holder, device).unwrap_or_else(|error| {
+        tracing::error!(
+            device = %device.display(), %error,
+            "cannot reserve the device's number: stop the containers that have this device, or they may reach another volume through it"
+        );
+        false
+    })
+}
+
+fn start(holder: &[OsString], device: &Path) -> io::Result<bool> {
+    if !DeviceFile::of(device)?.is_mounted()? {
+        return Ok(false);
+    }
+    let [program, first @ ..] = holder else { return Err(io::Error::other("no program is configured")) };
+    let mut command = Command::new(program);
+    command.args(first).arg(VERB).arg(device).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.spawn()?;
+    let (opened, is_open) = mpsc::channel();
+    thread::Builder::new().spawn(move || {
+        let has_opened = child.stdout.take().is_some_and(|mut output| output.read_exact(&mut [0]).is_ok());
+        // The detach may have stopped waiting.
+        let _late = opened.send(has_opened);
+        match child.wait() {
+            Ok(status) if status.success() => {}
+            ended => tracing::warn!(?ended, "the process that reserved a device number has failed"),
+        }
+    })?;
+    match is_open.recv_timeout(TIMEOUT) {
+        Ok(true) | Err(RecvTimeoutError::Timeout) => Ok(true),
+        Ok(false) | Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the device cannot be opened")),
+    }
+}
+
+/// The process: `DEVICE`. It prints an empty line when it has opened the device.
+pub(crate) fn main(arguments: &[OsString]) -> io::Result<()> {
+    let [device] = arguments else { return Err(io::Error::other("usage: sdc-hold reserve DEVICE")) };
+    rustix::process::setsid()?;
+    let (file, _open) = (DeviceFile::of(Path::new(device))?, File::open(device)?);
+    std::env::set_current_dir("/")?;
+    // The reservation is needed even if the daemon has ended and reads nothing.
+    let _unread = writeln!(io::stdout());
+    while file.is_mounted()? {
+        thread::sleep(PAUSE);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bind_mounts_of_the_device_file_reserve_its_number() {
+        let file = DeviceFile { file_system: "0:5".to_owned(), name: "nbd1".to_owned() };
+        let has = |mount: &str| file.is_in(&format!("36 35 {mount} /pods/a rw - devtmpfs udev rw\n"));
+        assert!(has("0:5 /nbd1") && has("0:5 /nbd1p2") && has("0:5 /nbd1//deleted"));
+        assert!(!has("0:5 /") && !has("0:5 /nbd10") && !has("8:1 /nbd1") && !has("43:16 /"));
+    }
+}
