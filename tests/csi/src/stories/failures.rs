@@ -1,9 +1,11 @@
 //! Drivers that are killed, and nodes that are cut off or restart.
 
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use cluster::programs;
 use cluster::shell::wait_until;
 use csi::proto::{CreateVolumeRequest, Map, NodeGetVolumeStatsResponse, NodePublishVolumeRequest};
 use serde_json::Value;
@@ -161,6 +163,37 @@ pub fn a_refused_unstage_loses_no_write(site: &Site) -> anyhow::Result<()> {
     let second = site.pod(1, &volume, "pod").start()?;
     ensure!(std::fs::read_to_string(second.file())? == "not synced");
     first.leave().and_then(|()| second.stop()).and_then(|()| site.delete(&volume))
+}
+
+/// The volume is detached by force while no program has it open. The kernel would give its number to the next device.
+pub fn a_raw_target_never_leads_to_another_volume(site: &Site) -> anyhow::Result<()> {
+    let volumes = [site.create(&claim("old", "block", 8))?, site.create(&claim("new", "block", 8))?];
+    let old = site.pod(0, &volumes[0], "old").start()?;
+    site.controller.ask(DETACH, &old.detach())?;
+    wait_until("the node has unstaged the volume", TIMEOUT, || Ok(old.node.leftovers(&["state/records"])?.is_empty()))?;
+    old.node.kill_client().and_then(|()| old.node.start_client())?;
+    let new = site.pod(0, &volumes[1], "new").start()?;
+    new.write(1)?;
+    let number = |pod: &Pod| std::fs::metadata(pod.file()).map(|file| file.rdev());
+    ensure!(number(&old)? != number(&new)?, "two volumes have one device number");
+    ensure!(old.write(2).is_err(), "the old target can still be written");
+    new.demand(1)?;
+    old.leave().and_then(|()| new.stop())?;
+    volumes.iter().try_for_each(|volume| site.delete(volume))
+}
+
+/// The pod has the volume mounted in its own namespace, so unmounting it on the host writes nothing out.
+pub fn a_shutdown_keeps_the_cached_writes_of_a_pod_that_still_runs(site: &Site) -> anyhow::Result<()> {
+    let volume = site.create(&claim("cached", "ext4", 64))?;
+    let first = site.pod(0, &volume, "pod").start()?;
+    let (socket, drv_cfg) = (first.node.own("run/sdc.sock"), programs::path("drv_cfg")?.canonicalize()?);
+    let shutdown = format!("ASHLAR_SDC_SOCKET={socket} nsenter -m -t $$ {} --detach_all --wait 0", drv_cfg.display());
+    let pod = format!("echo not synced > {}/file; {shutdown}; exit", first.target);
+    first.node.machine.bash(&format!("unshare --mount --propagation private sh -ec \"{pod}\"; exit"))?;
+    first.stop()?;
+    let second = site.pod(1, &volume, "pod").start()?;
+    ensure!(std::fs::read_to_string(second.file())? == "not synced\n");
+    second.stop().and_then(|()| site.delete(&volume))
 }
 
 /// As under Nomad, where the host sees the driver's mounts at another path than the driver's container.

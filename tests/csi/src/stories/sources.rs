@@ -12,7 +12,8 @@ use tonic::Code;
 
 use super::usual::reported_mib;
 use crate::calls::{
-    ATTACH, CREATE, DELETE, DELETE_SNAPSHOT, SNAPSHOT, Volume, by_id, capability, claim, from_snapshot, map, write,
+    ATTACH, CREATE, DELETE, DELETE_SNAPSHOT, SNAPSHOT, STAGE, Volume, by_id, capability, claim, from_snapshot, map,
+    write,
 };
 use crate::site::{Site, TIMEOUT};
 
@@ -59,6 +60,40 @@ pub fn a_snapshot_is_restored_into_a_larger_volume(site: &Site) -> anyhow::Resul
     older.stop().and_then(|()| newer.stop())?;
     site.delete(&restored).and_then(|()| site.delete(&clone))?;
     wait_until("the lock has expired", TIMEOUT, || site.controller.ask(DELETE_SNAPSHOT, &by_id(&locked)).map(|()| true))
+}
+
+/// The snapshot has the file only in its journal. Two nodes stage the claim at the same moment.
+pub fn a_read_only_claim_from_a_snapshot_has_all_synced_files(site: &Site) -> anyhow::Result<()> {
+    for kind in ["ext4", "xfs"] {
+        let volume = site.create(&claim("source", kind, 320))?;
+        let writer = site.pod(0, &volume, "source").start()?;
+        writer.write(7)?;
+        let snapshot = site.snapshot(&volume, "source", Map::new())?;
+        let restored = site.create(&CreateVolumeRequest {
+            volume_content_source: from_snapshot(&snapshot),
+            volume_capabilities: vec![capability(kind, Mode::MultiNodeReaderOnly)],
+            ..claim("restored", kind, 320)
+        })?;
+        let readers = [0, 1].map(|node| site.pod(node, &restored, "reader"));
+        readers.iter().try_for_each(|reader| site.controller.ask(ATTACH, &reader.attach()))?;
+        std::thread::scope(|scope| {
+            let stagings = readers.each_ref().map(|pod| scope.spawn(|| pod.node.driver.ask(STAGE, &pod.stage())));
+            stagings.into_iter().try_for_each(|staging| staging.join().ok().context("a call panicked")?)
+        })?;
+        let shown = site.json(&["volume", "show", "restored"])?;
+        let mappings = shown["mapped_to"].as_array().context("no mappings")?;
+        ensure!(mappings.iter().all(|mapping| mapping["access"] == "read-only"), "{shown}");
+        ensure!(!shown["labels"].to_string().contains("replay"), "{shown}");
+        for reader in readers {
+            let reader = reader.start()?;
+            reader.demand(7).context(kind)?;
+            ensure!(reader.write(8).is_err(), "a read-only claim was written");
+            reader.stop()?;
+        }
+        site.controller.ask(DELETE_SNAPSHOT, &by_id(&snapshot))?;
+        writer.stop().and_then(|()| site.delete(&volume)).and_then(|()| site.delete(&restored))?;
+    }
+    Ok(())
 }
 
 /// A program writes each number to its log on one node, and then to its data on another.
