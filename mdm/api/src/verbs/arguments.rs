@@ -124,18 +124,19 @@ impl Kind {
     }
 }
 
-/// Bytes of a size in words. A bare number is GiB, as in ScaleIO. The size is not rounded.
+/// Bytes of a size in words. A bare number is GiB, as in ScaleIO. All units are powers of 1,024, also `GB`, as in ScaleIO and
+/// Docker. The size is not rounded.
 pub fn parse_size(text: &str) -> Result<u64, CommandError> {
     let bad = || invalid(format!("'{text}' is not a size"), "write it like 512MiB, 10GiB or 2TiB".to_owned());
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let number: u64 = text[..digits].parse().map_err(|_| bad())?;
     let unit: u64 = match text[digits..].trim().to_ascii_lowercase().as_str() {
         "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "" | "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
-        "p" | "pib" => 1 << 50,
+        "k" | "kb" | "ki" | "kib" => 1 << 10,
+        "m" | "mb" | "mi" | "mib" => 1 << 20,
+        "" | "g" | "gb" | "gi" | "gib" => 1 << 30,
+        "t" | "tb" | "ti" | "tib" => 1 << 40,
+        "p" | "pb" | "pi" | "pib" => 1 << 50,
         _ => return Err(bad()),
     };
     number.checked_mul(unit).ok_or_else(bad)
@@ -149,6 +150,8 @@ pub fn parse_span(text: &str) -> Result<u64, CommandError> {
     let unit: u64 = match text[digits..].trim().to_ascii_lowercase().as_str() {
         "s" => 1,
         "min" => 60,
+        // A capital M often means months, and a lock of six months must not end after six minutes.
+        "m" if text.ends_with('m') => 60,
         "h" => 3600,
         "d" => 24 * 3600,
         _ => return Err(bad()),
@@ -253,6 +256,7 @@ mod tests {
         assert_eq!(parse_size("16"), Ok(16 << 30));
         assert_eq!(parse_size("512MiB"), Ok(512 << 20));
         assert_eq!(parse_size("2 tib"), Ok(2 << 40));
+        assert_eq!(["10GB", "10gb", "10G", "10Gi"].map(parse_size), [const { Ok(10 << 30) }; 4]);
         for bad in ["", "GiB", "-1", "1.5GiB", "10XB", "99999999999PiB"] {
             assert_eq!(parse_size(bad).unwrap_err().code, ErrorCode::InvalidArgument, "{bad}");
         }
@@ -261,7 +265,8 @@ mod tests {
     #[test]
     fn spans_of_time_are_read_with_their_unit() {
         assert_eq!(["90s", "30min", "12 h", "7d"].map(|text| parse_span(text).unwrap()), [90, 1800, 43_200, 604_800]);
-        for bad in ["", "12", "h", "-1h", "1m", "99999999999999999999d"] {
+        assert_eq!(parse_span("1m"), Ok(60));
+        for bad in ["", "12", "h", "-1h", "6M", "99999999999999999999d"] {
             assert!(parse_span(bad).is_err(), "{bad}");
         }
     }
