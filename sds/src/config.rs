@@ -103,11 +103,15 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_or_engine_is_named_with_its_line_and_the_right_ones() {
-        for (line, wrong) in [("lisen = \"x\"", "lisen"), ("disk_engine = \"fast\"", "fast")] {
-            let error = parse(&format!("{GOOD}{line}\n")).unwrap_err().to_string();
-            assert!(error.contains("sds.toml: line 4") && error.contains(wrong) && error.contains(KEYS), "{error}");
+    fn an_error_names_its_line_and_lists_the_keys_only_if_a_key_is_unknown() {
+        let error = |text: &str| parse(text).unwrap_err().to_string();
+        let unknown = format!("sds.toml: line 4: unknown key `lisen`: valid keys are {KEYS}");
+        assert_eq!(error(&format!("{GOOD}lisen = 'x'")), unknown);
+        for (line, said) in [("disk_engine = 'fast'", "`auto`"), ("scrub_period_s = 'x'", "string"), ("oops", "=")] {
+            let error = error(&format!("{GOOD}{line}\n"));
+            assert!(error.starts_with("sds.toml: line 4") && error.contains(said) && !error.contains(KEYS), "{error}");
             assert_eq!(error.lines().count(), 1, "{error}");
         }
+        assert_eq!(error(&GOOD.replace("data_directory", "# ")), "sds.toml: missing key `data_directory`");
     }
 }

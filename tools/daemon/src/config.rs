@@ -15,13 +15,13 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// Not understood.
-    #[error("{path}: {message}: valid keys are {keys}")]
+    #[error("{path}: {message}{}{keys}", if keys.is_empty() { "" } else { ": valid keys are " })]
     Parse {
         /// The file.
         path: PathBuf,
         /// What and where, in one line.
         message: String,
-        /// What may stand in it.
+        /// The valid keys, if the error is an unknown key at the top level; otherwise empty.
         keys: &'static str,
     },
 }
@@ -35,9 +35,22 @@ pub fn read<C: DeserializeOwned>(path: &Path, keys: &'static str) -> Result<C, C
 /// As [`read`], with the text at hand.
 pub fn parse<C: DeserializeOwned>(path: &Path, text: &str, keys: &'static str) -> Result<C, ConfigError> {
     toml::from_str(text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        let line = before.matches('\n').count() + 1;
-        let message = format!("line {line}: {}", error.message().replace('\n', " "));
+        let text_of_error = error.message().replace('\n', " ");
+        let (what, keys) = explain(&text_of_error, keys);
+        // A key that is missing at the top level has no line.
+        let span = error.span().filter(|span| span.start > 0 || !what.starts_with("missing key"));
+        let line = span.and_then(|span| text.get(..span.start)).map(|before| before.matches('\n').count() + 1);
+        let message = line.map_or_else(|| what.clone(), |line| format!("line {line}: {what}"));
         ConfigError::Parse { path: path.to_owned(), message, keys }
     })
+}
+
+/// The parser's message in the words of the manual, and the keys to list after it. The parser itself lists those of a section.
+fn explain(message: &str, keys: &'static str) -> (String, &'static str) {
+    let message = message.replacen("unknown field", "unknown key", 1).replacen("missing field", "missing key", 1);
+    let is_at_top = |expected: &str| expected.split('`').skip(1).step_by(2).all(|key| keys.contains(key));
+    match message.split_once(", expected ") {
+        Some((what, expected)) if what.starts_with("unknown key") && is_at_top(expected) => (what.to_owned(), keys),
+        _ => (message, ""),
+    }
 }
