@@ -66,6 +66,7 @@ impl Capacity {
             "volumeAddressSpaceInKb": self.provisioned,
             "volumeAllocationLimitInKb": self.promisable,
             "netCapacityInUseInKb": self.net_used,
+            "netProvisionedAddressesInKb": self.net_used,
             "netUserDataCapacityInKb": self.net_used,
             "netUnusedCapacityInKb": self.net_free,
             "protectedCapacityInKb": self.protected,
@@ -142,6 +143,7 @@ fn of_tree(site: &Site<'_>, base: &Volume) -> Value {
         "baseNetCapacityInUseInKb": own / 1024,
         "snapNetCapacityInUseInKb": (all - own) / 1024,
         "netCapacityInUseInKb": all / 1024,
+        "netProvisionedAddressesInKb": all / 1024,
         "trimmedCapacityInKb": 0,
     })
 }
