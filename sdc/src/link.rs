@@ -139,6 +139,11 @@ impl SystemLink {
         }
     }
 
+    /// As [`SystemLink::report`], for a program that can use all of its volumes.
+    pub async fn report_io(&self, metrics: Metrics) {
+        self.report(metrics, Reasons::new).await;
+    }
+
     /// Tells the leader what is read and written here, and which volumes cannot be used here and why; for ever. A loss costs one line
     /// of figures.
     pub async fn report(&self, metrics: Metrics, unserved: impl Fn() -> Reasons) {
