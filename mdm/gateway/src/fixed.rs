@@ -273,7 +273,6 @@ const ALL: &[Fixed] = &[
     settable(Device, "mediaType", Is::Text("SSD"), &[Set::To("setMediaType", "mediaType")]),
     fixed(Device, "externalAccelerationType", Is::Text("None")),
     fixed(Device, "ledSetting", Is::Text("Off")),
-    fixed(Device, "serialNumber", Is::Text("")),
     fixed(Device, "ssdEndOfLifeState", Is::Text("NeverFailed")),
     fixed(Device, "aggregatedState", Is::Text("NeverFailed")),
     fixed(Device, "temperatureState", Is::Text("NeverFailed")),

@@ -204,6 +204,7 @@ fn of_device(view: &DeviceView) -> Value {
         "capacityInMb": device.size_bytes >> 20,
         "deviceCurrentPathName": device.path,
         "deviceOriginalPathName": device.path,
+        "serialNumber": view.disk.as_ref().map_or("", |disk| &disk.serial_number),
     })
 }
 
