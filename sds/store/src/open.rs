@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! super blocks 0, 3 (else a search for 1) -> 1, 2 -> root -> directory -> pages -> ring, once around
-//!   -> last frames again -> flush -> one unreadable block again -> super blocks 0, 1 -> 2, 3 -> Opened
+//!   -> last frames again -> flush -> unreadable blocks again -> super blocks 0, 1 -> 2, 3 -> Opened
 //! ```
 //!
 //! Nothing is written before everything was read. The super block gets a higher open count, and records what was found wrong, so
@@ -66,8 +66,8 @@ struct Reader {
     first_slot: u64,
     in_flight: BTreeMap<OpId, (u64, usize, u32)>,
     next_op: u64,
-    /// The first block that could not be read.
-    unreadable: Option<u64>,
+    /// The first and the last block that could not be read.
+    unreadable: Option<[u64; 2]>,
 }
 
 struct Slot {
@@ -123,7 +123,7 @@ impl Reader {
                 self.send((number, part, tries + 1), offset, length, out);
                 return;
             }
-            self.unreadable.get_or_insert(offset);
+            self.unreadable.get_or_insert([offset; 2])[1] = offset;
         }
         slot.parts[part].1 = Some(result);
         self.pump(out);
@@ -394,7 +394,10 @@ impl Opener {
     /// A super block is known, and with it the places of the others.
     fn read_inner_supers(&mut self) -> Result<(), OpenError> {
         let good = |copy: &Copy| if let Copy::Good(block) = copy { Some(block.geometry) } else { None };
-        let Some(geometry) = self.copies.iter().find_map(good) else { return Err(OpenError::NotFormatted) };
+        let Some(geometry) = self.copies.iter().find_map(good) else {
+            // What could not be read is not known to be blank.
+            return Err(if self.reader.unreadable.is_some() { DiskError::Io.into() } else { OpenError::NotFormatted });
+        };
         let found = self.parameters.size_bytes;
         if geometry.size_bytes > found {
             return Err(OpenError::Truncated { found, expected: geometry.size_bytes });
@@ -624,15 +627,18 @@ impl Opener {
         if self.writes_left > 0 {
             return Ok(None);
         }
-        let unreadable = self.reader.unreadable.filter(|_| matches!(self.verdict, Verdict::Suspect { .. }));
-        let step = match (&self.phase, unreadable) {
-            (Phase::Rewrite, _) => Some((Phase::Flush, DiskOp::Flush)),
-            (Phase::Flush, Some(offset)) => Some((Phase::Recheck, DiskOp::Read { offset, length: PAGE as u32 })),
-            _ => None,
-        };
-        if let Some((phase, op)) = step {
-            self.ask(phase, op, out);
-            return Ok(None);
+        match (&self.phase, self.reader.unreadable.filter(|_| self.verdict != Verdict::Clean)) {
+            (Phase::Rewrite, _) => {
+                self.ask(Phase::Flush, DiskOp::Flush, out);
+                return Ok(None);
+            }
+            (Phase::Flush, Some(offsets)) => {
+                for offset in offsets {
+                    self.ask(Phase::Recheck, DiskOp::Read { offset, length: PAGE as u32 }, out);
+                }
+                return Ok(None);
+            }
+            _ => {}
         }
         let next = match self.phase {
             Phase::Flush | Phase::Recheck => Some((Phase::WriteFirst, 0)),

@@ -31,6 +31,8 @@ pub(crate) enum Operation {
     Scrub(usize),
     /// A block of a read that failed; which of its blocks.
     ReadRetry(u64, usize),
+    /// A read of a super block after a read error, and the read that waits for its result.
+    Probe { retry: Option<u64>, failures: usize },
 }
 
 impl Operation {
@@ -46,6 +48,8 @@ pub(crate) struct Operations {
     in_flight: BTreeMap<OpId, (Operation, Option<Place>)>,
     /// Reads that failed and are done again.
     pub(crate) read_retries: BTreeMap<u64, ReadRetry>,
+    /// Errors since the last read that succeeded.
+    pub(crate) failed_reads_in_a_row: usize,
     next_id: u64,
     /// Reads and writes of apply jobs among them.
     pub(crate) of_jobs: usize,

@@ -4,6 +4,9 @@
 //! of a page, is soon rewritten; a block that could not be read by then is lost for good, even if it was the last copy. A read
 //! that a client waits for gets fewer retries: reading another copy is faster.
 //!
+//! If no super block can be read either, the whole device is gone, perhaps only for a moment. The store then fails as after a write
+//! error, and gives up no block.
+//!
 //! Always true: an unreadable block among readable ones is returned as zeros, which fail its checksum unless the block really is
 //! zeros; everything read here is verified before use (I21). A read fails if no block was readable.
 
@@ -13,6 +16,7 @@ use sds_api::buf::AlignedBuf;
 
 use crate::action::Action;
 use crate::io::{DiskError, DiskOp, IoClass};
+use crate::layout::SUPER_COPIES;
 use crate::limits::{READ_TRIES, READ_TRIES_FOREGROUND};
 use crate::operations::Operation;
 use crate::store::Store;
@@ -36,6 +40,8 @@ pub(crate) struct ReadRetry {
     place: Place,
     blocks: Vec<Block>,
     left: usize,
+    /// The device was probed, because some blocks could not be read.
+    is_probed: bool,
 }
 
 impl Place {
@@ -63,8 +69,32 @@ impl Store {
         // Of a single block this was the first try.
         let tries = u32::from(count == 1);
         let blocks = (0..count).map(|_| Block { tries, content: None }).collect();
-        self.operations.read_retries.insert(id, ReadRetry { operation, place, blocks, left: count });
+        self.operations.read_retries.insert(id, ReadRetry { operation, place, blocks, left: count, is_probed: false });
         for index in 0..count {
+            self.read_block(id, index, place, out);
+        }
+    }
+
+    /// Reads the next super block, to see whether the device responds at all. `retry` goes on if it does.
+    pub(crate) fn probe(&mut self, retry: Option<u64>, failures: usize, out: &mut Vec<Action>) {
+        if failures.min(self.operations.failed_reads_in_a_row) >= SUPER_COPIES {
+            return self.fail(DiskError::Io, out);
+        }
+        if failures == 2 * SUPER_COPIES {
+            return self.probe_passed(retry, out); // Other reads succeed meanwhile.
+        }
+        let offset = self.super_block.geometry.super_offsets[failures % SUPER_COPIES];
+        let op = DiskOp::Read { offset, length: BLOCK_BYTES as u32 };
+        self.operations.submit(Operation::Probe { retry, failures }, IoClass::Foreground, op, out);
+    }
+
+    /// The device responds. It may have come back just now, so the unreadable blocks get one more try.
+    pub(crate) fn probe_passed(&mut self, retry: Option<u64>, out: &mut Vec<Action>) {
+        let Some(id) = retry else { return };
+        let Some(retry) = self.operations.read_retries.get_mut(&id) else { return };
+        let (place, unread) = (retry.place, retry.unread());
+        retry.left = unread.len();
+        for index in unread {
             self.read_block(id, index, place, out);
         }
     }
@@ -91,6 +121,10 @@ impl Store {
         }
         block.content = result.ok().filter(|bytes| bytes.len() == BLOCK_BYTES);
         retry.left -= 1;
+        if retry.left == 0 && !retry.is_probed && !retry.unread().is_empty() {
+            retry.is_probed = true;
+            return self.probe(Some(id), 0, out);
+        }
         if retry.left == 0
             && let Some(retry) = self.operations.read_retries.remove(&id)
         {
@@ -101,6 +135,11 @@ impl Store {
 }
 
 impl ReadRetry {
+    /// The indexes of the blocks without content.
+    fn unread(&self) -> Vec<usize> {
+        (0..self.blocks.len()).filter(|index| self.blocks[*index].content.is_none()).collect()
+    }
+
     fn joined(&self) -> Result<Bytes, DiskError> {
         if self.blocks.iter().all(|block| block.content.is_none()) {
             return Err(DiskError::Io);

@@ -246,6 +246,11 @@ impl Store {
         if self.failed.is_some() {
             return;
         }
+        match &done.result {
+            Err(_) => self.operations.failed_reads_in_a_row += 1,
+            Ok(bytes) if !bytes.is_empty() => self.operations.failed_reads_in_a_row = 0,
+            Ok(_) => {}
+        }
         match (place, done.result) {
             (Some(place), Err(DiskError::Io)) => self.retry_read(operation, place, out),
             (_, result) => self.disk_done(operation, result, out),
@@ -258,7 +263,14 @@ impl Store {
             (Operation::Read(id, part), result) => self.read_done(id, part, result, out),
             (Operation::JobRead(id, part), result) => self.job_read_done(id, part, result, out),
             (Operation::Checksums(page), result) => self.checksums_read(page, result, out),
-            (Operation::Scrub(piece), result) => self.scrub_read(piece, result, out),
+            (Operation::Scrub(piece), result) => {
+                if result.is_err() {
+                    self.probe(None, 0, out);
+                }
+                self.scrub_read(piece, result, out);
+            }
+            (Operation::Probe { retry, .. }, Ok(_)) => self.probe_passed(retry, out),
+            (Operation::Probe { retry, failures }, Err(_)) => self.probe(retry, failures + 1, out),
             (Operation::Checkpoint, Err(_)) if mutants::is_on(Mutant::IgnoreFailedFlush) => {
                 self.checkpoint_step_done(out)
             }
@@ -272,7 +284,7 @@ impl Store {
         }
     }
 
-    fn fail(&mut self, cause: DiskError, out: &mut Vec<Action>) {
+    pub(crate) fn fail(&mut self, cause: DiskError, out: &mut Vec<Action>) {
         self.failed = Some(cause);
         let mut tokens = self.journal.abandon();
         tokens.extend(self.batches.values().map(|batch| batch.token));

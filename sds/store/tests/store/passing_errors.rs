@@ -3,8 +3,11 @@
 use crate::support::model::{layer, pg, write};
 use crate::support::{Machine, open, open_parameters};
 use mdm_api::epoch::Seq;
+use sds_api::block::BlockRange;
 use sds_api::store::Request;
 use sds_store::action::Answer;
+use sds_store::error::StoreError;
+use sds_store::io::{DiskError, DiskOp};
 use sds_store::open::Opener;
 use sds_store::recovered::{Recovered, Verdict};
 use sds_store::store::Options;
@@ -48,7 +51,7 @@ fn read_errors_that_end_during_an_opening_do_not_make_a_device_suspect() {
         loop {
             for request in requests.drain(..) {
                 // The device works again from the first operation that is not a read.
-                if !matches!(request.op, sds_store::io::DiskOp::Read { .. }) {
+                if !matches!(request.op, DiskOp::Read { .. }) {
                     disk.reads_left = None;
                 }
                 disk.submit(request);
@@ -58,7 +61,17 @@ fn read_errors_that_end_during_an_opening_do_not_make_a_device_suspect() {
             }
         }
         let (_, recovered) = open(&mut disk.without_cache(), Options::default()).unwrap();
-        assert!(!matches!(recovered.verdict, Verdict::Suspect { .. }), "after {reads} reads: {:?}", recovered.verdict);
-        assert_eq!(last_entry(&recovered), Some(Seq(5)));
+        assert_eq!((last_entry(&recovered), recovered.verdict), (Some(Seq(5)), Verdict::Clean), "after {reads} reads");
     }
+}
+
+#[test]
+fn a_device_that_reads_nothing_fails_and_calls_no_block_bad() {
+    let mut machine =
+        Machine::fresh_with(16 << 20, 256 << 10, Options { payload_cache_bytes: 0, ..Options::default() });
+    assert_eq!(machine.call(append(1)), Ok(Answer::Done));
+    machine.request(Request::Commit { pg: pg(0), through: Seq(1) });
+    machine.disk.reads_left = Some(0);
+    let read = machine.call(Request::Read { layer: layer(1, 0, 0), blocks: BlockRange::WHOLE });
+    assert_eq!(read, Err(StoreError::Failed(DiskError::Io)));
 }
