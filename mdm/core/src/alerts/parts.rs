@@ -167,7 +167,10 @@ fn one_device(
         let alone = state.pgs.naming(device.id).map(|record| &record.config).filter(|config| config.isr == [device.id]);
         let alone = alone.map(|config| config.pg).collect();
         let volumes = named(volumes_in(state, &alone).map(|volume| volume.name.clone()));
-        let (message, remedy) = if volumes.is_empty() {
+        let (message, remedy) = if volumes.is_empty() && state.pgs.unled_in(device.pool).next().is_some() {
+            let remedy = format!("keep this disk until all data is available again. If the cause has passed: {clear}");
+            (format!("Failed ({why}); it may have older copies of data that is unavailable"), remedy)
+        } else if volumes.is_empty() {
             let remedy = format!("if the cause has passed, use it again: {clear}. Otherwise {}", replace());
             (format!("Failed ({why}); its data is rebuilt from the other copies"), remedy)
         } else {

@@ -279,9 +279,9 @@ fn the_alerts_of_failed_devices_advise_what_loses_no_data() {
     }
     let failed: Vec<Alert> = watch.alerts().into_iter().filter(|alert| alert.code == "device_failed").collect();
     assert_eq!(failed.len(), 4);
-    for Alert { message, remedy, .. } in failed {
-        assert!(remedy.contains("scli device clear-error") && !remedy.contains("--force"), "{remedy}");
-        assert_eq!(remedy.contains("device replace"), !message.contains("last copies"), "{remedy}");
+    for Alert { remedy, .. } in failed {
+        assert!(remedy.starts_with("keep this disk") && remedy.contains("scli device clear-error"), "{remedy}");
+        assert!(!remedy.contains("--force") && !remedy.contains("device replace"), "{remedy}");
     }
 }
 
