@@ -31,6 +31,8 @@ pub struct Condition {
     pub fails_writes: bool,
     /// Every write and flush fails for the time being. What they carried may stay readable, although it never reaches the medium.
     pub errs: bool,
+    /// Every read fails for the time being.
+    pub read_errs: bool,
     /// The next flush fails, and takes with it what it was to make durable; all goes on as if nothing had been.
     pub fails_flush: bool,
     /// No operation ends any more.
@@ -221,7 +223,7 @@ impl Disk {
     fn read(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError> {
         let (first, count) = (offset / PAGE, length / PAGE);
         let is_bad = (first..first + count).any(|page| self.unreadable.contains(&page));
-        if is_bad || self.rng.ppm(self.condition.read_errors_ppm) {
+        if is_bad || self.condition.read_errs || self.rng.ppm(self.condition.read_errors_ppm) {
             self.damage.read_errors += 1;
             return Err(DiskError::Io);
         }

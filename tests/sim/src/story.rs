@@ -13,13 +13,13 @@
 //! fill                       whole chunks are written, one after the other, until there is no answer
 //! crash sds0, start sds0     also: power-off, power-on, pause, resume
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
-//! disk sds0 fails-writes     also: fails-flush, errs and recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
+//! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
 //! groups                     who keeps what
 //! copied                     what went to learners since their servers started, chunks and parts of chunks
 //! secondary-reads            how many reads secondaries have answered since their servers started
-//! unmap sdc0, map sdc0       by the operator; also snapshot, remove-volume, replace sds0, return sds0
+//! unmap sdc0, map sdc0       by the operator; also snapshot, remove-volume, add-disk sds0, replace sds0, return sds0
 //! give-up sds0               its first device is removed by force; also accept-loss sds0, clear-error sds0
 //! verify                     the copies are compared; falsify sds0 changes a block there with its checksum while it does not run,
 //!                            recopy sds0 has its copies made anew
@@ -229,6 +229,13 @@ impl Story {
                 }))
             }
             ["replace", host] => self.replace(host),
+            ["add-disk", host] => {
+                let node = self.node(host)?;
+                let place = self.place(node)?;
+                let slot = self.world.plug_in_disk(node);
+                add_device(&mut self.world, place, slot)?;
+                Ok(Vec::new())
+            }
             ["return", host] => self.give_back(host),
             ["give-up", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
@@ -401,7 +408,10 @@ impl Story {
         match what {
             "fails-writes" => slot.disk.condition.fails_writes = true,
             "fails-flush" => slot.disk.condition.fails_flush = true,
-            "errs" | "recovers" => slot.disk.condition.errs = what == "errs",
+            "errs" | "is-unplugged" | "recovers" => {
+                (slot.disk.condition.errs, slot.disk.condition.read_errs) =
+                    (what != "recovers", what == "is-unplugged");
+            }
             "hangs" => slot.disk.condition.hangs = true,
             "rots" => {
                 self.world.core.watch.may_lose_blocks = true;
@@ -477,6 +487,12 @@ impl Story {
         state.pgs().values().map(line).collect()
     }
 
+    /// Which data server it is.
+    fn place(&self, node: NodeId) -> Result<usize, String> {
+        let place = self.world.core.directory.sds_nodes.iter().position(|other| *other == node);
+        place.ok_or_else(|| "it is no data server".to_owned())
+    }
+
     fn first_device(&self, host: &str) -> Result<DeviceId, String> {
         let place = (self.node(host)?, 0);
         let found = self.world.core.directory.devices.iter().find(|(_, at)| **at == place);
@@ -486,7 +502,7 @@ impl Story {
     /// The device in the first place of a server is taken out, and a new one put into the next place.
     fn replace(&mut self, host: &str) -> Result<Vec<String>, String> {
         let node = self.node(host)?;
-        let place = self.world.core.directory.sds_nodes.iter().position(|other| *other == node).ok_or("no server")?;
+        let place = self.place(node)?;
         let device = self.first_device(host)?;
         let slot = self.world.plug_in_disk(node);
         add_device(&mut self.world, place, slot)?;

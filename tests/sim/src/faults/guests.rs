@@ -83,6 +83,11 @@ impl World {
         self.faults.guests.is_empty()
     }
 
+    /// True if none of them has a volume. A pool that lacks servers refuses new volumes.
+    pub(super) fn guests_have_no_volumes(&self) -> bool {
+        self.faults.guests.iter().all(|guest| guest.step == Step::Add)
+    }
+
     /// Goes on with what the metadata manager has done.
     pub fn attend_guests(&mut self) {
         for mut guest in std::mem::take(&mut self.faults.guests) {

@@ -1,4 +1,4 @@
-//! Disks fail all writes and flushes for a while, and then work again with all their data (F13, F14).
+//! Disks fail all writes and flushes for a while, or all operations, and then work again with all their data (F13, F14).
 //!
 //! This destroys nothing, so it may hit all copies at once and excuses no loss.
 
@@ -30,11 +30,13 @@ impl World {
         if self.faults.rng.one_in(2) {
             disks = vec![*self.faults.rng.pick(&disks)];
         }
+        let is_unplugged = self.faults.rng.one_in(2);
         for (node, slot) in &disks {
             self.mark_device(*node, *slot);
             if let Some(host) = self.sds(*node) {
                 let slot = &mut host.slots[*slot];
                 (slot.disk.condition.errs, slot.has_erred) = (true, true);
+                slot.disk.condition.read_errs |= is_unplugged;
             }
         }
         self.until(Undo::Errors(disks));
@@ -44,7 +46,8 @@ impl World {
     pub(super) fn end_errors(&mut self, disks: &[(NodeId, usize)]) {
         for (node, slot) in disks {
             if let Some(host) = self.sds(*node) {
-                host.slots[*slot].disk.condition.errs = false;
+                let condition = &mut host.slots[*slot].disk.condition;
+                (condition.errs, condition.read_errs) = (false, false);
             }
         }
         if !self.faults.is_over && self.faults.rng.one_in(2) {
@@ -84,7 +87,8 @@ impl World {
 
     /// After the faults, all I/O must resume without an operator. Then an operator clears the remaining errors.
     pub(crate) fn await_failed_devices(&mut self) -> Result<(), String> {
-        let has_erred = |slot: &Slot| slot.has_erred && slot.disk.damage.write_errors > 0;
+        let has_erred =
+            |slot: &Slot| slot.has_erred && slot.disk.damage.write_errors + slot.disk.damage.read_errors > 0;
         if !self.hosts.iter().any(|host| matches!(host, Host::Sds(host) if host.slots.iter().any(has_erred))) {
             return Ok(());
         }
@@ -96,7 +100,7 @@ impl World {
             world.state().is_some_and(|state| !world.failed_but_intact().any(|device| has_last_copy(state, device.id)))
         })?;
         if self.has_all_disks() {
-            self.wait(BACK_WITHIN, "volumes are not removed after disk errors", World::guests_are_gone)?;
+            self.wait(BACK_WITHIN, "volumes are not removed after disk errors", World::guests_have_no_volumes)?;
             self.wait(BACK_WITHIN, "I/O did not resume after disk errors", World::is_quiet)?;
         }
         for device in self.failed_but_intact().map(|device| device.id).collect::<Vec<_>>() {

@@ -446,6 +446,8 @@ impl SdsHost {
             None => Err(format!("there is no {path}: correct the path")),
             // A closed device stays locked until its last operation has ended.
             Some(slot) if slot.open.is_some() || slot.disk.is_busy() => Err(format!("{path} is in use")),
+            // The real server reads a block when it opens a device.
+            Some(slot) if slot.disk.condition.read_errs => Err(format!("reading {path}: input/output error")),
             Some(slot) => {
                 slot.open = Some(device);
                 slot.openings += 1;
