@@ -1,5 +1,8 @@
 //! The open devices, as the event loop sees them: batches out, completions in, and everything that blocks done elsewhere.
 
+mod backing;
+pub(crate) mod new_disk;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +12,7 @@ use mdm_api::disk::DiskLabel;
 use mdm_api::ids::{DeviceId, SystemId};
 use sds_disk::limits::IN_FLIGHT_MAX;
 use sds_disk::{Device, EngineChoice, OpenOptions, SubmitError};
-use sds_node::Event;
+use sds_node::{Event, NewDisk};
 use sds_store::io::{DiskDone, DiskError, DiskRequest};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -25,7 +28,7 @@ const JOBS_MAX: usize = 1024;
 const SEARCH_AGAIN: Duration = Duration::from_secs(30);
 
 enum Work {
-    Open { device: DeviceId, opening: u64, search: Option<Search> },
+    Open { device: DeviceId, opening: u64, search: Option<Search>, new: Option<NewDisk> },
     Close { device: DeviceId, handle: Arc<dyn Device> },
 }
 
@@ -102,7 +105,7 @@ impl Disks {
         (Self { system, known, reading, searched, slots, next_opening: 0, jobs }, opened)
     }
 
-    pub(crate) fn open(&mut self, device: DeviceId, path: String) {
+    pub(crate) fn open(&mut self, device: DeviceId, path: String, new: Option<NewDisk>) {
         self.next_opening += 1;
         let (opening, path) = (self.next_opening, PathBuf::from(path));
         self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(path.clone());
@@ -116,7 +119,7 @@ impl Disks {
             backlog: VecDeque::new(),
         };
         self.slots.insert(device, slot);
-        self.queue_job(Job { path, work: Work::Open { device, opening, search } });
+        self.queue_job(Job { path, work: Work::Open { device, opening, search, new } });
     }
 
     fn search(&mut self, device: DeviceId) -> Option<Search> {
@@ -274,13 +277,17 @@ impl Slot {
 /// On a thread that may block.
 fn run(path: &Path, work: Work, engine: EngineChoice, inbox: &Inbox) -> Option<Opened> {
     match work {
-        Work::Open { device, opening, search } => {
+        Work::Open { device, opening, search, new } => {
             let elsewhere = search.and_then(|search| search.elsewhere(path));
             let path = elsewhere.unwrap_or_else(|| path.to_owned());
             let inbox = inbox.clone();
             let sink = Arc::new(move |done: Vec<DiskDone>| inbox.push(Completions { device, opening, done }));
             let options = OpenOptions { engine, ..OpenOptions::default() };
-            let result = sds_disk::open(&path, options, sink).map_err(|error| error.to_string());
+            let open = || sds_disk::open(&path, options, sink).map_err(|error| error.to_string());
+            let result = match &new {
+                Some(new) => new_disk::open(&path, new, open),
+                None => open(),
+            };
             let label = result.is_ok().then(|| label::of(&path)).flatten();
             Some(Opened { device, opening, path, result, label })
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use mdm_api::disk::DiskLabel;
 use rustix::fs::{FileType, major, minor, stat};
 
-const BLOCK_DEVICES: &str = "/sys/dev/block";
+pub(crate) const BLOCK_DEVICES: &str = "/sys/dev/block";
 const UDEV: &str = "/run/udev/data";
 
 /// Of a block device or a partition. A file has no label.
@@ -19,7 +19,8 @@ pub(crate) fn of(path: &Path) -> Option<DiskLabel> {
 
 pub(crate) fn read(devices: &Path, udev: &Path, number: &str) -> DiskLabel {
     let mut disk = devices.join(number).canonicalize().unwrap_or_default();
-    if disk.join("partition").exists() {
+    let partition = fs::read_to_string(disk.join("partition")).ok();
+    if partition.is_some() {
         disk.pop();
     }
     let device = disk.join("device");
@@ -37,6 +38,20 @@ pub(crate) fn read(devices: &Path, udev: &Path, number: &str) -> DiskLabel {
         &file("serial").unwrap_or_else(|| property("ID_SERIAL_SHORT")),
         &slot.unwrap_or_else(|| property("ID_PATH")),
     )
+    .with_wwn(&wwn(&disk, partition.as_deref()).unwrap_or_default())
+}
+
+/// The worldwide name of a disk, the same on every path and host. A partition gets its number appended.
+fn wwn(disk: &Path, partition: Option<&str>) -> Option<String> {
+    let of_multipath = || fs::read_dir(disk.join("slaves")).ok()?.next()?.ok().map(|path| path.path());
+    let is_multipath = fs::read_to_string(disk.join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("mpath-"));
+    let disk = if is_multipath { of_multipath()? } else { disk.to_owned() };
+    let text = ["wwid", "device/wwid"].iter().find_map(|file| fs::read_to_string(disk.join(file)).ok())?;
+    // Other kinds are made of the model and serial number, which virtual disks often share.
+    let (kind, number) = text.trim().split_once('.')?;
+    let is_unique = ["naa", "eui", "uuid"].contains(&kind) && number.contains(|digit| !matches!(digit, '0' | '-'));
+    let suffix = partition.map(|number| format!("-part{}", number.trim())).unwrap_or_default();
+    is_unique.then(|| format!("{kind}.{number}{suffix}"))
 }
 
 #[cfg(test)]
@@ -59,6 +74,10 @@ mod tests {
 
         fs::create_dir(disk.join("device/enclosure_device:Slot 03")).unwrap();
         assert_eq!(read(&devices, &udev, "8:17").slot, "Slot 03");
+        for (wwid, wwn) in [("naa.5000c5\n", "naa.5000c5-part1"), ("t10.ATA QEMU HARDDISK", ""), ("eui.0000", "")] {
+            fs::write(disk.join("device/wwid"), wwid).unwrap();
+            assert_eq!(read(&devices, &udev, "8:17").wwn, wwn);
+        }
         assert!(read(&devices, &udev, "8:99").is_empty(), "nothing is known of it");
         assert_eq!(of(root.path()), None);
     }

@@ -154,6 +154,18 @@ pub enum AdminCommand {
         device: ObjectRef,
         path: String,
     },
+    /// `AddDevice` for a disk that may hold data, which is destroyed.
+    EraseAndAddDevice {
+        name: Option<String>,
+        sds: ObjectRef,
+        storage_pool: Option<ObjectRef>,
+        path: String,
+    },
+    /// `ReplaceDevice` with a new disk that may hold data, which is destroyed.
+    EraseAndReplaceDevice {
+        device: ObjectRef,
+        path: String,
+    },
     /// A device that is being removed stays.
     KeepDevice {
         device: ObjectRef,

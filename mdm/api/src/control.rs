@@ -232,6 +232,10 @@ impl Request {
             Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,
+            Self::Admin {
+                command: AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. },
+                ..
+            } => 9,
             Self::Query(Query::Events(_)) | Self::Admin { command: AdminCommand::SetMappingAccess { .. }, .. } => 4,
             Self::Admin { command: AdminCommand::AddSnapshots { .. } | AdminCommand::RestoreVolume { .. }, .. } => 5,
             Self::Daemon { command: DaemonCommand::MoveVolumes { .. }, .. } => 6,

@@ -19,17 +19,26 @@ pub struct DiskLabel {
     /// Its place in an enclosure, or the connector that it hangs on.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub slot: String,
+    /// Its worldwide name, which is the same on every path to it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub wwn: String,
+}
+
+fn clean(text: &str) -> String {
+    let printable: String = text.chars().filter(|letter| matches!(letter, ' '..='~')).take(TEXT_BYTES_MAX).collect();
+    printable.trim().to_owned()
 }
 
 impl DiskLabel {
     /// From what the kernel and the disk say, which may have blanks around it and anything in it.
     pub fn new(model: &str, serial_number: &str, slot: &str) -> Self {
-        let clean = |text: &str| {
-            let printable: String =
-                text.chars().filter(|letter| matches!(letter, ' '..='~')).take(TEXT_BYTES_MAX).collect();
-            printable.trim().to_owned()
-        };
-        Self { model: clean(model), serial_number: clean(serial_number), slot: clean(slot) }
+        Self { model: clean(model), serial_number: clean(serial_number), slot: clean(slot), wwn: String::new() }
+    }
+
+    /// The same with a worldwide name.
+    #[must_use]
+    pub fn with_wwn(self, wwn: &str) -> Self {
+        Self { wwn: clean(wwn), ..self }
     }
 
     /// True if nothing is known.
@@ -41,7 +50,7 @@ impl DiskLabel {
 /// The blank disks that one server reports at most.
 pub const BLANK_DISKS_MAX: usize = 64;
 
-/// A disk without partitions or a file system, which could become a device.
+/// A disk that nothing uses and whose ends are zeros, which could become a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlankDisk {
     /// Its path on its server's host.

@@ -136,6 +136,13 @@ impl FromStr for Guid {
     }
 }
 
+impl DeviceId {
+    /// True if it was allocated after `other`. An id is the counter with its halves swapped.
+    pub fn is_newer_than(self, other: Self) -> bool {
+        self.0.rotate_right(32) > other.0.rotate_right(32)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

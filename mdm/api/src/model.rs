@@ -290,6 +290,12 @@ pub struct Device {
     /// It does not do what it is asked, and others go on without it: its copies do not come in-sync before it is well again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stalled: bool,
+    /// While it is being added: the process of its server that may erase data on the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub erase_by: Option<ProcessIncarnation>,
+    /// The worldwide name of its disk; empty if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub wwn: String,
 }
 
 impl Device {

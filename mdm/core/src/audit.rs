@@ -178,6 +178,11 @@ impl Subject<'_> {
                 let name = name.as_deref().unwrap_or(path);
                 (vec![object("device", 0, name), self.sds(sds)], format!("path {path}"))
             }
+            Admin::EraseAndAddDevice { name, sds, path, .. } => {
+                let name = name.as_deref().unwrap_or(path);
+                (vec![object("device", 0, name), self.sds(sds)], format!("path {path}, erase"))
+            }
+            Admin::EraseAndReplaceDevice { device, path } => (vec![self.device(device)], format!("path {path}, erase")),
             Admin::RenameDevice { device, name } => (vec![self.device(device)], to(name)),
             Admin::RemoveDevice { device, force, .. } => (vec![self.device(device)], forced(*force)),
             Admin::ReplaceDevice { device, path } => (vec![self.device(device)], format!("path {path}")),

@@ -69,6 +69,9 @@ pub const CSI_LABELS: u16 = 7;
 /// The limits for data servers, data clients and the groups of a pool are higher, and large tables are made in parts.
 pub const LARGE_SYSTEMS: u16 = 7;
 
+/// A disk with data is erased on request, and devices record the WWN of their disks.
+pub const DISK_IDENTITY: u16 = 8;
+
 /// The rules that release 0.3.0 adds. They come with version 7 of the stored state.
 pub const RELEASE_0_3: u16 = 8;
 /// A failed device returns if its error is cleared, or if data waits for it.
@@ -120,6 +123,9 @@ impl Command {
             Self::Admin(AdminCommand::RehearseFailure { .. }) => REHEARSALS,
             Self::Admin(AdminCommand::ClearDeviceError { .. }) => CLEARED_ERRORS,
             Self::Daemon(DaemonCommand::MoveVolumes { .. }) => MOVES,
+            Self::Admin(AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. }) => {
+                DISK_IDENTITY
+            }
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,
             Self::Leader(LeaderCommand::DevicesStalled { .. }) => STALLED_DEVICES,

@@ -129,6 +129,7 @@ const ACTIONS: &[Action] = &[
             ("sds", From::Text(&["sdsId"])),
             ("storage-pool", From::Text(&["storagePoolId"])),
             ("path", From::Text(&["deviceCurrentPathname", "deviceCurrentPathName", "devicePath"])),
+            ("erase", From::Flag("forceDeviceTakeover")),
         ],
     ),
     act(Device, "setDeviceName", ("device", "rename", "device"), &[NEW_NAME]),
@@ -673,6 +674,16 @@ mod tests {
             AdminCommand::LabelVolume { key, value, .. } => assert_eq!((&*key, &*value), (RMCACHE_LABEL, "")),
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn a_disk_is_erased_only_if_the_request_asks_for_a_takeover() {
+        let add = |more: &str| {
+            command(ask(Device, None, "", &format!(r#"{{"sdsId": "s", "devicePath": "/dev/sdb"{more}}}"#)))
+        };
+        assert!(matches!(add(""), AdminCommand::AddDevice { .. }));
+        assert!(matches!(add(r#", "forceDeviceTakeover": "FALSE""#), AdminCommand::AddDevice { .. }));
+        assert!(matches!(add(r#", "forceDeviceTakeover": "TRUE""#), AdminCommand::EraseAndAddDevice { .. }));
     }
 
     #[test]

@@ -84,6 +84,8 @@ fn view() -> SystemView {
         suspect: false,
         error: None,
         stalled: false,
+        erase_by: None,
+        wwn: String::new(),
     };
     let pool = StoragePool {
         id: POOL,

@@ -34,6 +34,7 @@ use crate::event::KnownDevice;
 use crate::fast_reads::FastReads;
 use crate::layer_use::LayerCount;
 use crate::loading::Loading;
+use crate::new_disks::Next;
 use crate::node::{Node, Process, Work};
 use crate::report::DeviceStats;
 use crate::returning::Failure;
@@ -74,7 +75,6 @@ pub(crate) enum Stage {
     Formatting {
         formatter: Box<Formatter>,
         size_bytes: u64,
-        forced: bool,
         ended: Option<Result<(), FormatError>>,
     },
     Opening {
@@ -276,7 +276,12 @@ impl Node {
         }
         match result {
             Err(reason) => self.not_opened(device, reason, out),
-            Ok(size_bytes) if self.is_adding(device) => self.format(device, size_bytes, false, out),
+            Ok(size_bytes) if self.is_adding(device) => {
+                match self.check_wwn(device, self.devices.get(&device).and_then(|slot| slot.label.as_ref())) {
+                    Ok(()) => self.format(device, size_bytes, false, out),
+                    Err(reason) => self.not_opened(device, reason, out),
+                }
+            }
             Ok(size_bytes) => self.read_in(device, size_bytes, out),
         }
         self.register_when_ready(out);
@@ -319,7 +324,7 @@ impl Node {
                 formatter.start(&mut requests);
                 let Some(slot) = self.devices.get_mut(&device) else { return };
                 slot.format_operations = requests.len();
-                let stage = Stage::Formatting { formatter: Box::new(formatter), size_bytes, forced, ended: None };
+                let stage = Stage::Formatting { formatter: Box::new(formatter), size_bytes, ended: None };
                 self.enter(device, stage, requests);
             }
             Err(error) => self.not_opened(device, error.to_string(), out),
@@ -385,7 +390,7 @@ impl Node {
 
     fn format_step(&mut self, device: DeviceId, done: DiskDone, out: &mut Vec<Action>) {
         let Some(slot) = self.devices.get_mut(&device) else { return };
-        let Stage::Formatting { formatter, size_bytes, forced, ended } = &mut slot.stage else { return };
+        let Stage::Formatting { formatter, size_bytes, ended } = &mut slot.stage else { return };
         slot.format_operations = slot.format_operations.saturating_sub(1);
         if ended.is_none() {
             let mut requests = Vec::new();
@@ -397,23 +402,15 @@ impl Node {
         if slot.format_operations > 0 {
             return;
         }
-        let (size_bytes, forced) = (*size_bytes, *forced);
+        let size_bytes = *size_bytes;
         match ended.take() {
             None => {}
             Some(Ok(())) => self.read_in(device, size_bytes, out),
-            // Formatted by an earlier process, which died before it could say so: it is this device already.
-            Some(Err(FormatError::AshlarDevice { system, device: found }))
-                if system == self.settings.system && found == device =>
-            {
-                self.read_in(device, size_bytes, out);
-            }
-            // I4: a device that the system has removed never counts again; adding its path again implies erasing it.
-            Some(Err(FormatError::AshlarDevice { system, device: found }))
-                if !forced && system == self.settings.system && self.map.device(found).is_none() =>
-            {
-                self.format(device, size_bytes, true, out);
-            }
-            Some(Err(error)) => self.not_opened(device, error.to_string(), out),
+            Some(Err(error)) => match self.after_refused_format(device, &error) {
+                Next::Open => self.read_in(device, size_bytes, out),
+                Next::Erase => self.format(device, size_bytes, true, out),
+                Next::Refuse(reason) => self.not_opened(device, reason, out),
+            },
         }
     }
 

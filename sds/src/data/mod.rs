@@ -253,7 +253,7 @@ impl EventLoop {
     fn carry_out(&mut self, action: Action) {
         let shared = &self.shared;
         match action {
-            Action::OpenDevice { device, path } => self.disks.open(device, path),
+            Action::OpenDevice { device, path } => self.disks.open(device, path, shared.node.borrow().new_disk(device)),
             Action::CloseDevice { device } => self.disks.close(device),
             Action::Disk { device, requests } => self.disks.queue(device, requests),
             Action::SaveDeviceList(list) => {

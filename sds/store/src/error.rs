@@ -136,13 +136,26 @@ pub enum FormatError {
     },
     /// It is an Ashlar device already.
     #[error(
-        "the disk belongs to system {system}, device {device}: remove it there first, or erase its first and last MiB; all its data is lost"
+        "the disk belongs to system {system}, device {device}: to use it, remove it there and add it with --erase, which destroys its data"
     )]
     AshlarDevice { system: SystemId, device: DeviceId },
-    /// Something else is on it.
+    /// It is being formatted, or its format was interrupted.
     #[error(
-        "the device is not empty, it contains {what}: to use it, erase its first and last MiB; all its data is lost"
+        "system {system} has begun to format the disk as device {device}: if that was interrupted, add it with --erase, which destroys its data"
     )]
+    Marked {
+        system: SystemId,
+        device: DeviceId,
+        /// Its ends hold more than the mark.
+        holds_data: bool,
+    },
+    /// Its mark changed while it was being formatted.
+    #[error(
+        "another server or program wrote to the disk while it was being formatted: check whether another path leads to it"
+    )]
+    Overwritten,
+    /// Something else is on it.
+    #[error("the device is not empty, it contains {what}: to use it, add it with --erase, which destroys its data")]
     NotBlank {
         /// What was recognised.
         what: &'static str,

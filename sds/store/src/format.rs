@@ -1,24 +1,29 @@
-//! The formatter of a device: refuses what is not blank, wipes what could be mistaken for a super block, zeroes the
-//! journal, and writes the super blocks last, so that a format that was cut short is no device.
+//! The formatter of a device. It refuses a disk that is not blank, marks it, and zeroes the journal. It writes the super blocks last, so
+//! an interrupted format leaves no device.
+//!
+//! Another server may reach the same disk by another path. The mark keeps it away. If both saw the disk blank at the same moment, the
+//! later mark wins: each formatter reads the mark again and again, and stops when it is not its own.
+
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 use sds_api::buf::AlignedBuf;
 
+use crate::content::{END_BYTES, check_blank, mark};
 use crate::error::FormatError;
 use crate::io::{DiskDone, DiskOp, DiskRequest, IoClass, OpId};
-use crate::layout::{
-    Geometry, PAGE, SUPER_AREA_BYTES, SUPER_COPIES, default_journal_bytes, last_super_offset, least_device_bytes,
-};
+use crate::layout::{Geometry, PAGE, SUPER_AREA_BYTES, default_journal_bytes, least_device_bytes};
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
-use crate::superblock::{CheckpointRoot, Copy, SuperBlock};
+use crate::superblock::{CheckpointRoot, SuperBlock};
 
-/// Bytes at the start that must be zeros.
-const CHECKED_BYTES: u64 = 1 << 20;
 /// Bytes of a write of zeros.
 const ZEROS: u64 = 1 << 20;
 /// Writes of zeros in flight.
 const WRITES_IN_FLIGHT: usize = 4;
+/// Writes of zeros between two checks of the mark.
+const WRITES_PER_CHECK: usize = 16;
 
 /// What a new device is to be.
 #[derive(Clone, Copy, Debug)]
@@ -37,24 +42,26 @@ pub struct FormatParameters {
     pub force: bool,
 }
 
-enum Phase {
+/// Operations that run together. A round starts when the one before it has ended.
+enum Round {
     CheckBlank,
-    Wipe,
-    Journal,
-    SuperFirst,
-    SuperSecond,
-    Ended,
+    CheckMark,
+    /// Offsets and their new bytes.
+    Write(Vec<(u64, Bytes)>),
 }
 
 /// Formats a device; a pure state machine.
 pub struct Formatter {
-    parameters: FormatParameters,
     geometry: Geometry,
-    phase: Phase,
+    /// Bytes of the disk, in whole pages.
+    size_bytes: u64,
+    mark: Bytes,
+    /// The first one is running.
+    rounds: VecDeque<Round>,
     next_op: u64,
     left: usize,
-    zeroed: u64,
-    zeros: Bytes,
+    /// Results of the running round.
+    results: Vec<(OpId, Bytes)>,
 }
 
 impl Formatter {
@@ -77,147 +84,111 @@ impl Formatter {
         let Some(geometry) = Geometry::new(parameters.size_bytes, journal) else {
             return Err(FormatError::TooSmall { found: parameters.size_bytes, needed: journal + (4 << 20) });
         };
-        let zeros = AlignedBuf::zeroed(ZEROS as usize).freeze();
-        Ok(Self { parameters, geometry, phase: Phase::CheckBlank, next_op: 0, left: 0, zeroed: 0, zeros })
+        let size_bytes = parameters.size_bytes / PAGE * PAGE;
+        let mark = mark(parameters.system, parameters.device).freeze();
+        let rounds = plan(&parameters, geometry, size_bytes, &mark);
+        Ok(Self { geometry, size_bytes, mark, rounds, next_op: 0, left: 0, results: Vec::new() })
     }
 
     /// The first operations.
     pub fn start(&mut self, out: &mut Vec<DiskRequest>) {
-        let size = self.parameters.size_bytes;
-        let first = CHECKED_BYTES.min(size / PAGE * PAGE);
-        self.submit(DiskOp::Read { offset: 0, length: first as u32 }, out);
-        let offset = last_super_offset(size);
-        self.submit(DiskOp::Read { offset, length: SUPER_AREA_BYTES as u32 }, out);
-    }
-
-    fn submit(&mut self, op: DiskOp, out: &mut Vec<DiskRequest>) {
-        out.push(DiskRequest { id: OpId(self.next_op), class: IoClass::Background, op });
-        self.next_op += 1;
-        self.left += 1;
+        let read = |range: Range<u64>| DiskOp::Read { offset: range.start, length: (range.end - range.start) as u32 };
+        let write = |(offset, bytes): &(u64, Bytes)| DiskOp::Write {
+            offset: *offset,
+            buffers: vec![bytes.clone()],
+            durable: true,
+        };
+        let ops: Vec<DiskOp> = match self.rounds.front() {
+            Some(Round::CheckBlank) => ends(self.size_bytes).map(read).into(),
+            Some(Round::CheckMark) => vec![read(0..PAGE)],
+            Some(Round::Write(writes)) => writes.iter().map(write).collect(),
+            None => Vec::new(),
+        };
+        self.left = ops.len();
+        for op in ops {
+            out.push(DiskRequest { id: OpId(self.next_op), class: IoClass::Background, op });
+            self.next_op += 1;
+        }
     }
 
     /// Takes a result; at the end returns the layout of the device that was made.
     pub fn step(&mut self, done: DiskDone, out: &mut Vec<DiskRequest>) -> Option<Result<Geometry, FormatError>> {
-        let bytes = match done.result {
-            Ok(bytes) => bytes,
-            Err(error) => return self.ended(Err(FormatError::Disk(error))),
+        match done.result {
+            Ok(bytes) => self.results.push((done.id, bytes)),
+            Err(error) => return self.failed(FormatError::Disk(error)),
+        }
+        self.left = self.left.saturating_sub(1);
+        if self.left > 0 {
+            return None;
+        }
+        let mut results = std::mem::take(&mut self.results);
+        results.sort_by_key(|(id, _)| *id);
+        let checked = match (self.rounds.pop_front()?, results.as_slice()) {
+            (Round::Write(_), _) => Ok(()),
+            (Round::CheckBlank, [(_, first), (_, last)]) => check_blank(first, last),
+            (Round::CheckMark, [(_, page)]) if *page == self.mark => Ok(()),
+            (Round::CheckBlank | Round::CheckMark, _) => Err(FormatError::Overwritten),
         };
-        self.left -= 1;
-        match self.phase {
-            Phase::CheckBlank => {
-                if let Err(error) = check_blank(&bytes, self.parameters.force) {
-                    return self.ended(Err(error));
-                }
-                if self.left == 0 {
-                    self.phase = Phase::Wipe;
-                    let zeros = self.zeros.slice(..SUPER_AREA_BYTES as usize);
-                    for offset in self.geometry.super_offsets {
-                        let op = DiskOp::Write { offset, buffers: vec![zeros.clone()], durable: true };
-                        self.submit(op, out);
-                    }
-                }
-            }
-            Phase::Wipe if self.left == 0 => {
-                self.phase = Phase::Journal;
-                self.zero_journal(out);
-            }
-            Phase::Journal => {
-                self.zero_journal(out);
-                if self.left == 0 {
-                    self.phase = Phase::SuperFirst;
-                    self.write_supers(0, out);
-                }
-            }
-            Phase::SuperFirst if self.left == 0 => {
-                self.phase = Phase::SuperSecond;
-                self.write_supers(2, out);
-            }
-            Phase::SuperSecond if self.left == 0 => return self.ended(Ok(self.geometry)),
-            Phase::Wipe | Phase::SuperFirst | Phase::SuperSecond | Phase::Ended => {}
+        if let Err(error) = checked {
+            return self.failed(error);
         }
-        None
+        self.start(out);
+        self.rounds.is_empty().then_some(Ok(self.geometry))
     }
 
-    fn ended(&mut self, result: Result<Geometry, FormatError>) -> Option<Result<Geometry, FormatError>> {
-        self.phase = Phase::Ended;
-        Some(result)
-    }
-
-    /// The ring must be zeros: what a used device left there could chain to what is written over it.
-    fn zero_journal(&mut self, out: &mut Vec<DiskRequest>) {
-        while self.left < WRITES_IN_FLIGHT && self.zeroed < self.geometry.journal_bytes {
-            let length = ZEROS.min(self.geometry.journal_bytes - self.zeroed);
-            let offset = self.geometry.journal_offset + self.zeroed;
-            let buffers = vec![self.zeros.slice(..length as usize)];
-            self.zeroed += length;
-            self.submit(DiskOp::Write { offset, buffers, durable: true }, out);
-        }
-    }
-
-    fn write_supers(&mut self, first: usize, out: &mut Vec<DiskRequest>) {
-        debug_assert!(first + 2 <= SUPER_COPIES);
-        let block = SuperBlock {
-            geometry: self.geometry,
-            system: self.parameters.system,
-            device: self.parameters.device,
-            incarnation: self.parameters.incarnation,
-            salt: self.parameters.salt,
-            sequence: 1,
-            open_count: 0,
-            tail_uncertain: false,
-            suspect: false,
-            doubts_saved: false,
-            scrub_page: 0,
-            resumed_at: 0,
-            checkpoint: CheckpointRoot::default(),
-        };
-        let bytes = block.encode().freeze();
-        for offset in self.geometry.super_offsets.into_iter().skip(first).take(2) {
-            self.submit(DiskOp::Write { offset, buffers: vec![bytes.clone()], durable: true }, out);
-        }
+    fn failed(&mut self, error: FormatError) -> Option<Result<Geometry, FormatError>> {
+        self.rounds.clear();
+        Some(Err(error))
     }
 }
 
-/// Refuses what is not blank, by its name if it is known.
-fn check_blank(bytes: &[u8], force: bool) -> Result<(), FormatError> {
-    if force || bytes.iter().all(|byte| *byte == 0) {
-        return Ok(());
-    }
-    if let Some(Copy::Good(block)) = bytes.get(..PAGE as usize).map(SuperBlock::decode) {
-        return Err(FormatError::AshlarDevice { system: block.system, device: block.device });
-    }
-    let has = |at: usize, magic: &[u8]| bytes.get(at..at + magic.len()) == Some(magic);
-    let signatures: [(usize, &[u8], &'static str); 10] = [
-        (1080, &[0x53, 0xef], "an ext2, ext3 or ext4 file system"),
-        (0, b"XFSB", "an XFS file system"),
-        (65_600, b"_BHRfS_M", "a btrfs file system"),
-        (512, b"LABELONE", "an LVM physical volume"),
-        (0, b"LUKS\xba\xbe", "a LUKS volume"),
-        (4096, &[0xfc, 0x4e, 0x2b, 0xa9], "a member of a RAID array"),
-        (4086, b"SWAPSPACE2", "swap space"),
-        (512, b"EFI PART", "a GPT partition table"),
-        (0, b"ASHLARSB", "a damaged or newer Ashlar device"),
-        (510, &[0x55, 0xaa], "a partition table or boot sector"),
-    ];
-    let known = signatures.iter().find(|(at, magic, _)| has(*at, magic));
-    Err(FormatError::NotBlank { what: known.map_or("data of an unknown kind", |(_, _, what)| what) })
+/// The ends of a disk, which must be blank.
+fn ends(size_bytes: u64) -> [Range<u64>; 2] {
+    [0..END_BYTES.min(size_bytes), size_bytes.saturating_sub(END_BYTES)..size_bytes]
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn plan(parameters: &FormatParameters, geometry: Geometry, size_bytes: u64, mark: &Bytes) -> VecDeque<Round> {
+    let zeros = AlignedBuf::zeroed(ZEROS as usize).freeze();
+    let at_all = |offsets: &[u64], bytes: &Bytes| Round::Write(offsets.iter().map(|at| (*at, bytes.clone())).collect());
+    let [first, second, third, last] = geometry.super_offsets;
+    let mut rounds = VecDeque::new();
+    rounds.extend((!parameters.force).then_some(Round::CheckBlank));
+    rounds.push_back(at_all(&[first], mark));
+    rounds.push_back(at_all(&[second, third, last], &zeros.slice(..SUPER_AREA_BYTES as usize)));
 
-    #[test]
-    fn what_is_on_a_device_is_called_by_its_name() {
-        let mut bytes = vec![0; 1 << 20];
-        assert_eq!(check_blank(&bytes, false), Ok(()));
-        bytes[1 << 19] = 1;
-        assert_eq!(check_blank(&bytes, false), Err(FormatError::NotBlank { what: "data of an unknown kind" }));
-        bytes[1080..1082].copy_from_slice(&[0x53, 0xef]);
-        assert_eq!(
-            check_blank(&bytes, false),
-            Err(FormatError::NotBlank { what: "an ext2, ext3 or ext4 file system" })
-        );
-        assert_eq!(check_blank(&bytes, true), Ok(()));
+    // Old headers must go, or the host would assemble their array or mount their file system again.
+    let erased = ends(size_bytes).into_iter().filter(|_| parameters.force).map(|end| end.start.max(PAGE)..end.end);
+    // The journal must be zeros: what a used device left there could chain to what is written over it.
+    let journal = geometry.journal_offset..geometry.journal_offset + geometry.journal_bytes;
+    for range in erased.chain([journal]) {
+        let piece = |at: u64| (at, zeros.slice(..ZEROS.min(range.end - at) as usize));
+        let writes: Vec<(u64, Bytes)> = range.clone().step_by(ZEROS as usize).map(piece).collect();
+        for writes in writes.chunks(WRITES_PER_CHECK) {
+            rounds.extend(writes.chunks(WRITES_IN_FLIGHT).map(|writes| Round::Write(writes.to_vec())));
+            rounds.push_back(Round::CheckMark);
+        }
+    }
+
+    // The mark stays until two super blocks are durable.
+    let block = first_super_block(parameters, geometry).encode().freeze();
+    rounds.extend([at_all(&[second, third], &block), at_all(&[first, last], &block)]);
+    rounds
+}
+
+fn first_super_block(parameters: &FormatParameters, geometry: Geometry) -> SuperBlock {
+    SuperBlock {
+        geometry,
+        system: parameters.system,
+        device: parameters.device,
+        incarnation: parameters.incarnation,
+        salt: parameters.salt,
+        sequence: 1,
+        open_count: 0,
+        tail_uncertain: false,
+        suspect: false,
+        doubts_saved: false,
+        scrub_page: 0,
+        resumed_at: 0,
+        checkpoint: CheckpointRoot::default(),
     }
 }

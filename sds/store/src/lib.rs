@@ -31,6 +31,7 @@ mod checkpoint;
 mod checksum_cache;
 mod chunks;
 mod compaction;
+pub mod content;
 mod control;
 pub mod counters;
 mod digest;

@@ -191,10 +191,12 @@ pub async fn query(session: &Session, query: Query) -> anyhow::Result<QueryAnswe
 /// Makes a change. Some take long, so it first checks that a majority of managers responds: a mistyped address then fails quickly.
 pub async fn command(session: &Session, command: AdminCommand) -> anyhow::Result<CommandAnswer> {
     managers::demand_majority(session).await?;
-    let timeout = if matches!(command, AdminCommand::AddDevice { .. } | AdminCommand::ReplaceDevice { .. }) {
-        FORMAT_TIMEOUT
-    } else {
-        TIMEOUT
+    let timeout = match command {
+        AdminCommand::AddDevice { .. }
+        | AdminCommand::EraseAndAddDevice { .. }
+        | AdminCommand::ReplaceDevice { .. }
+        | AdminCommand::EraseAndReplaceDevice { .. } => FORMAT_TIMEOUT,
+        _ => TIMEOUT,
     };
     if let AdminCommand::AddSnapshots { snapshots, .. } = &command {
         sync::write_out(session, snapshots).await?;
@@ -236,7 +238,8 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
         &change,
         AdminCommand::RemoveDevice { force: false, .. } | AdminCommand::RemoveSds { force: false, .. }
     );
-    let is_replaced = matches!(&change, AdminCommand::ReplaceDevice { .. });
+    let is_replaced =
+        matches!(&change, AdminCommand::ReplaceDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. });
     let is_compared = matches!(&change, AdminCommand::VerifyStoragePool { .. });
     let is_as_it_is = |limits: &Limits| [limits.iops, limits.bandwidth_bytes_per_s].contains(&LIMIT_AS_IT_IS);
     let keeps_some = matches!(&change, AdminCommand::SetMappingLimits { limits, .. } if is_as_it_is(limits));

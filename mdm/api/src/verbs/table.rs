@@ -22,6 +22,8 @@ const DOMAIN: Argument =
     optional("protection-domain", Kind::Object, "Protection domain; optional if there is only one");
 const POOL: Argument = optional("storage-pool", Kind::Object, "Storage pool; optional if there is only one");
 const TRANSPORTS: Kind = Kind::Choice(Transport::WORDS);
+const ERASE: Argument =
+    optional("erase", Kind::Flag, "Format the new disk even if it holds data; that data is lost for good");
 const FORCE: Argument = optional(
     "force",
     Kind::Flag,
@@ -459,21 +461,22 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "device",
         "add",
-        "Add a device to a storage pool; it must be empty and is formatted",
+        "Add a device to a storage pool; it is formatted, and must be blank unless it may be erased",
         &[
             required("sds", Kind::Object, "The data server that has the disk"),
             required("path", Kind::Path, "Path on the data server: disk, partition or preallocated file"),
             POOL,
             optional("name", Kind::Name, "Name; default: derived from the path"),
+            ERASE,
         ],
         ADMINISTRATOR,
-        &[E::SdsNotFound, E::StoragePoolNotFound, E::NameInUse, E::DeviceUnusable, E::TimedOut],
+        &[E::SdsNotFound, E::StoragePoolNotFound, E::NameInUse, E::DeviceUnusable, E::WrongState, E::TimedOut],
         |v| {
-            change(Admin::AddDevice {
-                name: v.text_opt("name"),
-                sds: v.object("sds"),
-                storage_pool: v.object_opt("storage-pool"),
-                path: v.text("path"),
+            let (name, sds) = (v.text_opt("name"), v.object("sds"));
+            let (storage_pool, path) = (v.object_opt("storage-pool"), v.text("path"));
+            change(match v.flag(ERASE.name) {
+                true => Admin::EraseAndAddDevice { name, sds, storage_pool, path },
+                false => Admin::AddDevice { name, sds, storage_pool, path },
             })
         },
     ),
@@ -484,10 +487,17 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             target("device", "The old device; when resuming, the device that now has its name"),
             required("path", Kind::Path, "The new disk's path on the same server"),
+            ERASE,
         ],
         ADMINISTRATOR,
         &[E::DeviceNotFound, E::DeviceUnusable, E::WrongState, E::TimedOut],
-        |v| change(Admin::ReplaceDevice { device: v.object("device"), path: v.text("path") }),
+        |v| {
+            let (device, path) = (v.object("device"), v.text("path"));
+            change(match v.flag(ERASE.name) {
+                true => Admin::EraseAndReplaceDevice { device, path },
+                false => Admin::ReplaceDevice { device, path },
+            })
+        },
     ),
     verb(
         "device",

@@ -14,7 +14,7 @@ use super::{Context, done, object, refuse};
 use crate::command::Effect;
 use crate::limits::{DEVICE_BYTES_MIN, DEVICES_PER_SDS_MAX};
 use crate::placement::{self, Slot};
-use crate::rules::{CLEARED_ERRORS, DISK_LABELS, REFUSED_DEVICES};
+use crate::rules::{CLEARED_ERRORS, DISK_IDENTITY, DISK_LABELS, REFUSED_DEVICES};
 use crate::state::{FaultUnit, State};
 
 #[cfg(test)]
@@ -95,6 +95,8 @@ impl State {
             suspect: false,
             error: None,
             stalled: false,
+            erase_by: None,
+            wwn: String::new(),
         };
         self.devices.put(device);
         self.touch(MapKey::Device(id));
@@ -182,6 +184,10 @@ impl State {
         }
         let suspect = presented.verdict == StoreVerdict::Suspect;
         device.suspect |= suspect;
+        if self.log_rules >= DISK_IDENTITY {
+            let wwn = presented.disk.as_ref().map_or("", |disk| &disk.wwn);
+            (device.erase_by, device.wwn) = (None, DiskLabel::default().with_wwn(wwn).wwn);
+        }
         if let Some(disk) = presented.disk.as_ref().filter(|_| self.log_rules >= DISK_LABELS) {
             // Whatever a server says.
             self.disks.insert(id, DiskLabel::new(&disk.model, &disk.serial_number, &disk.slot));

@@ -10,6 +10,7 @@ mod comparison;
 pub(crate) mod copies;
 mod device;
 mod domain;
+mod erasing;
 mod leader;
 pub(crate) mod lock;
 mod loss;
@@ -181,6 +182,13 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RemoveSds { sds, force, .. } => state.remove_sds(sds, *force),
         A::AddDevice { name, sds, storage_pool, path } => {
             state.add_device(name.as_deref(), sds, storage_pool.as_ref(), path)
+        }
+        A::EraseAndAddDevice { name, sds, storage_pool, path } => {
+            let add = |state: &mut State| state.add_device(name.as_deref(), sds, storage_pool.as_ref(), path);
+            state.with_erasing(state.find_sds(sds)?.id, add)
+        }
+        A::EraseAndReplaceDevice { device, path } => {
+            state.with_erasing(state.find_device(device)?.sds, |state| state.replace_device(device, path))
         }
         A::RenameDevice { device, name } => state.rename_device(device, name),
         A::RemoveDevice { device, force, .. } => state.remove_device(device, *force),

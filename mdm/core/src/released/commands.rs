@@ -149,6 +149,13 @@ pub(super) fn admin() -> Vec<Admin> {
         Admin::RehearseFailure { sds: name("sds1") },
         Admin::SetStoragePool { storage_pool: name("pool"), copies: 3, min_isr: 2, rebuild: None },
         Admin::ReplaceDevice { device: name("disk1"), path: text("/dev/sdd") },
+        Admin::EraseAndAddDevice {
+            name: Some(text("disk2")),
+            sds: name("sds1"),
+            storage_pool: Some(name("pool")),
+            path: text("/dev/sdc"),
+        },
+        Admin::EraseAndReplaceDevice { device: name("disk1"), path: text("/dev/sdd") },
         Admin::KeepDevice { device: name("disk1") },
         Admin::ClearDeviceError { device: name("disk1") },
         Admin::VerifyStoragePool { storage_pool: name("pool") },

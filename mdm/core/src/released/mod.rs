@@ -17,6 +17,8 @@ use std::path::PathBuf;
 
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::control::TimeReport;
+use mdm_api::disk::DiskLabel;
+use mdm_api::ids::ProcessIncarnation;
 use mdm_api::model::{Device, Mapping, ProtectionDomain, RebuildSpeed, Sds, StoragePool, System, Volume};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -158,5 +160,8 @@ fn the_state_is_read_and_written_as_it_was_released() {
     let (speed, paused_until_s) = (RebuildSpeed::Fast, Some(1_700_086_400));
     golden.check("StoragePool.compared", &StoragePool { comparing: Some(1_700_000_000), ..records::pool() });
     golden.check("StoragePool.paused", &StoragePool { speed, paused_until_s, ..records::pool() });
+    let (erase_by, wwn) = (Some(ProcessIncarnation(60)), "naa.5000c500".to_owned());
+    golden.check("DiskLabel.wwn", &DiskLabel::default().with_wwn(&wwn));
+    golden.check("Device.identity", &Device { erase_by, wwn, ..records::device() });
     golden.check("Device.stalled", &Device { stalled: true, ..records::device() });
 }

@@ -108,6 +108,8 @@ pub(super) fn device() -> Device {
         suspect: true,
         error: Some(text("why")),
         stalled: false,
+        erase_by: None,
+        wwn: String::new(),
     }
 }
 

@@ -160,6 +160,8 @@ fn first_map(address: SocketAddr) -> Vec<MapObject> {
             suspect: false,
             error: None,
             stalled: false,
+            erase_by: None,
+            wwn: String::new(),
         }),
     ];
     objects.extend(pool_objects(StoragePoolId(5)));

@@ -1,5 +1,7 @@
 //! Devices that are slow, away or elsewhere: none of that is a failure, and the system is told.
 
+mod new_disks;
+
 use crate::world::{World, device, sds};
 use mdm_api::control::DeviceReport;
 use mdm_api::map::MapObject;

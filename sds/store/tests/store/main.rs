@@ -4,6 +4,7 @@
 mod by_hand;
 mod document;
 mod faults;
+mod formatting;
 mod golden;
 mod killed;
 mod passing_errors;

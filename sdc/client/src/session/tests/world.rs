@@ -219,6 +219,8 @@ pub(super) fn first_map() -> ClusterMap {
             suspect: false,
             error: None,
             stalled: false,
+            erase_by: None,
+            wwn: String::new(),
         }));
     }
     let mut map = ClusterMap::default();

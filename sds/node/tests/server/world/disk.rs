@@ -28,6 +28,15 @@ impl Disk {
         }
     }
 
+    /// A healthy disk with the same bytes.
+    pub fn copy(&self) -> Self {
+        Self { bytes: self.bytes.clone(), ..Self::blank(0) }
+    }
+
+    pub fn overwrite(&mut self, at: usize, bytes: &[u8]) {
+        self.bytes[at..at + bytes.len()].copy_from_slice(bytes);
+    }
+
     /// Blocks there that hold this become zeros; how many there were.
     pub fn lose(&mut self, place: std::ops::Range<usize>, holds: impl Fn(u8) -> bool) -> usize {
         let blocks = self.bytes[place].chunks_exact_mut(4096);

@@ -31,7 +31,7 @@ use sds_node::{Action, ClientOpen, CommandFailure, Event, KnownDevice, Node, Set
 use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
 
-use disk::Disk;
+pub use disk::Disk;
 
 pub use map::mapping;
 
@@ -193,6 +193,8 @@ impl World {
                 suspect: false,
                 error: None,
                 stalled: false,
+                erase_by: None,
+                wwn: String::new(),
             }));
             world.disks.insert(device(number), Disk::blank(DEVICE_BYTES));
         }

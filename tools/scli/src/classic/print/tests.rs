@@ -106,6 +106,8 @@ fn view() -> SystemView {
         suspect: false,
         error: None,
         stalled: false,
+        erase_by: None,
+        wwn: String::new(),
     };
     let sdc = Sdc {
         id: SdcId(0x6a0d_2f05_0000_0000),
