@@ -27,7 +27,7 @@ pub enum Command {
     Join(Join),
     /// Reset a forgotten password; run as root on the host of a running metadata manager.
     SetPassword(SetPassword),
-    /// Recover the system with this manager alone, after most of the others were lost for good.
+    /// Recover the system with this manager alone, after most or all managers were lost for good.
     Rescue(Rescue),
     /// Run the metadata manager of this host.
     Run(Run),
@@ -113,6 +113,15 @@ pub struct Rescue {
     /// Do not wait for this data server or device, which is gone for good; data stored only there is lost.
     #[arg(long, value_name = "SDS")]
     pub without: Vec<String>,
+    /// With --system: continue although the rescue cannot know everything about this volume.
+    #[arg(long, value_name = "VOLUME")]
+    pub accept_loss: Vec<String>,
+    /// If all managers are lost: the file `map` from the data directory of any data server.
+    #[arg(long, value_name = "FILE", requires = "admin_password_file")]
+    pub map: Option<PathBuf>,
+    /// With --map: file that holds the new password of `admin`.
+    #[arg(long, value_name = "FILE", requires = "map")]
+    pub admin_password_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, value_enum, default_value = "text")]
     pub output: Output,

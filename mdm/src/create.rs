@@ -60,10 +60,21 @@ pub fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
 pub fn create(config_path: &Path, name: &str, password: &str, with_token: bool) -> anyhow::Result<Created> {
     let config = Config::read(config_path)?;
     let directory = Directory::open(&config.data_directory, true, Duration::ZERO)?;
+    create_in(&config, &directory, SystemId(mdm_client::clock::random_id()?), name, password, with_token)
+}
+
+/// As [`create`], with a given system id.
+pub(crate) fn create_in(
+    config: &Config,
+    directory: &Directory,
+    system: SystemId,
+    name: &str,
+    password: &str,
+    with_token: bool,
+) -> anyhow::Result<Created> {
     directory.demand_empty()?;
     directory.clear_log()?;
 
-    let system = SystemId(mdm_client::clock::random_id()?);
     let id = first_mdm_id(system);
     let authority = Authority::create(system)?;
     let (key_pem, request_pem) = pki::new_request()?;

@@ -67,11 +67,11 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             Ok(print(&format!("User {} has a new password and was logged out of all sessions.\n", arguments.user))?)
         }
         Command::Rescue(arguments) => {
-            let rescued = rescue::rescue(&arguments.config, arguments.system.as_deref(), arguments.without)?;
+            let rescued = rescue::run(&arguments)?;
             match arguments.output {
                 Output::Json => print_json(&rescued),
                 Output::Text => {
-                    let lines = [
+                    let mut lines = vec![
                         format!(
                             "System {} was recovered with {} as its only metadata manager.",
                             rescued.system, rescued.mdm
@@ -80,6 +80,13 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
                         "Then create join tokens for more metadata managers: scli system join-token --for mdm"
                             .to_owned(),
                     ];
+                    if arguments.map.is_some() {
+                        lines.push(
+                            "Join all data clients again, and add all users again. Only admin exists.".to_owned(),
+                        );
+                    } else if !rescued.former.is_empty() {
+                        lines.push("Repeat recent changes to users and passwords: they may be missing.".to_owned());
+                    }
                     Ok(print(&(lines.join("\n") + "\n"))?)
                 }
             }

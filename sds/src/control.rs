@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mdm_api::command::DaemonCommand;
 use mdm_api::control::{ControlMessage, Heartbeat, Request, Response};
@@ -22,12 +22,17 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use mdm_client::clock;
 
+use crate::stored_map::StoredMap;
+
 /// Commands that wait; the node bounds its own below this.
 pub(crate) const COMMANDS_MAX: usize = 1024;
 /// How long a command is tried before its outcome counts as unknown and the node decides anew.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the list of MDMs is checked. What changes it is the map, at each step of which it is checked too.
 const MEMBERS_EVERY: Duration = Duration::from_secs(2);
+/// After this time without a leader, heartbeats also go to the configured addresses: `mdm rescue` may run on a manager that has
+/// joined since the last map.
+const LEADERLESS: Duration = Duration::from_secs(5);
 /// Pause before an MDM is connected to again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -38,6 +43,7 @@ pub(crate) struct Reports {
     blank_disks: watch::Receiver<Vec<BlankDisk>>,
     /// For the one that has asked.
     recollections: Arc<Mutex<mpsc::Receiver<Box<Recollection>>>>,
+    stored_map: StoredMap,
 }
 
 impl Reports {
@@ -45,8 +51,9 @@ impl Reports {
         heartbeats: watch::Receiver<Option<Heartbeat>>,
         blank_disks: watch::Receiver<Vec<BlankDisk>>,
         recollections: mpsc::Receiver<Box<Recollection>>,
+        stored_map: StoredMap,
     ) -> Self {
-        Self { heartbeats, blank_disks, recollections: Arc::new(Mutex::new(recollections)) }
+        Self { heartbeats, blank_disks, recollections: Arc::new(Mutex::new(recollections)), stored_map }
     }
 }
 
@@ -70,13 +77,16 @@ pub(crate) async fn run(
     event_loop: Handle,
 ) {
     let mut deltas = follow(connector.clone(), members.clone(), MapView::Sds(sds), Revision(0));
+    let (to_store, stored) = mpsc::channel(1);
+    tokio::spawn(reports.stored_map.clone().run(stored, events.clone()));
+    let started = Instant::now();
     let mut senders: BTreeMap<String, AbortHandle> = BTreeMap::new();
     let mut members_check = tokio::time::interval(MEMBERS_EVERY);
     loop {
         tokio::select! {
             delta = deltas.recv() => match delta {
                 Some(delta) => {
-                    if events.send(Event::Delta(delta)).await.is_err() {
+                    if to_store.send(delta).await.is_err() {
                         return;
                     }
                     members_check.reset_immediately();
@@ -93,7 +103,8 @@ pub(crate) async fn run(
                 None => return,
             },
             _ = members_check.tick() => {
-                let addresses = members.addresses();
+                let unled = members.last_led().map_or(started.elapsed(), |led| Duration::from_millis(led.ms_ago));
+                let addresses = if unled < LEADERLESS { members.addresses() } else { members.all_addresses() };
                 senders.retain(|address, sender| {
                     let stays = addresses.contains(address);
                     if !stays {
@@ -181,7 +192,7 @@ async fn send_reports(
     events: mpsc::Sender<Event>,
 ) -> io::Result<()> {
     let Connection { mut reader, mut writer, mdm, .. } = connection.served_here()?;
-    let Reports { mut heartbeats, mut blank_disks, recollections } = reports;
+    let Reports { mut heartbeats, mut blank_disks, recollections, stored_map } = reports;
     let is_asked = AtomicBool::new(false);
     let acknowledgements = async {
         while let Some(message) = reader.next().await? {
@@ -226,6 +237,7 @@ async fn send_reports(
                             Some(mut recollection) = next(&recollections), if is_asked.load(Ordering::Relaxed) => {
                                 is_asked.store(false, Ordering::Relaxed);
                                 (recollection.wall_s, recollection.led) = (clock::wall_s(), members.last_led());
+                                stored_map.lock().complete_recollection(&mut recollection);
                                 ControlMessage::Recollection(recollection)
                             }
                         };

@@ -27,3 +27,4 @@ mod label;
 mod listen;
 mod locate;
 mod metrics;
+mod stored_map;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use mdm_api::control::PeerRole;
+use mdm_api::control::{MdmAddress, PeerRole};
 use mdm_api::timing::Timing;
 use mdm_client::clock;
 use mdm_client::pki::Identity;
@@ -20,6 +20,7 @@ use crate::data::{EventLoop, Tls, Wiring};
 use crate::disks::Disks;
 use crate::identity::{self, Membership};
 use crate::inbox::Inbox;
+use crate::stored_map::StoredMap;
 use crate::{device_list, listen, metrics};
 
 /// Events of the control runtime that wait for the event loop; beyond that it waits.
@@ -89,6 +90,13 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
         runtime.spawn(daemon::metrics::serve_at(address, move || metrics::text(&metrics_receiver, &steps)));
     }
     let members = Members::or_at(membership.members.clone(), config.managers.clone());
+    let stored_map = StoredMap::load(&config.data_directory, membership.system);
+    // The identity file learns of a new manager only after some seconds.
+    for mdm in stored_map.lock().newest().mdms().filter(|mdm| !membership.members.contains(&mdm.address)) {
+        members.add(&MdmAddress { id: mdm.id, address: mdm.address.clone() });
+    }
+    let mut known = device_list::load(&config.data_directory);
+    stored_map.lock().complete_devices(membership.sds, &mut known);
     let client = runtime.block_on(async { MdmClient::start(connector.clone(), members.clone(), None) });
     let (kept, directory) = (membership.clone(), config.data_directory.clone());
     let keep = move |identity: &Identity, members| kept.keep(&directory, identity, members);
@@ -102,7 +110,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
         membership.sds,
         control_receiver,
         event_sender,
-        Reports::new(heartbeat_receiver, blank_disks, told),
+        Reports::new(heartbeat_receiver, blank_disks, told, stored_map),
         shard.handle().clone(),
     ));
     let directory = config.data_directory.clone();
@@ -118,7 +126,6 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     });
 
     let (stop, stopping) = oneshot::channel();
-    let known = device_list::load(&config.data_directory);
     let engine = config.disk_engine.into();
     let (ended_sender, ended) = oneshot::channel();
     let event_loop = std::thread::Builder::new()

@@ -63,6 +63,11 @@ impl Members {
         self.lock().list.clone()
     }
 
+    /// The known addresses, and those of the configuration.
+    pub fn all_addresses(&self) -> Vec<String> {
+        self.to_call(0)
+    }
+
     /// Whom to call: the addresses that are known, then those of the configuration; `turn` says with which to begin.
     pub(super) fn to_call(&self, turn: usize) -> Vec<String> {
         let known = self.lock();

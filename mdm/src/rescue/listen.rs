@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use mdm_api::control::{ControlMessage, PeerRole, RequestError};
+use mdm_api::control::{ControlMessage, PeerRole, Request, RequestError, Response};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::SdsId;
 use mdm_api::recollection::Recollection;
@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use super::from_map::Joining;
 use crate::certificate::Shown;
 use crate::config::Config;
 use crate::connection::Outgoing;
@@ -40,6 +41,9 @@ pub(super) struct Servers {
     /// Questions without an answer, and when they were sent.
     unanswered: BTreeMap<ConnectionId, Instant>,
     accepting: JoinHandle<()>,
+    /// Set if the servers need new certificates.
+    joining: Option<Joining>,
+    joiners: BTreeMap<ConnectionId, mpsc::Sender<Outgoing>>,
 }
 
 impl Servers {
@@ -49,6 +53,7 @@ impl Servers {
         directory: &Directory,
         member: &MemberFile,
         state: &State,
+        joining: Option<Joining>,
     ) -> anyhow::Result<Self> {
         let (places, ..) = Places::of(daemon::files::raise().context("cannot raise the limit of open files")?);
         let (id, system, identity) = (member.mdm()?, member.system()?, directory.identity()?);
@@ -66,7 +71,8 @@ impl Servers {
             let _shown = shown; // For as long as callers are taken.
             listen::accept(listener, Port::Control, places, inside).await;
         });
-        Ok(Self { inbox, connections: BTreeMap::new(), asked: BTreeMap::new(), unanswered: BTreeMap::new(), accepting })
+        let (connections, asked, unanswered, joiners) = Default::default();
+        Ok(Self { inbox, connections, asked, unanswered, accepting, joining, joiners })
     }
 
     /// Takes no more calls.
@@ -76,8 +82,8 @@ impl Servers {
         let _ = self.accepting.await;
     }
 
-    /// What the next one tells.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Recollection> {
+    /// What the next one tells. `newest`: the newest state that is known.
+    pub(super) async fn next(&mut self, newest: &State) -> anyhow::Result<Recollection> {
         loop {
             match self.inbox.recv().await.context("the listener for data servers has stopped")? {
                 Input::CheckCaller { role, answer, .. } => {
@@ -88,13 +94,22 @@ impl Servers {
                 Input::Opened { connection, peer: PeerRole::Sds(sds), out, .. } => {
                     self.connections.insert(connection, (sds, out));
                 }
+                Input::Opened { connection, peer: PeerRole::Joiner, out, .. } if self.joining.is_some() => {
+                    self.joiners.insert(connection, out);
+                }
                 Input::Opened { out, .. } => drop(out.try_send(Outgoing::Close(later()))),
                 Input::Event(Event::Heartbeat { connection, .. }) => self.ask(connection),
-                Input::Event(Event::Request { key, .. }) => {
-                    let result = Err(RequestError::NotLeader(None));
+                Input::Event(Event::Request { key, request }) => {
+                    let result = match (&self.joining, request) {
+                        (Some(joining), Request::Join { role, secret, csr_pem }) => {
+                            let joined = joining.join(newest, &role, &secret, &csr_pem);
+                            joined.map(|joined| Box::new(Response::Joined(joined))).map_err(RequestError::Refused)
+                        }
+                        _ => Err(RequestError::NotLeader(None)),
+                    };
                     self.send(key.connection, Outgoing::Answer(ControlMessage::Response { id: key.id, result }));
                 }
-                Input::Event(Event::Disconnected { connection, .. }) => drop(self.connections.remove(&connection)),
+                Input::Event(Event::Disconnected { connection, .. }) => self.forget(connection),
                 Input::Recollection { connection, recollection } => {
                     self.unanswered.remove(&connection);
                     let from = self.connections.get(&connection).map(|(sds, _)| *sds);
@@ -122,10 +137,15 @@ impl Servers {
     }
 
     fn send(&mut self, connection: ConnectionId, message: Outgoing) {
-        let Some((_, out)) = self.connections.get(&connection) else { return };
-        if out.try_send(message).is_err() {
-            self.connections.remove(&connection);
+        let out = self.connections.get(&connection).map(|(_, out)| out).or(self.joiners.get(&connection));
+        if out.is_some_and(|out| out.try_send(message).is_err()) {
+            self.forget(connection);
         }
+    }
+
+    fn forget(&mut self, connection: ConnectionId) {
+        self.connections.remove(&connection);
+        self.joiners.remove(&connection);
     }
 }
 

@@ -1,14 +1,15 @@
-//! `mdm rescue`: the manager of this host goes on alone, after most of the others were lost for good.
+//! `mdm rescue`: the manager of this host goes on alone, after most or all managers were lost for good.
 //!
 //! It listens where the manager does, so that the data servers find it, and asks them what they know and have. What follows
 //! from that is decided in [`mdm_core::rescue`]. Nothing is written before everything is known; then a new log is made in a
 //! folder of its own, and one file names it in place of the old one. So an attempt that breaks off has changed nothing.
 
+mod confirm;
+mod from_map;
 mod listen;
 mod others;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -20,10 +21,13 @@ use mdm_core::rescue::{Obstacle, Rescue};
 use mdm_node::{Node, own_log};
 use mdm_raft::{FileName, StoreId};
 
+use crate::args::{self, Output};
 use crate::config::Config;
 use crate::create::write_log;
 use crate::directory::{Directory, MemberFile};
 use crate::{clock, run};
+use confirm::confirm;
+use from_map::Source;
 use listen::Servers;
 
 /// How long the manager of this host may take to end.
@@ -49,8 +53,27 @@ pub struct Rescued {
 
 /// Recovers the system. `confirmed`: its name, or it is asked for; `given_up`: data servers and devices that are not waited for.
 pub fn rescue(config_path: &Path, confirmed: Option<&str>, given_up: Vec<String>) -> anyhow::Result<Rescued> {
-    let config = Config::read(config_path)?;
-    let directory = Directory::open(&config.data_directory, false, LOCK_TIMEOUT)?;
+    run(&args::Rescue {
+        config: config_path.to_owned(),
+        system: confirmed.map(str::to_owned),
+        without: given_up,
+        accept_loss: Vec::new(),
+        map: None,
+        admin_password_file: None,
+        output: Output::Text,
+    })
+}
+
+/// Recovers the system, with all options of the command.
+pub fn run(arguments: &args::Rescue) -> anyhow::Result<Rescued> {
+    let (config, confirmed) = (Config::read(&arguments.config)?, arguments.system.as_deref());
+    let files = arguments.map.as_deref().zip(arguments.admin_password_file.as_deref());
+    let source = files.map(|(map, password_file)| Source::read(map, password_file)).transpose()?;
+    let directory = Directory::open(&config.data_directory, source.is_some(), LOCK_TIMEOUT)?;
+    if let Some(source) = &source {
+        demand_name(confirmed, &source.system.name)?;
+        source.create_manager(&config, &directory)?;
+    }
     let member = directory.member()?;
     // What it would write and send is for nobody.
     let files = directory.log(&member)?.read().context("cannot read the log")?;
@@ -62,20 +85,25 @@ pub fn rescue(config_path: &Path, confirmed: Option<&str>, given_up: Vec<String>
         bail!("this manager has not received the state of the system yet: run the rescue on another surviving manager");
     };
     let mdm = own.mdms().get(&id).map(|mdm| mdm.name.clone()).unwrap_or_else(|| config.name.clone());
-    if own.mdms().len() == 1 && old.is_alone() {
+    if source.is_none() && own.mdms().len() == 1 && old.is_alone() {
         return Ok(Rescued { system: name, mdm, former: Vec::new(), doubtful_volumes: Vec::new() });
     }
-    if let Some(typed) = confirmed {
-        anyhow::ensure!(typed == name, "this manager belongs to the system '{name}', not to '{typed}'");
-    }
+    demand_name(confirmed, &name)?;
 
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("cannot start")?;
-    let given_up = given_up.into_iter().map(ObjectRef).collect();
-    let mut rescue = Rescue::new(mdm_client::clock::now(), id, log, given_up);
+    let given_up = arguments.without.iter().cloned().map(ObjectRef).collect();
+    let (mut rescue, joining) = match source {
+        Some(source) => source.begin(id, &own, given_up).map(|(rescue, joining)| (rescue, Some(joining)))?,
+        None => (Rescue::new(mdm_client::clock::now(), id, log, given_up), None),
+    };
     let state = runtime.block_on(async {
-        others::demand_silence(&config, &own, id).await?;
-        let mut servers = Servers::listen(&config, &directory, &member, &own).await?;
+        others::demand_silence(&config, rescue.newest(), id).await?;
+        let token = joining.as_ref().map(from_map::Joining::token).transpose()?;
+        let mut servers = Servers::listen(&config, &directory, &member, &own, joining).await?;
+        if let Some(token) = token {
+            eprintln!("Stop each data server, run `sds join` with this token, and start it again:\n{token}");
+        }
         let state = gather(&mut rescue, &mut servers).await?;
         // Its own port is closed before others are looked for: it may have several names.
         servers.close().await;
@@ -84,7 +112,7 @@ pub fn rescue(config_path: &Path, confirmed: Option<&str>, given_up: Vec<String>
     let managers = rescue.newest().mdms().values();
     let former = managers.filter(|other| other.id != id).map(|other| other.name.clone()).collect();
     let rescued = Rescued { system: name, mdm, former, doubtful_volumes: rescue.doubtful_volumes() };
-    confirm(&rescued, confirmed.is_some())?;
+    confirm(&rescued, &rescue, confirmed.map(|_| &arguments.accept_loss[..]))?;
     // Managers may have joined that this one never heard of.
     runtime.block_on(others::demand_silence(&config, rescue.newest(), id))?;
     runtime.shutdown_background();
@@ -92,40 +120,16 @@ pub fn rescue(config_path: &Path, confirmed: Option<&str>, given_up: Vec<String>
     Ok(rescued)
 }
 
+fn demand_name(typed: Option<&str>, name: &str) -> anyhow::Result<()> {
+    match typed {
+        Some(typed) if typed != name => bail!("this manager belongs to the system '{name}', not to '{typed}'"),
+        _ => Ok(()),
+    }
+}
+
 /// The member as its log has it through an index.
 fn open_through(files: &BTreeMap<FileName, Bytes>, member: &MemberFile, index: u64) -> anyhow::Result<Node> {
     run::open(files, member, |log| log.committed_through(index), &mut Vec::new())
-}
-
-/// Says what is about to happen, and has the system's name typed.
-fn confirm(rescued: &Rescued, is_confirmed: bool) -> anyhow::Result<()> {
-    let Rescued { system, mdm, former, doubtful_volumes } = rescued;
-    let mut out = std::io::stderr();
-    if !doubtful_volumes.is_empty() {
-        let volumes = doubtful_volumes.join(", ");
-        writeln!(
-            out,
-            "These volumes may lack their newest writes, because of the devices left out by --without: {volumes}."
-        )?;
-    }
-    if is_confirmed {
-        return Ok(());
-    }
-    let former = former.join(", ");
-    writeln!(
-        out,
-        "The metadata manager '{mdm}' will become the only manager of the system '{system}'.\n\
-         These managers will be removed, and rejected if they return: {former}.\n\
-         Continue only if they can never be started again."
-    )?;
-    if std::io::stdin().is_terminal() {
-        write!(out, "Type the name of the system: ")?;
-        out.flush()?;
-    }
-    let mut typed = String::new();
-    std::io::stdin().lock().read_line(&mut typed).context("cannot read the standard input")?;
-    anyhow::ensure!(typed.trim() == system, "nothing was changed: the name of the system was not typed");
-    Ok(())
 }
 
 /// Waits until nothing stands in the way, and says what does.
@@ -134,7 +138,7 @@ async fn gather(rescue: &mut Rescue, servers: &mut Servers) -> anyhow::Result<St
     let mut look = tokio::time::interval(LOOK);
     loop {
         tokio::select! {
-            told = servers.next() => rescue.hear(mdm_client::clock::now(), told?),
+            told = servers.next(rescue.newest()) => rescue.hear(mdm_client::clock::now(), told?),
             _ = look.tick() => {
                 let now = mdm_client::clock::now();
                 let obstacles = match rescue.finish(now, mdm_client::clock::wall_s(), &mdm_client::clock::random()?) {

@@ -38,7 +38,6 @@ mod fences;
 mod groups;
 mod layer_use;
 mod loading;
-mod map_file;
 mod map_store;
 mod new_disks;
 mod node;
@@ -62,7 +61,6 @@ mod trees;
 
 pub use action::{Action, CommandId, Notice, Severity};
 pub use event::{ClientOpen, CommandFailure, Event, KnownDevice, Settings};
-pub use map_file::MapWrite;
 pub use map_store::{MapAction, MapEvent, MapStore};
 pub use new_disks::NewDisk;
 pub use node::Node;

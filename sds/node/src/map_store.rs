@@ -13,12 +13,12 @@ use std::collections::{BTreeSet, VecDeque};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{SdsId, SystemId};
 use mdm_api::map::{ClusterMap, MapDelta, MapKey, MapObject};
+use mdm_api::map_file::{self, MapWrite};
 use mdm_api::model::{Device, DeviceState, Sds};
 use mdm_api::recollection::Recollection;
 
 use crate::action::{Notice, Severity};
 use crate::event::KnownDevice;
-use crate::map_file::{self, MapWrite};
 
 /// How long a delta waits for the file at most. Snapshots of several volumes fail after twice this time.
 const WAIT_MS_MAX: u64 = 1000;

@@ -1,7 +1,8 @@
-//! Most metadata managers are lost for good, with everything on their disks. The one that is left has missed the last changes.
+//! Most or all metadata managers are lost for good, with everything on their disks. The one that is left has missed the last changes.
 
+use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -14,8 +15,8 @@ use cluster::{copies, programs, shell};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BLOCK: [u8; 4096] = [7; 4096];
 
-fn config(system: &System, mdm: &str) -> PathBuf {
-    system.directory().join(format!("{mdm}.toml"))
+fn config(system: &System, node: &str) -> PathBuf {
+    system.directory().join(format!("{node}.toml"))
 }
 
 fn rescue(system: &System, mdm: &str) -> anyhow::Result<Command> {
@@ -36,12 +37,83 @@ fn restart_servers(system: &System) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn join(system: &System, mdm: &str) -> anyhow::Result<()> {
-    let token = system.scli(&["system", "join-token", "--for", "mdm"])?;
-    let mut join = Command::new(programs::path("mdm")?);
-    join.arg("join").arg("--config").arg(config(system, mdm)).env("ASHLAR_JOIN_TOKEN", token.trim());
+/// Joins a daemon with a new token, and starts it.
+fn join(system: &System, node: &str) -> anyhow::Result<()> {
+    join_with(system, node, &system.scli(&["system", "join-token", "--for", &node[..3]])?)
+}
+
+fn join_with(system: &System, node: &str, token: &str) -> anyhow::Result<()> {
+    let mut join = Command::new(programs::path(&node[..3])?);
+    join.arg("join").arg("--config").arg(config(system, node)).env("ASHLAR_JOIN_TOKEN", token.trim());
     shell::run(&mut join)?;
-    system.start(mdm)
+    system.start(node)
+}
+
+/// Runs a command of `scli` as soon as a manager leads.
+fn command(system: &System, arguments: &[&str]) -> anyhow::Result<()> {
+    shell::wait_until(&arguments.join(" "), TIMEOUT, || Ok(system.try_scli(arguments)?.status.success())).map(drop)
+}
+
+/// Checks that the first block of `demo` is filled with `old`, and fills it with `new`.
+fn replace_block(system: &System, old: u8, new: u8) -> anyhow::Result<()> {
+    let mut client = None;
+    shell::wait_until("the volume opens", TIMEOUT, || {
+        client = system.nbd("demo").and_then(|address| Client::connect(&address)).ok();
+        Ok(client.is_some())
+    })?;
+    let (mut client, mut read) = (client.context("no client")?, BLOCK);
+    client.read(0, &mut read)?;
+    ensure!(read == [old; 4096], "the block holds {}, not {old}", read[0]);
+    client.write(0, &[new; 4096])?;
+    client.close()
+}
+
+/// Kills all daemons, and erases the data directories of these managers.
+fn cut_power(system: &System, lost: &[&str]) -> anyhow::Result<()> {
+    system.kill("all")?;
+    lost.iter().try_for_each(|mdm| Ok(std::fs::remove_dir_all(system.directory().join(mdm))?))
+}
+
+#[test]
+fn writes_survive_a_power_cut_with_the_loss_of_most_managers_and_then_of_all() {
+    let options = Options { devices: 1, volumes: vec!["demo:16MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let (servers, directory) = (system.nodes("sds")?, system.directory());
+        let password = directory.join("admin-password").display().to_string();
+        replace_block(system, 0, 1)?;
+        system.kill("mdm3")?;
+        command(system, &["snapshot", "add", "demo", "--name", "missed"])?;
+        replace_block(system, 1, 2)?;
+        std::fs::copy(directory.join("mdm1/authority.pem"), directory.join("authority.pem"))?;
+        cut_power(system, &["mdm1", "mdm2"])?;
+        std::fs::remove_file(directory.join("sds1/devices"))?;
+        servers.iter().try_for_each(|server| system.start(server))?;
+        shell::run(rescue(system, "mdm3")?.args(["--system", "dev"]))?;
+        ["mdm3", "sdc1"].into_iter().try_for_each(|node| system.start(node))?;
+        replace_block(system, 2, 3)?;
+        std::fs::create_dir(directory.join("mdm1"))?;
+        std::fs::rename(directory.join("authority.pem"), system.variable("ASHLAR_CA")?)?;
+        command(system, &["snapshot", "add", "demo", "--name", "next"])?;
+        system.scli(&["volume", "show", "missed"])?;
+        replace_block(system, 3, 4)?;
+
+        cut_power(system, &["mdm1", "mdm3"])?;
+        let mut from_map = rescue(system, "mdm1")?;
+        from_map.args(["--system", "dev", "--admin-password-file", &password, "--map"]).arg(directory.join("sds2/map"));
+        let mut running = from_map.stderr(Stdio::piped()).spawn()?;
+        let mut lines = BufReader::new(running.stderr.take().context("no pipe")?).lines().map_while(Result::ok);
+        let token = lines.find(|line| line.starts_with("ashlar1.")).context("the rescue printed no token")?;
+        servers.iter().try_for_each(|server| join_with(system, server, &token))?;
+        let said: Vec<String> = lines.collect();
+        ensure!(running.wait()?.success(), "{said:?}");
+        system.start("mdm1")?;
+        command(system, &["login", "--password-file", &password])?;
+        join(system, "sdc1")?;
+        replace_block(system, 4, 5)?;
+        system.scli(&["volume", "show", "next"])?;
+        copies::identical(system, "demo")
+    })
+    .unwrap();
 }
 
 #[test]

@@ -141,26 +141,35 @@ pub fn build(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
+fn addresses(node: NodeId) -> (String, String) {
+    (format!("h{node}:6611"), format!("h{node}:9011"))
+}
+
+/// The command that creates the system, with its first manager on that host.
+pub fn new_system(mdm_name: &str, node: NodeId, store: u64) -> CreateSystem {
+    let (mdm_address, mdm_peer_address) = addresses(node);
+    CreateSystem {
+        system: SYSTEM,
+        name: "simulated".to_owned(),
+        authority_certificate_pem: "certificate".to_owned(),
+        authority_key_pem: "key".to_owned(),
+        mdm_name: mdm_name.to_owned(),
+        mdm_address,
+        mdm_peer_address,
+        mdm_store_id: store,
+        admin_password_hash: "hash".to_owned(),
+        join_token_hash: [0; 32],
+        log_rules: LOG_RULES,
+    }
+}
+
 fn members(world: &mut World) -> Result<(), String> {
     let nodes = world.core.directory.mdm_nodes.clone();
-    let address = |node: NodeId| (format!("h{node}:6611"), format!("h{node}:9011"));
     for (place, node) in nodes.iter().copied().enumerate() {
         let store = 100 + place as u64;
-        let (mdm_address, mdm_peer_address) = address(node);
+        let (mdm_address, mdm_peer_address) = addresses(node);
         let (id, birth) = if place == 0 {
-            let create = CreateSystem {
-                system: SYSTEM,
-                name: "simulated".to_owned(),
-                authority_certificate_pem: "certificate".to_owned(),
-                authority_key_pem: "key".to_owned(),
-                mdm_name: "mdm0".to_owned(),
-                mdm_address,
-                mdm_peer_address,
-                mdm_store_id: store,
-                admin_password_hash: "hash".to_owned(),
-                join_token_hash: [0; 32],
-                log_rules: LOG_RULES,
-            };
+            let create = new_system("mdm0", node, store);
             (first_mdm_id(SYSTEM), Birth::Create(Box::new(create)))
         } else {
             let add = AdminCommand::AddMdm {

@@ -12,6 +12,7 @@ use crate::cluster::map_command;
 use crate::core::What;
 use crate::host::Host;
 use crate::host::sds::SdsHost;
+use crate::host::stored_map::SystemDisk;
 use crate::net::NodeId;
 use crate::plan::Fault;
 use crate::rng::{Rng, mix};
@@ -57,6 +58,7 @@ enum Undo {
     Errors(Vec<(NodeId, usize)>),
     ClearErrors,
     Files(NodeId),
+    SystemDisk(NodeId),
     Map(VolumeId, SdcId),
     Lift(VolumeId),
     Crash(NodeId),
@@ -238,6 +240,7 @@ impl World {
             Undo::Wipe(electors) => self.wipe_elector(electors),
             Undo::LeaveBehind(client, server) => self.leave_behind(client, server),
             Undo::Lose(survivor, links) => drop(self.lose(survivor, links)),
+            Undo::SystemDisk(node) => self.set_system_disk(node, SystemDisk::Well),
             Undo::Files(node) => {
                 if let Host::Mdm(host) = &mut self.hosts[node] {
                     host.slowness = 1;
@@ -405,6 +408,7 @@ impl World {
             Fault::ReplaceMember => self.replace_member(),
             Fault::Evacuate => self.evacuate(),
             Fault::LoseMajority => self.lose_majority(),
+            Fault::FailSystemDisk => self.fail_system_disk(),
             Fault::RotateKey => {
                 let domain = self.state().and_then(|state| state.protection_domains().keys().next().copied());
                 let at_once = self.faults.rng.one_in(2);

@@ -73,6 +73,8 @@ pub enum Fault {
     Copies,
     Speed,
     LoseMajority,
+    /// A data server cannot store its map for a while.
+    FailSystemDisk,
     Rehearse,
     Evacuate,
     StaleHost,
@@ -85,7 +87,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 59] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -140,6 +142,7 @@ impl Fault {
         Self::Copies,
         Self::Speed,
         Self::LoseMajority,
+        Self::FailSystemDisk,
         Self::Rehearse,
         Self::Evacuate,
         Self::StaleHost,
@@ -415,15 +418,13 @@ impl Plan {
         }
     }
 
-    /// In some seeds most members of the metadata manager are lost for good. Not where others lose their logs or are replaced, nor
-    /// where servers forget their devices: then nobody could tell where these are, and what they have would be given up.
+    /// In some seeds most or all members of the metadata manager are lost for good, and in some the system disks of data servers fail.
     fn lose_majority(&mut self, rng: &mut Rng) {
-        let is_other = |fault: &Fault| {
-            matches!(fault, Fault::WipeMdm | Fault::LagAndWipe | Fault::ReplaceMember | Fault::ForgetDevices)
-        };
-        if rng.one_in(8) && !self.faults.iter().any(is_other) {
-            let weight = rng.between(1, 3);
-            self.faults.extend((0..weight).map(|_| Fault::LoseMajority));
+        for (fault, one_in) in [(Fault::LoseMajority, 5), (Fault::FailSystemDisk, 8)] {
+            if rng.one_in(one_in) {
+                let weight = rng.between(1, 3);
+                self.faults.extend((0..weight).map(|_| fault));
+            }
         }
     }
 

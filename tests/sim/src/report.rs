@@ -98,6 +98,13 @@ impl Report {
         }
         println!("{} seeds with passing disk errors", self.marks.count("passing errors"));
         println!(
+            "{} seeds had a rescue: {} after all data servers were restarted, {} without any manager, {} with doubts",
+            self.marks.count("F34"),
+            self.marks.count("rescue after restart"),
+            self.marks.count("all managers lost"),
+            self.marks.count("rescue with doubts")
+        );
+        println!(
             "{} requests answered, {} unanswered, {} registers with {} steps checked ({} undecided), {} copies of chunks compared",
             self.answered, self.unanswered, self.registers, self.steps, self.undecided, self.copies
         );

@@ -23,6 +23,8 @@
 //! give-up sds0               its first device is removed by force; also accept-loss sds0, clear-error sds0
 //! verify                     the copies are compared; falsify sds0 changes a block there with its checksum while it does not run,
 //!                            recopy sds0 has its copies made anew
+//! rescue mdm2 [from sds0]    the other managers are lost; with `from`, all are, and it starts from that server's map
+//! system-disk sds0 full      the server cannot store its map; delete-map sds0 removes the file
 //! hit F4c                    whether the row was reached
 //! ```
 
@@ -41,6 +43,7 @@ use crate::core::Input;
 use crate::disk::PAGE;
 use crate::history::{BLOCK, Outcome};
 use crate::host::Host;
+use crate::host::stored_map::SystemDisk;
 use crate::net::NodeId;
 use crate::plan::Plan;
 use crate::trace::Trace;
@@ -200,7 +203,7 @@ impl Story {
             ["secondary-reads"] => Ok(vec![self.sum(|stats| stats.secondary_reads).to_string()]),
             ["snapshot"] => {
                 let volume = ObjectRef(world.core.directory.volumes[0].to_string());
-                let snapshots = vec![NewSnapshot { volume, name: "snapshot".to_owned(), labels: BTreeMap::new() }];
+                let snapshots = vec![NewSnapshot { volume, name: String::new(), labels: BTreeMap::new() }];
                 Ok(self.operate(AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false }))
             }
             ["groups"] => Ok(self.groups()),
@@ -268,6 +271,12 @@ impl Story {
             ["recopy", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 Ok(self.operate(AdminCommand::RecopyDevice { device }))
+            }
+            ["system-disk", host, "full"] => self.at(host, |world, node| world.set_system_disk(node, SystemDisk::Full)),
+            ["delete-map", host] => self.at(host, World::delete_map),
+            ["rescue", host, rest @ ..] => {
+                let (survivor, map_of) = (self.node(host)?, rest.last().map(|host| self.node(host)).transpose()?);
+                self.world.rescue(survivor, map_of, BOUND)
             }
             ["hit", row] => {
                 world.collect_marks();

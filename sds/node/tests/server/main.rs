@@ -7,6 +7,7 @@ mod devices;
 mod fast_reads;
 mod life;
 mod lost_blocks;
+mod map_store;
 mod protected;
 mod quiet;
 mod recollection;

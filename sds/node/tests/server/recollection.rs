@@ -1,7 +1,7 @@
 //! What a server tells a metadata manager that is alone.
 
 use mdm_api::epoch::{Revision, Seq};
-use mdm_api::recollection::CopyContent;
+use mdm_api::recollection::{CopyContent, Recollection};
 
 use crate::world::{World, device, sds};
 
@@ -26,6 +26,9 @@ fn a_server_tells_the_same_of_its_copies_before_and_after_a_restart_and_its_map_
     world.run_until("its device is open", |world| !told(world).devices.is_empty());
     let after = told(&world);
     assert_eq!(after.incarnation, None, "no manager has taken it yet");
+    let layers =
+        |told: &Recollection| -> Vec<u64> { told.layers.iter().flatten().map(|layer| layer.end_chunk).collect() };
+    assert_eq!((layers(&before), layers(&after)), (vec![0], vec![8]), "only an idle server visits its chunks");
     for copy in &before.copies {
         let again = after.copies.iter().find(|again| again.pg == copy.pg);
         assert_eq!(again.map(|again| (again.tail, again.promised)), Some((copy.tail, copy.promised)));

@@ -1,23 +1,21 @@
-//! Most members of the metadata manager are lost for good, with everything on their disks, and the one that is left goes on
-//! alone: `mdm rescue`. Data servers come and go meanwhile, and some of them, or that member, may have missed what was decided
-//! last.
+//! Most or all members of the metadata manager are lost for good, with everything on their disks, and one goes on alone:
+//! `mdm rescue`. Data servers are restarted, often all at once. Some of them, or that member, may have missed what was decided last.
 
 use mdm_api::command::{AdminCommand, ObjectRef};
-use mdm_api::epoch::Revision;
-use mdm_api::map::{MapKey, MapObject, MapView};
+use mdm_api::map::ClusterMap;
 use mdm_api::model::MdmRole;
 use mdm_api::recollection::{Led, Recollection};
-use mdm_core::State;
-use mdm_core::rescue::{Obstacle, Rescue};
+use mdm_core::rescue::{Cause, Obstacle, Rescue};
 use mdm_node::Node;
 use mdm_raft::StoreId;
 
 use super::Undo;
 use super::sequences::both_ways;
 use crate::clock::{MS, SECOND, Time};
-use crate::cluster::{command, object};
+use crate::cluster::{command, new_system, object};
 use crate::host::Host;
 use crate::host::mdm::MdmHost;
+use crate::host::stored_map::SystemDisk;
 use crate::net::NodeId;
 use crate::world::World;
 
@@ -33,16 +31,57 @@ pub(super) struct Loss {
     lost_at: Time,
     /// None once it goes on.
     recovery: Option<Recovery>,
+    warnings: Vec<String>,
 }
 
 struct Recovery {
     before: Node,
     rescue: Rescue,
+    /// If all members are lost: the file of one data server.
+    map: Option<ClusterMap>,
     given_up: Vec<ObjectRef>,
     stuck_since: Time,
 }
 
 impl World {
+    /// The system disk of a data server is full or silent for a while.
+    pub(super) fn fail_system_disk(&mut self) -> bool {
+        let node = self.pick(&self.core.directory.sds_nodes.clone());
+        let disk = *self.faults.rng.pick(&[SystemDisk::Full, SystemDisk::Silent]);
+        self.set_system_disk(node, disk);
+        self.until(Undo::SystemDisk(node));
+        true
+    }
+
+    pub(crate) fn set_system_disk(&mut self, node: NodeId, disk: SystemDisk) {
+        if let Some(host) = self.sds(node) {
+            host.stored_map.disk = disk;
+        }
+    }
+
+    pub(crate) fn delete_map(&mut self, node: NodeId) {
+        if let Some(host) = self.sds(node) {
+            host.stored_map.delete();
+            self.core.marks.hit("map not stored");
+        }
+    }
+
+    /// A whole rescue, for stories. Returns its warnings.
+    pub(crate) fn rescue(
+        &mut self,
+        survivor: NodeId,
+        map_of: Option<NodeId>,
+        within: Time,
+    ) -> Result<Vec<String>, String> {
+        if !self.begin_rescue(survivor, map_of) {
+            return Err("the manager has no log".to_owned());
+        }
+        self.wait(within, "the rescue does not end", World::is_recovered)?;
+        let warnings = self.faults.loss.as_mut().map(|loss| std::mem::take(&mut loss.warnings)).unwrap_or_default();
+        self.replace_lost_members()?;
+        Ok(warnings.into_iter().chain(["done".to_owned()]).collect())
+    }
+
     /// Begins it. In half of the cases the member that will be left, and some data servers, first miss for a while what is
     /// decided.
     pub(super) fn lose_majority(&mut self) -> bool {
@@ -53,11 +92,11 @@ impl World {
         let is_changing = self.faults.loss.is_some() || self.faults.successor.is_some() || members.iter().any(is_wiped);
         // What is on damaged devices may have to be given up then, and nothing could be checked any more.
         let is_damaged = self.core.watch.is_damaged;
-        if members.len() < 3 || is_changing || is_damaged || !members.iter().all(is_well) || self.state().is_none() {
+        if is_changing || is_damaged || !members.iter().all(is_well) || self.state().is_none() {
             return false;
         }
         let survivor = self.pick(&members);
-        if self.faults.rng.one_in(2) {
+        if self.faults.rng.one_in(2) || members.len() == 1 {
             return self.lose(survivor, Vec::new());
         }
         let others: Vec<NodeId> = members.into_iter().filter(|node| *node != survivor).collect();
@@ -73,6 +112,9 @@ impl World {
         }
         let away = self.pick(&directory.sds_nodes);
         self.crash_node(away);
+        if self.faults.rng.one_in(2) {
+            self.snapshot();
+        }
         let after = self.faults.rng.between(1500, 7000) * MS;
         self.undo_after(after, Undo::Lose(survivor, links));
         true
@@ -81,7 +123,9 @@ impl World {
     /// The second half of it.
     pub(super) fn lose(&mut self, survivor: NodeId, links: Vec<(NodeId, NodeId)>) -> bool {
         self.undo(Undo::Links(links));
-        let Some(newest) = self.state().cloned() else { return false };
+        if self.state().is_none() {
+            return false;
+        }
         let nodes = self.core.directory.mdm_nodes.clone();
         let is_wiped = |node: &NodeId| matches!(&self.hosts[*node], Host::Mdm(host) if host.is_wiped);
         let is_changing = self.faults.loss.is_some() || self.faults.successor.is_some() || nodes.iter().any(is_wiped);
@@ -89,9 +133,19 @@ impl World {
         if self.faults.is_over || is_changing || !self.core.reach[survivor].powered {
             return false;
         }
-        self.forget_who_knows(&newest);
+        self.restart_servers();
+        let server = self.pick(&self.core.directory.sds_nodes.clone());
+        let are_all_lost = nodes.len() == 1 || self.faults.rng.one_in(4);
+        self.begin_rescue(survivor, are_all_lost.then_some(server))
+    }
+
+    /// All members but one are lost now. `map_of`: that one has lost its log too, and starts from the map of this data server.
+    fn begin_rescue(&mut self, survivor: NodeId, map_of: Option<NodeId>) -> bool {
         self.correct_clocks();
-        let lost: Vec<NodeId> = nodes.into_iter().filter(|node| *node != survivor).collect();
+        let map = map_of.and_then(|node| self.sds(node)?.stored_map.read());
+        self.core.marks.hit_if("all managers lost", map.is_some());
+        let lost: Vec<NodeId> =
+            self.core.directory.mdm_nodes.iter().copied().filter(|node| *node != survivor).collect();
         for node in &lost {
             self.crash(*node, false);
             self.core.directory.mdm_ids.retain(|_, other| other != node);
@@ -101,42 +155,40 @@ impl World {
             }
         }
         self.crash(survivor, false);
-        let now = self.core.local(survivor);
-        let before = self.survivor(survivor).and_then(|(core, host)| host.as_stored(core));
-        let Some((log, before)) = before else { return false };
-        let rescue = Rescue::new(now, before.id(), log, Vec::new());
-        let recovery = Recovery { before, rescue, given_up: Vec::new(), stuck_since: self.core.now };
-        self.faults.loss = Some(Loss { survivor, lost, lost_at: self.core.now, recovery: Some(recovery) });
+        let Some(recovery) = self.run_command(survivor, map, Vec::new()) else { return false };
+        self.faults.loss =
+            Some(Loss { survivor, lost, lost_at: self.core.now, recovery: Some(recovery), warnings: Vec::new() });
         self.ask_servers(1);
         true
     }
 
-    /// Some of the servers that know most are restarted, and so forget it. Not if more than who leads what were forgotten: then
-    /// nobody could know it.
-    fn forget_who_knows(&mut self, newest: &State) {
-        let mut servers: Vec<(Revision, NodeId)> = Vec::new();
-        for node in self.core.directory.sds_nodes.clone() {
-            let (running, host) = (self.core.reach[node].running, &self.hosts[node]);
-            if let (true, Host::Sds(host)) = (running, host)
-                && let Some(server) = host.data_node().filter(|server| server.is_current())
-            {
-                servers.push((server.map().revision(), node));
+    /// Starts `mdm rescue`.
+    fn run_command(&mut self, node: NodeId, map: Option<ClusterMap>, given_up: Vec<ObjectRef>) -> Option<Recovery> {
+        let now = self.core.local(node);
+        let (log, before) = self.survivor(node).and_then(|(core, host)| host.as_stored(core))?;
+        let rescue = match map.clone() {
+            Some(map) => {
+                Rescue::from_map(now, before.id(), new_system("rescued", node, 1), map, given_up.clone()).ok()?
             }
+            None => Rescue::new(now, before.id(), log, given_up.clone()),
+        };
+        Some(Recovery { before, rescue, map, given_up, stuck_since: self.core.now })
+    }
+
+    /// Mostly the site loses power, with or without its clients. Otherwise some data servers crash.
+    fn restart_servers(&mut self) {
+        let directory = self.core.directory.clone();
+        if self.faults.rng.one_in(4) {
+            for node in directory.sds_nodes {
+                if self.faults.rng.one_in(2) {
+                    self.crash_node(node);
+                }
+            }
+            return;
         }
-        servers.sort_unstable();
-        let Some(sds) = newest.sds().keys().next().copied() else { return };
-        while let Some((_, node)) = servers.pop() {
-            let Some((known, _)) = servers.last() else { return };
-            let missed = newest.delta(MapView::Sds(sds), *known);
-            let is_role =
-                |object: &MapObject| matches!(object.key(), MapKey::Pg(_) | MapKey::Sds(_) | MapKey::Device(_));
-            if missed.from != *known || !missed.removed.is_empty() || !missed.changed.iter().all(is_role) {
-                return;
-            }
-            if self.faults.rng.one_in(2) {
-                self.crash_node(node);
-            }
-        }
+        self.core.marks.hit("rescue after restart");
+        let clients = if self.faults.rng.one_in(2) { directory.sdc_nodes } else { Vec::new() };
+        directory.sds_nodes.into_iter().chain(clients).for_each(|node| self.cut_power(node));
     }
 
     fn survivor(&mut self, node: NodeId) -> Option<(&mut crate::core::Core, &mut MdmHost)> {
@@ -161,7 +213,9 @@ impl World {
                 && let Some(server) = host.data_node()
             {
                 let wall_s = self.core.wall_s(node);
-                recovery.rescue.hear(now, Recollection { wall_s, led, ..server.recollection() });
+                let mut recollection = Recollection { wall_s, led, ..server.recollection() };
+                host.stored_map.store.complete_recollection(&mut recollection);
+                recovery.rescue.hear(now, recollection);
             }
         }
     }
@@ -191,6 +245,7 @@ impl World {
             Ok(state) => {
                 let recovery = self.faults.loss.as_mut().and_then(|loss| loss.recovery.take());
                 let Some(recovery) = recovery else { return };
+                self.read_warnings(&recovery.rescue);
                 self.core
                     .trace
                     .line(self.core.now, || format!("host {survivor} goes on alone at {}", state.revision()));
@@ -203,10 +258,28 @@ impl World {
         }
     }
 
+    /// The command may have doubts only if a server could not store its map, or was left out.
+    fn read_warnings(&mut self, rescue: &Rescue) {
+        let doubts = rescue.doubts();
+        self.core.marks.hit_if("rescue with doubts", !doubts.is_empty());
+        for doubt in &doubts {
+            self.core.trace.line(self.core.now, || format!("mdm rescue: {doubt}"));
+            if self.core.marks.count("map not stored") == 0 && rescue.doubtful_volumes().is_empty() {
+                self.core.watch.fail(self.core.now, format!("F34: all maps were stored, and the rescue says: {doubt}"));
+            }
+        }
+        if let Some(loss) = &mut self.faults.loss {
+            loss.warnings = doubts.iter().map(ToString::to_string).collect();
+        }
+        let has_missed = doubts.iter().any(|doubt| doubt.cause == Cause::MissedSnapshot);
+        let unfinished = rescue.unfinished_snapshots();
+        let is_known = |name: &str| rescue.newest().volumes().values().any(|volume| volume.name == name);
+        self.doubt_snapshots(|name| unfinished.iter().any(|named| named == name) || has_missed && !is_known(name));
+    }
+
     /// What people do about devices that will not come back.
     fn give_up(&mut self, obstacles: &[Obstacle]) {
         let node = self.faults.loss.as_ref().map(|loss| loss.survivor).unwrap_or_default();
-        let now = self.core.local(node);
         let is_broken = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Closed { .. } | Obstacle::Unclear { .. });
         let is_over = self.faults.is_over;
         let Some(recovery) = self.faults.loss.as_mut().and_then(|loss| loss.recovery.as_mut()) else { return };
@@ -220,13 +293,13 @@ impl World {
         recovery.stuck_since = self.core.now;
         let named = obstacles.iter().filter_map(Obstacle::name).map(ObjectRef);
         recovery.given_up.extend(named);
-        let given_up = recovery.given_up.clone();
+        let (given_up, map) = (recovery.given_up.clone(), recovery.map.clone());
         self.core.trace.line(self.core.now, || format!("given up: {given_up:?}"));
         // The command is broken off, and begun again.
-        let Some((log, before)) = self.survivor(node).and_then(|(core, host)| host.as_stored(core)) else { return };
-        let rescue = Rescue::new(now, before.id(), log, given_up);
-        let Some(recovery) = self.faults.loss.as_mut().and_then(|loss| loss.recovery.as_mut()) else { return };
-        (recovery.before, recovery.rescue) = (before, rescue);
+        let again = self.run_command(node, map, given_up);
+        if let Some(loss) = self.faults.loss.as_mut().filter(|_| again.is_some()) {
+            loss.recovery = again;
+        }
         self.ask_servers(1);
     }
 

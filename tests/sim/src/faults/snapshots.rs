@@ -28,6 +28,7 @@ pub(super) struct Taken {
     /// In the history, when they were asked for, and when they were said to be complete.
     begun: u64,
     done: Option<u64>,
+    may_be_lost: bool,
 }
 
 impl World {
@@ -66,8 +67,16 @@ impl World {
             is_read_only: is_locked,
         };
         let number = self.operator().command(command);
-        self.faults.snapshots.push(Taken { number, of, is_locked, begun, done: None });
+        self.faults.snapshots.push(Taken { number, of, is_locked, begun, done: None, may_be_lost: false });
         true
+    }
+
+    /// A rescue has said that these snapshots may be lost. They are still checked if they exist at the end.
+    pub(super) fn doubt_snapshots(&mut self, may_be_lost: impl Fn(&str) -> bool) {
+        for taken in self.faults.snapshots.iter_mut().filter(|taken| taken.of.iter().any(|(name, _)| may_be_lost(name)))
+        {
+            taken.may_be_lost = true;
+        }
     }
 
     /// Notes which snapshots are complete.
@@ -96,7 +105,7 @@ impl World {
             let found: Vec<(VolumeId, u8)> =
                 taken.of.iter().filter_map(|(name, place)| Some((find(name)?, *place))).collect();
             if found.len() < taken.of.len() {
-                if taken.done.is_some() || !found.is_empty() {
+                if taken.done.is_some() && !taken.may_be_lost || !found.is_empty() {
                     return Err(format!("of the snapshots {:?} there are only {found:?}", taken.of));
                 }
                 continue;

@@ -6,6 +6,7 @@ pub mod mdm;
 pub mod operator;
 pub mod sdc;
 pub mod sds;
+pub mod stored_map;
 pub mod volume;
 
 use crate::core::{Core, Input};

@@ -6,11 +6,11 @@ use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::epoch::Nanos;
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::{DeviceId, PgId, SdsId, SystemId};
-use mdm_api::map::MapView;
+use mdm_api::map::{MapDelta, MapView};
 use mdm_api::timing::Timing;
 use sds_api::client::{ClientError, ClientReply};
 use sds_api::open::OpenMessage;
-use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, Node as DataNode, Settings};
+use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, MapEvent, Node as DataNode, Settings};
 use sds_store::io::DiskError;
 
 use crate::check::blocks::Unread;
@@ -18,6 +18,7 @@ use crate::core::{Core, Input};
 use crate::disk::{Disk, Finished, Image};
 use crate::host::control::{Control, Received};
 use crate::host::links::{Links, joined, opening};
+use crate::host::stored_map::StoredMap;
 use crate::marks::Marks;
 use crate::net::{ConnId, Frame, NodeId, Port, Signal};
 use crate::rng::Rng;
@@ -128,6 +129,7 @@ pub struct SdsHost {
     /// Its devices.
     pub slots: Vec<Slot>,
     device_list: Vec<KnownDevice>,
+    pub stored_map: StoredMap,
     control: Option<Control>,
     links: Option<Links>,
     rng: Rng,
@@ -163,6 +165,7 @@ impl SdsHost {
             data_node: None,
             slots,
             device_list: Vec::new(),
+            stored_map: StoredMap::new(node, rng.clone().word()),
             control: None,
             links: None,
             rng,
@@ -209,6 +212,7 @@ impl SdsHost {
         self.data_node = None;
         self.control = None;
         self.links = None;
+        self.stored_map.ended();
         for slot in &mut self.slots {
             slot.forget();
             if power_lost { slot.disk.power_lost() } else { slot.disk.process_ended() }
@@ -222,7 +226,11 @@ impl SdsHost {
             Input::Wake => self.wake(core),
             Input::Disk(slot, number) => self.disk_done(core, slot, number),
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Files | Input::Saved(_) => {}
+            Input::Files => {
+                let released = self.stored_map.written(core);
+                self.follow(core, released);
+            }
+            Input::Saved(_) => {}
         }
         self.arm(core);
     }
@@ -235,7 +243,7 @@ impl SdsHost {
         let stalls = self.slots.iter().filter(|slot| slot.stalled.is_none());
         let hung = stalls.map(Slot::overdue).min().unwrap_or(Nanos::NEVER);
         let next = [data_node.next_deadline(), control.deadline(now), links.deadline(now), self.next_heartbeat, hung];
-        core.arm(self.node, next.into_iter().min().unwrap_or(Nanos::NEVER));
+        core.arm(self.node, next.into_iter().fold(self.stored_map.store.next_deadline(), Nanos::min));
     }
 
     fn start(&mut self, core: &mut Core) {
@@ -256,7 +264,9 @@ impl SdsHost {
         self.control = Some(Control::new(self.node, PeerRole::Sds(id), Some(MapView::Sds(id)), true, turn));
         self.links = Some(Links::new(self.node, self.system, id));
         self.next_heartbeat = core.local(self.node);
-        let devices = self.device_list.clone();
+        let mut devices = self.device_list.clone();
+        self.stored_map.start(self.system);
+        self.stored_map.store.complete_devices(id, &mut devices);
         self.step(core, Event::Boot { devices });
         self.with_control(core, |control, core, _| control.work(core));
     }
@@ -264,6 +274,7 @@ impl SdsHost {
     fn wake(&mut self, core: &mut Core) {
         let now = core.local(self.node);
         self.with_control(core, |control, core, received| control.wake(core, received));
+        self.store_map(core, MapEvent::Tick);
         self.find_stalled(core);
         self.step(core, Event::Tick);
         self.follow_transport(core);
@@ -329,6 +340,18 @@ impl SdsHost {
         events.into_iter().for_each(|event| self.step(core, event));
     }
 
+    fn store_map(&mut self, core: &mut Core, event: MapEvent) {
+        let released = self.stored_map.step(core, event);
+        self.follow(core, released);
+    }
+
+    fn follow(&mut self, core: &mut Core, deltas: Vec<MapDelta>) {
+        for delta in deltas {
+            self.step(core, Event::Delta(delta));
+            self.follow_transport(core);
+        }
+    }
+
     fn follow_transport(&mut self, core: &mut Core) {
         let mut events = Vec::new();
         let (Some(data_node), Some(links)) = (&self.data_node, &mut self.links) else { return };
@@ -342,10 +365,7 @@ impl SdsHost {
         work(control, core, &mut received);
         for received in received {
             match received {
-                Received::Delta(delta) => {
-                    self.step(core, Event::Delta(delta));
-                    self.follow_transport(core);
-                }
+                Received::Delta(delta) => self.store_map(core, MapEvent::Delta(delta)),
                 Received::Time(wall_s) => self.step(core, Event::ManagerTime { wall_s }),
                 Received::Lost => self.step(core, Event::ManagerLost),
                 Received::Answer(key, answer) => {
