@@ -363,6 +363,20 @@ pub struct Heartbeat {
     /// What layers take on all its devices together, some at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layers: Option<LayerUse>,
+    /// Branches that have no visible layers any more in any group that it leads, and never get one again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub emptied: Vec<EmptiedBranches>,
+}
+
+/// Consecutive ancestors of a volume. Their data is now in the next older one, their base.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmptiedBranches {
+    /// The volume's tree.
+    pub vtree: VtreeId,
+    /// The branch of the base, which is not one of them.
+    pub base: u64,
+    /// The branch of the newest of them.
+    pub newest: u64,
 }
 
 /// How a device of the server does. One that cannot be opened is reported too, with its `problem` and no bytes.
@@ -383,6 +397,15 @@ pub struct DeviceReport {
     /// Writes wait for room on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
+    /// Bytes among `used_bytes` that hold no data any more. They are free after the next checkpoint.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub freed_bytes: u64,
+    /// Copies to it wait for space.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copies_wait: bool,
+    /// It is beyond [`crate::space::Limit::IncompleteCopies`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub nearly_full: bool,
     /// How much is taken of its places for chunks, of which each snapshot of a chunk takes one: percent.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub places_percent: u64,

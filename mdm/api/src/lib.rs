@@ -38,6 +38,7 @@ pub mod recollection;
 pub mod release;
 pub mod removal;
 pub mod rights;
+pub mod space;
 pub mod text;
 pub mod ticket;
 pub mod timing;

@@ -12,7 +12,7 @@ use mdm_api::text::size;
 use crate::affected::volumes_in;
 use crate::alerts::{LeaderView, named};
 use crate::command::{Command, LogEntry};
-use crate::room::{capacity, data_bytes};
+use crate::room::{data_bytes, fits};
 use crate::state::resolve::is_at;
 use crate::state::{PgRecord, State};
 use crate::survey::Survey;
@@ -305,7 +305,7 @@ impl Asked<'_> {
         let units: BTreeSet<_> = self.devices.iter().filter_map(|device| self.state.fault_unit(*device)).collect();
         let stays = |device| self.state.fault_unit(device).is_some_and(|unit| !units.contains(&unit));
         let mut room = pools.iter().filter_map(|pool| self.state.storage_pools().get(pool)).map(|pool| {
-            let room = capacity(self.state, pool, stays);
+            let room = fits(self.state, pool, stays);
             (room > 0, data_bytes(&survey, pool) <= room)
         });
         let (bytes, first) = (size(bytes), "If it is back within a minute, nothing is copied.");

@@ -5,7 +5,9 @@ use mdm_api::command::{AdminCommand, Alert, CommandResult, DaemonCommand};
 use mdm_api::comparison::Comparison;
 use mdm_api::control::JoinRole;
 use mdm_api::epoch::{Epoch, Revision};
-use mdm_api::ids::{DeviceId, KeyId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
+use mdm_api::ids::{
+    DeviceId, KeyId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId, VtreeId,
+};
 use mdm_api::invite::Invited;
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +118,13 @@ pub enum LeaderCommand {
     FencesDone(Vec<FenceDone>),
     /// Removed volumes of which nothing is left.
     VolumesDropped(Vec<VolumeId>),
+    /// Branches of a tree that have no visible layers any more: volumes stop listing them as ancestors.
+    BranchesEmptied {
+        /// The tree.
+        vtree: VtreeId,
+        /// The branches. Their numbers are never given again.
+        branches: std::collections::BTreeSet<u64>,
+    },
     /// Devices that were being emptied and that no group names any more.
     DevicesDrained(Vec<DeviceId>),
     /// A member has begun to vote, or does no longer.
@@ -250,6 +259,7 @@ impl LeaderCommand {
             Self::UpdatePgs(_) => "update_pgs",
             Self::PgsActive(_) => "settle_pgs",
             Self::FencesDone(_) => "fences_done",
+            Self::BranchesEmptied { .. } => "branches_emptied",
             Self::VolumesDropped(_) => "volumes_dropped",
             Self::DevicesDrained(_) => "devices_drained",
             Self::SetMdmVoter { .. } => "set_mdm_voter",

@@ -3,14 +3,12 @@
 
 use mdm_api::advice::Healing;
 use mdm_api::model::StoragePool;
+use mdm_api::space::Limit;
 
-use crate::placement::Units;
-use crate::room::data_bytes;
+use crate::placement::{Slot, Units};
+use crate::room::{data_bytes, holds};
 use crate::state::FaultUnit;
 use crate::survey::Survey;
-
-/// Percent of the space that data can use: copies are never spread quite evenly.
-const USED_PERCENT_MAX: u64 = 95;
 
 fn units(survey: &Survey<'_>, pool: &StoragePool) -> Units {
     Units::of(survey.in_pool(pool.id).filter_map(|row| row.slot))
@@ -23,18 +21,19 @@ pub(crate) fn largest_unit(survey: &Survey<'_>, pool: &StoragePool) -> Option<Fa
 
 /// The most data that fits on the rest with all copies. `None`: there are too few servers for that.
 pub(crate) fn healable_bytes(survey: &Survey<'_>, pool: &StoragePool) -> Option<u64> {
-    without_largest(&units(survey, pool), pool.copies)
+    without_largest(survey, pool, &units(survey, pool))
 }
 
-fn without_largest(units: &Units, copies: u8) -> Option<u64> {
-    let rest = Units(units.0.get(1..)?.to_vec());
-    (rest.0.len() >= usize::from(copies)).then(|| rest.usable_bytes(copies) / 100 * USED_PERCENT_MAX)
+fn without_largest(survey: &Survey<'_>, pool: &StoragePool, units: &Units) -> Option<u64> {
+    let ((largest, _), others) = units.0.split_first()?;
+    let rest = survey.in_pool(pool.id).filter_map(|row| row.slot).filter(|slot| slot.unit != *largest);
+    (others.len() >= usize::from(pool.copies)).then(|| holds(&rest.collect::<Vec<Slot>>(), pool, Limit::Copies))
 }
 
 /// Whether all copies fit on the rest. `None`: it has no devices yet.
 pub(crate) fn healing(survey: &Survey<'_>, pool: &StoragePool) -> Option<Healing> {
     let units = Some(units(survey, pool)).filter(|units| !units.0.is_empty())?;
-    let Some(fits) = without_largest(&units, pool.copies) else { return Some(Healing::NeedsServer) };
+    let Some(fits) = without_largest(survey, pool, &units) else { return Some(Healing::NeedsServer) };
     let missing = data_bytes(survey, pool).saturating_sub(fits);
     if missing == 0 {
         return Some(Healing::Possible);
@@ -92,10 +91,11 @@ mod tests {
     #[test]
     fn a_pool_says_how_much_it_lacks_to_restore_its_copies_and_that_much_is_enough() {
         let mut world = pool(&[4096; 4], 2);
-        // Three servers hold 6 GiB of data with two copies each, less what is never even.
-        assert_eq!(ask(&world, 5800), Some(Healing::Possible));
+        // Three servers hold 6 GiB of data with two copies each, less their reserves and what is never even.
+        assert_eq!(ask(&world, 5200), Some(Healing::Possible));
+        assert!(matches!(ask(&world, 5800), Some(Healing::NeedsBytes(_))), "writes would hang after the rebuild");
         let Some(Healing::NeedsBytes(bytes)) = ask(&world, 7000) else { panic!() };
-        assert!((3 << 30..4 << 30).contains(&bytes), "{bytes}");
+        assert!((5 << 30..6 << 30).contains(&bytes), "{bytes}");
         let share = (bytes >> 20) / 4 + 1;
         for sds in world.state.sds().keys().copied().collect::<Vec<_>>() {
             assert!(matches!(ask(&world, 7000), Some(Healing::NeedsBytes(_))), "each server counts");

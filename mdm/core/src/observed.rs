@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::control::Heartbeat;
+use mdm_api::control::{DeviceReport, Heartbeat};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::model::{Mapping, Sds};
@@ -70,7 +70,7 @@ pub struct Observed {
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
     /// Who cannot be reached by whom.
     cut_off: BTreeMap<(SdsId, SdsId), Complaint>,
-    /// Devices on which writes wait for room.
+    /// Devices on which writes or copies wait for space.
     full: BTreeMap<DeviceId, Complaint>,
     /// Since when devices cannot be counted on.
     lost_since: BTreeMap<DeviceId, Nanos>,
@@ -184,7 +184,7 @@ impl Observed {
         for other in heartbeat.unreachable.iter().filter(is_heard) {
             Complaint::note(&mut self.cut_off, (*other, heartbeat.sds), now, gap_ms, CUT_OFF_KEPT_MS);
         }
-        for report in heartbeat.devices.iter().filter(|report| report.full) {
+        for report in heartbeat.devices.iter().filter(|report| report.full || report.copies_wait) {
             Complaint::note(&mut self.full, report.device, now, gap_ms, FULL_KEPT_MS);
         }
     }
@@ -291,9 +291,13 @@ impl Observed {
 
     /// True if the present process of its server says that nothing is wrong with the device.
     pub(crate) fn is_said_well(&self, state: &State, device: DeviceId) -> bool {
-        let heartbeat = state.sds_of(device).and_then(|sds| self.heartbeat_of(sds.id, sds.incarnation?));
-        let report = heartbeat.and_then(|heartbeat| heartbeat.devices.iter().find(|report| report.device == device));
-        state.is_fit(device) && report.is_some_and(|report| report.problem.is_none())
+        state.is_fit(device) && self.report(state, device).is_some_and(|report| report.problem.is_none())
+    }
+
+    /// What the present process of its server says of the device.
+    pub(crate) fn report(&self, state: &State, device: DeviceId) -> Option<&DeviceReport> {
+        let sds = state.sds_of(device)?;
+        self.heartbeat_of(sds.id, sds.incarnation?)?.devices.iter().find(|report| report.device == device)
     }
 
     /// When the first server last said that it cannot reach the second one, if it has said so for as long as this in all.

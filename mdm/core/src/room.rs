@@ -1,58 +1,124 @@
-//! How much data a storage pool holds and can still take, with all its copies. Alerts, tables, refusals and metrics share this one
-//! calculation.
+//! How much data a storage pool holds and can still take, with all its copies. Alerts, tables, refusals and metrics share one
+//! calculation, [`holds`], with the limits that the data servers enforce.
 //!
 //! Consecutive chunks fall on different groups, so all groups of a pool have about as much data. A device fills up by the number of
 //! groups that it has a copy of, and writes begin to hang when the first device is full.
+
+mod copying;
 
 use mdm_api::command::PoolRoom;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
+use mdm_api::space::Limit;
 
-use crate::placement::{Units, slots_in};
+use crate::placement::{Slot, Units, slots_in};
 use crate::state::State;
 use crate::survey::{Row, Survey};
 
-/// Bytes of data that the pool can hold once it is spread evenly over those of its devices that stay.
-pub(crate) fn capacity(state: &State, pool: &StoragePool, stays: impl Fn(DeviceId) -> bool) -> u64 {
+pub(crate) use copying::CopySpace;
+
+/// Percent of their space that copying can use on devices that share the groups: groups differ in size.
+const SHARED_PERCENT: u64 = 95;
+/// The same where every device has every group: the amount of data is only an estimate.
+const MIRRORED_PERCENT: u64 = 99;
+/// Steps in the search for the largest groups that can be placed. Each halves the error.
+const SEARCH_STEPS: u32 = 10;
+
+/// Bytes of data that the pool's devices could hold without any reserve. It bounds the sizes of thin volumes, by a rule of the log.
+pub(crate) fn raw_capacity(state: &State, pool: &StoragePool) -> u64 {
+    Units::of(slots_in(state, pool.id).map(|(_, slot)| slot)).usable_bytes(pool.copies)
+}
+
+/// Bytes of data that copying can place on those devices of the pool that stay.
+pub(crate) fn fits(state: &State, pool: &StoragePool, stays: impl Fn(DeviceId) -> bool) -> u64 {
     let staying = slots_in(state, pool.id).filter(|(device, _)| stays(*device));
-    Units::of(staying.map(|(_, slot)| slot)).usable_bytes(pool.copies)
+    holds(&staying.map(|(_, slot)| slot).collect::<Vec<_>>(), pool, Limit::Copies)
+}
+
+/// Bytes of data that these devices hold with all copies until they reach the limit. 0 if they are in too few fault units.
+pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Limit) -> u64 {
+    let usable: Vec<Slot> =
+        devices.iter().zip(usable_bytes(devices, pool, limit)).map(|(slot, weight)| Slot { weight, ..*slot }).collect();
+    let even = Units::of(usable.iter().copied()).usable_bytes(pool.copies);
+    if limit == Limit::Writes {
+        // Writes go where the groups are: see `room`.
+        return even;
+    }
+    // A device holds whole groups.
+    let groups = u64::from(pool.pg_count.max(1));
+    let is_placed = |bytes: u64| {
+        let whole = usable.iter().map(|slot| Slot { weight: slot.weight / bytes.div_ceil(groups).max(1), ..*slot });
+        Units::of(whole).usable_bytes(pool.copies) >= groups
+    };
+    let percent = if devices.len() > usize::from(pool.copies) { SHARED_PERCENT } else { MIRRORED_PERCENT };
+    let (mut placed, mut most) = (0_u64, even / 100 * percent);
+    if is_placed(most) {
+        return most;
+    }
+    for _ in 0..SEARCH_STEPS {
+        let middle = placed.midpoint(most);
+        if is_placed(middle) { placed = middle } else { most = middle }
+    }
+    placed
+}
+
+/// What each of the devices holds at the limit, when the pool is spread over them.
+fn usable_bytes(devices: &[Slot], pool: &StoragePool, limit: Limit) -> impl Iterator<Item = u64> {
+    let all: u128 = devices.iter().map(|slot| u128::from(slot.weight)).sum();
+    let copies = u128::from(pool.pg_count) * u128::from(pool.copies);
+    let most = (devices.len() as u64).min(pool.pg_count.into());
+    devices.iter().map(move |slot| {
+        // Each of its groups may have its primary on another device.
+        let groups = u64::try_from((copies * u128::from(slot.weight)).div_ceil(all.max(1))).unwrap_or(u64::MAX);
+        limit.used_bytes(slot.weight, groups.min(most))
+    })
 }
 
 /// What a pool can hold at present, and what it can still take.
 pub(crate) fn room(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
     let holding = survey.in_pool(pool.id).filter(|row| row.copies > 0);
-    let is_new = holding.clone().next().is_none();
+    let devices = holding.clone().count() as u64;
     // An unavailable device that holds no copies has been replaced, and does not count.
-    let counted = survey.in_pool(pool.id).filter(|row| is_new || row.copies > 0 || row.is_fit);
-    let spread = Units::of(counted.filter_map(|row| row.slot)).usable_bytes(pool.copies);
+    let counted = survey.in_pool(pool.id).filter(|row| devices == 0 || row.copies > 0 || row.is_fit);
+    let spread = holds(&counted.filter_map(|row| row.slot).collect::<Vec<_>>(), pool, Limit::Writes);
+    let usable = |row: &Row<'_>| Limit::Writes.used_bytes(row.device.size_bytes, row.copies.min(devices));
     // So much data can all groups together have until this device has so many bytes.
     let of_all = |row: &Row<'_>, bytes: u64| {
         u64::try_from(u128::from(bytes) * u128::from(pool.pg_count) / u128::from(row.copies)).unwrap_or(u64::MAX)
     };
     // Devices that were just added get their share of the groups by and by; until then the others may fill up.
-    let sizes = holding.clone().map(|row| of_all(row, row.device.size_bytes));
+    let sizes = holding.clone().map(|row| of_all(row, usable(row)));
     let capacity_bytes = match (sizes.min(), spread) {
         (None, spread) => spread,
         // Too few servers are left for all copies: what there is goes on.
         (Some(present), 0) => present,
         (Some(present), spread) => present.min(spread),
     };
-    let free = holding.filter_map(|row| Some(of_all(row, open_report(row)?.free_bytes))).min();
+    let free = holding.filter_map(|row| Some(of_all(row, usable(row).saturating_sub(used_bytes(row)?)))).min();
     let free_bytes = capacity_bytes.saturating_sub(data_bytes(survey, pool)).min(free.unwrap_or(capacity_bytes));
     PoolRoom { capacity_bytes, free_bytes }
 }
 
 /// Bytes of data in the pool, each counted once.
 pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
-    let sum = |only_fit: bool| {
-        let holding = survey.in_pool(pool.id).filter(|row| row.copies > 0 && (row.is_fit || !only_fit));
-        let known = holding.filter_map(|row| Some((row.copies, open_report(row)?)));
-        known.fold((0, 0), |(copies, bytes), (own, report)| (copies + own, bytes + u128::from(report.used_bytes)))
+    let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
+        let holding = survey.in_pool(pool.id).filter(|row| row.copies > row.new_copies && is_meant(row));
+        let known = holding.filter_map(|row| Some((row.copies - row.new_copies, used_bytes(row)?)));
+        let (copies, bytes) =
+            known.fold((0_u64, 0_u128), |(copies, bytes), (own, used)| (copies + own, bytes + u128::from(used)));
+        (bytes * u128::from(pool.pg_count)).checked_div(copies.into())
     };
-    // What was last heard of servers that are away is old.
-    let (copies, bytes) = Some(sum(true)).filter(|(copies, _)| *copies > 0).unwrap_or_else(|| sum(false));
-    u64::try_from(bytes * u128::from(pool.pg_count) / u128::from(copies.max(1))).unwrap_or(u64::MAX)
+    // Nobody knows how much of a new copy has arrived, and what was last heard of servers that are away is old.
+    let bytes = estimate(&|row| row.is_fit && row.new_copies == 0)
+        .or_else(|| estimate(&|row| row.is_fit))
+        .or_else(|| estimate(&|_| true));
+    u64::try_from(bytes.unwrap_or_default()).unwrap_or(u64::MAX)
+}
+
+/// Bytes of a device that hold data.
+fn used_bytes(row: &Row<'_>) -> Option<u64> {
+    open_report(row).map(|report| report.used_bytes.saturating_sub(report.freed_bytes))
 }
 
 /// A device that is not open has nothing to say of its room.
@@ -100,13 +166,14 @@ mod tests {
     #[test]
     fn a_pool_of_unequal_servers_is_as_full_as_the_smaller_ones() {
         let world = pool(&[vec![GIB, 6 * GIB], vec![GIB]], 2);
-        assert_eq!(room_with(&world, 0), PoolRoom { capacity_bytes: GIB, free_bytes: GIB });
-        assert_eq!(room_with(&world, GIB * 91 / 100).used_percent(), 90, "of all bytes only 22 % are in use");
+        let usable = Limit::Writes.used_bytes(GIB, 3);
+        assert_eq!(room_with(&world, 0), PoolRoom { capacity_bytes: usable, free_bytes: usable });
+        assert_eq!(room_with(&world, usable * 905 / 1000).used_percent(), 90, "of all bytes only 21 % are in use");
         // A device that was just added takes its part when it has copies.
         let mut world = world;
         let small = *world.state.sds().keys().nth(1).unwrap();
         world.add_device(small, "/dev/new");
-        assert_eq!(room_with(&world, GIB * 91 / 100).used_percent(), 90);
+        assert_eq!(room_with(&world, usable * 905 / 1000).used_percent(), 90);
     }
 
     proptest! {
@@ -122,14 +189,14 @@ mod tests {
             let world = pool(&sizes, copies);
             let state = &world.state;
             let pool = state.storage_pools().values().next().unwrap();
-            let even = capacity(state, pool, |_| true);
+            let even = raw_capacity(state, pool);
             let empty = room_with(&world, 0);
             // Groups are few here, so that devices have some more or less than their share.
             prop_assert!(empty.capacity_bytes <= even && empty.capacity_bytes >= even / 2, "{empty:?} of {even}");
             let data = empty.capacity_bytes / 100 * percent;
             let room = room_with(&world, data);
             for report in filled(state, pool, data + room.free_bytes) {
-                prop_assert!(report.used_bytes <= state.devices()[&report.device].size_bytes, "{report:?}");
+                prop_assert!(report.used_bytes <= Limit::Writes.used_bytes(state.devices()[&report.device].size_bytes, 1), "{report:?}");
             }
             prop_assert!(room.free_bytes + data + GIB / 64 >= empty.capacity_bytes, "{room:?}");
         }

@@ -80,6 +80,10 @@ pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
 pub const SPREAD_COPIES: u16 = RELEASE_0_3;
 /// A new disk can have the path of the device that it replaces, and a replacement that waits can be cancelled.
 pub const FREER_REPLACEMENTS: u16 = RELEASE_0_3;
+/// A group records which of its learners were never in sync.
+pub const NEW_COPIES: u16 = 8;
+/// Volumes stop listing ancestors whose data was merged into an older one.
+pub const EMPTIED_BRANCHES: u16 = 8;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -127,6 +131,7 @@ impl Command {
                 DISK_IDENTITY
             }
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
+            Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,
             Self::Leader(LeaderCommand::DevicesStalled { .. }) => STALLED_DEVICES,
             Self::Admin(AdminCommand::SetAccessLimit { .. }) => ACCESS_LIMITS,

@@ -26,6 +26,8 @@ pub(crate) struct Row<'a> {
     pub(crate) copies: u64,
     /// The same without the copies that are being moved away.
     pub(crate) load: u64,
+    /// Those of `copies` that were never complete.
+    pub(crate) new_copies: u64,
 }
 
 pub(crate) struct Survey<'a> {
@@ -54,9 +56,20 @@ impl<'a> Survey<'a> {
             while holdings.next_if(|(id, _)| **id < brief.id).is_some() {}
             let held = holdings.next_if(|(id, _)| **id == brief.id);
             let (copies, load) = held.map_or((0, 0), |(_, held)| (held.groups.len() as u64, held.load()));
+            let new_copies = held.map_or(0, |(_, held)| held.new_copies());
             let (slot, is_fit) = (Slot::of(brief, sds), is_fit(brief, sds));
             survey.by_pool.entry(brief.pool).or_default().push(survey.all.len());
-            survey.all.push(Row { id: brief.id, device, sds, report: report(brief), slot, is_fit, copies, load });
+            survey.all.push(Row {
+                id: brief.id,
+                device,
+                sds,
+                report: report(brief),
+                slot,
+                is_fit,
+                copies,
+                load,
+                new_copies,
+            });
         }
         survey
     }

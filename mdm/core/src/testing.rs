@@ -264,6 +264,7 @@ impl World {
             leads_in_doubt: true,
             comparisons: Vec::new(),
             blank_disks: None,
+            emptied: Vec::new(),
             layers: None,
         }
     }
@@ -297,6 +298,8 @@ pub(crate) struct Live {
     pub(crate) stalled: BTreeSet<DeviceId>,
     /// Devices without room.
     pub(crate) full: BTreeSet<DeviceId>,
+    /// What each copy of a group takes, if devices report their space.
+    pub(crate) group_bytes: Option<u64>,
     /// Learners that have everything as of some moment.
     pub(crate) whole: BTreeSet<DeviceId>,
     /// Servers that cannot reach each other.
@@ -316,6 +319,7 @@ impl Live {
             dead: BTreeSet::new(),
             stalled: BTreeSet::new(),
             full: BTreeSet::new(),
+            group_bytes: None,
             whole: BTreeSet::new(),
             cut: BTreeSet::new(),
             resync: true,
@@ -351,6 +355,7 @@ impl Live {
                 let own = self.full.iter().filter(|device| self.world.state.devices()[*device].sds == sds);
                 let full = |device: &DeviceId| DeviceReport { device: *device, full: true, ..DeviceReport::default() };
                 heartbeat.devices.extend(own.map(full));
+                heartbeat.devices.extend(self.group_bytes.into_iter().flat_map(|bytes| self.space_reports(sds, bytes)));
                 heartbeat.tails.extend(self.learners(sds));
                 self.observed.heartbeat(self.now, heartbeat, timing.dead_after_ms);
             }
@@ -366,6 +371,19 @@ impl Live {
             }
             self.primaries();
         }
+    }
+
+    fn space_reports(&self, sds: SdsId, group_bytes: u64) -> Vec<DeviceReport> {
+        let state = &self.world.state;
+        let report = |device: DeviceId| {
+            let copies =
+                state.pgs.holdings().get(&device).map_or(0, |held| held.groups.len() as u64 - held.new_copies());
+            let (size_bytes, used_bytes) = (state.devices()[&device].size_bytes, copies * group_bytes);
+            let nearly_full = used_bytes > mdm_api::space::Limit::IncompleteCopies.used_bytes(size_bytes, 1);
+            let free_bytes = size_bytes.saturating_sub(used_bytes);
+            DeviceReport { device, used_bytes, free_bytes, nearly_full, ..DeviceReport::default() }
+        };
+        state.devices_of(sds).into_iter().map(report).collect()
     }
 
     /// What learners say that nobody leads.

@@ -199,6 +199,9 @@ impl Node {
         if !self.groups.set_config(pg, device, current) {
             return;
         }
+        if current.config.isr.contains(&device) {
+            self.end_new_copy(pg, device);
+        }
         let GroupConfig { config, min_isr, urgency, locations } = current.clone();
         let event = ReplicaEvent::Config { config, min_isr, urgency, locations };
         // Before everything else that waits: a message that is older than this map must not meet a replica that is.

@@ -406,13 +406,24 @@ impl Node {
         let (Some(incarnation), Some(context)) = (self.incarnation(), self.context.as_mut()) else { return };
         let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else { return };
         let recovered = open.recovered.remove(&pg);
+        if recovered.is_none() {
+            open.store.new_copies.insert(pg);
+        }
         let identity = sds_replica::Identity { pg, device, server: self.settings.sds, incarnation };
         self.groups.insert(pg, device, Replica::new(identity, recovered, context));
+    }
+
+    /// The device's copy of the group is in sync, or gone.
+    pub(crate) fn end_new_copy(&mut self, pg: PgId, device: DeviceId) {
+        if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
+            open.store.new_copies.remove(&pg);
+        }
     }
 
     /// Removes the replica; its pending requests are retried elsewhere.
     pub(crate) fn end_group(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
         let Some(mut group) = self.groups.remove(pg, device) else { return };
+        self.end_new_copy(pg, device);
         self.shares.outdate();
         if let Some(context) = self.context.as_mut() {
             group.replica.close(context);

@@ -50,9 +50,8 @@ pub const RESYNC_DEBT_MS: u64 = 1000;
 pub const SERVED_SPAN_MS: u64 = 1000;
 /// How long after a group whose members did not answer the next one is compared.
 pub const COMPARE_AGAIN_MS: u64 = 1000;
-/// The least share of allocation units that a primary gets while there is room: a whole chunk, the largest write, and the one
-/// that writes leave to merges. More would be kept free for nothing on a small device.
-pub const SHARE_AUS_MIN: u64 = 17;
+/// See [`mdm_api::space::SHARE_UNITS_MIN`].
+pub const SHARE_AUS_MIN: u64 = mdm_api::space::SHARE_UNITS_MIN;
 /// How long after layers could not be merged for want of room, or of a good copy, this is tried again.
 pub const TIDY_AGAIN_MS: u64 = 60_000;
 /// How often layers are looked at where nothing is known to be left: writes begin new ones.

@@ -4,6 +4,7 @@ use mdm_api::control::{DeviceReport, Heartbeat, ResyncReport, TailReport};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::io::{DeviceIo, IoCount};
+use mdm_api::space::Limit;
 use sds_api::block::AU_BYTES;
 use sds_api::client::{ClientError, ClientOperation};
 use sds_replica::Role;
@@ -11,6 +12,7 @@ use sds_store::counters::{Counters as StoreCounters, Space};
 
 use crate::devices::Device;
 use crate::node::Node;
+use crate::shares::is_beyond;
 
 /// Upper ends of the latency buckets in nanoseconds; one more bucket is for the rest.
 const LATENCY_BOUNDS_NS: [u64; 12] = [
@@ -205,6 +207,7 @@ impl Node {
             comparisons: self.comparison_reports(),
             blank_disks: None,
             layers: self.layer_report.told().cloned(),
+            emptied: self.emptied(),
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();
@@ -273,6 +276,11 @@ impl Node {
                 problem: slot.problem(now),
                 silent: slot.stalls.is_silent(),
                 full: self.is_full(*device),
+                freed_bytes: space.aus_quarantined * AU_BYTES as u64,
+                copies_wait: self.copies_wait(*device),
+                nearly_full: slot
+                    .open()
+                    .is_some_and(|open| is_beyond(Limit::IncompleteCopies, &space, open.store.primaries)),
                 places_percent: (space.records_total - space.records_free) * 100 / space.records_total.max(1),
                 lost_blocks: lost.get(device).copied().unwrap_or_default(),
                 io: DeviceIo {

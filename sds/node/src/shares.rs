@@ -11,13 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
+use mdm_api::space::{self, Limit, UNIT_BYTES};
+use sds_api::block::AU_BYTES;
 use sds_api::peer::CreditGrant;
 use sds_store::counters::Space;
 use sds_store::limits::STATES_SHARE;
 
 use crate::action::{Action, Severity};
+use crate::devices::Stage;
 use crate::limits::{FULL_AFTER_MS, SHARE_AUS_MIN, SHARE_JOURNAL_MIN};
 use crate::node::Node;
+
+const _: () = assert!(UNIT_BYTES == AU_BYTES as u64);
 
 /// How the devices of this server are shared among primaries.
 #[derive(Default)]
@@ -29,6 +34,8 @@ pub(crate) struct Shares {
     /// The share that each device last gave its primaries.
     given: BTreeMap<DeviceId, CreditGrant>,
     fullness: BTreeMap<DeviceId, Fullness>,
+    /// The same for copies.
+    copies_wait: BTreeMap<DeviceId, Fullness>,
 }
 
 impl Shares {
@@ -56,6 +63,11 @@ impl Node {
             *groups.entry(device).or_default() += 1;
             if let Some(primary) = group.last_sent.as_ref().and_then(|sent| sent.config.primary) {
                 primaries.entry(device).or_default().insert(primary);
+            }
+        }
+        for (device, primaries) in &primaries {
+            if let Some(Stage::Open(open)) = self.devices.get_mut(device).map(|slot| &mut slot.stage) {
+                open.store.primaries = primaries.len() as u64;
             }
         }
         self.shares.primaries = primaries;
@@ -101,12 +113,23 @@ impl Node {
             });
         }
         let shared = &self.shares.given;
+        for device in shared.keys() {
+            let open = self.devices.get(device).and_then(|slot| slot.open());
+            let waits = open.is_some_and(|open| open.store.copies_wait());
+            self.shares.copies_wait.entry(*device).or_default().has_changed(self.now, waits);
+        }
+        self.shares.copies_wait.retain(|device, _| shared.contains_key(device));
         self.shares.fullness.retain(|device, _| shared.contains_key(device));
     }
 
     /// True while writes wait for room on the device.
     pub(crate) fn is_full(&self, device: DeviceId) -> bool {
         self.shares.fullness.get(&device).is_some_and(|fullness| fullness.is_full)
+    }
+
+    /// True while copies wait for space on the device.
+    pub(crate) fn copies_wait(&self, device: DeviceId) -> bool {
+        self.shares.copies_wait.get(&device).is_some_and(|fullness| fullness.is_full)
     }
 
     /// By device, blocks of which no in-sync copy is good, as far as is known.
@@ -160,6 +183,18 @@ impl Fullness {
     }
 }
 
+/// True if a device is beyond the limit, even when its freed units are usable again.
+pub(crate) fn is_beyond(limit: Limit, space: &Space, primaries: u64) -> bool {
+    space.aus_free + space.aus_quarantined < limit.free_units(space.aus_total, primaries)
+        || space.records_free < limit.free_units(space.records_total, primaries)
+}
+
+/// True if a device may take one more chunk of a new copy now.
+pub(crate) fn takes_copies(space: &Space, primaries: u64) -> bool {
+    !is_beyond(Limit::Copies, space, primaries)
+        && space.aus_free >= Limit::IncompleteCopies.free_units(space.aus_total, primaries)
+}
+
 /// What each of `primaries` may have under way.
 fn share(space: &Space, primaries: u64) -> CreditGrant {
     // A unit may be the first of its chunk, and then takes a record too: as many units as there are records to be had.
@@ -175,13 +210,9 @@ fn state_bytes(space: &Space, groups: u64) -> usize {
     (space.journal_total / (STATES_SHARE * groups).max(32)) as usize
 }
 
-/// One of `count` parts: never more than 1/16 of the whole among all (but at least the least useful part), and nothing of
-/// what is kept free for parts that were given out before. No more than a quarter is kept: a store makes room in its journal
-/// before it is that full, and not much sooner.
+/// One of `count` parts, with nothing of what is kept free for parts that were given out before.
 fn part(total: u64, free: u64, count: u64, least: u64) -> u64 {
-    let most = (total / 16 / count).max(least);
-    let reserve = (most * count).min(total / 4);
-    (free.saturating_sub(reserve) / count).min(most)
+    (free.saturating_sub(space::reserve(total, count, least)) / count).min(space::largest_share(total, count, least))
 }
 
 #[cfg(test)]
@@ -258,6 +289,17 @@ mod tests {
         }
         for (data_mib, primaries) in [(95, 6), (400, 12), (1900, 40)] {
             assert!(fills(data_mib, primaries, 16) > 50, "{data_mib}, {primaries}: {}", fills(data_mib, primaries, 16));
+        }
+    }
+
+    #[test]
+    fn writes_of_whole_chunks_go_on_up_to_the_limit_that_managers_plan_with() {
+        for (total, count) in [(1141, 1), (1141, 5), (6880, 4), (30_000, 40), (1 << 24, 300)] {
+            let [copies, incomplete, writes] =
+                [Limit::Copies, Limit::IncompleteCopies, Limit::Writes].map(|limit| limit.free_units(total, count));
+            assert!(part(total, writes, count, SHARE_AUS_MIN) >= SHARE_AUS_MIN, "{total} {count}");
+            assert!(part(total, writes - 1, count, SHARE_AUS_MIN) < SHARE_AUS_MIN, "{total} {count}");
+            assert!(copies > incomplete + SHARE_AUS_MIN && incomplete > writes + SHARE_AUS_MIN, "{total} {count}");
         }
     }
 

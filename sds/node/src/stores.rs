@@ -5,7 +5,7 @@
 //! group wants journaled after it: the order of a group's records is never changed. What is asked for a group that is being
 //! forgotten is meant for its next life, and waits until the store has let go of the old one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ use sds_store::limits::REMOVE_LAYERS_MAX;
 use sds_store::store::Store;
 
 use crate::limits::CAPTURES_MAX;
+use crate::shares::takes_copies;
 use crate::translate;
 
 /// What came out of a store.
@@ -131,6 +132,11 @@ pub(crate) struct OpenStore {
     pending: BTreeMap<Token, Purpose>,
     held: BTreeMap<PgId, VecDeque<(Token, Request)>>,
     forgetting: BTreeMap<PgId, Forgetting>,
+    /// Groups that came to the device since it was opened, and were never in sync. Their copies leave space for clients. A copy that
+    /// returns may take more: it only catches up with what clients have written.
+    pub(crate) new_copies: BTreeSet<PgId>,
+    /// How many primaries write to the device.
+    pub(crate) primaries: u64,
     outputs: Vec<Action>,
     draining: bool,
     failed: bool,
@@ -144,6 +150,8 @@ impl OpenStore {
             pending: BTreeMap::new(),
             held: BTreeMap::new(),
             forgetting: BTreeMap::new(),
+            new_copies: BTreeSet::new(),
+            primaries: 1,
             outputs: Vec::new(),
             draining: false,
             failed: false,
@@ -216,6 +224,13 @@ impl OpenStore {
                 }
             }
         }
+    }
+
+    /// True if a copy waits because the device is too full.
+    pub(crate) fn copies_wait(&self) -> bool {
+        let mut first = self.held.values().filter_map(VecDeque::front);
+        first.any(|(_, request)| matches!(request, Request::Install { .. }))
+            && !takes_copies(&self.space(), self.primaries)
     }
 
     fn held_first(&self, pg: PgId) -> Option<Token> {
@@ -334,8 +349,11 @@ impl OpenStore {
         entries.iter().map(|entry| sds_replica::cost(entry).journal_bytes).sum()
     }
 
-    /// A first check, so that what is sure to be refused is not even submitted.
+    /// A first check, so that what is sure to be refused is not even submitted. It also stops new copies at their limit.
     fn has_room(&self, request: &Request) -> bool {
+        if let Request::Install { pg, .. } = request {
+            return !self.new_copies.contains(pg) || takes_copies(&self.space(), self.primaries);
+        }
         let bytes = Self::journal_bytes(request);
         bytes == 0 || self.store.space().journal_free >= bytes
     }

@@ -1,6 +1,8 @@
 //! Volumes that share layers with their snapshots: which layers a read sees, ending writes to a layer that a volume has left
 //! (I18), and scans of the groups led here for layers that can be merged.
 
+mod folding;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -17,6 +19,7 @@ use crate::devices::Stage;
 use crate::groups::Group;
 use crate::limits::{TIDY_AGAIN_MS, TIDY_EVERY_MS};
 use crate::node::{Node, Work};
+use folding::Folding;
 
 /// What is known of the volumes' layers.
 #[derive(Default)]
@@ -37,6 +40,7 @@ pub(crate) struct SharedLayers {
     is_over: bool,
     /// When what could not be done is tried again.
     again: Option<Nanos>,
+    folding: Folding,
 }
 
 /// What is remembered of a volume.
@@ -128,8 +132,9 @@ impl Node {
             }
         }
         self.layers.pools = trees.values().flatten().map(|volume| volume.pool).collect();
-        let trees = trees.into_iter().map(|(vtree, volumes)| (vtree, Tree::of(volumes)));
-        self.layers.trees = Arc::new(trees.collect());
+        let mut trees = trees.into_iter().map(|(vtree, volumes)| (vtree, Tree::of(volumes))).collect();
+        self.layers.folding.follow(&mut trees);
+        self.layers.trees = Arc::new(trees);
     }
 
     /// True while snapshots are being taken, as far as this server knows.
@@ -168,7 +173,14 @@ impl Node {
         if self.layers.again.is_some_and(|again| again <= self.now) {
             (self.layers.again, self.layers.is_over) = (None, false);
             self.layers.pass += 1;
+            self.layers.folding.try_again();
         }
+        self.advance_folding();
+        self.layers.is_over &= !self.layers.folding.is_running();
+        self.tidy_next();
+    }
+
+    fn tidy_next(&mut self) {
         if self.layers.trees.is_empty() || self.layers.is_over || self.read_grants.has_reader_behind(self.now) {
             return;
         }
@@ -183,8 +195,16 @@ impl Node {
             let term = group.serving_term().filter(|_| self.layers.pools.contains(&pg.pool))?;
             (self.layers.passed.get(&pg) != Some(&(term, pass))).then_some((pg, device, term))
         };
-        match self.groups.iter().find_map(is_due) {
+        // Folds come first: while snapshots keep being removed, the other passes start over before they reach the last group.
+        let (folding, fenced) = (&self.layers.folding, self.fences.through);
+        let is_to_fold = |(pg, device, group): (PgId, DeviceId, &Group)| {
+            let term = group.serving_term()?;
+            folding.round_for(pg, term, fenced).map(|_| (pg, device, term))
+        };
+        let to_fold = folding.is_running().then(|| self.groups.iter().find_map(is_to_fold)).flatten();
+        match to_fold.or_else(|| self.groups.iter().find_map(is_due)) {
             Some((pg, device, term)) => {
+                self.layers.folding.pass_begins(pg, term, fenced);
                 self.layers.current = Some((pg, device, term));
                 let event = ReplicaEvent::Tidy { pass, trees: self.layers.trees.clone() };
                 self.work.push_back(Work::Replica { pg, device, event });
@@ -204,8 +224,9 @@ impl Node {
         }
         if let Some((current, _, term)) = self.layers.current.filter(|(current, ..)| *current == pg) {
             self.layers.passed.insert(current, (term, pass));
+            self.layers.folding.pass_ends(current, term, is_complete);
             self.layers.current = None;
-            self.advance_tidying();
+            self.tidy_next();
         }
     }
 }

@@ -73,7 +73,7 @@ pub use lease::Leases;
 pub use replica::Replica;
 pub use role::{ActivationStep, Role};
 pub use settled::Settled;
-pub use tree::{Tree, Trees};
+pub use tree::{Fold, Tree, Trees};
 
 /// What all replicas of one server share.
 #[derive(Clone, Debug)]

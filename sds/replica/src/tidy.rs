@@ -1,5 +1,5 @@
 //! Layer cleanup after a snapshot was removed or a volume restored: layers that no volume sees are dropped, and two layers that
-//! the same volumes see are merged.
+//! the same volumes see are merged. The layers of a [`crate::Fold`] are merged into its base, which the chunk may not have yet.
 //!
 //! ```text
 //!   list ─▶ steps ─▶ chunk held and drained ─▶ what both have ─▶ what has to move is read ─▶ written to the other, in order
@@ -11,12 +11,13 @@
 //!   next primary starts over.
 //! - Once the same volumes see two layers, that stays true: a snapshot or clone sees every layer that its source sees.
 //!   So an old map is as good as a new one.
+//! - A pass ends only when its merges are committed. After a complete one, no volume sees a layer in the branches of a fold.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mdm_api::epoch::Version;
+use mdm_api::epoch::{Seq, SnapSeq, Version};
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
@@ -44,6 +45,8 @@ enum Step {
     Drop(LayerSet),
     /// The same volumes show all of these, the oldest first. `is_head`: to the last one a volume writes.
     Merge { layers: VecDeque<LayerKey>, is_head: bool },
+    /// The same, but all go into the first one.
+    Fold { layers: VecDeque<LayerKey> },
 }
 
 /// Two layers on their way to become one.
@@ -51,6 +54,7 @@ enum Step {
 struct Merge {
     layers: VecDeque<LayerKey>,
     is_head: bool,
+    is_fold: bool,
     /// Owner of the chunk's blocks.
     lock: u64,
     /// The older one goes into the newer one.
@@ -71,6 +75,8 @@ pub(crate) struct Tidying {
     merge: Option<Merge>,
     /// Something could not be done now.
     is_partial: bool,
+    /// The last entry of its merges.
+    ordered: Seq,
 }
 
 /// What there is to do in a group with these layers, which come in order.
@@ -80,11 +86,23 @@ fn steps(layers: &[(LayerKey, Version)], trees: &Trees) -> VecDeque<Step> {
         let vtree = chunk[0].0.chunk.vtree;
         let Some(tree) = trees.get(&vtree) else { continue };
         let mut alike: BTreeMap<ShownBy, VecDeque<LayerKey>> = BTreeMap::new();
+        let mut folds: BTreeMap<SnapSeq, VecDeque<LayerKey>> = BTreeMap::new();
         for (layer, _) in chunk {
-            match tree.shown_by(layer.snap_seq) {
-                Some(by) => alike.entry(by).or_default().push_back(*layer),
-                None => _ = drops.insert(LayerSet::Snapshot(vtree, layer.snap_seq)),
+            match (tree.shown_by(layer.snap_seq), tree.base_of(layer.snap_seq)) {
+                (Some(_), Some(base)) => {
+                    folds
+                        .entry(base)
+                        .or_insert_with(|| [LayerKey { snap_seq: base, ..*layer }].into())
+                        .push_back(*layer);
+                }
+                (Some(by), None) => alike.entry(by).or_default().push_back(*layer),
+                (None, _) => _ = drops.insert(LayerSet::Snapshot(vtree, layer.snap_seq)),
             }
+        }
+        if !folds.is_empty() {
+            // Other merges wait for the next pass: they must not skip the layers of a fold that is put off.
+            merges.extend(folds.into_values().map(|layers| Step::Fold { layers }));
+            continue;
         }
         for layers in alike.into_values().filter(|layers| layers.len() > 1) {
             let is_head = layers.back().is_some_and(|layer| tree.is_written(layer.snap_seq));
@@ -101,7 +119,8 @@ impl Replica {
             return;
         }
         let (steps, merge) = (VecDeque::new(), None);
-        self.lead().tidying = Some(Tidying { pass, trees, is_listed: false, steps, merge, is_partial: false });
+        self.lead().tidying =
+            Some(Tidying { pass, trees, is_listed: false, steps, merge, is_partial: false, ordered: Seq(0) });
         self.store(cx, Purpose::TidyListing, Request::ListChunks { pg: self.me.pg });
     }
 
@@ -122,7 +141,7 @@ impl Replica {
                 self.end_merge(cx, true);
                 return;
             }
-            let pool = self.me.pg.pool;
+            let (pool, committed) = (self.me.pg.pool, self.log.committed());
             let Some(tidying) = &mut self.lead().tidying else { return };
             if tidying.merge.is_some() {
                 if !self.order_merge(cx) {
@@ -135,6 +154,7 @@ impl Replica {
             }
             let budget = cx.budget(pool);
             match tidying.steps.front() {
+                None if committed < tidying.ordered => return,
                 None => {
                     let (pass, is_complete) = (tidying.pass, !tidying.is_partial);
                     self.lead().tidying = None;
@@ -146,8 +166,12 @@ impl Replica {
                     tidying.steps.pop_front();
                     self.on_drop(layers);
                 }
-                Some(Step::Merge { .. }) if !budget.is_open || budget.in_use >= budget.slots.max(1) => return,
-                Some(Step::Merge { .. }) => {
+                Some(Step::Merge { .. } | Step::Fold { .. })
+                    if !budget.is_open || budget.in_use >= budget.slots.max(1) =>
+                {
+                    return;
+                }
+                Some(Step::Merge { .. } | Step::Fold { .. }) => {
                     budget.in_use += 1;
                     self.begin_merge(cx);
                 }
@@ -158,9 +182,14 @@ impl Replica {
     fn begin_merge(&mut self, cx: &mut Cx<'_>) {
         let lock = self.number();
         let Some(tidying) = &mut self.lead().tidying else { return };
-        let Some(Step::Merge { layers, is_head }) = tidying.steps.pop_front() else { return };
+        let (layers, is_head, is_fold) = match tidying.steps.pop_front() {
+            Some(Step::Merge { layers, is_head }) => (layers, is_head, false),
+            Some(Step::Fold { layers }) => (layers, false, true),
+            Some(Step::Drop(_)) | None => return,
+        };
         let chunk = layers[0].chunk;
-        tidying.merge = Some(Merge { layers, is_head, lock, is_up: true, maps: [None, None], entries: Vec::new() });
+        tidying.merge =
+            Some(Merge { layers, is_head, is_fold, lock, is_up: true, maps: [None, None], entries: Vec::new() });
         if self.lead().overlaps.claim(chunk, lock, BlockRange::WHOLE, Mode::Exclusive) {
             self.ask_maps(cx);
         }
@@ -197,7 +226,9 @@ impl Replica {
         let (StoreDone::Maps { present, zeroed }, Some(merge)) = (done, self.merge_under(lock)) else { return };
         merge.maps[at] = Some((*present, *zeroed));
         let [Some(older), Some(newer)] = merge.maps else { return };
-        let Some(up) = direction(older, newer, merge.is_head && merge.layers.len() == 2) else {
+        let up =
+            if merge.is_fold { Some(false) } else { direction(older, newer, merge.is_head && merge.layers.len() == 2) };
+        let Some(up) = up else {
             merge.layers.truncate(1);
             return self.end_merge(cx, false);
         };
@@ -281,6 +312,9 @@ impl Replica {
             }
             let is_last = changed.is_none();
             let seq = self.order(cx, None, entry);
+            if let Some(tidying) = &mut self.lead().tidying {
+                tidying.ordered = seq;
+            }
             if let Some((layer, blocks)) = changed {
                 self.lead().overlaps.inherit(layer.chunk, seq, blocks);
             }
@@ -299,7 +333,8 @@ impl Replica {
         tidying.is_partial |= is_put_off;
         let chunk = merge.layers[0].chunk;
         if !is_put_off && merge.layers.len() > 1 {
-            tidying.steps.push_front(Step::Merge { layers: merge.layers, is_head: merge.is_head });
+            let Merge { layers, is_head, is_fold, .. } = merge;
+            tidying.steps.push_front(if is_fold { Step::Fold { layers } } else { Step::Merge { layers, is_head } });
         }
         cx.budget(self.me.pg.pool).in_use -= 1;
         let granted = self.lead().overlaps.release(chunk, merge.lock);
@@ -360,7 +395,6 @@ fn by_unit(entry: &EntryBody) -> Vec<EntryBody> {
 
 #[cfg(test)]
 mod tests {
-    use mdm_api::epoch::SnapSeq;
     use mdm_api::ids::VtreeId;
     use mdm_api::model::Volume;
     use sds_api::block::ChunkId;

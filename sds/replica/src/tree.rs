@@ -19,6 +19,18 @@ pub struct Tree {
     branches: BTreeMap<u64, Vec<(SnapSeq, usize)>>,
     /// Layers that volumes write to.
     heads: BTreeSet<SnapSeq>,
+    /// The branches that are being emptied, each with the layer that takes its data.
+    bases: BTreeMap<u64, SnapSeq>,
+}
+
+/// Consecutive ancestors that no volume tells from each other or from the next older one. Once their data is in that one, the volumes
+/// need not list them any more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fold {
+    /// The layer that takes the data.
+    pub base: SnapSeq,
+    /// Of each branch the newest layer that volumes show, the newest branch first. Not empty.
+    pub ancestors: Vec<SnapSeq>,
 }
 
 /// Some volumes of a tree, told from others that show a layer by how many they are, and which is the first.
@@ -54,6 +66,37 @@ impl Tree {
         let shown = self.branches.get(&layer.branch())?;
         let count = shown.partition_point(|(until, _)| *until >= layer);
         Some(ShownBy { count, first: shown.get(count.checked_sub(1)?)?.1 })
+    }
+
+    /// What can be folded among the ancestors of one of its volumes.
+    pub fn folds(&self, volume: &Volume) -> Vec<Fold> {
+        // A volume that shows more of a branch, or writes to it, still needs that branch.
+        let is_closed = |ancestor: &SnapSeq| {
+            let farthest = self.branches.get(&ancestor.branch()).and_then(|shown| shown.first());
+            farthest.is_some_and(|(until, _)| until == ancestor) && !self.is_written(*ancestor)
+        };
+        let alike = volume.ancestors.chunk_by(|newer, older| self.shown_by(*newer) == self.shown_by(*older));
+        let fold = |alike: &[SnapSeq]| {
+            let (base, newer) = alike.split_last()?;
+            let ancestors: Vec<SnapSeq> = newer.iter().rev().copied().take_while(is_closed).collect();
+            (!ancestors.is_empty()).then(|| Fold { base: *base, ancestors: ancestors.into_iter().rev().collect() })
+        };
+        alike.filter_map(fold).collect()
+    }
+
+    /// Has tidying carry out a fold, which may be of an older map. False if its base is not part of the tree any more.
+    pub fn begin_fold(&mut self, fold: &Fold) -> bool {
+        let of_base = self.shown_by(fold.base);
+        let is_valid = fold.ancestors.iter().filter_map(|layer| self.shown_by(*layer)).all(|by| Some(by) == of_base);
+        if is_valid {
+            self.bases.extend(fold.ancestors.iter().map(|layer| (layer.branch(), fold.base)));
+        }
+        is_valid
+    }
+
+    /// The layer that takes the data of this one, if its branch is being emptied.
+    pub(crate) fn base_of(&self, layer: SnapSeq) -> Option<SnapSeq> {
+        self.bases.get(&layer.branch()).copied()
     }
 
     /// True if a volume writes to the layer.
@@ -108,6 +151,22 @@ mod tests {
                 prop_assert_eq!(tree.shown_by(*one).is_none(), by(*one).is_empty());
                 for other in &layers {
                     prop_assert_eq!(tree.shown_by(*one) == tree.shown_by(*other), by(*one) == by(*other));
+                }
+            }
+        }
+
+        #[test]
+        fn a_fold_moves_only_layers_that_the_same_volumes_show_as_its_base_and_skips_none(
+            steps in proptest::collection::vec((0_u8..3, 0_usize..50, 0_usize..50), 0..60)
+        ) {
+            let (volumes, layers) = grown(&steps);
+            let tree = Tree::of(&volumes);
+            for (volume, fold) in volumes.iter().flat_map(|volume| tree.folds(volume).into_iter().map(move |fold| (volume, fold))) {
+                let is_folded = |layer: SnapSeq| fold.ancestors.iter().any(|ancestor| ancestor.branch() == layer.branch());
+                for layer in layers.iter().copied().filter(|layer| tree.shown_by(*layer).is_some()) {
+                    let is_between = volume.shows(layer) && fold.base < layer && layer <= fold.ancestors[0];
+                    prop_assert_eq!(is_folded(layer), is_between);
+                    prop_assert!(!is_between || tree.shown_by(layer) == tree.shown_by(fold.base) && !tree.is_written(layer));
                 }
             }
         }

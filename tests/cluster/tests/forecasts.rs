@@ -113,7 +113,10 @@ fn lose_servers(is_mended: bool) -> anyhow::Result<()> {
         let says_no = || Ok(pool("can_heal")?.as_str().is_some_and(|text| text.starts_with("no: ")));
         shell::wait_until("it could not heal once more", TIMEOUT, says_no)?;
         lose(system, "sds2")?;
-        shell::wait_until("the others are full", TIMEOUT, || has_alert(system, "pool_full"))?;
+        shell::wait_until("the rebuild lacks space", TIMEOUT, || has_alert(system, "copies_wait_for_space"))?;
+        let mut chunks = (0..data.written).step_by(16 * MIB as usize);
+        chunks.try_for_each(|place| data.client.write(place, &[7; MIB as usize]))?;
+        ensure!(!has_alert(system, "pool_full")?, "the rebuild has filled the pool");
         ensure!(pool("degraded")?.as_u64() > Some(0), "it has healed though it said that it could not");
         if is_mended {
             add_devices(system, &["sds3", "sds4"], "last", 1024)?;

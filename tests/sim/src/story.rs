@@ -27,6 +27,10 @@
 //! system-disk sds0 full      the server cannot store its map; delete-map sds0 removes the file
 //! hit F4c                    whether the row was reached
 //! ```
+//!
+//! `story/space.rs` has more commands.
+
+mod space;
 
 use std::collections::BTreeMap;
 
@@ -282,7 +286,7 @@ impl Story {
                 world.collect_marks();
                 Ok(vec![if world.core.marks.count(row) > 0 { "yes" } else { "no" }.to_owned()])
             }
-            _ => Err("no such command".to_owned()),
+            _ => self.space_command(words),
         }
     }
 

@@ -6,6 +6,7 @@ use mdm_api::command::AdminCommand as Admin;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use mdm_api::model::{StoragePool, Volume};
+use mdm_api::space::Limit;
 use mdm_api::text::size;
 
 use super::refuse;
@@ -91,22 +92,35 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     let Ok(pool) = state.find_pool(storage_pool).cloned() else { return Ok(()) };
     let survey = Survey::of(state, observed);
     let (data, copies) = (room::data_bytes(&survey, &pool), *copies);
-    let room = room::capacity(state, &StoragePool { copies, ..pool.clone() }, |_| true);
-    if copies <= pool.copies || data <= room {
+    let wanted = StoragePool { copies, ..pool.clone() };
+    let fits = room::fits(state, &wanted, |_| true);
+    let capacity = room::holds(&slots(state, pool.id).into_values().collect::<Vec<_>>(), &wanted, Limit::Writes);
+    // With too few servers the command itself is refused.
+    if copies <= pool.copies || data <= fits || capacity == 0 {
         return Ok(());
     }
-    let (data, room) = (size(data), size(room));
+    let percent = (u128::from(data) * 100).div_ceil(capacity.into());
     refuse(
         ErrorCode::WrongState,
-        format!("Storage pool '{}' has {data} of data, but can hold only {room} with {copies} copies", pool.name),
+        format!(
+            "Storage pool '{}' would be {percent} % full with {copies} copies. It has {} of data, but copying stops at {} to keep \
+             space for writes",
+            pool.name,
+            size(data),
+            size(fits)
+        ),
         "add devices first, or remove volumes",
     )
 }
 
-/// Refuses to empty devices whose data the others of their pool could not take. Writes would wait then, and nothing but new devices
-/// or less data would help.
+/// Refuses to copy the data off devices if the others of their pool could not take it. The copying would never end.
 pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
-    let leaving = devices_removed(state, command, false);
+    let mut leaving = devices_removed(state, command, false);
+    let mut is_maintenance = false;
+    if let Admin::MaintainSds { sds, protected: true, .. } = command {
+        leaving.extend(state.find_sds(sds).into_iter().flat_map(|sds| state.devices_of(sds.id)));
+        is_maintenance = true;
+    }
     if leaving.is_empty() {
         return Ok(());
     }
@@ -124,13 +138,14 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
         if !is_known || !state.volumes().values().any(|volume| volume.pool == pool.id) {
             continue;
         }
-        let (data, room) = (room::data_bytes(&survey, pool), room::capacity(state, pool, stays));
-        if data > room {
+        let (data, room) = (room::data_bytes(&survey, pool), room::fits(state, pool, stays));
+        // With too few other servers, protected maintenance is refused for that reason.
+        if data > room && !(is_maintenance && room == 0) {
             let (data, room) = (data >> 20, room >> 20);
             return refuse(
                 ErrorCode::WrongState,
                 format!(
-                    "Storage pool '{}' has {data} MiB of data, but the other devices can hold only {room} MiB",
+                    "Storage pool '{}' has {data} MiB of data, but the other devices can hold only {room} MiB and keep space for writes",
                     pool.name
                 ),
                 "add devices first, or remove volumes",

@@ -12,8 +12,9 @@ use mdm_api::text::{size, span};
 use super::{LeaderView, alert, named};
 use crate::affected::{unserved, volumes_in};
 use crate::healing;
+use crate::observed::Observed;
 use crate::placement::Units;
-use crate::room::room;
+use crate::room::{CopySpace, room};
 use crate::state::{FaultUnit, PgRecord, State, of_pool};
 use crate::survey::Survey;
 
@@ -22,18 +23,42 @@ const FILLING_PERCENT: u64 = 80;
 const NEARLY_FULL_PERCENT: u64 = 90;
 /// From here on it counts that more was promised than there is.
 const PROMISES_PERCENT: u64 = 50;
+const FREE_SPACE: &str = "add devices (`scli device add`), free unused blocks (`fstrim`) or remove volumes";
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>, unsettled: &[&PgRecord]) -> Vec<Alert> {
     let unserved = unserved(state, view.observed, view.now);
     let of = |pool: &StoragePool| {
         // Of a pool that is nearly full that says enough.
         let room = fullness(state, survey, pool).or_else(|| healing(state, survey, pool));
-        copies(state, survey, of_pool(unsettled, pool.id), &unserved, pool)
+        let stopped = copying_stopped(state, view.observed, survey, of_pool(unsettled, pool.id), pool);
+        copies(state, survey, of_pool(unsettled, pool.id), &unserved, pool, stopped.is_some())
             .into_iter()
+            .chain(stopped)
             .chain(room)
             .chain(paused(pool, view.time_s))
     };
     state.storage_pools().values().flat_map(of).collect()
+}
+
+/// Groups need a copy for which no device has space.
+fn copying_stopped(
+    state: &State,
+    observed: &Observed,
+    survey: &Survey<'_>,
+    unsettled: &[&PgRecord],
+    pool: &StoragePool,
+) -> Option<Alert> {
+    let space = (!unsettled.is_empty()).then(|| CopySpace::of(state, observed, survey, pool))?;
+    let waiting = unsettled.iter().filter(|record| space.is_awaited_by(state, observed, record)).count();
+    let message = format!(
+        "Copying has stopped to keep space for writes: {waiting} of {} placement groups need a copy, about {} in all",
+        state.pgs.count_in(pool.id),
+        size(space.group_bytes.saturating_mul(waiting as u64))
+    );
+    let remedy = format!("{FREE_SPACE}; copying then resumes automatically");
+    (waiting > 0).then(|| {
+        alert(Severity::Warning, "copies_wait_for_space", format!("storage pool {}", pool.name), message, remedy)
+    })
 }
 
 /// Somebody has paused the copies, and may have forgotten it.
@@ -66,6 +91,7 @@ fn copies(
     unsettled: &[&PgRecord],
     unserved: &BTreeSet<PgId>,
     pool: &StoragePool,
+    lacks_space: bool,
 ) -> Vec<Alert> {
     let total = state.pgs.count_in(pool.id);
     let (mut unavailable, mut thin, mut whole) = (Vec::new(), Vec::new(), total);
@@ -117,6 +143,7 @@ fn copies(
         let is_rebuilt = Units::of(survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.slot)).usable_bytes(pool.copies) > 0;
         let members = || thin.iter().flat_map(|record| record.members());
         let remedy = match missing(state, members(), |sds| !sds.connected) {
+            servers if servers.is_empty() && lacks_space => format!("the rebuild waits for space: {FREE_SPACE}"),
             servers if servers.is_empty() && is_rebuilt => "wait: the missing copies are being rebuilt".to_owned(),
             servers if servers.is_empty() => {
                 format!("add a device on another server: too few servers have one to keep {} copies", pool.copies)
@@ -134,7 +161,12 @@ fn copies(
     let added = growing.map(|_| {
         let message =
             format!("Copies are being added: {whole} of {total} placement groups have {} copies", pool.copies);
-        alert(Severity::Warning, "copies_being_added", object, message, "wait: nothing is at risk meanwhile")
+        let remedy = if lacks_space {
+            format!("the other copies wait for space: {FREE_SPACE}")
+        } else {
+            "wait: nothing is at risk meanwhile".to_owned()
+        };
+        alert(Severity::Warning, "copies_being_added", object, message, remedy)
     });
     not_served.into_iter().chain(degraded).chain(added).collect()
 }
@@ -162,7 +194,7 @@ fn fullness(state: &State, survey: &Survey<'_>, pool: &StoragePool) -> Option<Al
     let reports = || survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report);
     let full = reports().filter(|report| report.full).count();
     let object = format!("storage pool {}", pool.name);
-    let remedy = "add devices (`scli device add`), free unused blocks (`fstrim`) or remove volumes";
+    let remedy = FREE_SPACE;
     if full > 0 {
         let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
         let message = format!("{devices} full: writes hang until space is free");

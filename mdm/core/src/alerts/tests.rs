@@ -172,11 +172,11 @@ fn a_rebuild_is_no_growth_of_the_data() {
 #[test]
 fn a_pool_says_how_full_it_is_before_and_when_writes_wait() {
     let mut watch = Watch::new(3);
-    // Some devices have a copy more than others, and are fuller than the mean.
+    // Some devices have a copy more than others, and are fuller than the mean. Each keeps a reserve.
     for (percent, code, severity) in [
-        (77, "pool_cannot_heal", Severity::Warning),
-        (81, "pool_nearly_full", Severity::Warning),
-        (91, "pool_nearly_full", Severity::Critical),
+        (72, "pool_cannot_heal", Severity::Warning),
+        (74, "pool_nearly_full", Severity::Warning),
+        (83, "pool_nearly_full", Severity::Critical),
     ] {
         watch.report(|report| {
             report.used_bytes = 4 * GIB * percent / 100;
@@ -206,7 +206,7 @@ fn devices_are_not_emptied_where_the_others_have_no_room_for_it() {
         }
     };
     // One of six.
-    for (percent, is_right) in [(83, true), (84, false)] {
+    for (percent, is_right) in [(71, true), (72, false)] {
         watch.report(fill(percent));
         let remove = AdminCommand::RemoveDevice { device: id(device.0), force: false, accept_loss: vec![] };
         let admitted = crate::admit::by_servers(&watch.live.world.state, &watch.live.observed, remove.clone());
@@ -224,14 +224,14 @@ fn devices_are_not_emptied_where_the_others_have_no_room_for_it() {
     watch.live.restart(lost);
     watch.live.pass(2000);
     // Of the one that is leaving the free part is not counted any more.
-    watch.report(fill(77));
+    watch.report(fill(70));
     assert_eq!(watch.codes(), ["pool_cannot_heal"]);
     watch
         .live
         .world
         .admin(AdminCommand::RemoveDevice { device: id(device.0), force: false, accept_loss: vec![] })
         .unwrap();
-    watch.report(fill(79));
+    watch.report(fill(70));
     assert!(watch.codes().contains(&"pool_nearly_full".to_owned()), "{:?}", watch.codes());
 }
 

@@ -15,6 +15,7 @@ impl State {
             LeaderCommand::PgsActive(groups) => self.pgs_active(groups),
             LeaderCommand::FencesDone(fences) => self.fences_done(fences),
             LeaderCommand::VolumesDropped(volumes) => self.volumes_dropped(volumes),
+            LeaderCommand::BranchesEmptied { vtree, branches } => self.branches_emptied(*vtree, branches),
             LeaderCommand::DevicesDrained(devices) => self.devices_drained(devices),
             LeaderCommand::SetMdmVoter { mdm, voter } => self.set_mdm_voter(*mdm, *voter, context),
             LeaderCommand::SetMdmAddresses { mdm, address, peer_address } => {

@@ -14,6 +14,7 @@ use mdm_api::mutants::{self, Mutant};
 use super::{done, refuse};
 use crate::command::{PgUpdate, PgUpdateKind};
 use crate::limits::PG_UPDATES_MAX;
+use crate::rules::NEW_COPIES;
 use crate::rules::SPREAD_COPIES;
 use crate::state::{Appointment, PgRecord, Replacement, State};
 
@@ -377,6 +378,9 @@ impl State {
                     trial.replacing = Some(Replacement { from, to: device });
                 }
                 trial.add_learner(device);
+                if self.log_rules >= NEW_COPIES {
+                    trial.new_copies.insert(device);
+                }
                 let allowed = self.is_fit(device) && self.is_staying(device) && self.is_separate(&trial, device);
                 if allowed {
                     *record = trial;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::epoch::{Revision, SnapSeq};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::VolumeId;
+use mdm_api::ids::{VolumeId, VtreeId};
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::map::MapKey;
 use mdm_api::model::{
@@ -199,6 +199,18 @@ impl State {
         self.touch(MapKey::Volume(id));
     }
 
+    /// Takes empty branches out of the ancestors of a tree's volumes.
+    pub(super) fn branches_emptied(&mut self, vtree: VtreeId, branches: &BTreeSet<u64>) -> CommandResult {
+        let mut changed = Vec::new();
+        for volume in self.volumes.values_mut().filter(|volume| volume.vtree == vtree) {
+            let before = volume.ancestors.len();
+            volume.ancestors.retain(|ancestor| !branches.contains(&ancestor.branch()));
+            changed.extend((volume.ancestors.len() < before).then_some(volume.id));
+        }
+        changed.into_iter().for_each(|id| self.touch(MapKey::Volume(id)));
+        done()
+    }
+
     /// Every primary has the layers of a snapshot.
     pub(super) fn snapshots_complete(&mut self, taken: Revision, at_s: u64) -> CommandResult {
         for id in self.volumes_of_cut(taken) {
@@ -336,7 +348,7 @@ fn too_deep<T>(volume: &Volume) -> Result<T, CommandError> {
     refuse(
         ErrorCode::TooMany,
         format!("'{}' has reached the limit of {ANCESTORS_MAX} nested snapshots and clones", volume.name),
-        "copy its content to a new volume",
+        "remove snapshots and clones that it descends from, and try again when the data servers have merged their data",
     )
 }
 

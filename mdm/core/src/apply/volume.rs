@@ -13,7 +13,7 @@ use mdm_api::model::{LOCK_LABEL, Volume};
 use super::name::check_name;
 use super::{done, lock, object, refuse};
 use crate::limits::{OVERCOMMIT_MAX, VOLUMES_MAX};
-use crate::room::capacity;
+use crate::room::raw_capacity;
 use crate::rules::SHORTER_LOCKS;
 use crate::state::State;
 
@@ -186,7 +186,7 @@ impl State {
     /// Thin provisioning has an end: a volume that the pool could never hold, and more promised than any growth makes good.
     fn check_room(&self, pool: StoragePoolId, own: Option<VolumeId>, size_bytes: u64) -> Result<(), CommandError> {
         let Some(record) = self.pools.get(&pool) else { return Ok(()) };
-        let usable = capacity(self, record, |_| true);
+        let usable = raw_capacity(self, record);
         let mib = |bytes: u64| bytes >> 20;
         if size_bytes > usable {
             return refuse(

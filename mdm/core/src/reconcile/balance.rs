@@ -1,10 +1,11 @@
 //! Evening out what devices hold, after one was added or grew. Only in pools where nothing is missing, and only a few
-//! groups at a time: redundancy first.
+//! groups at a time: redundancy first. Groups that wait for space do not stop it, since an even pool has more space for them.
 
+use std::cell::{LazyCell, RefCell};
 use std::collections::BTreeSet;
 
-use mdm_api::ids::PgId;
-use mdm_api::model::RebuildSpeed;
+use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::model::{RebuildSpeed, StoragePool};
 use mdm_api::timing::Timing;
 
 use super::{batch, is_whole};
@@ -12,7 +13,9 @@ use crate::command::{Command, PgUpdate, PgUpdateKind};
 use crate::limits::BALANCE_MOVES_MAX;
 use crate::observed::Observed;
 use crate::placement::PoolTable;
+use crate::room::CopySpace;
 use crate::state::{PgRecord, State};
+use crate::survey::Survey;
 
 /// Moves to begin.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Command> {
@@ -24,19 +27,25 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
     let may = |device| observed.is_well(state, device) && !state.is_in_maintenance(device) && is_free(device);
     let (mut updates, mut unwhole) = (Vec::new(), state.unsettled_pgs());
     unwhole.retain(|record| !is_whole(state, record));
-    let pools = state.storage_pools().values().filter(|pool| pool.rebuild_speed() != RebuildSpeed::Paused);
-    for pool in pools.map(|pool| &pool.id) {
-        let others: Vec<&PgRecord> = unwhole.iter().copied().filter(|record| record.config.pg.pool == *pool).collect();
+    let survey = LazyCell::new(|| Survey::of(state, observed));
+    for pool in unpaused(state) {
+        let space = LazyCell::new(|| RefCell::new(CopySpace::of(state, observed, &survey, pool)));
+        let own = unwhole.iter().copied().filter(|record| record.config.pg.pool == pool.id);
+        let is_waiting = |record: &&PgRecord| space.borrow().is_awaited_by(state, observed, record);
+        let (waiting, others): (Vec<&PgRecord>, Vec<&PgRecord>) = own.partition(is_waiting);
         let is_moving =
             |record: &&PgRecord| record.replacing.is_some_and(|replacing| record.config.isr.contains(&replacing.from));
-        if !others.iter().all(is_moving) || others.len() >= state.pgs.count_in(*pool).min(BALANCE_MOVES_MAX) {
+        if !others.iter().all(is_moving) || others.len() >= state.pgs.count_in(pool.id).min(BALANCE_MOVES_MAX) {
             continue;
         }
-        let mut table = PoolTable::of(state, *pool);
-        let mut moving: BTreeSet<PgId> = others.iter().map(|record| record.config.pg).collect();
-        while moving.len() < BALANCE_MOVES_MAX {
-            let free = state.pgs_of(*pool).map(|record| (record.config.pg, record.config.isr.as_slice()));
-            let Some(found) = table.next_move(free.filter(|(pg, _)| !moving.contains(pg)), may) else { break };
+        let mut table = PoolTable::of(state, pool.id);
+        let mut moving: BTreeSet<PgId> = others.iter().chain(&waiting).map(|record| record.config.pg).collect();
+        while moving.len() - waiting.len() < BALANCE_MOVES_MAX {
+            let free = members(state, pool).filter(|(pg, _)| !moving.contains(pg));
+            let Some(found) = table.next_move(free, |device| may(device) && space.borrow().has_space(device)) else {
+                break;
+            };
+            space.borrow_mut().take(found.to);
             moving.insert(found.pg);
             let Some(epoch) = state.pg(found.pg).map(|config| config.epoch) else { break };
             let kind = PgUpdateKind::AddLearner { device: found.to, replaces: Some(found.from) };
@@ -44,4 +53,17 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
         }
     }
     batch(updates)
+}
+
+/// True if there is nothing to move, whatever is observed. A move that waits for space must be tried again.
+pub(super) fn is_even(state: &State) -> bool {
+    unpaused(state).all(|pool| PoolTable::of(state, pool.id).next_move(members(state, pool), |_| true).is_none())
+}
+
+fn unpaused(state: &State) -> impl Iterator<Item = &StoragePool> {
+    state.storage_pools().values().filter(|pool| pool.rebuild_speed() != RebuildSpeed::Paused)
+}
+
+fn members<'a>(state: &'a State, pool: &StoragePool) -> impl Iterator<Item = (PgId, &'a [DeviceId])> + Clone {
+    state.pgs_of(pool.id).map(|record| (record.config.pg, record.config.isr.as_slice()))
 }

@@ -7,6 +7,7 @@
 pub mod active;
 pub mod appoint;
 pub mod balance;
+pub mod branches;
 pub mod comparison;
 pub mod copies;
 pub mod drop;
@@ -32,10 +33,15 @@ use crate::limits::{EVEN_REST_MS, PG_STARTS_MAX, PG_UPDATES_MAX, REPAIR_REST_MS,
 use crate::observed::Observed;
 use crate::state::{PgRecord, State};
 
+/// Time between two searches for emptied branches.
+const BRANCHES_REST_MS: u64 = 500;
+
 /// All reconcilers, and the pace of those that have one.
 #[derive(Clone, Debug, Default)]
 pub struct Reconcilers {
     roles_moved_at: Option<Nanos>,
+    /// When it last looked for emptied branches.
+    branches_at: Option<Nanos>,
     /// When there was nothing to even out: what stands there for long need not be looked at all the time.
     even_at: Option<Nanos>,
     /// What a look at the whole state has found, if the state has not changed since.
@@ -112,6 +118,10 @@ impl Reconcilers {
             commands.extend(garbage::replaced(state, observed));
             commands.extend(copies::propose(state));
         }
+        if self.branches_at.is_none_or(|at| now.ms_since(at) >= BRANCHES_REST_MS) {
+            self.branches_at = Some(now);
+            commands.extend(branches::propose(state, observed));
+        }
         let rests = self.even_at.is_some_and(|at| now.ms_since(at) < EVEN_REST_MS);
         if rests || seen.is_even && observed.stalled().is_empty() {
             return commands;
@@ -126,8 +136,11 @@ impl Reconcilers {
             }
         }
         self.even_at = (commands.len() == before).then_some(now);
-        seen.is_even =
-            seen.is_settled && self.even_at.is_some() && observed.stalled().is_empty() && roles::is_even(state);
+        seen.is_even = seen.is_settled
+            && self.even_at.is_some()
+            && observed.stalled().is_empty()
+            && roles::is_even(state)
+            && balance::is_even(state);
         commands
     }
 }

@@ -5,7 +5,10 @@
 //! device. So is one that is heard here, but that the primary cannot reach for as long, or that is full. If it returns
 //! while that is under way, the one that is nearer to the end stays. When a group has all its copies, members that are
 //! being emptied and learners that are not needed go.
+//!
+//! A copy is made only where it leaves space for writes. If clients fill that space meanwhile, incomplete copies are deleted.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use mdm_api::control::ResyncReport;
@@ -18,8 +21,10 @@ use crate::command::{Command, PgUpdate, PgUpdateKind};
 use crate::limits::{COPY_CHANGES_MAX, PG_UPDATES_MAX};
 use crate::observed::Observed;
 use crate::placement::{PoolTable, mix};
+use crate::room::CopySpace;
 use crate::rules::MOOT_REPLACEMENTS;
 use crate::state::{FaultUnit, PgRecord, State};
+use crate::survey::Survey;
 
 /// Steps towards all copies.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
@@ -28,7 +33,16 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
         .flat_map(|(_, last)| &last.heartbeat.resync)
         .map(|report| (report.pg, report))
         .collect();
-    let mut view = View { state, observed, timing, now, reports, tables: BTreeMap::new() };
+    let mut view = View {
+        state,
+        observed,
+        timing,
+        now,
+        reports,
+        tables: BTreeMap::new(),
+        survey: OnceCell::new(),
+        spaces: BTreeMap::new(),
+    };
     let mut updates = Vec::new();
     // Groups with the fewest copies first.
     let mut order = state.unsettled_pgs();
@@ -70,11 +84,18 @@ struct View<'a> {
     now: Nanos,
     reports: BTreeMap<PgId, &'a ResyncReport>,
     tables: BTreeMap<StoragePoolId, PoolTable>,
+    survey: OnceCell<Survey<'a>>,
+    spaces: BTreeMap<StoragePoolId, CopySpace>,
 }
 
 impl View<'_> {
     /// The next step of a group: one at a time, since each changes its epoch.
     fn step(&mut self, record: &PgRecord) -> Option<PgUpdateKind> {
+        let is_crowded =
+            |device: &DeviceId| self.observed.report(self.state, *device).is_some_and(|report| report.nearly_full);
+        if let Some(device) = record.new_copies.iter().copied().find(is_crowded) {
+            return Some(PgUpdateKind::DropLearner { device });
+        }
         let copies = usize::from(self.state.storage_pools().get(&record.config.pg.pool)?.copies);
         let in_sync = self.state.spread(self.state.counted_isr(record));
         if in_sync >= copies { self.tidy(record, copies) } else { self.restore(record, copies - in_sync) }
@@ -206,14 +227,20 @@ impl View<'_> {
         let taken: Vec<FaultUnit> = stays.filter_map(|device| state.fault_unit(device)).collect();
         let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
         let (observed, grace_ms) = (self.observed, self.timing.rebuild_grace_ms);
-        let is_able = |device| observed.is_well(state, device) && !state.is_in_maintenance(device);
+        let (pool, survey) =
+            (state.storage_pools().get(&pg.pool)?, self.survey.get_or_init(|| Survey::of(state, observed)));
+        let space = self.spaces.entry(pg.pool).or_insert_with(|| CopySpace::of(state, observed, survey, pool));
+        let is_able =
+            |device| space.has_space(device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
         let may = |device: DeviceId| is_able(device) && !record.config.names(device);
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
         let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.dead_after_ms;
         let mut choose = |may: &dyn Fn(DeviceId) -> bool| table.choose(&taken, mix(u64::from(pg.index)), may);
         // One that was stuck lately is better than none.
-        choose(&|device| may(device) && stuck_at(device).is_none())
-            .or_else(|| choose(&|device| may(device) && !stuck_at(device).is_some_and(is_stuck)))
+        let chosen = choose(&|device| may(device) && stuck_at(device).is_none())
+            .or_else(|| choose(&|device| may(device) && !stuck_at(device).is_some_and(is_stuck)))?;
+        space.take(chosen);
+        Some(chosen)
     }
 
     /// True if the device answers and can take a copy from the group's primary.

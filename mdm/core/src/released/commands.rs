@@ -249,6 +249,7 @@ fn leader() -> Vec<Leader> {
         Leader::PgsActive(vec![(PG, Epoch(31))]),
         Leader::FencesDone(vec![FenceDone { volume: VolumeId(10), sdc: SdcId(9), fence_revision: Revision(23) }]),
         Leader::VolumesDropped(vec![VolumeId(10)]),
+        Leader::BranchesEmptied { vtree: mdm_api::ids::VtreeId(11), branches: [768, 1024].into() },
         Leader::DevicesDrained(vec![device]),
         Leader::SetMdmVoter { mdm: MdmId(2), voter: true },
         Leader::SetMdmAddresses { mdm: MdmId(2), address: text("10.0.0.3:6611"), peer_address: text("10.0.0.3:9011") },

@@ -183,6 +183,7 @@ fn heartbeat() -> Heartbeat {
         comparisons: vec![],
         blank_disks: None,
         layers: None,
+        emptied: vec![],
     }
 }
 

@@ -16,7 +16,7 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 
 use mdm_api::command::{AdminCommand, ObjectRef};
-use mdm_api::control::TimeReport;
+use mdm_api::control::{DeviceReport, TimeReport};
 use mdm_api::disk::DiskLabel;
 use mdm_api::ids::ProcessIncarnation;
 use mdm_api::model::{Device, Mapping, ProtectionDomain, RebuildSpeed, Sds, StoragePool, System, Volume};
@@ -102,6 +102,10 @@ fn name_of(command: &crate::Command) -> String {
 #[test]
 fn control_messages_are_read_and_written_as_they_were_released() {
     let mut golden = Golden::read("messages.txt");
+    let filling = DeviceReport { freed_bytes: 1 << 20, copies_wait: true, nearly_full: true, ..Default::default() };
+    golden.check("DeviceReport.filling", &filling);
+    let emptied = mdm_api::control::EmptiedBranches { vtree: mdm_api::ids::VtreeId(11), base: 512, newest: 1024 };
+    golden.check("EmptiedBranches", &emptied);
     golden.check("TimeReport", &TimeReport { clock_s: 1_700_000_000, time_s: Some(1_700_000_001) });
     golden.check("LayerReport", &records::layer_report());
     for (name, message) in messages::all() {
@@ -147,6 +151,15 @@ fn the_state_is_read_and_written_as_it_was_released() {
     golden.check("State.growing", &state::growing());
     golden.check("State.labelled", &state::labelled());
     golden.check("State.compared", &state::compared());
+    let copying = state::full()
+        .pgs()
+        .values()
+        .map(|record| crate::state::PgRecord {
+            new_copies: record.config.learners.iter().copied().collect(),
+            ..record.clone()
+        })
+        .collect::<Vec<_>>();
+    golden.check("PgRecord.new_copies", &copying[0]);
     golden.check("Trust", &state::trust());
     golden.check("Trust.rescued", &Trust { accepted_from: BTreeMap::from([(6, 92)]), ..state::trust() });
     golden.check("System.notes", &System { rescue_notes: Some(records::rescue_notes()), ..records::system() });

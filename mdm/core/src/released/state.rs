@@ -36,6 +36,7 @@ pub(super) fn full() -> State {
         uncertain: one(DeviceId(13), Revision(29)),
         suspects: BTreeSet::from([DeviceId(14)]),
         replacing: Some(Replacement { from: DeviceId(13), to: DeviceId(14) }),
+        new_copies: BTreeSet::new(),
     };
     let registration =
         Registration { nonces: vec![61, 62], refused: vec![(DeviceId(17), text("why"))], removing: true };

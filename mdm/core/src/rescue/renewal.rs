@@ -129,6 +129,7 @@ fn record_of(config: PgConfig) -> PgRecord {
         uncertain: BTreeMap::new(),
         suspects: Default::default(),
         replacing: None,
+        new_copies: Default::default(),
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct Holding {
     in_sync: i64,
     leads: i64,
     leaving: i64,
+    new_copies: i64,
     /// How many more roles it has than its share, which is one in `copies` of its groups. A move under way counts as done.
     pub(crate) excess_roles: i64,
 }
@@ -36,12 +37,17 @@ impl Holding {
         self.leads.unsigned_abs()
     }
 
+    pub(crate) fn new_copies(&self) -> u64 {
+        self.new_copies.unsigned_abs()
+    }
+
     /// Counts one of its groups in or out, apart from [`Self::groups`].
     fn count(&mut self, device: DeviceId, record: &PgRecord, sign: i64) {
         let (config, copies) = (&record.config, record.config.isr.len() as i64);
         self.pool = config.pg.pool;
         self.leads += sign * i64::from(config.primary == Some(device));
         self.leaving += sign * i64::from(record.replacing.is_some_and(|replacing| replacing.from == device));
+        self.new_copies += sign * i64::from(record.new_copies.contains(&device));
         if config.isr.contains(&device) {
             let will_lead = i64::from(config.transfer_target.or(config.primary) == Some(device));
             self.in_sync += sign;

@@ -60,6 +60,9 @@ pub struct PgRecord {
     pub suspects: BTreeSet<DeviceId>,
     /// What is being moved or rebuilt.
     pub replacing: Option<Replacement>,
+    /// Learners that were never in sync. Their devices have yet to take the group's data, and nothing is lost if they are dropped.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub new_copies: BTreeSet<DeviceId>,
 }
 
 impl PgRecord {
@@ -88,6 +91,7 @@ impl PgRecord {
             uncertain: BTreeMap::new(),
             suspects: BTreeSet::new(),
             replacing: None,
+            new_copies: BTreeSet::new(),
         }
     }
 
@@ -116,6 +120,7 @@ impl PgRecord {
         // It was brought to the primary's state chunk by chunk: whatever it had missed, it has now.
         self.suspects.remove(&device);
         self.uncertain.remove(&device);
+        self.new_copies.remove(&device);
     }
 
     /// Takes a member out of the ISR. The last one stays (I3).
@@ -141,6 +146,7 @@ impl PgRecord {
         }
         self.uncertain.remove(&device);
         self.suspects.remove(&device);
+        self.new_copies.remove(&device);
         if self.replacing.is_some_and(|replacing| replacing.from == device || replacing.to == device) {
             self.replacing = None;
         }

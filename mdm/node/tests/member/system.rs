@@ -261,6 +261,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         leads_in_doubt: true,
         comparisons: Vec::new(),
         blank_disks: None,
+        emptied: Vec::new(),
         layers: None,
     }
 }

@@ -127,6 +127,7 @@ impl Server {
             leads_in_doubt: true,
             comparisons: Vec::new(),
             blank_disks: None,
+            emptied: Vec::new(),
             layers,
         }
     }

@@ -1,0 +1,87 @@
+//! Which devices of a pool have space for one more copy of a group, and which groups find none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::ids::DeviceId;
+use mdm_api::model::StoragePool;
+use mdm_api::space::Limit;
+
+use super::{data_bytes, usable_bytes, used_bytes};
+use crate::observed::Observed;
+use crate::placement::Slot;
+use crate::state::{FaultUnit, PgRecord, State};
+use crate::survey::Survey;
+
+/// The space that is left for new copies, after those in progress.
+pub(crate) struct CopySpace {
+    copies: usize,
+    /// What a copy of an average group takes.
+    pub(crate) group_bytes: u64,
+    /// Bytes below the limit for copies. Devices beyond it are left out.
+    left: BTreeMap<DeviceId, u64>,
+    /// Devices on which copies have stopped.
+    stopped: BTreeSet<DeviceId>,
+    /// Fault units with a device that works, and those where such a device has space.
+    working: BTreeSet<FaultUnit>,
+    with_space: BTreeSet<FaultUnit>,
+}
+
+impl CopySpace {
+    pub(crate) fn of(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
+        let group_bytes = data_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
+        let mut space = Self {
+            copies: pool.copies.into(),
+            group_bytes,
+            left: BTreeMap::new(),
+            stopped: BTreeSet::new(),
+            working: BTreeSet::new(),
+            with_space: BTreeSet::new(),
+        };
+        let (rows, slots): (Vec<_>, Vec<Slot>) =
+            survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
+        for ((row, slot), usable) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Limit::Copies)) {
+            let taken = used_bytes(row).unwrap_or_default().saturating_add(row.new_copies.saturating_mul(group_bytes));
+            if row.report.is_some_and(|report| report.copies_wait) {
+                space.stopped.insert(row.id);
+            } else if let Some(left) = usable.checked_sub(taken)
+                && !row.report.is_some_and(|report| report.full || report.nearly_full)
+            {
+                space.left.insert(row.id, left);
+            }
+            if observed.is_well(state, row.id) && !state.is_in_maintenance(row.id) {
+                space.working.insert(slot.unit);
+                space.with_space.extend(space.has_space(row.id).then_some(slot.unit));
+            }
+        }
+        space
+    }
+
+    /// True if one more copy fits on the device.
+    pub(crate) fn has_space(&self, device: DeviceId) -> bool {
+        self.left.get(&device).is_some_and(|left| *left >= self.group_bytes)
+    }
+
+    /// Counts in a copy that was just planned.
+    pub(crate) fn take(&mut self, device: DeviceId) {
+        if let Some(left) = self.left.get_mut(&device) {
+            *left = left.saturating_sub(self.group_bytes);
+        }
+    }
+
+    /// True if the group needs a copy, and only a lack of space keeps it from getting one.
+    pub(crate) fn is_awaited_by(&self, state: &State, observed: &Observed, record: &PgRecord) -> bool {
+        let is_coming = |device: &DeviceId| {
+            observed.is_well(state, *device) && !self.stopped.contains(device) || state.is_in_maintenance(*device)
+        };
+        let is_free =
+            |unit: &FaultUnit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit));
+        record.config.primary.is_some()
+            && state.spread(state.counted_isr(record)) < self.copies
+            && !record.config.learners.iter().any(is_coming)
+            && self.working.iter().any(is_free)
+            && !self.with_space.iter().any(is_free)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,146 @@
+//! Shortens long lists of ancestors. Each restore adds two branches to a volume's list, and only empty branches can leave it.
+//!
+//! For each pool, one round at a time folds what can be folded: every group that is led here gets one complete pass of tidying.
+//! Heartbeats then report the branches, and the metadata managers remove those that all primaries report.
+//!
+//! Always true: branches are reported only while every group that is led here had its pass in its present term, and after the last
+//! write to them was committed (I18).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::control::EmptiedBranches;
+use mdm_api::epoch::{Revision, SnapSeq, Term};
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
+use sds_replica::{Fold, Trees};
+
+use crate::node::Node;
+
+/// Ancestors from which on those of a volume are folded. A fold moves data, so it waits until it saves much.
+const ANCESTORS_MIN: usize = 64;
+/// Folds of one round: heartbeats carry them.
+const FOLDS_MAX: usize = 256;
+
+/// By tree and base.
+type Folds = BTreeMap<(VtreeId, SnapSeq), Fold>;
+
+struct Round {
+    folds: Folds,
+    /// The map in which they were found.
+    since: Revision,
+    /// The groups that have had their pass, and in which term.
+    done: BTreeMap<PgId, Term>,
+}
+
+impl Round {
+    fn is_done(&self, pool: StoragePoolId, led: &[(PgId, DeviceId, Term)]) -> bool {
+        led.iter().filter(|(pg, ..)| pg.pool == pool).all(|(pg, _, term)| self.done.get(pg) == Some(term))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Folding {
+    running: BTreeMap<StoragePoolId, Round>,
+    /// The last round that has ended. It is reported while the next one runs.
+    finished: BTreeMap<StoragePoolId, Round>,
+    /// The round for which the pass in progress counts.
+    passing: Option<Revision>,
+    /// Groups whose pass was not complete. They are tried again later.
+    put_off: BTreeSet<PgId>,
+    /// Nothing has changed since the last search for folds.
+    is_current: bool,
+}
+
+impl Folding {
+    /// Adds the folds in progress to trees that were built from a changed map.
+    pub(super) fn follow(&mut self, trees: &mut Trees) {
+        self.is_current = false;
+        self.running.retain(|_, round| {
+            let mut folds = round.folds.iter();
+            folds.all(|((vtree, _), fold)| trees.get_mut(vtree).is_some_and(|tree| tree.begin_fold(fold)))
+        });
+    }
+
+    /// The round for which the group still needs a pass. `fenced`: up to which map no write to a layer that was left is in progress.
+    pub(super) fn round_for(&self, pg: PgId, term: Term, fenced: Revision) -> Option<Revision> {
+        let round = self.running.get(&pg.pool).filter(|round| round.since <= fenced)?;
+        (round.done.get(&pg) != Some(&term) && !self.put_off.contains(&pg)).then_some(round.since)
+    }
+
+    pub(super) fn pass_begins(&mut self, pg: PgId, term: Term, fenced: Revision) {
+        self.passing = self.round_for(pg, term, fenced);
+    }
+
+    pub(super) fn pass_ends(&mut self, pg: PgId, term: Term, is_complete: bool) {
+        let Some(round) = self.running.get_mut(&pg.pool).filter(|round| Some(round.since) == self.passing) else {
+            return;
+        };
+        if is_complete {
+            round.done.insert(pg, term);
+        } else {
+            self.put_off.insert(pg);
+        }
+    }
+
+    pub(super) fn try_again(&mut self) {
+        self.put_off.clear();
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.running.is_empty()
+    }
+}
+
+impl Node {
+    /// Ends and begins rounds.
+    pub(super) fn advance_folding(&mut self) {
+        if self.layers.folding.is_running() || !self.layers.folding.finished.is_empty() {
+            let (led, folding) = (self.led_groups(), &mut self.layers.folding);
+            let before = (folding.running.len(), folding.finished.len());
+            folding.finished.retain(|pool, round| round.is_done(*pool, &led));
+            folding.finished.extend(folding.running.extract_if(.., |pool, round| round.is_done(*pool, &led)));
+            folding.is_current &= before == (folding.running.len(), folding.finished.len());
+        }
+        if self.layers.folding.is_current {
+            return;
+        }
+        let (wanted, since) = (self.find_folds(), self.map.revision());
+        let folding = &mut self.layers.folding;
+        folding.finished.retain(|pool, _| wanted.contains_key(pool));
+        let before = folding.running.len();
+        for (pool, folds) in wanted {
+            if folding.finished.get(&pool).is_none_or(|round| round.folds != folds) {
+                folding.running.entry(pool).or_insert(Round { folds, since, done: BTreeMap::new() });
+            }
+        }
+        if folding.running.len() > before {
+            self.note_trees();
+        }
+        self.layers.folding.is_current = true;
+    }
+
+    fn find_folds(&self) -> BTreeMap<StoragePoolId, Folds> {
+        let mut found: BTreeMap<StoragePoolId, Folds> = BTreeMap::new();
+        for volume in self.map.volumes().filter(|volume| volume.ancestors.len() >= ANCESTORS_MIN) {
+            let Some(tree) = self.layers.trees.get(&volume.vtree) else { continue };
+            for fold in tree.folds(volume) {
+                let folds = found.entry(volume.pool).or_default();
+                if folds.len() < FOLDS_MAX {
+                    folds.insert((volume.vtree, fold.base), fold);
+                }
+            }
+        }
+        found
+    }
+
+    /// Branches that have no visible layers in the groups that are led here.
+    pub(crate) fn emptied(&self) -> Vec<EmptiedBranches> {
+        let finished = &self.layers.folding.finished;
+        let led = if finished.is_empty() { Vec::new() } else { self.led_groups() };
+        let folds =
+            finished.iter().filter(|(pool, round)| round.is_done(**pool, &led)).flat_map(|(_, round)| &round.folds);
+        let report = |((vtree, base), fold): (&(VtreeId, SnapSeq), &Fold)| {
+            Some(EmptiedBranches { vtree: *vtree, base: base.branch(), newest: fold.ancestors.first()?.branch() })
+        };
+        folds.filter_map(report).collect()
+    }
+}
