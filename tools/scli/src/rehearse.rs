@@ -13,11 +13,14 @@ use ::backup::volume::Volume;
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgMatches, Command};
 use mdm_api::advice::{Advice, Finding, Plan, Question};
-use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
+use mdm_api::command::{
+    AdminCommand, CommandAnswer, ObjectRef, PoolRoom, Query, QueryAnswer, StoragePoolView, SystemView,
+};
 use mdm_api::ids::{SdsId, VolumeId};
 use mdm_api::limits::REHEARSAL_MS;
 use mdm_api::model::{AccessMode, Sds, StoragePool};
 use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::space::UNIT_BYTES;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -68,11 +71,17 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches) -> anyhow::Result<Out
     };
     remove_remains(&session, &host, &view).await?;
     let pool = pool_of(&view, sds)?;
-    let (volume, _claimed) = add_volume(&session, pool).await?;
+    let (chunks, pool) = (chunks(pool.pool.pg_count, pool.data_room()), &pool.pool);
+    ensure!(
+        chunks > 0,
+        "storage pool {} has no free space for the test volume: add devices or remove volumes",
+        pool.name
+    );
+    let (volume, _claimed) = add_volume(&session, pool, chunks).await?;
     let rehearsed = match host.serve(&session, volume, AccessMode::ReadWrite).await {
         Ok(served) => {
             let served = served.ours();
-            let rehearsed = rehearse(&session, sds, pool, &served).await;
+            let rehearsed = rehearse(&session, sds, pool, chunks, &served).await;
             host.release(&session, served).await.and(rehearsed)
         }
         Err(error) => Err(error),
@@ -113,21 +122,27 @@ async fn choose<'a>(
     }
 }
 
-fn pool_of<'a>(view: &'a SystemView, sds: &Sds) -> anyhow::Result<&'a StoragePool> {
+fn pool_of<'a>(view: &'a SystemView, sds: &Sds) -> anyhow::Result<&'a StoragePoolView> {
     let mut devices = view.devices.iter().map(|device| &device.device);
     let device = devices.find(|device| device.sds == sds.id).with_context(|| format!("{} has no device", sds.name))?;
-    let mut pools = view.storage_pools.iter().map(|pool| &pool.pool);
-    pools.find(|pool| pool.id == device.pool).context("the server's storage pool no longer exists")
+    view.storage_pools
+        .iter()
+        .find(|pool| pool.pool.id == device.pool)
+        .context("the server's storage pool no longer exists")
 }
 
-/// Makes a volume with a chunk in each placement group of the pool, as far as that makes sense.
-async fn add_volume(session: &Session, pool: &StoragePool) -> anyhow::Result<(VolumeId, Claim)> {
+/// Chunks of the test volume: one for each placement group, unless the pool is too small. The writes take at most half of its free space.
+fn chunks(pg_count: u32, room: PoolRoom) -> u64 {
+    u64::from(pg_count).min(CHUNKS_MAX).min(room.capacity_bytes / CHUNK_BYTES).min(room.free_bytes / 2 / UNIT_BYTES)
+}
+
+async fn add_volume(session: &Session, pool: &StoragePool, chunks: u64) -> anyhow::Result<(VolumeId, Claim)> {
     let mut number = [0; 8];
     getrandom::fill(&mut number).context("cannot get random numbers from the kernel")?;
     let add = AdminCommand::AddVolume {
         name: format!("rehearsal-{:016x}", u64::from_le_bytes(number)),
         storage_pool: Some(ObjectRef(pool.id.to_string())),
-        size_bytes: u64::from(pool.pg_count).min(CHUNKS_MAX) * CHUNK_BYTES,
+        size_bytes: chunks * CHUNK_BYTES,
         labels: [(LABEL.to_owned(), "yes".to_owned())].into(),
     };
     let CommandAnswer::Volume { id, .. } = ask::command(session, add).await? else { bail!("unexpected answer") };
@@ -200,9 +215,14 @@ impl Seen {
     }
 }
 
-async fn rehearse(session: &Session, sds: &Sds, pool: &StoragePool, served: &Served) -> anyhow::Result<Seen> {
+async fn rehearse(
+    session: &Session,
+    sds: &Sds,
+    pool: &StoragePool,
+    chunks: u64,
+    served: &Served,
+) -> anyhow::Result<Seen> {
     let counts = Arc::new(Counts::default());
-    let chunks = u64::from(pool.pg_count).min(CHUNKS_MAX);
     let volume = Arc::new(Volume::connect(PathBuf::from(&served.socket), served.export.clone(), None)?);
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS.min(chunks) {
@@ -330,6 +350,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn the_test_volume_fits_a_small_pool_and_fills_none() {
+        let of = |capacity_mib: u64, free_mib: u64| {
+            chunks(1024, PoolRoom { capacity_bytes: capacity_mib << 20, free_bytes: free_mib << 20 })
+        };
+        assert_eq!([of(5000, 4000), of(890, 870), of(5000, 10), of(5000, 0)], [1024, 890, 80, 0]);
+    }
 
     #[test]
     fn no_two_writes_have_the_same_content() {
