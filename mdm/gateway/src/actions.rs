@@ -21,9 +21,12 @@ use crate::refusal::Refusal;
 pub(crate) const POLICIES: [(&str, RebuildSpeed); 4] = [
     ("favorAppIos", RebuildSpeed::Gentle),
     ("unlimited", RebuildSpeed::Fast),
-    ("limitNumOfConcurrentIos", RebuildSpeed::Gentle),
+    (BY_NUMBER, RebuildSpeed::Gentle),
     ("dynamicBwThrottling", RebuildSpeed::Gentle),
 ];
+/// The policy whose speed depends on the field [`CONCURRENT`].
+const BY_NUMBER: &str = "limitNumOfConcurrentIos";
+const CONCURRENT: &str = "numOfConcurrentIosPerDevice";
 /// Limits that ScaleIO takes beside a policy, and that have no effect here.
 const IGNORED_LIMITS: [&str; 5] = [
     "concurrentIosPerDevice",
@@ -277,7 +280,14 @@ fn rebuild(fields: &Fields) -> Result<Vec<String>, Refusal> {
 /// How fast copies are made, by the policies that set it there.
 fn rebuild_speed(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let name = if fields.text("policy").is_some() { "policy" } else { "rebuildIoPriorityPolicy" };
-    word(fields, name, &POLICIES.map(|(theirs, speed)| (theirs, speed.word())))
+    let is_raised = fields.number(CONCURRENT)?.is_some_and(|asked| asked > concurrent_copies(RebuildSpeed::Gentle));
+    let ours = |theirs, speed| if theirs == BY_NUMBER && is_raised { RebuildSpeed::Fast } else { speed };
+    word(fields, name, &POLICIES.map(|(theirs, speed)| (theirs, ours(theirs, speed).word())))
+}
+
+/// How many copies a device makes at a time at this speed.
+pub(crate) fn concurrent_copies(speed: RebuildSpeed) -> u64 {
+    if speed == RebuildSpeed::Fast { 2 } else { 1 }
 }
 
 fn access_in(fields: &Fields, name: &str) -> Result<Vec<String>, Refusal> {
@@ -424,10 +434,18 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
 
 /// A note for the client about fields that it sent and that are ignored.
 pub fn note(action: &str, fields: &Fields) -> Option<String> {
-    let given =
-        IGNORED_LIMITS.into_iter().filter(|name| action.ends_with("IoPriorityPolicy") && fields.text(name).is_some());
-    let given = given.collect::<Vec<_>>().join(", ");
-    (!given.is_empty()).then(|| format!("Ignored: {given}. Only the policy sets the speed of rebuild and rebalance"))
+    if !action.ends_with("IoPriorityPolicy") {
+        return None;
+    }
+    let given = IGNORED_LIMITS.into_iter().filter(|name| fields.text(name).is_some()).collect::<Vec<_>>().join(", ");
+    let ignored = (!given.is_empty())
+        .then(|| format!("Ignored: {given}. Only the policy sets the speed of rebuild and rebalance"));
+    let word = rebuild_speed(fields).ok().filter(|_| action == "setRebuildIoPriorityPolicy");
+    let speed = word.and_then(|words| RebuildSpeed::from_word(words.first()?));
+    let copies = concurrent_copies(speed.unwrap_or_default());
+    let differs = fields.text(CONCURRENT).is_some() && fields.number(CONCURRENT) != Ok(Some(copies));
+    let changed = differs.then(|| format!("{CONCURRENT} is {copies} with this policy"));
+    [ignored, changed].into_iter().flatten().reduce(|first, second| format!("{first}. {second}"))
 }
 
 /// Snapshots of volumes, all as of one moment.
@@ -708,6 +726,16 @@ mod tests {
             let body = Fields::read(body.as_bytes()).unwrap();
             assert!(note("setRebuildIoPriorityPolicy", &body).unwrap().contains("bwLimitPerDeviceInKbps"));
             assert_eq!(note("setVolumeName", &body), None);
+        }
+        for (policy, asked, expected, said) in [
+            (BY_NUMBER, 1, RebuildSpeed::Gentle, None),
+            (BY_NUMBER, 2, RebuildSpeed::Fast, None),
+            (BY_NUMBER, 10, RebuildSpeed::Fast, Some("numOfConcurrentIosPerDevice is 2 with this policy")),
+            ("favorAppIos", 2, RebuildSpeed::Gentle, Some("numOfConcurrentIosPerDevice is 1 with this policy")),
+        ] {
+            let body = format!(r#"{{"policy": "{policy}", "numOfConcurrentIosPerDevice": "{asked}"}}"#);
+            assert_eq!(speed("setRebuildIoPriorityPolicy", &body), Some(expected), "{body}");
+            assert_eq!(note("setRebuildIoPriorityPolicy", &Fields::read(body.as_bytes()).unwrap()).as_deref(), said);
         }
         assert_eq!(speed("setRebuildEnabled", r#"{"rebuildEnabled": "FALSE"}"#), Some(RebuildSpeed::Paused));
         assert_eq!(speed("setRebuildEnabled", r#"{"rebuildEnabled": true}"#), Some(RebuildSpeed::Gentle));

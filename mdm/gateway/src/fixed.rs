@@ -211,7 +211,6 @@ const ALL: &[Fixed] = &[
         Is::Text("favorAppIos"),
         &[Set::To("setProtectedMaintenanceModeIoPriorityPolicy", "policy")],
     ),
-    fixed(StoragePool, "rebuildIoPriorityNumOfConcurrentIosPerDevice", Is::Number(1)),
     fixed(StoragePool, "rebalanceIoPriorityNumOfConcurrentIosPerDevice", Is::Number(1)),
     fixed(StoragePool, "vtreeMigrationIoPriorityNumOfConcurrentIosPerDevice", Is::Number(1)),
     fixed(StoragePool, "protectedMaintenanceModeIoPriorityNumOfConcurrentIosPerDevice", Is::Number(1)),

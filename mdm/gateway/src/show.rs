@@ -6,7 +6,7 @@ use mdm_api::event::Event;
 use mdm_api::model::{AccessMode, DeviceState, RebuildSpeed, Sds, UserRole, Volume};
 use serde_json::{Map, Value, json};
 
-use crate::actions::POLICIES;
+use crate::actions::{POLICIES, concurrent_copies};
 use crate::cluster::{cluster, host, port};
 use crate::family::group_of;
 use crate::fixed;
@@ -156,6 +156,7 @@ fn of_pool(view: &StoragePoolView) -> Value {
     json!({
         "rebuildEnabled": view.pool.rebuild_speed() != RebuildSpeed::Paused,
         "rebuildIoPriorityPolicy": policy,
+        "rebuildIoPriorityNumOfConcurrentIosPerDevice": concurrent_copies(view.pool.speed),
         "name": view.pool.name,
         "protectionDomainId": view.pool.protection_domain.to_string(),
         "numOfCopies": view.pool.copies,

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 
-use mdm_api::command::{Alert, ClusterView, DeviceView, MdmView, SdcView, Severity, StoragePoolView, SystemView};
+use mdm_api::command::{
+    Alert, ClusterView, DeviceView, MdmView, SdcView, Severity, StoragePoolView, SystemView, VolumeUse,
+};
+use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::{AttachGeneration, Revision, SnapSeq};
 use mdm_api::ids::{
     DeviceId, DeviceIncarnation, FaultSetId, Guid, MdmId, ProtectionDomainId, SdcId, SdsId, StoragePoolId, SystemId,
@@ -11,7 +14,7 @@ use mdm_api::ids::{
 use mdm_api::io::{DeviceIo, IoCount, RecentDeviceIo, RecentIo, VolumeIo};
 use mdm_api::model::{
     AccessMode, Device, DeviceState, FaultSet, LOCK_LABEL, Limits, Mapping, Mdm, MdmRole, Origin, ProtectionDomain,
-    Sdc, Sds, StoragePool, System, Transport, User, UserRole, Volume,
+    RebuildSpeed, Sdc, Sds, StoragePool, System, Transport, User, UserRole, Volume,
 };
 use mdm_gateway::{Family, Fields, Kind, Method, Route, Site, look};
 use serde_json::{Value, json};
@@ -268,6 +271,22 @@ fn figures_are_those_of_the_system_and_0_where_there_is_nothing_of_the_kind() {
     assert_eq!(rack["totalReadBwc"], get("/api/instances/Device::7/relationships/Statistics")["totalReadBwc"]);
     assert_eq!(protected["thinCapacityAllocatedInKb"], 32 << 20, "two volumes of 8 GiB, with their copies");
     assert_eq!(protected["protectedCapacityInKb"], 15 << 20, "three quarters of the groups have all copies");
+}
+
+#[test]
+fn serial_numbers_used_addresses_and_concurrent_copies_are_those_of_the_system() {
+    let mut view = view();
+    view.devices[0].disk = Some(DiskLabel::new("PM9A3", "S64", ""));
+    view.volume_use = vec![VolumeUse { volume: MAPPED, own_bytes: 1 << 20, shared_bytes: 0, tree_bytes: 3 << 20 }];
+    view.storage_pools[0].pool.speed = RebuildSpeed::Fast;
+    let get = |path: &str| {
+        let route = Route::of(Method::Get, &format!("/api/instances/{path}")).unwrap();
+        look(&Site::new(&view, &[]), &route, &Fields::read(b"{}").unwrap()).unwrap()
+    };
+    assert_eq!(get("Device::7")["serialNumber"], "S64");
+    let tree = get(&format!("VTree::{}/relationships/Statistics", view.volumes[0].vtree));
+    assert_eq!(tree["netProvisionedAddressesInKb"], 3 << 10);
+    assert_eq!(get(&format!("StoragePool::{POOL}"))["rebuildIoPriorityNumOfConcurrentIosPerDevice"], 2);
 }
 
 #[test]
