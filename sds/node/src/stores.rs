@@ -228,9 +228,26 @@ impl OpenStore {
 
     /// True if a copy waits because the device is too full.
     pub(crate) fn copies_wait(&self) -> bool {
+        let is_short = !takes_copies(&self.space(), self.primaries);
         let mut first = self.held.values().filter_map(VecDeque::front);
-        first.any(|(_, request)| matches!(request, Request::Install { .. }))
-            && !takes_copies(&self.space(), self.primaries)
+        first
+            .any(|(_, request)| self.is_beyond_limit(request) || is_short && matches!(request, Request::Install { .. }))
+    }
+
+    /// True if it brings data for a new copy, and the device must keep its space for clients.
+    fn is_beyond_limit(&self, request: &Request) -> bool {
+        let units: u64 = match request {
+            Request::Install { pg, .. } if self.new_copies.contains(pg) => 1,
+            // A primary that still has all entries of a group sends those instead of layers, several chunks at a time.
+            Request::Append { entries } if entries.first().is_some_and(|entry| self.new_copies.contains(&entry.pg)) => {
+                entries.iter().map(|entry| sds_replica::cost(entry).aus).sum()
+            }
+            _ => 0,
+        };
+        units > 0 && {
+            let space = self.space();
+            !takes_copies(&Space { aus_free: space.aus_free.saturating_sub(units), ..space }, self.primaries)
+        }
     }
 
     fn held_first(&self, pg: PgId) -> Option<Token> {
@@ -351,8 +368,8 @@ impl OpenStore {
 
     /// A first check, so that what is sure to be refused is not even submitted. It also stops new copies at their limit.
     fn has_room(&self, request: &Request) -> bool {
-        if let Request::Install { pg, .. } = request {
-            return !self.new_copies.contains(pg) || takes_copies(&self.space(), self.primaries);
+        if self.is_beyond_limit(request) {
+            return false;
         }
         let bytes = Self::journal_bytes(request);
         bytes == 0 || self.store.space().journal_free >= bytes
