@@ -34,12 +34,15 @@ fn without_largest(survey: &Survey<'_>, pool: &StoragePool, units: &Units) -> Op
 pub(crate) fn healing(survey: &Survey<'_>, pool: &StoragePool) -> Option<Healing> {
     let units = Some(units(survey, pool)).filter(|units| !units.0.is_empty())?;
     let Some(fits) = without_largest(survey, pool, &units) else { return Some(Healing::NeedsServer) };
-    let missing = data_bytes(survey, pool).saturating_sub(fits);
+    let data = data_bytes(survey, pool);
+    let missing = data.saturating_sub(fits);
     if missing == 0 {
         return Some(Healing::Possible);
     }
     // What fits grows like the servers, if all of them grow alike.
     let bytes = (units.weight() * u128::from(missing)).div_ceil(u128::from(fits.max(1)));
+    // A device holds whole groups, so each new one may leave the space of a group unused.
+    let bytes = bytes + units.0.len() as u128 * u128::from(data / u64::from(pool.pg_count.max(1)));
     Some(Healing::NeedsBytes(u64::try_from(bytes).unwrap_or(u64::MAX)))
 }
 

@@ -81,7 +81,12 @@ impl Slot {
 impl PoolTable {
     /// The table of a pool.
     pub fn of(state: &State, pool: StoragePoolId) -> Self {
-        let slots = slots(state, pool);
+        Self::of_devices(state, pool, |_| true)
+    }
+
+    /// The table of a pool whose groups are to be spread over only these devices.
+    pub(crate) fn of_devices(state: &State, pool: StoragePoolId, is_used: impl Fn(DeviceId) -> bool) -> Self {
+        let slots = slots_in(state, pool).filter(|(device, _)| is_used(*device)).collect();
         let (copies, pg_count) =
             state.storage_pools().get(&pool).map_or((1, 0), |pool| (usize::from(pool.copies), pool.pg_count));
         // A replacement counts where it goes, not where it comes from.

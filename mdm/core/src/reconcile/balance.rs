@@ -38,7 +38,9 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
         if !others.iter().all(is_moving) || others.len() >= state.pgs.count_in(pool.id).min(BALANCE_MOVES_MAX) {
             continue;
         }
-        let mut table = PoolTable::of(state, pool.id);
+        // While copies wait for space, a lost device has no share: the others must make room for its copies.
+        let is_used = |device| waiting.is_empty() || observed.is_well(state, device) || state.is_in_maintenance(device);
+        let mut table = PoolTable::of_devices(state, pool.id, is_used);
         let mut moving: BTreeSet<PgId> = others.iter().chain(&waiting).map(|record| record.config.pg).collect();
         while moving.len() - waiting.len() < BALANCE_MOVES_MAX {
             let free = members(state, pool).filter(|(pg, _)| !moving.contains(pg));
