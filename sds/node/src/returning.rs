@@ -1,7 +1,7 @@
 //! Devices that fail, and how they are opened again (I22, F13, F14).
 //!
 //! A store stops at its first write or flush error. The device is then opened again as after a power cut: every 10 s while I/O hangs
-//! without it, and once whenever an operator clears its error.
+//! without it or no manager answers, and once whenever an operator clears its error.
 //!
 //! Always true: a new opening is presented only after the map has shown the device as failed. So every group that it led has a new
 //! term before a new replica on it acts (I2).
@@ -51,12 +51,27 @@ impl Node {
 
     /// Takes the next step for each failed device.
     pub(crate) fn attend_failed_devices(&mut self, out: &mut Vec<Action>) {
+        if !self.is_current() {
+            return self.retry_unregistered(out);
+        }
         let has_failed =
             |record: &&model::Device| record.state == DeviceState::Failed || self.devices[&record.id].failure.is_some();
-        let own = self.devices.keys().filter(|_| self.is_current()).filter_map(|device| self.map.device(*device));
+        let own = self.devices.keys().filter_map(|device| self.map.device(*device));
         for record in own.filter(has_failed).cloned().collect::<Vec<_>>() {
             self.attend(&record, out);
         }
+    }
+
+    /// No manager has accepted this process yet. The managers may be lost, and their rescue waits for all devices.
+    fn retry_unregistered(&mut self, out: &mut Vec<Action>) {
+        let (now, mut due) = (self.now, Vec::new());
+        for (device, slot) in self.devices.iter_mut().filter(|(_, slot)| slot.is_closed()) {
+            if let Some(failure) = slot.failure.as_mut().filter(|failure| failure.next_attempt <= now) {
+                failure.next_attempt = now.plus_ms(RETRY_MS);
+                due.push((*device, slot.path.clone()));
+            }
+        }
+        due.into_iter().for_each(|(device, path)| self.open_device(device, path, out));
     }
 
     fn attend(&mut self, record: &model::Device, out: &mut Vec<Action>) {
