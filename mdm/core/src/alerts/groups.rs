@@ -6,7 +6,7 @@ use mdm_api::advice::Healing;
 use mdm_api::command::{Alert, Severity};
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::limits::PAUSE_S;
-use mdm_api::model::{Sds, StoragePool, Volume};
+use mdm_api::model::{DeviceState, Sds, StoragePool, Volume};
 use mdm_api::text::{size, span};
 
 use super::{LeaderView, alert, named};
@@ -23,13 +23,16 @@ const FILLING_PERCENT: u64 = 80;
 const NEARLY_FULL_PERCENT: u64 = 90;
 /// From here on it counts that more was promised than there is.
 const PROMISES_PERCENT: u64 = 50;
+const OVERPROMISED: &str = "pool_overpromised";
 const FREE_SPACE: &str = "add devices (`scli device add`), free unused blocks (`fstrim`) or remove volumes";
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>, unsettled: &[&PgRecord]) -> Vec<Alert> {
     let unserved = unserved(state, view.observed, view.now);
     let of = |pool: &StoragePool| {
         // Of a pool that is nearly full that says enough.
-        let room = fullness(state, survey, pool).or_else(|| healing(state, survey, pool));
+        let fullness = fullness(state, survey, pool);
+        let is_nearly_full = fullness.as_ref().is_some_and(|alert| alert.code != OVERPROMISED);
+        let room = fullness.into_iter().chain(if is_nearly_full { None } else { healing(state, survey, pool) });
         let stopped = copying_stopped(state, view.observed, survey, of_pool(unsettled, pool.id), pool);
         copies(state, survey, of_pool(unsettled, pool.id), &unserved, pool, stopped.is_some())
             .into_iter()
@@ -134,17 +137,23 @@ fn copies(
         alert(Severity::Critical, "groups_not_served", object.clone(), message, remedy)
     });
     let degraded = (!thin.is_empty()).then(|| {
-        let message = format!(
-            "{} of {total} placement groups have fewer than {demanded} copies: another failure can stop the volumes {} or lose their data",
-            thin.len(),
-            volumes(&thin)
-        );
+        let risk = match volumes(&thin) {
+            none if none.is_empty() => "; no volume uses them".to_owned(),
+            volumes => format!(": another failure can stop the volumes {volumes} or lose their data"),
+        };
+        let message = format!("{} of {total} placement groups have fewer than {demanded} copies{risk}", thin.len());
+        let has_failed = survey.in_pool(pool.id).any(|row| row.device.state == DeviceState::Failed);
         // Copies are made where there are enough servers to keep them apart.
-        let is_rebuilt = Units::of(survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.slot)).usable_bytes(pool.copies) > 0;
+        let is_rebuilt = Units::of(survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.slot))
+            .usable_bytes(pool.copies)
+            > 0;
         let members = || thin.iter().flat_map(|record| record.members());
         let remedy = match missing(state, members(), |sds| !sds.connected) {
             servers if servers.is_empty() && lacks_space => format!("the rebuild waits for space: {FREE_SPACE}"),
             servers if servers.is_empty() && is_rebuilt => "wait: the missing copies are being rebuilt".to_owned(),
+            servers if servers.is_empty() && has_failed => {
+                "put the failed devices back into use with `scli device clear-error`, or replace them".to_owned()
+            }
             servers if servers.is_empty() => {
                 format!("add a device on another server: too few servers have one to keep {} copies", pool.copies)
             }
@@ -152,7 +161,10 @@ fn copies(
                 format!("start {} when the maintenance is done", named(servers))
             }
             servers if is_rebuilt => {
-                format!("start {}; after a minute the copies are rebuilt on other servers, if they have space", named(servers))
+                format!(
+                    "start {}; after a minute the copies are rebuilt on other servers, if they have space",
+                    named(servers)
+                )
             }
             servers => format!("start {}: too few other servers are left to rebuild the copies", named(servers)),
         };
@@ -219,7 +231,7 @@ fn fullness(state: &State, survey: &Survey<'_>, pool: &StoragePool) -> Option<Al
     let (severity, code) = match percent {
         NEARLY_FULL_PERCENT.. => (Severity::Critical, "pool_nearly_full"),
         FILLING_PERCENT.. => (Severity::Warning, "pool_nearly_full"),
-        _ if promises > 100 => (Severity::Warning, "pool_overpromised"),
+        _ if promises > 100 => (Severity::Warning, OVERPROMISED),
         _ => return None,
     };
     let outgrow = if promises > 100 {
