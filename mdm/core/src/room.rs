@@ -10,6 +10,7 @@ use mdm_api::command::PoolRoom;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
+use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::space::Limit;
 
 use crate::placement::{Slot, Units, slots_in};
@@ -22,6 +23,8 @@ pub(crate) use copying::CopySpace;
 const SHARED_PERCENT: u64 = 95;
 /// The same where every device has every group: the amount of data is only an estimate.
 const MIRRORED_PERCENT: u64 = 99;
+/// The least margin, for small pools: a group may hold whole chunks more than the average.
+const MARGIN_BYTES_MIN: u64 = 3 * CHUNK_BYTES;
 /// Steps in the search for the largest groups that can be placed. Each halves the error.
 const SEARCH_STEPS: u32 = 10;
 
@@ -52,7 +55,7 @@ pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Limit) -> u64 {
         Units::of(whole).usable_bytes(pool.copies) >= groups
     };
     let percent = if devices.len() > usize::from(pool.copies) { SHARED_PERCENT } else { MIRRORED_PERCENT };
-    let (mut placed, mut most) = (0_u64, even / 100 * percent);
+    let (mut placed, mut most) = (0_u64, (even / 100 * percent).min(even.saturating_sub(MARGIN_BYTES_MIN)));
     if is_placed(most) {
         return most;
     }
