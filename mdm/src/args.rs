@@ -114,7 +114,7 @@ pub struct Rescue {
     #[arg(long, value_name = "SDS")]
     pub without: Vec<String>,
     /// With --system: continue although the rescue cannot know everything about this volume.
-    #[arg(long, value_name = "VOLUME")]
+    #[arg(long, value_name = "VOLUME", requires = "system")]
     pub accept_loss: Vec<String>,
     /// If all managers are lost: the file `map` from the data directory of any data server.
     #[arg(long, value_name = "FILE", requires = "admin_password_file")]

@@ -86,6 +86,10 @@ pub fn run(arguments: &args::Rescue) -> anyhow::Result<Rescued> {
     };
     let mdm = own.mdms().get(&id).map(|mdm| mdm.name.clone()).unwrap_or_else(|| config.name.clone());
     if source.is_none() && own.mdms().len() == 1 && old.is_alone() {
+        anyhow::ensure!(
+            !own.sds().is_empty(),
+            "this manager knows no data server, so there is nothing to recover: to continue a rescue with --map, give --map again"
+        );
         return Ok(Rescued { system: name, mdm, former: Vec::new(), doubtful_volumes: Vec::new() });
     }
     demand_name(confirmed, &name)?;
@@ -134,7 +138,7 @@ fn open_through(files: &BTreeMap<FileName, Bytes>, member: &MemberFile, index: u
 
 /// Waits until nothing stands in the way, and says what does.
 async fn gather(rescue: &mut Rescue, servers: &mut Servers) -> anyhow::Result<State> {
-    let (mut shown, begun) = (BTreeSet::new(), Instant::now());
+    let (mut shown, mut since) = (BTreeSet::new(), BTreeMap::new());
     let mut look = tokio::time::interval(LOOK);
     loop {
         tokio::select! {
@@ -148,22 +152,24 @@ async fn gather(rescue: &mut Rescue, servers: &mut Servers) -> anyhow::Result<St
                 if let Some(obstacle) = obstacles.iter().find(|obstacle| obstacle.is_final()) {
                     bail!("{obstacle}. Nothing was changed");
                 }
-                if begun.elapsed() >= SHOWN_AFTER {
-                    show(&obstacles, &mut shown);
-                }
+                show(&obstacles, &mut since, &mut shown);
             }
         }
     }
 }
 
-fn show(obstacles: &[Obstacle], shown: &mut BTreeSet<String>) {
+/// `since`: when each obstacle began. A server that has just started cannot use its devices for a moment, and that is no news.
+fn show(obstacles: &[Obstacle], since: &mut BTreeMap<String, Instant>, shown: &mut BTreeSet<String>) {
+    let before = std::mem::take(since);
     for obstacle in obstacles {
         // Of one that counts down one line is enough.
         let key = match obstacle {
             Obstacle::WasLed { by, .. } => by.clone(),
             other => other.to_string(),
         };
-        if shown.insert(key) {
+        let began = before.get(&key).copied().unwrap_or_else(Instant::now);
+        since.insert(key.clone(), began);
+        if began.elapsed() >= SHOWN_AFTER && shown.insert(key) {
             let remedy = obstacle.remedy().map(|remedy| format!(" {remedy}")).unwrap_or_default();
             eprintln!("mdm: waiting. {obstacle}.{remedy}");
         }
