@@ -6,6 +6,7 @@
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits};
+use mdm_core::State;
 
 use crate::clock::{MS, SECOND, Time};
 use crate::host::Host;
@@ -76,6 +77,23 @@ impl World {
         };
         self.faults.guests.push(guest);
         true
+    }
+
+    /// A rescue loses commands that reached no data server. As the manual says, the operator repeats them.
+    pub(super) fn repeat_lost_steps(&mut self, rescued: &State) {
+        let mut guests = std::mem::take(&mut self.faults.guests);
+        for guest in &mut guests {
+            let exists = guest.volume.is_some_and(|volume| rescued.volumes().contains_key(&volume));
+            match guest.step {
+                Step::Add | Step::Map | Step::Use | Step::Unmap if !exists => {
+                    self.see_out(guest);
+                    (guest.step, guest.volume) = (Step::Yield, None);
+                }
+                Step::Remove | Step::Restore if exists => guest.step = Step::Unmap,
+                _ => {}
+            }
+        }
+        self.faults.guests = guests;
     }
 
     /// True once all of them have gone.

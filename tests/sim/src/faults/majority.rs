@@ -246,6 +246,7 @@ impl World {
                 let recovery = self.faults.loss.as_mut().and_then(|loss| loss.recovery.take());
                 let Some(recovery) = recovery else { return };
                 self.read_warnings(&recovery.rescue);
+                self.repeat_lost_steps(&state);
                 self.core
                     .trace
                     .line(self.core.now, || format!("host {survivor} goes on alone at {}", state.revision()));
