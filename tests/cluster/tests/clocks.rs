@@ -190,7 +190,9 @@ fn a_system_whose_clocks_were_wrong_by_months_shows_no_trace_of_it_once_they_are
         // What was recorded while most clocks were behind has a date of then.
         let hour_ago_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() - 3600;
         let newest = administrator.rows(&["event", "list", "--since", "1h"])?;
-        events.retain(|event| event["at_s"].as_u64().is_some_and(|at_s| at_s >= hour_ago_s));
+        // An event with a future date is as old as the next one.
+        let last_old = events.iter().rposition(|event| event["at_s"].as_u64().is_some_and(|at_s| at_s < hour_ago_s));
+        events.drain(..last_old.map_or(0, |place| place + 1));
         ensure!(!events.is_empty() && events == newest, "{events:#?}, and since an hour ago {newest:#?}");
         let now = administrator.writes()?;
         ensure!((rate / 4..rate * 4).contains(&now), "{now} writes a second, and {rate} before");

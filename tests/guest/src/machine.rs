@@ -121,10 +121,13 @@ impl Machine {
     /// An error if QEMU has ended.
     fn check_alive(&mut self) -> anyhow::Result<()> {
         let Some(status) = self.qemu.try_wait()? else { return Ok(()) };
-        if self.words().contains("Oops: int3") {
-            return Err(EmulationFault.into());
-        }
+        self.check_emulation()?;
         bail!("QEMU ended ({status}); the guest's last words:\n{}", self.console());
+    }
+
+    /// An error if the kernel has crashed through a fault of QEMU.
+    fn check_emulation(&self) -> anyhow::Result<()> {
+        if self.words().contains("Oops: int3") { Err(EmulationFault.into()) } else { Ok(()) }
     }
 
     /// Types a line that ends the machine, and waits until it has ended by itself. It is of no use afterwards.
@@ -171,6 +174,7 @@ impl Machine {
             match shell.read_line(&mut text) {
                 Ok(0) => {
                     self.shell = None;
+                    self.check_emulation()?;
                     bail!("the guest's shell ended in: {line}\n{text}");
                 }
                 Ok(_) => {
