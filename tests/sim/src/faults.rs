@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, SdcId, VolumeId};
 use mdm_api::model::{RebuildSpeed, Transport};
 use mdm_raft::StoreId;
@@ -95,6 +96,8 @@ pub struct Faults {
     snapshots: Vec<Taken>,
     successor: Option<Successor>,
     loss: Option<Loss>,
+    /// The revision at which the volumes of the load were there and mapped.
+    set_up_at: Revision,
     /// How often each kind was carried out.
     pub counts: BTreeMap<Fault, u64>,
 }
@@ -120,6 +123,7 @@ impl Faults {
             active: BTreeMap::new(),
             next: 0,
             is_over: true,
+            set_up_at: Revision(0),
             unmaps: BTreeMap::new(),
             limits: Limits::new(),
             limited: BTreeSet::new(),
@@ -136,6 +140,7 @@ impl World {
     /// From now on things break.
     pub fn begin_faults(&mut self) {
         self.faults.is_over = false;
+        self.faults.set_up_at = self.state().map(|state| state.revision()).unwrap_or_default();
         self.core.schedule(self.core.now, What::Fault);
     }
 

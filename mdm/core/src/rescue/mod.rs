@@ -70,7 +70,7 @@ pub enum Obstacle {
     },
     /// What was to be given up is nothing that the system has.
     NoSuchName(String),
-    /// A data server with devices has told nothing.
+    /// A data server has told nothing.
     Silent {
         /// Its name.
         sds: String,
@@ -289,7 +289,8 @@ impl Rescue {
         let missing = self.missing();
         // A newer map may have it.
         if missing.is_empty() {
-            let unknown = self.given_up.iter().filter(|name| self.meant(name).is_empty());
+            let unknown =
+                self.given_up.iter().filter(|name| self.meant(name).is_empty() && self.state.find_sds(name).is_err());
             all.extend(unknown.map(|name| Obstacle::NoSuchName(name.0.clone())));
         }
         all.extend(missing);
@@ -345,11 +346,13 @@ impl Rescue {
         self.given_up.iter().flat_map(|name| self.meant(name)).collect()
     }
 
-    /// Devices of which nothing was heard.
+    /// Devices of which nothing was heard. A failed device counts if it has the last copy of a group: it may have returned since.
     fn missing(&self) -> BTreeSet<Obstacle> {
         let given_up = self.given_up();
         let is_used = |state| matches!(state, DeviceState::Normal | DeviceState::Removing);
-        let devices = self.state.devices().values().filter(|device| is_used(device.state));
+        let in_sync: BTreeSet<&DeviceId> = self.state.pgs().values().flat_map(|record| &record.config.isr).collect();
+        let devices = self.state.devices().values();
+        let devices = devices.filter(|device| is_used(device.state) || in_sync.contains(&device.id));
         let missing = devices.filter(|device| !given_up.contains(&device.id)).filter_map(|device| {
             let sds = self.state.sds().get(&device.sds).map(|sds| sds.name.clone()).unwrap_or_default();
             match self.told.get(&device.sds) {
@@ -358,7 +361,18 @@ impl Rescue {
                 Some(_) => Some(Obstacle::Closed { device: self.name_of(device.id), sds }),
             }
         });
-        missing.collect()
+        missing.chain(self.silent_servers_without_devices()).collect()
+    }
+
+    /// They may have got devices that only a newer map has.
+    fn silent_servers_without_devices(&self) -> impl Iterator<Item = Obstacle> {
+        let is_given_up =
+            |id: SdsId| self.given_up.iter().any(|name| self.state.find_sds(name).is_ok_and(|sds| sds.id == id));
+        let silent =
+            self.state.sds().values().filter(move |sds| !self.told.contains_key(&sds.id) && !is_given_up(sds.id));
+        silent
+            .filter(|sds| self.state.devices_of(sds.id).is_empty())
+            .map(|sds| Obstacle::Silent { sds: sds.name.clone() })
     }
 
     /// What becomes of the groups whose configuration may be out of date, and copies that leave that open.

@@ -197,6 +197,29 @@ fn what_is_given_up_by_name_is_not_waited_for() {
 }
 
 #[test]
+fn a_failed_device_is_waited_for_only_if_it_has_a_last_copy() {
+    let mut world = World::new(2, 1, 2, 4);
+    world.add_volume("v", 1 << 30);
+    let mut own = world.state.clone();
+    for device in world.state.devices().keys() {
+        own.devices.get_mut(device).unwrap().state = DeviceState::Failed;
+    }
+    let last = own.devices_of(servers(&world)[0])[0];
+    for pg in world.state.pgs().keys() {
+        own.pgs.edit(*pg, |record| record.config.isr.retain(|device| *device == last));
+    }
+    assert_eq!(begin(&world, &own).obstacles(NOW, NOW_S), [Obstacle::Silent { sds: "sds1".to_owned() }]);
+}
+
+#[test]
+fn a_server_without_known_devices_is_waited_for_until_it_is_given_up() {
+    let world = World::new(1, 0, 2, 4);
+    assert_eq!(begin(&world, &world.state).obstacles(NOW, NOW_S), [Obstacle::Silent { sds: "sds1".to_owned() }]);
+    let without = Rescue::new(NOW, mdm(&world), log_of(&world.state), vec![ObjectRef("sds1".to_owned())]);
+    assert_eq!(without.obstacles(NOW, NOW_S), []);
+}
+
+#[test]
 fn nothing_is_recovered_while_another_manager_leads() {
     let world = World::new(1, 1, 2, 4);
     let sds = servers(&world)[0];

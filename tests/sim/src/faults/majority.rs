@@ -1,10 +1,13 @@
 //! Most or all members of the metadata manager are lost for good, with everything on their disks, and one goes on alone:
 //! `mdm rescue`. Data servers are restarted, often all at once. Some of them, or that member, may have missed what was decided last.
 
+use std::collections::BTreeSet;
+
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::MdmRole;
 use mdm_api::recollection::{Led, Recollection};
+use mdm_core::State;
 use mdm_core::rescue::{Cause, Obstacle, Rescue};
 use mdm_node::Node;
 use mdm_raft::StoreId;
@@ -133,10 +136,27 @@ impl World {
         if self.faults.is_over || is_changing || !self.core.reach[survivor].powered {
             return false;
         }
+        // Commands that reached no data server are lost, and the operator would have to set the load up again.
+        if !self.stored_maps().iter().any(|map| map.revision() >= self.faults.set_up_at) {
+            return false;
+        }
         self.restart_servers();
         let server = self.pick(&self.core.directory.sds_nodes.clone());
         let are_all_lost = nodes.len() == 1 || self.faults.rng.one_in(4);
         self.begin_rescue(survivor, are_all_lost.then_some(server))
+    }
+
+    fn stored_maps(&mut self) -> Vec<ClusterMap> {
+        let nodes = self.core.directory.sds_nodes.clone();
+        nodes.into_iter().filter_map(|node| self.sds(node)?.stored_map.read()).collect()
+    }
+
+    /// A snapshot is complete at once if no data server can write to its volume. It is lost if it then reaches none of them.
+    fn doubt_unheard_snapshots(&mut self, own: &State) {
+        let maps = self.stored_maps();
+        let known = maps.iter().flat_map(ClusterMap::volumes).chain(own.volumes().values());
+        let known: BTreeSet<&str> = known.map(|volume| volume.name.as_str()).collect();
+        self.doubt_snapshots(|name| !known.contains(name));
     }
 
     /// All members but one are lost now. `map_of`: that one has lost its log too, and starts from the map of this data server.
@@ -156,6 +176,7 @@ impl World {
         }
         self.crash(survivor, false);
         let Some(recovery) = self.run_command(survivor, map, Vec::new()) else { return false };
+        self.doubt_unheard_snapshots(recovery.rescue.newest());
         self.faults.loss =
             Some(Loss { survivor, lost, lost_at: self.core.now, recovery: Some(recovery), warnings: Vec::new() });
         self.ask_servers(1);
