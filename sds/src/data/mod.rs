@@ -146,9 +146,10 @@ impl EventLoop {
         stop: &mut oneshot::Receiver<()>,
         drain_until: &mut Option<Nanos>,
     ) -> anyhow::Result<()> {
-        let is_idle = self.shared.is_empty() && self.inbox.is_empty();
+        let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
+        // An alarm that is overdue rings without a look at sockets and disks. A server short of CPU time would only run timers.
+        let is_idle = self.shared.is_empty() && self.inbox.is_empty() && deadline > clock::now();
         if is_idle {
-            let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
             alarm.set(self.now, deadline).context("the timer")?;
         }
         let mut yielded = pin!(tokio::task::yield_now());
@@ -349,8 +350,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_server_that_always_has_more_to_do_hears_the_managers_and_the_signal_to_stop() {
+    /// With the sender of the managers' events.
+    fn event_loop() -> (EventLoop, mpsc::Sender<Event>) {
         let settings = Settings {
             system: SystemId(1),
             sds: SdsId(1),
@@ -382,7 +383,25 @@ mod tests {
         let tls = Tls { tunnels: Tunnels::new(|| None), runtime: tokio::runtime::Handle::current() };
         let inbox = Inbox::default();
         let (disks, opened) = Disks::start(settings.system, EngineChoice::Blocking, inbox.clone());
-        let mut event_loop = EventLoop::new(settings, disks, opened, inbox.clone(), (wiring, tls));
+        (EventLoop::new(settings, disks, opened, inbox, (wiring, tls)), from_managers)
+    }
+
+    #[tokio::test]
+    async fn a_server_whose_timers_are_always_overdue_lets_its_sockets_and_disks_run() {
+        let (mut event_loop, _from_managers) = event_loop();
+        let (mut alarm, (_stop, mut stopping)) = (Alarm::new().unwrap(), oneshot::channel());
+        event_loop.next_heartbeat = Nanos(0);
+        for _ in 0..3 {
+            let other_task = tokio::spawn(async {});
+            event_loop.wait(&mut alarm, &mut stopping, &mut None).await.unwrap();
+            assert!(other_task.is_finished());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_always_has_more_to_do_hears_the_managers_and_the_signal_to_stop() {
+        let (mut event_loop, from_managers) = event_loop();
+        let inbox = event_loop.inbox.clone();
         let (mut alarm, mut drain_until) = (Alarm::new().unwrap(), None);
         let (stop, mut stopping) = oneshot::channel();
 
