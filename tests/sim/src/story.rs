@@ -16,6 +16,7 @@
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
+//! stopwatch, within 2000 ms  at most so much time has passed between the two
 //! groups                     who keeps what
 //! copied                     what went to learners since their servers started, chunks and parts of chunks
 //! secondary-reads            how many reads secondaries have answered since their servers started
@@ -93,6 +94,8 @@ struct Story {
     names: BTreeMap<u64, String>,
     /// Requests without an answer.
     open: Vec<(usize, String)>,
+    /// When the stopwatch was started.
+    started: Time,
 }
 
 fn number(words: &[&str], name: &str, default: u64) -> Result<u64, String> {
@@ -124,7 +127,7 @@ impl Story {
             return Err("the new cluster is not redundant".to_owned());
         }
         world.run_for(3 * SECOND);
-        Ok(Self { world, names: BTreeMap::new(), open: Vec::new() })
+        Ok(Self { world, names: BTreeMap::new(), open: Vec::new(), started: 0 })
     }
 
     fn node(&self, name: &str) -> Result<NodeId, String> {
@@ -202,6 +205,15 @@ impl Story {
                 let count: u64 = count.parse().map_err(|_| "how long?")?;
                 world.run_for(count * if *unit == "s" { SECOND } else { MS });
                 Ok(Vec::new())
+            }
+            ["stopwatch"] => {
+                self.started = world.core.now;
+                Ok(Vec::new())
+            }
+            ["within", limit, "ms"] => {
+                let limit: Time = limit.parse().map_err(|_| "how long?")?;
+                let took = (world.core.now - self.started) / MS;
+                if took <= limit { Ok(Vec::new()) } else { Err(format!("it took {took} ms")) }
             }
             ["copied"] => Ok(vec![format!("{} KiB", self.sum(|stats| stats.resync_bytes_total) >> 10)]),
             ["secondary-reads"] => Ok(vec![self.sum(|stats| stats.secondary_reads).to_string()]),
