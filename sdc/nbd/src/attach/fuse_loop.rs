@@ -252,21 +252,23 @@ pub(super) fn remove_stale(
     let directory = directory(run_dir);
     let known: Vec<PathBuf> = records.all()?.into_iter().flatten().map(|record| record.file).collect();
     let mut outcomes = Vec::new();
+    let entries = match fs::read_dir(&directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(outcomes),
+        Err(error) => return Err(failed(format!("cannot read {}", directory.display()))(error)),
+    };
+    let stale: Vec<PathBuf> =
+        entries.flatten().map(|entry| entry.path()).filter(|file| !known.contains(file)).collect();
     let loops = loop_device::on_files_below(&directory).map_err(failed("cannot read /sys/block"))?;
-    for (index, file) in loops.into_iter().filter(|(_, file)| !known.contains(&PathBuf::from(file))) {
+    // The kernel also lists the devices of other mount namespaces, whose directory may have the same path.
+    for (index, file) in loops.into_iter().filter(|(_, file)| stale.contains(&PathBuf::from(file))) {
         let device = loop_device::device_path(index);
         let cleared = users::claim(&device)
             .and_then(|open| loop_device::clear(&open).map_err(failed(format!("cannot clear {}", device.display()))));
         let what = format!("{} on {file}", device.display());
         outcomes.push(cleared.map(|()| what.clone()).map_err(|error| (what, error)));
     }
-    let entries = match fs::read_dir(&directory) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(outcomes),
-        Err(error) => return Err(failed(format!("cannot read {}", directory.display()))(error)),
-    };
-    for entry in entries.flatten().filter(|entry| !known.contains(&entry.path())) {
-        let file = entry.path();
+    for file in stale {
         let what = file.display().to_string();
         outcomes.push(remove_file(&file).map(|()| what.clone()).map_err(|error| (what, error)));
     }
