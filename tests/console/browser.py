@@ -144,7 +144,7 @@ class Console:
                     return
             except (NoSuchElementException, StaleElementReferenceException):
                 pass
-            time.sleep(0.05)
+            time.sleep(0.15)
         raise AssertionError(f"after {seconds} s still not so: {what}\n{self.text()}")
 
     def login(self, user, password):

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
@@ -91,6 +91,17 @@ pub fn alike_on_devices(system: &System) -> anyhow::Result<String> {
 
 /// The same with another number of copies.
 pub fn so_many_on_devices(system: &System, copies: u8) -> anyhow::Result<String> {
+    // The system is healthy before the servers have deleted their surplus copies.
+    let (surplus, end) = (format!("{} copies instead of {copies}", copies + 1), Instant::now() + 4 * TIMEOUT);
+    loop {
+        match compare_devices(system, copies) {
+            Err(error) if format!("{error:#}").contains(&surplus) && Instant::now() < end => {}
+            compared => return compared,
+        }
+    }
+}
+
+fn compare_devices(system: &System, copies: u8) -> anyhow::Result<String> {
     let servers = system.nodes("sds")?;
     let found = servers.iter().map(|server| devices(system, server)).collect::<anyhow::Result<Vec<_>>>()?;
     let devices = found.concat();

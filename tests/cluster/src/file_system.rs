@@ -25,7 +25,7 @@ impl FileSystem {
         shell::run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))?;
         let mounted = shell::output(Command::new("mount").args(["-o", "loop"]).args([&image, &mount]))?;
         if !mounted.status.success() {
-            println!("skipped: {}", String::from_utf8_lossy(&mounted.stderr).trim());
+            harness::skip(String::from_utf8_lossy(&mounted.stderr).trim());
             return Ok(None);
         }
         Ok(Some(Self { folder, mount }))

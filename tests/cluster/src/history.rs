@@ -64,13 +64,13 @@ impl Commit {
         if self.home.exists() {
             std::fs::remove_dir_all(&self.home).context("cannot remove what an earlier run left")?;
         }
-        programs::folder()?;
+        programs::build("release")?;
         let today = Workspace::of_today()?;
         self.unpack(&source)?;
         self.adapt(&source, &today)?;
         today.lend_libraries(&programs::target()?.join("release"), &built)?;
         let mut cargo = programs::cargo();
-        cargo.current_dir(&source).args(["build", "--quiet", "--release", "--target-dir"]).arg(&target);
+        cargo.current_dir(&source).args(["build", "--quiet", "--offline", "--release", "--target-dir"]).arg(&target);
         cargo.args(names.iter().flat_map(|name| ["--bin", name]));
         shell::run(&mut cargo)?;
         Ok(built)

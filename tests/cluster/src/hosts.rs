@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -17,7 +18,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::document::{Action, EVERY_HOST, Step};
 use crate::init::Init;
 use crate::shell;
-use crate::turn::Turn;
 
 /// Folders that every host has for itself, as a layer over this machine's.
 const OWN_FOLDERS: [&str; 3] = ["/etc", "/var", "/usr/local"];
@@ -95,7 +95,6 @@ struct Host {
 
 /// Several hosts on one bridge.
 pub struct Hosts {
-    _turn: [Turn; 2],
     folder: tempfile::TempDir,
     bridge: String,
     hosts: Vec<Host>,
@@ -114,10 +113,11 @@ fn executable(path: &Path, text: &str) -> anyhow::Result<()> {
 impl Hosts {
     /// Makes hosts with the addresses given, all in one /24.
     pub fn create(hosts: &[(&str, &str)], programs: &Path) -> anyhow::Result<Self> {
-        let turn = [Turn::take_names()?, Turn::take()?];
         let folder = tempfile::Builder::new().prefix("ashlar-hosts-").tempdir().context("cannot make a directory")?;
-        let number = std::process::id() % 100_000;
-        let mut made = Self { _turn: turn, folder, bridge: format!("ashin{number}"), hosts: Vec::new() };
+        // `cargo test` runs several tests in one process.
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let bridge = format!("ashin{}n{}", std::process::id() % 100_000, COUNT.fetch_add(1, Ordering::Relaxed));
+        let mut made = Self { folder, bridge, hosts: Vec::new() };
         let stand_ins = made.folder.path().join("bin");
         std::fs::create_dir_all(&stand_ins).context("cannot make a folder")?;
         std::fs::create_dir_all(made.folder.path().join("hosts")).context("cannot make a folder")?;
@@ -163,7 +163,7 @@ impl Hosts {
         std::fs::write(self.folder.path().join("hosts").join(name), pid.to_string()).context("cannot note a host")?;
         self.furnish(name, &home, programs)?;
         if let Some(host) = self.hosts.last_mut() {
-            host.init = Init::boot(name, pid, &host.run)?;
+            host.init = Init::boot(&namespace, pid, &host.run)?;
         }
         Ok(())
     }
@@ -290,7 +290,7 @@ impl Hosts {
                 // Those that are gone already are fine.
                 let _gone = kill_process(*pid, signal);
             }
-            let ended = shell::wait_until("the daemons have ended", Duration::from_secs(10), || {
+            let ended = shell::wait_at_most("the daemons have ended", Duration::from_secs(10), || {
                 Ok(daemons.iter().all(|pid| !is_alive(*pid)))
             });
             if ended.is_ok() {

@@ -48,14 +48,24 @@ fn own_group() -> Option<PathBuf> {
     Some(Path::new(&unified).join(own))
 }
 
+/// A name for a control group. All tests share the machine's groups, and their process ids repeat. `tests/isolate` removes what
+/// begins with the name that it has given to the test.
+pub(crate) fn control_group(name: &str) -> String {
+    let test = std::env::var("TEST_SANDBOX").unwrap_or_else(|_| "ashlar".to_owned());
+    format!("{test}-{}-{name}", std::process::id())
+}
+
 impl Init {
     /// Boots a host whose namespaces are those of the process `owner`. Its own process is noted in `run`, where `systemctl`
     /// looks for it. `None`: this machine has no systemd, or no groups for it.
     pub(crate) fn boot(name: &str, owner: u32, run: &Path) -> anyhow::Result<Option<Self>> {
-        let Some(own) = own_group().filter(|_| Path::new("/lib/systemd/systemd").exists()) else { return Ok(None) };
-        let group = own.join(format!("ashlar-{owner}-{name}"));
+        let Some(own) = own_group().filter(|_| Path::new("/lib/systemd/systemd").exists()) else {
+            harness::skip("the limits of units: this machine has no systemd, or no unified control groups");
+            return Ok(None);
+        };
+        let group = own.join(control_group(name));
         if let Err(error) = std::fs::create_dir(&group) {
-            eprintln!("cluster: units run without their limits, for systemd can have no group here: {error}");
+            harness::skip(format!("the limits of units: systemd can have no control group here: {error}"));
             return Ok(None);
         }
         let mut command = Command::new("bash");

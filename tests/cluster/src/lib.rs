@@ -5,7 +5,6 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`turn`] | one system at a time on this machine |
 //! | [`programs`] | the programs under test, built once |
 //! | [`shell`] | running commands, with their words in the error |
 //! | [`system`] | a system under `dev`: started, asked, killed, taken down |
@@ -54,5 +53,4 @@ pub mod runs;
 pub mod shell;
 pub mod system;
 pub mod tree;
-pub mod turn;
 pub mod worker;

@@ -8,6 +8,7 @@ use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::init::control_group;
 use crate::shell::{self, wait_until};
 
 /// The network of a system that `dev` started with `--isolate`.
@@ -95,9 +96,7 @@ impl Machine {
         let mut command = Command::new("nsenter");
         let pid = self.holder.id().to_string();
         command.args(["--target", &pid, "--mount", "--net", "--uts", "--", program]);
-        for name in ["CARGO", "CARGO_MANIFEST_DIR", "ASHLAR_JOIN_TOKEN"] {
-            command.env_remove(name);
-        }
+        command.env_remove("CARGO").env_remove("CARGO_MANIFEST_DIR");
         command
     }
 
@@ -123,14 +122,23 @@ impl Machine {
 
     /// The control group for its containers.
     pub fn cgroup(&self) -> String {
-        format!("/{}", self.namespace)
+        format!("/{}", control_group(&self.name))
     }
 
     /// Loop devices on files of this host's data client.
     pub fn loops(&self) -> anyhow::Result<Vec<String>> {
         let own = self.home.join("run").display().to_string();
-        let all = shell::succeed("losetup", &["--all"])?;
-        Ok(all.lines().filter(|line| line.contains(&own)).map(str::to_owned).collect())
+        // Not by `losetup --all`, which asks the files of all devices, and waits if another test has paused one.
+        let mut loops = Vec::new();
+        for entry in std::fs::read_dir("/sys/block")? {
+            let entry = entry?;
+            // Only an attached loop device has this file.
+            let file = std::fs::read_to_string(entry.path().join("loop/backing_file")).unwrap_or_default();
+            if file.contains(&own) {
+                loops.push(format!("/dev/{}: {}", entry.file_name().display(), file.trim_end()));
+            }
+        }
+        Ok(loops)
     }
 
     /// Cuts the host off from everything, or lets it back.
@@ -163,7 +171,7 @@ impl Machine {
                 let _gone = kill_process(pid, signal);
             }
             let is_empty = || Ok(self.processes().iter().all(|pid| !is_alive(*pid)));
-            if wait_until("the host's processes have ended", Duration::from_secs(10), is_empty).is_ok() {
+            if shell::wait_at_most("the host's processes have ended", Duration::from_secs(10), is_empty).is_ok() {
                 break;
             }
         }

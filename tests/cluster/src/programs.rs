@@ -9,8 +9,8 @@ use anyhow::{Context, bail};
 /// The programs that a system consists of.
 const PROGRAMS: [&str; 9] = ["mdm", "sds", "sdc", "drv_cfg", "scli", "dev", "inspect", "ashlar-docker", "ashlar-csi"];
 
-/// The folder that holds them: `ASHLAR_PROGRAMS` where it is set, else `release` of the target directory that this
-/// program was built into, after cargo has brought it up to date.
+/// The folder that holds them: `ASHLAR_PROGRAMS` where it is set, else the folder of this program's profile, after cargo has
+/// brought it up to date.
 pub fn folder() -> anyhow::Result<PathBuf> {
     static FOLDER: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let found = FOLDER.get_or_init(|| find().map_err(|error| format!("{error:#}")));
@@ -20,7 +20,7 @@ pub fn folder() -> anyhow::Result<PathBuf> {
 pub fn path(name: &str) -> anyhow::Result<PathBuf> {
     let path = folder()?.join(name);
     if !path.exists() {
-        bail!("{} is missing: build it with 'cargo build --release'", path.display());
+        bail!("{} is missing", path.display());
     }
     Ok(path)
 }
@@ -29,9 +29,16 @@ fn find() -> anyhow::Result<PathBuf> {
     if let Some(folder) = std::env::var_os("ASHLAR_PROGRAMS") {
         return Ok(PathBuf::from(folder));
     }
-    let target = target()?;
+    let folder = profile_folder()?;
+    let name = folder.file_name().context("a profile's folder has a name")?.to_string_lossy();
+    build(if name == "debug" { "dev" } else { &name })?;
+    Ok(folder)
+}
+
+/// Brings the programs of a profile up to date.
+pub fn build(profile: &str) -> anyhow::Result<()> {
     let mut command = cargo();
-    command.current_dir(root()).arg("build").arg("--quiet").arg("--release").arg("--target-dir").arg(&target);
+    command.current_dir(root()).args(["build", "--quiet", "--profile", profile, "--target-dir"]).arg(target()?);
     for program in PROGRAMS {
         command.arg("--bin").arg(program);
     }
@@ -39,15 +46,19 @@ fn find() -> anyhow::Result<PathBuf> {
     if !status.success() {
         bail!("the programs under test do not build");
     }
-    Ok(target.join("release"))
+    Ok(())
+}
+
+/// The folder of the profile that this program was built with.
+fn profile_folder() -> anyhow::Result<PathBuf> {
+    let own = std::env::current_exe().context("cannot find this program")?;
+    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps"));
+    Ok(folder.context("this program is in no target directory")?.to_owned())
 }
 
 /// The target directory that this program was built into.
 pub fn target() -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe().context("cannot find this program")?;
-    let is_profile = |folder: &&Path| folder.ends_with("release") || folder.ends_with("debug");
-    let profile = own.ancestors().find(is_profile).context("this program is in no target directory")?;
-    Ok(profile.parent().context("a profile's folder has a parent")?.to_owned())
+    Ok(profile_folder()?.parent().context("a profile's folder has a parent")?.to_owned())
 }
 
 /// The cargo that runs this test, as if it had been called by hand.

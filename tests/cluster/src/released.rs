@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use tempfile::TempDir;
@@ -47,7 +48,7 @@ const LATER_TOOLS: [&str; 4] = ["drv_cfg", "inspect", "ashlar-docker", "ashlar-i
 impl Release {
     /// Its commit; `None` where a shallow clone has not got it.
     fn commit(&self) -> anyhow::Result<Option<Commit>> {
-        Commit::find(self.commit, programs::target()?.join(self.name))
+        Commit::find(self.commit, programs::target()?.join("releases").join(self.commit))
     }
 
     /// The folder of all its programs.
@@ -102,10 +103,14 @@ impl Daemons {
 pub struct Stored {
     _folder: TempDir,
     home: &'static Path,
+    _only_one: MutexGuard<'static, ()>,
 }
 
 impl Stored {
     pub fn unpack(release: &Release) -> anyhow::Result<Self> {
+        // `cargo test` runs several tests in one process, and they share the path.
+        static UNPACKED: Mutex<()> = Mutex::new(());
+        let only_one = UNPACKED.lock().unwrap_or_else(PoisonError::into_inner);
         let (archive, home) = (release.stored("tar.zst"), Path::new(release.home));
         let folder = tempfile::Builder::new().prefix("ashlar-cluster-").tempdir()?;
         let unpack = ["-x", "--zstd", "-f", &archive.display().to_string(), "-C", &folder.path().display().to_string()];
@@ -116,7 +121,7 @@ impl Stored {
         }
         let stored = folder.path().join(release.inner);
         symlink(stored, home).with_context(|| format!("{} is taken: move it away", home.display()))?;
-        Ok(Self { _folder: folder, home })
+        Ok(Self { _folder: folder, home, _only_one: only_one })
     }
 
     /// Where the system is.

@@ -4,6 +4,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use harness::{DEADLINE_MIN, checks_speed};
 
 /// A command line in words, for messages.
 pub fn words(command: &Command) -> String {
@@ -53,8 +54,14 @@ pub fn limited(limit: Duration, program: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Looks again and again until something holds; says what it waited for when it does not.
-pub fn wait_until(
+/// Looks again and again until something holds; says what it waited for when it does not. Outside `tests/run speed`, it waits for a
+/// minute at least.
+pub fn wait_until(what: &str, timeout: Duration, holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    wait_at_most(what, if checks_speed() { timeout } else { timeout.max(DEADLINE_MIN) }, holds)
+}
+
+/// The same for a caller that does something else when the time is up.
+pub fn wait_at_most(
     what: &str,
     timeout: Duration,
     mut holds: impl FnMut() -> anyhow::Result<bool>,
@@ -62,6 +69,7 @@ pub fn wait_until(
     let deadline = Instant::now() + timeout;
     let mut last = None;
     loop {
+        let looked = Instant::now();
         match holds() {
             Ok(true) => return Ok(()),
             Ok(false) => {}
@@ -71,6 +79,8 @@ pub fn wait_until(
             let why = last.map(|error| format!(" ({error:#})")).unwrap_or_default();
             bail!("after {} s still not so: {what}{why}", timeout.as_secs());
         }
-        std::thread::sleep(Duration::from_millis(50));
+        // Most looks start a program. On a busy machine they must leave time for what they wait for.
+        let pause = if checks_speed() { Duration::ZERO } else { 3 * looked.elapsed() };
+        std::thread::sleep(pause.clamp(Duration::from_millis(50), Duration::from_secs(1)));
     }
 }

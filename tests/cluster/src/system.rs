@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use crate::nbd::{Address, Client};
 use crate::released::{Release, Stored};
-use crate::turn::Turn;
 use crate::{programs, shell};
 
 /// What to start.
@@ -62,15 +61,6 @@ pub struct System {
 
 /// Starts a system, does something with it, takes it down. What fails shows the last words of every daemon.
 pub fn with_system<T>(options: &Options, body: impl FnOnce(&System) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    with_system_in(&Turn::take()?, options, body)
-}
-
-/// The same in a turn that the caller has, so that systems can stand beside each other.
-pub fn with_system_in<T>(
-    _turn: &Turn,
-    options: &Options,
-    body: impl FnOnce(&System) -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
     let folder = tempfile::Builder::new().prefix("ashlar-cluster-").tempdir().context("cannot make a directory")?;
     run(folder.path().join("system"), |system| system.up(options), body)
 }
@@ -81,7 +71,6 @@ pub fn with_stored<T>(
     dev: &Path,
     body: impl FnOnce(&System) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let _turn = [Turn::take_names()?, Turn::take()?];
     let stored = Stored::unpack(release)?;
     run(stored.directory(), |system| system.dev_of(dev, &["start", "all"]), body)
 }

@@ -13,6 +13,7 @@ use cluster::gaps::Writer;
 use cluster::hostile::{self, Port, receive};
 use cluster::system::{Options, System, with_system};
 use cluster::{programs, shell};
+use harness::time_limit;
 use mdm_api::control::PeerRole;
 use mdm_api::frame::{self, FrameKind};
 use mdm_api::ids::{KeyId, MdmId, ProcessIncarnation, SdcId, SdsId, SystemId};
@@ -199,7 +200,11 @@ fn nonsense_on_any_port_costs_one_connection_and_strangers_are_told_why() {
                 for (what, bytes) in hostile::nonsense() {
                     let started = Instant::now();
                     hostile::send(&port, &bytes).unwrap_or_else(|error| panic!("{name} {port:?}, {what}: {error:#}"));
-                    assert!(started.elapsed() < PROMPT, "{name} {port:?}, {what}: took {:?}", started.elapsed());
+                    assert!(
+                        started.elapsed() < time_limit(PROMPT),
+                        "{name} {port:?}, {what}: took {:?}",
+                        started.elapsed()
+                    );
                     count += 1;
                 }
             }

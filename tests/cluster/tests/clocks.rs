@@ -8,6 +8,7 @@ use cluster::gaps::Writer;
 use cluster::nbd::Client;
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
+use harness::{checks_speed, time_limit};
 use serde_json::Value;
 
 const MANAGERS: [&str; 3] = ["mdm1", "mdm2", "mdm3"];
@@ -137,7 +138,7 @@ fn a_system_whose_clocks_were_wrong_by_months_shows_no_trace_of_it_once_they_are
         let mut rate = 0;
         shell::wait_until("the volume is written", TIMEOUT, || {
             rate = administrator.writes()?;
-            Ok(rate > 10)
+            Ok(rate > if checks_speed() { 10 } else { 0 })
         })?;
         let is_noticed = |is_wrong: bool| {
             shell::wait_until(&format!("a wrong clock is reported: {is_wrong}"), TIMEOUT, || {
@@ -195,7 +196,9 @@ fn a_system_whose_clocks_were_wrong_by_months_shows_no_trace_of_it_once_they_are
         events.drain(..last_old.map_or(0, |place| place + 1));
         ensure!(!events.is_empty() && events == newest, "{events:#?}, and since an hour ago {newest:#?}");
         let now = administrator.writes()?;
-        ensure!((rate / 4..rate * 4).contains(&now), "{now} writes a second, and {rate} before");
+        // A rate that is computed over a jump of months is zero, or far too high.
+        let expected = if checks_speed() { rate / 4..rate * 4 } else { 1..1000 };
+        ensure!(expected.contains(&now), "{now} writes a second, and {rate} before");
         let mut hour = Vec::new();
         shell::wait_until("the console's chart shows writes", TIMEOUT, || {
             hour = administrator.hour()?;
@@ -212,7 +215,7 @@ fn a_system_whose_clocks_were_wrong_by_months_shows_no_trace_of_it_once_they_are
         })?;
         let longest = writer.longest_since(begun);
         // Where all clocks jump, all certificates expire at once. Until they are renewed, that is a pause.
-        ensure!(longest < TIMEOUT / 3, "nobody could write for {longest:?}");
+        ensure!(longest < time_limit(TIMEOUT / 3), "nobody could write for {longest:?}");
         writer.finish()?;
         for (node, _) in system.processes()? {
             system.stop(&node)?;

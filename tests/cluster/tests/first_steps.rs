@@ -4,14 +4,12 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use cluster::turn::Turn;
 use cluster::{programs, shell};
 
 /// `up` stays in the foreground only on a terminal, which `script` gives it.
 #[test]
 fn a_system_can_be_changed_and_ended_while_up_shows_its_health_in_another_terminal() {
     let body = || -> anyhow::Result<()> {
-        let _turn = Turn::take()?;
         let (folder, dev) = (tempfile::tempdir()?, programs::path("dev")?);
         let system = folder.path().join("system").display().to_string();
         let line = format!(

@@ -9,12 +9,13 @@ use cluster::gaps;
 use cluster::nbd::Client;
 use cluster::runs::rebuild::copied;
 use cluster::system::{Options, System, with_system};
-use cluster::{copies, shell, turn};
+use cluster::{copies, shell};
+use harness::time_limit;
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(240);
-/// Far above what is measured on a quiet machine, as this one may be busy.
+/// The longest time without a write when a server fails.
 const PAUSE: Duration = Duration::from_secs(4);
 const SAFE: i32 = 0;
 const AT_RISK: i32 = 3;
@@ -137,7 +138,7 @@ fn a_pool_heals_after_a_failure_if_and_only_if_it_said_so() {
 }
 
 #[test]
-#[ignore = "takes minutes: full devices are given up after one"]
+#[ignore = "long: full devices are given up after a minute"]
 fn a_full_pool_heals_when_it_gets_more_space() {
     lose_servers(true).unwrap_or_else(|error| panic!("{error:#}"));
 }
@@ -150,8 +151,7 @@ fn copies_are_added_and_taken_away_under_load_and_while_servers_die() {
         system.wait_healthy(TIMEOUT)?;
         let set = |copies: &str| system.scli(&["storage-pool", "set", "pool1", "--copies", copies]).map(drop);
         let writer = gaps::Writer::start(&system.nbd("demo")?)?;
-        // Another system on the same disk can hold up a flush for longer than any step of this one takes.
-        let limit = if turn::is_shared() { PAUSE } else { Duration::from_millis(100) };
+        let limit = time_limit(Duration::from_millis(100));
         for copies in [3, 2] {
             let since = Instant::now();
             set(&copies.to_string())?;
@@ -173,12 +173,7 @@ fn copies_are_added_and_taken_away_under_load_and_while_servers_die() {
             system.wait_healthy(TIMEOUT)?;
             let expected = blocks.finish()?;
             ensure!(!expected.has_failed() && expected.answered() > 0, "a write failed");
-            // The system is healthy before the servers have deleted their surplus copies.
-            let end = Instant::now() + TIMEOUT;
-            while let Err(error) = copies::so_many_on_devices(system, copies) {
-                let is_surplus = format!("{error:#}").contains("3 copies instead of 2");
-                ensure!(is_surplus && Instant::now() < end, error);
-            }
+            copies::so_many_on_devices(system, copies)?;
             expected.check(&system.nbd("demo")?)?;
         }
         Ok(())
@@ -207,14 +202,14 @@ fn after_a_yes_a_server_dies_without_an_outage_and_the_status_follows() {
         println!(
             "at risk after {told:?}, safe again {back:?} after its start, longest time without a write {longest:?}"
         );
-        ensure!(longest < PAUSE, "a write waited for {longest:?}");
+        ensure!(longest < time_limit(PAUSE), "a write waited for {longest:?}");
 
         let since = Instant::now();
         let seen = json(system, &["rehearse"])?;
         let longest = writer.longest_since(since);
         println!("rehearsed: {seen}, longest time without another write {longest:?}");
         ensure!(seen["longest_wait_ms"].as_u64().is_some_and(|ms| ms > 100), "no write has waited: {seen}");
-        ensure!(longest < PAUSE, "a write waited for {longest:?}");
+        ensure!(longest < time_limit(PAUSE), "a write waited for {longest:?}");
         ensure!(!system.scli(&["volume", "list"])?.contains("rehearsal"), "its volume is still there");
         writer.finish()?;
         let expected = blocks.finish()?;
@@ -263,7 +258,9 @@ fn a_failed_disk_is_replaced_by_one_command_and_an_evacuation_is_called_off() {
         system.scli(&["device", "remove", "sds2-device1"])?;
         shell::wait_until("a third is copied", TIMEOUT, || Ok(all_copied(system)? - copied_before > 32 * MIB))?;
         // It may be refused for a moment, while another copy of a group moves.
-        shell::wait_until("it is kept", PAUSE, || system.scli(&["device", "keep", "sds2-device1"]).map(|_| true))?;
+        shell::wait_until("it is kept", time_limit(PAUSE), || {
+            system.scli(&["device", "keep", "sds2-device1"]).map(|_| true)
+        })?;
         system.wait_healthy(TIMEOUT)?;
         shell::wait_until("what had left is back", TIMEOUT, || has_share("sds2-device1"))?;
         ensure!(show("sds2-device1")?["state"] == "normal", "{}", show("sds2-device1")?);

@@ -1,6 +1,7 @@
 //! Servers and metadata managers are killed and return while a tree is copied: no I/O error, nothing lost.
 
 use cluster::runs::{chaos, kills, pause};
+use harness::time_limit;
 use std::time::Duration;
 
 #[test]
@@ -10,19 +11,17 @@ fn a_tree_is_copied_intact_while_servers_and_managers_are_killed() {
 }
 
 #[test]
-#[ignore = "takes minutes; the program `soak` runs it and writes down what it measured"]
+#[ignore = "long: the program `soak` runs it and writes down what it measured"]
 fn a_large_tree_is_copied_intact_while_servers_and_managers_are_killed() {
     let outcome = kills::run(&kills::FULL).unwrap();
     assert!(outcome.compared >= 1 && outcome.faults.len() == 8, "{outcome:?}");
 }
 
-/// Bounds far above what is measured on a quiet machine: this one may be busy with other things. The program `soak`
-/// holds the figures against the promise.
 #[test]
 fn a_killed_server_and_absent_managers_are_a_pause_and_no_error() {
     let outcome = pause::run(&pause::SHORT).unwrap();
-    assert!(outcome.median() < Duration::from_secs(4), "{outcome:?}");
-    assert!(outcome.without_mdms < Duration::from_secs(1), "{outcome:?}");
+    assert!(outcome.median() < time_limit(Duration::from_secs(2)), "{outcome:?}");
+    assert!(outcome.without_mdms < time_limit(Duration::from_secs(1)), "{outcome:?}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use cluster::registers::Registers;
 use cluster::runs::HEALING;
 use cluster::system::{Options, System, with_system};
 use cluster::{fio, programs, shell};
+use harness::checks_speed;
 
 const SERVERS: [&str; 3] = ["sds1", "sds2", "sds3"];
 const READS: &str = "ashlar_sds_operation_seconds_count{op=\"read\"}";
@@ -66,7 +67,8 @@ fn most_reads_stay_on_the_host(system: &System, local: &Address) -> anyhow::Resu
         100.0 * share,
         100.0 * by_secondaries[0] / reads
     );
-    ensure!(share >= LOCAL_SHARE_MIN, "only {share:.2} of the reads stayed on the host: {served:?}");
+    ensure!(!checks_speed() || share >= LOCAL_SHARE_MIN, "only {share:.2} of the reads stayed on the host: {served:?}");
+    ensure!(by_secondaries[0] > 0.0, "the secondaries of the host served no read");
     ensure!(by_secondaries[1..] == [0.0, 0.0], "secondaries of other hosts served reads: {by_secondaries:?}");
     Ok(())
 }

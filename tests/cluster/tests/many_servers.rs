@@ -6,8 +6,7 @@ use anyhow::{Context, ensure};
 use cluster::figures::{cpu_ns, metric};
 use cluster::nbd::Client;
 use cluster::shell;
-use cluster::system::{Options, System, with_system_in};
-use cluster::turn::Turn;
+use cluster::system::{Options, System, with_system};
 
 const FEW: usize = 3;
 const MANY: usize = 30;
@@ -108,13 +107,12 @@ fn check_steps_of_a_restart(system: &System) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "takes minutes, and starts 33 data servers"]
+#[ignore = "speed: measures the CPU time of 33 data servers"]
 fn thirty_servers_cost_each_other_little_at_rest_and_in_a_restart() {
     let options = |sds| Options { sds, device_size: "256MiB", ..Options::default() };
-    let turn = Turn::take().unwrap();
-    let compare = |many: &System| with_system_in(&turn, &options(FEW), |few| compare_idle_cpu(few, many));
-    with_system_in(&turn, &options(MANY), compare).unwrap_or_else(|error| panic!("{error:#}"));
+    let compare = |many: &System| with_system(&options(FEW), |few| compare_idle_cpu(few, many));
+    with_system(&options(MANY), compare).unwrap_or_else(|error| panic!("{error:#}"));
     // The log of steps costs CPU time, so the idle servers were measured without it.
     let logging = Options { log: Some("info,sds::steps=trace"), ..options(MANY) };
-    with_system_in(&turn, &logging, check_steps_of_a_restart).unwrap_or_else(|error| panic!("{error:#}"));
+    with_system(&logging, check_steps_of_a_restart).unwrap_or_else(|error| panic!("{error:#}"));
 }

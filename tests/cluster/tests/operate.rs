@@ -201,7 +201,8 @@ fn a_full_pool_is_told_and_writes_go_on_when_there_is_room() {
             ensure!(refused.as_ref().is_some_and(|error| error.contains("I/O error 28")), "no space: {refused:?}");
             for server in ["sds1", "sds2"] {
                 let path = system.directory().join(server).join("more");
-                std::fs::File::create(&path)?.set_len(256 * MIB as u64)?;
+                // Enough to end well below the 80 % at which the pool counts as nearly full.
+                std::fs::File::create(&path)?.set_len(384 * MIB as u64)?;
                 let path = path.display().to_string();
                 system.scli(&["device", "add", "--sds", server, "--storage-pool", "pool1", "--path", &path])?;
             }

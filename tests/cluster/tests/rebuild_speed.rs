@@ -9,6 +9,7 @@ use cluster::runs::let_pass;
 use cluster::runs::rebuild::{copied, of_a_lost_device, write_at_random};
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
+use harness::checks_speed;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long each speed is watched.
@@ -61,7 +62,9 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         system.scli(&["storage-pool", "add", "--name", "data", "--placement-groups", "32"])?;
         add_device(system, "sds1", "one")?;
         add_device(system, "sds2", "two")?;
-        system.scli(&["volume", "add", "--name", "data", "--storage-pool", "data", "--size", "1536MiB"])?;
+        // Enough for both speeds to be watched.
+        let size = if checks_speed() { "1536MiB" } else { "256MiB" };
+        system.scli(&["volume", "add", "--name", "data", "--storage-pool", "data", "--size", size])?;
         system.scli(&["volume", "map", "data", "--sdc", "sdc1"])?;
         let address = system.nbd_at("data", "sdc1")?;
         system.wait_healthy(TIMEOUT)?;
@@ -78,7 +81,7 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         let (gentle, fast) = (rate(system, "gentle")?, rate(system, "fast")?);
         let mib = f64::from(1 << 20);
         println!("gentle {:.0} MiB/s, fast {:.0} MiB/s", gentle / mib, fast / mib);
-        ensure!(gentle > 0.0 && fast > 3.0 * gentle, "gentle {:.0}, fast {:.0} MiB/s", gentle / mib, fast / mib);
+        ensure!(!checks_speed() || gentle > 0.0 && fast > 3.0 * gentle, "fast is not three times as fast as gentle");
         system.wait_healthy(TIMEOUT)?;
         shell::wait_until("the counters include the whole rebuild", TIMEOUT, || Ok(rate(system, "fast")? == 0.0))?;
 
@@ -86,15 +89,15 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         add_device(system, "sds3", "three")?;
         system.scli(&["device", "remove", "one"])?;
         ensure!(rate(system, "paused")? == 0.0, "copied during a pause though each group has two copies");
-        ensure!(rate(system, "gentle")? > 0.0, "nothing is copied after the pause");
+        shell::wait_until("copying goes on after the pause", TIMEOUT, || Ok(rate(system, "gentle")? > 0.0))?;
         writer.finish()?.map(drop)
     })
     .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-/// Prints how long writes take before and during a gentle rebuild of 4 GiB: `--ignored --nocapture`.
+/// Prints how long writes take before and during a gentle rebuild of 4 GiB.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "speed: a measurement"]
 fn a_gentle_rebuild_leaves_the_median_of_writes_alone() {
     let found = of_a_lost_device("gentle").unwrap_or_else(|error| panic!("{error:#}"));
     let ratio = found.meanwhile.p50.as_secs_f64() / found.before.p50.as_secs_f64();

@@ -1,7 +1,6 @@
 //! What earlier releases stored and started goes on under this one.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -262,9 +261,8 @@ fn wait_for_versions(system: &System, versions: [&str; 3]) -> anyhow::Result<()>
 /// A volume of the stored system, by its checksum, stays as it is.
 fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
     let Some(first) = Daemons::build(release)? else {
-        // Not by a macro, whose words are shown for failed tests alone.
-        let why = "skipped: upgrade of a running system: this clone is shallow and lacks the release";
-        return Ok(writeln!(std::io::stderr(), "{why}")?);
+        harness::skip("this clone is shallow and lacks the release");
+        return Ok(());
     };
     let (first, today) = (first.dev(), programs::path("dev")?);
     with_stored(release, &first, |system| {
@@ -300,14 +298,14 @@ fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
     })
 }
 
-/// Most of its time is for building the first release.
 #[test]
+#[ignore = "long: builds another release"]
 fn a_running_system_of_the_first_release_is_upgraded_daemon_by_daemon_and_back() {
     upgrade(&FIRST, ("keep", KEEP)).unwrap();
 }
 
 #[test]
-#[ignore = "builds another release"]
+#[ignore = "long: builds another release"]
 fn a_running_system_of_the_latest_release_is_upgraded_daemon_by_daemon_and_back() {
     upgrade(&LATEST, ("grown", "69a64ee3ecd92f8f58a26c4ffdec42a180c2663f72b9bbc1dcc55537eeff8869")).unwrap();
 }

@@ -248,7 +248,7 @@ fn a_pool_that_is_full_of_snapshots_has_room_again_when_they_are_removed() {
 
 /// Prints how long a read takes with more and more snapshots, between each of which a part was overwritten.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "speed: a measurement"]
 fn reads_are_as_fast_with_a_hundred_snapshots() {
     let options = Options { volumes: vec!["data:64MiB"], ..Options::default() };
     with_system(&options, |system| {
@@ -287,9 +287,9 @@ fn reads_are_as_fast_with_a_hundred_snapshots() {
 }
 
 /// Prints how long writes stand still while a snapshot of 16 volumes is taken, with all that the machine can do, and with load that
-/// leaves it some time: `--ignored --nocapture`.
+/// leaves it some time.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "speed: a measurement"]
 fn writes_to_sixteen_volumes_hardly_notice_a_snapshot() {
     let names: Vec<String> = (0..16).map(|number| format!("v{number}")).collect();
     let volumes: Vec<String> = names.iter().map(|name| format!("{name}:64MiB")).collect();

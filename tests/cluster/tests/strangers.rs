@@ -12,6 +12,7 @@ use cluster::hostile::{Silent, receive};
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
 use cluster::worker::Worker;
+use harness::{checks_speed, time_limit};
 use mdm_api::control::PeerRole;
 use mdm_api::frame::{self, FrameKind};
 use mdm_api::ids::SdcId;
@@ -57,18 +58,21 @@ fn a_data_server_reads_nothing_but_an_opening_from_whoever_has_no_ticket() {
         system.wait_healthy(TIMEOUT)?;
         let address = system.addresses("sds1")?.0.parse()?;
         let (_, took) = ends(&call(address));
-        assert!(took < SILENCE, "greeted and said nothing: held for {took:?}");
+        assert!(took < time_limit(SILENCE), "greeted and said nothing: held for {took:?}");
         // The front of a write with 1 MiB, which never comes.
         let stream = call(address);
         let header = [0; 64];
         (&stream).write_all(&frame::encode_front(FrameKind::ClientRequest, &header, 1 << 20))?;
         (&stream).write_all(&header)?;
         let (words, took) = ends(&stream);
-        assert!(took < Duration::from_secs(1) && !words.is_empty(), "a request before a volume was open: {took:?}");
+        assert!(
+            took < time_limit(Duration::from_secs(1)) && !words.is_empty(),
+            "a request before a volume was open: {took:?}"
+        );
         let stream = call(address);
         (&stream).write_all(&frame::encode(FrameKind::ClientRequest, &header))?;
         let (words, took) = ends(&stream);
-        assert!(took < Duration::from_secs(1) && words.contains("before a volume was opened"), "{words}");
+        assert!(took < time_limit(Duration::from_secs(1)) && words.contains("before a volume was opened"), "{words}");
         // It agrees to TLS, and then nothing comes.
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -76,7 +80,7 @@ fn a_data_server_reads_nothing_but_an_opening_from_whoever_has_no_ticket() {
         (&stream).write_all(&frame::encode(FrameKind::DataOpen, &OpenMessage::StartTls.encode()))?;
         assert_eq!(receive(&stream), Some(OpenMessage::StartTls));
         let (_, took) = ends(&stream);
-        assert!(took < SILENCE, "began TLS and said nothing: held for {took:?}");
+        assert!(took < time_limit(SILENCE), "began TLS and said nothing: held for {took:?}");
         Ok(())
     })
     .unwrap();
@@ -114,7 +118,7 @@ fn servers_find_each_other_again_among_silent_callers_as_fast_as_without() {
         let most = others.finish()?;
         println!("healthy after {alone:?} without, {crowded:?} with {most} silent connections to each server");
         assert!(most >= 200, "only {most} were silent");
-        assert!(crowded < 2 * alone + Duration::from_secs(2), "{crowded:?} instead of {alone:?}");
+        assert!(crowded < time_limit(2 * alone + Duration::from_secs(2)), "{crowded:?} instead of {alone:?}");
         Ok(())
     })
     .unwrap();
@@ -185,18 +189,18 @@ fn a_scrape_is_answered_among_100_silent_connections_to_each_daemon() {
             let mut silent = Silent::connect(address, 100)?;
             let started = Instant::now();
             let mut stream = TcpStream::connect(address)?;
-            stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\n\r\n")?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer)?;
             let took = started.elapsed();
             assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("ashlar_"), "{name}: {answer}");
-            assert!(took < Duration::from_secs(10), "{name}: answered after {took:?}");
+            assert!(took < time_limit(Duration::from_secs(10)), "{name}: answered after {took:?}");
             assert!(silent.held() <= 16, "{name} holds {} silent connections", silent.held());
             let (before, since) = (used(pid), Instant::now());
             std::thread::sleep(Duration::from_secs(1));
             let busy = (used(pid) - before) / since.elapsed().as_secs_f64();
-            assert!(busy < 0.6, "{name} keeps the processor busy at {busy}");
+            assert!(!checks_speed() || busy < 0.6, "{name} keeps the processor busy at {busy}");
         }
         Ok(())
     })

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use cluster::blocks;
 use cluster::gaps::Writer;
 use cluster::system::{Options, System, with_system};
+use harness::{checks_speed, time_limit};
 use mdm_api::frame::{self, FRONT_BYTES, FrameKind, Front};
 use mdm_api::ids::{SdcId, SystemId};
 use mdm_api::model::Transport;
@@ -40,11 +41,12 @@ fn the_transport_changes_under_verified_writes_without_a_failed_request() {
             }
             system.wait_healthy(Duration::from_secs(60))?;
             let longest = steady.longest_since(since);
-            assert!(longest < PAUSE, "{longest:?} without a write after the change to {transport}");
+            assert!(longest < time_limit(PAUSE), "{longest:?} without a write after the change to {transport}");
         }
-        assert!(steady.finish()? > 1000);
+        let writes_min = if checks_speed() { 1000 } else { 0 };
+        assert!(steady.finish()? > writes_min);
         let expected = blocks.finish()?;
-        assert!(expected.answered() > 1000);
+        assert!(expected.answered() > writes_min);
         expected.check(&address)
     })
     .unwrap();
@@ -57,11 +59,11 @@ fn whoever_protects_less_than_the_domain_wants_is_refused_and_cut_off() {
         let address = server_address(system);
         set(system, "crc");
         let (early, id) = greeted(address, Transport::Crc);
-        early.set_read_timeout(Some(OVER))?;
+        early.set_read_timeout(Some(time_limit(OVER)))?;
         set(system, "signed");
         let since = Instant::now();
         assert!(receive(&early).is_some_and(|word| matches!(word, OpenMessage::Refused { .. })), "it hears why");
-        assert!(receive(&early).is_none() && since.elapsed() < OVER, "an old connection ends");
+        assert!(receive(&early).is_none() && since.elapsed() < time_limit(OVER), "an old connection ends");
         let (late, _) = greeted(address, Transport::Crc);
         let Some(OpenMessage::Refused { text }) = receive(&late) else { panic!("not refused") };
         assert!(text.contains("signed") && receive(&late).is_none(), "{text}");
@@ -85,7 +87,7 @@ fn server_address(system: &System) -> SocketAddr {
 /// A connection on which a client of no importance has said hello.
 fn greeted(address: SocketAddr, transport: Transport) -> (TcpStream, SystemId) {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    stream.set_read_timeout(Some(time_limit(Duration::from_secs(10)))).unwrap();
     let Some(OpenMessage::Challenge { system, .. }) = receive(&stream) else { panic!("no challenge") };
     let hello = OpenMessage::ClientHello { version: OPEN_VERSION, system, sdc: SdcId(1), nonce: [7; 32], transport };
     say(&stream, &hello);

@@ -31,6 +31,9 @@ struct Arguments {
     /// Tell the long stories too.
     #[arg(long)]
     long: bool,
+    /// Only every other story, so that two sites can share the work.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
+    half: Option<u8>,
     /// Only stories whose name has one of these in it.
     names: Vec<String>,
 }
@@ -41,7 +44,8 @@ fn main() -> ExitCode {
     let is_told = |story: &&stories::Story| {
         if arguments.names.is_empty() { arguments.long || !story.is_long } else { is_named(story.name) }
     };
-    let told: Vec<&stories::Story> = stories::ALL.iter().filter(is_told).collect();
+    let (first, step) = arguments.half.map_or((0, 1), |half| (usize::from(half) - 1, 2));
+    let told: Vec<&stories::Story> = stories::ALL.iter().filter(is_told).skip(first).step_by(step).collect();
     let started = Instant::now();
     let result = site::with_site(&stories::plan(), |site| {
         println!("docker: the site is up after {:.1} s", started.elapsed().as_secs_f64());

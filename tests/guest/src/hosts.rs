@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::shell;
-use cluster::system::{Options, System, with_system_in};
-use cluster::turn::Turn;
+use cluster::system::{Options, System, with_system};
 
 mod whole;
 
@@ -22,18 +21,18 @@ const TIMEOUT: Duration = Duration::from_secs(480);
 /// A promise and what keeps it; it says what it measured.
 type Story = (&'static str, fn(&mut Host<'_>) -> anyhow::Result<String>);
 
-/// Runs on the first kernel alone: it depends on our side, and Python takes a minute to start where all is emulated.
-const ONCE: Story = ("OpenStack's connector attaches a volume and lets it go", openstack);
+/// Every host begins with this.
+const JOIN: Story = ("a host joins and mounts a volume as the guide says it", join);
 
-/// Each begins where the one before has ended.
-const STORIES: [Story; 4] = [
-    ("a host joins and mounts a volume as the guide says it", join),
+/// For the first kernel. Each begins where the one before has ended.
+const FIRST: [Story; 4] = [
     ("systemd brings the data client back as often as it is killed", kills),
     ("a reboot loses nothing that was written, and the volume is mounted again however late the network comes", reboot),
     ("a volume that is renamed stays mounted", rename),
+    ("OpenStack's connector attaches a volume and lets it go", openstack),
 ];
 
-/// The host is a system of its own from here on. On the last kernel alone, beside what runs on the first: a whole system, emulated,
+/// The host is a system of its own from here on. For the last kernel, beside what runs on the first: a whole system, emulated,
 /// needs the time of a processor.
 const LAST: [Story; 2] = [
     ("a host with all parts of a system is turned off and loses nothing that was written", whole::power_off),
@@ -105,10 +104,9 @@ impl Host<'_> {
     }
 }
 
-/// Goes through the stories on each kernel, side by side, with the disk that `tests/guest/image` has made. `only`: of all but the
-/// first, those whose names contain it.
+/// Goes through the stories on each kernel, side by side, with the disk that `tests/guest/image` has made. With `only`, those whose
+/// names contain it run on every kernel.
 pub fn run(kernels: &[PathBuf], disk: &Path, only: Option<&str>) -> anyhow::Result<()> {
-    let turn = Turn::take()?;
     side_by_side(kernels, |index, kernel| {
         let options = Options {
             mdm: 1,
@@ -119,12 +117,11 @@ pub fn run(kernels: &[PathBuf], disk: &Path, only: Option<&str>) -> anyhow::Resu
             isolate: true,
             ..Options::default()
         };
-        let once = (index == 0).then_some(ONCE);
-        let last = (index + 1 == kernels.len()).then_some(LAST).into_iter().flatten();
-        let stories = STORIES.into_iter().chain(once).chain(last).enumerate();
-        let wanted = stories.filter(|(at, (name, _))| *at == 0 || only.is_none_or(|only| name.contains(only)));
-        let wanted: Vec<Story> = wanted.map(|(_, story)| story).collect();
-        with_system_in(&turn, &options, |system| on_kernel(system, kernel, disk, &wanted))
+        let is_wanted = |story: &Story, is_here: bool| only.map_or(is_here, |only| story.0.contains(only));
+        let first = FIRST.into_iter().filter(|story| is_wanted(story, index == 0));
+        let last = LAST.into_iter().filter(|story| is_wanted(story, index + 1 == kernels.len()));
+        let wanted: Vec<Story> = [JOIN].into_iter().chain(first).chain(last).collect();
+        with_system(&options, |system| on_kernel(system, kernel, disk, &wanted))
     })
 }
 

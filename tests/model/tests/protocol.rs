@@ -36,23 +36,21 @@ fn no_order_of_events_breaks_a_promise() {
     assert!(untold.is_empty(), "the model never comes to: {untold:?}");
 }
 
-/// Run as below.
 #[test]
-#[ignore = "takes minutes and gigabytes of memory"]
+#[ignore = "long: takes minutes and gigabytes of memory"]
 fn no_decision_that_is_lost_with_the_managers_breaks_a_promise() {
     check(A_LOSS);
 }
 
-/// As far as a machine of today goes: `cargo test --release --workspace --test protocol -- --ignored --nocapture`.
+/// As far as a machine of today goes.
 #[test]
-#[ignore = "takes minutes and gigabytes of memory"]
+#[ignore = "long: takes minutes and gigabytes of memory"]
 fn no_order_of_more_events_breaks_a_promise() {
     check(ALL);
 }
 
-/// Run as above.
 #[test]
-#[ignore = "takes minutes and gigabytes of memory"]
+#[ignore = "long: takes minutes and gigabytes of memory"]
 fn no_order_of_more_events_makes_a_local_read_stale() {
     check(with_local_reads(TWO_CHANGES, 2));
     check(with_local_reads(A_RESTART, 3));
@@ -85,9 +83,8 @@ fn without_any_rule_something_goes_wrong() {
     assert_needed(Rule::ALL.into_iter().filter(|rule| !DEEP_RULES.contains(rule)));
 }
 
-/// Run as above.
 #[test]
-#[ignore = "takes minutes and gigabytes of memory"]
+#[ignore = "long: takes minutes and gigabytes of memory"]
 fn without_any_rule_of_read_grants_a_local_read_is_stale() {
     assert_needed(DEEP_RULES);
 }

@@ -1,6 +1,7 @@
 //! The net holds: code that is broken on purpose, in one way at a time, is found by the simulator within so many seeds.
 //!
-//! Run on demand: `cargo test --release -p sim --features mutants --test mutants -- --nocapture`. `MUTANT=name` runs one,
+//! `tests/run long` runs it, and so does `cargo test --release -p sim --features mutants --test mutants -- --ignored --nocapture`.
+//! `MUTANT=name` runs one,
 //! `FIRST_SEED=n` begins elsewhere,
 //! `TRACE=1` prints what happens. The table that it prints stands in `docs/simulation.md`.
 
@@ -86,6 +87,7 @@ fn find(mutant: Mutant, first: u64) -> Option<Found> {
 }
 
 #[test]
+#[ignore = "long: runs thousands of seeds"]
 fn every_mutant_is_found() {
     let wanted = std::env::var("MUTANT").ok();
     let is_wanted = |mutant: &Mutant| match &wanted {
@@ -122,6 +124,7 @@ fn every_mutant_is_found() {
 }
 
 #[test]
+#[ignore = "long: runs thousands of seeds"]
 fn a_story_finds_reads_under_an_old_map() {
     let told = include_str!("../stories/I28-secondary-with-an-old-map.txt");
     choose(Some(Mutant::ReadUnderOldMap));

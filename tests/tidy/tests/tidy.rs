@@ -115,6 +115,11 @@ mod tree_keeps_its_rules {
     }
 
     #[test]
+    fn every_ignored_test_belongs_to_a_run() {
+        none(&layout::ignored_tests(tree()));
+    }
+
+    #[test]
     fn text_files_end_cleanly() {
         none(&text::blanks(tree()));
     }
@@ -358,6 +363,12 @@ mod each_rule_can_fire {
             ("sds/src/tests/life.rs", ""),
         ]);
         fires(&layout::test_names(&tree), &[("sds/tests/life/main.rs", 0)]);
+    }
+
+    #[test]
+    fn ignored_test_without_a_run() {
+        let text = "#[ignore]\nfn a() {}\n#[ignore = \"long: slow\"]\nfn b() {}\n#[ignore = \"slow\"]\nfn c() {}\n";
+        fires(&layout::ignored_tests(&Tree::of(&[("a.rs", text)])), &[("a.rs", 1), ("a.rs", 5)]);
     }
 
     #[test]

@@ -221,7 +221,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "takes minutes without optimisation"]
+    #[ignore = "long: takes minutes"]
     fn a_pool_stays_within_15_percent_however_it_grows_to_336_devices(
         sizes in proptest::collection::btree_set(4..=336_usize, 1..40),
         servers in 3..60_usize,

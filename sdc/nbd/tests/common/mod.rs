@@ -202,7 +202,7 @@ pub fn have(tools: &[&str]) -> bool {
     match tools.iter().find(|tool| missing(tool)) {
         None => true,
         Some(tool) => {
-            eprintln!("skipped: {tool} is not installed");
+            harness::skip(format!("{tool} is not installed"));
             false
         }
     }

@@ -38,7 +38,7 @@ impl Bench {
     fn new(size_bytes: u64) -> Option<Self> {
         let root = rustix::process::geteuid().is_root();
         if !root || !Path::new("/dev/fuse").exists() || !Path::new("/dev/loop-control").exists() {
-            eprintln!("skipped: needs root, /dev/fuse and /dev/loop-control");
+            harness::skip("needs root, /dev/fuse and /dev/loop-control");
             return None;
         }
         let directory = tempfile::tempdir().unwrap();
@@ -164,6 +164,21 @@ async fn a_device_that_somebody_else_took_down_leaves_nothing_and_is_made_anew()
     let again = attacher.attach(bench.volume.clone()).await.unwrap();
     assert_eq!(target(&bench.path("ashlar/v1")), Some(again.device));
     attacher.detach("v1", false).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_device_of_another_mount_namespace_is_left_alone_though_its_path_is_ours() {
+    let Some(bench) = Bench::new(16 * MIB) else { return };
+    let files = bench.path("run/files");
+    fs::create_dir_all(&files).unwrap();
+    // It keeps its device until its input ends, and fails if the device is gone by then.
+    let script = "mount -t tmpfs tmpfs $0; truncate -s 1M $0/22; device=$(losetup --find --show $0/22); echo; cat; losetup -d $device";
+    let mut other = Command::new("unshare");
+    other.args(["--mount", "sh", "-ec", script]).arg(files).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut other = other.spawn().unwrap();
+    std::io::Read::read_exact(other.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+    bench.attacher().adopt().await.unwrap();
+    assert!(other.wait().unwrap().success(), "its device was taken away");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -64,7 +64,7 @@ fn run_all_on_block_devices(sector: u32) {
     for kind in [EngineKind::Uring, EngineKind::Driven, EngineKind::Blocking, EngineKind::Fault] {
         match Medium::loop_device(sector) {
             Ok(medium) => run_all(kind, false, medium),
-            Err(reason) => println!("skipped: no loop device with sectors of {sector} bytes: {reason}"),
+            Err(reason) => harness::skip(format!("no loop device with sectors of {sector} bytes: {reason}")),
         }
     }
 }

@@ -76,7 +76,7 @@ fn a_block_device_that_is_claimed_for_a_moment_is_waited_for() {
     create_file(&file, SIZE).unwrap();
     let device = match LoopDevice::attach(&file, 512, false) {
         Ok(device) => device,
-        Err(reason) => return println!("skipped: no loop devices here: {reason}"),
+        Err(reason) => return harness::skip(format!("no loop devices here: {reason}")),
     };
     let claim =
         std::fs::File::options().read(true).custom_flags(OFlags::EXCL.bits().cast_signed()).open(&device.path).unwrap();
@@ -151,7 +151,7 @@ fn block_devices_that_are_read_only_or_mounted_are_refused() {
     create_file(&file, SIZE).unwrap();
     match LoopDevice::attach(&file, 512, true) {
         Ok(device) => assert!(matches!(refusal(&device.path), OpenError::ReadOnly(_))),
-        Err(reason) => return println!("skipped: no loop devices here: {reason}"),
+        Err(reason) => return harness::skip(format!("no loop devices here: {reason}")),
     }
     let device = LoopDevice::attach(&file, 4096, false).unwrap();
     {
@@ -166,7 +166,7 @@ fn block_devices_that_are_read_only_or_mounted_are_refused() {
     std::fs::create_dir(&mount).unwrap();
     let mounted = Command::new("mount").arg(&device.path).arg(&mount).status();
     if !made.is_ok_and(|status| status.success()) || !mounted.is_ok_and(|status| status.success()) {
-        return println!("skipped: mounting is not permitted here");
+        return harness::skip("mounting is not permitted here");
     }
     let error = try_open(&device.path).err();
     assert!(Command::new("umount").arg(&mount).status().unwrap().success());
@@ -178,7 +178,7 @@ fn a_file_system_without_direct_io_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let mounted = Command::new("mount").args(["-t", "ramfs", "none"]).arg(directory.path()).status();
     if !mounted.is_ok_and(|status| status.success()) {
-        return println!("skipped: mounting is not permitted here");
+        return harness::skip("mounting is not permitted here");
     }
     let path = directory.path().join("device");
     std::fs::write(&path, vec![0; 1 << 20]).unwrap();

@@ -84,7 +84,7 @@ fn write(bench: &Bench, at: u64, seed: u64) -> OpId {
 #[test]
 fn writes_wait_for_room_on_the_file_system_and_reads_go_on() {
     for kind in [EngineKind::Uring, EngineKind::Driven, EngineKind::Blocking] {
-        let Some(small) = Small::mount() else { return println!("skipped: mounting is not permitted here") };
+        let Some(small) = Small::mount() else { return harness::skip("mounting is not permitted here") };
         let path = small.path().join("device");
         create_sparse_file(&path, SIZE).unwrap();
         let bench = Bench::new_at(kind, &path);
@@ -113,7 +113,7 @@ fn writes_wait_for_room_on_the_file_system_and_reads_go_on() {
 
 #[test]
 fn a_device_that_is_closed_while_writes_wait_for_room_answers_them() {
-    let Some(small) = Small::mount() else { return println!("skipped: mounting is not permitted here") };
+    let Some(small) = Small::mount() else { return harness::skip("mounting is not permitted here") };
     let path = small.path().join("device");
     create_sparse_file(&path, SIZE).unwrap();
     let bench = Bench::new_at(EngineKind::Uring, &path);

@@ -162,7 +162,7 @@ fn on_loop_device(sector: u32, test: impl FnOnce(&Path, &Path)) {
     sds_disk::create_file(&file, SIZE).unwrap();
     match LoopDevice::attach(&file, sector, false) {
         Ok(device) => test(&device.path, &file),
-        Err(reason) => println!("skipped: no loop device with sectors of {sector} bytes: {reason}"),
+        Err(reason) => harness::skip(format!("no loop device with sectors of {sector} bytes: {reason}")),
     }
 }
 
@@ -201,7 +201,7 @@ fn a_store_moves_between_devices_of_both_sector_sizes() {
     for sector in [512, 4096, 512] {
         let device = match LoopDevice::attach(&file, sector, false) {
             Ok(device) => device,
-            Err(reason) => return println!("skipped: no loop device with sectors of {sector} bytes: {reason}"),
+            Err(reason) => return harness::skip(format!("no loop device with sectors of {sector} bytes: {reason}")),
         };
         if sequence == 0 {
             drop(Rig::formatted(&device.path, EngineKind::Uring));
@@ -276,7 +276,7 @@ fn a_grown_device_opens_and_a_truncated_one_is_refused() {
     let resize = |size| std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(size).unwrap();
     match attach() {
         Ok(device) => drop(Rig::formatted(&device.path, EngineKind::Uring)),
-        Err(reason) => return println!("skipped: no loop devices here: {reason}"),
+        Err(reason) => return harness::skip(format!("no loop devices here: {reason}")),
     }
     resize(SIZE + (8 << 20));
     let grown = attach().unwrap();

@@ -10,7 +10,7 @@ use crate::site::Site;
 /// For file systems and for raw volumes.
 pub fn csi_sanity_passes_where_it_is_installed(site: &Site) -> anyhow::Result<()> {
     if shell::output(Command::new("csi-sanity").arg("--version")).is_err() {
-        println!("csi:   csi-sanity is not on the PATH, and was not run");
+        println!("skipped: csi-sanity is not installed");
         return Ok(());
     }
     let node = &site.nodes[0];

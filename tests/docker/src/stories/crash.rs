@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::time_limit;
 use rustix::process::Signal;
 
 use crate::host::{Daemon, Host};
@@ -166,7 +167,7 @@ fn unheard(host: &mut Host) -> anyhow::Result<()> {
         ensure!(host.request("/VolumeDriver.Get", r#"{"Name":"unheard"}"#)?.1["Err"] != "");
     }
     host.container(&["-v", "of-the-engine:/d"], "true")?;
-    ensure!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    ensure!(begun.elapsed() < time_limit(Duration::from_secs(5)), "{:?}", begun.elapsed());
     ensure!(host.request("/VolumeDriver.Get", "").is_err(), "a repeated request has no body");
     goes_on(host, "c1")?;
     // Nor does a plugin that is started anew meanwhile say that there is no such volume.

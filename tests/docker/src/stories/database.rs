@@ -127,7 +127,7 @@ fn serve(host: &Host) -> anyhow::Result<()> {
 /// Snapshots under load: each is a database that opens, is whole, and has all that was committed before.
 pub fn every_snapshot_of_a_database_opens(site: &mut Site) -> anyhow::Result<()> {
     if !Path::new(POSTGRES).exists() {
-        println!("docker:   PostgreSQL 15 is not installed here: not told");
+        println!("skipped: PostgreSQL 15 is not installed");
         return Ok(());
     }
     let host = site.hosts.first().context("a site has hosts")?;
@@ -161,7 +161,7 @@ pub fn every_snapshot_of_a_database_opens(site: &mut Site) -> anyhow::Result<()>
 /// D3: ten rounds, in each of which everything is killed once.
 pub fn a_database_loses_no_transaction(site: &mut Site) -> anyhow::Result<()> {
     if !Path::new(POSTGRES).exists() {
-        println!("docker:   PostgreSQL 15 is not installed here: not told");
+        println!("skipped: PostgreSQL 15 is not installed");
         return Ok(());
     }
     let host = site.hosts.first().context("a site has hosts")?;

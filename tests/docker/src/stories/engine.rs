@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::time_limit;
 use rustix::process::Signal;
 
 use crate::calls;
@@ -39,7 +40,7 @@ pub fn drivers_that_are_down_or_late_hold_up_only_their_own(site: &mut Site) -> 
     host.container(&["-v", "prompt:/d"], "echo x > /d/f")?;
     let took = begun.elapsed();
     println!("docker:   beside a driver that is down: {:.1} s", took.as_secs_f64());
-    ensure!(took < Duration::from_secs(5), "held up by another driver: {took:?}");
+    ensure!(took < time_limit(Duration::from_secs(5)), "held up by another driver: {took:?}");
     ensure!(!lost.wait()?.success(), "a driver that is not there made a volume");
     std::fs::remove_file(folder.join("down.spec"))?;
 
@@ -48,9 +49,9 @@ pub fn drivers_that_are_down_or_late_hold_up_only_their_own(site: &mut Site) -> 
     host.docker(&["exec", "c1", "sh", "-c", "echo y > /d/f && sync"])?;
     let begun = Instant::now();
     host.container(&[], "true")?;
-    ensure!(begun.elapsed() < Duration::from_secs(5), "a container without volumes is held up");
+    ensure!(begun.elapsed() < time_limit(Duration::from_secs(5)), "a container without volumes is held up");
     let why = host.docker_refused(&["volume", "create", "-d", "ashlar", "later"])?;
-    ensure!(begun.elapsed() < Duration::from_secs(40), "{why}");
+    ensure!(begun.elapsed() < time_limit(Duration::from_secs(40)), "{why}");
     host.start(Daemon::Plugin)?;
     ensure!(host.docker(&["exec", "c1", "cat", "/d/f"])? == "y");
     host.docker(&["rm", "--force", "c1"])?;
@@ -65,7 +66,7 @@ pub fn drivers_that_are_down_or_late_hold_up_only_their_own(site: &mut Site) -> 
     ensure!(waiting.wait()?.success(), "who waited for the driver was not served");
     let took = begun.elapsed();
     println!("docker:   a driver that appeared after 2 s served after {:.1} s", took.as_secs_f64());
-    ensure!(took < Duration::from_secs(8), "{took:?}");
+    ensure!(took < time_limit(Duration::from_secs(8)), "{took:?}");
     host.docker(&["volume", "rm", "lately"])?;
     std::fs::remove_file(folder.join("late.spec"))?;
     renew(host)
@@ -110,7 +111,7 @@ fn shared(host: &mut Host) -> anyhow::Result<()> {
         ensure!(host.volume_mounts()?.len() == 1, "{:?}", host.volume_mounts()?);
     }
     ensure!(host.container(&["-v", "outlived:/d"], "cat /d/f")? == "x");
-    ensure!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
+    ensure!(begun.elapsed() < time_limit(Duration::from_secs(10)), "{:?}", begun.elapsed());
     host.docker(&["exec", "c1", "sh", "-c", "echo y > /d/f && sync"])?;
     host.docker(&["rm", "--force", "c1"])?;
     host.demand_clean()?;

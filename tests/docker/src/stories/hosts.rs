@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::time_limit;
 
 use crate::host::Daemon;
 use crate::shell::wait_until;
@@ -16,7 +17,11 @@ pub fn a_volume_is_on_one_host_at_a_time(site: &mut Site) -> anyhow::Result<()> 
     let begun = Instant::now();
     let why = two.docker_refused(&["run", "--rm", "--network", "none", "-v", "moved:/d", "bb:1", "cat", "/d/f"])?;
     ensure!(why.contains("in use: it is mapped to host host1"), "{why}");
-    ensure!(begun.elapsed() < Duration::from_secs(12), "nobody waits for a host that lives: {:?}", begun.elapsed());
+    ensure!(
+        begun.elapsed() < time_limit(Duration::from_secs(12)),
+        "nobody waits for a host that lives: {:?}",
+        begun.elapsed()
+    );
     let refused = two.docker_refused(&["volume", "rm", "moved"])?;
     ensure!(refused.contains("host1"), "{refused}");
     one.docker(&["rm", "--force", "c1"])?;
@@ -45,7 +50,7 @@ pub fn a_host_that_is_cut_off_loses_the_volume_and_cleans_up(site: &mut Site) ->
     let seen: u64 = two.container(&["-v", "taken:/d"], last)?.trim().parse().context("no number")?;
     println!("docker:   taken over {:.1} s after the cut", cut.elapsed().as_secs_f64());
     ensure!(seen >= acknowledged, "acknowledged {acknowledged}, and only {seen} are there");
-    ensure!(cut.elapsed() < Duration::from_secs(45), "{:?}", cut.elapsed());
+    ensure!(cut.elapsed() < time_limit(Duration::from_secs(45)), "{:?}", cut.elapsed());
     one.link(true)?;
     wait_until("the stale mount is dropped", Duration::from_secs(40), || Ok(one.volume_mounts()?.is_empty()))?;
     wait_until("the old container's writes are refused", Duration::from_secs(40), || Ok(inside("/tmp/bad")? > 0))?;

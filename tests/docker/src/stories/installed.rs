@@ -56,7 +56,7 @@ fn push(site: &Site, host: &Host, version: u32) -> anyhow::Result<String> {
 /// Told with a registry; both are gone in the end.
 pub fn the_managed_plugin_is_installed_set_and_upgraded(site: &mut Site) -> anyhow::Result<()> {
     if !Path::new("/usr/bin/docker-registry").exists() {
-        println!("docker:   docker-registry is not installed here: not told");
+        println!("skipped: docker-registry is not installed");
         return Ok(());
     }
     let host = site.hosts.first().context("a site has hosts")?;

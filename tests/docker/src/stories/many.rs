@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::time_limit;
 use serde_json::json;
 
 use crate::host::{Daemon, Host};
@@ -38,8 +39,7 @@ pub fn a_warm_volume_is_mounted_within_300_ms(site: &mut Site) -> anyhow::Result
     let (worst, middle) = (times.iter().max().copied().unwrap_or_default(), median(times));
     println!("docker:   mount of a warm volume: p50 {} ms, max {} ms of 20", middle.as_millis(), worst.as_millis());
     ensure!(call(host, "Remove", &json!({"Name": "warm"}))?["Err"] == "");
-    // A machine that is busy with other things is given three times as much.
-    ensure!(middle < Duration::from_millis(900), "{middle:?}");
+    ensure!(middle < time_limit(Duration::from_millis(300)), "{middle:?}");
     Ok(())
 }
 

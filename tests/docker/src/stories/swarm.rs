@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::time_limit;
 
 use crate::host::Host;
 use crate::shell::wait_until;
@@ -102,7 +103,7 @@ fn service(site: &Site) -> anyhow::Result<()> {
     old.link(true)?;
     let (moved, kept) = (moved?, kept?.unwrap_or_default());
     println!("docker:   the service runs elsewhere {:.1} s after the cut", moved.as_secs_f64());
-    ensure!(moved < Duration::from_secs(45), "{moved:?}");
+    ensure!(moved < time_limit(Duration::from_secs(45)), "{moved:?}");
     ensure!(kept >= written, "{written} files were written and synced, {kept} are there");
     wait_until("the old node has cleaned up", Duration::from_secs(60), || {
         Ok(old.volume_mounts()?.is_empty() && old.docker(&["ps", "--quiet"])?.is_empty())

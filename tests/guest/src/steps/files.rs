@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use harness::time_limit;
 
 use super::{ENDING, Extent};
 use crate::world::World;
@@ -17,7 +18,7 @@ pub fn appears(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
     for (name, size) in [("files", "384MiB"), ("tables", "384MiB"), ("plain", "16MiB")] {
         longest = longest.max(world.make_volume(name, size)?);
     }
-    ensure!(longest <= APPEARS, "the devices took {longest:?} to appear");
+    ensure!(longest <= time_limit(APPEARS), "the devices took {longest:?} to appear");
     // Found on a busy machine: the kernel read the answers of the first of two connections only.
     let unanswered = world.try_run("grep -h 'as soon as the volume answers' /run/sdc-*.log")?;
     ensure!(unanswered.status == 1, "the kernel did not hear the volume: {}", unanswered.text);

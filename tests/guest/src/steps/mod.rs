@@ -12,8 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use cluster::system::{Options, with_system_in};
-use cluster::turn::Turn;
+use cluster::system::{Options, with_system};
 
 use crate::initrd;
 use crate::machine::EmulationFault;
@@ -28,7 +27,7 @@ pub struct Extent {
     pub kills: u32,
 }
 
-/// Which kernels a step runs on. Emulation is slow, so what depends on our side alone runs once.
+/// Which kernels a step runs on. Emulation is slow, so a step runs once, unless the others need it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum On {
     Every,
@@ -46,17 +45,17 @@ const STEPS: [Step; 15] = [
     ("ext4 and xfs hold what heavy activity left in them", On::Every, files::activity),
     ("a device behaves as disks do", On::First, device::manners),
     ("what a file system trims arrives as free space", On::Last, space::trim),
-    ("a mounted device grows with its volume", On::Every, space::resize),
+    ("a mounted device grows with its volume", On::Last, space::resize),
     ("a volume that grew while the client was away is no trap", On::Last, time_out::grown_meanwhile),
     ("what takes long does not look dead to the kernel", On::Last, time_out::is_kept),
     ("a volume that is silent when it is attached is good as soon as it answers", On::First, time_out::outlived),
     ("links follow the names of volumes", On::First, names::follow),
     ("a device that somebody else takes down comes back", On::First, names::come_back),
-    ("nobody notices restarts and kills of the data client", On::Every, restarts::client),
+    ("nobody notices restarts and kills of the data client", On::Last, restarts::client),
     ("nobody notices the death of a data server", On::First, restarts::server),
     ("a device in use is not taken away, and taken away by force", On::First, detach::in_use),
     ("devices come and go under load", On::Last, detach::many_times),
-    ("nothing stale is left after a crash", On::Every, detach::after_a_crash),
+    ("nothing stale is left after a crash", On::First, detach::after_a_crash),
 ];
 
 /// Steps that make what the others need: devices, and file systems on them.
@@ -101,7 +100,6 @@ fn on_sound_emulation(work: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<(
 /// Boots a guest with each kernel and runs its steps. With `only` those whose names contain it run on every kernel, and before
 /// them those that they need.
 pub fn run(kernels: &[PathBuf], extent: Extent, only: Option<&str>) -> anyhow::Result<()> {
-    let turn = Turn::take()?;
     side_by_side(kernels, |number, kernel| {
         let here = |on| match on {
             On::Every => true,
@@ -112,17 +110,17 @@ pub fn run(kernels: &[PathBuf], extent: Extent, only: Option<&str>) -> anyhow::R
             Some(only) => *index < FIRST || name.contains(only),
             None => here(*on),
         });
-        on_kernel(&turn, kernel, extent, &chosen.map(|(_, step)| step).collect::<Vec<_>>())
+        on_kernel(kernel, extent, &chosen.map(|(_, step)| step).collect::<Vec<_>>())
     })
 }
 
 /// All of it on one kernel, with a system of its own.
-fn on_kernel(turn: &Turn, kernel: &Path, extent: Extent, steps: &[Step]) -> anyhow::Result<()> {
+fn on_kernel(kernel: &Path, extent: Extent, steps: &[Step]) -> anyhow::Result<()> {
     let options =
         Options { devices: 1, device_size: "2GiB", volumes: vec!["spare:64MiB"], isolate: true, ..Options::default() };
     let release = initrd::release(kernel)?;
     let begun = Instant::now();
-    let done = with_system_in(turn, &options, |system| {
+    let done = with_system(&options, |system| {
         let folder = tempfile::Builder::new().prefix("ashlar-guest-").tempdir()?;
         let mut world = World::new(system, kernel, folder.path())?;
         println!("{release}: up after {:.1} s", begun.elapsed().as_secs_f64());

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use harness::time_limit;
 
 use super::{ENDING, Extent, files};
 use crate::world::World;
@@ -64,7 +65,7 @@ pub fn client(world: &mut World<'_>, extent: Extent) -> anyhow::Result<String> {
     let (longest, requests) = end(world)?;
     let longest = longest.max(Duration::from_millis(World::figure(&verified, "longest-request-ms")?));
     ensure!(
-        longest <= longest_down + RESENT_WITHIN,
+        longest <= longest_down + time_limit(RESENT_WITHIN),
         "a request took {longest:?}, the data client was away for at most {longest_down:?}"
     );
     files::unmount_and_check(world)?;
@@ -95,7 +96,7 @@ pub fn server(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
     let healthy = world.system.wait_healthy(Duration::from_secs(60))?;
     let (longest, requests) = end(world)?;
     // Well below the kernel's time-out: no request had to be sent again.
-    ensure!(longest <= Duration::from_secs(9), "a request took {longest:?}");
+    ensure!(longest <= time_limit(Duration::from_secs(9)), "a request took {longest:?}");
     files::unmount_and_check(world)?;
     files::mount(world)?;
     world.run("rm -rf /mnt/files/again /mnt/tables/again")?;

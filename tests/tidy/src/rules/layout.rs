@@ -42,3 +42,21 @@ pub fn test_names(tree: &Tree) -> Vec<Violation> {
     }
     violations
 }
+
+/// Ignored tests that neither `tests/run long` nor `tests/run speed` would run.
+pub fn ignored_tests(tree: &Tree) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (path, text) in tree.rust() {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        for (index, line) in lines.iter().enumerate() {
+            let Some(reason) = line.strip_prefix("#[ignore") else { continue };
+            let has_run = [" = \"long: ", " = \"speed: "].iter().any(|run| reason.starts_with(run));
+            // `tests/run` takes the name from the next line.
+            if !has_run || !lines.get(index + 1).is_some_and(|next| next.contains("fn ")) {
+                let remedy = "begin the reason with `long: ` or `speed: `, in the line before the function";
+                violations.push(Violation::new(path, index + 1, "no run includes this ignored test", remedy));
+            }
+        }
+    }
+    violations
+}

@@ -41,6 +41,8 @@ pub const PLACES: &[Place] = &[
     // For tests and measurements: a count of allocations, and numbers from a seed.
     place("allocations", "tests/allocations", Kind::Shell, &[]),
     place("random", "tests/random", Kind::Pure(&[]), &[]),
+    // For tests: skips, and limits on the wall clock.
+    place("harness", "tests/harness", Kind::Shell, &[]),
     // Decisions.
     place("mdm-core", "mdm/core", Kind::Pure(&[]), &["mdm-api"]),
     place("mdm-raft", "mdm/raft", Kind::Pure(&[]), &["mdm-api"]),

@@ -107,6 +107,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "speed: compares CPU times"]
     fn twice_the_system_costs_about_twice_as_much_in_every_cell() {
         let size = Size { servers: 500, devices: 10, groups: 32_768, pools: 4, volumes: 5000, clients: 2500 };
         growth::run(&size, true, Format::Table).unwrap();

@@ -1,0 +1,58 @@
+//! What a test may ask about the run that it belongs to: whether speed counts, and whether it may skip itself.
+//!
+//! The tests of this package run the suites that are scripts, so that one scheduler runs everything.
+
+pub mod script;
+
+use std::time::Duration;
+
+/// The shortest deadline outside `tests/run speed`.
+pub const DEADLINE_MIN: Duration = Duration::from_secs(60);
+
+/// The skips that CI accepts, each with the reason why it does.
+const ALLOWED_SKIPS: [(&str, &str); 1] =
+    [("csi-sanity is not installed", "no registry that the tests may use has a build of it")];
+
+/// True in `tests/run speed`, where each test has the machine for itself and the programs are optimised.
+pub fn checks_speed() -> bool {
+    std::env::var_os("TEST_SPEED").is_some()
+}
+
+/// A limit on the wall clock: `strict` in `tests/run speed`, else a deadline that only a hang misses.
+pub fn time_limit(strict: Duration) -> Duration {
+    if checks_speed() { strict } else { DEADLINE_MIN.max(10 * strict) }
+}
+
+/// Reports that a test, or a part of it, cannot run on this machine.
+///
+/// # Panics
+///
+/// With `CI=true`, unless the skip is allowed.
+#[track_caller]
+pub fn skip(reason: impl std::fmt::Display) {
+    let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
+    match skip_message(&reason.to_string(), is_ci) {
+        Ok(message) => println!("{message}"),
+        Err(message) => panic!("{message}"),
+    }
+}
+
+fn skip_message(reason: &str, is_ci: bool) -> Result<String, String> {
+    match ALLOWED_SKIPS.iter().find(|(allowed, _)| *allowed == reason) {
+        Some((_, why)) => Ok(format!("skipped: {reason} ({why})")),
+        None if is_ci => Err(format!("CI does not allow this skip: {reason}")),
+        None => Ok(format!("skipped: {reason}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ci_fails_on_a_skip_unless_the_list_names_it() {
+        assert!(skip_message("nbdsh is not installed", false).is_ok());
+        assert!(skip_message("nbdsh is not installed", true).is_err());
+        assert!(skip_message("csi-sanity is not installed", true).is_ok());
+    }
+}

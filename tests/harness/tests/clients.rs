@@ -1,0 +1,18 @@
+//! Clients of ScaleIO, as they are published.
+
+use harness::script::run;
+
+#[test]
+fn the_python_library_works_with_the_gateway() {
+    run("tests/clients/run", &["library"]);
+}
+
+#[test]
+fn ansible_works_with_the_gateway() {
+    run("tests/clients/run", &["ansible"]);
+}
+
+#[test]
+fn the_driver_of_openstack_works_with_the_gateway() {
+    run("tests/clients/run", &["openstack"]);
+}

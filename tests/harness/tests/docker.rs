@@ -1,0 +1,26 @@
+//! The volume plugin, on a real Docker Engine.
+
+use harness::script::run;
+
+#[test]
+fn the_first_half_of_the_stories_holds() {
+    run("tests/docker/run", &["--half", "1"]);
+}
+
+#[test]
+fn the_second_half_of_the_stories_holds() {
+    run("tests/docker/run", &["--half", "2"]);
+}
+
+#[test]
+#[ignore = "long: databases under kills, and 10,000 volumes"]
+fn all_stories_hold() {
+    run("tests/docker/run", &["--long"]);
+}
+
+#[test]
+#[ignore = "speed: stories that measure"]
+fn long_stories_keep_their_time_limits() {
+    let names = ["a_warm_volume", "drivers_that_are_down", "containers_live_through", "a_service_is_moved"];
+    run("tests/docker/run", &names);
+}

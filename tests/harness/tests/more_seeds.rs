@@ -1,0 +1,32 @@
+//! More seeds of the simulator.
+
+use std::hash::{BuildHasher, RandomState};
+
+use harness::script::run;
+
+/// A seed that no run had before. A failure prints how to repeat it.
+fn fresh_seed() -> String {
+    (RandomState::new().hash_one(()) >> 16).to_string()
+}
+
+#[test]
+fn seeds_101_to_200_keep_all_promises() {
+    run("tests/sim/run", &["--seed", "101", "--seeds", "100"]);
+}
+
+#[test]
+fn fresh_seeds_keep_all_promises() {
+    run("tests/sim/run", &["--seed", &fresh_seed(), "--seeds", "200"]);
+}
+
+#[test]
+#[ignore = "long: a quarter of an hour"]
+fn five_thousand_fresh_seeds_keep_all_promises() {
+    run("tests/sim/run", &["--seed", &fresh_seed(), "--seeds", "5000"]);
+}
+
+#[test]
+#[ignore = "long: takes minutes and 6 GB of memory"]
+fn a_pool_grows_evenly_to_300_devices() {
+    run("tests/sim/run", &["--grow", "300"]);
+}
