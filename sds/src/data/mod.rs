@@ -146,11 +146,14 @@ impl EventLoop {
         stop: &mut oneshot::Receiver<()>,
         drain_until: &mut Option<Nanos>,
     ) -> anyhow::Result<()> {
-        let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
-        // An alarm that is overdue rings without a look at sockets and disks. A server short of CPU time would only run timers.
-        let is_idle = self.shared.is_empty() && self.inbox.is_empty() && deadline > clock::now();
+        let mut is_idle = self.shared.is_empty() && self.inbox.is_empty();
         if is_idle {
-            alarm.set(self.now, deadline).context("the timer")?;
+            let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
+            // An alarm that is overdue rings without a look at sockets and disks. A server short of CPU time would only run timers.
+            is_idle = deadline > clock::now();
+            if is_idle {
+                alarm.set(self.now, deadline).context("the timer")?;
+            }
         }
         let mut yielded = pin!(tokio::task::yield_now());
         let woken = poll_fn(|cx| {
