@@ -88,7 +88,7 @@ pub fn run(arguments: &args::Rescue) -> anyhow::Result<Rescued> {
     if source.is_none() && own.mdms().len() == 1 && old.is_alone() {
         anyhow::ensure!(
             !own.sds().is_empty(),
-            "this manager knows no data server, so there is nothing to recover: to continue a rescue with --map, give --map again"
+            "this manager knows no data servers. If all managers are lost, run the command again with --map FILE"
         );
         return Ok(Rescued { system: name, mdm, former: Vec::new(), doubtful_volumes: Vec::new() });
     }
