@@ -4,6 +4,7 @@
 //! may have taken effect or not. So a block must hold its last answered number, or the one that was under way.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -92,6 +93,13 @@ impl Expected {
     /// True if a write failed.
     pub fn has_failed(&self) -> bool {
         self.blocks.iter().any(|known| known.answered != known.under_way)
+    }
+
+    /// Where the write that got no answer went, in a volume of this size. Copies may differ there.
+    pub fn unanswered(&self, size_bytes: u64) -> Option<Range<usize>> {
+        let index = self.blocks.iter().position(|known| known.answered != known.under_way)?;
+        let start = offset(size_bytes, self.blocks.len(), index) as usize;
+        Some(start..start + BLOCK_BYTES)
     }
 
     /// Looks at every block.

@@ -40,6 +40,22 @@ impl Dead<'_> {
         command.args(arguments).args(devices).current_dir(self.folder);
         Ok(command)
     }
+
+    /// An image of the database. The write that got no answer may be on one copy only, so its block is cleared.
+    fn image(&self, name: &str) -> anyhow::Result<Vec<u8>> {
+        let mut image = std::fs::read(self.folder.join(name))?;
+        if let Some(block) = self.expected.unanswered(image.len() as u64) {
+            image[block].fill(0);
+        }
+        Ok(image)
+    }
+
+    /// The image has all answered writes, and equals the first export.
+    fn check_image(&self, name: &str) -> anyhow::Result<()> {
+        self.expected.check_image(&self.folder.join(name))?;
+        ensure!(self.image(name)? == self.image("db.img")?, "{name} differs from db.img");
+        Ok(())
+    }
 }
 
 /// An image of an ext4 with a file of blocks that are all different.
@@ -129,7 +145,7 @@ fn interrupted(dead: &Dead) -> anyhow::Result<()> {
         serde_json::from_str(&shell::run(&mut dead.export(&["--volume", "db", "--to", "again.img"], &all)?)?)?;
     ensure!(said["may_be_outdated"] == false, "{said}");
     ensure!(!dead.folder.join("again.img.missing").exists());
-    same(&dead.folder.join("again.img"), &dead.folder.join("db.img"))
+    dead.check_image("again.img")
 }
 
 /// The chunks in a list of missing ranges, which are whole ones here.
@@ -153,8 +169,7 @@ fn from_one_server(dead: &Dead) -> anyhow::Result<()> {
     let answer = answer(&output)?;
     let missing = missing(&dead.folder.join("part.img.missing"))?;
     ensure!(!output.status.success() && answer["missing_bytes"] == missing.len() as u64 * MIB, "{answer}");
-    let [whole, part] = ["db.img", "part.img"].map(|name| std::fs::read(dead.folder.join(name)));
-    let (whole, part) = (whole?, part?);
+    let (whole, part) = (dead.image("db.img")?, dead.image("part.img")?);
     let of_database = |tree: &Value| chunks.iter().filter(|chunk| chunk["vtree"] == *tree).count();
     let tree = chunks.iter().map(|chunk| &chunk["vtree"]).max_by_key(|tree| of_database(tree)).context("no chunks")?;
     for chunk in 0..160 {
@@ -166,7 +181,7 @@ fn from_one_server(dead: &Dead) -> anyhow::Result<()> {
     }
     // The other disks turn up.
     shell::run(&mut dead.export(&["--volume", "db", "--to", "part.img"], &dead.devices.concat())?)?;
-    same(&dead.folder.join("part.img"), &dead.folder.join("db.img"))
+    dead.check_image("part.img")
 }
 
 fn served(dead: &Dead) -> anyhow::Result<()> {
@@ -177,7 +192,7 @@ fn served(dead: &Dead) -> anyhow::Result<()> {
         let copy = dead.folder.join("copy.img");
         let arguments = [&format!("nbd+unix:///?socket={path}"), &copy.display().to_string()];
         shell::succeed_within(TIMEOUT, "nbdcopy", &arguments.map(String::as_str))?;
-        same(&copy, &dead.folder.join("db.img"))
+        dead.check_image("copy.img")
     });
     kill_process(Pid::from_child(&server), Signal::TERM)?;
     let status = server.wait()?;
@@ -197,5 +212,5 @@ fn without_managers(dead: &Dead) -> anyhow::Result<()> {
         .args(["export", "--size", "160MiB", "--to", "tree.img", "--tree"])
         .arg(database["tree"].as_str().context("id")?);
     shell::run(command.args(&all).current_dir(dead.folder))?;
-    same(&dead.folder.join("tree.img"), &dead.folder.join("db.img"))
+    dead.check_image("tree.img")
 }
