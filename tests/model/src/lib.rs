@@ -17,6 +17,7 @@
 //! | [`Step::ProposeRemoval`], [`Step::ProposeLearner`] | `sds-replica`: `isr` |
 //! | [`Step::Grant`] .. [`Step::ExpireAtGranter`] | `sds-replica`: `lease` |
 //! | [`Step::GrantReads`] .. [`Step::ReadsEndAtGranter`] | `sds-replica`: `read_grants` |
+//! | [`Step::Restart`] | `sds-node`: `configs`, which waits for the map of the registration |
 //! | [`Step::Release`], [`Step::ReceiveRelease`], [`Step::HandOver`] | `sds-replica`: `fence`; decision 0016 |
 //! | [`Step::Recover`] | `mdm-core`: `rescue` |
 
@@ -71,10 +72,12 @@ pub enum Rule {
     AddAfterReadGrants,
     /// I27: no read grant is given while a learner is proposed.
     NoReadGrantsWhileAdding,
+    /// I25: a new process reads under no configuration that is older than its registration; a newer one may have deleted its copy.
+    ReadAfterRegistration,
 }
 
 impl Rule {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::WaitForGrants,
         Self::WaitAfterRestart,
         Self::CertifyOnlyTheGone,
@@ -92,6 +95,7 @@ impl Rule {
         Self::CommitAfterReadGrants,
         Self::AddAfterReadGrants,
         Self::NoReadGrantsWhileAdding,
+        Self::ReadAfterRegistration,
     ];
 }
 

@@ -44,7 +44,15 @@ impl Protocol {
         let Some(config) = state.known(READER) else { return false };
         let is_needed = |member: &usize| *member == config.primary || self.keeps(Rule::ReadGrantsFromAll);
         let mut granters = config.isr.without(READER).iter().filter(is_needed);
-        config.primary != READER && granters.all(|member| state.read_grants[member].got)
+        let is_in_service = state.replicas[READER].knows >= state.reader_registered;
+        is_in_service && config.primary != READER && granters.all(|member| state.read_grants[member].got)
+    }
+
+    /// A new process registers with the manager. Only local reads rely on that: the other promises must hold under any old map.
+    pub(crate) fn register(&self, state: &mut State, at: usize) {
+        if at == READER && self.bounds.local_reads && self.keeps(Rule::ReadAfterRegistration) {
+            state.reader_registered = state.configs.len();
+        }
     }
 
     /// True if a primary would commit without the second replica, but its own read grant still holds.

@@ -155,6 +155,8 @@ pub struct State {
     pub leases: [[Lease; REPLICAS]; REPLICAS],
     /// Read grants to the second replica, by granter.
     pub read_grants: [Lease; REPLICAS],
+    /// The newest configuration when the second replica's process registered; 0 for its first process, and without local reads.
+    pub reader_registered: usize,
     /// On their way to the manager.
     pub proposals: Vec<Proposal>,
     /// What is committed, as the clients see it.
@@ -202,6 +204,7 @@ impl State {
             replicas: [Replica { leader: Some(leader), ..member.clone() }, member, third],
             leases,
             read_grants: Default::default(),
+            reader_registered: 0,
             proposals: Vec::new(),
             order: log,
             forked: false,

@@ -285,7 +285,10 @@ impl Protocol {
             Step::Release(at) => state.lead(at).phase = Phase::Released,
             Step::ReceiveRelease(at, other) => state.leases[at][other].owed = false,
             Step::HandOver(at) => state.propose(at, Change::HandOver),
-            Step::Restart(at) => state.restart(at),
+            Step::Restart(at) => {
+                state.restart(at);
+                self.register(state, at);
+            }
             Step::Cool(at) => state.replicas[at].cooling = false,
             Step::Recover => self.recover(state),
         }

@@ -71,12 +71,14 @@ fn bounds_for(rule: Rule) -> Bounds {
         Rule::AddAfterReadGrants | Rule::NoReadGrantsWhileAdding => {
             with_local_reads(Bounds { configs: 4, writes: 0, ..TWO_CHANGES }, 2)
         }
+        Rule::ReadAfterRegistration => with_local_reads(Bounds { writes: 0, ..ALL }, 2),
         _ => TWO_CHANGES,
     }
 }
 
 /// Their counterexamples lie behind millions of states.
-const DEEP_RULES: [Rule; 3] = [Rule::ReadGrantsFromAll, Rule::AddAfterReadGrants, Rule::NoReadGrantsWhileAdding];
+const DEEP_RULES: [Rule; 4] =
+    [Rule::ReadGrantsFromAll, Rule::AddAfterReadGrants, Rule::NoReadGrantsWhileAdding, Rule::ReadAfterRegistration];
 
 #[test]
 fn without_any_rule_something_goes_wrong() {
