@@ -54,7 +54,7 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::ReadBadPlace => comes(Fault::Rot) || comes(Fault::Decay),
         Mutant::FailStalledDevice => comes(Fault::Silence) || comes(Fault::Full),
         Mutant::ReadAfterGrant | Mutant::ReadUnderUncommitted => plan.local_reads,
-        Mutant::CommitDuringReadGrant => comes(Fault::StaleHost),
+        Mutant::CommitDuringReadGrant => comes(Fault::StaleHost) && plan.copies == 2 && plan.sds >= 3,
         Mutant::ReadUnderOldMap => comes(Fault::StaleHost) && plan.sdcs > 1,
         _ => true,
     }
@@ -62,11 +62,14 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
 
 /// What comes besides the faults of a seed: there are few snapshots in each, and some mutants last for milliseconds.
 fn besides(mutant: Mutant) -> Vec<Fault> {
-    let is_of_snapshots = matches!(
-        mutant,
-        Mutant::SnapshotWithoutHold | Mutant::LateForSnapshot | Mutant::MergeTheWrongWay | Mutant::ReadUnderOldMap
-    );
-    if is_of_snapshots { vec![Fault::Snapshot] } else { Vec::new() }
+    match mutant {
+        Mutant::SnapshotWithoutHold | Mutant::LateForSnapshot | Mutant::MergeTheWrongWay | Mutant::ReadUnderOldMap => {
+            vec![Fault::Snapshot]
+        }
+        // Only a planned removal of a copy comes sooner than the end of its read grants.
+        Mutant::CommitDuringReadGrant => vec![Fault::Copies],
+        _ => Vec::new(),
+    }
 }
 
 fn find(mutant: Mutant, first: u64) -> Option<Found> {
@@ -124,12 +127,23 @@ fn every_mutant_is_found() {
 }
 
 #[test]
-#[ignore = "long: runs thousands of seeds"]
+#[ignore = "long: needs a build with mutants"]
 fn a_story_finds_reads_under_an_old_map() {
-    let told = include_str!("../stories/I28-secondary-with-an-old-map.txt");
-    choose(Some(Mutant::ReadUnderOldMap));
-    let happened = sim::story::play(told, false);
-    choose(None);
-    let failure = happened.expect_err("a read is stale");
+    let failure = play_with(Mutant::ReadUnderOldMap, include_str!("../stories/I28-secondary-with-an-old-map.txt"));
     assert!(failure.contains("not linearizable (P2)"), "{failure}");
+}
+
+#[test]
+#[ignore = "long: needs a build with mutants"]
+fn a_story_finds_a_commit_during_a_read_grant() {
+    let failure = play_with(Mutant::CommitDuringReadGrant, include_str!("../stories/I26-reader-is-removed.txt"));
+    assert!(failure.contains("not linearizable (P2)"), "{failure}");
+}
+
+/// Why a story fails with a mutant.
+fn play_with(mutant: Mutant, story: &str) -> String {
+    choose(Some(mutant));
+    let happened = sim::story::play(story, false);
+    choose(None);
+    happened.expect_err("the story finds the mutant")
 }
