@@ -368,7 +368,8 @@ mod each_rule_can_fire {
     #[test]
     fn ignored_test_without_a_run() {
         let text = "#[ignore]\nfn a() {}\n#[ignore = \"long: slow\"]\nfn b() {}\n#[ignore = \"slow\"]\nfn c() {}\n";
-        fires(&layout::ignored_tests(&Tree::of(&[("a.rs", text)])), &[("a.rs", 1), ("a.rs", 5)]);
+        let tree = Tree::of(&[("a/tests/b.rs", text), ("c/src/d.rs", "#[ignore = \"long: slow\"]\nfn d() {}\n")]);
+        fires(&layout::ignored_tests(&tree), &[("a/tests/b.rs", 1), ("a/tests/b.rs", 5), ("c/src/d.rs", 1)]);
     }
 
     #[test]

@@ -94,7 +94,8 @@ impl PoolTable {
         Self::new(slots, copies, pg_count, loads)
     }
 
-    fn new(
+    /// The table of `pg_count` groups on these devices. `loads` gives the replicas that devices have; a device may occur more than once.
+    pub fn new(
         slots: BTreeMap<DeviceId, Slot>,
         copies: usize,
         pg_count: u32,

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::{DeviceId, FaultSetId, PgId, SdsId, StoragePoolId};
-use mdm_api::limits::PG_COUNT_DEFAULT;
 use proptest::prelude::*;
 
 use super::*;
@@ -188,49 +187,6 @@ fn a_fourth_server_takes_about_a_quarter() {
     let moves = even_out(&four, &mut table, 2);
     assert!((moves as i64 - 256).abs() <= 6, "{moves}");
     assert!(worst_deviation(&four, &table, 2) <= 2 * WHOLE);
-}
-
-/// Grows a pool of equal devices with the default number of groups from 3 devices through `sizes`. `unit_of` gives the fault unit of
-/// each further device. After each step, the fullest device must be at most 15 % above the mean.
-fn assert_even_growth(sizes: impl IntoIterator<Item = usize>, unit_of: impl Fn(usize) -> usize) {
-    let (mut units, copies) = (vec![vec![1 << 40]; 3], 2);
-    let mut table = initial_table(&devices(&units), copies, PG_COUNT_DEFAULT).unwrap();
-    let mut count = units.len();
-    for size in sizes {
-        for unit in (count..size).map(&unit_of) {
-            units.resize(units.len().max(unit + 1), Vec::new());
-            units[unit].push(1 << 40);
-        }
-        count = size;
-        let slots = devices(&units);
-        even_out(&slots, &mut table, copies);
-        let mut loads: BTreeMap<DeviceId, usize> = BTreeMap::new();
-        table.iter().flatten().for_each(|device| *loads.entry(*device).or_default() += 1);
-        let fullest = loads.into_values().max().unwrap();
-        assert!(fullest * size * 100 <= table.len() * copies * 115, "one of {size} devices has {fullest} copies");
-    }
-    assert_separate(&table, &devices(&units), copies);
-}
-
-#[test]
-fn a_pool_stays_within_15_percent_at_every_size_from_3_to_336_devices() {
-    assert_even_growth(3..=336, |device| device % 30);
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    #[ignore = "long: takes minutes"]
-    fn a_pool_stays_within_15_percent_however_it_grows_to_336_devices(
-        sizes in proptest::collection::btree_set(4..=336_usize, 1..40),
-        servers in 3..60_usize,
-        each in 1..12_usize,
-    ) {
-        // The servers get a device each in turn, or each new server comes with all its devices.
-        assert_even_growth(sizes.iter().copied(), |device| device % servers);
-        assert_even_growth(sizes, |device| if device < 3 * each { device % 3 } else { device / each });
-    }
 }
 
 /// The digest was computed by the code of release 0.1.0.

@@ -50,10 +50,12 @@ pub fn ignored_tests(tree: &Tree) -> Vec<Violation> {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         for (index, line) in lines.iter().enumerate() {
             let Some(reason) = line.strip_prefix("#[ignore") else { continue };
-            let has_run = [" = \"long: ", " = \"speed: "].iter().any(|run| reason.starts_with(run));
+            // `long` builds only integration tests.
+            let is_long = reason.starts_with(" = \"long: ") && path.contains("/tests/") && !path.contains("/src/");
+            let has_run = is_long || reason.starts_with(" = \"speed: ");
             // `tests/run` takes the name from the next line.
             if !has_run || !lines.get(index + 1).is_some_and(|next| next.contains("fn ")) {
-                let remedy = "begin the reason with `long: ` or `speed: `, in the line before the function";
+                let remedy = "begin the reason with `speed: `, or in an integration test with `long: `, right before the function";
                 violations.push(Violation::new(path, index + 1, "no run includes this ignored test", remedy));
             }
         }
