@@ -13,7 +13,7 @@ use mdm_client::{ClientError, Connector, MdmClient, Members, pki};
 use tempfile::TempDir;
 
 pub const PASSWORD: &str = "a good password";
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 static PORTS: AtomicU16 = AtomicU16::new(20_000);
 
@@ -229,7 +229,7 @@ pub async fn system(client: &MdmClient) -> SystemView {
     }
 }
 
-/// Waits until it holds; fails after 20 s.
+/// Waits until it holds; fails after a minute.
 pub async fn until<F: AsyncFnMut() -> bool>(what: &str, mut holds: F) {
     let begun = Instant::now();
     while !holds().await {

@@ -48,8 +48,8 @@ fn own_group() -> Option<PathBuf> {
     Some(Path::new(&unified).join(own))
 }
 
-/// A name for a control group. All tests share the machine's groups, and their process ids repeat. `tests/isolate` removes what
-/// begins with the name that it has given to the test.
+/// A name for a control group. All tests share the machine's groups, and their process ids repeat. `tests/sandbox` removes the groups
+/// whose names begin with `TEST_SANDBOX`.
 pub(crate) fn control_group(name: &str) -> String {
     let test = std::env::var("TEST_SANDBOX").unwrap_or_else(|_| "ashlar".to_owned());
     format!("{test}-{}-{name}", std::process::id())

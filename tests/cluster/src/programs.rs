@@ -20,7 +20,7 @@ pub fn folder() -> anyhow::Result<PathBuf> {
 pub fn path(name: &str) -> anyhow::Result<PathBuf> {
     let path = folder()?.join(name);
     if !path.exists() {
-        bail!("{} is missing", path.display());
+        bail!("{} is missing: build it with 'cargo build --bin {name}' and the same profile", path.display());
     }
     Ok(path)
 }
@@ -64,11 +64,7 @@ pub fn target() -> anyhow::Result<PathBuf> {
 /// The cargo that runs this test, as if it had been called by hand.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // A build script that asks for these (ring's does) would find them changed and build itself and all above it again.
-    let of_package = |name: &str| ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.starts_with(prefix));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {
-        command.env_remove(name);
-    }
+    harness::script::remove_package_variables(&mut command);
     command
 }
 

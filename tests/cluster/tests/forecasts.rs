@@ -258,9 +258,7 @@ fn a_failed_disk_is_replaced_by_one_command_and_an_evacuation_is_called_off() {
         system.scli(&["device", "remove", "sds2-device1"])?;
         shell::wait_until("a third is copied", TIMEOUT, || Ok(all_copied(system)? - copied_before > 32 * MIB))?;
         // It may be refused for a moment, while another copy of a group moves.
-        shell::wait_until("it is kept", time_limit(PAUSE), || {
-            system.scli(&["device", "keep", "sds2-device1"]).map(|_| true)
-        })?;
+        shell::wait_until("it is kept", PAUSE, || system.scli(&["device", "keep", "sds2-device1"]).map(|_| true))?;
         system.wait_healthy(TIMEOUT)?;
         shell::wait_until("what had left is back", TIMEOUT, || has_share("sds2-device1"))?;
         ensure!(show("sds2-device1")?["state"] == "normal", "{}", show("sds2-device1")?);

@@ -13,7 +13,7 @@ use sds_store::io::{DiskError, DiskOp, OpId};
 use crate::bench::{Bench, Medium, SIZE, pattern};
 
 const MIB: u64 = 1 << 20;
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = harness::DEADLINE_MIN;
 
 fn until(bench: &Bench, what: &str, is_so: impl Fn(&Health) -> bool) {
     let began = Instant::now();
