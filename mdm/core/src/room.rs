@@ -17,7 +17,7 @@ use crate::placement::{Slot, Units, slots_in};
 use crate::state::State;
 use crate::survey::{Row, Survey};
 
-pub(crate) use copying::CopySpace;
+pub(crate) use copying::{CopySpace, needs_target};
 
 /// Percent of their space that copying can use on devices that share the groups: groups differ in size.
 const SHARED_PERCENT: u64 = 95;

@@ -14,7 +14,7 @@ use crate::affected::{unserved, volumes_in};
 use crate::healing;
 use crate::observed::Observed;
 use crate::placement::Units;
-use crate::room::{CopySpace, room};
+use crate::room::{CopySpace, needs_target, room};
 use crate::state::{FaultUnit, PgRecord, State, of_pool};
 use crate::survey::Survey;
 
@@ -51,8 +51,9 @@ fn copying_stopped(
     unsettled: &[&PgRecord],
     pool: &StoragePool,
 ) -> Option<Alert> {
-    let space = (!unsettled.is_empty()).then(|| CopySpace::of(state, observed, survey, pool))?;
-    let waiting = unsettled.iter().filter(|record| space.is_awaited_by(state, observed, record)).count();
+    let mut lacking = unsettled.iter().filter(|record| needs_target(state, observed, pool, record)).peekable();
+    let space = lacking.peek().map(|_| CopySpace::of(observed, survey, pool))?;
+    let waiting = lacking.filter(|record| space.is_awaited_by(state, record)).count();
     let message = format!(
         "Copying has stopped to keep space for writes: {waiting} of {} placement groups need a copy, about {} in all",
         state.pgs.count_in(pool.id),

@@ -13,7 +13,7 @@ use crate::command::{Command, PgUpdate, PgUpdateKind};
 use crate::limits::BALANCE_MOVES_MAX;
 use crate::observed::Observed;
 use crate::placement::PoolTable;
-use crate::room::CopySpace;
+use crate::room::{CopySpace, needs_target};
 use crate::state::{PgRecord, State};
 use crate::survey::Survey;
 
@@ -29,12 +29,17 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
     unwhole.retain(|record| !is_whole(state, record));
     let survey = LazyCell::new(|| Survey::of(state, observed));
     for pool in unpaused(state) {
-        let space = LazyCell::new(|| RefCell::new(CopySpace::of(state, observed, &survey, pool)));
+        let space = LazyCell::new(|| RefCell::new(CopySpace::of(observed, &survey, pool)));
         let own = unwhole.iter().copied().filter(|record| record.config.pg.pool == pool.id);
-        let is_waiting = |record: &&PgRecord| space.borrow().is_awaited_by(state, observed, record);
-        let (waiting, others): (Vec<&PgRecord>, Vec<&PgRecord>) = own.partition(is_waiting);
         let is_moving =
             |record: &&PgRecord| record.replacing.is_some_and(|replacing| record.config.isr.contains(&replacing.from));
+        let lacks_target = |record: &&PgRecord| needs_target(state, observed, pool, record);
+        // During a rebuild, the first group settles it.
+        if !own.clone().all(|record| is_moving(&record) || lacks_target(&record)) {
+            continue;
+        }
+        let is_waiting = |record: &&PgRecord| lacks_target(record) && space.borrow().is_awaited_by(state, record);
+        let (waiting, others): (Vec<&PgRecord>, Vec<&PgRecord>) = own.partition(is_waiting);
         if !others.iter().all(is_moving) || others.len() >= state.pgs.count_in(pool.id).min(BALANCE_MOVES_MAX) {
             continue;
         }

@@ -229,7 +229,7 @@ impl View<'_> {
         let (observed, grace_ms) = (self.observed, self.timing.rebuild_grace_ms);
         let (pool, survey) =
             (state.storage_pools().get(&pg.pool)?, self.survey.get_or_init(|| Survey::of(state, observed)));
-        let space = self.spaces.entry(pg.pool).or_insert_with(|| CopySpace::of(state, observed, survey, pool));
+        let space = self.spaces.entry(pg.pool).or_insert_with(|| CopySpace::of(observed, survey, pool));
         let is_able =
             |device| space.has_space(device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
         let may = |device: DeviceId| is_able(device) && !record.config.names(device);

@@ -14,41 +14,31 @@ use crate::survey::Survey;
 
 /// The space that is left for new copies, after those in progress.
 pub(crate) struct CopySpace {
-    copies: usize,
     /// What a copy of an average group takes.
     pub(crate) group_bytes: u64,
     /// Bytes below the limit for copies. Devices beyond it are left out.
     left: BTreeMap<DeviceId, u64>,
-    /// Devices on which copies have stopped.
-    stopped: BTreeSet<DeviceId>,
     /// Fault units with a device that works, and those where such a device has space.
     working: BTreeSet<FaultUnit>,
     with_space: BTreeSet<FaultUnit>,
 }
 
 impl CopySpace {
-    pub(crate) fn of(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
+    pub(crate) fn of(observed: &Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
         let group_bytes = data_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
-        let mut space = Self {
-            copies: pool.copies.into(),
-            group_bytes,
-            left: BTreeMap::new(),
-            stopped: BTreeSet::new(),
-            working: BTreeSet::new(),
-            with_space: BTreeSet::new(),
-        };
+        let mut space =
+            Self { group_bytes, left: BTreeMap::new(), working: BTreeSet::new(), with_space: BTreeSet::new() };
         let (rows, slots): (Vec<_>, Vec<Slot>) =
             survey.in_pool(pool.id).filter_map(|row| Some((row, row.slot?))).unzip();
         for ((row, slot), usable) in rows.into_iter().zip(&slots).zip(usable_bytes(&slots, pool, Limit::Copies)) {
             let taken = used_bytes(row).unwrap_or_default().saturating_add(row.new_copies.saturating_mul(group_bytes));
-            if row.report.is_some_and(|report| report.copies_wait) {
-                space.stopped.insert(row.id);
-            } else if let Some(left) = usable.checked_sub(taken)
-                && !row.report.is_some_and(|report| report.full || report.nearly_full)
+            if let Some(left) = usable.checked_sub(taken)
+                && !row.report.is_some_and(|report| report.full || report.nearly_full || report.copies_wait)
             {
                 space.left.insert(row.id, left);
             }
-            if observed.is_well(state, row.id) && !state.is_in_maintenance(row.id) {
+            let is_in_service = row.is_fit && row.sds.is_some_and(|sds| sds.maintenance.is_none());
+            if is_in_service && !observed.stalled().contains_key(&row.id) {
                 space.working.insert(slot.unit);
                 space.with_space.extend(space.has_space(row.id).then_some(slot.unit));
             }
@@ -68,19 +58,23 @@ impl CopySpace {
         }
     }
 
-    /// True if the group needs a copy, and only a lack of space keeps it from getting one.
-    pub(crate) fn is_awaited_by(&self, state: &State, observed: &Observed, record: &PgRecord) -> bool {
-        let is_coming = |device: &DeviceId| {
-            observed.is_well(state, *device) && !self.stopped.contains(device) || state.is_in_maintenance(*device)
-        };
+    /// True if only a lack of space keeps a group that [needs a target](needs_target) from getting one.
+    pub(crate) fn is_awaited_by(&self, state: &State, record: &PgRecord) -> bool {
         let is_free =
             |unit: &FaultUnit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit));
-        record.config.primary.is_some()
-            && state.spread(state.counted_isr(record)) < self.copies
-            && !record.config.learners.iter().any(is_coming)
-            && self.working.iter().any(is_free)
-            && !self.with_space.iter().any(is_free)
+        self.working.iter().any(is_free) && !self.with_space.iter().any(is_free)
     }
+}
+
+/// True if the group lacks a copy, and none is being made. Ask this first: a [`CopySpace`] takes a pass over all devices.
+pub(crate) fn needs_target(state: &State, observed: &Observed, pool: &StoragePool, record: &PgRecord) -> bool {
+    let has_stopped = |device| observed.report(state, device).is_some_and(|report| report.copies_wait);
+    let is_coming = |device: &DeviceId| {
+        observed.is_well(state, *device) && !has_stopped(*device) || state.is_in_maintenance(*device)
+    };
+    record.config.primary.is_some()
+        && !record.config.learners.iter().any(is_coming)
+        && state.spread(state.counted_isr(record)) < usize::from(pool.copies)
 }
 
 #[cfg(test)]

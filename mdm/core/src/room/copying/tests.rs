@@ -37,8 +37,9 @@ fn first_server(live: &Live) -> SdsId {
 
 fn waiting(live: &Live) -> usize {
     let (state, observed) = (&live.world.state, &live.observed);
-    let space = CopySpace::of(state, observed, &Survey::of(state, observed), record(live));
-    state.pgs().values().filter(|record| space.is_awaited_by(state, observed, record)).count()
+    let space = CopySpace::of(observed, &Survey::of(state, observed), record(live));
+    let lacking = state.pgs().values().filter(|group| needs_target(state, observed, record(live), group));
+    lacking.filter(|group| space.is_awaited_by(state, group)).count()
 }
 
 fn assert_space_for_writes(live: &Live) {
