@@ -75,14 +75,15 @@ pub fn run(size: &Size, mut show: impl FnMut(Figure)) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The CPU time of each cell, for [`super::growth`]. Short cells are repeated, and their median counts.
+/// The CPU time of each cell, for [`super::growth`]. Short cells are repeated, and their median counts. So is `state`: its first
+/// save repeats a part of the build, which differs with the size.
 pub fn costs(size: &Size, turn: Turn) -> anyhow::Result<Vec<(&'static str, f64)>> {
     let mut world = World::build(size).context("cannot build the system")?;
     world.manager.turn = Some(turn);
     let mut costs = Vec::new();
     for (cell, measure) in CELLS {
         let mut runs = Vec::new();
-        for _ in 0..if ["list", "delta", "death"].contains(&cell) { REPEATS } else { 1 } {
+        for _ in 0..if ["list", "state", "delta", "death"].contains(&cell) { REPEATS } else { 1 } {
             let figures = measure(&mut world).with_context(|| format!("in the cell '{cell}'"))?;
             runs.extend(
                 figures.iter().find(|(what, unit, ..)| *unit == "ms" && *what != "virtual time").map(|figure| figure.2),
