@@ -10,6 +10,9 @@ use cluster::{document, programs, shell};
 
 #[test]
 fn the_installation_guide_ends_with_a_mounted_volume() {
+    if harness::skip_without_root() {
+        return;
+    }
     let guide = std::fs::read_to_string(programs::root().join("docs").join("install.md")).unwrap();
     let steps = document::steps(&guide).unwrap();
     assert!(steps.len() > 10, "the guide has only {} steps", steps.len());
@@ -47,6 +50,9 @@ if [ -e /run/host/init ]; then stat -c %U /var/lib/ashlar/other/mdm/lock; else e
 
 #[test]
 fn a_manager_that_was_made_as_root_goes_on_as_its_own_user_wherever_it_lives() {
+    if harness::skip_without_root() {
+        return;
+    }
     let root = programs::root().canonicalize().unwrap();
     let steps = document::steps(&std::fs::read_to_string(root.join("docs/install.md")).unwrap()).unwrap();
     let hosts = Hosts::create(&[("host1", "10.0.0.1")], &programs::folder().unwrap().canonicalize().unwrap()).unwrap();
@@ -91,6 +97,9 @@ fn the_guide_has_the_units_of_the_packages() {
 
 #[test]
 fn hosts_reach_each_other_and_have_folders_of_their_own() {
+    if harness::skip_without_root() {
+        return;
+    }
     let programs = tempfile::tempdir().unwrap();
     // Where Ashlar is installed, this machine has such a folder, too.
     let list = ["/etc/ashlar", "-printf", "%p %s %T@\n"];

@@ -7,16 +7,20 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, ensure};
 use cluster::{programs, shell};
 use harness::DEADLINE_MIN;
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// A test that mounts a volume, freezes another file system, adds a link, and never ends. `$1` is `dev`; `$2` is in all its paths.
 const TEST: &str = r#"
 set -euo pipefail
-mkdir -p "/tmp/$2/volume" "/tmp/$2/frozen" && cd "/tmp/$2"
+mkdir -p "/tmp/$2/frozen"
+cd "/tmp/$2"
 {
     "$1" up --dir "$PWD/system" --mdm 1 --sds 2 --devices 1 --device-size 512MiB --volume data:64MiB
-    mkfs.ext4 -q /dev/ashlar/data && mount /dev/ashlar/data volume && echo unsynced >volume/file
-    truncate -s 16M disk && mkfs.ext4 -q disk && mount -o loop disk frozen && fsfreeze --freeze frozen
+    mountpoint system/mnt/data
+    echo unsynced >system/mnt/data/file
+    mkfs.ext4 -q disk 16M
+    mount -o loop disk frozen
+    fsfreeze --freeze frozen
     ip link add leftover type bridge
 } >&2
 echo ready
@@ -28,13 +32,6 @@ fn isolated(script: &str) -> Command {
     command.args(["--script", "bash", "-c", script, "bash"]).env_remove("TEST_TIMES");
     harness::script::remove_package_variables(&mut command);
     command
-}
-
-fn has_namespaces() -> bool {
-    if !geteuid().is_root() {
-        harness::skip("namespaces need root");
-    }
-    geteuid().is_root()
 }
 
 /// The text of the file `name` in each folder of `parent` that has it, if it contains `word`; with the folder's name.
@@ -60,7 +57,7 @@ fn resources(word: &str) -> anyhow::Result<[usize; 3]> {
 }
 
 fn assert_nothing_is_left(kill: impl FnOnce(&mut Child, &str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    if !has_namespaces() {
+    if harness::skip_without_root() {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
@@ -101,7 +98,7 @@ fn a_test_whose_runner_is_killed_leaves_nothing() -> anyhow::Result<()> {
 
 #[test]
 fn a_test_sees_neither_the_variables_nor_the_volumes_and_ports_of_its_caller() -> anyhow::Result<()> {
-    if !has_namespaces() {
+    if harness::skip_without_root() {
         return Ok(());
     }
     let files = ["/dev/ashlar", "/dev/disk", "/run", "/tmp"].map(tempfile::NamedTempFile::new_in);

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 #[test]
 fn a_tree_is_copied_intact_while_servers_and_managers_are_killed() {
+    if harness::skip_without_root() {
+        return;
+    }
     let outcome = kills::run(&kills::SHORT).unwrap();
     assert!(outcome.compared >= 1 && outcome.faults.len() == 4, "{outcome:?}");
 }
@@ -13,6 +16,9 @@ fn a_tree_is_copied_intact_while_servers_and_managers_are_killed() {
 #[test]
 #[ignore = "long: the program `soak` runs it and writes down what it measured"]
 fn a_large_tree_is_copied_intact_while_servers_and_managers_are_killed() {
+    if harness::skip_without_root() {
+        return;
+    }
     let outcome = kills::run(&kills::FULL).unwrap();
     assert!(outcome.compared >= 1 && outcome.faults.len() == 8, "{outcome:?}");
 }
@@ -26,6 +32,9 @@ fn a_killed_server_and_absent_managers_are_a_pause_and_no_error() {
 
 #[test]
 fn what_clients_on_two_hosts_share_stays_one_copy_under_kills_pauses_and_cuts() {
+    if harness::skip_without_root() {
+        return;
+    }
     let outcome = chaos::run(&chaos::SHORT).unwrap();
     assert!(outcome.checked.steps > 100 && outcome.fio.rounds >= 1, "{outcome:?}");
 }

@@ -98,6 +98,9 @@ fn local_reads_are_never_stale(system: &System, clients: &[Address]) -> anyhow::
 
 #[test]
 fn a_client_reads_current_data_from_the_copies_on_its_own_host() {
+    if harness::skip_without_root() {
+        return;
+    }
     // One chunk in each placement group.
     let volumes = vec!["demo:1GiB"];
     let options =

@@ -118,6 +118,9 @@ scli system show";
 
 #[test]
 fn everything_that_the_guide_says_is_carried_out_while_a_volume_is_in_use() {
+    if harness::skip_without_root() {
+        return;
+    }
     let addresses = [("host1", "10.0.0.1"), ("host2", "10.0.0.2"), ("host3", "10.0.0.3")];
     let hosts = Hosts::create(&addresses, &programs::folder().unwrap().canonicalize().unwrap()).unwrap();
     let demand = |what: &str, result: anyhow::Result<String>| {

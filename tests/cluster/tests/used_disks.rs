@@ -22,6 +22,9 @@ fn add(system: &System, server: &str, path: &Path, more: &[&str]) -> anyhow::Res
 
 #[test]
 fn a_disk_with_data_is_erased_only_on_request_and_a_volume_never() {
+    if harness::skip_without_root() {
+        return;
+    }
     let volumes = vec!["backing:64MiB"];
     let options =
         Options { mdm: 1, sds: 2, devices: 1, device_size: "256MiB", volumes, attach: true, ..Options::default() };

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
 
 use random::Random;
 use targets::{TARGETS, Target};
@@ -30,7 +31,7 @@ struct Arguments {
     #[arg(long, default_value_t = 30)]
     seconds: u64,
     /// Only this target.
-    #[arg(long)]
+    #[arg(long, value_parser = PossibleValuesParser::new(TARGETS.iter().map(|target| target.name)))]
     target: Option<String>,
     /// Where the sequence of cases begins.
     #[arg(long, default_value_t = 1)]
@@ -51,10 +52,6 @@ fn holds(target: &Target, case: &[u8]) -> bool {
 fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let chosen: Vec<&Target> =
         TARGETS.iter().filter(|target| arguments.target.as_ref().is_none_or(|name| name == target.name)).collect();
-    if chosen.is_empty() {
-        let names: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();
-        bail!("no such target; there are {}", names.join(", "));
-    }
     if let (Some(path), [target]) = (&arguments.case, &chosen[..]) {
         let case = std::fs::read(path).with_context(|| path.display().to_string())?;
         return Ok(holds(target, &case));

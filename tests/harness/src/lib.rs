@@ -4,6 +4,8 @@
 
 pub mod script;
 
+use std::fs::File;
+use std::io::Write;
 use std::time::Duration;
 
 /// The shortest deadline outside `tests/run speed`.
@@ -31,10 +33,24 @@ pub fn time_limit(strict: Duration) -> Duration {
 #[track_caller]
 pub fn skip(reason: impl std::fmt::Display) {
     let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
-    match skip_message(&reason.to_string(), is_ci) {
-        Ok(message) => println!("{message}"),
-        Err(message) => panic!("{message}"),
+    let message = skip_message(&reason.to_string(), is_ci).unwrap_or_else(|message| panic!("{message}"));
+    println!("{message}");
+    // Nobody sees the output of a test that passes. `tests/run` shows this file.
+    if let Some(path) = std::env::var_os("TEST_SKIPS") {
+        let line = format!("{message}\n");
+        let file = File::options().create(true).append(true).open(path);
+        file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the list of skips can be written");
     }
+}
+
+/// True if the test must end because it needs root. That counts as a [`skip`].
+#[track_caller]
+pub fn skip_without_root() -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
+        skip("mounts and namespaces need root");
+    }
+    !is_root
 }
 
 fn skip_message(reason: &str, is_ci: bool) -> Result<String, String> {
