@@ -2,6 +2,14 @@
 
 use super::Host;
 
+/// A full queue must be written within the kernel's time-out (docs/nbd.md). An emulated system does that only on an idle machine.
+fn shorten_queue(host: &mut Host<'_>) -> anyhow::Result<()> {
+    if !harness::checks_speed() {
+        host.run("echo 16 >/sys/block/$(basename $(realpath /dev/ashlar/own))/queue/nr_requests")?;
+    }
+    Ok(())
+}
+
 /// It leaves the system outside and makes its own, with a volume that is mounted at boot. What is written there and still in
 /// memory when the host is turned off is there afterwards.
 pub fn power_off(host: &mut Host<'_>) -> anyhow::Result<String> {
@@ -57,6 +65,7 @@ END
         mount /srv/data
         sync",
     )?;
+    shorten_queue(host)?;
     let unwritten = host.keep()?;
     let took = host.again("poweroff")?;
     host.run("until mountpoint -q /srv/data; do sleep 1; done")?;
@@ -67,6 +76,7 @@ END
 
 /// What is written to a volume needs memory of the client and of the server to leave memory.
 pub fn short_of_memory(host: &mut Host<'_>) -> anyhow::Result<String> {
+    shorten_queue(host)?;
     let text = host.run(
         "set -e
         rm -r /srv/data/kept
