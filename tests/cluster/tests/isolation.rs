@@ -101,7 +101,7 @@ fn a_test_sees_neither_the_variables_nor_the_volumes_and_ports_of_its_caller() -
     if harness::skip_without_root() {
         return Ok(());
     }
-    let files = ["/dev/ashlar", "/dev/disk", "/run", "/tmp"].map(tempfile::NamedTempFile::new_in);
+    let files = ["/dev/ashlar", "/dev/disk", "/dev/shm", "/run", "/tmp"].map(tempfile::NamedTempFile::new_in);
     let files = files.into_iter().collect::<Result<Vec<_>, _>>()?;
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let script = r#"
