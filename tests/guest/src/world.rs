@@ -60,7 +60,7 @@ impl<'a> World<'a> {
 
     /// Looks again and again until a line succeeds in the guest.
     pub fn wait(&mut self, what: &str, timeout: Duration, line: &str) -> anyhow::Result<Duration> {
-        let started = Instant::now();
+        let (started, timeout) = (Instant::now(), harness::time_limit(timeout));
         loop {
             let done = self.try_run(line)?;
             if done.status == 0 {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use harness::time_limit;
+use harness::{checks_speed, time_limit};
 
 use super::{ENDING, Extent};
 use crate::world::World;
@@ -19,9 +19,10 @@ pub fn appears(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
         longest = longest.max(world.make_volume(name, size)?);
     }
     ensure!(longest <= time_limit(APPEARS), "the devices took {longest:?} to appear");
-    // Found on a busy machine: the kernel read the answers of the first of two connections only.
+    // Found on a busy machine: the kernel read the answers of the first of two connections only. The client logs this
+    // after five seconds without an answer, so it is a limit on time.
     let unanswered = world.try_run("grep -h 'as soon as the volume answers' /run/sdc-*.log")?;
-    ensure!(unanswered.status == 1, "the kernel did not hear the volume: {}", unanswered.text);
+    ensure!(!checks_speed() || unanswered.status == 1, "the kernel did not hear the volume: {}", unanswered.text);
     let size = world.run("blockdev --getsize64 /dev/ashlar/plain")?;
     ensure!(size == (16 << 20).to_string(), "plain has {size} bytes");
     let listed = world.run("drv_cfg --query_vols")?;

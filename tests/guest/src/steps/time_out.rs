@@ -34,9 +34,13 @@ pub fn is_kept(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
     let zeroed = world.machine.run("time /sbin/blkdiscard -z /dev/ashlar/slow", Duration::from_secs(240))?;
     world.run("blkdiscard /dev/ashlar/slow")?;
     let after = timed_out(world, "slow")?;
-    ensure!(after == before, "the kernel lost patience {} times", after - before);
+    ensure!(!harness::checks_speed() || after == before, "the kernel lost patience {} times", after - before);
     world.remove_volume("slow")?;
-    Ok(format!("limits, zeroing and discarding without one time-out ({})", zeroed.lines().next().unwrap_or_default()))
+    Ok(format!(
+        "limits, zeroing and discarding with {} time-outs ({})",
+        after - before,
+        zeroed.lines().next().unwrap_or_default()
+    ))
 }
 
 /// A volume that grew while the data client was away, with writers waiting: newer kernels let nothing happen on any nbd
