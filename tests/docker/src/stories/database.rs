@@ -15,9 +15,10 @@ use crate::site::Site;
 const POSTGRES: &str = "/usr/lib/postgresql/15";
 
 /// What runs in the container: the server under pgbench's load of four clients, and a client that notes what was committed.
+/// Lock files of a killed server must go: after a restart of the container, their process id may belong to another process.
 const SERVE: &str = "export PATH=$PATH:/usr/lib/postgresql/15/bin PGDATA=/d/pg PGHOST=/tmp PGDATABASE=postgres; \
     [ -f $PGDATA/PG_VERSION ] || initdb --auth=trust --encoding=UTF8 --locale=C >/tmp/initdb.log 2>&1; \
-    rm -f $PGDATA/postmaster.pid; \
+    rm -f $PGDATA/postmaster.pid /tmp/.s.PGSQL.5432.lock; \
     postgres -c listen_addresses= -c unix_socket_directories=/tmp -c max_wal_size=64MB -c checkpoint_timeout=30s \
     >>/tmp/server.log 2>&1 & \
     until psql -qc 'create table if not exists t (n bigint primary key)' >/dev/null 2>&1; do sleep 0.2; done; \
@@ -91,6 +92,10 @@ fn goes_on(site: &Site, timeout: u64) -> anyhow::Result<Duration> {
     let host = site.hosts.first().context("a site has hosts")?;
     let before = committed(host).map_or(0, |all| all.len());
     wait_until("the database commits", Duration::from_secs(timeout), || Ok(committed(host)?.len() > before + 10))
+        .with_context(|| match host.docker(&["exec", "pg", "sh", "-c", "tail -n 5 /tmp/server.log; ps"]) {
+            Ok(text) => format!("the container shows:\n{text}\n"),
+            Err(error) => format!("the container cannot be asked: {error:#}"),
+        })
 }
 
 /// Who is killed in each round.
