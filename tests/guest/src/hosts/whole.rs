@@ -33,7 +33,7 @@ END
         echo a-long-password >/run/password
         mdm create-system --config /etc/ashlar/mdm.toml --name own --admin-password-file /run/password
         systemctl enable --now ashlar-mdm
-        scli login --mdm $own:6611 --ca /var/lib/ashlar/mdm/authority.pem --password-file /run/password
+        until scli login --mdm $own:6611 --ca /var/lib/ashlar/mdm/authority.pem --password-file /run/password; do sleep 1; done
         scli protection-domain add --name domain1
         scli storage-pool add --name pool1 --protection-domain domain1 --placement-groups 8
         scli sds add --name sds1 --protection-domain domain1 --address $own:7072
