@@ -73,6 +73,11 @@ impl DataThreads {
         self.0.iter().map(|thread| thread.client.requests())
     }
 
+    /// The client of each.
+    pub fn clients(&self) -> Vec<Client> {
+        self.0.iter().map(|thread| thread.client.clone()).collect()
+    }
+
     /// The one that the fewest volumes have, for one more, which holds it for as long as it is served.
     pub fn least_used(&self) -> Arc<DataThread> {
         let least = self.0.iter().min_by_key(|thread| Arc::strong_count(thread));

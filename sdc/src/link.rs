@@ -20,7 +20,8 @@ use mdm_client::outage::OnceAMinute;
 use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{ClientError, Connector, MdmClient, Members, follow, keep_certificate};
-use sdc_client::runtime::{Answer, Cluster, Opening};
+use sdc_client::runtime::{Answer, Client, Cluster, Opening};
+use sdc_client::session::WaitingReports;
 use tokio::sync::{mpsc, watch};
 
 use crate::identity::Membership;
@@ -162,9 +163,31 @@ impl SystemLink {
             let of_unserved = lasting.chunks(REPORT_UNSERVED_MAX).map(|unserved| (Vec::new(), unserved.to_vec()));
             for (volumes, unserved) in of_io.chain(of_unserved) {
                 let latencies = volumes.iter().map(|io| latency_since(&took_before, &took, io.volume)).collect();
-                let report = Request::Io(IoReport { span_ms, volumes, latencies, unserved });
+                let report = Request::Io(IoReport { span_ms, volumes, latencies, unserved, waiting: Vec::new() });
                 if let Err(error) = self.client.request(report, PRESENT_TIMEOUT).await {
                     tracing::debug!(%error, "cannot send I/O statistics to the leading metadata manager");
+                }
+            }
+        }
+    }
+
+    /// Tells the leader which volumes of these clients hang; for ever.
+    pub async fn report_waiting(&self, clients: &[Client]) {
+        let mut reports = WaitingReports::default();
+        loop {
+            tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
+            let mut waiting = Vec::new();
+            for client in clients {
+                match client.waiting().await {
+                    Ok(more) => waiting.extend(more),
+                    Err(error) => tracing::debug!(%error, "a data thread has ended"),
+                }
+            }
+            for report in reports.reports(REPORT_MS, waiting) {
+                if let Err(error) = self.client.request(Request::Io(report), PRESENT_TIMEOUT).await {
+                    tracing::debug!(%error, "cannot report waiting requests to the leading metadata manager");
+                    // The others would be out of date when they arrive.
+                    break;
                 }
             }
         }
@@ -312,7 +335,8 @@ async fn keep_map(mut deltas: mpsc::Receiver<MapDelta>, sender: watch::Sender<Ar
 #[cfg(test)]
 mod tests {
     use mdm_api::control::{ControlMessage, MdmAddress};
-    use mdm_api::ids::{MdmId, SystemId};
+    use mdm_api::ids::{MdmId, SdsId, SystemId};
+    use mdm_api::io::{UNREACHABLE_MAX, Waiting};
     use mdm_client::pki::{Authority, Terms, new_request, server_config};
     use mdm_client::{FramedReader, FramedWriter};
     use tokio::net::TcpListener;
@@ -376,9 +400,20 @@ mod tests {
         let most = IoCount { requests: u64::MAX, bytes: u64::MAX, time_us: u64::MAX };
         let volumes = vec![VolumeIo { volume: VolumeId(u64::MAX), reads: most, writes: most }; REPORT_VOLUMES_MAX];
         let latencies = vec![Latency([u32::MAX; _]); REPORT_VOLUMES_MAX];
-        let report = IoReport { span_ms: u64::MAX, volumes, latencies, unserved: Vec::new() };
-        let bytes = rmp_serde::to_vec_named(&Request::Io(report)).unwrap().len();
-        assert!(bytes + 1024 < mdm_api::limits::HANDSHAKE_BYTES_MAX, "{bytes}");
+        let unreachable = vec![SdsId(u64::MAX); UNREACHABLE_MAX];
+        let waiting = |number| Waiting {
+            volume: VolumeId(u64::MAX - number),
+            read_ms: u64::MAX,
+            write_ms: u64::MAX,
+            unreachable: unreachable.clone(),
+            lacks_space: true,
+        };
+        let mut reports = WaitingReports::default().reports(u64::MAX, (0..1000).map(waiting).collect());
+        reports.push(IoReport { span_ms: u64::MAX, volumes, latencies, ..IoReport::default() });
+        for report in reports {
+            let bytes = rmp_serde::to_vec_named(&Request::Io(report)).unwrap().len();
+            assert!(bytes + 1024 < mdm_api::limits::HANDSHAKE_BYTES_MAX, "{bytes}");
+        }
     }
 
     #[test]

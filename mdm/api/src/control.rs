@@ -379,6 +379,9 @@ pub struct EmptiedBranches {
     pub newest: u64,
 }
 
+/// Longest [`DeviceReport::lost_in`].
+pub const LOST_LAYERS_MAX: usize = 32;
+
 /// How a device of the server does. One that cannot be opened is reported too, with its `problem` and no bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceReport {
@@ -394,6 +397,9 @@ pub struct DeviceReport {
     /// It has a problem: what it was asked neither ends nor fails, so nobody should wait for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
+    /// The cause of `problem` is that the file system under its file is full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub file_system_full: bool,
     /// Writes wait for room on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
@@ -409,9 +415,12 @@ pub struct DeviceReport {
     /// How much is taken of its places for chunks, of which each snapshot of a chunk takes one: percent.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub places_percent: u64,
-    /// Blocks of which no good copy was found.
+    /// Known blocks that clients cannot read, in the groups that it leads. Release 0.2.0 also counts those of its other copies.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lost_blocks: u64,
+    /// The layers that hold these blocks, in order: the first [`LOST_LAYERS_MAX`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_in: Vec<(VtreeId, SnapSeq)>,
     /// What it has read and written since it was opened.
     #[serde(default, skip_serializing_if = "DeviceIo::is_none")]
     pub io: DeviceIo,

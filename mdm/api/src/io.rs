@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{DeviceId, SdcId, VolumeId};
+use crate::ids::{DeviceId, SdcId, SdsId, VolumeId};
 use crate::usage::Latency;
 
 /// Clients report this often, in milliseconds.
@@ -15,6 +15,12 @@ pub const REPORT_UNSERVED_MAX: usize = 16;
 pub const UNSERVED_MAX: usize = 64;
 /// Longest [`Unserved::reason`], in bytes.
 pub const REASON_BYTES_MAX: usize = 400;
+/// A request that is unanswered for this many milliseconds is reported as [`Waiting`]: the longest pause of a failover (P6).
+pub const WAITING_MS: u64 = 3000;
+/// Waiting volumes of one report. A client with more sends several reports.
+pub const REPORT_WAITING_MAX: usize = 32;
+/// Longest [`Waiting::unreachable`].
+pub const UNREACHABLE_MAX: usize = 16;
 /// The span of [`IoRate`]: long enough that a few requests a second are not rounded away.
 pub const RATE_S: u64 = 10;
 
@@ -72,7 +78,7 @@ pub struct VolumeIo {
 }
 
 /// What a client did of late. Volumes that it left alone are left out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IoReport {
     /// The span, in milliseconds.
     pub span_ms: u64,
@@ -84,6 +90,45 @@ pub struct IoReport {
     /// Mapped volumes that cannot be used on the client's host as they should be.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unserved: Vec<Unserved>,
+    /// Volumes whose requests wait, or have just stopped waiting. A report says nothing about the volumes that it leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<Waiting>,
+}
+
+/// A volume with a request that has waited for at least [`WAITING_MS`].
+///
+/// It is reported every [`REPORT_MS`], and once more as [`Waiting::ended`]. That last report can be lost, so the receiver also lets
+/// reports expire. Time spent under the mapping's IOPS or bandwidth limit does not count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiting {
+    /// The volume.
+    #[serde(rename = "v")]
+    pub volume: VolumeId,
+    /// Age of the oldest unanswered read in milliseconds; 0 if there is none. Below [`WAITING_MS`], reads do not hang.
+    #[serde(rename = "r")]
+    pub read_ms: u64,
+    /// The same for writes, zeroing and discards.
+    #[serde(rename = "w")]
+    pub write_ms: u64,
+    /// Servers that lead groups of waiting requests, and on which the last attempt to connect and open the volume failed.
+    /// A server that accepts connections and holds requests back is not listed.
+    #[serde(rename = "u", default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<SdsId>,
+    /// A waiting write is being refused for lack of space.
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_space: bool,
+}
+
+impl Waiting {
+    /// No request of the volume waits any more.
+    pub fn ended(volume: VolumeId) -> Self {
+        Self { volume, read_ms: 0, write_ms: 0, unreachable: Vec::new(), lacks_space: false }
+    }
+
+    /// True if a request has waited for at least [`WAITING_MS`].
+    pub fn hangs(&self) -> bool {
+        self.read_ms.max(self.write_ms) >= WAITING_MS
+    }
 }
 
 /// A volume that is mapped to a client and cannot be used on its host: it cannot be opened or decrypted, or has no block device.

@@ -283,6 +283,8 @@ impl Node {
                     .is_some_and(|open| is_beyond(Limit::IncompleteCopies, &space, open.store.primaries)),
                 places_percent: (space.records_total - space.records_free) * 100 / space.records_total.max(1),
                 lost_blocks: lost.get(device).copied().unwrap_or_default(),
+                lost_in: Vec::new(),
+                file_system_full: slot.stalls.is_file_system_full(),
                 io: DeviceIo {
                     reads: count(done.disk_reads, done.disk_read_bytes),
                     writes: count(done.disk_writes, done.disk_written_bytes),

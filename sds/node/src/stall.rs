@@ -59,6 +59,11 @@ impl Stalls {
         self.cause == Some(DiskError::Hung) || self.holds_writes
     }
 
+    /// True while the file system under it has no space.
+    pub(crate) fn is_file_system_full(&self) -> bool {
+        self.cause == Some(DiskError::NoSpace)
+    }
+
     /// Why the device is not to be counted on at present.
     pub(crate) fn problem(&self, now: Nanos) -> Option<String> {
         let resting = || self.last.filter(|(_, ended)| now.ms_since(*ended) < self.rest_ms).map(|(cause, _)| cause);

@@ -226,10 +226,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("Request.Query.JoinTokens", Request::Query(Query::JoinTokens)),
         ("Request.CertificateHeld", Request::CertificateHeld),
         ("Request.RenewCertificate", Request::RenewCertificate { csr_pem: text("request") }),
-        (
-            "Request.Io",
-            Request::Io(IoReport { span_ms: 5000, latencies: Vec::new(), volumes: vec![io()], unserved: Vec::new() }),
-        ),
+        ("Request.Io", Request::Io(IoReport { span_ms: 5000, volumes: vec![io()], ..IoReport::default() })),
         ("Request.Usage", Request::Usage { console_port: 443 }),
         ("Request.Query.Events", Request::Query(Query::Events(EventFilter { after: 6, within_s: Some(3600) }))),
         ("Request.Query.Places", Request::Query(Query::Places(PlacesOf::Volume("db".into())))),

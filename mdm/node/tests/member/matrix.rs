@@ -109,7 +109,7 @@ impl Site {
             daemon(901, register_sds),
             daemon(902, register_sdc),
             Request::Present,
-            Request::Io(IoReport { span_ms: 5000, latencies: Vec::new(), volumes: Vec::new(), unserved: Vec::new() }),
+            Request::Io(IoReport { span_ms: 5000, ..IoReport::default() }),
             Request::Credential { volume: VolumeId(7), opener: 1 },
             Request::MemberMoved { address, peer_address },
             Request::Join { role: new_client, secret: self.secret.clone(), csr_pem: "csr".to_owned() },

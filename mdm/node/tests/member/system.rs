@@ -546,6 +546,7 @@ fn rates_are_those_of_mapped_volumes_and_end_when_a_client_says_no_more() {
         latencies: Vec::new(),
         volumes: vec![io(volume), io(VolumeId(4711))],
         unserved: Vec::new(),
+        waiting: Vec::new(),
     });
     assert!(matches!(system.world.call(system.leader, connection, report, 100), Some(Ok(_))));
     let recent = system.recent_io();
@@ -566,6 +567,7 @@ fn a_volume_that_cannot_be_used_is_an_alert_for_as_long_as_its_client_says_so() 
         latencies: Vec::new(),
         volumes: Vec::new(),
         unserved: vec![told(volume), told(VolumeId(4711))],
+        waiting: Vec::new(),
     };
     assert!(matches!(system.world.call(system.leader, connection, Request::Io(report), 100), Some(Ok(_))));
     let reasons = |system: &mut System| {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
+use mdm_api::io::Waiting;
 use mdm_api::map::ClusterMap;
 use mdm_api::ticket::Credential;
 use mdm_client::gate::Gate;
@@ -96,6 +97,7 @@ pub(super) enum Command {
         session_index: u16,
         answer: oneshot::Sender<Stats>,
     },
+    Waiting(oneshot::Sender<Vec<Waiting>>),
     Close {
         session_index: u16,
     },
@@ -372,6 +374,12 @@ impl EventLoop {
                     // A caller that has gone away does not want it.
                     let _ = answer.send(entry.lending.added_to(entry.session.stats()));
                 }
+            }
+            Command::Waiting(answer) => {
+                // A guest gives back the reads that hang.
+                let own = self.sessions.values().filter(|entry| entry.guest.is_none());
+                // A caller that has gone away does not want it.
+                let _ = answer.send(own.filter_map(|entry| entry.session.waiting(self.now)).collect());
             }
             Command::Close { session_index } => self.close(session_index),
         }

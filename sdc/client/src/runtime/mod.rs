@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use mdm_api::error::CommandError;
 use mdm_api::ids::{SdcId, SystemId, VolumeId};
+use mdm_api::io::Waiting;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
@@ -96,6 +97,13 @@ impl Client {
     /// I/Os that its event loop has taken on, for its own volumes and for those of others.
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Its volumes whose requests hang.
+    pub async fn waiting(&self) -> Result<Vec<Waiting>, IoError> {
+        let (answer, answered) = oneshot::channel();
+        self.commands.send(Command::Waiting(answer)).await.map_err(|_| IoError::Closed)?;
+        answered.await.map_err(|_| IoError::Closed)
     }
 
     /// Opens a volume that is mapped to this client: a new session, which fences older ones of this client.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::epoch::SnapSeq;
+use mdm_api::epoch::{Nanos, SnapSeq};
 use mdm_api::ids::{PgId, SdsId};
 use sds_api::block::ChunkId;
 use sds_api::client::ClientRequest;
@@ -21,7 +21,7 @@ pub(super) const SESSION_INDEX_SHIFT: u32 = 48;
 
 impl Session {
     /// Cuts the next pieces of an I/O, as many as may be under way.
-    pub(super) fn feed(&mut self, id: IoId) {
+    pub(super) fn feed(&mut self, now: Nanos, id: IoId) {
         let Some(operation) = self.operations.get_mut(id) else { return };
         while operation.live < PIECES_PER_OPERATION_MAX && operation.has_more() {
             let Some(part) = first_part(operation.next, operation.end) else { break };
@@ -44,6 +44,7 @@ impl Session {
                 offset: part.offset,
                 length: part.length,
                 work,
+                since: now,
                 number: None,
                 uncertain: false,
                 was_sent: false,
@@ -176,7 +177,7 @@ impl Session {
     }
 
     /// The piece is dispatched at that moment, or before if its group changes.
-    pub(super) fn wait(&mut self, slot: Slot, until: mdm_api::epoch::Nanos) {
+    pub(super) fn wait(&mut self, slot: Slot, until: Nanos) {
         self.put(slot, State::Waiting(until));
         self.waiting.insert((until, slot));
     }
@@ -232,6 +233,7 @@ impl Session {
             Some(Path::Opening { attempts }) => *attempts,
             _ => 0,
         };
+        self.unreachable.remove(&sds);
         self.paths.insert(sds, Path::Open { handle, attempts, is_local });
         self.make_ready_all(|piece| piece.state == State::Parked(sds));
     }
@@ -253,7 +255,11 @@ impl Session {
     /// No answer comes over the path any more: what was sent over it goes again, under the same identity.
     fn close_path(&mut self, step: &Step<'_>, sds: SdsId) {
         let attempts = match self.paths.get(&sds) {
-            Some(Path::Opening { attempts } | Path::Open { attempts, .. }) => *attempts,
+            Some(Path::Opening { attempts }) => {
+                self.unreachable.insert(sds);
+                *attempts
+            }
+            Some(Path::Open { attempts, .. }) => *attempts,
             Some(Path::Closed { .. }) | None => return,
         };
         let retry_at = step.now.plus_ms(backoff_ms(attempts));

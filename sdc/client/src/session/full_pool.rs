@@ -21,6 +21,7 @@ impl Session {
     /// A server may say so although its devices have space again: it learns that when it is asked, and a checkpoint may still free some.
     pub(super) fn no_space(&mut self, step: &mut Step<'_>, slot: Slot) {
         self.stats.no_space += 1;
+        self.no_space_at = step.now;
         let Some(piece) = self.pieces.get_mut(slot) else { return };
         let since = *piece.no_space_since.get_or_insert(step.now);
         let (io, bytes, has_lost_send) = (piece.io, piece.bytes(), piece.has_lost_send);

@@ -29,6 +29,7 @@ mod place;
 mod reply;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -53,6 +54,7 @@ use group::Group;
 pub use operation::{NoSpacePolicy, Policy};
 use operation::{Operation, Operations};
 use piece::{Slab, Slot, State};
+pub use waiting::WaitingReports;
 
 /// Whose session it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +116,10 @@ pub struct Session {
     /// Those of pools where the volume was before.
     left: BTreeMap<StoragePoolId, BTreeMap<u32, Group>>,
     paths: BTreeMap<SdsId, Path>,
+    /// Servers on which the last attempt to open a path failed.
+    unreachable: BTreeSet<SdsId>,
+    /// When a server last said "no space".
+    no_space_at: Nanos,
     /// What is under way at secondaries.
     local_load: u32,
     /// Pieces in state `Waiting`.
@@ -168,6 +174,8 @@ impl Session {
             groups: BTreeMap::new(),
             left: BTreeMap::new(),
             paths: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
+            no_space_at: Nanos(0),
             local_load: 0,
             waiting: BTreeSet::new(),
             deadlines: BTreeSet::new(),
@@ -195,7 +203,7 @@ impl Session {
         }
         while let Some(ready) = self.ready.pop_front() {
             match ready {
-                Ready::Feed(id) => self.feed(id),
+                Ready::Feed(id) => self.feed(now, id),
                 Ready::Piece(slot) => self.dispatch(&mut step, slot),
             }
         }

@@ -66,6 +66,8 @@ pub(super) struct Piece {
     pub offset: u32,
     pub length: u32,
     pub work: Work,
+    /// When it was cut.
+    pub since: Nanos,
     /// A change's number in its group, once it has one.
     pub number: Option<RequestNumber>,
     /// It may have been ordered under the present snapshot sequence: it was sent and not answered.

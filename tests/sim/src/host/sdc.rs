@@ -8,11 +8,12 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::{Guid, SdcId, SdsId, SystemId};
+use mdm_api::io::REPORT_MS;
 use mdm_api::map::{ClusterMap, MapView};
 use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
 use sdc_client::limits::SILENCE_MS;
-use sdc_client::session::{Action, Event, Identity, Policy, Session};
+use sdc_client::session::{Action, Event, Identity, Policy, Session, WaitingReports};
 use sds_api::client::{ClientReply, ClientRequest};
 use sds_api::open::{OPEN_VERSION, OpenMessage, OpenRefusal};
 use sds_api::seal::SealKeys;
@@ -26,7 +27,12 @@ use crate::rng::Rng;
 
 const OPENING_MS: u64 = 3000;
 const QUESTION_MS: u64 = 40_000;
+/// As in the daemon: the pause between two signs of life, and how long a report may take.
+const PRESENT_PAUSE_MS: u64 = 1000;
+const REPORT_TIMEOUT_MS: u64 = 3000;
 const KEY_REGISTER: u64 = 1 << 40;
+const KEY_PRESENT: u64 = KEY_REGISTER + 1;
+const KEY_REPORT: u64 = KEY_REGISTER + 2;
 const KEY_CREDENTIAL: u64 = 1 << 41;
 
 struct Link {
@@ -59,6 +65,10 @@ pub struct SdcHost {
     control: Option<Control>,
     links: BTreeMap<SdsId, Link>,
     tag_floor: u64,
+    /// [`Nanos::NEVER`] while one is on its way.
+    next_present: Nanos,
+    next_report: Nanos,
+    reports: WaitingReports,
     rng: Rng,
 }
 
@@ -78,6 +88,9 @@ impl SdcHost {
             control: None,
             links: BTreeMap::new(),
             tag_floor: 0,
+            next_present: Nanos::NEVER,
+            next_report: Nanos::NEVER,
+            reports: WaitingReports::default(),
             rng,
         }
     }
@@ -111,6 +124,27 @@ impl SdcHost {
         let request_id = u128::from(self.rng.word()) | 1;
         control.ask(core, KEY_REGISTER, Request::Daemon { request_id, command }, QUESTION_MS);
         self.control = Some(control);
+        let now = core.local(self.node);
+        (self.next_present, self.next_report) = (now, now.plus_ms(REPORT_MS));
+        self.reports = WaitingReports::default();
+    }
+
+    /// Tells the leader that this client runs, and which of its volumes hang.
+    fn report(&mut self, core: &mut Core, now: Nanos) {
+        let Some(control) = &mut self.control else { return };
+        if self.next_present <= now {
+            self.next_present = Nanos::NEVER;
+            // It has the time to try every member, so reports find the leader too.
+            control.ask(core, KEY_PRESENT, Request::Present, QUESTION_MS);
+        }
+        if self.next_report <= now {
+            self.next_report = now.plus_ms(REPORT_MS);
+            let waiting = self.volumes.iter_mut().filter_map(|volume| volume.session()?.waiting(now)).collect();
+            for report in self.reports.reports(REPORT_MS, waiting) {
+                core.trace.line(core.now, || format!("sdc@{}: reports {:?}", self.node, report.waiting));
+                control.ask(core, KEY_REPORT, Request::Io(report), REPORT_TIMEOUT_MS);
+            }
+        }
     }
 
     fn wake(&mut self, core: &mut Core) {
@@ -143,12 +177,13 @@ impl SdcHost {
                 self.step(core, session_index, Event::Submit(id, request));
             }
         }
+        self.report(core, now);
         let opening = |link: &Link| link.openings.values().map(|(_, at)| at.plus_ms(OPENING_MS + 1)).min();
         let openings = self.links.values().filter_map(opening).min().unwrap_or(Nanos::NEVER);
         let volumes =
             self.volumes.iter().map(|volume| volume.deadline(core.directory.load)).min().unwrap_or(Nanos::NEVER);
         let control = self.control.as_ref().map_or(Nanos::NEVER, |control| control.deadline(now));
-        core.arm(self.node, openings.min(volumes).min(control));
+        core.arm(self.node, openings.min(volumes).min(control).min(self.next_present).min(self.next_report));
     }
 
     fn open_volume(&mut self, core: &mut Core, now: Nanos, session_index: u16) {
@@ -183,7 +218,8 @@ impl SdcHost {
                         .for_each(|session_index| self.step(core, session_index, Event::Map));
                     self.follow_transport(core);
                 }
-                Received::Answer(KEY_REGISTER, _) | Received::Time(_) | Received::Lost => {}
+                Received::Answer(KEY_PRESENT, _) => self.next_present = core.local(self.node).plus_ms(PRESENT_PAUSE_MS),
+                Received::Answer(KEY_REGISTER | KEY_REPORT, _) | Received::Time(_) | Received::Lost => {}
                 Received::Answer(key, answer) if key > KEY_CREDENTIAL => {
                     self.credential(core, (key - KEY_CREDENTIAL) as u16, answer);
                 }

@@ -139,6 +139,6 @@ impl Client {
         let count = IoCount { requests: 500, bytes: 500 * 4096, time_us: 100_000 };
         let volumes = self.volumes.iter().map(|volume| VolumeIo { volume: *volume, reads: count, writes: count });
         let latencies = vec![Latency::default(); self.volumes.len()];
-        Request::Io(IoReport { span_ms: REPORT_MS, volumes: volumes.collect(), latencies, unserved: Vec::new() })
+        Request::Io(IoReport { span_ms: REPORT_MS, volumes: volumes.collect(), latencies, ..IoReport::default() })
     }
 }
