@@ -25,6 +25,7 @@ use crate::model::{
     AccessMode, Device, FaultSet, Limits, Mapping, Mdm, MdmRole, ProtectionDomain, RebuildSpeed, Sdc, Sds, StoragePool,
     System, Transport, User, UserRole, Volume,
 };
+use crate::mute::Mute;
 use crate::places::{Place, PlacesOf};
 use crate::release::DaemonVersion;
 
@@ -325,6 +326,18 @@ pub enum AdminCommand {
         volume: ObjectRef,
         access: AccessMode,
     },
+    /// Stops the notifications of current alerts for a time. Without an object: of all that have this code.
+    MuteAlert {
+        code: String,
+        object: Option<String>,
+        for_s: u64,
+        /// The objects that are meant, with the severities of their alerts. Callers leave it empty: the leader fills it in.
+        found: BTreeMap<String, Severity>,
+    },
+    UnmuteAlert {
+        code: String,
+        object: Option<String>,
+    },
     /// Notes settings that change nothing here, for clients of ScaleIO.
     KeepSettings {
         protection_domain: ObjectRef,
@@ -545,6 +558,9 @@ pub struct SystemView {
     /// What is wrong at present, the worst first. Empty: healthy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<Alert>,
+    /// The muted alerts: see [`Self::is_muted`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mutes: Vec<Mute>,
     /// I/O of the last seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub io: Vec<RecentIo>,

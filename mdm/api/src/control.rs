@@ -232,6 +232,7 @@ impl Request {
             Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,
+            Self::Admin { command: AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }, .. } => 9,
             Self::Admin {
                 command: AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. },
                 ..

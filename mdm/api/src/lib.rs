@@ -30,6 +30,7 @@ pub mod map_parts;
 pub mod model;
 pub mod msgpack;
 pub mod mutants;
+pub mod mute;
 pub mod name;
 pub mod password;
 pub mod placement;

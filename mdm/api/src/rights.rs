@@ -96,6 +96,8 @@ impl AdminCommand {
             Self::AddSnapshots { .. } => ("add_snapshots", Configure),
             Self::RestoreVolume { .. } => ("restore_volume", Configure),
             Self::SetAccessLimit { .. } => ("set_access_limit", Configure),
+            Self::MuteAlert { .. } => ("mute_alert", Administrator),
+            Self::UnmuteAlert { .. } => ("unmute_alert", Administrator),
             Self::KeepSettings { .. } => ("keep_settings", Administrator),
         }
     }

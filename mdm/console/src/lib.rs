@@ -19,6 +19,7 @@ mod host;
 mod links;
 mod list;
 mod login;
+mod mutes;
 mod object;
 mod overview;
 mod page;

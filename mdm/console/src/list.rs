@@ -81,7 +81,7 @@ fn usual(noun: &str) -> Usual {
             usual(&["name", "connected", "requests", "ip", "volumes", "version"], "name", &[], &[("sdc", "remove")])
         }
         "mdm" => usual(&["name", "connected", "leader", "role", "address", "version"], "name", &[], &[]),
-        "alert" => usual(&["object", "message", "severity", "since_s"], "", &[], &[]),
+        "alert" => usual(&["object", "message", "severity", "since_s", "muted_until_s"], "", &[], &[]),
         "event" => usual(&["at_s", "object", "state", "message", "severity"], "-at_s", &[], &[]),
         "audit" => usual(&["at_s", "action", "objects", "account", "result", "detail"], "-at_s", &[], &[]),
         "join-token" => {

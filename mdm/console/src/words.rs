@@ -128,6 +128,8 @@ pub fn done(verb: &Verb) -> String {
     let thing = one(verb.noun);
     match (verb.noun, verb.verb) {
         ("snapshot", "add") => "The snapshot was taken.".to_owned(),
+        ("alert", "mute") => "The alert is muted.".to_owned(),
+        ("alert", "unmute") => "The alert is no longer muted.".to_owned(),
         ("snapshot", "restore") => "The volume was restored.".to_owned(),
         ("volume", "resize") => "The volume has its new size. Now grow its file system on the client.".to_owned(),
         ("volume", "clone") => "The clone was created.".to_owned(),

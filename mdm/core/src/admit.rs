@@ -290,6 +290,10 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
             check_name(name)?;
             labels.values().try_for_each(|value| check_text("label", value))
         }
+        Admin::MuteAlert { code, object, .. } | Admin::UnmuteAlert { code, object } => {
+            check_text("code", code)?;
+            object.as_deref().map_or(Ok(()), |object| check_text("object", object))
+        }
         Admin::LabelVolume { value, .. } => check_text("label", value),
         Admin::AddSnapshots { snapshots, .. } => snapshots.iter().try_for_each(|snapshot| {
             check_name(&snapshot.name)?;

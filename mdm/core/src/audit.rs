@@ -258,6 +258,12 @@ impl Subject<'_> {
                 (volume.chain([self.volume(snapshot)]).collect(), "restore".to_owned())
             }
             Admin::SetAccessLimit { volume, access } => (vec![self.volume(volume)], format!("{access:?}")),
+            Admin::MuteAlert { code, object: of, for_s, .. } => {
+                (vec![object("alert", 0, code)], format!("{}, for {for_s} s", of.as_deref().unwrap_or("all objects")))
+            }
+            Admin::UnmuteAlert { code, object: of } => {
+                (vec![object("alert", 0, code)], of.as_deref().unwrap_or("all objects").to_owned())
+            }
             Admin::KeepSettings { protection_domain, settings } => {
                 let settings: Vec<String> = settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
                 (vec![self.domain(protection_domain)], settings.join(", "))

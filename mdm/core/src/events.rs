@@ -3,7 +3,7 @@
 //! The leader sees what is wrong ([`crate::alerts`]) and writes down what has begun or ended since. Events and lines of the
 //! audit are counted together, so that a log server gets both in order, and each once, whoever leads.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::audit::AuditLine;
 use mdm_api::command::{Alert, CommandAnswer, CommandResult, Severity};
@@ -11,6 +11,7 @@ use mdm_api::event::{Event, EventFilter};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::EVENTS_MAX;
+use crate::mutes::Mutes;
 use crate::state::State;
 
 /// What an alert is known by: its code and its object.
@@ -61,6 +62,8 @@ pub(crate) struct Events {
     pub(crate) open: BTreeMap<AlertKey, Severity>,
     /// Up to which number each has got all.
     pub(crate) sent: BTreeMap<Receiver, u64>,
+    #[serde(default, skip_serializing_if = "Mutes::is_unset")]
+    pub(crate) mutes: Mutes,
 }
 
 impl Events {
@@ -75,9 +78,14 @@ impl Events {
 
     fn push(&mut self, at_s: u64, is_over: bool, alert: Alert) {
         let number = self.next_number();
+        if self.mutes.covers(&alert.code, &alert.object) {
+            self.mutes.silent_events.insert(number);
+        }
         self.kept.push_back(Event { number, at_s, is_over, alert });
-        while self.kept.len() > EVENTS_MAX {
-            self.kept.pop_front();
+        while self.kept.len() > EVENTS_MAX
+            && let Some(oldest) = self.kept.pop_front()
+        {
+            self.mutes.silent_events.remove(&oldest.number);
         }
     }
 }
@@ -103,12 +111,17 @@ pub(crate) fn older(written_s: impl Iterator<Item = u64>, now_s: u64, within_s: 
 }
 
 impl State {
-    /// What has begun and what is over, if this is all that is wrong now.
+    /// What has begun and what is over, if this is all that is wrong now. An alert whose mute has ended counts again.
     pub fn alert_changes(&self, current: &[Alert]) -> (Vec<Alert>, Vec<AlertKey>) {
-        let open = &self.events.open;
-        let begun = current.iter().filter(|alert| open.get(&key(alert)) != Some(&alert.severity)).cloned().collect();
+        let Events { open, mutes, .. } = &self.events;
+        let is_news = |alert: &&Alert| {
+            let key = key(alert);
+            open.get(&key) != Some(&alert.severity) || mutes.ended.contains_key(&key) || mutes.is_worse(alert)
+        };
+        let begun = current.iter().filter(is_news).cloned().collect();
         let now: BTreeMap<AlertKey, ()> = current.iter().map(|alert| (key(alert), ())).collect();
-        (begun, open.keys().filter(|known| !now.contains_key(*known)).cloned().collect())
+        let known = open.keys().chain(mutes.ended.keys().filter(|key| !open.contains_key(*key)));
+        (begun, known.filter(|known| !now.contains_key(*known)).cloned().collect())
     }
 
     /// Since when an alert has been there, in seconds since 1970. Not known of one that is a few seconds old, or older than all events
@@ -120,15 +133,19 @@ impl State {
 
     pub(crate) fn note_alerts(&mut self, begun: &[Alert], over: &[AlertKey], at_s: u64) -> CommandResult {
         let events = &mut self.events;
+        events.mutes.update(begun, at_s);
         for alert in begun {
-            if events.open.insert(key(alert), alert.severity) != Some(alert.severity) {
+            let was_muted = events.mutes.ended.remove(&key(alert)).is_some();
+            if events.open.insert(key(alert), alert.severity) != Some(alert.severity) || was_muted {
                 events.push(at_s, false, alert.clone());
             }
         }
         for key in over {
-            if let Some(severity) = events.open.remove(key) {
+            let muted = events.mutes.ended.remove(key);
+            if let Some(severity) = events.open.remove(key).or(muted) {
                 let (code, object) = key.clone();
-                let (message, remedy) = ("Resolved".to_owned(), String::new());
+                let message = if muted.is_some() { "Resolved; its mute has ended" } else { "Resolved" };
+                let (message, remedy) = (message.to_owned(), String::new());
                 events.push(at_s, true, Alert { severity, code, object, message, remedy });
             }
         }
@@ -160,7 +177,25 @@ impl State {
 
     /// Events and lines of the audit with greater numbers than this, in order.
     pub fn entries_after(&self, after: u64, most: usize) -> Vec<Entry> {
-        let events = self.events.kept.iter().filter(|event| event.number > after).take(most);
+        self.entries_without(&BTreeSet::new(), after, most)
+    }
+
+    /// The same for a receiver. Only the log server gets the events of muted alerts.
+    pub fn entries_for(&self, to: Receiver, after: u64, most: usize) -> Vec<Entry> {
+        if to == Receiver::Syslog {
+            self.entries_after(after, most)
+        } else {
+            self.entries_without(&self.events.mutes.silent_events, after, most)
+        }
+    }
+
+    fn entries_without(&self, left_out: &BTreeSet<u64>, after: u64, most: usize) -> Vec<Entry> {
+        let events = self
+            .events
+            .kept
+            .iter()
+            .filter(|event| event.number > after && !left_out.contains(&event.number))
+            .take(most);
         let lines = self.audit.iter().filter(|line| line.number > after).take(most);
         let mut entries: Vec<Entry> =
             events.cloned().map(Entry::Event).chain(lines.cloned().map(Entry::Audit)).collect();

@@ -25,6 +25,7 @@ pub mod first_table;
 mod growth;
 mod healing;
 pub mod limits;
+pub mod mutes;
 pub mod observed;
 mod pace;
 pub mod placement;

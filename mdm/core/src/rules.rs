@@ -76,6 +76,8 @@ pub const DISK_IDENTITY: u16 = 8;
 pub const RELEASE_0_3: u16 = 8;
 /// A failed device returns if its error is cleared, or if data waits for it.
 pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
+/// Alerts can be muted.
+pub const MUTES: u16 = RELEASE_0_3;
 /// In-sync copies in one fault unit count as one.
 pub const SPREAD_COPIES: u16 = RELEASE_0_3;
 /// A new disk can have the path of the device that it replaces, and a replacement that waits can be cancelled.
@@ -136,6 +138,7 @@ impl Command {
             Self::Leader(LeaderCommand::DevicesStalled { .. }) => STALLED_DEVICES,
             Self::Admin(AdminCommand::SetAccessLimit { .. }) => ACCESS_LIMITS,
             Self::Admin(AdminCommand::KeepSettings { .. }) => KEPT_SETTINGS,
+            Self::Admin(AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }) => MUTES,
             Self::Leader(LeaderCommand::CopiesComplete(_) | LeaderCommand::PausesOver(_))
             | Self::Admin(AdminCommand::SetStoragePool { .. }) => POOL_COPIES,
             Self::Leader(LeaderCommand::CompareCopies(_) | LeaderCommand::CopiesCompared { .. })

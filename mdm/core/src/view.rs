@@ -153,6 +153,7 @@ pub fn system_view_with(
         devices: survey.all().iter().map(device).collect(),
         sdcs: state.sdcs().values().map(sdc).collect(),
         volumes,
+        mutes: state.mutes(),
         mappings: state.mappings().values().cloned().collect(),
         cluster: view.cluster.clone(),
         alerts_since_s: alerts.iter().map(|alert| state.alert_since_s(alert).unwrap_or(0)).collect(),

@@ -165,6 +165,7 @@ fn view() -> SystemView {
         unavailable_volumes: vec![],
         versions: vec![],
         blank_disks: vec![],
+        mutes: vec![],
         device_io: vec![RecentDeviceIo {
             device: DeviceId(7),
             span_ms: 5000,

@@ -61,7 +61,7 @@ impl Node {
         if self.leadership.as_ref().is_none_or(|own| now.ms_since(own.alert_watch.looked_at) < LOOK_MS) {
             return;
         }
-        let current = self.with_view(now, |seen| alerts::all(&self.state, seen));
+        let current = self.current_alerts(now);
         if let Some(leadership) = &mut self.leadership {
             let watch = &mut leadership.alert_watch;
             (watch.looked_at, watch.counts) = (now, alerts::counts(&current));
@@ -71,6 +71,11 @@ impl Node {
         if self.state.log_rules() >= EVENTS {
             self.note_alerts(clock, &current);
         }
+    }
+
+    /// All alerts, none of them summed up.
+    pub(crate) fn current_alerts(&self, now: Nanos) -> Vec<Alert> {
+        self.with_view(now, |seen| alerts::all(&self.state, seen))
     }
 
     /// How many things are wrong, as this leader sees it; nothing from a member that does not lead.
@@ -95,7 +100,7 @@ impl Node {
         let held = leadership.alert_watch.held(changed, now);
         begun.retain(|alert| held.contains(&key(alert)));
         over.retain(|key| held.contains(key));
-        if !held.is_empty() {
+        if !held.is_empty() || self.state.has_expired_mute(clock.wall_s) {
             self.log(clock, 0, Command::Leader(LeaderCommand::NoteAlerts { begun, over }), Purpose::Unasked);
         }
         // A new receiver does not get events from before it was configured.
@@ -119,7 +124,7 @@ impl Node {
     /// What a receiver still has to get, if this member leads. `got`: up to where it has, as far as the asker knows.
     pub fn entries_for(&self, to: Receiver, got: u64) -> Vec<Entry> {
         match self.state.sent_to(to) {
-            Some(known) if self.leads_current() => self.state.entries_after(known.max(got), ENTRIES_MAX),
+            Some(known) if self.leads_current() => self.state.entries_for(to, known.max(got), ENTRIES_MAX),
             _ => Vec::new(),
         }
     }

@@ -12,6 +12,7 @@ use mdm_api::ids::{MdmId, SdcId};
 use mdm_api::model::Volume;
 use mdm_core::alerts::LeaderView;
 use mdm_core::events::Receiver;
+use mdm_core::mutes::mark_summaries;
 use mdm_core::reconcile::{Reconcilers, comparison, maintenance, pause, trust};
 use mdm_core::{Command, detector, view};
 use mdm_raft::Event as RaftEvent;
@@ -240,7 +241,9 @@ impl Node {
         let view = self.with_view(now, |seen| view::system_view_with(&self.state, seen, volumes, alerts));
         let none = || CommandError::new(ErrorCode::Unavailable, "There is no system yet", "try again in a moment");
         let (io, device_io) = (self.recent_io.all(now), self.recent_io.of_devices(now));
-        Ok(SystemView { io, device_io, hour: self.recent_io.minutes.hour(now), ..view.ok_or_else(none)? })
+        let mut view = view.ok_or_else(none)?;
+        mark_summaries(&mut view, || self.current_alerts(now));
+        Ok(SystemView { io, device_io, hour: self.recent_io.minutes.hour(now), ..view })
     }
 
     pub(crate) fn with_view<T>(&self, now: Nanos, read: impl FnOnce(&LeaderView<'_>) -> T) -> T {

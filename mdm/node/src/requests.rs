@@ -14,7 +14,7 @@ use mdm_core::command::LeaderCommand;
 use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
-use mdm_core::{Command, LogEntry, admit, advice};
+use mdm_core::{Command, LogEntry, admit, advice, mutes};
 use mdm_raft::DropReason;
 
 use crate::action::Action;
@@ -192,6 +192,7 @@ impl Node {
                         for step in appoint::before_removal(&self.state, &self.observed, &command) {
                             self.propose(clock, 0, step, Purpose::Unasked);
                         }
+                        let command = mutes::resolve(command, || self.current_alerts(clock.now));
                         self.propose_admitted(clock, key, request_id, command);
                     }
                     Err(error) => self.deny(clock, key, &Request::Admin { request_id, command }, error, out),

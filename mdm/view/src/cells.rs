@@ -38,7 +38,9 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::Number(number) if matches!(key, "rebuild_remaining_s" | "full_in_s") => {
             span(number.as_u64().unwrap_or_default())
         }
-        Value::Number(number) if matches!(key, "at_s" | "since_s") => moment(number.as_u64().unwrap_or_default()),
+        Value::Number(number) if matches!(key, "at_s" | "since_s" | "muted_until_s") => {
+            moment(number.as_u64().unwrap_or_default())
+        }
         Value::Number(number) if matches!(key, "created_s" | "expires_s" | "compared_s") => {
             date(number.as_u64().unwrap_or_default())
         }
@@ -72,7 +74,7 @@ fn bounds(mapping: &Map<String, Value>) -> Vec<String> {
 fn is_occasional(key: &str) -> bool {
     key.ends_with("_iops")
         || key.ends_with("_bytes_per_s")
-        || ["claim", "rebuild_waits_for", "model", "serial_number", "slot"].contains(&key)
+        || ["claim", "muted_until_s", "rebuild_waits_for", "model", "serial_number", "slot"].contains(&key)
 }
 
 /// The fields that a table of these rows has.

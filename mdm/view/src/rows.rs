@@ -95,6 +95,7 @@ pub fn alerts(view: &SystemView) -> Vec<Row> {
             ("message", json!(alert.message)),
             ("remedy", json!(alert.remedy)),
             ("since_s", if since_s > 0 { json!(since_s) } else { Value::Null }),
+            ("muted_until_s", json!(view.muted_until_s(alert))),
         ])
     });
     rows.collect()

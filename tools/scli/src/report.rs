@@ -25,12 +25,15 @@ pub fn columns() -> usize {
 pub fn alerts(rows: &[Row], columns: usize) -> String {
     let one = |row: &Row| {
         let since = field(row, "since_s").map(|since| format!(", since {since}")).unwrap_or_default();
-        let heading = format!("{}: {}{since}", text(row, "severity"), object(row));
+        let muted = field(row, "muted_until_s").map(|until| format!("Muted until {until}, unless it gets worse"));
+        let mark = if muted.is_some() { ", muted" } else { "" };
+        let heading = format!("{}{mark}: {}{since}", text(row, "severity"), object(row));
         let remedy = format!("To do: {}", text(row, "remedy"));
         [
             wrapped(&heading, "", columns),
             wrapped(&text(row, "message"), INDENT, columns),
             wrapped(&remedy, INDENT, columns),
+            muted.map(|muted| wrapped(&muted, INDENT, columns)).unwrap_or_default(),
         ]
         .concat()
     };

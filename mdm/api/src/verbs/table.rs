@@ -51,6 +51,12 @@ const PROTECTED: Argument = optional(
 );
 const END: Argument = optional("end", Kind::Flag, "End maintenance mode after the server has started again");
 
+const ALERT_CODE: Argument = target("code", "The alert's code, such as sds_away");
+const ALERT_OBJECT: Argument = Argument {
+    required: false,
+    ..target("object", "The alert's object or its name, such as sds2; default: all with this code")
+};
+
 fn maintenance_s(v: &Values) -> Result<u64, CommandError> {
     v.text_opt(FOR.name).map_or(Ok(MAINTENANCE_S), |text| parse_span(&text))
 }
@@ -146,6 +152,27 @@ pub(super) const VERBS: &[Verb] = &[
         |v| may(Plan::Lose, v),
     ),
     list("alert", "List current alerts, most severe first, with what to do"),
+    verb(
+        "alert",
+        "mute",
+        "Mute a current alert; it sends no webhook or mail until the time is over or it gets worse",
+        &[ALERT_CODE, ALERT_OBJECT, required("for", Kind::Span, "Duration, such as 30min or 12h; at most 30d")],
+        ADMINISTRATOR,
+        &[E::NotFound, E::InvalidArgument, E::TooMany],
+        |v| {
+            let (code, object, for_s) = (v.text("code"), v.text_opt("object"), parse_span(&v.text("for"))?);
+            change(Admin::MuteAlert { code, object, for_s, found: BTreeMap::new() })
+        },
+    ),
+    verb(
+        "alert",
+        "unmute",
+        "End the mute of an alert",
+        &[ALERT_CODE, ALERT_OBJECT],
+        ADMINISTRATOR,
+        &[E::NotFound, E::InvalidArgument, E::WrongState],
+        |v| change(Admin::UnmuteAlert { code: v.text("code"), object: v.text_opt("object") }),
+    ),
     verb(
         "event",
         "list",

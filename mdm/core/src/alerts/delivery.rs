@@ -11,7 +11,7 @@ const DELIVERY_S: u64 = 300;
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     let is_late = |to: Receiver| {
-        let oldest = state.sent_to(to).and_then(|sent| state.entries_after(sent, 1).first().map(Entry::at_s));
+        let oldest = state.sent_to(to).and_then(|sent| state.entries_for(to, sent, 1).first().map(Entry::at_s));
         oldest.is_some_and(|at_s| view.time_s.saturating_sub(at_s) >= DELIVERY_S)
     };
     let late = view.undelivered.iter().filter(|(to, _)| is_late(**to));

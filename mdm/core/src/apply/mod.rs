@@ -234,6 +234,10 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.restore_volume(volume.as_ref(), snapshot, keep.as_deref(), context.at_s)
         }
         A::SetAccessLimit { volume, access } => state.set_access_limit(volume, *access, context.at_s),
+        A::MuteAlert { code, object, for_s, found } => {
+            state.mute_alert(code, object.as_deref(), found, *for_s, context.at_s)
+        }
+        A::UnmuteAlert { code, object } => state.unmute_alert(code, object.as_deref()),
         A::KeepSettings { protection_domain, settings } => state.keep_settings(protection_domain, settings),
     }
 }

@@ -172,6 +172,13 @@ pub(super) fn admin() -> Vec<Admin> {
         },
         Admin::RestoreVolume { volume: Some(name("volume")), snapshot: name("snapshot"), keep: Some(text("old")) },
         Admin::SetAccessLimit { volume: name("volume"), access: AccessMode::ReadOnly },
+        Admin::MuteAlert {
+            code: text("sds_away"),
+            object: Some(text("sds1")),
+            for_s: 3600,
+            found: BTreeMap::from([(text("SDS sds1"), mdm_api::command::Severity::Warning)]),
+        },
+        Admin::UnmuteAlert { code: text("sds_away"), object: Some(text("sds1")) },
         Admin::KeepSettings {
             protection_domain: name("domain"),
             settings: BTreeMap::from([(text("rfcacheEnabled"), text("true"))]),

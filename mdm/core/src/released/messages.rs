@@ -138,6 +138,7 @@ fn system() -> Box<SystemView> {
         cluster: cluster(),
         alerts: vec![],
         io: vec![],
+        mutes: vec![],
         device_io: vec![],
         hour: vec![],
         volume_use: vec![],

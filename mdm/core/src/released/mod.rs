@@ -146,6 +146,8 @@ fn the_state_is_read_and_written_as_it_was_released() {
     golden.check("State.later", &state::later());
     golden.check("State.tokens", &state::tokens());
     golden.check("State.events", &state::events());
+    golden.check("State.mutes", &state::muted());
+    golden.check("Mute", &state::muted().mutes()[0]);
     golden.check("State.tasks", &state::tasks());
     golden.check("State.time", &state::timed());
     golden.check("State.growing", &state::growing());

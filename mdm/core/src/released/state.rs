@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::audit::AuditLine;
-use mdm_api::command::CommandAnswer;
+use mdm_api::command::{CommandAnswer, Severity};
 use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::DeviceId;
@@ -12,6 +12,7 @@ use super::messages::answers;
 use super::records::{self, PG, text};
 use crate::apply::copies::Growing;
 use crate::events::{Events, Receiver};
+use crate::mutes::{MuteRecord, Mutes};
 use crate::state::{
     Appointment, Changes, Devices, Given, IdAllocator, JoinStatus, JoinToken, PgRecord, Recent, Registration,
     Replacement, State, SystemRecord, Trust, UserRecord,
@@ -112,11 +113,27 @@ pub(super) fn tasks() -> State {
 pub(super) fn events() -> State {
     let event = records::event();
     let key = (event.alert.code.clone(), event.alert.object.clone());
-    let events =
-        Events { last: 8, open: one(key, event.alert.severity), kept: [event].into(), sent: one(Receiver::Webhook, 7) };
+    let events = Events {
+        last: 8,
+        open: one(key, event.alert.severity),
+        kept: [event].into(),
+        sent: one(Receiver::Webhook, 7),
+        ..Events::default()
+    };
     let mut state = State { log_rules: 3, events, ..State::default() };
     state.audit.push(AuditLine { number: 8, ..records::audit_line() });
     state
+}
+
+/// With a mute, and one that has ended.
+pub(super) fn muted() -> State {
+    let objects = one(text("SDS sds1"), Severity::Warning);
+    let mutes = Mutes {
+        active: vec![MuteRecord { code: text("sds_away"), objects, is_for_all: true, until_s: 1_700_003_600 }],
+        ended: one((text("mdm_away"), text("MDM mdm1")), Severity::Critical),
+        silent_events: [7].into(),
+    };
+    State { log_rules: 8, events: Events { mutes, ..Events::default() }, ..State::default() }
 }
 
 /// With the time of its last change.

@@ -7,6 +7,7 @@ mod harness;
 mod identities;
 mod joining;
 mod matrix;
+mod mutes;
 mod people;
 mod releases;
 mod rights;

@@ -75,7 +75,7 @@ impl System {
         self.sdc = (SdcId(id), connection);
     }
 
-    fn view(&mut self) -> SystemView {
+    pub fn view(&mut self) -> SystemView {
         match self.world.call(self.leader, self.tool, Request::Query(Query::System), 100) {
             Some(Ok(response)) => match *response {
                 Response::Query(QueryAnswer::System(view)) => *view,
@@ -116,7 +116,7 @@ impl System {
         command(self.world.call(self.leader, connection, request, 100))
     }
 
-    fn add_server(&mut self, number: u64) {
+    pub fn add_server(&mut self, number: u64) {
         let name = format!("sds{number}");
         let addresses = vec![format!("h{number}:7072")];
         let add = AdminCommand::AddSds { name, protection_domain: None, fault_set: None, addresses: addresses.clone() };
@@ -192,7 +192,7 @@ impl System {
     }
 
     /// Two more managers join.
-    fn with_three_managers() -> Self {
+    pub fn with_three_managers() -> Self {
         let mut system = Self::without_servers(8);
         for number in 2..=3 {
             system.world.add_member(number);
@@ -202,6 +202,21 @@ impl System {
         system.add_hosts();
         assert_eq!(system.world.leader(), Some(system.leader));
         system
+    }
+
+    /// The leader dies. The servers, the client and the administrator go to the next one.
+    pub fn change_leader(&mut self) {
+        self.world.kill(self.leader);
+        let next = (0..100).find_map(|_| {
+            self.world.run(100);
+            self.world.leader()
+        });
+        self.leader = next.expect("another member leads");
+        for server in &mut self.servers {
+            server.connection = self.world.connect(self.leader, PeerRole::Sds(server.id));
+        }
+        self.sdc.1 = self.world.connect(self.leader, PeerRole::Sdc(self.sdc.0));
+        self.tool = self.world.admin(self.leader);
     }
 
     /// Lets time pass while the servers that live report.

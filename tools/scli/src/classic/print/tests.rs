@@ -160,6 +160,7 @@ fn view() -> SystemView {
         mappings: vec![mapping],
         cluster,
         alerts: vec![],
+        mutes: vec![],
         device_io: vec![],
         hour: vec![],
         volume_use: vec![],
