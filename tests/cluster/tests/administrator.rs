@@ -1,13 +1,16 @@
 //! An administrator at work on a system that lacks something.
 
 use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
 use cluster::nbd::Client;
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
+use mdm_api::verbs::VERBS;
 use serde_json::Value;
 
 fn alerts(system: &System) -> anyhow::Result<Vec<Value>> {
@@ -108,6 +111,109 @@ fn the_dashboard_and_the_alert_rules_use_figures_that_exist() {
             let used = figures(&read(name));
             assert!(used.len() >= 3 && used.is_subset(&shown), "{name}: {:?}", used.difference(&shown));
         }
+        Ok(())
+    });
+    outcome.unwrap();
+}
+
+/// The exit code and the output of `scli`.
+fn answer(system: &System, line: &str) -> anyhow::Result<(Option<i32>, String)> {
+    let output = system.try_scli(&line.split(' ').collect::<Vec<_>>())?;
+    Ok((output.status.code(), String::from_utf8(output.stdout)?))
+}
+
+/// The output of `scli`, which must succeed.
+fn scli(system: &System, line: &str) -> anyhow::Result<String> {
+    system.scli(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Waits for alerts with these codes, then mutes all alerts.
+fn mute_all(system: &System, codes: &[&str]) -> anyhow::Result<()> {
+    shell::wait_until("the alerts are muted", Duration::from_secs(60), || {
+        let all = alerts(system)?;
+        let unmuted: Vec<&Value> = all.iter().filter(|alert| alert["muted_until_s"].is_null()).collect();
+        for code in unmuted.iter().filter_map(|alert| alert["code"].as_str()) {
+            // It is refused if the alert has just ended.
+            answer(system, &format!("alert mute {code} --for 1h"))?;
+        }
+        Ok(unmuted.is_empty() && codes.iter().all(|code| all.iter().any(|alert| alert["code"] == *code)))
+    })
+}
+
+#[test]
+fn waiting_outlasts_the_managers_and_no_mute_hides_data_at_risk() {
+    let options = Options { sds: 2, devices: 1, volumes: vec!["data:64MiB"], ..Options::default() };
+    let outcome = with_system(&options, |system| {
+        system.wait_healthy(Duration::from_secs(30))?;
+        system.kill("sds2")?;
+        mute_all(system, &["sds_away", "groups_degraded"])?;
+        assert!(scli(system, "alert list")?.contains("warning, muted: SDS sds2 (sds_away)"));
+        assert_eq!(answer(system, "status")?.0, Some(3));
+        let (code, text) = answer(system, "wait healthy --timeout 0s")?;
+        assert!(code == Some(3) && text.contains("SDS sds2 (sds_away, muted)") && text.contains("To do:"), "{text}");
+
+        let mut command = system.scli_command(&["wait", "healthy", "--timeout", "3min"])?;
+        let mut waiting = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut progress =
+            BufReader::new(waiting.stderr.take().context("no standard error")?).lines().map_while(Result::ok);
+        assert!(progress.any(|line| line.contains("lack copies")));
+        let (leader, managers) = (system.leader()?, system.nodes("mdm")?);
+        managers.iter().try_for_each(|name| system.kill(name))?;
+        assert!(progress.any(|line| line.contains("The state is unknown")));
+        managers.iter().filter(|name| **name != leader).try_for_each(|name| system.start(name))?;
+        system.start("sds2")?;
+        shell::wait_until("the former leader's alert is muted", Duration::from_secs(60), || {
+            Ok(answer(system, &format!("alert mute mdm_away {leader} --for 1h"))?.0 == Some(0))
+        })?;
+        let output = waiting.wait_with_output()?;
+        assert_eq!(String::from_utf8(output.stdout)?, "The system is healthy, except for muted alerts.\n");
+        assert!(output.status.success());
+
+        // An upgrade must not restart another manager now, but may go on with a paused rebuild.
+        let (code, text) = answer(system, "wait healthy --redundancy-only --timeout 0s -o json")?;
+        let problem = serde_json::from_str::<Value>(&text)?["problems"][0]["message"].to_string();
+        assert!(code == Some(3) && problem.contains("mdm_away"), "{text}");
+        system.start(&leader)?;
+        scli(system, "storage-pool set pool1 --rebuild paused")?;
+        scli(system, "wait healthy --redundancy-only --timeout 1min")?;
+        assert_eq!(answer(system, "wait healthy --timeout 0s")?.0, Some(3));
+        Ok(())
+    });
+    outcome.unwrap();
+}
+
+#[test]
+fn every_list_fits_a_terminal_with_the_longest_names() {
+    let options = Options { sds: 2, devices: 1, volumes: vec!["data:64MiB"], ..Options::default() };
+    let outcome = with_system(&options, |system| {
+        system.wait_healthy(Duration::from_secs(30))?;
+        let long = |noun: &str| format!("{noun:x<31}");
+        scli(system, "fault-set add --name rack")?;
+        scli(system, &format!("snapshot add data --name {}", long("snapshot")))?;
+        for noun in ["mdm", "protection-domain", "fault-set", "storage-pool", "sds", "device", "sdc", "volume"] {
+            let all: Value = serde_json::from_str(&scli(system, &format!("{noun} list -o json"))?)?;
+            let id = all[0]["id"].as_str().context("no id")?;
+            scli(system, &format!("{noun} rename {id} --new-name {}", long(noun)))?;
+            let text = scli(system, &format!("{noun} list"))?;
+            assert!(text.contains(&format!("{id}  {}", long(noun))), "{text}");
+        }
+        scli(system, &format!("sds maintenance {}", long("sds")))?;
+        let lists = VERBS.iter().filter(|verb| verb.verb == "list").map(|verb| format!("{} list", verb.noun));
+        let others = [
+            format!("volume where {}", long("volume")),
+            format!("device volumes {}", long("device")),
+            "top --times 1".to_owned(),
+        ];
+        for line in lists.chain(others) {
+            let text = scli(system, &line)?;
+            println!("scli {line}\n{text}");
+            assert!(text.lines().all(|line| line.chars().count() <= 100), "scli {line} is too wide");
+        }
+        let wide = scli(system, "storage-pool list -o wide")?;
+        assert!(
+            wide.lines().count() == 2 && wide.contains("PLACEMENT GROUPS") && wide.contains(&long("protection-domain")),
+            "{wide}"
+        );
         Ok(())
     });
     outcome.unwrap();

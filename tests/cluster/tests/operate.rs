@@ -33,8 +33,7 @@ umount /srv/data
 scli volume unmap data
 scli volume remove data";
 
-const HEALTHY: &str =
-    "for i in $(seq 60); do [ \"$(scli alert list)\" = none ] && exit; sleep 1; done; scli alert list; exit 1";
+const HEALTHY: &str = "scli wait healthy --timeout 60s";
 
 /// The same where the third host was given up, and its manager with it.
 const HEALTHY_WITHOUT_A_HOST: &str = r#"

@@ -22,6 +22,7 @@ use crate::report;
 use crate::rollback;
 use crate::session::{self, Session};
 use crate::top;
+use crate::wait;
 
 /// Ids of the options that every command takes. The dashes tell them from arguments of verbs: of two arguments with one id
 /// clap sees only one.
@@ -39,6 +40,7 @@ pub async fn run(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
         Ok(matches) => {
             let format = match matches.get_one::<String>(OUTPUT).map(String::as_str) {
                 Some("json") => Format::Json,
+                Some("wide") => Format::Wide,
                 _ => Format::Table,
             };
             match carry_out(matches, format).await {
@@ -57,7 +59,11 @@ async fn carry_out(matches: ArgMatches, format: Format) -> anyhow::Result<ExitCo
     let Some((noun, sub)) = matches.subcommand() else { bail!("no command given: see 'scli --help'") };
     if noun == rehearse::NAME {
         let outcome = rehearse::run(&matches, sub).await?;
-        return show(&Session::open(&matches)?, outcome, format).await;
+        return show(&Session::open(&matches)?, noun, outcome, format).await;
+    }
+    if noun == wait::NAME {
+        let session = Session::open(&matches)?;
+        return show(&session, noun, wait::run(&session, sub, format).await?, format).await;
     }
     let (name, given) = sub.subcommand().unwrap_or(("", sub));
     let Some(verb) = verbs::find(noun, name) else {
@@ -67,7 +73,7 @@ async fn carry_out(matches: ArgMatches, format: Format) -> anyhow::Result<ExitCo
     values.check(verb)?;
     let session = Session::open(&matches)?;
     let outcome = ask::perform(&session, verb, &values).await?;
-    show(&session, outcome, format).await
+    show(&session, &format!("{noun} {}", verb.verb), outcome, format).await
 }
 
 /// Commands that are more than a request.
@@ -101,9 +107,10 @@ async fn special(matches: &ArgMatches, format: Format) -> anyhow::Result<()> {
     }
 }
 
-async fn show(session: &Session, outcome: Outcome, format: Format) -> anyhow::Result<ExitCode> {
+async fn show(session: &Session, command: &str, outcome: Outcome, format: Format) -> anyhow::Result<ExitCode> {
     let shown = match outcome {
-        Outcome::Rows { rows, single } => output::print_rows(&rows, single, format),
+        Outcome::Rows { rows, single: true } => rows.into_iter().try_for_each(|row| output::print_object(row, format)),
+        Outcome::Rows { rows, single: false } => output::print_list(command, &rows, format),
         Outcome::Report { rows, text } => output::print_report(&rows, text, format),
         Outcome::System { row, alerts } => output::print_system(row, &alerts, format),
         Outcome::Done { text, fields } => output::print_done(&text, &fields, format),
@@ -111,7 +118,7 @@ async fn show(session: &Session, outcome: Outcome, format: Format) -> anyhow::Re
         Outcome::Answer { text, object, exit_code } => {
             match format {
                 Format::Json => output::print_line(&serde_json::to_string_pretty(&object)?)?,
-                Format::Table => output::print_line(&text(report::columns()))?,
+                Format::Table | Format::Wide => output::print_line(&text(report::columns()))?,
             }
             return Ok(ExitCode::from(exit_code));
         }
@@ -197,9 +204,9 @@ pub fn command() -> Command {
                 .value_name("output")
                 .short('o')
                 .global(true)
-                .value_parser(["table", "json"])
+                .value_parser(["table", "wide", "json"])
                 .default_value("table")
-                .help("Output format"),
+                .help("Output format; wide: lists with all columns and one line for each object"),
         )
         .subcommand(
             Command::new("login")
@@ -224,6 +231,7 @@ pub fn command() -> Command {
         .subcommand(backup::command())
         .subcommands(protect::commands())
         .subcommand(top::command())
+        .subcommand(wait::command())
         .subcommand(rehearse::command());
     for (noun, about) in verbs::nouns() {
         if let Some(verb) = verbs::find(noun, "") {

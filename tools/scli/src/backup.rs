@@ -117,7 +117,7 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
             eprintln!("scli: the catalogue entry of backup {id} is damaged: remove it with 'scli backup remove {id}'");
         }
         let backups: Vec<Row> = catalogue.backups.iter().map(row).collect();
-        return output::print_rows(&backups, false, format);
+        return output::print_list("backup list", &backups, format);
     }
     if verb == "add" {
         let session = Session::open(matches)?;

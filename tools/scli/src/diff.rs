@@ -50,5 +50,5 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches, format: Format) -> an
     };
     host.release(&session, other).await?;
     let row = |(offset, length): (u64, u64)| Row(vec![("offset", json!(offset)), ("length", json!(length))]);
-    output::print_rows(&ranges?.into_iter().map(row).collect::<Vec<Row>>(), false, format)
+    output::print_list("snapshot diff", &ranges?.into_iter().map(row).collect::<Vec<Row>>(), format)
 }

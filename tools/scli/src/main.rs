@@ -10,6 +10,7 @@ mod backup;
 mod classic;
 mod diff;
 mod follow;
+mod health;
 mod host;
 mod maintenance;
 mod managers;
@@ -24,8 +25,10 @@ mod rollback;
 mod session;
 mod signals;
 mod sync;
+mod table;
 mod top;
 mod versions;
+mod wait;
 
 use std::process::ExitCode;
 

@@ -1,22 +1,23 @@
 //! Tables for people, JSON for programs.
 
-use comfy_table::presets::NOTHING;
-use comfy_table::{ContentArrangement, Table};
+use comfy_table::Table;
 use daemon::printing::print;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_client::ClientError;
-use mdm_view::cells::{cell, columns, heading};
+use mdm_view::cells::{cell, heading};
 use mdm_view::rows::Row;
 use serde_json::{Map, Value, json};
 
 use crate::session::NotLoggedIn;
-use crate::{managers, report};
+use crate::{managers, report, table};
 
 /// How to show answers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// For people.
     Table,
+    /// For people, with all columns.
+    Wide,
     /// For programs.
     Json,
 }
@@ -29,7 +30,7 @@ pub fn print_line(text: &str) -> std::io::Result<()> {
 /// Shows the system, and below it what is wrong and what to do about it.
 pub fn print_system(row: Row, alerts: &[Row], format: Format) -> anyhow::Result<()> {
     if format == Format::Json {
-        return print_rows(&[row], true, format);
+        return print_object(row, format);
     }
     let is_shown = |key: &str, value: &Value| key != "alerts" && !(key == "rebuild_waits_for" && value.is_null());
     let fields = Row(row.0.into_iter().filter(|(key, value)| is_shown(key, value)).collect());
@@ -40,34 +41,26 @@ pub fn print_system(row: Row, alerts: &[Row], format: Format) -> anyhow::Result<
     Ok(())
 }
 
-/// Shows alerts or events: for people some lines for each.
-pub fn print_report(rows: &[Row], text: fn(&[Row], usize) -> String, format: Format) -> anyhow::Result<()> {
-    if format == Format::Json || rows.is_empty() {
-        return print_rows(rows, false, format);
-    }
-    Ok(print_line(&text(rows, report::columns()))?)
+/// Shows a list. `text` makes its form for people, given the width of the terminal.
+pub fn print_report(rows: &[Row], text: impl Fn(&[Row], usize) -> String, format: Format) -> anyhow::Result<()> {
+    Ok(print_line(&match format {
+        Format::Json => serde_json::to_string_pretty(&rows.iter().cloned().map(Row::into_object).collect::<Value>())?,
+        _ if rows.is_empty() => "none".to_owned(),
+        _ => text(rows, report::columns()),
+    })?)
 }
 
-/// Shows objects.
-pub fn print_rows(rows: &[Row], single: bool, format: Format) -> anyhow::Result<()> {
-    match format {
-        Format::Json => {
-            let objects: Vec<Value> = rows.iter().cloned().map(Row::into_object).collect();
-            let value = match (single, objects.first()) {
-                (true, Some(first)) => first.clone(),
-                _ => Value::Array(objects),
-            };
-            print_line(&serde_json::to_string_pretty(&value)?)?;
-        }
-        Format::Table if single => {
-            for row in rows {
-                print_line(&vertical(row).to_string())?;
-            }
-        }
-        Format::Table if rows.is_empty() => print_line("none")?,
-        Format::Table => print_line(&horizontal(rows).to_string())?,
-    }
-    Ok(())
+/// Shows the list of a command, such as `volume list`.
+pub fn print_list(command: &str, rows: &[Row], format: Format) -> anyhow::Result<()> {
+    print_report(rows, |rows, _| table_text(command, rows, format), format)
+}
+
+/// Shows all fields of one object.
+pub fn print_object(row: Row, format: Format) -> anyhow::Result<()> {
+    Ok(print_line(&match format {
+        Format::Json => serde_json::to_string_pretty(&row.into_object())?,
+        Format::Table | Format::Wide => vertical(&row).to_string(),
+    })?)
 }
 
 /// An object on a line of its own.
@@ -102,7 +95,7 @@ pub fn refusal(error: &anyhow::Error) -> Value {
 /// Says what was done.
 pub fn print_done(text: &str, fields: &[(&'static str, String)], format: Format) -> anyhow::Result<()> {
     match format {
-        Format::Table => print_line(text)?,
+        Format::Table | Format::Wide => print_line(text)?,
         Format::Json => {
             let object: Map<String, Value> =
                 fields.iter().map(|(key, value)| ((*key).to_owned(), Value::String(value.clone()))).collect();
@@ -112,31 +105,13 @@ pub fn print_done(text: &str, fields: &[(&'static str, String)], format: Format)
     Ok(())
 }
 
-fn table() -> Table {
-    let mut table = Table::new();
-    table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table
-}
-
-/// Formats rows as a table without printing it.
-pub fn table_text(rows: &[Row]) -> String {
-    horizontal(rows).to_string()
-}
-
-fn horizontal(rows: &[Row]) -> Table {
-    let (mut table, shown) = (table(), columns(rows));
-    if rows.is_empty() {
-        return table;
-    }
-    table.set_header(shown.iter().map(|key| heading(key)));
-    for row in rows {
-        table.add_row(row.0.iter().filter(|(key, _)| shown.contains(key)).map(|(key, value)| cell(key, value)));
-    }
-    table
+/// Formats the list of a command as a table without printing it.
+pub fn table_text(command: &str, rows: &[Row], format: Format) -> String {
+    if format == Format::Wide { table::wide(rows) } else { table::fitted(command, rows) }
 }
 
 fn vertical(row: &Row) -> Table {
-    let mut table = table();
+    let mut table = table::plain();
     for (key, value) in &row.0 {
         table.add_row([heading(key), cell(key, value)]);
     }
@@ -166,7 +141,7 @@ mod tests {
             ("labels", json!({ bad: bad })),
             ("mapped_to", json!([{ "name": bad }, { "sdc": bad }])),
         ]);
-        let table = horizontal(&[row]).to_string();
+        let table = table::wide(&[row]);
         assert_eq!(table.lines().count(), 2, "{table}");
         assert!(table.chars().all(|c| c == '\n' || (!c.is_control() && c != '\u{202e}')), "{table:?}");
     }

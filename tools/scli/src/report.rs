@@ -10,7 +10,7 @@ use rustix::termios::tcgetwinsize;
 /// Columns where nobody says how many there are, and the fewest and the most that lines are made for.
 const COLUMNS: usize = 80;
 const COLUMNS_MIN: usize = 40;
-const COLUMNS_MAX: usize = 120;
+const COLUMNS_MAX: usize = crate::table::WIDTH_MAX as usize;
 /// Before the lines below a heading.
 const INDENT: &str = "  ";
 
@@ -79,10 +79,12 @@ pub fn wrapped_at(title: &str, text: &str, columns: usize) -> String {
     format!("{title}{}", &lines[indent.len()..])
 }
 
-/// A text in lines that are at most so wide, if no word is wider; the second and later ones are set in.
+/// A text in lines that are at most so wide, if no word is wider; the second and later ones are set in. A word is split only
+/// if it does not fit the widest line.
 fn wrapped(text: &str, indent: &str, columns: usize) -> String {
     let mut lines = vec![String::from(indent)];
-    for word in text.split_whitespace() {
+    let longest = COLUMNS_MAX.saturating_sub(indent.len().max(INDENT.len())).max(COLUMNS_MIN);
+    for word in text.split_whitespace().flat_map(|word| pieces(word, longest)) {
         let Some(line) = lines.last_mut() else { break };
         let is_empty = line.trim().is_empty();
         if !is_empty && line.chars().count() + 1 + word.chars().count() > columns {
@@ -93,6 +95,15 @@ fn wrapped(text: &str, indent: &str, columns: usize) -> String {
         }
     }
     lines.into_iter().map(|line| line + "\n").collect()
+}
+
+/// A word in pieces of at most so many bytes.
+fn pieces(mut word: &str, bytes: usize) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (piece, rest) = word.split_at(word.floor_char_boundary(bytes));
+        word = rest;
+        (!piece.is_empty()).then_some(piece)
+    })
 }
 
 #[cfg(test)]
@@ -130,6 +141,15 @@ critical: storage pool pool1 (groups_not_served)
 ";
         assert_eq!(shown, expected);
         assert!(alerts(&[alert(json!(1))], 40).lines().all(|line| line.chars().count() <= 40));
+    }
+
+    #[test]
+    fn alerts_and_events_fit_also_with_a_long_path() {
+        let rows = [Row(vec![("message", json!("/ä".repeat(200))), ("remedy", json!("fix it"))])];
+        for text in [alerts(&rows, COLUMNS_MAX), events(&rows, COLUMNS_MAX)] {
+            assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+            assert_eq!(text.matches('ä').count(), 200);
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches, format: Format) -> an
     let rollback = Rollback { session: &session, engine: &engine, service: &service };
     let now = rollback.look().await?;
     if given.get_flag("list") {
-        return output::print_rows(&now.versions.iter().map(Version::row).collect::<Vec<Row>>(), false, format);
+        return output::print_list(ROLLBACK, &now.versions.iter().map(Version::row).collect::<Vec<Row>>(), format);
     }
     let name = &service.name;
     let version = match given.get_one::<u32>("to") {

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::ask;
 use crate::output::{self, Format};
+use crate::report;
 use crate::session::Session;
 
 /// The command's name.
@@ -42,10 +43,10 @@ pub async fn run(matches: &ArgMatches, given: &ArgMatches, format: Format) -> an
         let view = ask::system_view(&session).await?;
         let text = match format {
             Format::Json => format!("{}\n", json!(objects(&view))),
-            Format::Table => {
+            Format::Table | Format::Wide => {
                 let lines = tcgetwinsize(&out).map_or(0, |size| usize::from(size.ws_row));
                 let lines = (lines.saturating_sub(OTHER_LINES) / 4).max(if out.is_terminal() { 1 } else { LINES });
-                format!("{}{}", if out.is_terminal() { CLEAR } else { "" }, tables(&view, lines))
+                format!("{}{}", if out.is_terminal() { CLEAR } else { "" }, tables(&view, lines, format))
             }
         };
         daemon::printing::printed(out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
@@ -131,15 +132,16 @@ fn objects(view: &SystemView) -> serde_json::Value {
     serde_json::Value::Object(tables.into_iter().collect())
 }
 
-fn tables(view: &SystemView, lines: usize) -> String {
+fn tables(view: &SystemView, lines: usize, format: Format) -> String {
     let wrong = match view.alerts.len() {
         0 => "healthy".to_owned(),
         count => format!("{count} alerts, most severe: {}: {}", view.alerts[0].object, view.alerts[0].message),
     };
-    let mut text = format!("{}: {}\n", view.system.name, daemon::printing::printable(&wrong));
+    let heading = format!("{}: {}", view.system.name, report::printed(&wrong));
+    let mut text = report::wrapped_at("", &heading, report::columns());
     for (name, rows) in all(view) {
         let shown = &rows[..rows.len().min(lines)];
-        let table = if shown.is_empty() { " no I/O".to_owned() } else { output::table_text(shown) };
+        let table = if shown.is_empty() { " no I/O".to_owned() } else { output::table_text(NAME, shown, format) };
         text.push_str(&format!("\n{name}\n{table}\n"));
     }
     text
@@ -172,7 +174,7 @@ mod tests {
             (&found["volumes"][0]["read_iops"], &found["volumes"][0]["read_latency_us"]),
             (&json!(100), &json!(250))
         );
-        let text = tables(&view, 1);
+        let text = tables(&view, 1, Format::Table);
         assert!(text.contains("0.25 ms") && !text.contains("0000000000000007"), "one line for each: {text}");
     }
 }

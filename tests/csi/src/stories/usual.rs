@@ -156,7 +156,7 @@ pub fn lists_come_in_pages_and_show_nodes_and_claims(site: &Site) -> anyhow::Res
     let room: GetCapacityResponse = site.controller.call("Controller/GetCapacity", &GetCapacityRequest::default())?;
     ensure!((1 << 30..6 << 30).contains(&room.available_capacity), "{room:?}");
     // `scli` shows the claim, and finds the volume by it and by its long name. A copy does not pass for it.
-    ensure!(site.system.scli(&["volume", "list"])?.contains("shop/data-db-3"));
+    ensure!(site.system.scli(&["volume", "list", "-o", "wide"])?.contains("shop/data-db-3"));
     site.system.scli(&["volume", "clone", "shop/data-db-3", "--name", "copy"])?;
     ensure!(site.json(&["volume", "show", "copy"])?["claim"].is_null());
     ensure!(site.json(&["volume", "show", &name(3)])?["id"] == all[3].id && create(3)?.id == all[3].id);
