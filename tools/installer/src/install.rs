@@ -16,8 +16,14 @@ use crate::ssh::Ssh;
 const COMPLETE_TIMEOUT: Duration = Duration::from_secs(900);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Alerts that say that copies or members are missing, or that work is not done yet: no daemon is restarted meanwhile. The others
-/// are for people, and may last.
+/// Waits for a short time only, because a script holds its host's lock. Up to release 0.2.0, `scli` can only show the system.
+const WAIT: &str = "if scli wait healthy --help >/dev/null 2>&1; then
+    scli -o json wait healthy --redundancy-only --timeout 10s || [ $? = 3 ]
+else
+    scli -o json system show
+fi";
+
+/// The alerts to wait for if `scli` cannot wait: copies or members are missing, or work is not done yet. The others may last.
 const UNFINISHED: [&str; 8] = [
     "groups_not_served",
     "groups_degraded",
@@ -335,14 +341,20 @@ impl Install<'_> {
     /// Until all servers are there, and all copies.
     fn wait_complete(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + COMPLETE_TIMEOUT;
+        let (first, mut said) = (self.first()?, String::new());
         loop {
+            let answer = self.ssh.run(&first.node, WAIT).and_then(|text| Ok(serde_json::from_str(&text)?));
             // A manager that has just been restarted takes a moment.
-            let why = match self.shown().map(|shown| unfinished(&shown)) {
+            let why = match answer.map(|answer| unfinished(&answer)) {
                 Ok(None) => return Ok(()),
                 Ok(Some(message)) => message,
                 Err(error) => format!("{error:#}"),
             };
             ensure!(Instant::now() < deadline, "timed out waiting for the system to become healthy: {why}");
+            if why != said {
+                say(first, &format!("waiting: {why}"));
+                said = why;
+            }
             std::thread::sleep(PAUSE);
         }
     }
@@ -353,8 +365,12 @@ pub(crate) fn say(host: &Host, what: &str) {
     eprintln!("{:<16} {what}", host.node.address);
 }
 
-/// Says what is missing or under way, if something is.
+/// Says what is missing or under way, if something is. `shown`: the output of [`WAIT`].
 fn unfinished(shown: &Value) -> Option<String> {
+    if let Some(problems) = shown["problems"].as_array() {
+        let messages: Vec<&str> = problems.iter().filter_map(|problem| problem["message"].as_str()).collect();
+        return (!problems.is_empty()).then(|| messages.join("; "));
+    }
     let mut alerts = shown["alerts"].as_array().into_iter().flatten();
     let found = alerts.find(|alert| UNFINISHED.iter().any(|code| alert["code"] == **code));
     let message = found.and_then(|alert| alert["message"].as_str());
@@ -387,6 +403,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn scli_waits_if_it_can_and_an_older_one_shows_the_system() {
+        let run = |cases: &str| {
+            let script = format!("scli() {{ case \"$*\" in {cases} esac; }}\n{WAIT}");
+            let output = std::process::Command::new("sh").args(["-ec", &script]).output().unwrap();
+            output.status.success().then(|| unfinished(&serde_json::from_slice(&output.stdout).unwrap()))
+        };
+        let waiting = Some(Some("away".to_owned()));
+        assert_eq!(run(r#"*wait*) echo '{"problems": []}';;"#), Some(None));
+        assert_eq!(run(r#"*help) ;; *wait*) echo '{"problems": [{"message": "away"}]}'; return 3;;"#), waiting);
+        assert_eq!(run("*help) ;; *wait*) return 1;;"), None);
+        assert_eq!(
+            run(r#"*wait*) return 2;; *show) echo '{"alerts": [{"code": "sds_away", "message": "away"}]}';;"#),
+            waiting
+        );
+    }
 
     #[test]
     fn an_upgrade_waits_for_copies_and_members_and_not_for_people() {
