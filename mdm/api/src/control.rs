@@ -398,7 +398,7 @@ pub struct DeviceReport {
     /// It has a problem: what it was asked neither ends nor fails, so nobody should wait for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
-    /// The cause of `problem` is that the file system under its file is full.
+    /// The cause of `problem` is that the file system or thin pool under it is full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub file_system_full: bool,
     /// Writes wait for room on it.

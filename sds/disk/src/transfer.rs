@@ -1,4 +1,4 @@
-//! One operation on its way through the kernel: checks, progress, errors. Shared by the engines, free of system calls.
+//! One operation on its way through the kernel: checks, progress, errors. Shared by the engines, which do the I/O.
 //!
 //! Always true: a transfer that exists lies within the device, in whole logical blocks, and its buffers are fit for direct
 //! I/O. A short count continues where it stopped; EINTR and EAGAIN are tried again, a bounded number of times.
@@ -8,6 +8,7 @@ use rustix::io::Errno;
 use sds_api::buf::{AlignedBuf, aligned, is_aligned};
 use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest, OpId};
 
+use crate::geometry::MediaKind;
 use crate::limits;
 use crate::open::Media;
 
@@ -128,7 +129,9 @@ impl Transfer {
                 self.retries += 1;
                 return Step::Again(self);
             }
-            Err(Errno::NOSPC | Errno::DQUOT) if matches!(self.work, Work::Write { .. }) => return Step::NoSpace(self),
+            Err(Errno::NOSPC | Errno::DQUOT) if matches!(self.work, Work::Write { .. }) && !is_gone(media) => {
+                return Step::NoSpace(self);
+            }
             Err(errno) => return Step::Done(self.failed(media, errno)),
         };
         match &mut self.work {
@@ -175,9 +178,17 @@ impl Transfer {
             Work::Write { offset, .. } => ("write", *offset),
             Work::Flush => ("flush", 0),
         };
+        let errno = if is_gone(media) { Errno::NODEV } else { errno };
         tracing::error!(path = %media.path.display(), offset, error = %errno, "{what} failed");
         DiskDone { id: self.id, result: Err(error_of(errno)) }
     }
+}
+
+/// True for a block device that has lost capacity. Linux sets the size of an unplugged disk to 0; writes then fail with ENOSPC, and
+/// reads return nothing. The kernel answers this from memory.
+fn is_gone(media: &Media) -> bool {
+    media.geometry.kind == MediaKind::BlockDevice
+        && rustix::fs::seek(&media.fd, rustix::fs::SeekFrom::End(0)).is_ok_and(|size| size < media.geometry.size)
 }
 
 /// What a store must tell apart.

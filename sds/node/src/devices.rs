@@ -158,6 +158,11 @@ impl Device {
         }
     }
 
+    /// True if its [`Device::problem`] is a lack of space under it.
+    pub(crate) fn is_file_system_full(&self) -> bool {
+        !self.is_closed() && self.refused.is_none() && self.stalls.is_file_system_full()
+    }
+
     /// True if a registration need not wait for it.
     fn may_register(&self, now: Nanos) -> bool {
         matches!(self.stage, Stage::Open(_) | Stage::Absent { .. } | Stage::Stopped { .. })

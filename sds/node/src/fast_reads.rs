@@ -61,9 +61,11 @@ impl Node {
     pub(crate) fn begin_fast_read(&mut self, device: DeviceId, read: Read, out: &mut Vec<Action>) -> Option<()> {
         let blocks = read.whole_blocks().filter(|_| self.has_fast_reads)?;
         let settled = self.groups.settled(read.pg).filter(|settled| settled.device == device).copied();
-        let is_changing = |group: &Group| group.replica.is_changing(read.layer, blocks);
+        // A replica with lost blocks must see its reads, to learn that an error has passed.
+        let needs_replica =
+            |group: &Group| group.replica.lost_blocks() > 0 || group.replica.is_changing(read.layer, blocks);
         if !self.is_replica_current(read.pg, device)
-            || settled.is_none() && self.groups.get(read.pg, device).is_none_or(is_changing)
+            || settled.is_none() && self.groups.get(read.pg, device).is_none_or(needs_replica)
         {
             return None;
         }

@@ -29,6 +29,8 @@ pub const COMMAND_AGAIN_MS: u64 = 250;
 pub const STORE_TICK_MS: u64 = 20;
 /// The same while there is nothing. Idle replicas look again at the same moments.
 pub const STORE_TICK_IDLE_MS: u64 = sds_replica::limits::RECHECK_IDLE_MS;
+/// How often an idle device is probed. A silent disk counts as stalled 3 s later, so it is noticed within 10 s.
+pub const PROBE_MS: u64 = 5000;
 /// How often the slow upkeep runs: shares, budgets, drops, what has expired.
 pub const UPKEEP_MS: u64 = 50;
 /// After so long without an event from outside everything has run out that upkeep ends after a time ([`OPEN_TIMEOUT_MS`],

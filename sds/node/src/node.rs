@@ -80,6 +80,7 @@ pub struct Node {
     pub(crate) last_notice: Option<String>,
     pub(crate) next_store_tick: Nanos,
     pub(crate) next_upkeep: Nanos,
+    pub(crate) next_probe: Nanos,
     /// When something last happened that upkeep may follow from.
     last_event: Nanos,
     pub(crate) throttles: Throttles,
@@ -120,6 +121,7 @@ impl Node {
             last_notice: None,
             next_store_tick: Nanos(0),
             next_upkeep: Nanos(0),
+            next_probe: Nanos(0),
             last_event: Nanos(0),
             throttles: Throttles::default(),
             shares: Shares::default(),
@@ -136,7 +138,10 @@ impl Node {
         if self.stopped {
             return;
         }
-        if !is_routine(&event) {
+        // A busy server need not look for probes.
+        let is_probe = self.now.ms_since(self.last_event) >= UPKEEP_MS
+            && matches!(&event, Event::Disk { device, done } if self.is_passed_probe(*device, done));
+        if !is_probe && !is_routine(&event) {
             self.last_event = self.now;
             self.next_upkeep = self.next_upkeep.min(self.now.next_of_every(UPKEEP_MS));
         }
@@ -222,6 +227,7 @@ impl Node {
     fn upkeep(&mut self, out: &mut Vec<Action>) {
         self.attend_failed_devices(out);
         self.reopen_devices(out);
+        self.probe_devices();
         self.register_when_ready(out);
         self.renew_shares();
         self.watch_room(out);

@@ -1,6 +1,6 @@
 //! Reports of a server: heartbeats for the metadata manager, and metrics.
 
-use mdm_api::control::{DeviceReport, Heartbeat, ResyncReport, TailReport};
+use mdm_api::control::{DeviceReport, Heartbeat, LOST_LAYERS_MAX, ResyncReport, TailReport};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::io::{DeviceIo, IoCount};
@@ -269,6 +269,7 @@ impl Node {
             let space = slot.open().map(|open| open.store.space()).unwrap_or_default();
             let done = slot.open().map(|open| open.store.counters()).unwrap_or_default();
             let count = |requests, bytes| IoCount { requests, bytes, time_us: 0 };
+            let lost = lost.get(device).into_iter().flatten();
             DeviceReport {
                 device: *device,
                 used_bytes: (space.aus_total - space.aus_free.min(space.aus_total)) * AU_BYTES as u64,
@@ -282,9 +283,9 @@ impl Node {
                     .open()
                     .is_some_and(|open| is_beyond(Limit::IncompleteCopies, &space, open.store.primaries)),
                 places_percent: (space.records_total - space.records_free) * 100 / space.records_total.max(1),
-                lost_blocks: lost.get(device).copied().unwrap_or_default(),
-                lost_in: Vec::new(),
-                file_system_full: slot.stalls.is_file_system_full(),
+                lost_blocks: lost.clone().map(|(_, blocks)| blocks).sum(),
+                lost_in: lost.map(|(layer, _)| *layer).take(LOST_LAYERS_MAX).collect(),
+                file_system_full: slot.is_file_system_full(),
                 io: DeviceIo {
                     reads: count(done.disk_reads, done.disk_read_bytes),
                     writes: count(done.disk_writes, done.disk_written_bytes),

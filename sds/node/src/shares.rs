@@ -132,15 +132,6 @@ impl Node {
         self.shares.copies_wait.get(&device).is_some_and(|fullness| fullness.is_full)
     }
 
-    /// By device, blocks of which no in-sync copy is good, as far as is known.
-    pub(crate) fn lost_blocks(&self) -> BTreeMap<DeviceId, u64> {
-        let mut lost = BTreeMap::new();
-        for (_, device, group) in self.groups.iter().filter(|(.., group)| group.replica.lost_blocks() > 0) {
-            *lost.entry(device).or_default() += group.replica.lost_blocks() as u64;
-        }
-        lost
-    }
-
     /// Resync by the speeds of the pools that have open devices here, and by how many these are.
     pub(crate) fn count_devices(&mut self) {
         let open = self.devices.iter().filter(|(_, slot)| slot.open().is_some());

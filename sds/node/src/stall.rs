@@ -77,7 +77,9 @@ impl Stalls {
 
 fn describe(cause: DiskError) -> String {
     match cause {
-        DiskError::NoSpace => "the file system under it is full: writes hang until you free space there".to_owned(),
+        DiskError::NoSpace => {
+            "the file system or thin pool under it is full: writes hang until you free space there".to_owned()
+        }
         DiskError::Hung => "it does not respond, I/O to it hangs; see the kernel log of its server".to_owned(),
         DiskError::Io | DiskError::Gone => cause.to_string(),
     }

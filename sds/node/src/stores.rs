@@ -20,7 +20,7 @@ use sds_store::action::{Action, Answer, Damage, PieceContent};
 use sds_store::counters::Space;
 use sds_store::error::StoreError;
 use sds_store::event::Event;
-use sds_store::io::{DiskDone, DiskError, DiskRequest};
+use sds_store::io::{DiskDone, DiskError, DiskRequest, OpId};
 use sds_store::limits::REMOVE_LAYERS_MAX;
 use sds_store::store::Store;
 
@@ -202,6 +202,17 @@ impl OpenStore {
 
     pub(crate) fn tick(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
         self.step(now, Event::Tick, out);
+    }
+
+    /// See [`Store::probe_if_idle`].
+    pub(crate) fn probe_if_idle(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
+        self.store.probe_if_idle(&mut self.outputs);
+        self.drain(now, out);
+    }
+
+    /// See [`Store::is_probe`].
+    pub(crate) fn is_probe(&self, id: OpId) -> bool {
+        self.store.is_probe(id)
     }
 
     /// Submits what is held, as far as there is room.

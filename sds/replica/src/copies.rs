@@ -77,7 +77,7 @@ impl Replica {
             }
             Work::Install { layer, copy } => self.install(layer, copy),
             Work::Remove { layers } => {
-                layers.iter().for_each(|layer| self.lost.layer_replaced(*layer, None));
+                layers.iter().for_each(|layer| self.layer_replaced(*layer, None));
                 Request::RemoveLayers { pg, layers }
             }
             Work::Complete => {
@@ -94,7 +94,7 @@ impl Replica {
     }
 
     fn install(&mut self, layer: LayerKey, copy: LayerContent) -> Request {
-        self.lost.layer_replaced(layer, Some(&copy));
+        self.layer_replaced(layer, Some(&copy));
         Request::Install { pg: self.me.pg, layer, content: copy }
     }
 

@@ -2,11 +2,16 @@
 //! a good copy turns up; the group has all its copies and does all else.
 //!
 //! What is kept here is for people and metrics: the store knows by the checksum that the block is bad.
+//!
+//! The list is only in memory. A member that is asked for a bad block tries to repair it too, so all in-sync members learn of a loss.
+//! They ask again when a member joins, restarts or leads for the first time. That finds a good copy that has returned, and tells a
+//! restarted member. They do not ask more often, because a bad sector can stall a disk for seconds.
 
 use std::collections::BTreeSet;
 
 use mdm_api::epoch::Seq;
-use sds_api::block::LayerKey;
+use mdm_api::ids::{DeviceId, ProcessIncarnation};
+use sds_api::block::{BlockRange, LayerKey};
 use sds_api::entry::EntryBody;
 use sds_api::store::LayerContent;
 
@@ -14,50 +19,115 @@ use crate::action::Action;
 use crate::limits::FOUND_MAX;
 use crate::replica::{Cx, Replica};
 
+/// An in-sync member of the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Member {
+    device: DeviceId,
+    process: ProcessIncarnation,
+    leads: bool,
+}
+
 /// The lost blocks that are known.
 #[derive(Debug, Default)]
-pub(crate) struct LostBlocks(BTreeSet<(LayerKey, u16)>);
+pub(crate) struct LostBlocks {
+    blocks: BTreeSet<(LayerKey, u16)>,
+    /// The members with which a repair of all of them was tried.
+    tried: BTreeSet<Member>,
+}
 
 impl LostBlocks {
     pub(crate) fn count(&self) -> usize {
-        self.0.len()
-    }
-
-    /// A layer was replaced by a copy, or is gone.
-    pub(crate) fn layer_replaced(&mut self, layer: LayerKey, copy: Option<&LayerContent>) {
-        self.0.retain(|(of, _)| *of != layer);
-        let room = FOUND_MAX.saturating_sub(self.0.len());
-        self.0.extend(copy.into_iter().flat_map(LayerContent::lost).take(room).map(|block| (layer, block)));
+        self.blocks.len()
     }
 }
 
 impl Replica {
+    /// The layer of each block that [`Replica::lost_blocks`] counts.
+    pub fn layers_of_lost_blocks(&self) -> impl Iterator<Item = LayerKey> {
+        self.lost.blocks.iter().map(|(layer, _)| *layer)
+    }
+
+    fn in_sync_members(&self) -> BTreeSet<Member> {
+        let Some(config) = &self.config else { return BTreeSet::new() };
+        let located = config.isr.iter().filter_map(|device| self.locations.get(device));
+        located
+            .map(|at| Member { device: at.device, process: at.incarnation, leads: config.primary == Some(at.device) })
+            .collect()
+    }
+
     /// No member has a good copy of the block. Reports that once.
     pub(crate) fn block_is_lost(&mut self, cx: &mut Cx<'_>, layer: LayerKey, block: u16) {
-        if self.lost.0.len() < FOUND_MAX && self.lost.0.insert((layer, block)) {
+        if self.lost.count() < FOUND_MAX && self.lost.blocks.insert((layer, block)) {
+            let members = self.in_sync_members();
+            self.lost.tried = if self.lost.count() == 1 { members } else { &self.lost.tried & &members };
             cx.out.push(Action::BadBlock { layer, block, repaired: false });
         }
     }
 
     /// A good copy is in place.
     pub(crate) fn block_is_repaired(&mut self, cx: &mut Cx<'_>, layer: LayerKey, block: u16) {
-        self.lost.0.remove(&(layer, block));
+        self.lost.blocks.remove(&(layer, block));
         cx.out.push(Action::BadBlock { layer, block, repaired: true });
+    }
+
+    /// A read found these blocks bad, and nobody waits for their repair.
+    pub(crate) fn repair_later(&mut self, layer: LayerKey, blocks: impl IntoIterator<Item = u16>) {
+        for block in blocks {
+            if self.lost.count() < FOUND_MAX && !self.lost.blocks.contains(&(layer, block)) {
+                self.on_bad_block(layer, block);
+            }
+        }
+    }
+
+    /// Tries the repairs again if the group has a member with which they were not tried.
+    pub(crate) fn retry_lost_blocks(&mut self) {
+        if self.lost.blocks.is_empty() {
+            return;
+        }
+        let members = self.in_sync_members();
+        if members.is_subset(&self.lost.tried) {
+            return;
+        }
+        self.lost.tried.retain(|old| self.locations.get(&old.device).is_some_and(|at| at.incarnation == old.process));
+        self.lost.tried.extend(members);
+        for (layer, block) in self.lost.blocks.clone() {
+            self.on_bad_block(layer, block);
+        }
+    }
+
+    /// These blocks were read without an error: an earlier one has passed.
+    pub(crate) fn blocks_are_good(&mut self, layer: LayerKey, blocks: BlockRange) {
+        if !self.lost.blocks.is_empty() {
+            self.lost.blocks.retain(|(of, block)| *of != layer || !(blocks.first()..blocks.end()).contains(block));
+        }
+    }
+
+    /// A layer was replaced by a copy, or is gone.
+    pub(crate) fn layer_replaced(&mut self, layer: LayerKey, copy: Option<&LayerContent>) {
+        self.found.retain(|(of, _)| *of != layer);
+        self.lost.blocks.retain(|(of, _)| *of != layer);
+        let room = FOUND_MAX.saturating_sub(self.lost.count());
+        for block in copy.into_iter().flat_map(LayerContent::lost).take(room) {
+            self.lost.blocks.insert((layer, block));
+            self.lost.tried.clear();
+        }
     }
 
     /// Entries beyond `after` were committed: what they write is good again.
     pub(crate) fn forget_overwritten(&mut self, after: Seq, through: Seq) {
-        if self.lost.0.is_empty() {
+        if self.lost.blocks.is_empty() && self.found.is_empty() {
             return;
         }
         for entry in self.log.range(after, through) {
-            match &entry.body {
+            let stays = |(of, block): &(LayerKey, u16)| match &entry.body {
                 EntryBody::Write { layer, blocks, .. } | EntryBody::Zero { layer, blocks } => {
-                    self.lost.0.retain(|(of, block)| of != layer || !blocks.iter().any(|at| at == *block));
+                    of != layer || !(blocks.first()..blocks.end()).contains(block)
                 }
-                EntryBody::Drop { layers } => self.lost.0.retain(|(layer, _)| !layers.contains(*layer)),
-                EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
-            }
+                EntryBody::Drop { layers } => !layers.contains(*of),
+                EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => true,
+            };
+            self.lost.blocks.retain(stays);
+            self.found.retain(stays);
         }
     }
 }

@@ -219,7 +219,9 @@ impl Replica {
         let answer = match done {
             StoreDone::Blocks(content) => {
                 let skip = request.offset as usize - usize::from(request.blocks.first()) * BLOCK_BYTES;
-                cut(&content, skip, request.length as usize)
+                let (layer, blocks, length) = (request.layer, request.blocks, request.length as usize);
+                self.blocks_are_good(layer, blocks);
+                cut(&content, skip, length)
             }
             StoreDone::Status(map) => {
                 ClientAnswer::Status(request.blocks.iter().map(|block| map.contains(block)).collect())
@@ -243,7 +245,8 @@ impl Replica {
         for block in &blocks {
             *request.repairs.entry(*block).or_default() += 1;
         }
-        if request.repairs.values().any(|times| *times > REPAIRS_PER_READ_MAX) {
+        if let Some((&block, _)) = request.repairs.iter().find(|(_, times)| **times > REPAIRS_PER_READ_MAX) {
+            self.block_is_lost(cx, layer, block);
             self.finish_request(cx, id, Err(ClientError::Medium));
             return;
         }

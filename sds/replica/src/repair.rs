@@ -102,7 +102,12 @@ impl Replica {
         let Some(blocks) = blocks else {
             repair.fails = true;
             let goes_on = matches!(repair.requester, Requester::Copy { .. });
-            self.block_is_lost(cx, layer, block); // F16
+            let rest = if goes_on { VecDeque::new() } else { repair.blocks.split_off(1) };
+            // What a scrub found may have been overwritten while this repair waited for its lock.
+            if !matches!(repair.requester, Requester::Scrub { .. }) || self.found.contains(layer, block) {
+                self.block_is_lost(cx, layer, block); // F16
+            }
+            self.repair_later(layer, rest);
             if goes_on {
                 self.next_block(cx, id);
             } else {

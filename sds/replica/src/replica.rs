@@ -11,7 +11,7 @@ use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, Nanos, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, ProcessIncarnation, StoragePoolId};
 use mdm_api::mutants::{self, Mutant};
-use sds_api::block::LayerKey;
+use sds_api::block::{BlockRange, LayerKey};
 use sds_api::client::ClientError;
 use sds_api::entry::EntryBody;
 use sds_api::peer::{PeerBody, PeerMessage};
@@ -79,7 +79,8 @@ pub(crate) enum Purpose {
         to: DeviceId,
         term: Term,
         request: u64,
-        count: u16,
+        layer: LayerKey,
+        blocks: BlockRange,
     },
     /// A client's read or status.
     Request(u64),
@@ -511,7 +512,9 @@ impl Replica {
             Purpose::StreamWork => self.stream_work_done(token, done != StoreDone::Withdrawn),
             Purpose::PatchBase => self.patch_base_read(cx, token, done),
             Purpose::Listing => self.listing_done(cx, done),
-            Purpose::Fetch { to, term, request, count } => self.fetch_done(cx, to, term, request, count, done),
+            Purpose::Fetch { to, term, request, layer, blocks } => {
+                self.fetch_done(cx, to, term, request, (layer, blocks), done)
+            }
             Purpose::Request(request) => self.request_read(cx, request, done),
             Purpose::LocalRead(read) => self.local_read_done(cx, read, done),
             Purpose::Edge { request, block } => self.edge_read(cx, request, block, done),

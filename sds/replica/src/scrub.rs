@@ -49,6 +49,14 @@ impl FoundBlocks {
         self.0.is_empty()
     }
 
+    pub(crate) fn contains(&self, layer: LayerKey, block: u16) -> bool {
+        self.0.contains_key(&(layer, block))
+    }
+
+    pub(crate) fn retain(&mut self, stays: impl Fn(&(LayerKey, u16)) -> bool) {
+        self.0.retain(|block, _| stays(block));
+    }
+
     /// This replica is no longer the primary: the repairs that it began as primary start over.
     pub(crate) fn leads_no_more(&mut self) {
         let led = self.0.values_mut().filter(|found| found.repair == ScrubRepair::Leading);
@@ -73,6 +81,7 @@ impl Replica {
 
     /// Goes on with what was found, in whatever role.
     pub(crate) fn advance_scrub_repairs(&mut self, cx: &mut Cx<'_>) {
+        self.retry_lost_blocks();
         if self.found.is_empty() {
             return;
         }
@@ -90,7 +99,8 @@ impl Replica {
     }
 
     fn scrub_repair_as_primary(&mut self, cx: &mut Cx<'_>) {
-        if self.role != Role::Primary || self.in_sync_peers().is_empty() {
+        // The bad blocks of the only in-sync copy are lost until another member returns.
+        if self.role != Role::Primary || self.in_sync_peers().is_empty() && !self.others_in_sync().is_empty() {
             return;
         }
         for (layer, block) in self.found.next() {

@@ -445,7 +445,7 @@ impl Replica {
         request: u64,
         (layer, blocks): (LayerKey, BlockRange),
     ) {
-        let purpose = Purpose::Fetch { to, term, request, count: blocks.count() };
+        let purpose = Purpose::Fetch { to, term, request, layer, blocks };
         self.store(cx, purpose, Request::Read { layer, blocks });
     }
 
@@ -455,11 +455,18 @@ impl Replica {
         to: DeviceId,
         term: Term,
         request: u64,
-        count: u16,
+        (layer, blocks): (LayerKey, BlockRange),
         done: StoreDone,
     ) {
         let content = match done {
-            StoreDone::Blocks(content) if content.verify(usize::from(count)) => Some(content),
+            StoreDone::Blocks(content) if content.verify(usize::from(blocks.count())) => {
+                self.blocks_are_good(layer, blocks);
+                Some(content)
+            }
+            StoreDone::BadBlocks(layer, blocks) => {
+                self.repair_later(layer, blocks);
+                None
+            }
             _ => None,
         };
         self.send(cx, to, term, PeerBody::Blocks { request, content });

@@ -36,7 +36,7 @@ impl Settled {
 impl Replica {
     /// Its summary, if it is a settled primary.
     pub fn settled(&self) -> Option<Settled> {
-        if self.role != Role::Primary || self.log.committed() != self.log.last().seq {
+        if self.role != Role::Primary || self.log.committed() != self.log.last().seq || self.lost_blocks() > 0 {
             return None;
         }
         let (leader, config) = (self.leader.as_ref()?, self.config.as_ref()?);

@@ -31,8 +31,8 @@ pub(crate) enum Operation {
     Scrub(usize),
     /// A block of a read that failed; which of its blocks.
     ReadRetry(u64, usize),
-    /// A read of a super block after a read error, and the read that waits for its result.
-    Probe { retry: Option<u64>, failures: usize },
+    /// A read of a super block after a read error or on an idle device, and the read that waits for its result.
+    Probe { retry: Option<u64>, failures: usize, copy: usize },
 }
 
 impl Operation {
@@ -50,6 +50,8 @@ pub(crate) struct Operations {
     pub(crate) read_retries: BTreeMap<u64, ReadRetry>,
     /// Errors since the last read that succeeded.
     pub(crate) failed_reads_in_a_row: usize,
+    /// The super block that the last good probe read. Probes start there, to stay away from a bad sector.
+    pub(crate) good_super_copy: usize,
     next_id: u64,
     /// Reads and writes of apply jobs among them.
     pub(crate) of_jobs: usize,
@@ -104,6 +106,15 @@ impl Operations {
         let (operation, place) = self.in_flight.remove(&id)?;
         self.of_jobs -= usize::from(operation.is_job());
         Some((operation, place))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// What an operation in flight is for.
+    pub(crate) fn get(&self, id: OpId) -> Option<&Operation> {
+        self.in_flight.get(&id).map(|(operation, _)| operation)
     }
 
     /// A number for a job, a read, a copy.

@@ -15,7 +15,7 @@ use sds_api::block::BLOCK_BYTES;
 use sds_api::buf::AlignedBuf;
 
 use crate::action::Action;
-use crate::io::{DiskError, DiskOp, IoClass};
+use crate::io::{DiskError, DiskOp, IoClass, OpId};
 use crate::layout::SUPER_COPIES;
 use crate::limits::{READ_TRIES, READ_TRIES_FOREGROUND};
 use crate::operations::Operation;
@@ -75,17 +75,38 @@ impl Store {
         }
     }
 
-    /// Reads the next super block, to see whether the device responds at all. `retry` goes on if it does.
-    pub(crate) fn probe(&mut self, retry: Option<u64>, failures: usize, out: &mut Vec<Action>) {
+    /// Checks that the device still responds, unless an operation in flight will show that.
+    pub fn probe_if_idle(&mut self, out: &mut Vec<Action>) {
+        if self.failed.is_none() && self.operations.is_empty() {
+            // The statistics of an idle device show no I/O.
+            let traffic = self.operations.traffic;
+            self.probe(None, out);
+            self.operations.traffic = traffic;
+        }
+    }
+
+    /// True if this operation in flight is a probe for which no request waits.
+    pub fn is_probe(&self, id: OpId) -> bool {
+        matches!(self.operations.get(id), Some(Operation::Probe { retry: None, .. }))
+    }
+
+    /// Reads a super block, to see whether the device responds at all. `retry` goes on if it does.
+    pub(crate) fn probe(&mut self, retry: Option<u64>, out: &mut Vec<Action>) {
+        self.probe_copy(retry, 0, self.operations.good_super_copy, out);
+    }
+
+    /// The same with this copy of the super block, after so many failures.
+    pub(crate) fn probe_copy(&mut self, retry: Option<u64>, failures: usize, copy: usize, out: &mut Vec<Action>) {
         if failures.min(self.operations.failed_reads_in_a_row) >= SUPER_COPIES {
             return self.fail(DiskError::Io, out);
         }
         if failures == 2 * SUPER_COPIES {
             return self.probe_passed(retry, out); // Other reads succeed meanwhile.
         }
-        let offset = self.super_block.geometry.super_offsets[failures % SUPER_COPIES];
+        let copy = copy % SUPER_COPIES;
+        let offset = self.super_block.geometry.super_offsets[copy];
         let op = DiskOp::Read { offset, length: BLOCK_BYTES as u32 };
-        self.operations.submit(Operation::Probe { retry, failures }, IoClass::Foreground, op, out);
+        self.operations.submit(Operation::Probe { retry, failures, copy }, IoClass::Foreground, op, out);
     }
 
     /// The device responds. It may have come back just now, so the unreadable blocks get one more try.
@@ -123,7 +144,7 @@ impl Store {
         retry.left -= 1;
         if retry.left == 0 && !retry.is_probed && !retry.unread().is_empty() {
             retry.is_probed = true;
-            return self.probe(Some(id), 0, out);
+            return self.probe(Some(id), out);
         }
         if retry.left == 0
             && let Some(retry) = self.operations.read_retries.remove(&id)

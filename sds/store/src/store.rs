@@ -252,6 +252,8 @@ impl Store {
             Ok(_) => {}
         }
         match (place, done.result) {
+            // Its blocks are not bad: they may all be there when it is plugged in again.
+            (_, Err(DiskError::Gone)) => self.fail(DiskError::Gone, out),
             (Some(place), Err(DiskError::Io)) => self.retry_read(operation, place, out),
             (_, result) => self.disk_done(operation, result, out),
         }
@@ -265,12 +267,15 @@ impl Store {
             (Operation::Checksums(page), result) => self.checksums_read(page, result, out),
             (Operation::Scrub(piece), result) => {
                 if result.is_err() {
-                    self.probe(None, 0, out);
+                    self.probe(None, out);
                 }
                 self.scrub_read(piece, result, out);
             }
-            (Operation::Probe { retry, .. }, Ok(_)) => self.probe_passed(retry, out),
-            (Operation::Probe { retry, failures }, Err(_)) => self.probe(retry, failures + 1, out),
+            (Operation::Probe { retry, copy, .. }, Ok(_)) => {
+                self.operations.good_super_copy = copy;
+                self.probe_passed(retry, out);
+            }
+            (Operation::Probe { retry, failures, copy }, Err(_)) => self.probe_copy(retry, failures + 1, copy + 1, out),
             (Operation::Checkpoint, Err(_)) if mutants::is_on(Mutant::IgnoreFailedFlush) => {
                 self.checkpoint_step_done(out)
             }

@@ -200,6 +200,25 @@ fn a_device_truncated_under_its_owner_gives_errors_not_zeroes() {
 }
 
 #[test]
+fn a_block_device_that_loses_its_capacity_is_gone_and_not_full() {
+    for kind in [EngineKind::Uring, EngineKind::Driven, EngineKind::Blocking] {
+        let file = Medium::sparse_file();
+        let device = match LoopDevice::attach(&file.path, 512, false) {
+            Ok(device) => device,
+            Err(why) => return harness::skip(format!("no loop device: {why}")),
+        };
+        let bench = Bench::new_at(kind, &device.path);
+        std::fs::File::create(&file.path).unwrap();
+        assert!(Command::new("losetup").arg("--set-capacity").arg(&device.path).status().unwrap().success());
+        let buffers = vec![AlignedBuf::zeroed(4096).freeze()];
+        let write = bench.submit(DiskOp::Write { offset: 4096, buffers, durable: true });
+        assert_eq!(bench.wait(write), Err(DiskError::Gone), "{kind}");
+        assert_eq!(bench.read(0, 4096), Err(DiskError::Gone), "{kind}");
+        assert_eq!(bench.device.health().stalled, None, "{kind}");
+    }
+}
+
+#[test]
 fn injected_errors_hit_what_they_are_meant_for() {
     let medium = Medium::file();
     let bench = Bench::new(EngineKind::Fault, false, &medium);

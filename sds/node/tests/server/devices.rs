@@ -1,6 +1,7 @@
 //! Devices that are slow, away or elsewhere: none of that is a failure, and the system is told.
 
 mod new_disks;
+mod probes;
 
 use crate::world::{World, device, sds};
 use mdm_api::control::DeviceReport;
@@ -38,12 +39,14 @@ fn a_device_that_stalls_is_reported_and_goes_on_where_it_stood() {
         world.wait_ms(10_000);
         assert!(problem(&world, 1).is_some() && problem(&world, 2).is_none());
         assert!(report(&world, 1).unwrap().silent, "others go on without it");
+        assert_eq!(report(&world, 1).unwrap().file_system_full, cause == DiskError::NoSpace);
         assert_eq!(world.replies.get(&(sds(1), tag)), None, "nothing is acknowledged meanwhile");
         world.stall(1, None);
         world.run_until("the write is done", |world| world.replies.contains_key(&(sds(1), tag)));
         assert_eq!(world.replies[&(sds(1), tag)], Ok(ClientAnswer::Done));
         assert!(world.read(sds(1), handle, 0, 0, 4096) == vec![2; 4096]);
         assert!(problem(&world, 1).is_some(), "it is watched for a while");
+        assert!(!report(&world, 1).unwrap().file_system_full);
         world.run_until("it is well", |world| problem(world, 1).is_none());
         assert_eq!(world.map.device(device(1)).unwrap().state, DeviceState::Normal);
     }

@@ -7,13 +7,17 @@ use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest};
 pub struct Disk {
     bytes: Vec<u8>,
     pub failing: bool,
+    /// Reads that start in this range fail.
+    pub unreadable: Option<(std::ops::Range<u64>, DiskError)>,
+    /// Reads that were carried out, or have failed.
+    pub reads: u64,
     /// Where it is, if not where it is looked for; or why it cannot be opened.
     pub place: Option<Result<String, String>>,
     is_stalled: bool,
     /// From where on writes wait; none do if it is not set.
     pub holds_from: Option<u64>,
     /// Asked while it was stalled.
-    held: Vec<DiskRequest>,
+    pub held: Vec<DiskRequest>,
 }
 
 impl Disk {
@@ -21,6 +25,8 @@ impl Disk {
         Self {
             bytes: vec![0; size as usize],
             failing: false,
+            unreadable: None,
+            reads: 0,
             place: None,
             is_stalled: false,
             holds_from: None,
@@ -64,6 +70,10 @@ impl Disk {
     fn carry_out(&mut self, op: &DiskOp) -> Result<Bytes, DiskError> {
         match op {
             DiskOp::Read { offset, length } => {
+                self.reads += 1;
+                if let Some((_, error)) = self.unreadable.as_ref().filter(|(range, _)| range.contains(offset)) {
+                    return Err(*error);
+                }
                 let at = *offset as usize;
                 Ok(Bytes::copy_from_slice(&self.bytes[at..at + *length as usize]))
             }

@@ -85,6 +85,7 @@ pub struct World {
     actions: Vec<Action>,
     /// Bytes of entries that each server keeps for learners; others are sent copies.
     retained_bytes: usize,
+    scrub_period_ms: u64,
     next_id: u64,
     next_tag: u64,
     next_request: u64,
@@ -107,6 +108,15 @@ impl World {
 
     /// The same, with servers that keep so many bytes of entries for learners.
     pub fn retaining(count: u64, retained_bytes: usize) -> Self {
+        Self::with(count, retained_bytes, 60_000)
+    }
+
+    /// The same, with no scrub that would find damage.
+    pub fn without_scrub(count: u64) -> Self {
+        Self::with(count, sds_node::limits::RETAINED_BYTES, 0)
+    }
+
+    fn with(count: u64, retained_bytes: usize, scrub_period_ms: u64) -> Self {
         let mut world = Self {
             now: Nanos(1_000_000_000_000),
             servers: BTreeMap::new(),
@@ -123,6 +133,7 @@ impl World {
             allocated: 0,
             actions: Vec::new(),
             retained_bytes,
+            scrub_period_ms,
             next_id: 1000,
             next_tag: 0,
             next_request: 0,
@@ -233,7 +244,7 @@ impl World {
             seed: self.starts,
             addresses: Vec::new(),
             journal_bytes: Some(JOURNAL_BYTES),
-            scrub_period_ms: 60_000,
+            scrub_period_ms: self.scrub_period_ms,
             retained_bytes: self.retained_bytes,
             timing: Timing::DEFAULT,
         };
