@@ -20,7 +20,7 @@ use mdm_api::ids::{
     DeviceId, DeviceIncarnation, Guid, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId,
 };
 use mdm_api::invite::{Invited, TokenOrder, TokenView};
-use mdm_api::io::{DeviceIo, IoCount, IoReport, VolumeIo};
+use mdm_api::io::{DeviceIo, IoCount, IoReport, VolumeIo, Waiting};
 use mdm_api::map::{MapDelta, MapView};
 use mdm_api::model::UserRole;
 use mdm_api::places::{Place, PlacesOf};
@@ -381,4 +381,15 @@ pub(super) fn all() -> Vec<(String, Message)> {
     let codes =
         CODES.map(|code| (format!("Refused.{code:?}"), Message::Response { id: 7, result: Err(refused(code)) }));
     all.into_iter().map(|(name, message)| (name.to_owned(), message)).chain(codes).collect()
+}
+
+pub(super) fn waiting() -> IoReport {
+    let waiting = Waiting {
+        volume: VolumeId(20),
+        read_ms: 3000,
+        write_ms: 4000,
+        unreachable: vec![SdsId(21)],
+        lacks_space: true,
+    };
+    IoReport { span_ms: 5000, waiting: vec![waiting, Waiting::ended(VolumeId(22))], ..IoReport::default() }
 }

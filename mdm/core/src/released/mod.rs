@@ -104,6 +104,12 @@ fn control_messages_are_read_and_written_as_they_were_released() {
     let mut golden = Golden::read("messages.txt");
     let filling = DeviceReport { freed_bytes: 1 << 20, copies_wait: true, nearly_full: true, ..Default::default() };
     golden.check("DeviceReport.filling", &filling);
+    let lost_in = vec![(mdm_api::ids::VtreeId(11), mdm_api::epoch::SnapSeq(2))];
+    golden.check(
+        "DeviceReport.damaged",
+        &DeviceReport { lost_blocks: 3, lost_in, file_system_full: true, ..Default::default() },
+    );
+    golden.check("IoReport.waiting", &messages::waiting());
     let emptied = mdm_api::control::EmptiedBranches { vtree: mdm_api::ids::VtreeId(11), base: 512, newest: 1024 };
     golden.check("EmptiedBranches", &emptied);
     golden.check("TimeReport", &TimeReport { clock_s: 1_700_000_000, time_s: Some(1_700_000_001) });

@@ -2,6 +2,7 @@
 
 mod full_pool;
 mod local;
+mod waiting;
 mod world;
 
 use bytes::Bytes;

@@ -14,7 +14,7 @@ fn full() -> World {
     world
 }
 
-fn run_for(world: &mut World, ms: u64) {
+pub(super) fn run_for(world: &mut World, ms: u64) {
     let end = world.now + ms * 1_000_000;
     while world.now < end && world.run_one() {}
 }
