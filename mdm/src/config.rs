@@ -55,6 +55,9 @@ pub enum ConfigError {
     /// A certificate is of no use without its key.
     #[error("{0}: {1} go together: set both, or neither")]
     HalfCertificate(PathBuf, &'static str),
+    /// The settings for mail cannot work.
+    #[error("{0}: in [events.mail]: {1}")]
+    Mail(PathBuf, String),
     /// Others could not reach this member.
     #[error("{path}: other hosts cannot reach {listen}: also set {key} = \"HOST:PORT\"")]
     Unreachable {
@@ -86,6 +89,9 @@ impl Config {
         }
         if config.events.certificate.is_some() != config.events.key.is_some() {
             return Err(ConfigError::HalfCertificate(path.to_owned(), "certificate and key of [events]"));
+        }
+        if let Some(mail) = &config.events.mail {
+            mail.check().map_err(|error| ConfigError::Mail(path.to_owned(), error.to_string()))?;
         }
         Ok(config)
     }
@@ -141,6 +147,26 @@ mod tests {
         for bad in ["syslog = \"udp://logs:514\"", "syslog = \"tcp://logs\"", "webhook = \"ftp://h/s3cret\""] {
             let error = read(bad).unwrap_err().to_string();
             assert!(error.contains("://HOST") && !error.contains("s3cret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn mail_is_encrypted_by_default_and_settings_that_cannot_work_are_refused() {
+        let good = format!("{GOOD}[events.mail]\nhost = 'smtp'\nfrom = 'a@example.org'\nto = ['b@example.org']\n");
+        let mail = parse(&good).unwrap().events.mail.unwrap();
+        assert_eq!((mail.security, mail.port()), (crate::events::Security::StartTls, 587));
+        for (bad, said) in [
+            (format!("{good}user = 'u'\npassword_file = '/p'\nsecurity = 'none'"), "never sent without TLS"),
+            (format!("{good}user = 'u'"), "password_file"),
+            (format!("{good}password = 's3cret'"), "password_file"),
+            (format!("{good}delay_s = 601"), "between 1 and 600"),
+            (good.replace("'smtp'", "'smtp://u:s3cret@smtp:25'"), "without a port"),
+            (good.replace("'b@example.org'", ""), "1 to 100 addresses"),
+            (good.replace("b@", "ü@"), "ASCII"),
+            (good.replace("'a@example.org'", r#""a@example.org\r\nBcc: c@example.org""#), "line 7"),
+        ] {
+            let error = parse(&bad).unwrap_err().to_string();
+            assert!(error.contains(said) && !error.contains("s3cret"), "{error}");
         }
     }
 

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::clock;
 use crate::connection::Outgoing;
 use crate::disk::{Disk, DiskEvent};
-use crate::events::{EntriesRequest, Pending};
+use crate::events::{Backlog, EntriesRequest, Pending, Tester};
 use crate::ldap::Directory;
 use crate::metrics::Metrics;
 use crate::password::Checker;
@@ -69,6 +69,8 @@ pub(crate) enum Input {
     Authority { answer: oneshot::Sender<Option<(Authority, u64)>> },
     /// Asks for the events and audit lines that a receiver has still to get.
     Entries(EntriesRequest),
+    /// Asks for the events that were not mailed yet. `got`: the number of the last one that this process has mailed.
+    MailBacklog { got: u64, answer: oneshot::Sender<Option<Backlog>> },
     /// A data server tells what it knows and has. Only [`crate::rescue`] asks for it.
     Recollection { connection: ConnectionId, recollection: Box<Recollection> },
     /// The thread that encodes the state has panicked.
@@ -97,6 +99,7 @@ pub(crate) struct EventLoop {
     pub(crate) connections: BTreeMap<ConnectionId, mpsc::Sender<Outgoing>>,
     /// [`Node::newest_entry`], for the tasks that send events and audit lines.
     pub(crate) newest: watch::Sender<u64>,
+    pub(crate) tester: Tester,
     /// This member leads.
     pub(crate) leads: bool,
 }
@@ -170,7 +173,7 @@ impl EventLoop {
             }
             Input::Authority { answer } => {
                 let state = self.node.state();
-                let now_s = self.node.time_s(mdm_client::clock::now()).unwrap_or_else(mdm_client::clock::wall_s);
+                let now_s = self.time_s();
                 let authority = state.system().map(|record| Authority {
                     certificate_pem: record.authority_certificate_pem.clone(),
                     key_pem: record.authority_key_pem.clone(),
@@ -189,6 +192,12 @@ impl EventLoop {
                 }
                 Ok(())
             }
+            Input::MailBacklog { got, answer } => {
+                if answer.send(Backlog::of(&self.node, got, self.time_s())).is_err() {
+                    tracing::debug!("the request for events was cancelled");
+                }
+                Ok(())
+            }
             Input::Recollection { connection, .. } => {
                 tracing::debug!(?connection, "ignoring an unrequested recovery report from a data server");
                 Ok(())
@@ -201,6 +210,11 @@ impl EventLoop {
                 self.step(event)
             }
         }
+    }
+
+    /// The time of the system, or else that of this host.
+    fn time_s(&self) -> u64 {
+        self.node.time_s(mdm_client::clock::now()).unwrap_or_else(mdm_client::clock::wall_s)
     }
 
     fn step(&mut self, event: Event) -> anyhow::Result<()> {
@@ -265,6 +279,7 @@ impl EventLoop {
                     self.respond(key, answer(token.map(|token| Response::JoinToken { token })));
                 }
                 Action::Introduce { key, token, address, request } => self.introduce(key, token, address, *request),
+                Action::TestReceivers { key } => self.test_receivers(key),
                 Action::Notice(notice) => self.notice(notice),
                 Action::Halt { reason } => return Err(anyhow!(reason)),
             }
@@ -295,6 +310,18 @@ impl EventLoop {
             let result = visitor::ask(&inbox, address, [Request::Resume { token }, request]).await;
             if out.send(Outgoing::Answer(ControlMessage::Response { id: key.id, result })).await.is_err() {
                 tracing::debug!("a gateway did not wait for its answer");
+            }
+        });
+    }
+
+    /// Sends test messages in the background and answers.
+    fn test_receivers(&self, key: RequestKey) {
+        let Some(out) = self.connections.get(&key.connection).cloned() else { return };
+        let test = self.tester.start(&self.node, self.time_s());
+        tokio::spawn(async move {
+            let result = answer(async { Ok(Response::ReceiversTested(test?.await?)) }.await);
+            if out.send(Outgoing::Answer(ControlMessage::Response { id: key.id, result })).await.is_err() {
+                tracing::debug!("the peer disconnected before it received the results of its test");
             }
         });
     }

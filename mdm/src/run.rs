@@ -83,10 +83,8 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     let members = leader::follow(leader.subscribe());
     tokio::spawn(shown.clone().keep_young(members.clone()));
     let book: AddressBook = member.peers()?.into_iter().collect();
-    let (newest, entries) = (watch::Sender::new(0), config.events.receivers());
-    for receiver in entries {
-        tokio::spawn(events::pass_on(receiver, config.events.clone(), inbox.clone(), newest.subscribe()));
-    }
+    let newest = watch::Sender::new(0);
+    events::start(&config.events, &inbox, &newest);
     let parts = EventLoopParts {
         newest,
         shown,
@@ -211,7 +209,7 @@ fn start_event_loop(
     if parts.directory.is_some() {
         node.use_directory();
     }
-    node.send_entries_to(config.events.receivers().into_iter().map(|(to, _)| to).collect());
+    node.send_entries_to(config.events.receivers());
     // A clock that has lost the time is behind what the system has seen.
     let now_s = clock::now()?.wall_s.max(node.state().changed_s());
     parts.shown.refresh(node.state(), node.id(), now_s)?;
@@ -235,6 +233,7 @@ fn start_event_loop(
         metrics: parts.metrics,
         connections: BTreeMap::new(),
         newest: parts.newest,
+        tester: events::Tester::new(config.events.clone()),
         leads: false,
     };
     let (ended, receiver) = tokio::sync::oneshot::channel();

@@ -26,6 +26,7 @@ use crate::comparison::ComparisonReport;
 use crate::disk::BlankDisk;
 use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
+use crate::event::TestReport;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SystemId, VolumeId, VtreeId};
 use crate::invite::TokenOrder;
 use crate::io::{DeviceIo, IoReport};
@@ -221,6 +222,8 @@ pub enum Request {
         address: String,
         request: Box<Request>,
     },
+    /// The leader sends a test message to every receiver of events. Answered with `ReceiversTested`.
+    TestReceivers,
 }
 
 impl Request {
@@ -233,6 +236,7 @@ impl Request {
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,
             Self::Admin { command: AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }, .. } => 9,
+            Self::TestReceivers => 9,
             Self::Admin {
                 command: AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. },
                 ..
@@ -294,6 +298,8 @@ pub enum Response {
     },
     /// To `Usage`.
     Usage(Usage),
+    /// To `TestReceivers`.
+    ReceiversTested(TestReport),
 }
 
 /// What a daemon gets when it joins, and when its certificate is renewed.

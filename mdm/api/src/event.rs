@@ -45,3 +45,23 @@ impl EventFilter {
         event.number > self.after && self.within_s.is_none_or(|within_s| event.at_s >= now_s.saturating_sub(within_s))
     }
 }
+
+/// The results of a test message to every receiver of events.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TestReport {
+    /// Name of the metadata manager that sent it.
+    pub mdm: String,
+    /// One for each receiver in the configuration of that manager.
+    pub results: Vec<TestResult>,
+}
+
+/// The result of a test message to one receiver.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TestResult {
+    /// Its key in the configuration: `syslog`, `webhook` or `mail`.
+    pub receiver: String,
+    /// Its host. The rest of an address can be a secret.
+    pub host: String,
+    /// Why the test failed, if it did.
+    pub error: Option<String>,
+}

@@ -131,7 +131,7 @@ impl Request {
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),
             Self::NewJoinToken(order) if order.invited == Invited::Mdm => Some(SuperUser),
-            Self::NewJoinToken(_) => Some(Administrator),
+            Self::NewJoinToken(_) | Self::TestReceivers => Some(Administrator),
             _ => None,
         }
     }
@@ -185,6 +185,7 @@ mod tests {
                 Call::List | Call::Show(_) | Call::Status => Request::Query(Query::System),
                 Call::Audit(filter) => Request::Query(Query::Audit(filter)),
                 Call::Events { filter, .. } => Request::Query(Query::Events(filter)),
+                Call::TestReceivers => Request::TestReceivers,
                 Call::JoinToken(order) => Request::NewJoinToken(order),
                 Call::May(question) => Request::Query(Query::May(question)),
                 Call::Places(of) => Request::Query(Query::Places(of)),

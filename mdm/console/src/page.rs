@@ -43,7 +43,7 @@ pub enum Page {
 
 /// True for what changes something; the others are lists.
 pub fn is_action(verb: &Verb) -> bool {
-    !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes")
+    !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes" | "test")
 }
 
 impl Page {

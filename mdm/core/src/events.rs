@@ -24,6 +24,8 @@ pub enum Receiver {
     Syslog,
     /// A web service.
     Webhook,
+    /// A mail server. It gets only events.
+    Mail,
 }
 
 /// One of two kinds that are counted together.
@@ -163,6 +165,22 @@ impl State {
         let (kept, wanted) = (&self.events.kept, EventFilter { within_s: None, ..*filter });
         let older = older(kept.iter().map(|event| event.at_s), now_s, filter.within_s);
         kept.iter().skip(older).filter(|event| wanted.wants(event, now_s)).cloned().collect()
+    }
+
+    /// The alerts that have begun, according to the events, and are neither over nor muted.
+    pub fn unmuted_alerts(&self) -> BTreeMap<AlertKey, Severity> {
+        let mut open = self.events.open.clone();
+        open.retain(|(code, object), _| !self.events.mutes.covers(code, object));
+        open
+    }
+
+    /// The events with greater numbers than this, except those of muted alerts.
+    pub fn unmuted_events(&self, after: u64) -> Vec<Event> {
+        let Events { kept, mutes, .. } = &self.events;
+        kept.iter()
+            .filter(|event| event.number > after && !mutes.silent_events.contains(&event.number))
+            .cloned()
+            .collect()
     }
 
     /// The number of the newest event or line of the audit.

@@ -7,6 +7,7 @@
 use mdm_api::command::{AdminCommand, DaemonCommand};
 
 use crate::command::{Command, LeaderCommand, PgUpdate, PgUpdateKind};
+use crate::events::Receiver;
 
 /// Devices return that failed for what passes; a server says where it found a device; a client's address is recorded.
 pub const RETURNING_DEVICES: u16 = 1;
@@ -78,6 +79,8 @@ pub const RELEASE_0_3: u16 = 8;
 pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
 /// Alerts can be muted.
 pub const MUTES: u16 = RELEASE_0_3;
+/// Events are sent by mail.
+pub const MAIL: u16 = RELEASE_0_3;
 /// In-sync copies in one fault unit count as one.
 pub const SPREAD_COPIES: u16 = RELEASE_0_3;
 /// A new disk can have the path of the device that it replaces, and a replacement that waits can be cancelled.
@@ -122,6 +125,7 @@ impl Command {
             Self::Admin(AdminCommand::AddProtectionDomainWith { .. } | AdminCommand::SetTransport { .. }) => 1,
             Self::Leader(LeaderCommand::MaintenanceOver(_))
             | Self::Admin(AdminCommand::MaintainSds { .. } | AdminCommand::EndMaintenance { .. }) => MAINTENANCE,
+            Self::Leader(LeaderCommand::EntriesSent { to: Receiver::Mail, .. }) => MAIL,
             Self::Leader(LeaderCommand::NoteAlerts { .. } | LeaderCommand::EntriesSent { .. }) => EVENTS,
             Self::Admin(AdminCommand::SetMappingAccess { .. }) => MAPPING_ACCESS,
             Self::Leader(LeaderCommand::SnapshotsComplete { .. } | LeaderCommand::SnapshotsAbandoned { .. })

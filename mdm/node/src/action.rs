@@ -152,6 +152,8 @@ pub enum Action {
         /// The user's request.
         request: Box<Request>,
     },
+    /// Send a test message to every receiver of events, and answer with the results.
+    TestReceivers { key: RequestKey },
     /// For the log and the stats.
     Notice(Notice),
     /// This member must not go on: end the process with these words.
@@ -182,6 +184,7 @@ impl std::fmt::Debug for Action {
             Self::MakeAuthority { key, number, .. } => write!(f, "MakeAuthority({key:?}, {number})"),
             Self::JoinToken { key, .. } => write!(f, "JoinToken({key:?})"),
             Self::Introduce { key, .. } => write!(f, "Introduce({key:?})"),
+            Self::TestReceivers { key } => write!(f, "TestReceivers({key:?})"),
             Self::Notice(notice) => write!(f, "Notice({notice:?})"),
             Self::Halt { reason } => write!(f, "Halt({reason:?})"),
         }

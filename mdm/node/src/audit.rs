@@ -140,6 +140,7 @@ fn name_of(request: &Request) -> &'static str {
         Request::Resume { .. } => "resume_session",
         Request::Logout => "logout",
         Request::BeginTask => "begin_task",
+        Request::TestReceivers => "test_receivers",
         Request::Admin { command, .. } => command.name(),
         Request::Daemon { .. } => "daemon_request",
         Request::Query(Query::Users) => "query_users",

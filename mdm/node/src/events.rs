@@ -142,7 +142,8 @@ impl Node {
             leadership.undelivered.remove(&to);
         }
         if self.leads_current() && self.state.log_rules() >= EVENTS {
-            self.log(clock, 0, Command::Leader(LeaderCommand::EntriesSent { to, through }), Purpose::Unasked);
+            // Refused while a member does not know this kind of receiver. The next look at the alerts tries again.
+            self.propose(clock, 0, Command::Leader(LeaderCommand::EntriesSent { to, through }), Purpose::Unasked);
         }
     }
 }

@@ -97,6 +97,7 @@ impl Node {
             | Request::NewJoinToken(_)
             | Request::Query(_)
             | Request::Logout
+            | Request::TestReceivers
             | Request::BeginTask => match connection.peer {
                 PeerRole::Tool => demand_for(&self.state, connection, wall_s, request),
                 _ => Err(not_yours("a daemon may not send management requests")),
@@ -281,6 +282,10 @@ impl Node {
                 }
                 None => self.answer(key, Err(invalid_session()), out),
             },
+            Request::TestReceivers => {
+                self.notify(clock, key, None, "test_receivers", None, out);
+                out.push(Action::TestReceivers { key });
+            }
             Request::BeginTask => self.begin_task(clock, key, out),
             Request::JoinToken => self.new_join_token(clock, key, TokenOrder::default(), out),
             Request::NewJoinToken(order) => self.new_join_token(clock, key, order, out),

@@ -1,13 +1,16 @@
-//! Events and lines of the audit on their way to a log server and to a web service.
+//! Events and lines of the audit on their way to a log server, a web service and a mail server.
 //!
 //! The leading member sends them, in order, and then records how far each receiver has got, so that the next leader goes on
 //! from there. What was sent just before a leader is lost comes twice, under the same number.
 
+mod mail;
 mod send;
+mod tester;
 mod text;
 mod webhook;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Uri;
@@ -15,8 +18,13 @@ use mdm_core::events::{Entry, Receiver};
 use mdm_node::Event;
 use serde::{Deserialize, Deserializer, de};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_rustls::rustls::ClientConfig;
 
 use crate::event_loop::Input;
+pub(crate) use mail::Backlog;
+pub use mail::{MailConfig, Security};
+use send::Address;
+pub(crate) use tester::Tester;
 
 /// Pauses after failures: each twice as long as the one before, until something is taken.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -38,6 +46,8 @@ pub struct EventsConfig {
     pub certificate: Option<PathBuf>,
     /// File with its key.
     pub key: Option<PathBuf>,
+    /// The mail server, and the recipients of alerts.
+    pub mail: Option<MailConfig>,
 }
 
 fn syslog<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Uri>, D::Error> {
@@ -60,10 +70,20 @@ impl EventsConfig {
         self.certificate.as_deref().zip(self.key.as_deref())
     }
 
-    /// Where to send, if anywhere.
-    pub(crate) fn receivers(&self) -> Vec<(Receiver, Uri)> {
-        let syslog = self.syslog.clone().map(|uri| (Receiver::Syslog, uri));
-        syslog.into_iter().chain(self.webhook.clone().map(|uri| (Receiver::Webhook, uri))).collect()
+    /// The receivers that are configured.
+    pub(crate) fn receivers(&self) -> Vec<Receiver> {
+        self.addresses().map(|address| address.to).chain(self.mail.as_ref().map(|_| Receiver::Mail)).collect()
+    }
+
+    /// The receivers that get each entry by itself.
+    fn addresses(&self) -> impl Iterator<Item = Address> {
+        let all = [(Receiver::Syslog, self.syslog.clone()), (Receiver::Webhook, self.webhook.clone())];
+        all.into_iter().filter_map(|(to, uri)| Some(Address { to, uri: uri?, config: self.clone() }))
+    }
+
+    /// The TLS settings for all receivers, read from their files.
+    pub(crate) fn tls(&self) -> anyhow::Result<Arc<ClientConfig>> {
+        crate::tls::trusting(self.authority.as_deref(), self.identity())
     }
 }
 
@@ -81,15 +101,24 @@ pub(crate) struct Pending {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// Sends for ever. `newest`: the number of the newest entry while this member leads.
-pub(crate) async fn pass_on(
-    (to, uri): (Receiver, Uri),
-    config: EventsConfig,
-    inbox: mpsc::Sender<Input>,
-    mut newest: watch::Receiver<u64>,
-) {
-    let host = uri.host().unwrap_or_default().to_owned();
-    let receiver = send::Address { to, uri, config };
+/// Starts a task for each receiver. `newest`: the number of the newest entry while this member leads.
+pub(crate) fn start(config: &EventsConfig, inbox: &mpsc::Sender<Input>, newest: &watch::Sender<u64>) {
+    for address in config.addresses() {
+        tokio::spawn(pass_on(address, inbox.clone(), newest.subscribe()));
+    }
+    if let Some(mail) = &config.mail {
+        tokio::spawn(mail::pass_on(mail.clone(), config.clone(), inbox.clone()));
+    }
+}
+
+/// The name of this host.
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Sends for ever.
+async fn pass_on(receiver: Address, inbox: mpsc::Sender<Input>, mut newest: watch::Receiver<u64>) {
+    let (to, host) = (receiver.to, receiver.uri.host().unwrap_or_default());
     let (mut got, mut pause, mut is_refused) = (0, PAUSE, false);
     loop {
         newest.mark_unchanged();

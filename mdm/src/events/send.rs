@@ -13,8 +13,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::{EventsConfig, Pending, text};
-use crate::tls;
+use super::text::TestMessage;
+use super::webhook::Webhook;
+use super::{EventsConfig, Pending, host_name, text};
 
 /// How long a receiver may take, for a connection and for an answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ pub(super) struct Address {
 }
 
 /// A connection, with TLS or without.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
     /// What it goes over.
     fn socket(&mut self) -> &mut TcpStream;
 }
@@ -53,28 +54,46 @@ impl Address {
     /// Sends entries in order. `got` follows what has arrived.
     pub(super) async fn send(&self, pending: &Pending, got: &mut u64) -> anyhow::Result<()> {
         if self.to == Receiver::Webhook {
-            return self.post_all(pending, got).await;
+            return Webhook::new(&self.uri, &self.config)?.post_all(pending, got).await;
         }
-        let stream = tokio::time::timeout(TIMEOUT, self.connect(&self.uri)).await.context("it does not respond")??;
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = host_name();
         let frames: Vec<String> = pending.entries.iter().map(|entry| text::syslog(entry, &host)).collect();
-        log(stream, &frames.concat(), CLOSE_TIMEOUT).await?;
+        self.log(&frames.concat()).await?;
         *got = pending.entries.last().map_or(*got, Entry::number);
         Ok(())
     }
 
-    pub(super) async fn connect(&self, uri: &Uri) -> anyhow::Result<Box<dyn Stream>> {
-        let is_encrypted = matches!(uri.scheme_str(), Some("tls" | "https"));
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let port = uri.port_u16().unwrap_or(if is_encrypted { 443 } else { 80 });
-        let stream = resolve::connect(&format!("{}:{port}", uri.host().unwrap_or_default())).await?;
-        if !is_encrypted {
+    /// Sends a test message in the same way.
+    pub(super) async fn test(&self, message: &TestMessage) -> anyhow::Result<()> {
+        if self.to == Receiver::Webhook {
+            return Webhook::new(&self.uri, &self.config)?.test(message).await;
+        }
+        self.log(&message.syslog(&host_name())).await
+    }
+
+    async fn log(&self, frames: &str) -> anyhow::Result<()> {
+        let stream = tokio::time::timeout(TIMEOUT, self.connect()).await.context("it does not respond")??;
+        log(stream, frames, CLOSE_TIMEOUT).await
+    }
+
+    async fn connect(&self) -> anyhow::Result<Box<dyn Stream>> {
+        let (host, port) = self.uri.host().zip(self.uri.port_u16()).context("its address has no port")?;
+        let stream = resolve::connect(&format!("{host}:{port}")).await?;
+        if self.uri.scheme_str() != Some("tls") {
             return Ok(Box::new(stream));
         }
-        let name = ServerName::try_from(host.to_owned())?;
-        let connector = TlsConnector::from(tls::trusting(self.config.authority.as_deref(), self.config.identity())?);
-        Ok(Box::new(connector.connect(name, stream).await?))
+        Ok(Box::new(encrypt(stream, host, &self.config).await?))
     }
+}
+
+/// Starts TLS on a connection, and verifies the certificate of the host.
+pub(super) async fn encrypt(
+    stream: TcpStream,
+    host: &str,
+    config: &EventsConfig,
+) -> anyhow::Result<TlsStream<TcpStream>> {
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
+    TlsConnector::from(config.tls()?).connect(name, stream).await.context("the TLS handshake failed")
 }
 
 /// Sends frames. The protocol has no acknowledgements, so only a clean close counts as delivery: a server that has read everything closes
@@ -164,11 +183,26 @@ mod tests {
         let answering = answering(vec!["HTTP/1.0 200 OK\r\n\r\n".to_owned(), closed.to_owned()], listener);
         let address = Address { to: Receiver::Webhook, uri, config: EventsConfig::default() };
         let mut got = 0;
-        for number in 1..=2 {
-            assert!(address.send(&pending(&[number, 3]), &mut got).await.is_err(), "the next one has no connection");
-            assert_eq!(got, number);
-        }
+        address.send(&pending(&[1, 2]), &mut got).await.unwrap();
         answering.join().unwrap();
+        let error = format!("{:#}", address.send(&pending(&[3]), &mut got).await.unwrap_err());
+        assert!(!error.contains("/hook"), "the path can be a secret: {error}");
+        assert_eq!(got, 2);
+    }
+
+    #[tokio::test]
+    async fn a_rejected_event_is_dropped_and_a_rejected_test_fails() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = format!("http://{}/hook", listener.local_addr().unwrap()).parse().unwrap();
+        let answering = answering(vec!["HTTP/1.0 400 Bad Request\r\n\r\n".to_owned(); 2], listener);
+        let address = Address { to: Receiver::Webhook, uri, config: EventsConfig::default() };
+        let mut got = 0;
+        address.send(&pending(&[7]), &mut got).await.unwrap();
+        assert_eq!(got, 7);
+        let message = TestMessage { system: "house".to_owned(), mdm: "mdm1".to_owned(), at_s: 0 };
+        let error = address.test(&message).await.unwrap_err().to_string();
+        assert!(error.contains("400"), "{error}");
+        assert!(answering.join().unwrap()[1].contains(r#""kind":"test""#));
     }
 
     #[tokio::test]

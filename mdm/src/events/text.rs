@@ -31,16 +31,14 @@ pub(super) fn syslog(entry: &Entry, host: &str) -> String {
             (AUDIT, if refusal.is_empty() { INFORMATIONAL } else { NOTICE }, at_s, action)
         }
     };
+    frame(8 * facility + severity, *at_s, host, name, &format!("{} (number {})", sentence(entry), entry.number()))
+}
+
+fn frame(priority: u8, at_s: u64, host: &str, name: &str, text: &str) -> String {
     let is_good = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     let host = if is_good(host) { host } else { "-" };
     let name = &name[..name.len().min(NAME_MAX)];
-    let (time, text) = (moment(*at_s), sentence(entry));
-    let message = format!(
-        "<{}>1 {time} {host} ashlar - {name} - {} (number {})",
-        8 * facility + severity,
-        printable(&text),
-        entry.number()
-    );
+    let message = format!("<{priority}>1 {} {host} ashlar - {name} - {}", moment(at_s), printable(text));
     format!("{} {message}", message.len())
 }
 
@@ -90,6 +88,29 @@ fn sentence(entry: &Entry) -> String {
             let result = if line.refusal.is_empty() { "done" } else { &line.refusal };
             format!("{}{from}: {} {}{detail}: {result}", line.account, line.action, objects.join(", "))
         }
+    }
+}
+
+/// The message of `scli event test`.
+pub(super) struct TestMessage {
+    pub(super) system: String,
+    /// The manager that sends it.
+    pub(super) mdm: String,
+    pub(super) at_s: u64,
+}
+
+impl TestMessage {
+    pub(super) fn sentence(&self) -> String {
+        format!("Test message from MDM {}. No action is needed", self.mdm)
+    }
+
+    pub(super) fn syslog(&self, host: &str) -> String {
+        frame(8 * DAEMON + NOTICE, self.at_s, host, "test", &self.sentence())
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let text = format!("{}: {}", self.system, self.sentence());
+        json!({ "kind": "test", "number": 0, "time": moment(self.at_s), "system": self.system, "text": text })
     }
 }
 

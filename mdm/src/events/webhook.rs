@@ -2,82 +2,90 @@
 //!
 //! Always true: an event counts as taken only if the service has answered the request that held it.
 
-use std::future::Future;
-use std::pin::pin;
+use std::sync::Arc;
 
-use anyhow::{Context, anyhow, bail};
-use base64::Engine;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use percent_encoding::percent_decode_str;
+use anyhow::{Context, bail};
+use hyper::Uri;
+use reqwest::header::{CONTENT_TYPE, LOCATION};
+use reqwest::redirect::Policy;
+use reqwest::{Client, StatusCode, Url};
+use serde_json::Value;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
-use super::send::{Address, TIMEOUT};
-use super::{Pending, text};
+use super::send::TIMEOUT;
+use super::text::TestMessage;
+use super::{EventsConfig, Pending, text};
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Redirects that one event follows.
 const REDIRECTS_MAX: usize = 5;
 
-impl Address {
-    /// Posts entries in order by one connection. `got` follows what has been taken.
-    pub(super) async fn post_all(&self, pending: &Pending, got: &mut u64) -> anyhow::Result<()> {
-        let stream = tokio::time::timeout(TIMEOUT, self.connect(&self.uri)).await.context("it does not respond")??;
-        let (mut requests, connection) = handshake(TokioIo::new(stream)).await?;
-        let posted = async {
-            for entry in &pending.entries {
-                let body = Bytes::from(text::json(entry, &pending.system).to_string());
-                let answered = tokio::time::timeout(TIMEOUT, self.deliver(&mut requests, body)).await;
-                answered.context("it does not respond")??;
-                *got = entry.number();
-            }
-            Ok(())
-        };
-        while_open(connection, posted).await
+/// The connections for one batch of events. The next batch reads the certificates again.
+pub(super) struct Webhook<'a> {
+    url: Url,
+    config: &'a EventsConfig,
+    /// The client for the configured address.
+    client: Client,
+}
+
+impl<'a> Webhook<'a> {
+    pub(super) fn new(uri: &Uri, config: &'a EventsConfig) -> anyhow::Result<Self> {
+        let url = Url::parse(&uri.to_string()).context("its address is invalid")?;
+        Ok(Self { client: client(&url, config)?, url, config })
     }
 
-    /// Posts one event, and again where the service redirects to.
-    async fn deliver(&self, requests: &mut SendRequest<Full<Bytes>>, body: Bytes) -> anyhow::Result<()> {
-        let (mut uri, mut came_from) = (self.uri.clone(), None);
-        let mut answer = post(requests, &uri, &self.uri, body.clone()).await?;
-        for redirects in 0.. {
-            let status = answer.status;
-            match judge(&uri, came_from, &answer)? {
-                Verdict::Taken => return Ok(()),
-                Verdict::PassedOver => {
-                    let host = self.uri.host();
-                    tracing::warn!(%status, host, "the web service rejected an event; it is not sent again");
-                    return Ok(());
-                }
-                Verdict::Moved(_) if redirects == REDIRECTS_MAX => break,
-                Verdict::Moved(to) => uri = to,
+    /// Posts entries in order. `got` follows what has been taken.
+    pub(super) async fn post_all(&self, pending: &Pending, got: &mut u64) -> anyhow::Result<()> {
+        for entry in &pending.entries {
+            let status = self.deliver(&text::json(entry, &pending.system)).await?;
+            if !status.is_success() {
+                let host = self.url.host_str();
+                tracing::warn!(%status, host, "the web service rejected an event; it is not sent again");
             }
-            came_from = Some(status);
-            let (mut requests, connection) = handshake(TokioIo::new(self.connect(&uri).await?)).await?;
-            answer = while_open(connection, post(&mut requests, &uri, &self.uri, body.clone())).await?;
+            *got = entry.number();
+        }
+        Ok(())
+    }
+
+    pub(super) async fn test(&self, message: &TestMessage) -> anyhow::Result<()> {
+        match self.deliver(&message.json()).await? {
+            status if status.is_success() => Ok(()),
+            status => bail!("it responds with status {status}"),
+        }
+    }
+
+    /// Posts one event, and again where the service redirects to. Gives the status that ends its delivery.
+    async fn deliver(&self, body: &Value) -> anyhow::Result<StatusCode> {
+        let (mut url, mut sender, mut came_from) = (self.url.clone(), self.client.clone(), None);
+        for _ in 0..=REDIRECTS_MAX {
+            let answer = match post(&sender, with_login(&url, &self.url), body).await {
+                Err(error) if error.is_timeout() => bail!("it does not respond"),
+                // The address can be a secret.
+                answer => answer.map_err(reqwest::Error::without_url)?,
+            };
+            match judge(&url, came_from, &answer)? {
+                Verdict::Taken | Verdict::PassedOver => return Ok(answer.status),
+                Verdict::Moved(to) => (sender, url, came_from) = (client(&to, self.config)?, to, Some(answer.status)),
+            }
         }
         bail!("it redirects more than {REDIRECTS_MAX} times")
     }
 }
 
-/// Does what needs a connection. An answer counts though the connection is closed after it.
-async fn while_open<T>(
-    connection: impl Future<Output = hyper::Result<()>>,
-    work: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<T> {
-    let mut work = pin!(work);
-    tokio::select! {
-        biased;
-        done = &mut work => done,
-        ended = connection => {
-            ended?;
-            work.await
-        }
+/// A client for this address. With TLS, it uses the proxy that the environment names.
+fn client(url: &Url, config: &EventsConfig) -> anyhow::Result<Client> {
+    // The library would follow most redirects with a GET, which loses the event.
+    let builder = Client::builder().redirect(Policy::none()).http1_only().connect_timeout(TIMEOUT).timeout(2 * TIMEOUT);
+    if url.scheme() == "https" {
+        return Ok(builder.tls_backend_preconfigured(Arc::unwrap_or_clone(config.tls()?)).build()?);
     }
+    // The library always needs TLS settings, but plain HTTP must also work on a host without CA certificates.
+    let unused = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    Ok(builder.tls_backend_preconfigured(unused).no_proxy().build()?)
 }
 
 /// An answer, as far as it matters.
@@ -94,11 +102,11 @@ enum Verdict {
     /// It is refused, and would be again; others may be taken.
     PassedOver,
     /// To be posted there.
-    Moved(Uri),
+    Moved(Url),
 }
 
 /// An error: it is to be sent again later, for others would get the same answer. `came_from`: the redirect that has led there.
-fn judge(asked: &Uri, came_from: Option<StatusCode>, answer: &Answer) -> anyhow::Result<Verdict> {
+fn judge(asked: &Url, came_from: Option<StatusCode>, answer: &Answer) -> anyhow::Result<Verdict> {
     let status = answer.status;
     match status {
         _ if status.is_success() => Ok(Verdict::Taken),
@@ -107,10 +115,11 @@ fn judge(asked: &Uri, came_from: Option<StatusCode>, answer: &Answer) -> anyhow:
         | StatusCode::SEE_OTHER
         | StatusCode::TEMPORARY_REDIRECT
         | StatusCode::PERMANENT_REDIRECT => {
-            let to = answer.location.as_deref().and_then(|location| resolve(asked, location));
+            let to = answer.location.as_deref().and_then(|location| asked.join(location).ok());
+            let to = to.filter(|to| matches!(to.scheme(), "http" | "https"));
             let to = to.with_context(|| format!("it responds with status {status} and no address"))?;
-            if asked.scheme_str() == Some("https") && to.scheme_str() != Some("https") {
-                bail!("it redirects to an address without TLS: {}", to.host().unwrap_or_default());
+            if asked.scheme() == "https" && to.scheme() != "https" {
+                bail!("it redirects to an address without TLS: {}", to.host_str().unwrap_or_default());
             }
             Ok(Verdict::Moved(to))
         }
@@ -127,51 +136,28 @@ fn judge(asked: &Uri, came_from: Option<StatusCode>, answer: &Answer) -> anyhow:
     }
 }
 
-/// The address that a redirect means.
-fn resolve(asked: &Uri, location: &str) -> Option<Uri> {
-    let (scheme, authority) = (asked.scheme_str()?, asked.authority()?);
-    let host = authority.as_str().rsplit('@').next()?;
-    let folder = asked.path().rsplit_once('/').map_or("", |(folder, _)| folder);
-    let to = match location {
-        _ if location.contains("://") => location.to_owned(),
-        _ if location.starts_with("//") => format!("{scheme}:{location}"),
-        _ if location.starts_with('/') => format!("{scheme}://{host}{location}"),
-        _ => format!("{scheme}://{host}{folder}/{location}"),
-    };
-    let to = Uri::try_from(to.split('#').next()?).ok()?;
-    (matches!(to.scheme_str(), Some("http" | "https")) && to.host().is_some()).then_some(to)
-}
-
-/// The user name and the password of an address, as a request has them.
-fn credentials(uri: &Uri) -> Option<String> {
-    let (user, _) = uri.authority()?.as_str().rsplit_once('@')?;
-    let (name, password) = user.split_once(':').unwrap_or((user, ""));
-    let decoded = [name, password].map(|text| percent_decode_str(text).collect::<Vec<u8>>());
-    Some(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(decoded.join(&b':'))))
-}
-
-/// Posts to an address. `configured`: whose name and password count, on its own host.
-async fn post(
-    requests: &mut SendRequest<Full<Bytes>>,
-    uri: &Uri,
-    configured: &Uri,
-    body: Bytes,
-) -> anyhow::Result<Answer> {
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let host = uri.authority().map_or("", |authority| authority.as_str());
-    let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
-    let mut request = Request::post(path).header(HOST, host).header(CONTENT_TYPE, "application/json");
-    let own = Some(configured).filter(|configured| configured.host() == uri.host());
-    if let Some(credentials) = credentials(uri).or_else(|| credentials(own?)) {
-        request = request.header(AUTHORIZATION, credentials);
+/// Adds the configured user name and password to an address of the same host that has none.
+fn with_login(url: &Url, configured: &Url) -> Url {
+    let mut url = url.clone();
+    if url.host() == configured.host() && url.username().is_empty() && url.password().is_none() {
+        let set = url.set_username(configured.username()).and(url.set_password(configured.password()));
+        set.expect("an HTTP address can have a login");
     }
-    requests.ready().await?;
-    let response = requests.send_request(request.body(Full::new(body))?).await?;
+    url
+}
+
+/// One request. The library sends a login in the address as basic authentication.
+async fn post(client: &Client, url: Url, body: &Value) -> reqwest::Result<Answer> {
+    let mut response = client.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string()).send().await?;
     let location = response.headers().get(LOCATION).and_then(|location| Some(location.to_str().ok()?.to_owned()));
-    let answer = Answer { status: response.status(), location };
-    // To be read to its end, before the next request.
-    Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;
-    Ok(answer)
+    // The connection is used again only if the answer was read to its end.
+    let mut bytes = 0;
+    while bytes <= ANSWER_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        bytes += chunk.len();
+    }
+    Ok(Answer { status: response.status(), location })
 }
 
 #[cfg(test)]
@@ -205,7 +191,7 @@ mod tests {
         for (status, location, to) in [
             (301, "https://hooks.example/in/s3cret?a=b", "https://hooks.example/in/s3cret?a=b"),
             (302, "/login", "http://hooks.example/login"),
-            (303, "//other.example/x#y", "http://other.example/x"),
+            (303, "//other.example/x#y", "http://other.example/x#y"),
             (307, "again", "http://hooks.example/in/again"),
             (308, "https://u:p@other.example", "https://u:p@other.example"),
         ] {
@@ -220,10 +206,15 @@ mod tests {
     }
 
     #[test]
-    fn a_name_and_a_password_in_the_address_are_shown_as_basic_credentials() {
-        let of = |text: &str| credentials(&text.parse().unwrap());
-        assert_eq!(of("https://user:p%40ss@h/").as_deref(), Some("Basic dXNlcjpwQHNz"));
-        assert_eq!(of("https://token@h/").as_deref(), Some("Basic dG9rZW46"));
-        assert_eq!(of(HOOK), None);
+    fn the_login_of_the_address_follows_a_redirect_only_to_the_same_host() {
+        let configured: Url = "https://user:p%40ss@h/in".parse().unwrap();
+        for (location, posted) in [
+            ("/new", "https://user:p%40ss@h/new"),
+            ("https://h/new", "https://user:p%40ss@h/new"),
+            ("https://token@h/", "https://token@h/"),
+            ("//other/", "https://other/"),
+        ] {
+            assert_eq!(with_login(&configured.join(location).unwrap(), &configured).as_str(), posted);
+        }
     }
 }

@@ -117,7 +117,11 @@ impl Servers {
                         return Ok(*recollection);
                     }
                 }
-                Input::SaveFailed(_) | Input::Authority { .. } | Input::Entries(_) | Input::Event(_) => {}
+                Input::SaveFailed(_)
+                | Input::Authority { .. }
+                | Input::Entries(_)
+                | Input::MailBacklog { .. }
+                | Input::Event(_) => {}
             }
         }
     }

@@ -98,11 +98,17 @@ impl Member {
     }
 
     pub fn start(&mut self) {
+        self.start_with(&[]);
+    }
+
+    /// Starts it with these variables in its environment.
+    pub fn start_with(&mut self, variables: &[(&str, &str)]) {
         assert!(self.process.is_none(), "it runs");
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log()).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_mdm"))
             .args(["run", "--config", &self.config()])
             .env("ASHLAR_LOG", "info,mdm=debug")
+            .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stderr(log)
             .spawn();
@@ -240,4 +246,28 @@ pub async fn until<F: AsyncFnMut() -> bool>(what: &str, mut holds: F) {
 
 pub fn system_id(created: &serde_json::Value) -> SystemId {
     created["system_id"].as_str().unwrap().parse().unwrap()
+}
+
+/// Runs a manager with this section and these variables, and tests its only receiver. Gives the error, if any.
+pub async fn test_receiver(member: &mut Member, section: &str, variables: &[(&str, &str)]) -> Option<String> {
+    let config = std::fs::read_to_string(member.config()).unwrap();
+    std::fs::write(member.config(), format!("{config}{section}")).unwrap();
+    member.start_with(variables);
+    let client = admin(&authority(&member.data()), std::slice::from_ref(&member.address)).await;
+    let response = client.request(Request::TestReceivers, TIMEOUT).await.unwrap();
+    member.kill();
+    std::fs::write(member.config(), config).unwrap();
+    match response {
+        Response::ReceiversTested(mut report) if report.results.len() == 1 => report.results.remove(0).error,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Writes `certificate.pem` and `key.pem` for the host of an address, as `openssl req -x509` does: marked as a CA.
+pub fn self_signed(folder: &Path, address: &str) {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(vec![address.rsplit_once(':').unwrap().0.to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    std::fs::write(folder.join("certificate.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(folder.join("key.pem"), key.serialize_pem()).unwrap();
 }

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use mdm_api::command::AdminCommand;
 use serde_json::Value;
+use tokio_rustls::rustls::{ServerConnection, StreamOwned};
 
-use crate::common::{address, command, system, three_with, until};
+use crate::common::{Member, address, command, self_signed, system, test_receiver, three_with, until};
 
 /// What has arrived, in order.
 type Received<T> = Arc<Mutex<Vec<T>>>;
@@ -41,7 +42,7 @@ fn messages(mut stream: TcpStream) -> Vec<String> {
 }
 
 /// A web service, which takes one request of each connection and then has to rest.
-fn posted(stream: TcpStream) -> Vec<Value> {
+fn posted(stream: impl Read + Write) -> Vec<Value> {
     let mut stream = BufReader::new(stream);
     let (mut taken, mut length) = (Vec::new(), 0);
     for status in ["200 OK", "503 Service Unavailable"] {
@@ -99,4 +100,33 @@ async fn a_log_server_and_a_web_service_get_everything_in_order_while_the_leader
     for pair in numbers.windows(2) {
         assert!(pair[1] <= pair[0] + 1, "{numbers:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_goes_through_the_proxy_of_the_environment_unless_its_host_is_exempt() {
+    let mut member = Member::new("mdm1");
+    member.create();
+    // Nothing listens at the service's address: the proxy itself plays the service at the end of its tunnel.
+    let (service, folder) = (address(), member.directory.path().to_owned());
+    self_signed(&folder, &service);
+    let [certificate, key] =
+        ["certificate.pem", "key.pem"].map(|name| std::fs::read_to_string(folder.join(name)).unwrap());
+    let tls = mdm_client::pki::web_config(&certificate, &key).unwrap();
+    let (proxy, seen) = listen(move |mut stream| {
+        let head: String =
+            BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+        vec![(head, posted(StreamOwned::new(ServerConnection::new(tls.clone()).unwrap(), stream)))]
+    });
+    let (proxy, authority) = (format!("http://{proxy}"), folder.join("certificate.pem"));
+    let section = format!("[events]\nwebhook = 'https://{service}/s3cret'\nauthority = {authority:?}\n");
+
+    let exempt = [("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "127.0.0.0/8")];
+    let error = test_receiver(&mut member, &section, &exempt).await.unwrap();
+    assert!(error.contains("Connection refused") && !error.contains("s3cret"), "{error}");
+    assert_eq!(test_receiver(&mut member, &section, &[("HTTPS_PROXY", &proxy), ("NO_PROXY", "localhost")]).await, None);
+    until("the tunnel is closed", async || !seen.lock().unwrap().is_empty()).await;
+    let (head, posted) = seen.lock().unwrap().remove(0);
+    assert!(head.starts_with(&format!("CONNECT {service} ")) && !head.contains("s3cret"), "{head}");
+    assert_eq!(posted[0]["text"], "s: Test message from MDM mdm1. No action is needed");
 }

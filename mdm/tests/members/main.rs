@@ -9,4 +9,5 @@ mod directory;
 mod events;
 mod gateway;
 mod hosts;
+mod mail;
 mod people;

@@ -17,7 +17,7 @@ use mdm_view::rows::{self, Row};
 use serde_json::Value;
 
 use crate::session::{FORMAT_TIMEOUT, QUERY_TIMEOUT, Session, TIMEOUT, read_password};
-use crate::{answer, host, maintenance, managers, report, sync};
+use crate::{answer, host, maintenance, managers, receivers, report, sync};
 
 /// The answer to a verb.
 pub enum Outcome {
@@ -102,6 +102,7 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             QueryAnswer::Audit(lines) => Ok(Outcome::Rows { rows: rows::audit(&lines), single: false }),
             _ => bail!("unexpected answer"),
         },
+        Call::TestReceivers => receivers::test(session).await,
         Call::Events { filter, follow: true } => Ok(Outcome::Follow(filter)),
         Call::Events { filter, follow: false } => match query(session, Query::Events(filter)).await? {
             QueryAnswer::Events(events) => Ok(Outcome::Report { rows: rows::events(&events), text: report::events }),

@@ -18,6 +18,7 @@ mod marks;
 mod moving;
 mod output;
 mod protect;
+mod receivers;
 mod rehearse;
 mod report;
 mod restore;

@@ -87,6 +87,8 @@ pub enum Call {
         /// And those that are still to come.
         follow: bool,
     },
+    /// A test message to every receiver of events.
+    TestReceivers,
 }
 
 /// A change of a host's maintenance mode.
@@ -135,7 +137,7 @@ fn about_noun(noun: &str) -> &'static str {
         }
         "can" => "Check whether an action is safe, without doing it; exit code 0: yes, 3: no",
         "alert" => "Current alerts",
-        "event" => "History of alerts",
+        "event" => "History of alerts, and their delivery",
         "mdm" => "Metadata managers (MDM)",
         "protection-domain" => "Protection domains: data servers that mirror data among themselves",
         "fault-set" => "Fault sets: data servers that can fail together, such as a rack",

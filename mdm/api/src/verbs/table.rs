@@ -185,6 +185,15 @@ pub(super) const VERBS: &[Verb] = &[
             Ok(Call::Events { filter: EventFilter { after: 0, within_s }, follow: v.flag("follow") })
         },
     ),
+    verb(
+        "event",
+        "test",
+        "Send a test message to every receiver of events: syslog, webhook and mail",
+        &[],
+        ADMINISTRATOR,
+        &[],
+        |_| Ok(Call::TestReceivers),
+    ),
     // Metadata managers. They are added by joining: see `mdm join`.
     list("mdm", "List metadata managers and the leader"),
     show("mdm", "Show a metadata manager", &[target("object", "The metadata manager")], &[E::MdmNotFound]),

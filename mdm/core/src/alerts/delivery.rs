@@ -19,6 +19,7 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
         let object = match to {
             Receiver::Syslog => "log server",
             Receiver::Webhook => "web service",
+            Receiver::Mail => "mail server",
         };
         let message = format!(
             "Events could not be delivered for more than 5 minutes: {reason}. Delivery is retried until it succeeds"

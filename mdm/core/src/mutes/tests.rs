@@ -89,3 +89,15 @@ fn what_is_ambiguous_or_too_much_is_refused_and_changes_nothing() {
     assert_eq!(state.unmute_alert(CODE, Some("sds1")).unwrap_err().code, ErrorCode::WrongState);
     assert_eq!(state.mutes().len(), MUTED_MAX);
 }
+
+#[test]
+fn a_muted_alert_is_not_mailed_until_its_mute_ends() {
+    let (mut state, current) = (State::default(), [failed(1, Warning)]);
+    let mailed = |state: &State| (state.unmuted_events(0).len(), state.unmuted_alerts().len());
+    look(&mut state, &current, 0);
+    assert_eq!(mailed(&state), (1, 1));
+    mute(&mut state, None, &current).unwrap();
+    assert_eq!(mailed(&state), (0, 0));
+    look(&mut state, &current, 100);
+    assert_eq!(mailed(&state), (1, 1));
+}

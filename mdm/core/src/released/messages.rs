@@ -15,7 +15,7 @@ use mdm_api::control::{
 use mdm_api::disk::{BlankDisk, DiskLabel};
 use mdm_api::epoch::{AttachGeneration, Epoch, Revision, Seq, Term, Version};
 use mdm_api::error::{CommandError, ErrorCode as E};
-use mdm_api::event::EventFilter;
+use mdm_api::event::{EventFilter, TestReport, TestResult};
 use mdm_api::ids::{
     DeviceId, DeviceIncarnation, Guid, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId,
 };
@@ -220,6 +220,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("Request.Query.Audit", Request::Query(Query::Audit(filter))),
         ("Request.Logout", Request::Logout),
         ("Request.BeginTask", Request::BeginTask),
+        ("Request.TestReceivers", Request::TestReceivers),
         ("Request.NewJoinToken.Hosts", token(Invited::Hosts)),
         ("Request.NewJoinToken.Sdc", token(Invited::Sdc(None))),
         ("Request.NewJoinToken.Sds", token(Invited::Sds("sds1".into()))),
@@ -307,6 +308,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ("Response.CertificateHeld", Response::CertificateHeld { renew: true }),
         ("Response.Query.Places", Response::Query(QueryAnswer::Places(vec![place]))),
         ("Response.Usage", Response::Usage(usage())),
+        ("Response.ReceiversTested", Response::ReceiversTested(test_report())),
         ("Response.Query.May", Response::Query(QueryAnswer::May(advice))),
     ];
     let commands = names.into_iter().zip(answers().into_iter().map(Response::Command));
@@ -392,4 +394,9 @@ pub(super) fn waiting() -> IoReport {
         lacks_space: true,
     };
     IoReport { span_ms: 5000, waiting: vec![waiting, Waiting::ended(VolumeId(22))], ..IoReport::default() }
+}
+
+fn test_report() -> TestReport {
+    let result = TestResult { receiver: text("mail"), host: text("smtp.example.org"), error: Some(text("refused")) };
+    TestReport { mdm: text("mdm1"), results: vec![result] }
 }

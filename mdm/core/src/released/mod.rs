@@ -127,6 +127,7 @@ fn log_entries_are_read_and_written_as_they_were_released() {
     }
     golden.check("By", &commands::asked());
     let (storage_pool, rebuild) = (ObjectRef::from("pool"), Some(RebuildSpeed::Paused));
+    golden.check("Receiver.Mail", &crate::events::Receiver::Mail);
     golden.check("ForgetReplacement", &PgUpdateKind::ForgetReplacement);
     golden.check("SetRebuild", &AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild });
 }

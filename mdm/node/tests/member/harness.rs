@@ -331,7 +331,7 @@ impl World {
                 }
                 Action::Notice(Notice::Audit(line)) => self.audited.push(*line),
                 Action::JoinToken { key, secret, .. } => self.give(id, key.connection, Got::Token(secret)),
-                Action::Peers(_) | Action::Notice(_) => {}
+                Action::Peers(_) | Action::TestReceivers { .. } | Action::Notice(_) => {}
             }
         }
     }

@@ -90,6 +90,7 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
             | Call::Show(_)
             | Call::Audit(_)
             | Call::Events { .. }
+            | Call::TestReceivers
             | Call::May(_)
             | Call::MayStopHost(_)
             | Call::Places(_)

@@ -1,8 +1,10 @@
 //! Promises of a group whose members are of several releases.
 
 use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef};
-use mdm_api::control::{LOG_RULES, PeerRole};
+use mdm_api::control::{LOG_RULES, PeerRole, Request};
 use mdm_api::ids::{Guid, MdmId};
+use mdm_core::events::Receiver;
+use mdm_core::rules::MAIL;
 
 use super::harness::World;
 use super::{add_domain, admin, command, daemon};
@@ -52,4 +54,24 @@ fn nothing_that_an_older_member_does_not_know_is_logged_until_all_are_upgraded()
     assert_eq!(recorded_ip(&mut world, leader, 2).as_deref(), Some("10.0.0.5"));
     let remove = AdminCommand::RemoveProtectionDomain { protection_domain: ObjectRef::from("d") };
     command(world.call(leader, tool, admin(9, remove), 200));
+}
+
+#[test]
+fn mail_enters_the_log_as_soon_as_all_members_know_it_and_not_before() {
+    let (mut world, leader, others) = mixed();
+    world.rules_of = [(others[0], MAIL - 1)].into();
+    world.run(1000);
+    // This needs the rules of release 0.2.0, and brings them in force.
+    let tool = world.admin(leader);
+    assert!(matches!(world.call(leader, tool, Request::BeginTask, 500), Some(Ok(_))));
+    world.send_entries_to(Receiver::Mail);
+    world.run(5000);
+    let known = |world: &World| {
+        let state = world.node(others[0]).state();
+        (state.log_rules(), state.sent_to(Receiver::Mail).is_some())
+    };
+    assert_eq!(known(&world), (MAIL - 1, false));
+    world.rules_of.clear();
+    world.run(3000);
+    assert_eq!(known(&world), (LOG_RULES, true));
 }

@@ -75,6 +75,7 @@ impl Accounts {
             Call::List if verb.noun == "user" => Request::Query(Query::Users),
             Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
             Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status => Request::Query(Query::System),
+            Call::TestReceivers => Request::TestReceivers,
             Call::JoinToken(order) => Request::NewJoinToken(order),
             Call::Events { filter, .. } => Request::Query(Query::Events(filter)),
             Call::Audit(filter) => Request::Query(Query::Audit(filter)),

@@ -259,8 +259,8 @@ impl MdmHost {
                     let right = user.is_some() && password == "right";
                     self.step(core, Event::PasswordChecked { key, user, right });
                 }
-                // There is no directory here.
-                Action::AskDirectory { .. } | Action::LookUp { .. } => {}
+                // There is no directory here, and no receiver of events.
+                Action::AskDirectory { .. } | Action::LookUp { .. } | Action::TestReceivers { .. } => {}
                 Action::Sign(order) => {
                     let result = Ok(Box::new(Response::Joined(order.joined)));
                     self.send(
