@@ -31,6 +31,8 @@ pub enum Command {
     Rescue(Rescue),
     /// Run the metadata manager of this host.
     Run(Run),
+    /// Validate the configuration file and print the values in effect; start nothing.
+    Check(Run),
     /// Print the manual page.
     Man {
         /// Write the pages of all commands to this directory instead.
@@ -127,7 +129,7 @@ pub struct Rescue {
     pub output: Output,
 }
 
-/// Arguments of `mdm run`.
+/// Arguments of `mdm run` and `mdm check`.
 #[derive(Debug, Args)]
 pub struct Run {
     /// Configuration file.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::events::EventsConfig;
 use crate::ldap::DirectoryConfig;
@@ -13,7 +13,7 @@ const KEYS: &str = "name, data_directory, listen, peer_listen, address, peer_add
                     gateway_listen, gateway_certificate, gateway_key, [directory], [events]";
 
 /// A configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Name of this member, unique in the system.

@@ -16,7 +16,7 @@ use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, LdapResult, Scope,
 use mdm_api::model::UserRole;
 use mdm_client::resolve;
 use mdm_node::{DirectoryAnswer, Person};
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use tokio::runtime::Handle;
 
 use crate::tls;
@@ -29,7 +29,7 @@ const REMARKS_MAX: usize = 20;
 const REMARKS_SPAN: Duration = Duration::from_secs(60);
 
 /// The section `[directory]` of the configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct DirectoryConfig {
     /// `ldaps://HOST`, or `ldap://HOST`, which is encrypted by StartTLS before anything is said.
@@ -47,8 +47,16 @@ pub struct DirectoryConfig {
     pub groups: Vec<Group>,
 }
 
+impl DirectoryConfig {
+    /// Reads the password of the account that looks people up.
+    pub(crate) fn bind_password(&self) -> anyhow::Result<String> {
+        let file = || format!("cannot read {}", self.bind_password_file.display());
+        mdm_api::password::from_file(&std::fs::read(&self.bind_password_file).with_context(file)?).with_context(file)
+    }
+}
+
 /// A group and its role.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Group {
     /// Its distinguished name.
@@ -134,9 +142,7 @@ impl Directory {
             return Ok(None);
         }
         let config = &*self.config;
-        let file = || format!("cannot read {}", config.bind_password_file.display());
-        let own_password = std::fs::read(&config.bind_password_file).with_context(file)?;
-        let own_password = mdm_api::password::from_file(&own_password).with_context(file)?;
+        let own_password = config.bind_password()?;
         let mut settings = LdapConnSettings::new()
             .set_conn_timeout(TIMEOUT)
             .set_starttls(config.url.starts_with("ldap://"))

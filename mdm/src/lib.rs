@@ -13,6 +13,7 @@
 mod announce;
 pub mod args;
 mod certificate;
+pub mod check;
 mod clock;
 pub mod config;
 mod connection;

@@ -7,7 +7,7 @@ use clap::{CommandFactory, Parser};
 use daemon::cli::wrong_line;
 use daemon::printing::print;
 use mdm::args::{Arguments, Command, Output};
-use mdm::{create, join, rescue, run, set_password};
+use mdm::{check, create, join, rescue, run, set_password};
 use tracing::level_filters::LevelFilter;
 
 fn main() -> ExitCode {
@@ -92,6 +92,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             }
         }
         Command::Run(arguments) => run::run(&arguments.config),
+        Command::Check(arguments) => check::check(&arguments.config),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }
 }

@@ -1,6 +1,6 @@
 //! Access to the NBD socket, as people write it in the configuration.
 
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const MODE_REMEDY: &str = "write the permission bits as a string, such as \"0660\"";
 
@@ -20,6 +20,11 @@ pub fn mode<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error>
     mode.map_err(serde::de::Error::custom)
 }
 
+/// Writes permission bits as `"0660"`.
+pub(crate) fn write_mode<S: Serializer>(mode: &u32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&format!("{mode:04o}"))
+}
+
 /// TOML does not tell `0o660` from 432. But modes that let the owner read and write are 384 to 511 as numbers, and 600 to 777
 /// as digits, so one of the two is meant.
 fn number_mode(number: u32) -> Result<u32, String> {
@@ -37,7 +42,7 @@ fn text_mode(text: &str) -> Result<u32, String> {
 }
 
 /// A group of this host.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(untagged, expecting = "the name of a group or its number")]
 pub enum Group {
     /// By number.
@@ -67,7 +72,7 @@ impl Group {
 mod tests {
     use super::*;
 
-    #[derive(Debug, Deserialize)]
+    #[derive(Debug, Deserialize, Serialize)]
     struct Settings {
         #[serde(deserialize_with = "mode")]
         nbd_mode: u32,

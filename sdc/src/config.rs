@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use sdc_nbd::grant::Grants;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::data_thread::THREADS_MAX;
 
@@ -13,7 +13,7 @@ const KEYS: &str = "name, data_directory, managers, control_socket, nbd_socket, 
                     run_directory, metrics_listen, data_threads, attach, attach_volumes, encryption";
 
 /// `sdc.toml`. Unknown keys are refused.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The host's name in the system; made from the host name by `join` if left out.
@@ -30,7 +30,11 @@ pub struct Config {
     #[serde(default = "nbd_socket")]
     pub nbd_socket: PathBuf,
     /// Permission bits of the NBD socket, such as "0660".
-    #[serde(default = "nbd_mode", deserialize_with = "crate::access::mode")]
+    #[serde(
+        default = "nbd_mode",
+        deserialize_with = "crate::access::mode",
+        serialize_with = "crate::access::write_mode"
+    )]
     pub nbd_mode: u32,
     /// Group of the NBD socket, by name or number; the daemon's own if left out.
     pub nbd_group: Option<crate::access::Group>,
@@ -54,7 +58,7 @@ pub struct Config {
 }
 
 /// The port for other hosts, which show a certificate of the authority.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct NbdNetwork {
     /// ip:port.
@@ -85,7 +89,7 @@ impl NbdNetwork {
 const END: &str = "-----END CERTIFICATE-----";
 
 /// Which mapped volumes become block devices by themselves.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AttachPolicy {
     #[default]
@@ -120,6 +124,14 @@ impl Config {
         }
         config.encryption.check().with_context(|| format!("in {}", path.display()))?;
         Ok(config)
+    }
+
+    /// Where metrics are served, if anywhere.
+    pub(crate) fn metrics_address(&self) -> anyhow::Result<Option<std::net::SocketAddr>> {
+        let parse = |address: &String| {
+            address.parse().with_context(|| format!("metrics_listen {address}: write it as ip:port"))
+        };
+        self.metrics_listen.as_ref().map(parse).transpose()
     }
 
     /// Where records of attached devices are.

@@ -14,8 +14,13 @@ use tokio::runtime::{Builder, Handle};
 pub const THREADS_MAX: usize = 4;
 
 /// The number of data threads for this many processors, which are shared with the applications that use the volumes.
-fn count(processors: usize) -> usize {
+pub(crate) fn count(processors: usize) -> usize {
     processors.min(2).max(processors / 4).min(THREADS_MAX)
+}
+
+/// The processors that this process may use.
+pub(crate) fn processors() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// True if the threads share the reads of a deep queue. On two processors that only costs, unless it was asked for.
@@ -46,7 +51,7 @@ impl DataThreads {
         system: SystemId,
         sdc: SdcId,
     ) -> anyhow::Result<Self> {
-        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let processors = processors();
         let count = wanted.unwrap_or_else(|| count(processors));
         let start = |number| {
             let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;

@@ -7,9 +7,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use daemon::config::HIDDEN;
 use mdm_api::model::{KEY_LABEL, Volume};
 use sdc_client::cipher::VolumeCipher;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize, Serializer};
 
 /// How long a command may take to give a key.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -19,27 +20,36 @@ const SOURCE_BYTES_MAX: u64 = 64 << 10;
 const NONE: &str = "none";
 
 /// `[encryption]` of the configuration.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Encryption {
     /// Key sources by name.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     keys: BTreeMap<String, KeySource>,
     /// The key of volumes for which nobody names one; left out: these are not encrypted.
     default: Option<String>,
     /// Keys of single volumes, by the volumes' names; "none": not encrypted.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     volumes: BTreeMap<String, String>,
 }
 
 /// Where the bytes of a key come from.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct KeySource {
     /// A file that only this daemon's user reads.
     file: Option<PathBuf>,
     /// A program with its arguments, which prints it.
+    #[serde(serialize_with = "without_arguments")]
     command: Option<Vec<String>>,
+}
+
+/// Writes only the program of a command: its arguments can hold a token, or the key itself.
+fn without_arguments<S: Serializer>(command: &Option<Vec<String>>, serializer: S) -> Result<S::Ok, S::Error> {
+    match command.as_deref() {
+        Some([program, _, ..]) => serializer.serialize_some(&[program, HIDDEN]),
+        command => command.serialize(serializer),
+    }
 }
 
 /// A program that gives a key has failed: it may work another time.
@@ -66,6 +76,12 @@ impl Encryption {
             }
         }
         Ok(())
+    }
+
+    /// Tries to read the key files. Runs no command.
+    pub(crate) fn unusable_files(&self) -> Vec<anyhow::Error> {
+        let files = self.keys.iter().filter_map(|(name, source)| Some((name, source.file.as_ref()?)));
+        files.filter_map(|(name, file)| read_file(file).with_context(|| format!("key '{name}'")).err()).collect()
     }
 
     /// The name of a volume's key. This host's setting for the volume overrides its label. A label can select another key, but

@@ -3,7 +3,7 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`config`] | the configuration file |
+//! | [`config`], [`check`] | the configuration file, and `sdc check` |
 //! | [`access`] | who may open the NBD socket |
 //! | [`identity`] | the host's GUID and its certificate |
 //! | [`link`] | the map as it is followed, and the right to open volumes |
@@ -23,6 +23,7 @@
 
 pub mod access;
 pub mod adopted;
+pub mod check;
 pub mod config;
 pub mod content;
 pub mod data_thread;

@@ -11,7 +11,7 @@ use daemon::log::LogFormat;
 use daemon::printing::print;
 use daemon::token::TokenArguments;
 
-use sdc::{config::Config, identity, run};
+use sdc::{check, config::Config, identity, run};
 
 /// Ashlar data client (SDC): provides the volumes mapped to this host as block devices.
 #[derive(Parser)]
@@ -31,6 +31,12 @@ enum Command {
         /// Format of the log.
         #[arg(long, value_enum, default_value_t = LogFormat::Text)]
         log_format: LogFormat,
+    },
+    /// Validate the configuration file and print the values in effect; start nothing.
+    Check {
+        /// The configuration file.
+        #[arg(long, default_value = "/etc/ashlar/sdc.toml")]
+        config: PathBuf,
     },
     /// Join a system as a data client.
     Join {
@@ -78,6 +84,7 @@ fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
             daemon::log::start(log_format);
             runtime()?.block_on(run::run(config, &refused))
         }
+        Command::Check { config } => check::check(&config),
         Command::Join { config, token } => {
             let (config, token) = (Config::load(&config)?, token.read()?);
             let joined = identity::join(&config.data_directory, config.name, &token);

@@ -41,9 +41,7 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     let membership = Membership::load(&config.data_directory)?;
     let guid = identity::guid(&config.data_directory)?;
     let metrics = Metrics::new()?;
-    let parse =
-        |address: &String| address.parse().with_context(|| format!("metrics_listen {address}: write it as ip:port"));
-    let metrics_address = config.metrics_listen.as_ref().map(parse).transpose()?;
+    let metrics_address = config.metrics_address()?;
     let control = local::listen(&config.control_socket)?;
     if let Some(parent) = config.nbd_socket.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
@@ -113,7 +111,7 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     Ok(())
 }
 
-fn access(config: &Config) -> anyhow::Result<Access> {
+pub(crate) fn access(config: &Config) -> anyhow::Result<Access> {
     let number = |group: &Group| {
         let groups = std::fs::read_to_string("/etc/group").context("cannot read /etc/group")?;
         group.number(&groups)

@@ -25,6 +25,8 @@ pub enum Command {
     Join(Join),
     /// Run the data server of this host.
     Run(Run),
+    /// Validate the configuration file and print the values in effect; start nothing.
+    Check(Run),
     /// Print the manual page.
     Man {
         /// Write the pages of all commands into this directory instead.
@@ -43,7 +45,7 @@ pub struct Join {
     pub token: TokenArguments,
 }
 
-/// Arguments of `sds run`.
+/// Arguments of `sds run` and `sds check`.
 #[derive(Debug, Args)]
 pub struct Run {
     /// Configuration file.

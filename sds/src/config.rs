@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use daemon::config::ConfigError;
 use sds_disk::EngineChoice;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, listen, managers, metrics_listen, disk_engine, scrub_period_s";
 
 /// How devices are driven.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskEngine {
     /// io_uring on the thread that serves data, where the kernel allows it, else threads.
@@ -20,6 +20,7 @@ pub enum DiskEngine {
     /// io_uring through tokio-uring, on a thread for each device.
     Uring,
     /// The same as `auto`. Release 0.1.0 had a separate engine of this name.
+    #[serde(rename(serialize = "auto"))]
     Ring,
     /// Threads.
     Blocking,
@@ -36,7 +37,7 @@ impl From<DiskEngine> for EngineChoice {
 }
 
 /// A configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Name under which the server was added to the system.

@@ -6,6 +6,7 @@ use clap::{CommandFactory, Parser};
 use daemon::cli::wrong_line;
 use daemon::printing::print;
 use sds::args::{Arguments, Command};
+use sds::config::Config;
 use sds::{identity, run};
 
 fn main() -> ExitCode {
@@ -37,6 +38,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             let refused = daemon::memory::carry_io();
             run::run(&arguments.config, &refused)
         }
+        Command::Check(arguments) => daemon::config::show(&arguments.config, &Config::read(&arguments.config)?, &[]),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }
 }

@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::config::HIDDEN;
 use hyper::Uri;
 use mdm_core::events::{Entry, Receiver};
 use mdm_node::Event;
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::rustls::ClientConfig;
 
@@ -31,14 +32,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The section `[events]` of the configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventsConfig {
     /// `tcp://HOST:PORT` or `tls://HOST:PORT` of a log server that reads RFC 5424.
-    #[serde(default, deserialize_with = "syslog")]
+    #[serde(default, deserialize_with = "syslog", serialize_with = "without_secrets")]
     pub syslog: Option<Uri>,
     /// `http://..` or `https://..` of a web service that takes JSON. Often a secret.
-    #[serde(default, deserialize_with = "webhook")]
+    #[serde(default, deserialize_with = "webhook", serialize_with = "without_secrets")]
     pub webhook: Option<Uri>,
     /// File with the certificates of the authorities that theirs may come from; otherwise those that this host trusts.
     pub authority: Option<PathBuf>,
@@ -64,6 +65,15 @@ fn webhook<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Uri>, D:
     uri.filter(is_good).map(Some).ok_or_else(|| de::Error::custom("webhook must be http://HOST/.. or https://HOST/.."))
 }
 
+/// Writes the scheme, the host and the port of an address.
+fn without_secrets<S: Serializer>(uri: &Option<Uri>, serializer: S) -> Result<S::Ok, S::Error> {
+    let Some(uri) = uri else { return serializer.serialize_none() };
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    let host = authority.rsplit_once('@').map_or_else(|| authority.to_owned(), |(_, host)| format!("{HIDDEN}@{host}"));
+    let path = if uri.path().len() > 1 || uri.query().is_some() { format!("/{HIDDEN}") } else { String::new() };
+    serializer.serialize_some(&format!("{}://{host}{path}", uri.scheme_str().unwrap_or_default()))
+}
+
 impl EventsConfig {
     /// The certificate that is shown, and its key.
     pub(crate) fn identity(&self) -> Option<(&Path, &Path)> {
@@ -79,6 +89,12 @@ impl EventsConfig {
     fn addresses(&self) -> impl Iterator<Item = Address> {
         let all = [(Receiver::Syslog, self.syslog.clone()), (Receiver::Webhook, self.webhook.clone())];
         all.into_iter().filter_map(|(to, uri)| Some(Address { to, uri: uri?, config: self.clone() }))
+    }
+
+    /// True if a receiver is reached over TLS.
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.addresses().any(|address| matches!(address.uri.scheme_str(), Some("tls" | "https")))
+            || self.mail.as_ref().is_some_and(|mail| mail.security != Security::None)
     }
 
     /// The TLS settings for all receivers, read from their files.

@@ -70,6 +70,11 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, NetworkErro
 }
 
 impl TlsFiles {
+    /// Fails if a port could not be served with these files.
+    pub fn check(&self) -> Result<(), NetworkError> {
+        self.acceptor().map(drop)
+    }
+
     fn paths(&self) -> [&Path; 3] {
         [&self.certificate, &self.key, &self.authority]
     }

@@ -2,7 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::printing::{print, printable};
+
+/// Shown in place of a value that can be a secret.
+pub const HIDDEN: &str = "(hidden)";
 
 /// Why there is no configuration.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +49,16 @@ pub fn parse<C: DeserializeOwned>(path: &Path, text: &str, keys: &'static str) -
         let message = line.map_or_else(|| what.clone(), |line| format!("line {line}: {what}"));
         ConfigError::Parse { path: path.to_owned(), message, keys }
     })
+}
+
+/// Prints the result of `check` for a valid file. `warnings`: errors that would not keep the daemon from starting.
+pub fn show(path: &Path, config: &impl Serialize, warnings: &[anyhow::Error]) -> anyhow::Result<()> {
+    let values = toml::to_string(config)?;
+    print(&format!("# {} is valid. Values in effect:\n{values}", printable(&path.to_string_lossy())))?;
+    for warning in warnings {
+        eprintln!("warning: {}", printable(&format!("{warning:#}")));
+    }
+    Ok(())
 }
 
 /// The parser's message in the words of the manual, and the keys to list after it. The parser itself lists those of a section.

@@ -1,0 +1,23 @@
+//! `sdc check`: validates a configuration file and prints the values in effect.
+
+use std::path::Path;
+
+use anyhow::Context;
+use sdc_nbd::network::TlsFiles;
+
+use crate::config::{Config, NbdNetwork};
+use crate::{data_thread, run};
+
+/// Fails if `sdc run` would refuse the file. Only reads files.
+pub fn check(path: &Path) -> anyhow::Result<()> {
+    let mut config = Config::load(path)?;
+    config.metrics_address()?;
+    run::access(&config)?;
+    if let Some(NbdNetwork { certificate, key, authority, .. }) = config.nbd_network.clone() {
+        TlsFiles { certificate, key, authority }.check().context("in nbd_network")?;
+    }
+    config.name.get_or_insert_with(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
+    config.data_threads.get_or_insert_with(|| data_thread::count(data_thread::processors()));
+    config.run_directory = Some(config.run_directory());
+    daemon::config::show(path, &config, &config.encryption.unusable_files())
+}
