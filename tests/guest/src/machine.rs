@@ -55,6 +55,18 @@ pub struct Machine {
     tap: Option<Tap>,
 }
 
+/// QEMU's options for the processors. Emulation is the same wherever the test runs; ASHLAR_GUEST_ACCEL=kvm is for a hurry.
+fn processors(has_systemd: bool) -> String {
+    // It has the instructions for checksums and AES. Newer ones are slow to emulate.
+    const MODEL: &str = "-cpu Westmere,+rdrand";
+    match std::env::var("ASHLAR_GUEST_ACCEL") {
+        Ok(accelerator) => format!("-accel {accelerator} -cpu max -smp 2"),
+        // The guest's clock counts its instructions, 2 ns each. So a busy machine causes no time-outs between its daemons.
+        Err(_) if has_systemd && !harness::checks_speed() => format!("-accel tcg {MODEL} -smp 1 -icount shift=1"),
+        Err(_) => format!("-accel tcg,thread=multi {MODEL} -smp 2"),
+    }
+}
+
 impl Machine {
     /// Boots. A guest that has a disk has a network for its shells alone, `eth0`: its own may come and go.
     pub fn boot(kernel: &Path, initrd: &Path, folder: &Path, tap: Tap, disk: Option<&Path>) -> anyhow::Result<Self> {
@@ -67,8 +79,6 @@ impl Machine {
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let console = folder.join("console.log");
-        // Emulation is the same wherever the test runs; ASHLAR_GUEST_ACCEL=kvm is for a hurry.
-        let accelerator = std::env::var("ASHLAR_GUEST_ACCEL").unwrap_or_else(|_| "tcg,thread=multi".to_owned());
         // no_timer_check: on a busy machine the emulated timer comes too late for the kernel's own test of it.
         let line = format!(
             "console=ttyS0 quiet panic=-1 oops=panic mitigations=off no_timer_check tsc=reliable random.trust_cpu=on net.ifnames=0 \
@@ -76,7 +86,7 @@ impl Machine {
             tap.own
         );
         let mut command = Command::new("qemu-system-x86_64");
-        command.args(["-accel", &accelerator, "-cpu", "max", "-smp", "2", "-m", &MEMORY_MIB.to_string()]);
+        command.args(processors(disk.is_some()).split(' ')).args(["-m", &MEMORY_MIB.to_string()]);
         command.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"]);
         command.arg("-serial").arg(format!("file:{}", console.display()));
         command.arg("-kernel").arg(initrd::kernel_image(kernel)?).arg("-initrd").arg(initrd).arg("-append").arg(line);
