@@ -117,7 +117,9 @@ impl View<'_> {
             // The move has lost its target: given up, to be planned anew.
             return Some(PgUpdateKind::DropLearner { device: to });
         }
-        let moved = record.replacing.filter(|replacing| record.config.isr.contains(&replacing.to));
+        // If the target of a move is being removed itself, the copy stays where it was.
+        let moved =
+            record.replacing.filter(|plan| record.config.isr.contains(&plan.to) && self.state.is_staying(plan.to));
         let leaving = |device: &DeviceId| !self.state.is_staying(*device) || moved.is_some_and(|m| m.from == *device);
         let device = match record.config.isr.iter().copied().find(leaving) {
             Some(device) => device,

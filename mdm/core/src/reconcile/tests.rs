@@ -558,3 +558,21 @@ fn a_learner_that_does_not_answer_is_replaced_after_the_grace() {
     live.pass(15_000);
     assert_eq!(live.world.pg(pg).learners.len(), 2, "another takes its place");
 }
+
+#[test]
+fn a_device_can_be_removed_while_copies_move_to_it() {
+    let mut world = World::new(3, 1, 2, 16);
+    world.add_volume("v", GIB);
+    let sds = *world.state.sds().keys().next().unwrap();
+    let mut live = Live::new(world);
+    live.pass(6000);
+    let new = live.world.add_device(sds, "/dev/new");
+    let has_arrived = |live: &Live| live.world.state.pgs.naming(new).any(|record| record.config.isr.len() == 3);
+    assert!((0..100).any(|_| {
+        live.pass(1);
+        has_arrived(&live)
+    }));
+    live.world.admin(AdminCommand::RemoveDevice { device: id(new.0), force: false, accept_loss: vec![] }).unwrap();
+    live.pass(10_000);
+    assert!(live.all_healthy() && !live.world.state.devices().contains_key(&new));
+}
