@@ -107,7 +107,11 @@ impl Replica {
             if !matches!(repair.requester, Requester::Scrub { .. }) || self.found.contains(layer, block) {
                 self.block_is_lost(cx, layer, block); // F16
             }
-            self.repair_later(layer, rest);
+            if self.others_in_sync().is_empty() {
+                rest.into_iter().for_each(|block| self.block_is_lost(cx, layer, block));
+            } else {
+                self.repair_later(layer, rest);
+            }
             if goes_on {
                 self.next_block(cx, id);
             } else {

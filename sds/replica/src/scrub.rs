@@ -99,8 +99,8 @@ impl Replica {
     }
 
     fn scrub_repair_as_primary(&mut self, cx: &mut Cx<'_>) {
-        // The bad blocks of the only in-sync copy are lost until another member returns.
-        if self.role != Role::Primary || self.in_sync_peers().is_empty() && !self.others_in_sync().is_empty() {
+        // The only copy calls a block lost when a client's read fails: a scrub also finds blocks on a disk that is just being unplugged.
+        if self.role != Role::Primary || self.in_sync_peers().is_empty() {
             return;
         }
         for (layer, block) in self.found.next() {
