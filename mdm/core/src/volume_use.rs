@@ -3,6 +3,7 @@
 //! Servers say what each layer takes on their devices. Volumes of a tree show of each branch the layers up to a certain one; so a
 //! layer is a volume's own if that volume alone shows its branch as far.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -53,6 +54,14 @@ impl Layers {
         }
     }
 
+    /// The totals without the reports of some servers.
+    fn totals_without(&self, servers: impl Iterator<Item = SdsId>) -> Cow<'_, BTreeMap<Layer, u128>> {
+        let mut totals = Cow::Borrowed(&self.totals);
+        let reports = servers.flat_map(|sds| self.reported.range((sds, None)..=(sds, Some(DeviceId(u64::MAX)))));
+        reports.flat_map(|(_, layers)| layers).for_each(|old| subtract(totals.to_mut(), *old));
+        totals
+    }
+
     /// Forgets the other servers and devices.
     pub(crate) fn retain(&mut self, stays: impl Fn(SdsId, Option<DeviceId>) -> bool) {
         self.reported.retain(|(sds, device), known| {
@@ -84,7 +93,11 @@ pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
         copies.push(u64::from(state.storage_pools().get(&volume.pool).map_or(1, |pool| pool.copies)).max(1));
     }
     shown.sort();
-    let mut layers = observed.layers().totals.iter().peekable();
+    // The other servers count the data of a disconnected one, unless it has the last copies.
+    let is_in_sync = |device: &DeviceId| state.pgs.holdings().get(device).is_some_and(|held| held.in_sync() > 0);
+    let away = state.sds().values().filter(|sds| !sds.connected && !state.devices_of(sds.id).iter().any(is_in_sync));
+    let totals = observed.layers().totals_without(away.map(|sds| sds.id));
+    let mut layers = totals.iter().peekable();
     for tree in shown.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
         let mut tree_bytes = 0;
         for branch in tree.chunk_by(|((_, one), _), ((_, other), _)| one.branch() == other.branch()) {
@@ -102,6 +115,10 @@ pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
             tree_bytes += before;
         }
         tree.iter().for_each(|(_, place)| found[*place].tree_bytes = tree_bytes);
+    }
+    // Servers count at different times, so a copy that has just moved may count twice.
+    for (used, volume) in found.iter_mut().zip(state.volumes().values()) {
+        used.own_bytes = used.own_bytes.min(volume.size_bytes);
     }
     found.retain(|volume| volume.own_bytes + volume.shared_bytes > 0);
     found

@@ -1,14 +1,19 @@
 //! Space used by each layer: counted on each device in batches of slots, and reported for the whole server in batches of layers.
+//!
+//! Managers add up the reports and divide by the pool's number of copies. So only in-sync copies count, and each counts for more while
+//! others of its group are missing.
 
 use std::collections::BTreeMap;
 
 use mdm_api::control::LayerUse;
-use mdm_api::epoch::{Nanos, SnapSeq};
-use mdm_api::ids::{DeviceId, VtreeId};
+use mdm_api::epoch::{Nanos, Revision, SnapSeq};
+use mdm_api::ids::{DeviceId, PgId, VtreeId};
+use mdm_api::map::ClusterMap;
+use mdm_api::placement::pg_index;
 
 use crate::devices::Device;
 
-/// Slots that are looked at with each heartbeat: a few microseconds' worth.
+/// Slots that are looked at with each heartbeat: well below a millisecond's worth.
 const SLOTS_AT_ONCE: u32 = 4096;
 /// Layers reported in one batch.
 const LAYERS_AT_ONCE: usize = 512;
@@ -26,8 +31,8 @@ type Bytes = BTreeMap<Layer, u64>;
 pub(crate) struct LayerCount {
     /// The next slot, and what those before it have.
     counting: Option<(u32, Bytes)>,
-    /// When that was begun, and what the device had written then.
-    begun: Option<(Nanos, u64)>,
+    /// When that was begun, what the device had written then, and under which map.
+    begun: Option<(Nanos, (u64, Revision))>,
     /// `None` until the first count has ended.
     counted: Option<Bytes>,
 }
@@ -50,8 +55,8 @@ impl LayerReport {
     }
 
     /// Counts and reports a little more. A report runs to its last batch before the next begins.
-    pub(crate) fn advance(&mut self, now: Nanos, devices: &mut BTreeMap<DeviceId, Device>) {
-        devices.values_mut().for_each(|device| self.is_stale |= device.count_layers(now));
+    pub(crate) fn advance(&mut self, now: Nanos, map: &ClusterMap, devices: &mut BTreeMap<DeviceId, Device>) {
+        devices.iter_mut().for_each(|(id, device)| self.is_stale |= device.count_layers(now, map, *id));
         let counts = || devices.values().filter_map(|device| device.layer_count.counted.as_ref());
         let is_complete =
             devices.values().all(|device| device.open().is_none() || device.layer_count.counted.is_some());
@@ -82,10 +87,12 @@ fn batch<'a>(counts: impl Iterator<Item = &'a Bytes>, from: Layer) -> LayerUse {
 
 impl Device {
     /// Counts a little more. True if a count has ended with a new result.
-    fn count_layers(&mut self, now: Nanos) -> bool {
-        let Some(written) = self.open().map(|open| open.store.counters().disk_written_bytes) else { return false };
+    fn count_layers(&mut self, now: Nanos, map: &ClusterMap, id: DeviceId) -> bool {
+        let Some(written) = self.open().map(|open| (open.store.counters().disk_written_bytes, map.revision())) else {
+            return std::mem::take(&mut self.layer_count).counted.is_some();
+        };
         let count = &mut self.layer_count;
-        let is_due = |(at, then): (Nanos, u64)| now.ms_since(at) >= AGAIN_MS && then != written;
+        let is_due = |(at, then): (Nanos, (u64, Revision))| now.ms_since(at) >= AGAIN_MS && then != written;
         if count.counting.is_none() && count.begun.is_none_or(is_due) {
             (count.counting, count.begun) = (Some((0, Bytes::new())), Some((now, written)));
         }
@@ -95,7 +102,14 @@ impl Device {
             self.layer_count.counted = Some(bytes);
             return is_new;
         };
-        for (layer, more) in layers.filter(|(_, more)| *more > 0) {
+        let pool = map.device(id).and_then(|device| map.storage_pool(device.pool));
+        let weighted = layers.filter(|(_, more)| *more > 0).filter_map(|(layer, more)| {
+            let pool = pool?;
+            let index = pg_index(layer.chunk.vtree, layer.chunk.index, pool.pg_count);
+            let isr = &map.pg(PgId { pool: pool.id, index })?.isr;
+            isr.contains(&id).then(|| (layer, more * u64::from(pool.copies) / isr.len() as u64))
+        });
+        for (layer, more) in weighted {
             *bytes.entry((layer.chunk.vtree, layer.snap_seq)).or_default() += more;
         }
         self.layer_count.counting = Some((slot + SLOTS_AT_ONCE, bytes));

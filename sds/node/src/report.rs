@@ -185,7 +185,7 @@ pub struct Stats {
 impl Node {
     /// To be called with each heartbeat: counts a little more of what layers take.
     pub fn count_layers(&mut self, now: Nanos) {
-        self.layer_report.advance(now, &mut self.devices);
+        self.layer_report.advance(now, &self.map, &mut self.devices);
     }
 
     /// What is reported to every MDM, every `heartbeat_ms`.
