@@ -146,6 +146,7 @@ impl EventLoop {
                 if ticks.is_multiple_of(TICKS_PER_STATS) {
                     self.metrics.set(&self.node.stats());
                     self.metrics.set_alerts(&self.node.alert_counts());
+                    self.metrics.set_status(self.node.safety());
                     self.metrics.set_room(&self.node.pool_counts());
                 }
                 let newest = self.node.newest_entry();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use mdm_api::assessment::Safety;
 use mdm_core::alerts::Counts;
 use mdm_core::view::PoolCount;
 use mdm_node::{LoginCounts, Stats};
@@ -18,6 +19,7 @@ pub struct Metrics {
     gauges: Arc<Vec<(IntGauge, fn(&Stats) -> u64)>>,
     commands: IntCounterVec,
     alerts: IntGaugeVec,
+    status: IntGaugeVec,
     pool_capacity: IntGaugeVec,
     pool_free: IntGaugeVec,
     dropped_messages: IntCounter,
@@ -62,6 +64,8 @@ impl Metrics {
         let commands = IntCounterVec::new(Opts::new("commands_total", "Commands applied"), &["kind", "result"])?;
         let about = "Current alerts, as the leader sees them; `scli alert list` shows the details";
         let alerts = IntGaugeVec::new(Opts::new("alerts", about), &["severity", "code"])?;
+        let about = "1 for the state that `scli status` shows and 0 for the others, as the leader sees it";
+        let status = IntGaugeVec::new(Opts::new("status", about), &["state"])?;
         let of_pools = |name, about| IntGaugeVec::new(Opts::new(name, about), &["protection_domain", "pool"]);
         let pool_capacity = of_pools(
             "pool_capacity_bytes",
@@ -86,6 +90,7 @@ impl Metrics {
         registry.register(Box::new(step_seconds.clone()))?;
         registry.register(Box::new(commands.clone()))?;
         registry.register(Box::new(alerts.clone()))?;
+        registry.register(Box::new(status.clone()))?;
         registry.register(Box::new(pool_capacity.clone()))?;
         registry.register(Box::new(pool_free.clone()))?;
         registry.register(Box::new(dropped_messages.clone()))?;
@@ -98,6 +103,7 @@ impl Metrics {
             gauges,
             commands,
             alerts,
+            status,
             pool_capacity,
             pool_free,
             dropped_messages,
@@ -128,6 +134,14 @@ impl Metrics {
             self.alerts
                 .with_label_values(&[severity.word(), code.as_str()])
                 .set(i64::try_from(*count).unwrap_or(i64::MAX));
+        }
+    }
+
+    /// Takes the state of the data; a member that does not lead has none.
+    pub(crate) fn set_status(&self, safety: Option<Safety>) {
+        let Some(safety) = safety else { return self.status.reset() };
+        for state in [Safety::Safe, Safety::AtRisk, Safety::Unavailable] {
+            self.status.with_label_values(&[state.key()]).set(i64::from(state == safety));
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::advice::{Advice, Healing, Question};
+use crate::assessment::Assessment;
 use crate::audit::{AuditFilter, AuditLine};
 use crate::comparison::Comparison;
 use crate::config::PgChange;
@@ -576,9 +577,12 @@ pub struct SystemView {
     /// Since when each alert has been there, in the order of `alerts`, in seconds since 1970; 0: not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alerts_since_s: Vec<u64>,
-    /// Volumes of which parts can neither be read nor written at present.
+    /// Volumes of which parts cannot be read, or cannot be written, at present.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unavailable_volumes: Vec<VolumeId>,
+    /// The leader's conclusions. Managers before release 0.3.0 give none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assessment: Option<Assessment>,
     /// The versions of the daemons that have connected to the leader, ordered by daemon.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<DaemonVersion>,

@@ -8,7 +8,9 @@
 
 #![warn(missing_docs)]
 
+pub mod address;
 pub mod advice;
+pub mod assessment;
 pub mod audit;
 pub mod command;
 pub mod comparison;
@@ -37,6 +39,7 @@ pub mod placement;
 pub mod places;
 pub mod recollection;
 pub mod release;
+pub mod remedy;
 pub mod removal;
 pub mod rights;
 pub mod space;

@@ -71,11 +71,19 @@ pub enum Mutant {
     CommitDuringReadGrant,
     /// I28: read grants do not depend on the cluster maps of granter and holder.
     ReadUnderOldMap,
+    /// S1: the assessment ignores requests that hang at clients.
+    IgnoreClients,
+    /// S3: one copy counts as enough for a stop, whatever the pool demands for writes.
+    StopBelowMinimum,
+    /// S4: a pool is said to heal, however full it is.
+    HealWithoutSpace,
+    /// S7: the remedy for a missing copy is to wait, although no device can take it.
+    WaitWithoutTarget,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 36] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -108,6 +116,10 @@ impl Mutant {
         Self::ReadUnderUncommitted,
         Self::CommitDuringReadGrant,
         Self::ReadUnderOldMap,
+        Self::IgnoreClients,
+        Self::StopBelowMinimum,
+        Self::HealWithoutSpace,
+        Self::WaitWithoutTarget,
     ];
 }
 

@@ -6,6 +6,17 @@ pub fn steers(c: char) -> bool {
     c.is_control() || turns || matches!(c, '\u{2028}' | '\u{2029}')
 }
 
+/// A text with a capital letter at its start.
+pub fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().iter().flat_map(|first| first.to_uppercase()).chain(letters).collect()
+}
+
+/// The same, and with a full stop at its end.
+pub fn sentence(text: &str) -> String {
+    format!("{}.", capitalized(text.trim_end_matches('.')))
+}
+
 /// Bytes for people.
 pub fn size(bytes: u64) -> String {
     const UNITS: [(&str, u32); 5] = [("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];

@@ -145,6 +145,6 @@ mod tests {
     fn the_maintenance_form_checks_all_processes_of_the_host() {
         let form = Page::of("/do/host/maintenance", "host=0000000000000001").unwrap();
         let Some(Query::May(question)) = form.host_query(&system(Some(7))) else { panic!("a question") };
-        assert_eq!(question.objects, ["big".into(), "big-2".into()]);
+        assert_eq!(question.objects, ["big".into(), "big-2".into(), "<i>".into()], "its address means its manager too");
     }
 }

@@ -23,6 +23,7 @@ mod mutes;
 mod object;
 mod overview;
 mod page;
+mod remedies;
 mod search;
 mod seen;
 mod settings;

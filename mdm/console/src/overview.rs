@@ -8,8 +8,8 @@ use mdm_api::io::{IoRate, RATE_S, RecentIo};
 use mdm_api::model::DeviceState;
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_view::cells::cell;
-use mdm_view::rows::{size, span, waits_for};
-use mdm_view::status::{Safety, status};
+use mdm_view::rows::{size, span};
+use mdm_view::status::{Safety, copying_waits_for, status};
 
 use crate::chart::performance;
 use crate::frame::{Content, safety};
@@ -34,8 +34,9 @@ pub fn content(seen: &Seen<'_>, range: Range) -> Content {
         (Safety::Unavailable, _) => "Some data cannot be read or written.".to_owned(),
     };
     let head = html! { div.verdict { (icon(tone)) div { h1 { (view.system.name) " is " (word.to_lowercase()) } p { (lead) } } } };
-    // These two have panels of their own.
-    let findings = status.findings.iter().filter(|finding| !["Space", "What to do"].contains(&finding.title.as_str()));
+    // These have panels of their own.
+    let findings =
+        status.findings.iter().filter(|finding| !["Space", "Problem", "What to do"].contains(&finding.title.as_str()));
     let state = html! { dl.facts { @for finding in findings { (fact(&finding.title, linked(view, &finding.text))) } } };
     let parts = vec![
         problems(seen, SHOWN, |_| true),
@@ -63,7 +64,7 @@ pub fn copying(view: &SystemView, pools: &[StoragePoolView]) -> Markup {
                 svg.bar role="img" aria-label={ (done) " % in place" } { rect width={ (done) "%" } height="100%" {} }
                 p.quiet {
                     "At most " (size(left)) " are left"
-                    @if let Some(servers) = waits_for(view, &pool.awaited) { ", waiting for " (servers) } "."
+                    @if let Some(what) = copying_waits_for(view, &[*pool]) { ", waiting for " (what) } "."
                     @for disk in leaving.take(SHOWN) { " Disk " (links::disk(view, disk.device.id)) " is being emptied." }
                 }
             }

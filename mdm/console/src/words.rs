@@ -1,5 +1,6 @@
 //! What the console calls kinds of objects, fields and actions.
 
+pub use mdm_api::text::{capitalized as capital, sentence};
 use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
@@ -28,17 +29,6 @@ pub fn one(noun: &str) -> &str {
 
 pub fn several(noun: &str) -> &str {
     NOUNS.iter().find(|(name, ..)| *name == noun).map_or("System", |(.., several)| several)
-}
-
-/// With a capital letter at its beginning.
-pub fn capital(text: &str) -> String {
-    let mut letters = text.chars();
-    letters.next().iter().flat_map(|first| first.to_uppercase()).chain(letters).collect()
-}
-
-/// The same, and with a full stop at its end.
-pub fn sentence(text: &str) -> String {
-    format!("{}.", capital(text.trim_end_matches('.')))
 }
 
 /// `12,345`.

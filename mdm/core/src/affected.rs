@@ -11,7 +11,7 @@ use crate::observed::Observed;
 use crate::state::State;
 
 /// A group without a primary is being taken over, up to here.
-const TAKEOVER_MS: u64 = 3000;
+pub(crate) const TAKEOVER_MS: u64 = 3000;
 
 /// Groups that nobody serves, and not only for the moment in which another server takes over.
 pub(crate) fn unserved(state: &State, observed: &Observed, now: Nanos) -> BTreeSet<PgId> {

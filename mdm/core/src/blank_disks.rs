@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::address::host_of;
 use mdm_api::disk::{BLANK_DISKS_MAX, BlankDisk};
 use mdm_api::ids::SdsId;
 use mdm_api::model::Sds;
 
-use crate::advice::host_of;
 use crate::state::State;
 
 /// The last list of each server.

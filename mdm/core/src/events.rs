@@ -78,7 +78,7 @@ impl Events {
         self.last
     }
 
-    fn push(&mut self, at_s: u64, is_over: bool, alert: Alert) {
+    pub(crate) fn push(&mut self, at_s: u64, is_over: bool, alert: Alert) {
         let number = self.next_number();
         if self.mutes.covers(&alert.code, &alert.object) {
             self.mutes.silent_events.insert(number);

@@ -3,6 +3,7 @@
 
 use mdm_api::advice::Healing;
 use mdm_api::model::StoragePool;
+use mdm_api::mutants::{self, Mutant};
 use mdm_api::space::Limit;
 
 use crate::placement::{Slot, Units};
@@ -10,8 +11,14 @@ use crate::room::{data_bytes, holds};
 use crate::state::FaultUnit;
 use crate::survey::Survey;
 
+/// The devices that could take copies now.
+fn slots(survey: &Survey<'_>, pool: &StoragePool) -> impl Iterator<Item = Slot> {
+    let working = survey.in_pool(pool.id).filter(|row| row.is_fit && !row.report.is_some_and(|report| report.silent));
+    working.filter_map(|row| row.slot)
+}
+
 fn units(survey: &Survey<'_>, pool: &StoragePool) -> Units {
-    Units::of(survey.in_pool(pool.id).filter_map(|row| row.slot))
+    Units::of(slots(survey, pool))
 }
 
 /// The failure unit with the most space.
@@ -26,17 +33,17 @@ pub(crate) fn healable_bytes(survey: &Survey<'_>, pool: &StoragePool) -> Option<
 
 fn without_largest(survey: &Survey<'_>, pool: &StoragePool, units: &Units) -> Option<u64> {
     let ((largest, _), others) = units.0.split_first()?;
-    let rest = survey.in_pool(pool.id).filter_map(|row| row.slot).filter(|slot| slot.unit != *largest);
+    let rest = slots(survey, pool).filter(|slot| slot.unit != *largest);
     (others.len() >= usize::from(pool.copies)).then(|| holds(&rest.collect::<Vec<Slot>>(), pool, Limit::Copies))
 }
 
-/// Whether all copies fit on the rest. `None`: it has no devices yet.
+/// Whether all copies fit on the rest. `None`: it has no working device.
 pub(crate) fn healing(survey: &Survey<'_>, pool: &StoragePool) -> Option<Healing> {
     let units = Some(units(survey, pool)).filter(|units| !units.0.is_empty())?;
     let Some(fits) = without_largest(survey, pool, &units) else { return Some(Healing::NeedsServer) };
     let data = data_bytes(survey, pool);
     let missing = data.saturating_sub(fits);
-    if missing == 0 {
+    if missing == 0 || mutants::is_on(Mutant::HealWithoutSpace) {
         return Some(Healing::Possible);
     }
     // What fits grows like the servers, if all of them grow alike.

@@ -16,6 +16,7 @@ pub mod advice;
 mod affected;
 pub mod alerts;
 pub mod apply;
+pub mod assessment;
 pub mod audit;
 mod blank_disks;
 pub mod command;
@@ -35,6 +36,7 @@ mod random_tests;
 pub mod reconcile;
 #[cfg(test)]
 mod released;
+pub mod renewals;
 pub mod rescue;
 mod room;
 pub mod rules;
@@ -45,6 +47,7 @@ mod testing;
 pub mod versions;
 pub mod view;
 mod volume_use;
+pub mod waits;
 
 pub use apply::apply;
 pub use command::{Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind};

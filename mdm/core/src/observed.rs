@@ -15,12 +15,17 @@ use crate::blank_disks::BlankDisks;
 use crate::growth::Growth;
 use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
 use crate::pace::Paces;
+use crate::renewals::Renewals;
 use crate::state::{PgRecord, State};
 use crate::versions::Versions;
 use crate::volume_use::Layers;
+use crate::waits::Waits;
 
 /// How often a server's heartbeats count for the forecast of full pools.
 const GROWTH_EVERY_MS: u64 = 5000;
+/// A link is broken if a server has said so for this long without a break, and lately.
+const BROKEN_AFTER_MS: u64 = 3000;
+const LATELY_MS: u64 = 1000;
 
 /// A server's heartbeats: the last one, and how steadily they come.
 #[derive(Clone, Debug)]
@@ -48,11 +53,16 @@ struct Complaint {
     said_at: Nanos,
     /// For how long in all.
     ms: u64,
+    /// Since when it has said so without a break.
+    since: Nanos,
 }
 
 impl Complaint {
     fn note<K: Ord>(all: &mut BTreeMap<K, Self>, key: K, now: Nanos, gap_ms: u64, kept_ms: u64) {
-        let known = all.entry(key).or_insert(Self { said_at: now, ms: 0 });
+        let known = all.entry(key).or_insert(Self { said_at: now, ms: 0, since: now });
+        if now.ms_since(known.said_at) >= gap_ms {
+            known.since = now;
+        }
         if now.ms_since(known.said_at) >= kept_ms {
             known.ms = 0; // Another trouble. Only a leader forgets them by itself.
         }
@@ -66,6 +76,10 @@ impl Complaint {
 pub struct Observed {
     /// The versions that daemons run.
     pub versions: Versions,
+    /// Requests that wait at clients.
+    pub waits: Waits,
+    /// Certificates that are due.
+    pub renewals: Renewals,
     pub(crate) blank_disks: BlankDisks,
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
     /// Who cannot be reached by whom.
@@ -287,6 +301,29 @@ impl Observed {
     /// True if the device can be counted on and answers.
     pub fn is_well(&self, state: &State, device: DeviceId) -> bool {
         state.is_fit(device) && !self.stalled.contains_key(&device)
+    }
+
+    /// The same, but also true while it is monitored after a stall.
+    pub(crate) fn responds(&self, state: &State, device: DeviceId) -> bool {
+        state.is_fit(device) && self.stalled.get(&device) != Some(&true)
+    }
+
+    /// Pairs of connected servers that cannot reach each other, the lower id first.
+    pub(crate) fn broken_links(&self, state: &State, now: Nanos) -> BTreeSet<(SdsId, SdsId)> {
+        let lasts = |cut: &Complaint| {
+            now.ms_since(cut.said_at) < LATELY_MS && cut.said_at.ms_since(cut.since) >= BROKEN_AFTER_MS
+        };
+        let is_connected = |sds| state.sds().get(sds).is_some_and(|sds| sds.connected);
+        // One end alone may only want a connection that the other does not need.
+        let is_said = |pair| self.cut_off.get(&pair).is_some_and(lasts);
+        let mutual =
+            self.cut_off.keys().filter(|(to, from)| to < from && is_said((*to, *from)) && is_said((*from, *to)));
+        mutual.filter(|(to, from)| is_connected(to) && is_connected(from)).copied().collect()
+    }
+
+    /// True if data of the pool was copied in the last seconds.
+    pub(crate) fn is_copying(&self, pool: StoragePoolId, now: Nanos) -> bool {
+        self.paces.of(pool).is_some_and(|pace| pace.has_progress(now))
     }
 
     /// True if the present process of its server says that nothing is wrong with the device.

@@ -15,6 +15,8 @@ const HALF_LIFE_MS: u64 = 15_000;
 const WATCHED_MS_MIN: u64 = 3000;
 /// After such a pause a new count begins.
 const PAUSE_MS: u64 = 20_000;
+/// Copying is in progress if bytes were copied within this time.
+const PROGRESS_MS: u64 = 8000;
 /// Chunks are counted in this fraction.
 const ONE: u64 = 1 << 20;
 
@@ -24,11 +26,13 @@ pub(crate) struct Pace {
     copied: u64,
     ms: u64,
     at: Nanos,
+    /// When a server last reported more bytes.
+    progress_at: Option<Nanos>,
 }
 
 impl Pace {
     fn new(now: Nanos) -> Self {
-        Self { copied: 0, ms: 0, at: now }
+        Self { copied: 0, ms: 0, at: now, progress_at: None }
     }
 
     fn count(&mut self, now: Nanos, chunks: u64) {
@@ -37,9 +41,13 @@ impl Pace {
             *self = Self::new(now);
         } else if passed > 0 {
             let fade = |sum: u64| sum.saturating_mul(HALF_LIFE_MS) / (HALF_LIFE_MS + passed);
-            *self = Self { copied: fade(self.copied), ms: fade(self.ms) + passed, at: now };
+            *self = Self { copied: fade(self.copied), ms: fade(self.ms) + passed, at: now, ..*self };
         }
         self.copied = self.copied.saturating_add(chunks.saturating_mul(ONE));
+    }
+
+    pub(crate) fn has_progress(&self, now: Nanos) -> bool {
+        self.progress_at.is_some_and(|at| now.ms_since(at) < PROGRESS_MS)
     }
 
     /// Seconds for so many chunks; `None` while there is nothing to go by.
@@ -71,6 +79,11 @@ impl Paces {
         }
         for (pool, chunks) in copied {
             self.0.entry(pool).or_insert_with(|| Pace::new(now)).count(now, chunks);
+        }
+        let has_more =
+            |report: &&ResyncReport| report.bytes_done > known.get(&report.pg).map_or(0, |had| had.bytes_done);
+        for report in next.iter().filter(has_more) {
+            self.0.entry(report.pg.pool).and_modify(|pace| pace.progress_at = Some(now));
         }
     }
 

@@ -50,9 +50,11 @@ pub(crate) fn holds(devices: &[Slot], pool: &StoragePool, limit: Limit) -> u64 {
     }
     // A device holds whole groups.
     let groups = u64::from(pool.pg_count.max(1));
+    // The last free place may be beside another copy of the group that needs it.
+    let spare = u64::from(Units::of(usable.iter().copied()).0.len() > usize::from(pool.copies));
     let is_placed = |bytes: u64| {
         let whole = usable.iter().map(|slot| Slot { weight: slot.weight / bytes.div_ceil(groups).max(1), ..*slot });
-        Units::of(whole).usable_bytes(pool.copies) >= groups
+        Units::of(whole).usable_bytes(pool.copies) >= groups + spare
     };
     let percent = if devices.len() > usize::from(pool.copies) { SHARED_PERCENT } else { MIRRORED_PERCENT };
     let (mut placed, mut most) = (0_u64, (even / 100 * percent).min(even.saturating_sub(MARGIN_BYTES_MIN)));
@@ -98,7 +100,11 @@ pub(crate) fn room(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
         (Some(present), 0) => present,
         (Some(present), spread) => present.min(spread),
     };
-    let free = holding.filter_map(|row| Some(of_all(row, usable(row).saturating_sub(used_bytes(row)?)))).min();
+    // Writes do not wait for a device that is offline, however full it was.
+    let free = holding
+        .filter(|row| row.is_fit)
+        .filter_map(|row| Some(of_all(row, usable(row).saturating_sub(used_bytes(row)?))))
+        .min();
     let free_bytes = capacity_bytes.saturating_sub(data_bytes(survey, pool)).min(free.unwrap_or(capacity_bytes));
     PoolRoom { capacity_bytes, free_bytes }
 }

@@ -81,6 +81,8 @@ pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
 pub const MUTES: u16 = RELEASE_0_3;
 /// Events are sent by mail.
 pub const MAIL: u16 = RELEASE_0_3;
+/// An accepted loss of data is an event.
+pub const LOSS_EVENTS: u16 = RELEASE_0_3;
 /// In-sync copies in one fault unit count as one.
 pub const SPREAD_COPIES: u16 = RELEASE_0_3;
 /// A new disk can have the path of the device that it replaces, and a replacement that waits can be cancelled.

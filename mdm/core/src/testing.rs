@@ -563,3 +563,22 @@ impl Follower {
         &self.map
     }
 }
+
+/// Daemons at addresses of their own.
+impl World {
+    /// Starts a server again at another address.
+    pub(crate) fn move_server(&mut self, sds: SdsId, address: &str) {
+        let devices = self.state.devices_of(sds).into_iter().map(|device| self.presented(device)).collect();
+        self.daemon(DaemonCommand::RegisterSds { sds, nonce: sds.0, addresses: vec![address.to_owned()], devices })
+            .unwrap();
+    }
+
+    pub(crate) fn add_voter(&mut self, name: &str, host: &str, port: u16) -> mdm_api::ids::MdmId {
+        let (name, role, store_id) = (name.to_owned(), mdm_api::model::MdmRole::Manager, port.into());
+        let (address, peer_address) = (format!("{host}:{port}"), format!("{host}:1{port}"));
+        let mdm =
+            mdm_api::ids::MdmId(self.object(AdminCommand::AddMdm { name, role, address, peer_address, store_id }));
+        self.leader(LeaderCommand::SetMdmVoter { mdm, voter: true }).unwrap();
+        mdm
+    }
+}

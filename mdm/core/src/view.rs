@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::assessment::Assessment;
 use mdm_api::command::{Alert, ClusterView, DeviceView, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView};
 use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Revision;
@@ -10,8 +11,8 @@ use mdm_api::map::MapKey;
 use mdm_api::model::{DeviceState, StoragePool, User, Volume};
 use mdm_api::placement::CHUNK_BYTES;
 
-use crate::affected::{unserved, volumes_in};
-use crate::alerts::{self, LeaderView};
+use crate::alerts::LeaderView;
+use crate::assessment::{Facts, Summary};
 use crate::healing::{healable_bytes, healing};
 use crate::observed::Observed;
 use crate::placement::{ONE, PoolTable};
@@ -117,7 +118,7 @@ pub fn volumes_since(state: &State, from: Revision) -> Option<(Vec<Volume>, Vec<
 
 /// Everything, with the volumes that are to be told.
 pub fn system_view(state: &State, view: &LeaderView<'_>, volumes: Vec<Volume>) -> Option<SystemView> {
-    system_view_with(state, view, volumes, None)
+    assessed_view(state, view, volumes, None)
 }
 
 /// The same with alerts that were found a moment ago, if any are given.
@@ -126,6 +127,22 @@ pub fn system_view_with(
     view: &LeaderView<'_>,
     volumes: Vec<Volume>,
     alerts: Option<Vec<Alert>>,
+) -> Option<SystemView> {
+    let found = system_view(state, view, volumes)?;
+    let Some(alerts) = alerts else { return Some(found) };
+    Some(SystemView { alerts_since_s: since_s(state, &alerts), alerts, assessment: None, ..found })
+}
+
+fn since_s(state: &State, alerts: &[Alert]) -> Vec<u64> {
+    alerts.iter().map(|alert| state.alert_since_s(alert).unwrap_or(0)).collect()
+}
+
+/// The same with an assessment that was made a moment ago, if one is given.
+pub fn assessed_view(
+    state: &State,
+    view: &LeaderView<'_>,
+    volumes: Vec<Volume>,
+    recent: Option<Summary>,
 ) -> Option<SystemView> {
     let (observed, clients) = (view.observed, view.clients);
     let survey = Survey::of(state, observed);
@@ -140,9 +157,8 @@ pub fn system_view_with(
         device: row.device.clone(),
     };
     let unsettled = state.unsettled_pgs();
-    let pool = |pool: &StoragePool| pool_view(state, view, (&survey, of_pool(&unsettled, pool.id)), pool);
-    let unserved = unserved(state, observed, view.now);
-    let alerts = alerts.unwrap_or_else(|| alerts::sum_up(alerts::found(state, view, &survey, &unsettled)));
+    let Summary { alerts, assessment } = recent.unwrap_or_else(|| Facts::of(state, view, &survey).report().summary);
+    let pool = |pool: &StoragePool| pool_view(state, view, (&survey, of_pool(&unsettled, pool.id)), &assessment, pool);
     Some(SystemView {
         system: state.system()?.system.clone(),
         revision: state.revision(),
@@ -156,13 +172,14 @@ pub fn system_view_with(
         mutes: state.mutes(),
         mappings: state.mappings().values().cloned().collect(),
         cluster: view.cluster.clone(),
-        alerts_since_s: alerts.iter().map(|alert| state.alert_since_s(alert).unwrap_or(0)).collect(),
+        alerts_since_s: since_s(state, &alerts),
         alerts,
         io: Vec::new(), // known to the node
         device_io: Vec::new(),
         hour: Vec::new(),
         volume_use: volume_use(state, observed),
-        unavailable_volumes: volumes_in(state, &unserved).map(|volume| volume.id).collect(),
+        unavailable_volumes: assessment.volumes.iter().map(|(volume, _)| *volume).collect(),
+        assessment: Some(assessment),
         versions: observed.versions.list(state),
         blank_disks: observed.blank_disks.offered(state),
     })
@@ -197,6 +214,7 @@ fn pool_view(
     state: &State,
     view: &LeaderView<'_>,
     (survey, unsettled): (&Survey<'_>, &[&PgRecord]),
+    assessment: &Assessment,
     pool: &StoragePool,
 ) -> StoragePoolView {
     let counts = PgCounts::of(state, state.pgs.count_in(pool.id), unsettled);
@@ -204,11 +222,14 @@ fn pool_view(
     let devices = || {
         survey.in_pool(pool.id).filter(|row| matches!(row.device.state, DeviceState::Normal | DeviceState::Removing))
     };
-    let used_bytes = devices().filter_map(|row| row.report).map(|report| report.used_bytes).sum();
     let Missing { to_make, awaited, servers } = missing(state, view.observed, survey, pool, unsettled);
     // A device that cannot be used has no room for anybody.
     let is_usable = |row: &&Row<'_>| row.report.is_none_or(|report| report.problem.is_none());
     let capacity_bytes: u64 = devices().filter(is_usable).map(|row| row.device.size_bytes).sum();
+    // The copies on a disconnected server count until they are rebuilt elsewhere.
+    let holding = devices().filter(is_usable).filter(|row| row.is_fit || row.copies > 0);
+    let used_bytes = holding.filter_map(|row| row.report).map(|report| report.used_bytes).sum();
+    let is_copying = to_make > 0 && assessment.pools.iter().any(|own| own.pool == pool.id && own.is_copying);
     let room = room(survey, pool);
     StoragePoolView {
         pool: pool.clone(),
@@ -218,7 +239,7 @@ fn pool_view(
         degraded_pgs: count(counts.degraded),
         unavailable_pgs: count(counts.unavailable),
         rebuild_chunks_left: to_make + awaited,
-        rebuild_remaining_s: (to_make > 0).then(|| view.observed.seconds_for(pool.id, to_make, view.now)).flatten(),
+        rebuild_remaining_s: is_copying.then(|| view.observed.seconds_for(pool.id, to_make, view.now)).flatten(),
         // Copies that are being made fill devices, too, but not for long.
         full_in_s: (to_make == 0)
             .then(|| {

@@ -51,6 +51,15 @@ pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
     if let Some(version) = daemon_of(object).and_then(|daemon| site.view.version_of(daemon)) {
         shown.insert("ashlarVersion".to_owned(), version.into());
     }
+    match (object, &site.view.assessment) {
+        (Object::System(_), Some(found)) => drop(shown.insert("ashlarStatus".to_owned(), found.safety.key().into())),
+        (Object::Alert(alert), Some(_)) => {
+            let at = site.view.alerts.iter().position(|other| other == alert);
+            let remedies = at.into_iter().flat_map(|at| site.view.remedies(at));
+            shown.insert("ashlarRemedies".to_owned(), remedies.map(|remedy| json!(remedy.shown())).collect());
+        }
+        _ => {}
+    }
     let id = hex(object.id());
     shown.insert("links".to_owned(), links(kind, &id, &shown));
     shown.insert("id".to_owned(), id.into());

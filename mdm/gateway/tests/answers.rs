@@ -163,6 +163,7 @@ fn view() -> SystemView {
         volume_use: vec![],
         alerts_since_s: vec![],
         unavailable_volumes: vec![],
+        assessment: None,
         versions: vec![],
         blank_disks: vec![],
         mutes: vec![],

@@ -176,6 +176,7 @@ impl Node {
         } else {
             let is_old = clock.wall_s.saturating_add(CERTIFICATE_S / 2) >= certificate.until_s;
             let renew = is_old || self.state.is_certificate_due(daemon, certificate.serial, clock.wall_s);
+            self.observed.renewals.note(peer, renew, certificate.until_s, clock.now);
             self.answer_ok(key, Response::CertificateHeld { renew }, out);
         }
     }

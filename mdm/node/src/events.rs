@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::assessment::Safety;
 use mdm_api::audit::clip;
 use mdm_api::command::Alert;
 use mdm_api::epoch::Nanos;
 use mdm_core::alerts::{self, Counts};
+use mdm_core::assessment::{Report, Summary, assess};
 use mdm_core::events::{AlertKey, Entry, Receiver, key};
 use mdm_core::rules::EVENTS;
 use mdm_core::view::{PoolCount, pool_counts};
@@ -34,14 +36,15 @@ pub(crate) struct AlertWatch {
     looked_at: Nanos,
     /// What was wrong then.
     counts: Counts,
-    alerts: Option<Vec<Alert>>,
+    safety: Option<Safety>,
+    summary: Option<Summary>,
     changed: BTreeMap<AlertKey, Nanos>,
 }
 
 impl AlertWatch {
-    /// The alerts of the last look, if the system is large and that look is recent.
-    pub(crate) fn recent(&self, now: Nanos) -> Option<Vec<Alert>> {
-        self.alerts.clone().filter(|_| now.ms_since(self.looked_at) <= LOOK_MS)
+    /// The result of the last look, if the system is large and that look is recent.
+    pub(crate) fn recent(&self, now: Nanos) -> Option<Summary> {
+        self.summary.clone().filter(|_| now.ms_since(self.looked_at) <= LOOK_MS)
     }
 
     /// Notes what has changed; gives what has been so for long enough.
@@ -61,11 +64,13 @@ impl Node {
         if self.leadership.as_ref().is_none_or(|own| now.ms_since(own.alert_watch.looked_at) < LOOK_MS) {
             return;
         }
-        let current = self.current_alerts(now);
+        let Report { all_alerts: current, summary } = self.with_view(now, |seen| assess(&self.state, seen));
+        self.observed.waits.explain(&summary.assessment, now);
         if let Some(leadership) = &mut self.leadership {
             let watch = &mut leadership.alert_watch;
             (watch.looked_at, watch.counts) = (now, alerts::counts(&current));
-            watch.alerts = (self.state.devices().len() > FRESH_DEVICES_MAX).then(|| alerts::sum_up(current.clone()));
+            watch.safety = Some(summary.assessment.safety);
+            watch.summary = (self.state.devices().len() > FRESH_DEVICES_MAX).then_some(summary);
         }
         // Rules come in force by themselves an hour after the last upgrade: until then members may go back.
         if self.state.log_rules() >= EVENTS {
@@ -82,6 +87,11 @@ impl Node {
     pub fn alert_counts(&self) -> Counts {
         let current = self.leadership.as_ref().filter(|leadership| leadership.is_current);
         current.map(|leadership| leadership.alert_watch.counts.clone()).unwrap_or_default()
+    }
+
+    /// The state of the data, as this leader sees it; nothing from a member that does not lead.
+    pub fn safety(&self) -> Option<Safety> {
+        self.leadership.as_ref().filter(|leadership| leadership.is_current)?.alert_watch.safety
     }
 
     /// How much data each storage pool can hold and still take, as this leader sees it; nothing from a member that does not lead.

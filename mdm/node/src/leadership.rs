@@ -218,7 +218,7 @@ impl Node {
     }
 
     /// Everything, as this leader sees it.
-    pub(crate) fn system_view(&self, now: Nanos) -> Result<SystemView, CommandError> {
+    pub fn system_view(&self, now: Nanos) -> Result<SystemView, CommandError> {
         self.view_with(now, self.state.volumes().values().cloned().collect())
     }
 
@@ -237,8 +237,8 @@ impl Node {
     }
 
     fn view_with(&self, now: Nanos, volumes: Vec<Volume>) -> Result<SystemView, CommandError> {
-        let alerts = self.leadership.as_ref().and_then(|own| own.alert_watch.recent(now));
-        let view = self.with_view(now, |seen| view::system_view_with(&self.state, seen, volumes, alerts));
+        let recent = self.leadership.as_ref().and_then(|own| own.alert_watch.recent(now));
+        let view = self.with_view(now, |seen| view::assessed_view(&self.state, seen, volumes, recent));
         let none = || CommandError::new(ErrorCode::Unavailable, "There is no system yet", "try again in a moment");
         let (io, device_io) = (self.recent_io.all(now), self.recent_io.of_devices(now));
         let mut view = view.ok_or_else(none)?;

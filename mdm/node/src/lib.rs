@@ -21,6 +21,7 @@
 //! * A member whose log must not be trusted stops, with words that say what to do.
 
 mod action;
+mod advice;
 mod audit;
 mod authorise;
 mod certify;

@@ -14,7 +14,7 @@ use mdm_core::command::LeaderCommand;
 use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
-use mdm_core::{Command, LogEntry, admit, advice, mutes};
+use mdm_core::{Command, LogEntry, admit, mutes};
 use mdm_raft::DropReason;
 
 use crate::action::Action;
@@ -188,6 +188,7 @@ impl Node {
                 let connected = self.connected_members(clock.now);
                 let admitted = admit::person(&self.state, &connected, clock.wall_s, command.clone());
                 let admitted = admitted.and_then(|command| admit::growth(&self.state, saved_bytes, command));
+                let admitted = admitted.and_then(|command| self.admit_stop(clock.now, command));
                 match admitted.and_then(|command| admit::by_servers(&self.state, &self.observed, command)) {
                     Ok(command) => {
                         for step in appoint::before_removal(&self.state, &self.observed, &command) {
@@ -256,6 +257,7 @@ impl Node {
                     if let PeerRole::Sdc(sdc) = peer {
                         let unserved = std::mem::take(&mut report.unserved);
                         self.unserved.note(&self.state, sdc, unserved, clock.now);
+                        self.observed.waits.note(&self.state, sdc, std::mem::take(&mut report.waiting), clock.now);
                         self.recent_io.note(&self.state, sdc, report, clock.now);
                     }
                     self.answer_ok(key, Response::Noted, out);
@@ -344,11 +346,7 @@ impl Node {
                     Query::Users => {
                         Ok(QueryAnswer::Users(self.state.users().map(|record| record.user.clone()).collect()))
                     }
-                    Query::May(question) => {
-                        let advice = self
-                            .with_view(clock.now, |view| advice::advise(&self.state, view, clock.wall_s, &question));
-                        advice.map(QueryAnswer::May)
-                    }
+                    Query::May(question) => self.advise(clock.now, clock.wall_s, &question).map(QueryAnswer::May),
                     Query::Places(of) => places(&self.state, &of).map(QueryAnswer::Places),
                     Query::Events(filter) => Ok(QueryAnswer::Events(self.state.events(&filter, clock.wall_s))),
                     Query::Audit(filter) => Ok(QueryAnswer::Audit(self.state.audit(&filter, clock.wall_s))),

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::address::is_localhost;
 use mdm_api::advice::{Advice, Plan, Question};
 use mdm_api::command::{AdminCommand, DeviceView, ObjectRef, SystemView};
 use mdm_api::control::PeerRole;
@@ -161,9 +162,11 @@ impl<'a> Host<'a> {
         row
     }
 
-    /// Asks whether it can be stopped. Names, unlike ids, also mean the manager and the client of a host.
+    /// Asks whether it can be stopped with all its daemons. Its names and its address also mean its manager and its client.
     pub fn stop_question(&self) -> Question {
-        Question { plan: Plan::Stop, objects: self.processes.iter().map(|sds| ObjectRef(sds.name.clone())).collect() }
+        let names = self.processes.iter().map(|sds| sds.name.as_str());
+        let address = self.address().filter(|address| !is_localhost(address));
+        Question { plan: Plan::Stop, objects: names.chain(address).map(ObjectRef::from).collect() }
     }
 
     /// The check that must pass before [`Self::commands`] are sent, so that no host enters maintenance mode in part.

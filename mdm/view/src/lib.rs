@@ -3,5 +3,6 @@
 pub mod cells;
 pub mod hosts;
 pub mod managers;
+pub mod remedy;
 pub mod rows;
 pub mod status;

@@ -1,5 +1,6 @@
 //! What people are told while too few metadata managers run: which ones are missing, what still works, and what to start.
 
+use mdm_api::address::host_of;
 use mdm_api::command::{ClusterView, MdmView};
 
 /// True if more than half of the metadata managers are heard: only then anything can be changed.
@@ -15,13 +16,12 @@ pub fn missing(cluster: &ClusterView) -> Option<String> {
     }
     let voters = || cluster.members.iter().filter(|member| member.mdm.voter);
     let away: Vec<&MdmView> = voters().filter(|member| !member.connected).collect();
-    let host = |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
     let names: Vec<String> =
-        away.iter().map(|member| format!("{} ({})", member.mdm.name, host(&member.mdm.address))).collect();
+        away.iter().map(|member| format!("{} ({})", member.mdm.name, host_of(&member.mdm.address))).collect();
     let (all, needed) = (voters().count(), voters().count() / 2 + 1);
     Some(format!(
-        "{} of {all} metadata managers are disconnected: {}. Volumes in use can still be read and written, but nothing can be changed or \
-         repaired until {needed} managers run. Start the missing ones (`systemctl start ashlar-mdm`), or reconnect them",
+        "{} of {all} metadata managers are disconnected: {}. Until {needed} managers run, there is no failover, no repair and no change. \
+         Volumes in use work only as long as all their data servers and disks do. Start the missing ones (`systemctl start ashlar-mdm`), or reconnect them",
         away.len(),
         names.join(", "),
     ))
@@ -51,8 +51,7 @@ mod tests {
     fn without_a_majority_the_missing_managers_are_named_and_what_still_works() {
         assert_eq!(missing(&cluster(&[true, true, false])), None);
         let text = missing(&cluster(&[true, false, false])).unwrap();
-        for part in
-            ["2 of 3", "mdm2 (10.0.0.2), mdm3 (10.0.0.3)", "still be read and written", "systemctl start ashlar-mdm"]
+        for part in ["2 of 3", "mdm2 (10.0.0.2), mdm3 (10.0.0.3)", "work only as long as", "systemctl start ashlar-mdm"]
         {
             assert!(text.contains(part), "{text}");
         }

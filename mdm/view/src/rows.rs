@@ -87,13 +87,14 @@ fn name_of<T, I: PartialEq>(all: &[T], wanted: &I, key: impl Fn(&T) -> (&I, &str
 /// What is wrong at present, the worst first.
 pub fn alerts(view: &SystemView) -> Vec<Row> {
     let since = view.alerts_since_s.iter().copied().chain(std::iter::repeat(0));
-    let rows = view.alerts.iter().zip(since).map(|(alert, since_s)| {
+    let rows = view.alerts.iter().zip(since).enumerate().map(|(at, (alert, since_s))| {
         Row(vec![
             ("severity", json!(alert.severity.word())),
             ("code", json!(alert.code)),
             ("object", json!(alert.object)),
             ("message", json!(alert.message)),
             ("remedy", json!(alert.remedy)),
+            ("remedies", crate::remedy::json(view, at)),
             ("since_s", if since_s > 0 { json!(since_s) } else { Value::Null }),
             ("muted_until_s", json!(view.muted_until_s(alert))),
         ])
@@ -125,6 +126,7 @@ pub fn system(view: &SystemView) -> Row {
     let (healthy, degraded, unavailable) =
         (sum(|p| p.healthy_pgs.into()), sum(|p| p.degraded_pgs.into()), sum(|p| p.unavailable_pgs.into()));
     let state = match (degraded, unavailable) {
+        _ if crate::status::assessment(view).safety == crate::status::Safety::Unavailable => "unavailable",
         (0, 0) if view.alerts.is_empty() => "healthy",
         (_, 0) => "degraded",
         _ => "unavailable",

@@ -1,53 +1,27 @@
 //! The state of the system on one screen: is the data safe, is there room, what may fail, and what to do.
 
+mod earlier;
+
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use mdm_api::advice::{Finding, Healing};
+pub use mdm_api::assessment::Safety;
+use mdm_api::assessment::{Assessment, CRITICAL_HOSTS_MAX, Impact};
 use mdm_api::command::{Severity, StoragePoolView, SystemView};
 use mdm_api::comparison::Comparison;
 use mdm_api::event::Event;
 use mdm_api::model::RebuildSpeed;
 use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::text::{capitalized, sentence};
 
+use crate::remedy;
 use crate::rows::{date, rebuild_speed, size, span, waits_for};
 
-/// Alerts about data that cannot be read or written.
-const NOT_SERVED: [&str; 3] = ["groups_not_served", "pool_full", "blocks_lost"];
-/// Alerts about data with fewer copies than its pool keeps.
-const FEWER_COPIES: [&str; 1] = ["groups_degraded"];
-/// Alerts about copies of which one must be wrong.
-const WRONG_COPIES: [&str; 1] = ["copies_differ"];
-
-/// How the data is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Safety {
-    /// All copies are there.
-    Safe,
-    /// Some data has fewer copies than it should have, or copies that differ.
-    AtRisk,
-    /// Some data cannot be read or written.
-    Unavailable,
-}
-
-impl Safety {
-    /// As people read it.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Safe => "SAFE",
-            Self::AtRisk => "AT RISK",
-            Self::Unavailable => "UNAVAILABLE",
-        }
-    }
-
-    /// What a script gets.
-    pub fn exit_code(self) -> u8 {
-        match self {
-            Self::Safe => 0,
-            Self::AtRisk => 3,
-            Self::Unavailable => 4,
-        }
-    }
-}
+/// The events of these alerts tell since when copies are missing or complete.
+const ABOUT_COPIES: [&str; 2] = ["groups_degraded", "groups_not_served"];
+/// Objects that one sentence names.
+const NAMED_MAX: usize = CRITICAL_HOSTS_MAX - 1;
 
 /// The whole screen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,53 +30,68 @@ pub struct Status {
     pub findings: Vec<Finding>,
 }
 
+/// The leader's assessment, or what can be made of the answer of an earlier release.
+pub fn assessment(view: &SystemView) -> Cow<'_, Assessment> {
+    view.assessment.as_ref().map_or_else(|| Cow::Owned(earlier::assessment(view)), Cow::Borrowed)
+}
+
 /// How the system does. `events`: what was wrong lately, the oldest first.
 pub fn status(view: &SystemView, events: &[Event]) -> Status {
-    let has = |codes: &[&str]| view.alerts.iter().any(|alert| codes.contains(&alert.code.as_str()));
-    let safety = match (has(&NOT_SERVED), has(&FEWER_COPIES) || has(&WRONG_COPIES)) {
-        (true, _) => Safety::Unavailable,
-        (_, true) => Safety::AtRisk,
-        _ => Safety::Safe,
-    };
-    let mut findings: Vec<Finding> = unavailable(view).into_iter().collect();
-    let rest = [
-        ("Copies", copies(view, events, safety) + &compared(view)),
-        ("Data", data(view)),
+    let facts = assessment(view);
+    let (problem, remedy) = to_do(view);
+    let lines = [
+        ("Volumes", volumes(view, &facts)),
+        ("Copies", copies(view, &facts, events) + &compared(view)),
+        ("Data", data(view, &facts)),
         ("Space", space(view)),
-        ("Failures", failures(view, safety)),
+        ("Failures", failures(view, &facts)),
         ("Managers", managers(view)),
         ("Rebuild", rebuild(view)),
-        ("What to do", to_do(view)),
+        ("Problem", problem),
+        ("What to do", remedy),
     ];
-    findings.extend(rest.into_iter().map(|(title, text)| Finding::new(title, text)));
-    Status { safety, findings }
+    let lines = lines.into_iter().filter(|(_, text)| !text.is_empty());
+    Status { safety: facts.safety, findings: lines.map(|(title, text)| Finding::new(title, text)).collect() }
 }
 
-fn unavailable(view: &SystemView) -> Option<Finding> {
-    let volumes = view.volumes.iter().filter(|volume| view.unavailable_volumes.contains(&volume.id));
-    let names: Vec<&str> = volumes.map(|volume| volume.name.as_str()).collect();
-    let shown = names[..names.len().min(4)].join(", ");
-    let more = if names.len() > 4 { format!(" and {} more", names.len() - 4) } else { String::new() };
-    (!names.is_empty()).then(|| Finding::new("Volumes", format!("Parts of {shown}{more} cannot be read or written.")))
+fn volumes(view: &SystemView, facts: &Assessment) -> String {
+    let one = |(impact, before, after): (Impact, &str, &str)| {
+        let volumes = view.volumes.iter().filter(|volume| facts.volumes.binary_search(&(volume.id, impact)).is_ok());
+        let names: Vec<&str> = volumes.map(|volume| volume.name.as_str()).collect();
+        let (shown, rest) = names.split_at(names.len().min(NAMED_MAX));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        (!shown.is_empty()).then(|| format!("{before} {}{more} {after}.", shown.join(", ")))
+    };
+    let all = [
+        (Impact::Hangs, "Parts of", "cannot be read or written"),
+        (Impact::WritesHang, "Writes to parts of", "hang"),
+        (Impact::HangsAtClient, "Requests to", "hang at a data client"),
+        (Impact::ReadsFail, "Some blocks of", "cannot be read"),
+    ];
+    all.into_iter().filter_map(one).collect::<Vec<_>>().join(" ")
 }
 
-fn copies(view: &SystemView, events: &[Event], safety: Safety) -> String {
-    let is_about_copies = |code: &str| FEWER_COPIES.contains(&code) || code == "groups_not_served";
+fn copies(view: &SystemView, facts: &Assessment, events: &[Event]) -> String {
+    let is_about_copies = |code: &str| ABOUT_COPIES.contains(&code);
     if view.storage_pools.iter().all(|pool| pool.healthy_pgs + pool.degraded_pgs + pool.unavailable_pgs == 0) {
         return "There is no data yet.".to_owned();
     }
-    if safety == Safety::Safe || !view.alerts.iter().any(|alert| is_about_copies(&alert.code)) {
+    if facts.pools.iter().all(|pool| pool.incomplete_groups == 0) {
         let last = events.iter().rev().find(|event| is_about_copies(&event.alert.code));
         return match last.filter(|event| event.is_over) {
             Some(event) => format!("All copies have been complete since {}.", date(event.at_s)),
             None => "All copies are complete.".to_owned(),
         };
     }
-    let thin: u64 = view.storage_pools.iter().map(|pool| data_in(pool, pool.degraded_pgs + pool.unavailable_pgs)).sum();
+    let thin: u64 = facts.pools.iter().map(|pool| pool.incomplete_bytes).sum();
     let since = view.alerts.iter().zip(&view.alerts_since_s).filter(|(alert, _)| is_about_copies(&alert.code));
     let since = since.map(|(_, since_s)| *since_s).filter(|since_s| *since_s > 0).min();
-    let since = since.map(|since_s| format!(" since {}", date(since_s))).unwrap_or_default();
-    format!("About {} of data have had fewer copies than they should{since}.", size(thin))
+    match since {
+        Some(since_s) => {
+            format!("About {} of data have had fewer copies than they should since {}.", size(thin), date(since_s))
+        }
+        None => format!("About {} of data have fewer copies than they should.", size(thin)),
+    }
 }
 
 /// When all copies were last compared with each other, and what came of it.
@@ -127,14 +116,8 @@ fn compared(view: &SystemView) -> String {
     format!(" They were last compared on {}. {differences}{skipped}{now}", date(first))
 }
 
-/// Bytes of data in so many of a pool's groups, each counted once.
-fn data_in(pool: &StoragePoolView, groups: u32) -> u64 {
-    pool.used_by(groups) / u64::from(pool.pool.copies.max(1))
-}
-
-fn data(view: &SystemView) -> String {
-    let all = |pool: &StoragePoolView| data_in(pool, pool.healthy_pgs + pool.degraded_pgs + pool.unavailable_pgs);
-    let bytes: u64 = view.storage_pools.iter().map(all).sum();
+fn data(view: &SystemView, facts: &Assessment) -> String {
+    let bytes: u64 = facts.pools.iter().map(|pool| pool.data_bytes).sum();
     let volumes = view.volumes.iter().filter(|volume| !volume.removing && volume.snapshot_origin().is_none()).count();
     format!("About {} in {volumes} volume{}", size(bytes), if volumes == 1 { "." } else { "s." })
 }
@@ -151,18 +134,32 @@ fn space(view: &SystemView) -> String {
     }
 }
 
-fn failures(view: &SystemView, safety: Safety) -> String {
+fn failures(view: &SystemView, facts: &Assessment) -> String {
+    let (shown, rest) = facts.critical_hosts.split_at(facts.critical_hosts.len().min(NAMED_MAX));
+    let more = if rest.is_empty() { "" } else { " The same holds for more servers." };
+    let tolerated = match facts.safety {
+        Safety::Unavailable => return "Another failure can make more data unavailable.".to_owned(),
+        _ if !shown.is_empty() => {
+            return format!("If {} fails, data can become unavailable.{more}", shown.join(" or "));
+        }
+        Safety::AtRisk if view.assessment.is_none() => return "Another failure can make data unavailable.".to_owned(),
+        Safety::AtRisk => "Any one more server can fail.".to_owned(),
+        Safety::Safe => healing(view),
+    };
+    tolerated + if facts.is_single_host { " All servers run on one host, which must not fail." } else { "" }
+}
+
+fn healing(view: &SystemView) -> String {
     let lacks =
         view.storage_pools.iter().filter(|pool| pool.healing.is_some_and(|healing| healing != Healing::Possible));
     match lacks.map(|pool| (pool.healing, &pool.pool.name)).next() {
-        _ if safety != Safety::Safe => "Another failure can make data unavailable.".to_owned(),
         None => "Any one server can fail. The other servers have space for its copies.".to_owned(),
         Some((Some(Healing::NeedsBytes(bytes)), name)) => format!(
             "Any one server can fail, but then pool {name} has no space for all copies: it needs {} more.",
             size(bytes)
         ),
         Some((_, name)) => format!(
-            "Any one server can fail. Its copies are then missing until it is back: pool {name} has only as many servers as copies."
+            "Any one server can fail. Its copies are then missing until it is back: pool {name} has only as many working servers as copies."
         ),
     }
 }
@@ -185,29 +182,53 @@ fn rebuild(view: &SystemView) -> String {
 }
 
 fn copying(view: &SystemView) -> String {
-    let left: u64 = view.storage_pools.iter().map(|pool| pool.rebuild_chunks_left * CHUNK_BYTES).sum();
-    let seconds = view.storage_pools.iter().filter_map(|pool| pool.rebuild_remaining_s).max();
-    match waits_for(view, view.storage_pools.iter().flat_map(|pool| &pool.awaited).collect::<BTreeSet<_>>()) {
-        _ if left == 0 => "No data is being copied.".to_owned(),
-        Some(servers) => format!("About {} wait for {servers}.", size(left)),
-        None => {
-            let time = seconds.map(|seconds| format!(": {} left", span(seconds))).unwrap_or_default();
-            format!("About {} are being copied{time}.", size(left))
-        }
+    let facts = assessment(view);
+    let is_copying = |pool: &&StoragePoolView| facts.pools.iter().any(|own| own.pool == pool.pool.id && own.is_copying);
+    let (running, waiting): (Vec<_>, Vec<_>) =
+        view.storage_pools.iter().filter(|pool| pool.rebuild_chunks_left > 0).partition(is_copying);
+    let left = |pools: &[&StoragePoolView]| size(pools.iter().map(|pool| pool.rebuild_chunks_left * CHUNK_BYTES).sum());
+    let mut sentences = Vec::new();
+    if !running.is_empty() {
+        let seconds = running.iter().filter_map(|pool| pool.rebuild_remaining_s).max();
+        let time = seconds.map(|seconds| format!(": {} left", span(seconds))).unwrap_or_default();
+        sentences.push(format!("About {} are being copied{time}.", left(&running)));
     }
+    if !waiting.is_empty() {
+        let what = copying_waits_for(view, &waiting).map_or("to be copied".to_owned(), |what| format!("for {what}"));
+        sentences.push(format!("About {} wait {what}.", left(&waiting)));
+    }
+    if sentences.is_empty() { "No data is being copied.".to_owned() } else { sentences.join(" ") }
 }
 
-fn to_do(view: &SystemView) -> String {
-    // The worst is first.
-    let Some(first) = view.alerts.first() else { return "Nothing.".to_owned() };
-    let mut letters = first.remedy.chars();
-    let remedy: String = letters.next().iter().flat_map(|first| first.to_uppercase()).chain(letters).collect();
+/// What the missing copies of these pools wait for.
+pub fn copying_waits_for(view: &SystemView, pools: &[&StoragePoolView]) -> Option<String> {
+    waits_for(view, pools.iter().flat_map(|pool| &pool.awaited)).or_else(|| {
+        let own = view.assessment.as_ref()?.pools.iter();
+        let own = own.filter(|own| pools.iter().any(|pool| pool.pool.id == own.pool));
+        let needs: BTreeSet<String> = own.filter_map(|own| Some(remedy::awaited(view, own.copying_needs?))).collect();
+        needs.into_iter().reduce(|all, next| format!("{all} and {next}"))
+    })
+}
+
+/// The place of the alert that `status` shows: the worst. A muted one is shown only to explain why the data is not safe.
+pub fn first_alert(view: &SystemView) -> Option<usize> {
+    let is_safe = assessment(view).safety == Safety::Safe;
+    view.alerts.iter().position(|alert| !is_safe || !view.is_muted(alert))
+}
+
+/// The first problem, and its remedy.
+fn to_do(view: &SystemView) -> (String, String) {
+    let Some(first) = first_alert(view).map(|at| &view.alerts[at]) else {
+        let muted = if view.alerts.is_empty() { "" } else { " Muted alerts are in `scli alert list`." };
+        return (String::new(), format!("Nothing.{muted}"));
+    };
     let urgent = if first.severity == Severity::Critical { "Urgent: " } else { "" };
     let more = match view.alerts.len() - 1 {
         0 => String::new(),
         more => format!(" {more} more in `scli alert list`."),
     };
-    format!("{urgent}{}.{more}", remedy.trim_end_matches('.'))
+    let problem = format!("{}: {}", capitalized(&first.object), sentence(&first.message));
+    (problem, format!("{urgent}{}{more}", sentence(&first.remedy)))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use mdm_api::advice::{Advice, Finding};
 use mdm_api::command::SystemView;
 use mdm_api::event::Event;
-use mdm_view::status;
+use mdm_view::{remedy, status};
 use serde_json::{Value, json};
 
 use crate::ask::Outcome;
@@ -29,8 +29,9 @@ pub fn advice(advice: Advice) -> Outcome {
 pub fn status(view: &SystemView, events: &[Event]) -> Outcome {
     let status = status::status(view, events);
     let heading = format!("{}: {}", view.system.name, status.safety.word());
-    let state = status.safety.word().to_lowercase().replace(' ', "_");
-    let object = json!({ "system": view.system.name, "state": state, "findings": findings(&status.findings) });
+    let remedies = status::first_alert(view).map_or(json!([]), |at| remedy::json(view, at));
+    let (state, findings) = (status.safety.key(), findings(&status.findings));
+    let object = json!({ "system": view.system.name, "state": state, "findings": findings, "remedies": remedies });
     let exit_code = status.safety.exit_code();
     let text = move |columns| shown(&format!("{heading}\n"), &status.findings, columns);
     Outcome::Answer { text: Box::new(text), object, exit_code }

@@ -256,7 +256,7 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             let id = format!("{id:016x}");
             let (noun, verb) = (verb.noun, verb.verb);
             let text = format!(
-                "{noun} {verb}: started, id {id}. Its data is being moved; the removal is complete when `scli {noun} list` no longer shows it."
+                "{noun} {verb}: started, id {id}. Its data is moved first (`scli status` shows the progress); the removal is complete when `scli {noun} list` no longer shows it."
             );
             Outcome::Done { text, fields: vec![("id", id)] }
         }

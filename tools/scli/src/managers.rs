@@ -46,7 +46,7 @@ pub fn explained(error: ClientError, cluster: Option<&ClusterView>, addresses: &
         Some(None) => error.into(),
         None => TooFew(format!(
             "no metadata manager responds at {} ({reason}). Check the addresses, and start the managers: `systemctl start ashlar-mdm`. \
-             Volumes in use can still be read and written meanwhile",
+             Meanwhile, volumes in use work only as long as all their data servers and disks do",
             addresses.join(", ")
         ))
         .into(),

@@ -141,6 +141,10 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
         let (data, room) = (room::data_bytes(&survey, pool), room::fits(state, pool, stays));
         // With too few other servers, protected maintenance is refused for that reason.
         if data > room && !(is_maintenance && room == 0) {
+            let remedy = match room {
+                0 => "add a device on another server first: too few servers would be left for all copies",
+                _ => "add devices first, or remove volumes",
+            };
             let (data, room) = (data >> 20, room >> 20);
             return refuse(
                 ErrorCode::WrongState,
@@ -148,7 +152,7 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
                     "Storage pool '{}' has {data} MiB of data, but the other devices can hold only {room} MiB and keep space for writes",
                     pool.name
                 ),
-                "add devices first, or remove volumes",
+                remedy,
             );
         }
     }

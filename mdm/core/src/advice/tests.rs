@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use mdm_api::error::ErrorCode;
-use mdm_api::ids::SdsId;
+use mdm_api::ids::{PgId, SdsId};
 use mdm_api::timing::Timing;
 use proptest::prelude::*;
 
 use super::*;
+use crate::assessment::hosts::Hosts;
 use crate::testing::{GIB, Live, World, id};
 use crate::view::{Clients, cluster_view};
 
@@ -101,14 +102,27 @@ fn a_host_is_everything_that_is_called_like_it_and_lives_at_its_address() {
     };
     let first = SdsId(live.world.object(server("host1", "10.0.0.1:7072")));
     let second = SdsId(live.world.object(server("host1-2", "10.0.0.1:7073")));
-    let only = Parts::meant(&live.world.state, Plan::Stop, "host1").unwrap();
+    let only = Parts::meant(&live.world.state, &Hosts::of(&live.world.state), Plan::Stop, "host1").unwrap();
     assert_eq!(only.servers, BTreeSet::from([first]));
     let mdm = *live.world.state.mdms().keys().next().unwrap();
     live.world.admin(AdminCommand::RenameMdm { mdm: id(mdm.0), name: "host1".to_owned() }).unwrap();
     for name in ["host1", "10.0.0.1"] {
-        let host = Parts::meant(&live.world.state, Plan::Stop, name).unwrap();
+        let host = Parts::meant(&live.world.state, &Hosts::of(&live.world.state), Plan::Stop, name).unwrap();
         assert_eq!(host.servers, BTreeSet::from([first, second]), "{name}");
     }
+}
+
+#[test]
+fn an_answer_about_a_data_server_mentions_the_manager_on_its_host() {
+    let mut live = system(3);
+    let sds = *live.world.state.sds().keys().next().unwrap();
+    live.world.move_server(sds, "10.0.0.1:7072");
+    live.world.add_voter("mdm2", "10.0.0.1", 6612);
+    live.pass(6000);
+    let advice = ask(&live, Plan::Stop, &["sds1"]).unwrap();
+    assert!(advice.may && text(&advice, "Host").contains("MDM mdm2. Do not stop the whole host"), "{advice:?}");
+    let advice = ask(&live, Plan::Stop, &["sds1", "10.0.0.1"]).unwrap();
+    assert!(!advice.may && advice.message.starts_with("Do not stop 10.0.0.1. The metadata"), "{advice:?}");
 }
 
 proptest! {

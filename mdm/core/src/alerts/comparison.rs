@@ -1,25 +1,15 @@
 //! Copies that differ from each other (I23).
 
 use mdm_api::command::{Alert, Severity};
-use mdm_api::comparison::Difference;
 use mdm_api::ids::DeviceId;
-use mdm_api::model::StoragePool;
 use mdm_api::placement::CHUNK_BYTES;
 
 use super::{alert, named};
+use crate::assessment::PoolFacts;
 use crate::state::State;
 
-pub(super) fn check(state: &State) -> Vec<Alert> {
-    state.storage_pools().values().filter_map(|pool| differing(state, pool)).collect()
-}
-
-fn differing(state: &State, pool: &StoragePool) -> Option<Alert> {
-    // A copy that has left its group is no copy any more.
-    let is_there = |difference: &&Difference| {
-        let isr = state.pg(difference.pg).map_or(&[][..], |config| &config.isr);
-        isr.contains(&difference.devices.0) && isr.contains(&difference.devices.1)
-    };
-    let found: Vec<&Difference> = state.comparison(pool.id)?.differences.iter().filter(is_there).collect();
+pub(super) fn check(state: &State, own: &PoolFacts<'_>) -> Option<Alert> {
+    let (pool, found) = (own.pool, &own.differences);
     let first = found.first()?;
     let volumes = state.volumes().values().filter(|v| v.vtree == first.vtree && v.shows(first.snap_seq));
     let device = |id: DeviceId| state.devices().get(&id).map_or_else(|| id.to_string(), |device| device.name.clone());

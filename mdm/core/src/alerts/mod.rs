@@ -1,14 +1,18 @@
-//! All that is wrong at present, in words: what, what it means for the data, and what to do. Nothing else decides whether the
-//! system is healthy.
+//! The facts of the assessment in words: what is wrong, what it means for the data, and what to do.
 //!
-//! A pure function of the state and of what the leader has observed. Always true: the order is stable, the most severe first;
-//! what repeats is summed up, so that the list stays short however large the system is.
+//! Always true: the order is stable, the most severe first; what repeats is summed up, so that the list stays short however large the
+//! system is. An operator who follows the first remedy of the first alert, again and again, heals the system (S7).
 
+mod clients;
 mod comparison;
+mod daemons;
 mod delivery;
+mod devices;
 mod group_count;
 mod groups;
-mod parts;
+mod layout;
+pub(crate) mod remedies;
+mod space;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -18,11 +22,13 @@ use std::collections::BTreeMap;
 use mdm_api::command::{Alert, ClusterView, Severity};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::MdmId;
+use mdm_api::model::DeviceState;
+use mdm_api::remedy::Remedy;
 
+use crate::assessment::{Facts, assess};
 use crate::events::Receiver;
 use crate::observed::Observed;
-use crate::state::{PgRecord, State};
-use crate::survey::Survey;
+use crate::state::State;
 use crate::view::Clients;
 
 /// Alerts of one kind that are listed one by one; the others are summed up in one more.
@@ -60,6 +66,44 @@ pub struct SecondHost {
     pub second: String,
 }
 
+/// An alert with its remedies.
+#[derive(Clone)]
+pub(crate) struct Problem {
+    pub(crate) alert: Alert,
+    pub(crate) remedies: Vec<Remedy>,
+}
+
+impl Problem {
+    fn new(
+        state: &State,
+        severity: Severity,
+        code: &str,
+        object: String,
+        message: String,
+        mut remedies: Vec<Remedy>,
+    ) -> Self {
+        // Only the operator can tell a dead disk from a loose cable.
+        if let [Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device }] = remedies[..]
+            && state.devices().get(&device).is_some_and(|device| device.state == DeviceState::Failed)
+        {
+            remedies.push(Remedy::ClearError { device });
+        }
+        Self { alert: alert(severity, code, object, message, remedies::text(state, &remedies)), remedies }
+    }
+
+    /// Adds a sentence to the text of the remedy.
+    fn note(mut self, sentence: &str) -> Self {
+        self.alert.remedy = format!("{}. {sentence}", self.alert.remedy);
+        self
+    }
+}
+
+impl From<Alert> for Problem {
+    fn from(alert: Alert) -> Self {
+        Self { alert, remedies: vec![Remedy::Manual] }
+    }
+}
+
 /// Alerts of each severity and code, uncounted kinds left out.
 pub type Counts = BTreeMap<(Severity, String), u64>;
 
@@ -79,40 +123,56 @@ pub fn counts(all: &[Alert]) -> Counts {
 
 /// Everything, the most severe first, then in the order of the checks.
 pub fn all(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
-    found(state, view, &Survey::of(state, view.observed), &state.unsettled_pgs())
+    assess(state, view).all_alerts
 }
 
-/// The same for a caller that has looked at devices and groups already.
-pub(crate) fn found(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>, unsettled: &[&PgRecord]) -> Vec<Alert> {
-    let mut all = groups::check(state, view, survey, unsettled);
-    all.extend(comparison::check(state));
-    all.extend(parts::check(state, view, survey));
-    all.extend(delivery::check(state, view));
-    all.extend(upgrade::check(state, view));
-    all.extend(group_count::check(state, survey));
-    all.sort_by_key(|alert| alert.severity != Severity::Critical);
+/// Within one severity, outages come before the alerts that may last for weeks.
+pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
+    let (state, view) = (facts.state, facts.view);
+    let mut all: Vec<Problem> = facts.pools.iter().flat_map(|pool| groups::check(facts, pool)).collect();
+    all.extend(clients::hanging(facts));
+    let space = facts.pools.iter().flat_map(|pool| space::check(facts, pool));
+    let (urgent, later): (Vec<_>, Vec<_>) = space.partition(|problem| problem.alert.severity == Severity::Critical);
+    all.extend(urgent);
+    all.extend(facts.pools.iter().filter_map(|pool| comparison::check(state, pool)).map(Problem::from));
+    all.extend(daemons::outages(facts));
+    all.extend(devices::check(facts));
+    all.extend(clients::unusable(facts));
+    all.extend(later);
+    let mut manual = daemons::upkeep(state, view);
+    manual.extend(delivery::check(state, view));
+    manual.extend(upgrade::check(state, view));
+    manual.extend(layout::check(facts));
+    manual.extend(group_count::check(state, facts.survey));
+    all.extend(manual.into_iter().map(Problem::from));
+    all.sort_by_key(|problem| problem.alert.severity != Severity::Critical);
     all
 }
 
 /// The list of [`all`] as [`alerts`] gives it.
 pub fn sum_up(all: Vec<Alert>) -> Vec<Alert> {
-    let kind = |alert: &Alert| (alert.severity, alert.code.clone());
-    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
-    for alert in &all {
-        *counts.entry(kind(alert)).or_insert(0) += 1;
+    let problems: Vec<Problem> = all.into_iter().map(Problem::from).collect();
+    listed(&problems).into_iter().map(|problem| problem.alert).collect()
+}
+
+/// The problems, with those that repeat summed up.
+pub(crate) fn listed(all: &[Problem]) -> Vec<Problem> {
+    let mut counts: BTreeMap<_, (usize, usize)> = BTreeMap::new();
+    for Problem { alert, .. } in all {
+        counts.entry((alert.severity, &alert.code)).or_default().0 += 1;
     }
-    let mut seen: BTreeMap<_, usize> = BTreeMap::new();
     let mut listed = Vec::new();
-    for alert in all {
-        let (total, seen) = (counts[&kind(&alert)], seen.entry(kind(&alert)).or_insert(0));
+    for problem in all {
+        let Alert { severity, code, .. } = &problem.alert;
+        let (total, seen) = counts.entry((*severity, code)).or_default();
         *seen += 1;
         // One more is listed rather than summed up alone.
-        if total <= OF_A_KIND_MAX + 1 || *seen <= OF_A_KIND_MAX {
-            listed.push(alert);
+        if *total <= OF_A_KIND_MAX + 1 || *seen <= OF_A_KIND_MAX {
+            listed.push(problem.clone());
         } else if *seen == OF_A_KIND_MAX + 1 {
-            let object = format!("{} more", total - OF_A_KIND_MAX);
-            let message = "Same alert for more objects".to_owned();
-            listed.push(Alert { object, message, remedy: "resolve the listed alerts first".to_owned(), ..alert });
+            let (object, message) =
+                (format!("{} more", *total - OF_A_KIND_MAX), "Same alert for more objects".to_owned());
+            listed.push(alert(*severity, code, object, message, "resolve the listed alerts first").into());
         }
     }
     listed

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::audit::By;
 use mdm_api::command::{AdminCommand, DaemonCommand, NewSnapshot};
-use mdm_api::control::DeviceReport;
+use mdm_api::control::{DeviceReport, PeerRole};
 use mdm_api::ids::{MdmId, SdsId};
 
 use super::*;
@@ -280,7 +280,7 @@ fn the_alerts_of_failed_devices_advise_what_loses_no_data() {
     let failed: Vec<Alert> = watch.alerts().into_iter().filter(|alert| alert.code == "device_failed").collect();
     assert_eq!(failed.len(), 4);
     for Alert { remedy, .. } in failed {
-        assert!(remedy.starts_with("keep this disk") && remedy.contains("scli device clear-error"), "{remedy}");
+        assert!(remedy.starts_with("keep the disk") && remedy.contains("scli device clear-error"), "{remedy}");
         assert!(!remedy.contains("--force") && !remedy.contains("device replace"), "{remedy}");
     }
 }
@@ -343,7 +343,7 @@ fn managers_that_are_away_are_counted_against_the_majority() {
     assert_eq!(watch.alerts(), []);
     watch.away.insert(members[4]);
     assert_eq!(watch.alerts()[0].severity, Severity::Warning);
-    assert!(watch.alerts()[0].message.contains("if 2 more fail"), "{:?}", watch.alerts());
+    assert!(watch.alerts()[0].message.contains("If 2 more fail"), "{:?}", watch.alerts());
     watch.away.insert(members[3]);
     assert_eq!(watch.alerts()[0].severity, Severity::Critical);
 }
@@ -354,11 +354,7 @@ fn two_data_servers_without_a_third_manager_are_told_what_the_loss_of_a_host_mea
     assert_eq!(watch.alerts(), [], "on one host nothing else would help");
     let servers: Vec<SdsId> = watch.live.world.state.sds().keys().copied().collect();
     for (sds, host) in servers.iter().zip(["10.0.0.1", "10.0.0.2"]) {
-        let world = &mut watch.live.world;
-        let own = world.state.devices().values().filter(|device| device.sds == *sds);
-        let devices = own.map(|device| world.presented(device.id)).collect();
-        let (nonce, addresses) = (sds.0, vec![format!("{host}:7072")]);
-        world.daemon(DaemonCommand::RegisterSds { sds: *sds, nonce, addresses, devices }).unwrap();
+        watch.live.world.move_server(*sds, &format!("{host}:7072"));
     }
     watch.live.pass(6000);
     let told = |watch: &Watch| {
@@ -369,14 +365,7 @@ fn two_data_servers_without_a_third_manager_are_told_what_the_loss_of_a_host_mea
     let (message, remedy) = told(&watch);
     assert!(message.starts_with("If 127.0.0.1 fails and then a data server, all volumes"), "{message}");
     assert!(remedy.contains("two more hosts"), "{remedy}");
-    let (name, role) = ("sds2".to_owned(), mdm_api::model::MdmRole::Manager);
-    let (address, peer_address) = ("10.0.0.2:6611".to_owned(), "10.0.0.2:9011".to_owned());
-    let mut join = |name, role, address, peer_address, store_id| {
-        let mdm = watch.live.world.object(AdminCommand::AddMdm { name, role, address, peer_address, store_id });
-        watch.live.world.leader(LeaderCommand::SetMdmVoter { mdm: MdmId(mdm), voter: true }).unwrap();
-        MdmId(mdm)
-    };
-    let second = join(name, role, address, peer_address, 2);
+    let second = watch.live.world.add_voter("sds2", "10.0.0.2", 6611);
     let (message, remedy) = told(&watch);
     assert!(message.starts_with("If sds2 fails, all volumes") && message.ends_with("cannot take over"), "{message}");
     assert!(remedy.ends_with("`mdm join --tie-breaker`"), "{remedy}");
@@ -479,7 +468,6 @@ fn what_repeats_is_summed_up_and_the_order_stays() {
 
 #[test]
 fn an_upgrade_that_stands_still_for_a_day_is_reported_with_the_daemons_that_are_left() {
-    use mdm_api::control::PeerRole;
     let mut watch = Watch::new(3);
     let servers: Vec<SdsId> = watch.live.world.state.sds().keys().copied().collect();
     let runs = |watch: &mut Watch, server: usize, version: &str| {
@@ -502,4 +490,36 @@ fn an_upgrade_that_stands_still_for_a_day_is_reported_with_the_daemons_that_are_
     assert!(message.contains(&format!("0.1.0 on SDS {left}; 0.2.0 on SDS")), "{message}");
     runs(&mut watch, 2, "0.2.0");
     assert_eq!(after_hours(&mut watch, 48), None);
+}
+
+#[test]
+fn a_host_with_two_copies_or_most_managers_is_named() {
+    let mut watch = Watch::new(3);
+    let servers: Vec<SdsId> = watch.live.world.state.sds().keys().copied().collect();
+    for (sds, address) in servers.into_iter().zip(["10.0.0.1:7072", "10.0.0.1:7073", "10.0.0.3:7072"]) {
+        watch.live.world.move_server(sds, address);
+        watch.live.pass(6000);
+    }
+    watch.live.world.add_voter("mdm2", "10.0.0.3", 6612);
+    watch.live.world.add_voter("mdm3", "10.0.0.3", 6613);
+    let found: Vec<String> = watch.alerts().iter().map(|alert| format!("{} {}", alert.code, alert.object)).collect();
+    assert_eq!(found, ["copies_on_one_host host 10.0.0.1", "managers_on_one_host host 10.0.0.3"]);
+    assert_eq!(watch.with_view(assess).summary.assessment.critical_hosts, ["10.0.0.1", "sds3"]);
+}
+
+#[test]
+fn a_renewal_that_keeps_failing_is_an_alert_until_it_succeeds() {
+    let mut watch = Watch::new(2);
+    let daemon = PeerRole::Sds(*watch.live.world.state.sds().keys().next().unwrap());
+    let mut after = |attempts, is_due, days: u64| {
+        for _ in 0..attempts {
+            watch.live.now = watch.live.now.plus_ms(10_000);
+            watch.live.observed.renewals.note(daemon, is_due, days * 86_400, watch.live.now);
+        }
+        watch.alerts().into_iter().find(|alert| alert.code == "certificate_not_renewed").map(|alert| alert.severity)
+    };
+    assert_eq!(after(12, true, 40), None);
+    assert_eq!(after(1, true, 40), Some(Severity::Warning));
+    assert_eq!(after(1, true, 6), Some(Severity::Critical));
+    assert_eq!(after(1, false, 90), None);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mdm_api::command::{Alert, Severity};
 use mdm_api::control::PeerRole;
 
-use super::parts::name;
+use super::remedies::client_name;
 use super::{LeaderView, alert, named};
 use crate::state::State;
 
@@ -22,7 +22,7 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Option<Alert> {
     let servers = state.sds().values().filter(|sds| sds.connected);
     let servers = servers.map(|sds| (PeerRole::Sds(sds.id), format!("SDS {}", sds.name)));
     let clients = state.sdcs().values().filter(|sdc| view.clients.is_connected(sdc.id));
-    let clients = clients.map(|sdc| (PeerRole::Sdc(sdc.id), format!("SDC {}", name(sdc))));
+    let clients = clients.map(|sdc| (PeerRole::Sdc(sdc.id), format!("SDC {}", client_name(sdc))));
     let mut by_version: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (daemon, name) in managers.chain(servers).chain(clients) {
         if let Some(version) = versions.of(daemon) {

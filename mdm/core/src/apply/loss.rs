@@ -2,16 +2,45 @@
 //!
 //! See docs/architecture.md, "What a damaged copy may still do".
 
-use mdm_api::command::{CommandResult, ObjectRef};
+use std::collections::BTreeSet;
+
+use mdm_api::command::{Alert, CommandResult, ObjectRef, Severity};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId};
 
 use super::pg::Leads;
 use super::{object, refuse};
-use crate::rules::GIVEN_UP;
+use crate::affected::volumes_in;
+use crate::alerts::named;
+use crate::rules::{GIVEN_UP, LOSS_EVENTS};
 use crate::state::{PgRecord, State};
 
 impl State {
+    /// Runs a command that may give up last copies, and records an event if it does. The state stores its text, so the text must be the
+    /// same in all releases that apply these rules.
+    pub(super) fn noting_loss(&mut self, at_s: u64, command: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
+        let last_copies = |record: &PgRecord| (record.config.isr.clone(), record.config.rest_given_up);
+        let before: Vec<_> = self.pgs.busy().map(|record| (record.config.pg, last_copies(record))).collect();
+        let answer = command(self)?;
+        let given_up = self.pgs.busy().filter(|record| record.config.rest_given_up && self.log_rules >= LOSS_EVENTS);
+        let new = given_up.filter(|record| before.binary_search(&(record.config.pg, last_copies(record))).is_err());
+        let lost: BTreeSet<PgId> = new.map(|record| record.config.pg).collect();
+        let volumes = named(volumes_in(self, &lost).map(|volume| &volume.name));
+        if !volumes.is_empty() {
+            let alert = Alert {
+                severity: Severity::Critical,
+                code: "data_lost".to_owned(),
+                message: format!(
+                    "An operator accepted data loss: parts of the volumes {volumes} may hold older data or zeros"
+                ),
+                object: format!("volumes {volumes}"),
+                remedy: "check their file systems, or restore them from backups".to_owned(),
+            };
+            self.events.push(at_s, false, alert);
+        }
+        Ok(answer)
+    }
+
     /// Takes a device out of a group by force. The last copy is given up for the best learner, or for nothing: the
     /// operator has said that the device will not come back.
     pub(super) fn force_out(&mut self, pg: PgId, device: DeviceId, leads: &mut Leads) -> Result<(), CommandError> {

@@ -14,13 +14,6 @@ use crate::alerts::named;
 use crate::placement::{PoolTable, Slot};
 use crate::state::{FaultUnit, PgRecord, Replacement, State};
 
-/// Groups that could not go on without some devices, and the servers of copies that are missing there already.
-#[derive(Debug, Default)]
-pub(crate) struct Shortage {
-    pub(crate) groups: BTreeSet<PgId>,
-    pub(crate) awaited: BTreeSet<SdsId>,
-}
-
 impl State {
     /// Repeating the command restarts maintenance mode with the new duration and protection.
     pub(super) fn maintain_sds(&mut self, sds: &ObjectRef, for_s: u64, protected: bool, at_s: u64) -> CommandResult {
@@ -70,46 +63,31 @@ impl State {
     }
 
     /// Every group that a server holds must have enough other copies at this moment: nothing is copied first.
-    pub(super) fn check_copies_beside(&self, sds: &Sds) -> Result<(), CommandError> {
-        let own = self.devices_of(sds.id).into_iter().collect();
-        self.refuse_shortage(&format!("SDS '{}'", sds.name), &self.shortage_without(&own, self.pgs.values()))
-    }
-
-    /// Those of the groups that could not go on without these devices.
-    pub(crate) fn shortage_without<'a>(
-        &self,
-        leaving: &BTreeSet<DeviceId>,
-        groups: impl Iterator<Item = &'a PgRecord>,
-    ) -> Shortage {
-        let mut shortage = Shortage::default();
-        for record in groups.filter(|record| record.config.isr.iter().any(|member| leaving.contains(member))) {
-            let is_there = |device: DeviceId| self.can_lead(record, device) && !self.is_in_maintenance(device);
-            let others = || record.members().filter(|member| !leaving.contains(member));
+    pub(crate) fn check_copies_beside(&self, sds: &Sds) -> Result<(), CommandError> {
+        let own: BTreeSet<DeviceId> = self.devices_of(sds.id).into_iter().collect();
+        let is_short = |record: &&PgRecord| {
+            let others = record.members().filter(|member| !own.contains(member));
+            let left = others.filter(|device| self.can_lead(record, *device) && !self.is_in_maintenance(*device));
             let needed = self.pools.get(&record.config.pg.pool).map_or(1, |pool| usize::from(pool.min_isr.max(1)));
-            if self.count_copies(others().filter(|member| is_there(*member))) < needed {
-                shortage.groups.insert(record.config.pg);
-                let away = others().filter(|member| !is_there(*member)).filter_map(|member| self.sds_of(member));
-                shortage.awaited.extend(away.map(|sds| sds.id));
-            }
-        }
-        shortage
-    }
-
-    /// Says what would be missing without something, if anything would.
-    pub(crate) fn refuse_shortage(&self, without: &str, shortage: &Shortage) -> Result<(), CommandError> {
-        let Some(pool) = shortage.groups.first().map(|pg| pg.pool) else { return Ok(()) };
-        let count = shortage.groups.iter().filter(|pg| pg.pool == pool).count();
-        let servers = shortage.awaited.iter().filter_map(|id| self.sds.get(id)).map(|sds| sds.name.clone());
-        let (volumes, servers) = (self.volumes_in_words(pool), named(servers.collect::<BTreeSet<_>>()));
-        let wait = "wait until `scli alert list` shows no alerts";
-        refuse(
-            ErrorCode::WrongState,
-            format!(
-                "Without {without}, {count} placement groups of storage pool '{}'{volumes} would be unavailable",
-                self.pools.get(&pool).map_or("", |pool| pool.name.as_str())
-            ),
-            if servers.is_empty() { wait.to_owned() } else { format!("start SDS {servers}, then {wait}") },
-        )
+            record.config.isr.iter().any(|member| own.contains(member)) && self.count_copies(left) < needed
+        };
+        let short: Vec<&PgRecord> = self.pgs_naming(&own).iter().map(|pg| &self.pgs[pg]).filter(is_short).collect();
+        let Some(pool) = short.first().map(|record| record.config.pg.pool) else { return Ok(()) };
+        let servers = short.iter().flat_map(|record| record.members()).filter_map(|member| self.sds_of(member));
+        let out = servers.filter(|other| other.id != sds.id && (!other.connected || other.maintenance.is_some()));
+        let cause = match named(out.map(|other| &other.name).collect::<BTreeSet<_>>()) {
+            none if none.is_empty() => none,
+            servers => format!("other copies are out of service on SDS {servers}; "),
+        };
+        // The audit list stores this message, so it must be the same in all releases.
+        let message = format!(
+            "Without SDS '{}', {} placement groups of storage pool '{}'{} would be unavailable",
+            sds.name,
+            short.iter().filter(|record| record.config.pg.pool == pool).count(),
+            self.pools.get(&pool).map_or("", |pool| pool.name.as_str()),
+            self.volumes_in_words(pool)
+        );
+        refuse(ErrorCode::WrongState, message, format!("{cause}`scli can stop {}` says what to do", sds.name))
     }
 
     /// The others must be able to hold all copies without this server.

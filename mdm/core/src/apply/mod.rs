@@ -179,7 +179,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), addresses)
         }
         A::RenameSds { sds, name } => state.rename_sds(sds, name),
-        A::RemoveSds { sds, force, .. } => state.remove_sds(sds, *force),
+        A::RemoveSds { sds, force, .. } => state.noting_loss(context.at_s, |state| state.remove_sds(sds, *force)),
         A::AddDevice { name, sds, storage_pool, path } => {
             state.add_device(name.as_deref(), sds, storage_pool.as_ref(), path)
         }
@@ -191,12 +191,14 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.with_erasing(state.find_device(device)?.sds, |state| state.replace_device(device, path))
         }
         A::RenameDevice { device, name } => state.rename_device(device, name),
-        A::RemoveDevice { device, force, .. } => state.remove_device(device, *force),
+        A::RemoveDevice { device, force, .. } => {
+            state.noting_loss(context.at_s, |state| state.remove_device(device, *force))
+        }
         A::ReplaceDevice { device, path } => state.replace_device(device, path),
         A::KeepDevice { device } => state.keep_device(device),
         A::ClearDeviceError { device } => state.clear_device_error(device),
         A::RecopyDevice { device } => state.recopy_device(device),
-        A::AcceptLoss { device } => state.accept_loss(device),
+        A::AcceptLoss { device } => state.noting_loss(context.at_s, |state| state.accept_loss(device)),
         A::AddSdc { guid, name } => state.add_sdc(*guid, name.as_deref()),
         A::RenameSdc { sdc, name } => state.rename_sdc(sdc, name),
         A::RemoveSdc { sdc } => state.remove_sdc(sdc),

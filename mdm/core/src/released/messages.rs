@@ -144,6 +144,7 @@ fn system() -> Box<SystemView> {
         volume_use: vec![],
         alerts_since_s: vec![],
         unavailable_volumes: vec![],
+        assessment: None,
         versions: vec![],
         blank_disks: vec![],
     })

@@ -60,10 +60,17 @@ impl CopySpace {
 
     /// True if only a lack of space keeps a group that [needs a target](needs_target) from getting one.
     pub(crate) fn is_awaited_by(&self, state: &State, record: &PgRecord) -> bool {
-        let is_free =
-            |unit: &FaultUnit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit));
-        self.working.iter().any(is_free) && !self.with_space.iter().any(is_free)
+        has_free_unit(&self.working, state, record) && !self.has_target(state, record)
     }
+
+    /// True if a device could take the group's next copy now.
+    pub(crate) fn has_target(&self, state: &State, record: &PgRecord) -> bool {
+        has_free_unit(&self.with_space, state, record)
+    }
+}
+
+fn has_free_unit(units: &BTreeSet<FaultUnit>, state: &State, record: &PgRecord) -> bool {
+    units.iter().any(|unit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit)))
 }
 
 /// True if the group lacks a copy, and none is being made. Ask this first: a [`CopySpace`] takes a pass over all devices.

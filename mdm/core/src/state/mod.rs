@@ -355,8 +355,12 @@ impl State {
     pub(crate) fn unsettled_pgs(&self) -> Vec<&PgRecord> {
         let unsound =
             self.devices_with_servers().filter(|(device, sds)| !is_fit(device, *sds) || !is_counted(device, *sds));
-        let unsound = unsound.map(|(device, _)| device.id);
-        self.pgs.busy_or(unsound, |pool| self.pools.get(&pool).map_or(0, |pool| pool.copies.into()))
+        self.busy_pgs_or_naming(unsound.map(|(device, _)| device.id))
+    }
+
+    /// The groups whose records show that they need attention, and those that name one of these devices; in order.
+    pub(crate) fn busy_pgs_or_naming(&self, devices: impl Iterator<Item = DeviceId>) -> Vec<&PgRecord> {
+        self.pgs.busy_or(devices, |pool| self.pools.get(&pool).map_or(0, |pool| pool.copies.into()))
     }
 
     /// True if the device is in use and to stay so, whether or not its server is there now.

@@ -1,4 +1,5 @@
-//! One screen says how the system is, in each of its states.
+//! One screen says how the system is, in each of its states. These are answers of release 0.2.0, without an assessment; the stories
+//! `S-*` of the simulator have those of today.
 
 use mdm_api::command::Alert;
 use serde_json::{Value, json};
@@ -107,7 +108,7 @@ fn a_pool_without_room_for_its_copies_says_so() {
     let mut view = view([1024, 0, 0], [true; 3], vec![]);
     for (healing, part) in [
         (Healing::NeedsBytes(1 << 40), "it needs 1 TiB more"),
-        (Healing::NeedsServer, "only as many servers as copies"),
+        (Healing::NeedsServer, "only as many working servers as copies"),
     ] {
         view.storage_pools[0].healing = Some(healing);
         assert!(shown(&status(&view, &[])).contains(part));
@@ -129,7 +130,8 @@ const WELL: [(&str, &str); 7] = [
 fn shows(view: &SystemView, safety: Safety, differences: &[(&str, &str)]) {
     let line = |(title, well): (&str, &str)| {
         let text = differences.iter().find(|(other, _)| *other == title).map_or(well, |(_, text)| text);
-        format!("{title}: {text}\n")
+        let has_problem = title == "What to do" && !view.alerts.is_empty();
+        format!("{}{title}: {text}\n", if has_problem { "Problem: Storage pool pool1: Something.\n" } else { "" })
     };
     let status = status(view, &[]);
     assert_eq!((status.safety, shown(&status)), (safety, WELL.map(line).concat()));
@@ -155,7 +157,7 @@ fn the_whole_screen_is_right_in_twelve_states() {
     let no_space = "Any one server can fail, but then pool pool1 has no space for all copies: it needs 1 TiB more.";
     shows(&well(|pool| pool.healing = Some(Healing::NeedsBytes(1 << 40))), Safety::Safe, &[("Failures", no_space)]);
     let no_server = "Any one server can fail. Its copies are then missing until it is back: \
-                     pool pool1 has only as many servers as copies.";
+                     pool pool1 has only as many working servers as copies.";
     shows(&well(|pool| pool.healing = Some(Healing::NeedsServer)), Safety::Safe, &[("Failures", no_server)]);
     let paused = ("Rebuild", "No data is being copied. Pool pool1: paused until 2026-03-01 14:05 UTC.");
     shows(&well(|pool| pool.pool.paused_until_s = Some(1_772_373_907)), Safety::Safe, &[paused]);
@@ -171,6 +173,7 @@ fn the_whole_screen_is_right_in_twelve_states() {
         &[thin, fragile, rebuilding, later],
     );
     shows(&with([1024, 0, 0], Severity::Critical, "copies_differ"), Safety::AtRisk, &[fragile, now]);
+    let fragile = ("Failures", "Another failure can make more data unavailable.");
     shows(&with([512, 0, 512], Severity::Critical, "groups_not_served"), Safety::Unavailable, &[thin, fragile, now]);
     shows(&with([1024, 0, 0], Severity::Critical, "pool_full"), Safety::Unavailable, &[fragile, now]);
 }

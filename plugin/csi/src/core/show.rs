@@ -55,10 +55,10 @@ pub fn volume(volume: &Volume, topology: Topology) -> proto::Volume {
 /// Whether the volume can be read and written.
 pub fn condition(view: &SystemView, volume: &Volume) -> VolumeCondition {
     let pool = view.storage_pools.iter().find(|pool| pool.pool.id == volume.pool);
-    let (abnormal, message) = if view.unavailable_volumes.contains(&volume.id) {
-        (true, "parts of the volume are unavailable: see `scli status`")
-    } else if pool.is_some_and(|pool| pool.free_for_data() == 0) {
+    let (abnormal, message) = if pool.is_some_and(|pool| pool.free_for_data() == 0 && pool.unavailable_pgs == 0) {
         (true, "the storage pool is full: add disks, or remove volumes")
+    } else if view.unavailable_volumes.contains(&volume.id) {
+        (true, "parts of the volume are unavailable: see `scli status`")
     } else if pool.is_some_and(|pool| pool.degraded_pgs > 0) {
         (false, "the volume is served, but its pool is missing copies: see `scli status`")
     } else {

@@ -166,6 +166,7 @@ fn view() -> SystemView {
         volume_use: vec![],
         alerts_since_s: vec![],
         unavailable_volumes: vec![],
+        assessment: None,
         versions: vec![],
         blank_disks: vec![],
         io: vec![recent(0x6a0d_2f05_0000_0000, 0x5a2c_67b9_0000_0000)],

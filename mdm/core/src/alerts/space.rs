@@ -1,0 +1,98 @@
+//! Alerts about the space that is left in a pool.
+
+use mdm_api::advice::Healing;
+use mdm_api::command::Severity;
+use mdm_api::model::Volume;
+use mdm_api::remedy::Remedy;
+
+use super::Problem;
+use crate::assessment::{Facts, PoolFacts};
+use crate::healing;
+use crate::state::FaultUnit;
+
+/// Percent of a pool in use that deserve a word, and that are nearly too late.
+const FILLING_PERCENT: u64 = 80;
+const NEARLY_FULL_PERCENT: u64 = 90;
+/// From here on it counts that more was promised than there is.
+const PROMISES_PERCENT: u64 = 50;
+const OVERPROMISED: &str = "pool_overpromised";
+
+pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
+    // A pool that is nearly full, or that has lost copies already, needs no warning about the next failure.
+    let fullness = fullness(facts, own);
+    let is_covered =
+        fullness.as_ref().is_some_and(|problem| problem.alert.code != OVERPROMISED) || !own.degraded.groups.is_empty();
+    fullness.into_iter().chain(if is_covered { None } else { healing(facts, own) }).collect()
+}
+
+/// After a failure there would be no room for all copies. Where there are only as many servers as copies, that is so by choice.
+fn healing(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let (state, pool) = (facts.state, own.pool);
+    let Some(Healing::NeedsBytes(bytes)) = healing::healing(facts.survey, pool) else { return None };
+    let unit = match healing::largest_unit(facts.survey, pool)? {
+        FaultUnit::Sds(id) => format!("SDS {}", state.sds().get(&id)?.name),
+        FaultUnit::FaultSet(id) => format!("fault set {}", state.fault_sets().get(&id)?.name),
+    };
+    let message = format!("If {unit} fails, the other servers do not have enough free space for its copies");
+    let (object, remedy) = (format!("storage pool {}", pool.name), Remedy::AddSpace { pool: pool.id, bytes });
+    Some(Problem::new(state, Severity::Warning, "pool_cannot_heal", object, message, vec![remedy]))
+}
+
+fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let (state, pool) = (facts.state, own.pool);
+    let problem = |severity, code, message| {
+        Problem::new(
+            state,
+            severity,
+            code,
+            format!("storage pool {}", pool.name),
+            message,
+            own.relief(facts, own.more_space()),
+        )
+    };
+    let full = own.full_devices.len();
+    if full > 0 {
+        let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
+        return Some(problem(
+            Severity::Critical,
+            "pool_full",
+            format!("{devices} full: writes hang until space is free"),
+        ));
+    }
+    // Full of many small layers rather than of data. The last report of a disconnected server is outdated.
+    let reports = facts.survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report);
+    let places = reports.map(|report| report.places_percent).max().unwrap_or_default();
+    if places >= FILLING_PERCENT {
+        let severity = if places >= NEARLY_FULL_PERCENT { Severity::Critical } else { Severity::Warning };
+        let message = format!("A device has used {places} % of its chunk table: at 100 % writes hang");
+        return Some(
+            problem(severity, "pool_nearly_full", message).note("`scli snapshot remove` frees most of the table"),
+        );
+    }
+    let percent = own.room.used_percent();
+    if percent < PROMISES_PERCENT {
+        return None;
+    }
+    let is_promise = |v: &&Volume| v.pool == pool.id && !v.removing && !v.is_copy(|id| state.volumes().get(&id));
+    let promised: u64 = state.volumes().values().filter(is_promise).map(|v| v.size_bytes).sum();
+    let promises = promised.saturating_mul(100) / own.room.capacity_bytes.max(1);
+    let (severity, code) = match percent {
+        NEARLY_FULL_PERCENT.. => (Severity::Critical, "pool_nearly_full"),
+        FILLING_PERCENT.. => (Severity::Warning, "pool_nearly_full"),
+        _ if promises > 100 => (Severity::Warning, OVERPROMISED),
+        _ => return None,
+    };
+    let outgrow = if promises > 100 {
+        format!(", and its volumes are provisioned to {promises} % of its capacity")
+    } else {
+        String::new()
+    };
+    let message = format!("{percent} % full{outgrow}; when it is full, writes hang");
+    if code != OVERPROMISED {
+        return Some(problem(severity, code, message));
+    }
+    // The alert ends when all volumes fit, or when less than half of the pool is used.
+    let wanted = promised.min(own.room.used_bytes() / (PROMISES_PERCENT - 5) * 100);
+    let remedies = own.relief(facts, own.space_for(wanted));
+    Some(Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, remedies))
+}

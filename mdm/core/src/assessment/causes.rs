@@ -1,0 +1,132 @@
+//! Why servers, devices and links do not work, and what brings each of them back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::control::PeerRole;
+use mdm_api::ids::{DeviceId, SdsId};
+use mdm_api::model::{Device, DeviceState};
+use mdm_api::remedy::{Condition, Remedy};
+
+use crate::alerts::LeaderView;
+use crate::observed::Observed;
+use crate::state::{JoinStatus, State};
+use crate::survey::{Row, Survey};
+
+/// A device is opened, or formatted, within this time.
+const OPENING_MS: u64 = 10_000;
+const FORMATTING_MS: u64 = 120_000;
+/// Other servers may still report leases with a server for so long after it has died.
+const LEASES_REPORTED_MS: u64 = 2000;
+
+pub(crate) struct Causes {
+    /// The servers that are disconnected.
+    pub(crate) servers: BTreeMap<SdsId, Remedy>,
+    /// The devices that cannot be relied on.
+    pub(crate) devices: BTreeMap<DeviceId, Remedy>,
+    /// Of these, the ones that need an operator although their server runs.
+    pub(crate) broken_devices: BTreeSet<DeviceId>,
+    /// Pairs of connected servers that cannot reach each other, the lower id first.
+    pub(crate) broken_links: BTreeSet<(SdsId, SdsId)>,
+}
+
+impl Causes {
+    pub(super) fn of(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>) -> Self {
+        let servers = disconnected(state, view);
+        let troubled = survey.all().iter().filter(|row| !row.is_fit || has_problem(row));
+        let broken = troubled.clone().filter(|row| !servers.contains_key(&row.device.sds) && is_broken(view, row));
+        let broken_devices: BTreeSet<DeviceId> = broken.map(|row| row.id).collect();
+        let remedy = |row: &Row<'_>| match servers.get(&row.device.sds) {
+            Some(remedy) => *remedy,
+            None if row.report.is_some_and(|report| report.file_system_full) => {
+                Remedy::FreeFileSystem { device: row.id }
+            }
+            None if broken_devices.contains(&row.id) => of_broken(state, view.observed, row.device, &broken_devices),
+            None => Remedy::Wait { until: Condition::DeviceInUse },
+        };
+        let devices = troubled.map(|row| (row.id, remedy(row))).collect();
+        Self { servers, devices, broken_devices, broken_links: view.observed.broken_links(state, view.now) }
+    }
+
+    /// True if the device's server runs, but has lost the managers. Its secondaries still take writes (F9).
+    pub(crate) fn is_unmanaged(&self, device: DeviceId) -> bool {
+        matches!(self.devices.get(&device), Some(Remedy::FixLink { .. }))
+    }
+
+    /// The remedy if a device can take no new copies now, whatever space it has.
+    pub(crate) fn outage(&self, row: &Row<'_>) -> Option<Remedy> {
+        let maintenance = row.sds.and_then(|sds| sds.maintenance.map(|_| Remedy::EndMaintenance { sds: sds.id }));
+        self.devices.get(&row.id).copied().or(maintenance)
+    }
+
+    /// The remedy if the servers of two devices cannot reach each other.
+    pub(crate) fn link(&self, state: &State, one: DeviceId, other: DeviceId) -> Option<Remedy> {
+        self.broken_links.first()?;
+        let (one, other) = (state.sds_of(one)?.id, state.sds_of(other)?.id);
+        let (from, to) = *self.broken_links.get(&(one.min(other), one.max(other)))?;
+        Some(Remedy::FixLink { from: PeerRole::Sds(from), to: PeerRole::Sds(to) })
+    }
+
+    /// What brings a disconnected daemon back. After a reset its certificate is revoked, so a start does not help.
+    pub(crate) fn comeback(state: &State, id: u64, daemon: PeerRole) -> Remedy {
+        match state.join_status.get(&id) {
+            Some(JoinStatus::Reset) => Remedy::Rejoin { daemon },
+            _ => Remedy::Start { daemon },
+        }
+    }
+}
+
+fn disconnected(state: &State, view: &LeaderView<'_>) -> BTreeMap<SdsId, Remedy> {
+    let away = state.sds().values().filter(|sds| !sds.connected);
+    let mut away: BTreeMap<SdsId, Remedy> =
+        away.map(|sds| (sds.id, Causes::comeback(state, sds.id.0, PeerRole::Sds(sds.id)))).collect();
+    if away.is_empty() {
+        return away;
+    }
+    // A server that exchanges leases with others is running.
+    let heard_at = |sds| view.observed.heartbeat_record(sds).map_or(view.observed.leader_since(), |last| last.at);
+    for (_, witness) in view.observed.heartbeat_records() {
+        let is_recent = view.now.ms_since(witness.at) < LEASES_REPORTED_MS;
+        for sds in witness.heartbeat.leases_with.iter().filter(|_| is_recent) {
+            if let Some(remedy @ Remedy::Start { .. }) = away.get_mut(sds)
+                && witness.at.ms_since(heard_at(*sds)) >= LEASES_REPORTED_MS
+            {
+                *remedy = Remedy::FixLink { from: PeerRole::Sds(*sds), to: PeerRole::Mdm(view.cluster.answered_by) };
+            }
+        }
+    }
+    away
+}
+
+fn has_problem(row: &Row<'_>) -> bool {
+    row.report.is_some_and(|report| report.problem.is_some())
+}
+
+/// False for a device that is being opened, or that has recovered from a stall.
+fn is_broken(view: &LeaderView<'_>, row: &Row<'_>) -> bool {
+    let is_late = |limit_ms| {
+        let running_ms = view.now.ms_since(view.observed.registered_since(row.device.sds));
+        has_problem(row) || view.observed.lost_ms(row.id, view.now).min(running_ms) >= limit_ms
+    };
+    match row.device.state {
+        _ if row.is_fit => row.report.is_some_and(|report| report.silent),
+        DeviceState::Failed => true,
+        DeviceState::Adding => is_late(FORMATTING_MS),
+        DeviceState::Normal | DeviceState::Removing => is_late(OPENING_MS),
+    }
+}
+
+fn of_broken(state: &State, observed: &Observed, device: &Device, broken: &BTreeSet<DeviceId>) -> Remedy {
+    let mut in_sync =
+        state.pgs.naming(device.id).map(|record| &record.config.isr).filter(|isr| isr.contains(&device.id));
+    let has_last_copy = in_sync.any(|isr| !isr.iter().any(|member| observed.responds(state, *member)));
+    // While data is unavailable, any disk may have the best copy that is left.
+    if has_last_copy || state.pgs.unled_in(device.pool).next().is_some() || device.state == DeviceState::Adding {
+        return Remedy::RepairDisk { device: device.id };
+    }
+    match state.replaced.iter().find(|(new, old)| **new == device.id || **old == device.id) {
+        // A device can be replaced only after the replacement that it is part of.
+        Some((new, old)) if broken.contains(new) => Remedy::CancelReplacement { device: *old },
+        None if device.state != DeviceState::Removing => Remedy::ReplaceDisk { device: device.id },
+        _ => Remedy::Wait { until: Condition::Copied },
+    }
+}

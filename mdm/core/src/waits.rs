@@ -1,0 +1,81 @@
+//! Requests that wait at clients, as the clients report them to the leader.
+
+use std::collections::BTreeMap;
+
+use mdm_api::assessment::{Assessment, Impact};
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::{SdcId, SdsId, VolumeId};
+use mdm_api::io::{REPORT_MS, Waiting};
+use mdm_api::mutants::{self, Mutant};
+
+use crate::observed::Observed;
+use crate::state::State;
+
+/// A request hangs if it has waited so long. No failover takes this time.
+pub(crate) const HANG_MS: u64 = 10_000;
+/// What a client has not repeated for so long is over: one report may be lost.
+const KEPT_MS: u64 = 5 * REPORT_MS / 2;
+
+/// The requests of one client to one volume hang.
+#[derive(Clone, Debug)]
+pub(crate) struct Hang {
+    pub(crate) sdc: SdcId,
+    pub(crate) volume: VolumeId,
+    /// Connected servers that the client cannot reach.
+    pub(crate) unreachable: Vec<SdsId>,
+    pub(crate) lacks_space: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Wait {
+    reported_at: Nanos,
+    /// When the state of the pool last explained it.
+    explained_at: Nanos,
+    waiting: Waiting,
+}
+
+/// At most one entry for each mapping.
+#[derive(Clone, Debug, Default)]
+pub struct Waits(BTreeMap<(VolumeId, SdcId), Wait>);
+
+impl Waits {
+    /// Takes a client's report. Volumes that are not mapped to it do not count.
+    pub fn note(&mut self, state: &State, sdc: SdcId, reported: Vec<Waiting>, now: Nanos) {
+        for waiting in reported.into_iter().filter(|waiting| state.mappings().contains_key(&(waiting.volume, sdc))) {
+            let explained_at = self.0.get(&(waiting.volume, sdc)).map_or(Nanos(0), |wait| wait.explained_at);
+            self.0.insert((waiting.volume, sdc), Wait { reported_at: now, explained_at, waiting });
+        }
+    }
+
+    /// To be called after each periodic assessment. Reports lag, so the end of an outage would otherwise look like a new problem.
+    pub fn explain(&mut self, assessment: &Assessment, now: Nanos) {
+        self.0.retain(|_, wait| now.ms_since(wait.reported_at) < KEPT_MS);
+        for ((volume, _), wait) in &mut self.0 {
+            let found = assessment.volumes.binary_search_by_key(volume, |(volume, _)| *volume);
+            if found.is_ok_and(|at| assessment.volumes[at].1 < Impact::HangsAtClient) {
+                wait.explained_at = now;
+            }
+        }
+    }
+
+    /// Without a leader there was no failover, so the time before this one led does not count.
+    pub(crate) fn hangs(&self, state: &State, observed: &Observed, now: Nanos) -> Vec<Hang> {
+        let long = self.0.iter().filter(|(key, wait)| {
+            wait.waiting.read_ms.max(wait.waiting.write_ms) >= HANG_MS
+                && now.ms_since(wait.reported_at) < KEPT_MS
+                && state.mappings().get(key).is_some_and(|mapping| !mapping.revoked)
+                && !mutants::is_on(Mutant::IgnoreClients)
+        });
+        let hang = |(&(volume, sdc), wait): (&(VolumeId, SdcId), &Wait)| {
+            let has_lasted = |since: Nanos| wait.reported_at.ms_since(since.max(observed.leader_since())) >= HANG_MS;
+            let was_running = |sds: &SdsId| {
+                state.sds().get(sds).is_some_and(|sds| sds.connected)
+                    && observed.heartbeat_record(*sds).is_some_and(|last| has_lasted(last.steady_since))
+            };
+            let unreachable: Vec<SdsId> = wait.waiting.unreachable.iter().copied().filter(was_running).collect();
+            let is_news = !unreachable.is_empty() || has_lasted(wait.explained_at);
+            is_news.then_some(Hang { sdc, volume, unreachable, lacks_space: wait.waiting.lacks_space })
+        };
+        long.filter_map(hang).collect()
+    }
+}

@@ -1,0 +1,26 @@
+//! The leader's answers to `scli can`, and the commands that depend on them.
+
+use mdm_api::advice::{Advice, Question};
+use mdm_api::command::AdminCommand;
+use mdm_api::epoch::Nanos;
+use mdm_api::error::CommandError;
+use mdm_core::advice::{advise, check_stop};
+
+use crate::node::Node;
+
+impl Node {
+    /// Whether something may be done, as this leader sees it.
+    pub fn advise(&self, now: Nanos, wall_s: u64, question: &Question) -> Result<Advice, CommandError> {
+        self.with_view(now, |view| advise(&self.state, view, wall_s, question))
+    }
+
+    /// Refuses to take a server out of service that the others cannot do without.
+    pub(crate) fn admit_stop(&self, now: Nanos, command: AdminCommand) -> Result<AdminCommand, CommandError> {
+        if let AdminCommand::MaintainSds { sds, protected: false, .. } | AdminCommand::RehearseFailure { sds } =
+            &command
+        {
+            self.with_view(now, |view| check_stop(&self.state, view, sds))?;
+        }
+        Ok(command)
+    }
+}

@@ -1,0 +1,29 @@
+//! Remedies in JSON, and as the thing that copying waits for.
+
+use mdm_api::command::SystemView;
+use mdm_api::control::PeerRole;
+use mdm_api::remedy::Remedy;
+use serde_json::{Value, json};
+
+/// The remedies of the alert at this place in the list.
+pub fn json(view: &SystemView, alert: usize) -> Value {
+    view.remedies(alert).iter().map(|remedy| json!(remedy.shown())).collect()
+}
+
+/// The end of the sentence "The copies wait for".
+pub(crate) fn awaited(view: &SystemView, remedy: Remedy) -> String {
+    let name = |daemon| {
+        let server = view.sds.iter().find(|sds| PeerRole::Sds(sds.id) == daemon);
+        server.map_or("the metadata managers".to_owned(), |sds| format!("SDS {}", sds.name))
+    };
+    match remedy {
+        Remedy::Start { daemon } | Remedy::Rejoin { daemon } => name(daemon),
+        Remedy::FixLink { from, to } => format!("the link between {} and {}", name(from), name(to)),
+        Remedy::EndMaintenance { sds } => format!("the end of the maintenance of {}", name(PeerRole::Sds(sds))),
+        Remedy::ResumeRebuild { .. } => "the end of the pause".to_owned(),
+        Remedy::FreeFileSystem { .. } | Remedy::AddSpace { .. } => "space".to_owned(),
+        Remedy::RepairDisk { .. } | Remedy::ReplaceDisk { .. } => "a working disk".to_owned(),
+        Remedy::AddServer { .. } => "a device on another server".to_owned(),
+        _ => "an operator".to_owned(),
+    }
+}
