@@ -22,6 +22,7 @@ pub mod report;
 pub mod rng;
 pub mod run;
 pub mod shrink;
+pub mod statements;
 pub mod story;
 pub mod trace;
 pub mod workload;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 37] = [
+pub const ROWS: [(&str, &str); 38] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -41,10 +41,11 @@ pub const ROWS: [(&str, &str); 37] = [
     ("F33", "mixed versions"),
     ("F34", "most metadata managers are lost for good"),
     ("quiet", "a fault while a primary's server renews no leases"),
+    ("excused", "all in-sync copies of a group are on damaged devices"),
 ];
 
-/// Invariants; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 25] = [
+/// Invariants and statements; each is hit where it is checked and could have been broken.
+pub const INVARIANTS: [(&str, &str); 34] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -70,16 +71,23 @@ pub const INVARIANTS: [(&str, &str); 25] = [
     ("I23", "copies of a chunk are compared"),
     ("I24", "a write waits for space, or is refused"),
     ("I25", "a secondary holds read grants"),
+    ("S1", "all probes end"),
+    ("S2", "a probe hangs"),
+    ("S3", "a host is stopped after a yes"),
+    ("S4", "a server is lost or a device removed after a yes"),
+    ("S5", "data is said to be copied"),
+    ("S6", "a remedy is followed"),
+    ("S7", "the remedies heal the system"),
+    ("S8", "the figures of volumes are compared after a loss"),
+    ("S9", "all alerts have ended"),
 ];
 
 /// What seeds reach seldom or never, and what speaks for it: a story (`tests/sim/stories`), or a test of real processes.
-pub const ELSEWHERE: [(&str, &str); 7] = [
+pub const ELSEWHERE: [(&str, &str); 5] = [
     ("F16", "story F16-bad-on-both"),
-    ("F20", "story F20-no-space: what seeds write does not fill a device"),
+    ("F20", "story F20-no-space"),
     ("I24", "story F20-no-space"),
     ("F28", "story F28-resync-interrupted"),
-    ("F27", "there are no snapshots in this version: nothing can be asked for"),
-    ("I18", "there are no snapshots in this version"),
     ("F33", "one build runs here; tests/cluster, programs_of_another_version_are_told_so"),
 ];
 

@@ -214,6 +214,8 @@ pub struct Plan {
     pub lull: Time,
     /// The first client counts as on the first data server's host, and so on, and reads from its secondaries. They fail independently.
     pub local_reads: bool,
+    /// After the faults, an operator repairs the system by its own remedies alone (S7).
+    pub follows_remedies: bool,
     /// The fault phase.
     pub fault_time: Time,
     /// Mean time between faults.
@@ -272,6 +274,7 @@ impl Plan {
             linger: 0,
             lull: *Rng::new(seed ^ 0x4c55_4c4c).pick(&[0, 0, 0, 0, 0, 0, 4, 8]) * SECOND,
             local_reads: Rng::new(seed ^ 0x4c4f_4341).one_in(2),
+            follows_remedies: Rng::new(seed ^ 0x5245_4d45).one_in(2),
             fault_time: 30 * SECOND + rng.below(10 * SECOND),
             fault_every: *rng.pick(&[700, 1500, 3000, 5000]) * MS,
             faults,

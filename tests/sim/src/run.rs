@@ -131,8 +131,12 @@ impl World {
         self.wait(ANSWERED_WITHIN, "a member is not replaced", World::members_are_whole)?;
         self.replace_wiped_member()?;
         self.map_again()?;
-        self.await_failed_devices()?;
-        self.replace_failed(outcome)?;
+        if self.core.plan.follows_remedies {
+            self.play_incident(outcome)?;
+        } else {
+            self.await_failed_devices()?;
+            self.replace_failed(outcome)?;
+        }
         let is_excused = outcome.lost_groups > 0 || !self.core.watch.exposed.is_empty();
         if !is_excused {
             self.wait(ANSWERED_WITHIN, "volumes are not renamed and removed", World::guests_are_gone)?;
@@ -145,6 +149,11 @@ impl World {
         if !is_excused {
             self.reach_least_load()?;
         }
+        if !is_excused && !self.core.plan.follows_remedies {
+            self.try_forecast()?;
+            self.run_until(ANSWERED_WITHIN, World::is_redundant);
+        }
+        self.core.marks.hit_if("excused", is_excused);
         self.check_data(outcome, is_excused)
     }
 
@@ -251,7 +260,7 @@ impl World {
     }
 
     /// Devices that failed are taken out and new ones put in their place, as people do.
-    fn replace_failed(&mut self, outcome: &mut Outcome) -> Result<(), String> {
+    pub(crate) fn replace_failed(&mut self, outcome: &mut Outcome) -> Result<(), String> {
         self.run_for(8 * SECOND);
         for (place, node) in self.core.directory.sds_nodes.clone().into_iter().enumerate() {
             let Host::Sds(host) = &mut self.hosts[node] else { continue };

@@ -29,9 +29,10 @@
 //! hit F4c                    whether the row was reached
 //! ```
 //!
-//! `story/space.rs` has more commands.
+//! `story/space.rs` and `story/statements.rs` have more commands.
 
 mod space;
+mod statements;
 
 use std::collections::BTreeMap;
 
@@ -191,12 +192,7 @@ impl Story {
                 Ok(Vec::new())
             }
             ["heal"] => {
-                let nodes = world.core.plan.nodes();
-                for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
-                    if world.core.net.is_cut(from, to) {
-                        world.core.with_net(|net, now, out| net.heal(now, from, to, out));
-                    }
-                }
+                world.heal_links(|_, _| true);
                 Ok(Vec::new())
             }
             ["disk", host, what] => self.disk(host, what),
@@ -298,7 +294,7 @@ impl Story {
                 world.collect_marks();
                 Ok(vec![if world.core.marks.count(row) > 0 { "yes" } else { "no" }.to_owned()])
             }
-            _ => self.space_command(words),
+            _ => self.statement_command(words),
         }
     }
 

@@ -12,6 +12,7 @@ use crate::host::Host;
 use crate::host::operator::{Answer, Operator};
 use crate::net::NodeId;
 use crate::plan::Plan;
+use crate::statements::Statements;
 use crate::trace::Trace;
 
 /// How long a person waits for an answer before the question is asked anew.
@@ -25,6 +26,7 @@ pub struct World {
     pub hosts: Vec<Host>,
     /// What is broken, and what is to break.
     pub faults: Faults,
+    pub(crate) statements: Statements,
     next_look: Time,
 }
 
@@ -47,7 +49,7 @@ impl World {
         let nodes = plan.nodes();
         let mut core = Core::new(seed, plan, nodes, trace);
         let faults = Faults::new(core.rng.fork());
-        let mut world = Self { core, hosts: Vec::new(), faults, next_look: 0 };
+        let mut world = Self { core, hosts: Vec::new(), faults, statements: Statements::default(), next_look: 0 };
         cluster::hosts(&mut world);
         let operator = world.core.directory.operator;
         world.start(operator);

@@ -56,6 +56,8 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::ReadAfterGrant | Mutant::ReadUnderUncommitted => plan.local_reads,
         Mutant::CommitDuringReadGrant => comes(Fault::StaleHost) && plan.copies == 2 && plan.sds >= 3,
         Mutant::ReadUnderOldMap => comes(Fault::StaleHost) && plan.sdcs > 1,
+        Mutant::IgnoreClients | Mutant::StopBelowMinimum | Mutant::WaitWithoutTarget => plan.follows_remedies,
+        Mutant::HealWithoutSpace => !plan.follows_remedies && plan.devices == 1 && plan.sds > plan.copies.into(),
         _ => true,
     }
 }
@@ -68,6 +70,7 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         }
         // Only a planned removal of a copy comes sooner than the end of its read grants.
         Mutant::CommitDuringReadGrant => vec![Fault::Copies],
+        Mutant::HealWithoutSpace => vec![Fault::FillPool],
         _ => Vec::new(),
     }
 }

@@ -122,7 +122,7 @@ impl World {
     }
 
     /// All of them answer, and have room.
-    pub(super) fn unstall(&mut self) {
+    pub(crate) fn unstall(&mut self) {
         for node in self.core.directory.sds_nodes.clone() {
             let Host::Sds(host) = &mut self.hosts[node] else { continue };
             for slot in &mut host.slots {

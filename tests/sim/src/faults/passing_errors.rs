@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    fn slot_of(&self, device: DeviceId) -> Option<&Slot> {
+    pub(crate) fn slot_of(&self, device: DeviceId) -> Option<&Slot> {
         let (node, slot) = *self.core.directory.devices.get(&device)?;
         let Host::Sds(host) = &self.hosts[node] else { return None };
         host.slots.get(slot)

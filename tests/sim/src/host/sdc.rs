@@ -95,6 +95,11 @@ impl SdcHost {
         }
     }
 
+    /// The cluster map, as far as it has arrived here.
+    pub fn map(&self) -> &ClusterMap {
+        &self.map
+    }
+
     /// The process has ended.
     pub fn ended(&mut self) {
         self.control = None;

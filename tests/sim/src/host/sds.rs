@@ -89,6 +89,11 @@ impl Slot {
         condition.fails_writes || condition.full || condition.hangs || self.is_lost
     }
 
+    /// True if a write was refused for lack of space, and has not ended since.
+    pub fn waits_for_space(&self) -> bool {
+        !self.without_room.is_empty()
+    }
+
     /// When the oldest operation has taken too long.
     fn overdue(&self) -> Nanos {
         self.running.values().map(|(_, since)| since.plus_ms(HUNG_MS)).min().unwrap_or(Nanos::NEVER)

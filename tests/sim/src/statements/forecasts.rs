@@ -1,0 +1,164 @@
+//! S3, S4 and S8: after a yes from `scli can` or `CAN HEAL`, the simulator does it.
+
+use mdm_api::advice::{Advice, Healing, Plan, Question};
+use mdm_api::assessment::Safety;
+use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
+use mdm_api::control::PeerRole;
+use mdm_api::ids::VolumeId;
+use mdm_api::model::DeviceState;
+use mdm_api::remedy::Remedy;
+use mdm_view::status::assessment;
+
+use super::LAG;
+use crate::clock::{SECOND, Time};
+use crate::cluster::command;
+use crate::net::NodeId;
+use crate::world::World;
+
+/// After a stop, probes end within this time. It covers an election and then a failover.
+const RESUMED_WITHIN: Time = 10 * SECOND;
+/// A rebuild or a removal ends within this time.
+const COPIED_WITHIN: Time = 180 * SECOND;
+/// Servers count the space of volumes every 10 s.
+const COUNTED_WITHIN: Time = 13 * SECOND;
+
+impl World {
+    /// The answer of `scli can`.
+    pub(crate) fn can(&self, plan: Plan, objects: &[&str]) -> Result<Advice, String> {
+        let (node, leader) = self.leader().ok_or("nobody leads")?;
+        let question = Question { plan, objects: objects.iter().map(|name| ObjectRef::from(*name)).collect() };
+        leader.advise(self.core.local(node), self.core.true_s(), &question).map_err(|error| error.to_string())
+    }
+
+    /// False if a stopped daemon, a bad disk or a cut link is not reported. Nobody can know of a link that is not in use, or of a
+    /// disk that fails only its next write.
+    pub(super) fn are_all_faults_named(&self, view: &SystemView) -> bool {
+        let runs = |daemon| self.node_of(daemon).is_some_and(|node| self.core.reach[node].running);
+        let facts = assessment(view);
+        let is_named = |one: NodeId, other: NodeId| {
+            let is_away =
+                |node| view.sds.iter().any(|sds| !sds.connected && self.core.directory.sds_ids[&sds.id] == node);
+            let names_both = |remedy: &Remedy| match *remedy {
+                Remedy::FixLink { from, to } => {
+                    [one, other].iter().all(|end| [from, to].map(|it| self.node_of(it)).contains(&Some(*end)))
+                }
+                _ => false,
+            };
+            is_away(one) || is_away(other) || facts.remedies.iter().flatten().any(names_both)
+        };
+        let mut pairs = (0..self.hosts.len()).flat_map(|one| (0..one).map(move |other| (one, other)));
+        let trusted =
+            view.devices.iter().filter(|one| one.problem.is_none() && one.device.state != DeviceState::Failed);
+        let mut trusted =
+            trusted.filter(|one| runs(PeerRole::Sds(one.device.sds))).filter_map(|one| self.slot_of(one.device.id));
+        view.sds.iter().all(|sds| !sds.connected || runs(PeerRole::Sds(sds.id)))
+            && view.cluster.members.iter().all(|one| !one.connected || runs(PeerRole::Mdm(one.mdm.id)))
+            && trusted.all(|slot| !self.is_dead(slot) && !slot.is_sick() && !slot.disk.condition.fails_flush)
+            && pairs.all(|(one, other)| !self.is_cut(one, other) || is_named(one, other))
+    }
+
+    /// S3: asks whether the host of a data server can be stopped, and stops it for a while after a yes.
+    pub(super) fn try_stop(&mut self, place: usize) -> Result<(), String> {
+        let (name, server) = (format!("sds{place}"), self.core.directory.sds_nodes[place]);
+        let Some(view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else { return Ok(()) };
+        let managers = view.cluster.members.iter().filter(|member| member.mdm.name == name);
+        let managers: Vec<NodeId> = managers.filter_map(|member| self.node_of(PeerRole::Mdm(member.mdm.id))).collect();
+        let (advice, facts) = (self.can(Plan::Stop, &[&name])?, assessment(&view));
+        let is_tolerated = facts.safety != Safety::Unavailable && !facts.critical_hosts.contains(&name);
+        if advice.may && facts.critical_hosts.contains(&name) {
+            return Err(self.wrong(&format!("S3: status contradicts {advice:?}")));
+        }
+        let has_margin = facts.safety == Safety::Safe && is_tolerated && managers.is_empty();
+        if !advice.may && (has_margin || advice.findings.iter().filter(|finding| finding.text.len() > 10).count() < 2) {
+            return Err(self.wrong(&format!("S3: no lost margin explains {advice:?}")));
+        }
+        if !advice.may && !is_tolerated {
+            return Ok(());
+        }
+        let stopped: Vec<NodeId> =
+            managers.into_iter().chain([server]).filter(|node| self.core.reach[*node].running).collect();
+        let power_lost = self.core.rng.one_in(2);
+        stopped.iter().for_each(|node| self.crash(*node, power_lost));
+        self.probe();
+        let goes_on = |world: &Self| world.hanging().iter().all(|volume| view.unavailable_volumes.contains(volume));
+        if !self.run_until(RESUMED_WITHIN, goes_on) {
+            return Err(self.wrong(&format!("S3: probes hang without {name}, after {:?}", advice.message)));
+        }
+        self.core.marks.hit("S3");
+        stopped.into_iter().for_each(|node| self.power_on(node));
+        Ok(())
+    }
+
+    /// In a system that is whole: stops or loses a server, or removes a device, if the system says that it can do without.
+    pub(crate) fn try_forecast(&mut self) -> Result<(), String> {
+        let percent = self.core.rng.between(40, 80);
+        if !self.fill_pool(percent)? {
+            return Err(self.wrong(&format!("S8: not even {percent} % of the free space can be written")));
+        }
+        // Nobody can know of damage that was not read yet, so no copy that may have some must become the last one.
+        let place = self.core.plan.damaged_sds;
+        match self.core.rng.below(if self.statements.filler.is_some() { 2 } else { 6 }) {
+            0 => self.try_loss(place),
+            1 | 2 => self.try_removal(),
+            _ => self.try_stop(place),
+        }
+    }
+
+    fn try_loss(&mut self, place: usize) -> Result<(), String> {
+        let name = format!("sds{place}");
+        self.probe();
+        self.watch_until(COUNTED_WITHIN, |_| false)?;
+        let Some(view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else { return Ok(()) };
+        if !self.can(Plan::Lose, &[&name])?.may || view.storage_pools[0].healing != Some(Healing::Possible) {
+            return Ok(());
+        }
+        let before = self.volume_figures();
+        self.crash(self.core.directory.sds_nodes[place], true);
+        self.await_copies(|world| {
+            world.state().and_then(|state| state.sds_by_name(&name)).is_some_and(|sds| !sds.connected)
+        })?;
+        if !self.watch_until(LAG, |world| world.volume_figures() == before)? {
+            return Err(self.wrong(&format!("S8: the volumes had {before:?}, and have {:?}", self.volume_figures())));
+        }
+        self.core.marks.hit("S8");
+        // The system must not count on the lost server any more.
+        self.check_statements().map(drop)
+    }
+
+    fn volume_figures(&self) -> Vec<(VolumeId, u64)> {
+        self.view().iter().flat_map(|view| &view.volume_use).map(|used| (used.volume, used.tree_bytes)).collect()
+    }
+
+    fn try_removal(&mut self) -> Result<(), String> {
+        let Some(view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else { return Ok(()) };
+        let id = self.core.rng.pick(&view.devices).device.id;
+        if !self.can(Plan::Remove, &[&id.to_string()])?.may {
+            return Ok(());
+        }
+        let remove =
+            AdminCommand::RemoveDevice { device: ObjectRef(id.to_string()), force: false, accept_loss: vec![] };
+        let is_gone = |world: &Self| world.state().is_some_and(|state| !state.devices().contains_key(&id));
+        match command(self, remove) {
+            Err(error) if !is_gone(self) => Err(self.wrong(&format!("S4: `can remove` said yes: {error}"))),
+            _ => self.await_copies(is_gone),
+        }
+    }
+
+    /// S4: all copies return, and writes go on meanwhile.
+    fn await_copies(&mut self, is_gone: impl Fn(&Self) -> bool) -> Result<(), String> {
+        let end = self.core.now + COPIED_WITHIN;
+        loop {
+            let is_done = self.watch_until(5 * SECOND, |world| is_gone(world) && world.is_redundant())?;
+            if !self.probe().is_empty() && !self.run_until(RESUMED_WITHIN, |world| world.hanging().is_empty()) {
+                return Err(self.wrong("S4: writes hang while copies are made"));
+            }
+            if is_done {
+                self.core.marks.hit("S4");
+                return Ok(());
+            }
+            if self.core.now >= end {
+                return Err(self.wrong("S4: the copies do not return"));
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! An incident: up to three faults that last until an operator repairs them, on top of what the other faults have left.
+
+use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::model::RebuildSpeed;
+
+use crate::clock::{SECOND, Time};
+use crate::cluster::command;
+use crate::host::Host;
+use crate::net::NodeId;
+use crate::run::Outcome;
+use crate::world::World;
+
+/// Servers notice a dead disk within this time, also without any I/O.
+pub(super) const NOTICED_WITHIN: Time = 20 * SECOND;
+/// Longer than any seed, also where the managers' clocks are hours apart.
+const DAY_S: u64 = 24 * 3600;
+
+#[derive(Clone, Copy, Debug)]
+enum Lasting {
+    StopServer,
+    StopManager,
+    StopClient,
+    CutClientFromServer,
+    CutServers,
+    CutServerFromManagers,
+    UnplugDisk,
+    SilenceDisk,
+    FillFileSystem,
+    Maintenance,
+    PauseRebuild,
+    DemandAllCopies,
+    ShareHost,
+}
+
+/// Each as often as it is drawn.
+const KINDS: [Lasting; 16] = [
+    Lasting::StopServer,
+    Lasting::StopServer,
+    Lasting::StopServer,
+    Lasting::StopManager,
+    Lasting::StopClient,
+    Lasting::CutClientFromServer,
+    Lasting::CutServers,
+    Lasting::CutServerFromManagers,
+    Lasting::UnplugDisk,
+    Lasting::UnplugDisk,
+    Lasting::SilenceDisk,
+    Lasting::FillFileSystem,
+    Lasting::Maintenance,
+    Lasting::PauseRebuild,
+    Lasting::DemandAllCopies,
+    Lasting::ShareHost,
+];
+
+fn set_pool(min_isr: u8, rebuild: Option<RebuildSpeed>) -> AdminCommand {
+    AdminCommand::SetStoragePool { storage_pool: "pool".into(), copies: 0, min_isr, rebuild }
+}
+
+impl World {
+    /// Breaks things, checks what the system says, and has it repaired by its own remedies.
+    pub(crate) fn play_incident(&mut self, outcome: &mut Outcome) -> Result<(), String> {
+        self.run_until(NOTICED_WITHIN, |world| world.guests_are_gone() && world.is_quiet() && world.view().is_some());
+        let percent = self.core.rng.between(50, 130);
+        self.fill_pool(percent)?;
+        for _ in 0..self.core.rng.between(1, 3) {
+            let kind = *self.core.rng.pick(&KINDS);
+            self.core.trace.line(self.core.now, || format!("incident: {kind:?}"));
+            self.begin_lasting(kind);
+            // The next fault comes at once, after writes, or after the rebuild has begun.
+            match self.core.rng.below(16) {
+                0 => drop(self.watch_until(65 * SECOND, |_| false)?),
+                1..10 => drop(self.probe()),
+                _ => {}
+            }
+        }
+        self.watch_until(NOTICED_WITHIN, |world| world.view().is_some_and(|view| world.are_all_faults_named(&view)))?;
+        self.watch()?;
+        if let Some(alert) = self.check_statements()?.and_then(|view| view.alerts.into_iter().next())
+            && self.core.rng.one_in(4)
+        {
+            // No statement may change by that.
+            let mute =
+                AdminCommand::MuteAlert { code: alert.code, object: None, for_s: DAY_S, found: Default::default() };
+            self.attempt(mute);
+        }
+        let place = self.core.rng.index(self.core.plan.sds);
+        self.try_stop(place)?;
+        let is_healed = self.follow_remedies()?;
+        outcome.lost_groups += u64::from(!is_healed);
+        self.end_incident(outcome)
+    }
+
+    /// Gives a command that may be refused or time out, and waits a moment for it.
+    fn attempt(&mut self, command: AdminCommand) -> bool {
+        if !self.has_majority() {
+            return false;
+        }
+        let number = self.operator().command(command);
+        self.run_until(NOTICED_WITHIN, |world| world.answer(number).is_some());
+        matches!(self.take_answer(number), Some(Some(Ok(_))))
+    }
+
+    fn begin_lasting(&mut self, kind: Lasting) {
+        let (directory, rng) = (self.core.directory.clone(), &mut self.core.rng);
+        let (place, is_hard) = (rng.index(directory.sds_nodes.len()), rng.one_in(2));
+        let (server, manager, client) =
+            (directory.sds_nodes[place], *rng.pick(&directory.mdm_nodes), *rng.pick(&directory.sdc_nodes));
+        let name = format!("sds{place}");
+        match kind {
+            Lasting::StopServer => self.crash(server, is_hard),
+            Lasting::StopManager => self.crash(manager, is_hard),
+            Lasting::StopClient => self.crash(client, is_hard),
+            Lasting::CutClientFromServer => self.cut_both_ways(server, &[client]),
+            Lasting::CutServers => self.cut_both_ways(server, &[directory.sds_nodes[(place + 1) % self.core.plan.sds]]),
+            Lasting::CutServerFromManagers => self.cut_both_ways(server, &directory.mdm_nodes),
+            Lasting::UnplugDisk | Lasting::SilenceDisk | Lasting::FillFileSystem => {
+                let Host::Sds(host) = &mut self.hosts[server] else { return };
+                let at = rng.index(host.slots.len());
+                let slot = &mut host.slots[at];
+                match (kind, &mut slot.disk.condition) {
+                    (Lasting::UnplugDisk, disk) => (disk.errs, disk.read_errs, slot.has_erred) = (true, true, true),
+                    (Lasting::SilenceDisk, disk) => disk.silent_until = Time::MAX,
+                    (_, disk) => disk.full = true,
+                }
+            }
+            Lasting::Maintenance => {
+                if self.attempt(AdminCommand::MaintainSds { sds: ObjectRef(name), for_s: DAY_S, protected: false })
+                    && is_hard
+                {
+                    self.crash(server, true);
+                }
+            }
+            Lasting::PauseRebuild => drop(self.attempt(set_pool(0, Some(RebuildSpeed::Paused)))),
+            Lasting::DemandAllCopies => drop(self.attempt(set_pool(self.core.plan.copies, None))),
+            // Daemons of one name are on one host.
+            Lasting::ShareHost => {
+                let Host::Mdm(host) = &self.hosts[manager] else { return };
+                self.attempt(AdminCommand::RenameMdm { mdm: ObjectRef(host.id.unwrap_or_default().to_string()), name });
+            }
+        }
+    }
+
+    fn cut_both_ways(&mut self, one: NodeId, others: &[NodeId]) {
+        self.core.trace.line(self.core.now, || format!("cut {one} from {others:?}"));
+        for (from, to) in others.iter().flat_map(|other| [(one, *other), (*other, one)]) {
+            self.core.with_net(|net, now, out| net.cut(now, from, to, out));
+        }
+    }
+
+    /// Repairs the links of which `is_meant` holds.
+    pub(crate) fn heal_links(&mut self, is_meant: impl Fn(NodeId, NodeId) -> bool) {
+        let nodes = self.core.plan.nodes();
+        for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
+            if self.core.net.is_cut(from, to) && (is_meant(from, to) || is_meant(to, from)) {
+                self.core.with_net(|net, now, out| net.heal(now, from, to, out));
+            }
+        }
+    }
+
+    /// Ends the faults that have had no effect, so that no alert could name them.
+    fn end_incident(&mut self, outcome: &mut Outcome) -> Result<(), String> {
+        self.heal_links(|_, _| true);
+        self.unstall();
+        (0..self.hosts.len()).for_each(|node| self.power_on(node));
+        let pool = self.state().and_then(|state| state.storage_pools().values().next());
+        if pool.is_some_and(|pool| pool.min_isr == pool.copies) {
+            command(self, set_pool(self.core.plan.min_isr, None))?;
+        }
+        if outcome.lost_groups == 0 && self.disks().any(|slot| slot.is_sick()) {
+            self.replace_failed(outcome)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! Checks of what the system says about itself, against what clients experience and what is really broken (S1 to S9).
+//!
+//! Observations lag. So a statement must be true within [`LAG`] after the last change.
+
+mod forecasts;
+mod incident;
+mod operator;
+mod probes;
+
+use std::collections::BTreeSet;
+
+use mdm_api::assessment::{Impact, Safety};
+use mdm_api::command::{Severity, SystemView};
+use mdm_api::control::PeerRole;
+use mdm_api::ids::{SdsId, VolumeId};
+use mdm_api::model::DeviceState;
+use mdm_api::remedy::Remedy;
+use mdm_node::Node;
+use mdm_view::status::{assessment, status};
+
+use crate::clock::{SECOND, Time};
+use crate::host::Host;
+use crate::host::sds::Slot;
+use crate::net::NodeId;
+use crate::world::World;
+
+/// A client reports a hanging request within 15 s, and the same time may pass before with another cause.
+const LAG: Time = 30 * SECOND;
+/// S5: "being copied" means that bytes were copied within this time.
+const COPIED_WITHIN: Time = 10 * SECOND;
+/// Alerts about how a seed's system is set up. They last.
+const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_few_groups"];
+
+/// What the checks remember.
+#[derive(Default)]
+pub struct Statements {
+    /// The bytes that servers have copied, and when this figure was last seen to change.
+    copied: (u64, Time),
+    /// The volume that fills the pool, and its chunks.
+    filler: Option<(VolumeId, u64)>,
+}
+
+/// The whole text of `scli status`.
+pub(crate) fn status_lines(view: &SystemView) -> Vec<String> {
+    let status = status(view, &[]);
+    let findings = status.findings.iter().map(|finding| format!("{}: {}", finding.title, finding.text));
+    [status.safety.word().to_owned()].into_iter().chain(findings).collect()
+}
+
+impl World {
+    /// The manager that answers tools.
+    fn leader(&self) -> Option<(NodeId, &Node)> {
+        let members = self.hosts.iter().enumerate().filter_map(|(node, host)| match host {
+            Host::Mdm(host) => Some((node, host.member()?)),
+            _ => None,
+        });
+        members.filter(|(_, member)| member.safety().is_some()).max_by_key(|(_, member)| member.raft_status().term)
+    }
+
+    /// What tools are shown now. `None` without a leader.
+    pub(crate) fn view(&self) -> Option<SystemView> {
+        let (node, leader) = self.leader().filter(|_| self.has_majority())?;
+        leader.system_view(self.core.local(node)).ok()
+    }
+
+    fn has_majority(&self) -> bool {
+        let managers = &self.core.directory.mdm_nodes;
+        2 * managers.iter().filter(|node| self.core.reach[**node].running).count() > managers.len()
+    }
+
+    fn node_of(&self, daemon: PeerRole) -> Option<NodeId> {
+        let directory = &self.core.directory;
+        match daemon {
+            PeerRole::Mdm(id) => directory.mdm_ids.get(&id).copied(),
+            PeerRole::Sds(id) => directory.sds_ids.get(&id).copied(),
+            PeerRole::Sdc(id) => directory.sdc_ids.get(&id).copied(),
+            PeerRole::Tool | PeerRole::Joiner => None,
+        }
+    }
+
+    fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
+        self.core.net.is_cut(one, other) || self.core.net.is_cut(other, one)
+    }
+
+    /// A failure, with all that the system says.
+    fn wrong(&self, text: &str) -> String {
+        let said = self.view().map(|view| {
+            let alerts = view.alerts.iter().enumerate();
+            let alerts =
+                alerts.map(|(at, one)| format!("{} {}: {} {:?}", one.code, one.object, one.message, view.remedies(at)));
+            status_lines(&view).into_iter().chain(alerts).collect::<Vec<_>>().join("\n  ")
+        });
+        format!("{text}\n  {}\n  {}", said.unwrap_or_default(), self.situation())
+    }
+
+    /// Lets a second pass, and checks the statements that may not lag: S5 and S8.
+    fn watch(&mut self) -> Result<(), String> {
+        self.run_for(SECOND);
+        if let Some((_, failure)) = &self.core.watch.failure {
+            return Err(failure.clone());
+        }
+        let copied =
+            self.hosts.iter().map(|host| if let Host::Sds(host) = host { host.counted().copied_bytes } else { 0 });
+        let copied: u64 = copied.sum();
+        if copied != self.statements.copied.0 {
+            self.statements.copied = (copied, self.core.now);
+        }
+        let Some(view) = self.view() else { return Ok(()) };
+        if status_lines(&view).iter().any(|line| line.contains("are being copied")) {
+            self.core.marks.hit("S5");
+            if self.core.now - self.statements.copied.1 > COPIED_WITHIN {
+                return Err(self.wrong("S5: nothing was copied for 10 s"));
+            }
+        }
+        let size = |id| view.volumes.iter().find(|volume| volume.id == id).map_or(0, |volume| volume.size_bytes);
+        let adds_up = view.volume_use.iter().all(|used| used.own_bytes <= size(used.volume))
+            && view.storage_pools.iter().all(|pool| {
+                pool.used_bytes <= pool.capacity_bytes && pool.free_for_data() <= pool.data_room().capacity_bytes
+            });
+        if adds_up { Ok(()) } else { Err(self.wrong("S8: more is used or free than there is")) }
+    }
+
+    /// Watches until something holds. False if it does not in time.
+    fn watch_until(&mut self, bound: Time, holds: impl Fn(&Self) -> bool) -> Result<bool, String> {
+        let end = self.core.now + bound;
+        while !holds(self) {
+            if self.core.now >= end {
+                return Ok(false);
+            }
+            self.watch()?;
+        }
+        Ok(true)
+    }
+
+    /// Probes all volumes until every statement is true, and returns what the system then says. `None`: most managers are stopped.
+    pub(crate) fn check_statements(&mut self) -> Result<Option<SystemView>, String> {
+        let end = self.core.now + LAG;
+        while self.has_majority() {
+            let hanging = self.probe();
+            let view = self.view().ok_or_else(|| "liveness: no manager leads".to_owned());
+            let checked = view.and_then(|view| {
+                self.check_volumes(&view, &hanging)?;
+                self.check_remedies(&view)?;
+                Ok(view)
+            });
+            match checked {
+                Ok(view) => {
+                    self.core.marks.hit(if hanging.is_empty() { "S1" } else { "S2" });
+                    return Ok(Some(view));
+                }
+                Err(text) if self.core.now >= end => return Err(self.wrong(&text)),
+                Err(_) => self.watch()?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// S1, S2 and S9: exactly the volumes whose probes hang are said to hang.
+    fn check_volumes(&self, view: &SystemView, hanging: &BTreeSet<VolumeId>) -> Result<(), String> {
+        let facts = assessment(view);
+        for volume in view.volumes.iter().filter(|volume| hanging.contains(&volume.id)) {
+            let name = &volume.name;
+            if facts.safety != Safety::Unavailable || !view.unavailable_volumes.contains(&volume.id) {
+                return Err(format!("S1: {name} is said to work, and its probe hangs"));
+            }
+            let critical = view.alerts.iter().enumerate().filter(|(_, alert)| alert.severity == Severity::Critical);
+            let mut about =
+                critical.filter(|(_, alert)| alert.message.contains(name) || alert.object.ends_with("pool"));
+            if !about.any(|(at, _)| view.remedies(at) != [Remedy::Manual]) {
+                return Err(format!("S2: no critical alert says why {name} hangs"));
+            }
+        }
+        // A small write may still find space where a large one waits.
+        let lacks_space = view.alerts.iter().any(|alert| alert.code == "pool_full")
+            || self.disks().any(|slot| slot.disk.condition.full);
+        for (volume, impact) in &facts.volumes {
+            let is_true = match impact {
+                Impact::ReadsFail => !self.core.watch.exposed.is_empty(),
+                _ => hanging.contains(volume) || !self.is_probed(*volume) || lacks_space,
+            };
+            if !is_true {
+                return Err(format!("S9: {volume} works, and is said not to: {impact:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// S6 and S9: the first remedy of each alert names something that is really wrong.
+    fn check_remedies(&self, view: &SystemView) -> Result<(), String> {
+        let listed = view.alerts.iter().enumerate().filter(|(_, alert)| !alert.object.ends_with(" more"));
+        for (at, alert) in listed.filter(|(_, alert)| !SET_UP.contains(&alert.code.as_str())) {
+            let first = view.remedies(at).first();
+            if first.and_then(|remedy| self.is_needed(view, *remedy)) != Some(true) {
+                return Err(format!("S6: {first:?} does not apply, for {}", alert.code));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_needed(&self, view: &SystemView, remedy: Remedy) -> Option<bool> {
+        let runs = |node: NodeId| self.core.reach[node].running;
+        Some(match remedy {
+            // Simulated daemons need no certificate, so they do not join again after the loss of all managers.
+            Remedy::Start { daemon } | Remedy::Rejoin { daemon } => {
+                let node = self.node_of(daemon)?;
+                !runs(node) || self.is_cut(node, self.leader()?.0)
+            }
+            Remedy::FixLink { from, to } => {
+                let (from, to) = (self.node_of(from)?, self.node_of(to)?);
+                runs(from) && runs(to) && self.is_cut(from, to)
+            }
+            Remedy::FreeFileSystem { device } => {
+                let slot = self.slot_of(device)?;
+                slot.disk.condition.full || slot.waits_for_space() && self.is_dead(slot)
+            }
+            Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device } => {
+                let slot = self.slot_of(device)?;
+                self.is_dead(slot) || slot.disk.damage.is_any()
+            }
+            Remedy::AddServer { .. } => {
+                let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);
+                let servers: BTreeSet<SdsId> = devices.map(|device| device.sds).collect();
+                servers.len() < usize::from(view.storage_pools[0].pool.copies)
+            }
+            Remedy::AddSpace { .. } => assessment(view).pools[0].data_bytes > self.core.plan.device_bytes / 4,
+            // S7: data is given up only if all its copies were on damaged disks.
+            _ if remedy.loses_data() => !self.core.watch.exposed.is_empty(),
+            // The operator finds out whether these work.
+            _ => remedy.command().is_some() || matches!(remedy, Remedy::Wait { .. }),
+        })
+    }
+
+    /// The disks of the devices that the system has.
+    fn disks(&self) -> impl Iterator<Item = &Slot> {
+        self.state().into_iter().flat_map(|state| state.devices().keys()).filter_map(|device| self.slot_of(*device))
+    }
+
+    /// True if not even a read works, so that its server must notice it.
+    fn is_dead(&self, slot: &Slot) -> bool {
+        let condition = &slot.disk.condition;
+        slot.is_lost || condition.hangs || condition.read_errs || condition.silent_until > self.core.now
+    }
+}

@@ -1,0 +1,158 @@
+//! S6 and S7: an operator who knows nothing, and follows the first remedy again and again, heals the system.
+
+use mdm_api::assessment::Safety;
+use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
+use mdm_api::control::PeerRole;
+use mdm_api::ids::DeviceId;
+use mdm_api::model::DeviceState;
+use mdm_api::remedy::Remedy;
+use mdm_view::status::assessment;
+
+use super::{LAG, SET_UP};
+use crate::clock::{SECOND, Time};
+use crate::cluster::{add_device, command};
+use crate::disk::Condition;
+use crate::host::Host;
+use crate::world::World;
+
+/// More steps than this are a circle.
+const STEPS_MAX: usize = 40;
+/// What the operator is told to wait for comes true within this time.
+const WAIT_MAX: Time = 180 * SECOND;
+/// A stopped client is reported after 30 s, counted from the last change of the leader.
+const NAMED_WITHIN: Time = 40 * SECOND;
+
+/// Alerts about the set-up come last, so `None` means that nothing else is left.
+fn first_remedy(view: &SystemView) -> Option<Remedy> {
+    view.alerts.first().filter(|alert| !SET_UP.contains(&alert.code.as_str()))?;
+    view.remedies(0).first().copied()
+}
+
+impl World {
+    /// False if faults have destroyed the last copy of some data.
+    pub(crate) fn follow_remedies(&mut self) -> Result<bool, String> {
+        let mut followed = Vec::new();
+        while followed.len() < STEPS_MAX {
+            let Some(view) = self.check_statements()? else {
+                // `scli` then names the managers that it cannot reach.
+                self.core.directory.mdm_nodes.clone().into_iter().for_each(|node| self.power_on(node));
+                continue;
+            };
+            let Some(remedy) = first_remedy(&view) else {
+                if self.is_all_repaired(&view)? {
+                    return Ok(true);
+                }
+                continue;
+            };
+            self.core.trace.line(self.core.now, || format!("the operator follows {remedy:?}: {:?}", view.alerts[0]));
+            if self.is_hopeless(remedy, &followed) {
+                return Ok(false);
+            }
+            self.follow(&view, remedy, &followed)
+                .map_err(|error| self.wrong(&format!("S6: {remedy:?} fails: {error}")))?;
+            self.core.marks.hit("S6");
+            followed.push(remedy);
+            let is_wait = matches!(remedy, Remedy::Wait { .. });
+            let is_over = |world: &Self| world.view().is_some_and(|view| first_remedy(&view) != Some(remedy));
+            self.watch()?;
+            if !self.watch_until(if is_wait { WAIT_MAX } else { LAG }, is_over)? && is_wait {
+                return Err(self.wrong(&format!("S7: {remedy:?} does not end")));
+            }
+        }
+        Err(self.wrong(&format!("S7: the remedies do not heal the system: {:?}", &followed[STEPS_MAX - 4..])))
+    }
+
+    /// With no alert left, the data must be safe, and nothing may be stopped or dead. False if another alert has appeared.
+    fn is_all_repaired(&mut self, view: &SystemView) -> Result<bool, String> {
+        if assessment(view).safety != Safety::Safe || !self.is_redundant() {
+            return Err(self.wrong("S7: no alert is left, and copies are missing"));
+        }
+        let is_done = |world: &Self| {
+            let directory = &world.core.directory;
+            let clients = directory.mappings.iter().map(|(_, sdc)| &directory.sdc_ids[sdc]);
+            let mut nodes = directory.mdm_nodes.iter().chain(&directory.sds_nodes).chain(clients);
+            nodes.all(|node| world.core.reach[*node].running) && world.disks().all(|slot| !world.is_dead(slot))
+        };
+        if is_done(self) {
+            self.core.marks.hit("S7");
+            self.core.marks.hit("S9");
+            return Ok(true);
+        }
+        let has_news = |world: &Self| is_done(world) || world.view().is_some_and(|view| first_remedy(&view).is_some());
+        if self.watch_until(NAMED_WITHIN, has_news)? {
+            return Ok(false);
+        }
+        Err(self.wrong("S7: a daemon is stopped or a disk is dead, and no alert says so"))
+    }
+
+    /// True if the remedy needs a backup, or a disk that a fault has destroyed.
+    fn is_hopeless(&self, remedy: Remedy, followed: &[Remedy]) -> bool {
+        let Remedy::RepairDisk { device } = remedy else { return remedy.loses_data() };
+        let is_last = self.state().is_some_and(|state| state.pgs().values().any(|pg| pg.config.isr == [device]));
+        let has_tried = followed.contains(&remedy);
+        is_last && self.slot_of(device).is_some_and(|slot| slot.is_lost || has_tried && !slot.disk.is_sound())
+    }
+
+    fn follow(&mut self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Result<(), String> {
+        let node_of = |daemon| self.node_of(daemon).ok_or("no such daemon");
+        let managers = self.core.directory.mdm_nodes.clone();
+        match remedy {
+            Remedy::Start { daemon }
+            | Remedy::Rejoin { daemon }
+            | Remedy::FixLink { from: daemon, to: PeerRole::Mdm(_) } => match node_of(daemon)? {
+                node if self.core.reach[node].running => {
+                    self.heal_links(|from, to| from == node && managers.contains(&to))
+                }
+                node => self.power_on(node),
+            },
+            Remedy::FixLink { from, to } => {
+                let ends = (node_of(from)?, node_of(to)?);
+                self.heal_links(|from, to| (from, to) == ends);
+            }
+            Remedy::FreeFileSystem { device } if !followed.contains(&remedy) => self.condition_of(device)?.full = false,
+            Remedy::FreeFileSystem { device } | Remedy::RepairDisk { device } => {
+                // A cable is plugged in again. A broken disk is copied while its server is stopped.
+                let before = std::mem::take(self.condition_of(device)?);
+                if before.hangs || before.fails_writes {
+                    let (node, _) = self.core.directory.devices[&device];
+                    self.crash(node, false);
+                    self.start(node);
+                }
+            }
+            Remedy::ReplaceDisk { device } => {
+                let path = format!("/dev/d{}", self.plug_in_disk(self.core.directory.devices[&device].0));
+                command(self, AdminCommand::ReplaceDevice { device: ObjectRef(device.to_string()), path })?;
+            }
+            // The text offers both.
+            Remedy::AddSpace { .. } if followed.iter().any(|done| matches!(done, Remedy::AddSpace { .. })) => {
+                self.core.directory.sdc_nodes.clone().into_iter().for_each(|node| self.power_on(node));
+                self.discard_filler();
+            }
+            Remedy::AddSpace { .. } => self.add_disks(view, usize::MAX)?,
+            Remedy::AddServer { .. } => self.add_disks(view, 0)?,
+            Remedy::Wait { .. } => {}
+            _ => drop(command(self, remedy.command().ok_or("it has no command")?)?),
+        }
+        Ok(())
+    }
+
+    /// Gives a disk to each connected server that has at most so many.
+    fn add_disks(&mut self, view: &SystemView, most: usize) -> Result<(), String> {
+        for sds in view.sds.iter().filter(|sds| sds.connected) {
+            let own =
+                view.devices.iter().filter(|one| one.device.sds == sds.id && one.device.state == DeviceState::Normal);
+            let node = self.node_of(PeerRole::Sds(sds.id)).ok_or("no such server")?;
+            if own.count() <= most {
+                let (place, slot) = (node - self.core.plan.mdms, self.plug_in_disk(node));
+                add_device(self, place, slot)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn condition_of(&mut self, device: DeviceId) -> Result<&mut Condition, String> {
+        let (node, slot) = *self.core.directory.devices.get(&device).ok_or("no such disk")?;
+        let Host::Sds(host) = &mut self.hosts[node] else { return Err("no data server".to_owned()) };
+        Ok(&mut host.slots[slot].disk.condition)
+    }
+}

@@ -1,0 +1,114 @@
+//! Requests that show what the users of volumes experience, and a volume that fills the pool.
+
+use std::collections::BTreeSet;
+
+use mdm_api::command::{AdminCommand, CommandAnswer};
+use mdm_api::ids::VolumeId;
+use mdm_api::placement::CHUNK_BYTES;
+
+use crate::clock::{SECOND, Time};
+use crate::cluster::{command, map_command};
+use crate::history::{BLOCK, History};
+use crate::host::Host;
+use crate::host::volume::{Load, Volume};
+use crate::plan::Fault;
+use crate::workload::{Drawn, read, write, zero_chunks};
+use crate::world::World;
+
+/// A probe hangs if it takes longer than a failover (P6).
+const PROBE_WITHIN: Time = 3 * SECOND;
+/// The place of probes in each chunk. The load never writes there, and the last reads cover it.
+const PROBE_OFFSET: u64 = 19 * BLOCK as u64;
+/// The simulated journals are too small for whole chunks from many primaries (docs/sizing.md).
+const FILL_BYTES: usize = 128 << 10;
+/// Larger pools take too long to fill.
+const FILLED_CHUNKS_MAX: u64 = 150;
+
+impl World {
+    /// Reads and writes every chunk of every mapped volume, from each of its clients. Returns the volumes that hang.
+    pub(super) fn probe(&mut self) -> BTreeSet<VolumeId> {
+        for (id, sdc) in self.core.directory.mappings.clone() {
+            let Host::Sdc(host) = &mut self.hosts[self.core.directory.sdc_ids[&sdc]] else { continue };
+            let size_bytes = host.map().volume(id).map_or(self.core.plan.chunks * CHUNK_BYTES, |one| one.size_bytes);
+            let Some(volume) = host.volumes.iter_mut().find(|volume| volume.id == id && volume.is_quiet()) else {
+                continue;
+            };
+            for offset in (PROBE_OFFSET..size_bytes).step_by(CHUNK_BYTES as usize) {
+                volume.ask(write(&mut self.core.history, volume.place, offset, BLOCK));
+                volume.ask(read(offset, BLOCK));
+            }
+        }
+        self.wake_clients();
+        self.run_until(PROBE_WITHIN, |world| world.hanging().is_empty());
+        self.hanging()
+    }
+
+    /// The volumes that have unanswered requests at clients that run.
+    pub(super) fn hanging(&self) -> BTreeSet<VolumeId> {
+        let running = self.core.directory.sdc_nodes.iter().filter(|node| self.core.reach[**node].running);
+        let volumes =
+            running.flat_map(|node| if let Host::Sdc(host) = &self.hosts[*node] { &host.volumes[..] } else { &[] });
+        let is_meant = |id: &VolumeId| {
+            self.core.directory.volumes.contains(id) || self.statements.filler.is_some_and(|(filler, _)| filler == *id)
+        };
+        volumes.filter(|volume| !volume.is_quiet()).map(|volume| volume.id).filter(is_meant).collect()
+    }
+
+    /// True if all clients of the volume run and get probes.
+    pub(super) fn is_probed(&self, volume: VolumeId) -> bool {
+        let directory = &self.core.directory;
+        let mut own = directory.mappings.iter().filter(|(id, _)| *id == volume);
+        directory.volumes.contains(&volume) && own.all(|(_, sdc)| self.core.reach[directory.sdc_ids[sdc]].running)
+    }
+
+    /// In a small pool that is whole, writes so many percent of what is said to be free. False if a write hangs.
+    pub(super) fn fill_pool(&mut self, percent: u64) -> Result<bool, String> {
+        if !(self.core.plan.faults.contains(&Fault::FillPool) && self.guests_are_gone() && self.is_redundant()) {
+            return Ok(true);
+        }
+        // Removed volumes give their space back.
+        self.watch_until(10 * SECOND, |_| false)?;
+        let view = self.view().filter(|_| self.is_redundant() && self.disks().all(|slot| !slot.is_sick()));
+        let Some(room) = view.map(|view| view.storage_pools[0].data_room()) else { return Ok(true) };
+        // No volume may be larger than its pool with the reserves.
+        let chunks = (room.free_bytes * percent).min(room.capacity_bytes * 107) / 100 / CHUNK_BYTES;
+        if !(1..=FILLED_CHUNKS_MAX).contains(&chunks) {
+            return Ok(true);
+        }
+        let (name, size_bytes) = ("filler".to_owned(), chunks * CHUNK_BYTES);
+        let add = AdminCommand::AddVolume { name, storage_pool: None, size_bytes, labels: Default::default() };
+        let CommandAnswer::Volume { id, .. } = command(self, add)? else { return Err("no volume".to_owned()) };
+        let (sdc, node) =
+            self.core.directory.sdc_ids.first_key_value().map(|(id, at)| (*id, *at)).ok_or("no client")?;
+        command(self, map_command(id, sdc))?;
+        if let Host::Sdc(host) = &mut self.hosts[node] {
+            host.volumes
+                .push(Volume::new(id, self.core.directory.places, 2, self.core.rng.fork()).with_load(Load::None));
+        }
+        self.core.directory.places += 1;
+        self.statements.filler = Some((id, chunks));
+        let is_written = (0..size_bytes).step_by(FILL_BYTES).all(|offset| {
+            self.ask_filler(|history, place, _| write(history, place, offset, FILL_BYTES));
+            self.run_until(10 * SECOND, |world| !world.hanging().contains(&id))
+        });
+        self.watch()?;
+        Ok(is_written)
+    }
+
+    /// Frees the blocks of the volume that fills the pool.
+    pub(super) fn discard_filler(&mut self) {
+        self.ask_filler(|_, place, chunks| zero_chunks(place, 0, chunks));
+    }
+
+    fn ask_filler(&mut self, request: impl Fn(&mut History, u8, u64) -> Drawn) {
+        let Some((id, chunks)) = self.statements.filler else { return };
+        for host in &mut self.hosts {
+            if let Host::Sdc(host) = host
+                && let Some(volume) = host.volumes.iter_mut().find(|volume| volume.id == id)
+            {
+                volume.ask(request(&mut self.core.history, volume.place, chunks));
+            }
+        }
+        self.wake_clients();
+    }
+}

@@ -1,0 +1,63 @@
+//! Commands of stories about what the system says.
+//!
+//! ```text
+//! status                     probes all volumes, checks the statements, and shows the whole text of `scli status`
+//! can stop sds0 mdm0         also: can lose, can remove
+//! follow-remedies            an operator follows the first remedy until no alert is left
+//! maintenance sds0           for two hours
+//! same-host mdm0 sds0        the manager gets the server's name
+//! events data_lost           the messages of the events with this code
+//! ```
+
+use mdm_api::advice::Plan;
+use mdm_api::command::AdminCommand;
+use mdm_api::event::EventFilter;
+
+use super::Story;
+use crate::statements::status_lines;
+
+impl Story {
+    pub(super) fn statement_command(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
+        match *words {
+            ["status"] => {
+                let view = self.world.check_statements()?.ok_or("the managers have no majority")?;
+                Ok(status_lines(&view).iter().map(|line| without_dates(line)).collect())
+            }
+            ["can", plan, ref objects @ ..] => {
+                let plans = [("stop", Plan::Stop), ("lose", Plan::Lose), ("remove", Plan::Remove)];
+                let (_, plan) = plans.into_iter().find(|(word, _)| *word == plan).ok_or("can what?")?;
+                let advice = self.world.can(plan, objects)?;
+                let answer = format!("{} {}", if advice.may { "YES." } else { "NO." }, advice.message);
+                let findings = advice.findings.iter().map(|finding| format!("{}: {}", finding.title, finding.text));
+                Ok([answer].into_iter().chain(findings).collect())
+            }
+            ["follow-remedies"] => {
+                Ok(vec![if self.world.follow_remedies()? { "healed" } else { "data is lost" }.to_owned()])
+            }
+            ["maintenance", sds] => {
+                Ok(self.operate(AdminCommand::MaintainSds { sds: sds.into(), for_s: 7200, protected: false }))
+            }
+            ["same-host", mdm, sds] => {
+                Ok(self.operate(AdminCommand::RenameMdm { mdm: mdm.into(), name: sds.to_owned() }))
+            }
+            ["events", code] => {
+                let events = self.world.state().ok_or("nobody leads")?.events(&EventFilter::default(), 0);
+                Ok(events
+                    .into_iter()
+                    .filter(|event| event.alert.code == code)
+                    .map(|event| event.alert.message)
+                    .collect())
+            }
+            _ => self.space_command(words),
+        }
+    }
+}
+
+/// Dates would change with every change of timing.
+fn without_dates(line: &str) -> String {
+    let cut = |piece: &str| match piece.strip_suffix(" UTC") {
+        Some(dated) => format!("{}DATE", &dated[..dated.len() - "2027-01-15 08:00".len()]),
+        None => piece.to_owned(),
+    };
+    line.split_inclusive(" UTC").map(cut).collect()
+}
