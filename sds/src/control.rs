@@ -167,6 +167,9 @@ async fn report(
     loop {
         match connector.connect(&address).await {
             Ok(connection) => {
+                if events.send(Event::ManagerConnected).await.is_err() {
+                    return; // The event loop is gone only when the process ends.
+                }
                 // Ends with this task.
                 let mut sending = JoinSet::new();
                 let (members, reports) = (members.clone(), reports.clone());
@@ -175,7 +178,7 @@ async fn report(
                     tracing::debug!(%address, %error, "a heartbeat connection failed");
                 }
                 if events.send(Event::ManagerLost).await.is_err() {
-                    return; // The event loop is gone only when the process ends.
+                    return;
                 }
             }
             Err(error) => tracing::debug!(%address, %error, "cannot open a heartbeat connection"),

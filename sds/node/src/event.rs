@@ -121,6 +121,8 @@ pub enum Event {
         /// Seconds since 1970.
         wall_s: u64,
     },
+    /// A connection for heartbeats is open. Its manager may have just started, and know nothing of earlier reports.
+    ManagerConnected,
     /// A connection that carried heartbeats has ended: that manager may soon take this server for dead.
     ManagerLost,
     /// A client wants to use a volume.

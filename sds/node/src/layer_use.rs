@@ -19,7 +19,7 @@ const SLOTS_AT_ONCE: u32 = 4096;
 const LAYERS_AT_ONCE: usize = 512;
 /// How long one batch is repeated: for several heartbeats, as one may be lost.
 const TOLD_MS: u64 = 500;
-/// Intervals for counting again after writes, and for reporting again to MDMs that have started since.
+/// Intervals for counting again after writes, and for reporting again in case an MDM has missed a batch.
 const AGAIN_MS: u64 = 10_000;
 const TOLD_AGAIN_MS: u64 = 60_000;
 
@@ -44,7 +44,7 @@ pub(crate) struct LayerReport {
     told: Option<(LayerUse, Nanos)>,
     /// When the first batch was last reported, and how many devices had been counted then.
     begun: Option<(Nanos, usize)>,
-    /// A count has changed since then.
+    /// A count has changed since then, or an MDM has connected.
     is_stale: bool,
 }
 
@@ -52,6 +52,11 @@ impl LayerReport {
     /// The batch being reported.
     pub(crate) fn told(&self) -> Option<&LayerUse> {
         self.told.as_ref().map(|(told, _)| told)
+    }
+
+    /// Reports everything again, after the report that is under way.
+    pub(crate) fn repeat(&mut self) {
+        self.is_stale = true;
     }
 
     /// Counts and reports a little more. A report runs to its last batch before the next begins.

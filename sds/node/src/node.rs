@@ -161,6 +161,7 @@ impl Node {
                 self.clients.manager_time = Some((wall_s, self.now));
                 self.peers.manager_answered(self.now);
             }
+            Event::ManagerConnected => self.layer_report.repeat(),
             Event::ManagerLost => self.manager_lost(out),
             Event::ClientOpen(open) => self.client_open(open, out),
             Event::ClientClose { connection, handle } => self.clients.close_handle(connection, handle),

@@ -32,6 +32,8 @@ pub enum Received {
     Delta(MapDelta),
     /// The wall clock of the member that leads, which dates tickets.
     Time(u64),
+    /// A connection for heartbeats is open.
+    Connected,
     /// A connection that carried heartbeats has ended.
     Lost,
 }
@@ -180,6 +182,7 @@ impl Control {
                     self.put(core, conn, LOGIN, request);
                 } else {
                     self.line_is_up(conn);
+                    out.extend(self.carries_heartbeats(conn).then_some(Received::Connected));
                 }
             }
             Signal::Frame(frame) => match frame.open().map(|(kind, header, _)| (kind, decode(&header))) {
@@ -187,9 +190,7 @@ impl Control {
                 _ => self.drop_line(core, conn),
             },
             Signal::Lost { .. } => {
-                if self.lines.iter().any(|((_, is_heartbeat), line)| *is_heartbeat && line.is_up && line.conn == conn) {
-                    out.push(Received::Lost);
-                }
+                out.extend(self.carries_heartbeats(conn).then_some(Received::Lost));
                 self.lost(core, conn);
             }
             Signal::Accepted { .. } | Signal::Written => {}
@@ -200,6 +201,10 @@ impl Control {
     fn put(&self, core: &mut Core, conn: ConnId, id: u64, request: Request) {
         let message = encode(&ControlMessage::Request { id, request: Box::new(request) });
         core.send(conn, self.node, Frame::new(FrameKind::Control, message, bytes::Bytes::new()));
+    }
+
+    fn carries_heartbeats(&self, conn: ConnId) -> bool {
+        self.lines.iter().any(|((_, is_heartbeat), line)| *is_heartbeat && line.is_up && line.conn == conn)
     }
 
     fn line_is_up(&mut self, conn: ConnId) {

@@ -224,7 +224,10 @@ impl SdcHost {
                     self.follow_transport(core);
                 }
                 Received::Answer(KEY_PRESENT, _) => self.next_present = core.local(self.node).plus_ms(PRESENT_PAUSE_MS),
-                Received::Answer(KEY_REGISTER | KEY_REPORT, _) | Received::Time(_) | Received::Lost => {}
+                Received::Answer(KEY_REGISTER | KEY_REPORT, _)
+                | Received::Time(_)
+                | Received::Connected
+                | Received::Lost => {}
                 Received::Answer(key, answer) if key > KEY_CREDENTIAL => {
                     self.credential(core, (key - KEY_CREDENTIAL) as u16, answer);
                 }

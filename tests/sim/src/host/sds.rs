@@ -89,6 +89,11 @@ impl Slot {
         condition.fails_writes || condition.full || condition.hangs || self.is_lost
     }
 
+    /// True if it is sick, or will fail at its next flush.
+    pub fn is_failing(&self) -> bool {
+        self.is_sick() || self.disk.condition.fails_flush
+    }
+
     /// True if a write was refused for lack of space, and has not ended since.
     pub fn waits_for_space(&self) -> bool {
         !self.without_room.is_empty()
@@ -372,6 +377,7 @@ impl SdsHost {
             match received {
                 Received::Delta(delta) => self.store_map(core, MapEvent::Delta(delta)),
                 Received::Time(wall_s) => self.step(core, Event::ManagerTime { wall_s }),
+                Received::Connected => self.step(core, Event::ManagerConnected),
                 Received::Lost => self.step(core, Event::ManagerLost),
                 Received::Answer(key, answer) => {
                     let result = match answer {

@@ -53,7 +53,7 @@ impl World {
             trusted.filter(|one| runs(PeerRole::Sds(one.device.sds))).filter_map(|one| self.slot_of(one.device.id));
         view.sds.iter().all(|sds| !sds.connected || runs(PeerRole::Sds(sds.id)))
             && view.cluster.members.iter().all(|one| !one.connected || runs(PeerRole::Mdm(one.mdm.id)))
-            && trusted.all(|slot| !self.is_dead(slot) && !slot.is_sick() && !slot.disk.condition.fails_flush)
+            && trusted.all(|slot| !self.is_dead(slot) && !slot.is_failing())
             && pairs.all(|(one, other)| !self.is_cut(one, other) || is_named(one, other))
     }
 
@@ -125,7 +125,7 @@ impl World {
         self.check_statements().map(drop)
     }
 
-    fn volume_figures(&self) -> Vec<(VolumeId, u64)> {
+    pub(crate) fn volume_figures(&self) -> Vec<(VolumeId, u64)> {
         self.view().iter().flat_map(|view| &view.volume_use).map(|used| (used.volume, used.tree_bytes)).collect()
     }
 

@@ -6,12 +6,14 @@
 //! follow-remedies            an operator follows the first remedy until no alert is left
 //! maintenance sds0           for two hours
 //! same-host mdm0 sds0        the manager gets the server's name
+//! volume-space               the space of each volume that has data, as lists show it
 //! events data_lost           the messages of the events with this code
 //! ```
 
 use mdm_api::advice::Plan;
 use mdm_api::command::AdminCommand;
 use mdm_api::event::EventFilter;
+use mdm_api::text::size;
 
 use super::Story;
 use crate::statements::status_lines;
@@ -40,6 +42,7 @@ impl Story {
             ["same-host", mdm, sds] => {
                 Ok(self.operate(AdminCommand::RenameMdm { mdm: mdm.into(), name: sds.to_owned() }))
             }
+            ["volume-space"] => Ok(self.world.volume_figures().into_iter().map(|(_, bytes)| size(bytes)).collect()),
             ["events", code] => {
                 let events = self.world.state().ok_or("nobody leads")?.events(&EventFilter::default(), 0);
                 Ok(events
