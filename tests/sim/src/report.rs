@@ -14,6 +14,7 @@ pub struct Report {
     seeds: u64,
     unsafe_seeds: u64,
     stuck_seeds: u64,
+    false_statements: u64,
     events: u64,
     simulated_s: u64,
     answered: u64,
@@ -42,9 +43,12 @@ impl Report {
     pub fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         if let Some(failure) = &outcome.failure {
-            let is_stuck = failure.contains("liveness: ");
-            self.stuck_seeds += u64::from(is_stuck);
-            self.unsafe_seeds += u64::from(!is_stuck);
+            let is_statement = (1..=9).any(|number| failure.contains(&format!(": S{number}: ")));
+            match failure.contains("liveness: ") {
+                true => self.stuck_seeds += 1,
+                false if is_statement => self.false_statements += 1,
+                false => self.unsafe_seeds += 1,
+            }
         }
         self.events += outcome.events;
         self.simulated_s += outcome.simulated / SECOND;
@@ -121,7 +125,7 @@ impl Report {
         let seconds = took.as_secs_f64().max(0.001);
         let rate = (self.seeds as f64 / seconds * 3600.0) as u64;
         // No failure in n seeds bounds the chance of one at 3/n (95 %).
-        let bound = match self.unsafe_seeds + self.stuck_seeds {
+        let bound = match self.unsafe_seeds + self.stuck_seeds + self.false_statements {
             0 => format!("bound 3/{}", self.seeds),
             _ => "no bound".to_owned(),
         };
@@ -131,7 +135,7 @@ impl Report {
         println!(
             "{} seeds, {} simulated hours, {} operations checked, {faults} faults of {} kinds, {} black-outs, acknowledged \
              lost or stale {broken}, corrupt injected/detected/repaired/served {}/{}/{}/{broken}, liveness failures {}, \
-             {bound}, {} events/s, {rate} seeds/h",
+             false statements {}, {bound}, {} events/s, {rate} seeds/h",
             self.seeds,
             self.simulated_s / 3600,
             self.steps,
@@ -141,6 +145,7 @@ impl Report {
             self.bad_blocks,
             self.repaired_blocks,
             self.stuck_seeds,
+            self.false_statements,
             (self.events as f64 / seconds) as u64,
         );
     }

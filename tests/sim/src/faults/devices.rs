@@ -153,6 +153,17 @@ impl World {
         self.faults.active.is_empty() && self.is_redundant()
     }
 
+    /// A disk that was rolled back is accepted as a suspect one when its open count has caught up. It then counts as intact again.
+    pub(crate) fn note_returned_disks(&mut self) {
+        for (node, slot) in self.core.directory.devices.clone().into_values() {
+            if self.recorded_openings(node, slot).is_some()
+                && let Host::Sds(host) = &mut self.hosts[node]
+            {
+                host.slots[slot].is_lost = false;
+            }
+        }
+    }
+
     /// What is at the place of a device is not the device any more: wiped, or an older state of it.
     fn change_device(&mut self, fault: Fault, node: NodeId, slot: usize) -> bool {
         let recorded = self.recorded_openings(node, slot);

@@ -73,7 +73,7 @@ impl World {
     /// Devices that have failed, and whose disks work.
     fn failed_but_intact(&self) -> impl Iterator<Item = &Device> {
         let devices = self.state().into_iter().flat_map(|state| state.devices().values());
-        let is_intact = |slot: &Slot| slot.has_erred && !slot.is_sick() && !slot.disk.condition.fails_flush;
+        let is_intact = |slot: &Slot| slot.has_erred && !slot.is_failing();
         devices
             .filter(move |device| device.state == DeviceState::Failed && self.slot_of(device.id).is_some_and(is_intact))
     }

@@ -99,6 +99,7 @@ impl World {
         if let Some((_, failure)) = &self.core.watch.failure {
             return Err(failure.clone());
         }
+        self.note_returned_disks();
         let copied =
             self.hosts.iter().map(|host| if let Host::Sds(host) = host { host.counted().copied_bytes } else { 0 });
         let copied: u64 = copied.sum();
@@ -213,9 +214,11 @@ impl World {
                 let slot = self.slot_of(device)?;
                 slot.disk.condition.full || slot.waits_for_space() && self.is_dead(slot)
             }
+            // Only a server that follows the managers can take a new disk.
             Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device } => {
-                let slot = self.slot_of(device)?;
-                self.is_dead(slot) || slot.disk.damage.is_any()
+                let (slot, (node, _)) = (self.slot_of(device)?, *self.core.directory.devices.get(&device)?);
+                let is_managed = runs(node) && !self.is_cut(node, self.leader()?.0);
+                is_managed && (self.is_dead(slot) || slot.disk.damage.is_any())
             }
             Remedy::AddServer { .. } => {
                 let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);

@@ -68,7 +68,7 @@ impl World {
         }
         // Removed volumes give their space back.
         self.watch_until(10 * SECOND, |_| false)?;
-        let view = self.view().filter(|_| self.is_redundant() && self.disks().all(|slot| !slot.is_sick()));
+        let view = self.view().filter(|_| self.is_redundant() && self.disks().all(|slot| !slot.is_failing()));
         let Some(room) = view.map(|view| view.storage_pools[0].data_room()) else { return Ok(true) };
         // No volume may be larger than its pool with the reserves.
         let chunks = (room.free_bytes * percent).min(room.capacity_bytes * 107) / 100 / CHUNK_BYTES;
