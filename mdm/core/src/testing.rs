@@ -101,7 +101,18 @@ impl World {
     }
 
     pub(crate) fn add_device_of(&mut self, sds: SdsId, path: &str, size_bytes: u64) -> DeviceId {
-        let command = AdminCommand::AddDevice { name: None, sds: id(sds.0), storage_pool: None, path: path.to_owned() };
+        self.add_device_to(None, sds, path, size_bytes)
+    }
+
+    pub(crate) fn add_device_to(
+        &mut self,
+        pool: Option<StoragePoolId>,
+        sds: SdsId,
+        path: &str,
+        size_bytes: u64,
+    ) -> DeviceId {
+        let storage_pool = pool.map(|pool| id(pool.0));
+        let command = AdminCommand::AddDevice { name: None, sds: id(sds.0), storage_pool, path: path.to_owned() };
         let Ok(CommandAnswer::DeviceRecorded { id, .. }) = self.admin(command) else { panic!("device refused") };
         let device = PresentedDevice { size_bytes, ..self.presented(id) };
         let incarnation = self.process(sds);

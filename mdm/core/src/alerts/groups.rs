@@ -39,6 +39,10 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
             describe(&own.read_only.groups, &condition, |names| format!("writes to the volumes {names} hang"));
         found.push(problem(Severity::Critical, "writes_blocked", message, best(&own.read_only.remedies)));
     }
+    if let Some(cause) = found.first_mut().filter(|_| !own.unopened.is_empty()) {
+        let volumes = named(own.unopened.iter().filter_map(|id| state.volumes().get(id)).map(|volume| &volume.name));
+        cause.alert.message += &format!(". Until they work, clients cannot open the volumes {volumes}");
+    }
     if !own.degraded.groups.is_empty() {
         let effect = |volumes| format!("further failures can stop the volumes {volumes} or lose their data");
         let message = describe(&own.degraded.groups, &format!("have fewer than {} copies", own.demanded), effect);

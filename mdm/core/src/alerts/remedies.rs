@@ -105,7 +105,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             )
         }
         Remedy::AddSpace { pool, bytes } => format!(
-            "add devices with a total of {} to storage pool {}, spread over its servers (`scli device add`). Or free unused \
+            "add devices with a total size of {} to storage pool {}, spread over its servers (`scli device add`). Or free unused \
              blocks (`fstrim`), or remove volumes",
             size(bytes),
             pool_name(pool)?

@@ -119,6 +119,37 @@ fn groups_whose_last_copies_are_away_come_first() {
 }
 
 #[test]
+fn a_volume_that_cannot_be_opened_because_of_another_pool_is_unavailable() {
+    let mut watch = Watch::new(2);
+    let world = &mut watch.live.world;
+    let first_devices = world.state.devices().keys().copied().collect();
+    let pool = world.add_pool("other", 2, 4);
+    for sds in world.state.sds().keys().copied().collect::<Vec<_>>() {
+        world.add_device_to(Some(pool), sds, "/dev/other", 4 * GIB);
+    }
+    let (name, storage_pool) = ("logs".to_owned(), Some(id(pool.0)));
+    world.admin(AdminCommand::AddVolume { name, storage_pool, size_bytes: GIB, labels: BTreeMap::new() }).unwrap();
+    let (volume, sdc) = (*world.state.volumes().keys().last().unwrap(), world.add_sdc(1));
+    world.map(volume, sdc).unwrap();
+    world.daemon(DaemonCommand::OpenMapping { volume, sdc, opener: 1 }).unwrap();
+    watch.live.stalled = first_devices;
+    watch.live.pass(10_000);
+    let is_unavailable = |watch: &Watch| {
+        watch
+            .with_view(|state, view| system_view(state, view, Vec::new()))
+            .unwrap()
+            .unavailable_volumes
+            .contains(&volume)
+    };
+    assert!(!is_unavailable(&watch));
+    // The client starts again.
+    watch.live.world.daemon(DaemonCommand::OpenMapping { volume, sdc, opener: 2 }).unwrap();
+    assert!(is_unavailable(&watch));
+    let alerts = watch.alerts();
+    assert!(alerts[0].message.ends_with("clients cannot open the volumes logs"), "{alerts:?}");
+}
+
+#[test]
 fn copies_of_a_server_in_maintenance_are_waited_for_and_not_rebuilt() {
     let mut watch = Watch::new(3);
     let sds = *watch.live.world.state.sds().keys().next().unwrap();
@@ -193,6 +224,25 @@ fn a_pool_says_how_full_it_is_before_and_when_writes_wait() {
     assert!(alerts[0].code == "pool_nearly_full" && alerts[0].remedy.contains("snapshot remove"), "{alerts:?}");
     watch.report(|report| report.full = true);
     assert_eq!(watch.codes(), ["pool_full"]);
+}
+
+#[test]
+fn a_full_pool_that_has_got_new_devices_asks_for_no_more_before_data_moves() {
+    let mut watch = Watch::new(2);
+    let old: BTreeSet<_> = watch.live.world.state.devices().keys().copied().collect();
+    let fill = |report: &mut DeviceReport| {
+        report.used_bytes = if old.contains(&report.device) { 4 * GIB * 88 / 100 } else { 0 };
+        report.free_bytes = 4 * GIB - report.used_bytes;
+    };
+    let remedy = |watch: &mut Watch| {
+        watch.report(fill);
+        watch.alerts().into_iter().find(|alert| alert.code == "pool_nearly_full").unwrap().remedy
+    };
+    assert!(remedy(&mut watch).starts_with("Add devices"));
+    for sds in watch.live.world.state.sds().keys().copied().collect::<Vec<_>>() {
+        watch.live.world.add_device_of(sds, "/dev/new", 4 * GIB);
+    }
+    assert!(remedy(&mut watch).starts_with("Wait: data moves"));
 }
 
 #[test]

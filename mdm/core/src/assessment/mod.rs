@@ -104,14 +104,7 @@ impl<'a> Facts<'a> {
                 self.volumes.extend(volumes_in(state, groups).map(|volume| (volume.id, impact)));
             }
         }
-        // A client can open a volume only after all primaries of its pool have confirmed the fence.
-        let stuck: BTreeSet<_> =
-            self.pools.iter().filter_map(|pool| Some(pool.unserved.groups.first()?.pool)).collect();
-        if !stuck.is_empty() {
-            let opening = state.mappings().values().filter(|mapping| !mapping.fenced && !mapping.revoked);
-            let opening = opening.filter_map(|mapping| state.volumes().get(&mapping.volume));
-            self.volumes.extend(opening.filter(|volume| stuck.contains(&volume.pool)).map(|v| (v.id, Impact::Hangs)));
-        }
+        self.find_unopened();
         self.hangs.retain(|hang| !hang.unreachable.is_empty() || !self.volumes.contains_key(&hang.volume));
         for hang in &self.hangs {
             self.volumes.entry(hang.volume).or_insert(Impact::HangsAtClient);
@@ -125,6 +118,27 @@ impl<'a> Facts<'a> {
             }
             if !volumes.is_empty() {
                 self.lost_blocks.insert(row.id, (report.lost_blocks, volumes));
+            }
+        }
+    }
+
+    /// A client can open a volume only after all primaries of its pool have confirmed the fence. A server confirms it for all its groups
+    /// at once, so one stalled primary also delays the server's other pools.
+    fn find_unopened(&mut self) {
+        let state = self.state;
+        for own in &mut self.pools {
+            let servers = own.stalled_primaries.iter().filter_map(|device| state.sds_of(*device));
+            let mut stuck: BTreeSet<_> = servers.flat_map(|sds| state.devices.of(sds.id)).map(|one| one.pool).collect();
+            stuck.extend(own.unserved.groups.first().map(|pg| pg.pool));
+            if stuck.is_empty() {
+                continue;
+            }
+            let opening = state.mappings().values().filter(|mapping| !mapping.fenced && !mapping.revoked);
+            for volume in opening.filter_map(|mapping| state.volumes().get(&mapping.volume)) {
+                if stuck.contains(&volume.pool) && self.volumes.insert(volume.id, Impact::Hangs) != Some(Impact::Hangs)
+                {
+                    own.unopened.insert(volume.id);
+                }
             }
         }
     }

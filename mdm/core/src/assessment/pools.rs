@@ -1,19 +1,20 @@
 //! The placement groups of a pool that cannot be read, cannot be written or lack copies, and what each of them waits for.
 
-use std::cell::OnceCell;
+use std::cell::{LazyCell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::{PoolAssessment, Safety};
 use mdm_api::command::PoolRoom;
 use mdm_api::comparison::Difference;
 use mdm_api::control::DeviceReport;
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::ids::{DeviceId, PgId, VolumeId};
 use mdm_api::model::StoragePool;
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::remedy::{Condition, Remedy};
 
 use super::Facts;
 use crate::affected::TAKEOVER_MS;
+use crate::reconcile::balance;
 use crate::room::{CopySpace, data_bytes, fits, needs_target, room};
 use crate::state::{FaultUnit, PgRecord};
 
@@ -49,6 +50,10 @@ pub(crate) struct PoolFacts<'a> {
     pub(crate) unserved: Affected,
     /// Groups with too few working copies for writes.
     pub(crate) read_only: Affected,
+    /// Devices that lead some of these two kinds, and do not respond.
+    pub(super) stalled_primaries: BTreeSet<DeviceId>,
+    /// Volumes that clients cannot open because of these groups, although they may have no data in them.
+    pub(crate) unopened: BTreeSet<VolumeId>,
     /// Groups that are served with fewer copies than demanded.
     pub(crate) degraded: Affected,
     /// Groups that need one more copy, also for a removal or a higher number of copies.
@@ -90,6 +95,8 @@ impl<'a> PoolFacts<'a> {
             demanded: state.growing.get(&pool.id).map_or(pool.copies, |growing| growing.from.min(pool.copies)),
             unserved: Affected::default(),
             read_only: Affected::default(),
+            stalled_primaries: BTreeSet::new(),
+            unopened: BTreeSet::new(),
             degraded: Affected::default(),
             lacking: Affected::default(),
             without_space: 0,
@@ -113,6 +120,7 @@ impl<'a> PoolFacts<'a> {
                 Some(primary) => observed.lost_ms(primary, facts.view.now),
                 None => observed.unavailable_ms(config.pg, facts.view.now),
             };
+            self.stalled_primaries.extend(config.primary.filter(|_| stuck_ms >= TAKEOVER_MS));
             let affected = match config.primary {
                 _ if stuck_ms < TAKEOVER_MS => &mut self.degraded,
                 Some(primary) if says(primary, |report| report.file_system_full) => &mut self.read_only,
@@ -159,9 +167,12 @@ impl<'a> PoolFacts<'a> {
             return None;
         }
         // A member that returns needs only the writes that it has missed. Nothing is rebuilt in place of one in maintenance.
-        let returns = |device| {
-            let is_rebuilt = |remedy: &Remedy| matches!(remedy, Remedy::ReplaceDisk { .. } | Remedy::Wait { .. });
-            cause(device).filter(|remedy| !is_rebuilt(remedy) || state.is_in_maintenance(device))
+        let returns = |device| match cause(device)? {
+            COPYING if state.is_in_maintenance(device) => {
+                Some(Remedy::EndMaintenance { sds: state.sds_of(device)?.id })
+            }
+            Remedy::ReplaceDisk { .. } | Remedy::Wait { .. } if !state.is_in_maintenance(device) => None,
+            remedy => Some(remedy),
         };
         if let Some(remedy) = record.members().filter(|device| state.is_staying(*device)).filter_map(returns).min() {
             return Some(remedy);
@@ -219,12 +230,20 @@ impl<'a> PoolFacts<'a> {
         let obstacles = outages.chain(self.lacking.remedies.iter().copied()).chain(self.pause());
         let first = obstacles.filter(|remedy| !matches!(remedy, Remedy::AddSpace { .. } | Remedy::Wait { .. })).min();
         let even = fits(facts.state, self.pool, |device| !facts.causes.devices.contains_key(&device));
-        let is_enough =
-            self.is_rebalancing && self.without_space == 0 && self.data_bytes <= even / 100 * RELIEVED_PERCENT;
+        let is_enough = self.without_space == 0 && self.data_bytes <= even / 100 * RELIEVED_PERCENT;
         match first {
-            None if is_enough => vec![Remedy::Wait { until: Condition::Rebalanced }],
+            None if is_enough && self.will_rebalance(facts) => vec![Remedy::Wait { until: Condition::Rebalanced }],
             _ => first.into_iter().chain([space]).collect(),
         }
+    }
+
+    /// Also true before the first move, and between two moves.
+    fn will_rebalance(&self, facts: &Facts<'_>) -> bool {
+        let (state, observed) = (facts.state, facts.view.observed);
+        let space = LazyCell::new(|| CopySpace::of(observed, facts.survey, self.pool));
+        let may_receive =
+            |device| observed.is_well(state, device) && !state.is_in_maintenance(device) && space.has_space(device);
+        self.is_rebalancing || self.lacking.groups.is_empty() && balance::has_move(state, self.pool, may_receive)
     }
 
     /// The data in so many average groups, each byte counted once.

@@ -64,7 +64,12 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
 
 /// True if there is nothing to move, whatever is observed. A move that waits for space must be tried again.
 pub(super) fn is_even(state: &State) -> bool {
-    unpaused(state).all(|pool| PoolTable::of(state, pool.id).next_move(members(state, pool), |_| true).is_none())
+    unpaused(state).all(|pool| !has_move(state, pool, |_| true))
+}
+
+/// True if a move to a device that `may_receive` would make the pool more even.
+pub(crate) fn has_move(state: &State, pool: &StoragePool, may_receive: impl Fn(DeviceId) -> bool) -> bool {
+    PoolTable::of(state, pool.id).next_move(members(state, pool), may_receive).is_some()
 }
 
 fn unpaused(state: &State) -> impl Iterator<Item = &StoragePool> {
