@@ -12,6 +12,13 @@ use crate::tls;
 /// Fails if `mdm run` would refuse the file. Only reads files.
 pub fn check(path: &Path) -> anyhow::Result<()> {
     let mut config = Config::read(path)?;
+    let listeners = [
+        ("listen", Some(config.listen)),
+        ("peer_listen", Some(config.peer_listen)),
+        ("metrics_listen", config.metrics_listen),
+        ("gateway_listen", config.gateway_listen),
+    ];
+    daemon::config::check_listeners(path, &listeners)?;
     config.address = Some(config.public_address());
     config.peer_address = Some(config.public_peer_address());
     if let Some(mail) = &mut config.events.mail {

@@ -11,7 +11,11 @@ use crate::{data_thread, run};
 /// Fails if `sdc run` would refuse the file. Only reads files.
 pub fn check(path: &Path) -> anyhow::Result<()> {
     let mut config = Config::load(path)?;
-    config.metrics_address()?;
+    let nbd = config.nbd_network.as_ref().map(|network| network.listen);
+    daemon::config::check_listeners(
+        path,
+        &[("metrics_listen", config.metrics_address()?), ("nbd_network.listen", nbd)],
+    )?;
     run::access(&config)?;
     if let Some(NbdNetwork { certificate, key, authority, .. }) = config.nbd_network.clone() {
         TlsFiles { certificate, key, authority }.check().context("in nbd_network")?;

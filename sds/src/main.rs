@@ -38,7 +38,12 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             let refused = daemon::memory::carry_io();
             run::run(&arguments.config, &refused)
         }
-        Command::Check(arguments) => daemon::config::show(&arguments.config, &Config::read(&arguments.config)?, &[]),
+        Command::Check(arguments) => {
+            let (path, config) = (&arguments.config, Config::read(&arguments.config)?);
+            let listeners = [("listen", Some(config.listen)), ("metrics_listen", config.metrics_listen)];
+            daemon::config::check_listeners(path, &listeners)?;
+            daemon::config::show(path, &config, &[])
+        }
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }
 }

@@ -64,6 +64,9 @@ fn check_refuses_in_one_line_what_would_keep_a_daemon_from_starting() {
     let network = "[nbd_network]\nlisten = '127.0.0.1:10809'\ncertificate = 'c'\nkey = 'k'\nauthority = 'a'";
     for (program, config, said) in [
         ("mdm", [MDM, "gateway_key = 'k'"], "gateway_certificate"),
+        ("mdm", [MDM, "metrics_listen = '0.0.0.0:9011'"], "peer_listen and metrics_listen both use port 9011"),
+        ("sds", [SDS, "metrics_listen = '127.0.0.1:7072'"], "both use port 7072"),
+        ("sdc", [SDC, &format!("metrics_listen = '[::]:10809'\n{network}")], "both use port 10809"),
         ("sds", [SDS, "lisen = 1"], "line 4: unknown key `lisen`"),
         ("sdc", [SDC, "data_threads = 9"], "data_threads"),
         ("sdc", [SDC, "metrics_listen = '9100'"], "ip:port"),

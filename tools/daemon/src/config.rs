@@ -1,5 +1,6 @@
 //! Reading a configuration file, and one clear line when it is wrong.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -49,6 +50,21 @@ pub fn parse<C: DeserializeOwned>(path: &Path, text: &str, keys: &'static str) -
         let message = line.map_or_else(|| what.clone(), |line| format!("line {line}: {what}"));
         ConfigError::Parse { path: path.to_owned(), message, keys }
     })
+}
+
+/// Fails if two of these keys would open the same port.
+pub fn check_listeners(path: &Path, listeners: &[(&str, Option<SocketAddr>)]) -> anyhow::Result<()> {
+    // `[::]` also takes the port on all IPv4 addresses.
+    let covers =
+        |wide: SocketAddr, other: SocketAddr| wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4());
+    let overlap = |a: SocketAddr, b: SocketAddr| a.port() == b.port() && (a == b || covers(a, b) || covers(b, a));
+    let set = listeners.iter().filter_map(|(key, address)| Some((key, address.filter(|one| one.port() != 0)?)));
+    for (index, (key, address)) in set.clone().enumerate() {
+        if let Some((other, _)) = set.clone().take(index).find(|(_, other)| overlap(address, *other)) {
+            anyhow::bail!("{}: {other} and {key} both use port {}: change one of them", path.display(), address.port());
+        }
+    }
+    Ok(())
 }
 
 /// Prints the result of `check` for a valid file. `warnings`: errors that would not keep the daemon from starting.
