@@ -4,6 +4,7 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width};
 use mdm_view::cells::{cell, columns, heading};
 use mdm_view::rows::Row;
+use serde_json::Value;
 
 /// The widest line of a list, unless all columns are asked for.
 pub const WIDTH_MAX: u16 = 100;
@@ -77,7 +78,12 @@ fn with_columns(rows: &[Row], keys: &[&str]) -> Table {
     let mut table = plain();
     table.set_header(keys.iter().map(|key| heading(key)));
     for row in rows {
-        table.add_row(row.0.iter().filter(|(key, _)| keys.contains(key)).map(|(key, value)| cell(key, value)));
+        // JSON has 0 for a device that has not reported to this leader.
+        let is_offline = row.0.iter().any(|(key, value)| *key == "state" && value == "offline");
+        let text = |(key, value): &(&str, Value)| {
+            cell(key, if is_offline && *key == "used_bytes" && value == 0 { &Value::Null } else { value })
+        };
+        table.add_row(row.0.iter().filter(|(key, _)| keys.contains(key)).map(text));
     }
     table
 }
@@ -165,6 +171,13 @@ mod tests {
                 assert!(letters >= main.len() * length && letters.is_multiple_of(length), "{command} cuts text off");
             }
         }
+    }
+
+    #[test]
+    fn an_offline_device_without_a_report_is_not_shown_as_empty() {
+        let device = |state| [Row(vec![("state", json!(state)), ("used_bytes", json!(0))])];
+        assert!(wide(&device("offline")).trim_end().ends_with('-'));
+        assert!(wide(&device("normal")).trim_end().ends_with("0 B"));
     }
 
     #[test]
