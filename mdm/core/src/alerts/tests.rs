@@ -238,11 +238,13 @@ fn a_full_pool_that_has_got_new_devices_asks_for_no_more_before_data_moves() {
         watch.report(fill);
         watch.alerts().into_iter().find(|alert| alert.code == "pool_nearly_full").unwrap().remedy
     };
-    assert!(remedy(&mut watch).starts_with("Add devices"));
+    let text = remedy(&mut watch);
+    assert!(text.starts_with("add devices"), "{text}");
     for sds in watch.live.world.state.sds().keys().copied().collect::<Vec<_>>() {
         watch.live.world.add_device_of(sds, "/dev/new", 4 * GIB);
     }
-    assert!(remedy(&mut watch).starts_with("Wait: data moves"));
+    let text = remedy(&mut watch);
+    assert!(text.starts_with("wait: data moves"), "{text}");
 }
 
 #[test]
