@@ -41,7 +41,7 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     }
     if let Some(cause) = found.first_mut().filter(|_| !own.unopened.is_empty()) {
         let volumes = named(own.unopened.iter().filter_map(|id| state.volumes().get(id)).map(|volume| &volume.name));
-        cause.alert.message += &format!(". Until they work, clients cannot open the volumes {volumes}");
+        cause.alert.message += &format!(". Until these groups work, clients cannot open the volumes {volumes}");
     }
     if !own.degraded.groups.is_empty() {
         let effect = |volumes| format!("further failures can stop the volumes {volumes} or lose their data");
