@@ -3,7 +3,7 @@
 use mdm_api::assessment::Safety;
 use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
 use mdm_api::control::PeerRole;
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, SdsId};
 use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
@@ -13,6 +13,7 @@ use crate::clock::{SECOND, Time};
 use crate::cluster::{add_device, command};
 use crate::disk::Condition;
 use crate::host::Host;
+use crate::net::NodeId;
 use crate::world::World;
 
 /// More steps than this are a circle.
@@ -26,6 +27,10 @@ const NAMED_WITHIN: Time = 40 * SECOND;
 fn first_remedy(view: &SystemView) -> Option<Remedy> {
     view.alerts.first().filter(|alert| !SET_UP.contains(&alert.code.as_str()))?;
     view.remedies(0).first().copied()
+}
+
+fn disk_count(view: &SystemView, sds: SdsId) -> usize {
+    view.devices.iter().filter(|one| one.device.sds == sds && one.device.state == DeviceState::Normal).count()
 }
 
 impl World {
@@ -95,16 +100,10 @@ impl World {
 
     fn follow(&mut self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Result<(), String> {
         let node_of = |daemon| self.node_of(daemon).ok_or("no such daemon");
-        let managers = self.core.directory.mdm_nodes.clone();
         match remedy {
             Remedy::Start { daemon }
             | Remedy::Rejoin { daemon }
-            | Remedy::FixLink { from: daemon, to: PeerRole::Mdm(_) } => match node_of(daemon)? {
-                node if self.core.reach[node].running => {
-                    self.heal_links(|from, to| from == node && managers.contains(&to))
-                }
-                node => self.power_on(node),
-            },
+            | Remedy::FixLink { from: daemon, to: PeerRole::Mdm(_) } => self.reconnect(node_of(daemon)?),
             Remedy::FixLink { from, to } => {
                 let ends = (node_of(from)?, node_of(to)?);
                 self.heal_links(|from, to| (from, to) == ends);
@@ -129,20 +128,34 @@ impl World {
                 self.discard_filler();
             }
             Remedy::AddSpace { .. } => self.add_disks(view, usize::MAX)?,
-            Remedy::AddServer { .. } => self.add_disks(view, 0)?,
+            // The simulator cannot buy a server. It uses one that has no disk, and first connects it if need be.
+            Remedy::AddServer { .. } => {
+                for sds in view.sds.iter().filter(|sds| !sds.connected && disk_count(view, sds.id) == 0) {
+                    self.reconnect(self.node_of(PeerRole::Sds(sds.id)).ok_or("no such server")?);
+                }
+                self.add_disks(view, 0)?;
+            }
             Remedy::Wait { .. } => {}
             _ => drop(command(self, remedy.command().ok_or("it has no command")?)?),
         }
         Ok(())
     }
 
+    /// Starts a host, or repairs its links to the managers if it runs.
+    fn reconnect(&mut self, node: NodeId) {
+        if self.core.reach[node].running {
+            let managers = self.core.directory.mdm_nodes.clone();
+            self.heal_links(|from, to| from == node && managers.contains(&to));
+        } else {
+            self.power_on(node);
+        }
+    }
+
     /// Gives a disk to each connected server that has at most so many.
     fn add_disks(&mut self, view: &SystemView, most: usize) -> Result<(), String> {
         for sds in view.sds.iter().filter(|sds| sds.connected) {
-            let own =
-                view.devices.iter().filter(|one| one.device.sds == sds.id && one.device.state == DeviceState::Normal);
             let node = self.node_of(PeerRole::Sds(sds.id)).ok_or("no such server")?;
-            if own.count() <= most {
+            if disk_count(view, sds.id) <= most {
                 let (place, slot) = (node - self.core.plan.mdms, self.plug_in_disk(node));
                 add_device(self, place, slot)?;
             }
