@@ -179,8 +179,17 @@ fn from_one_server(dead: &Dead) -> anyhow::Result<()> {
         let is_right = if is_here { part[range.clone()] == whole[range] } else { part[range].iter().all(|b| *b == 0) };
         ensure!(is_right, "chunk {chunk} is not as it should be");
     }
-    // The other disks turn up.
-    shell::run(&mut dead.export(&["--volume", "db", "--to", "part.img"], &dead.devices.concat())?)?;
+    // The other disks turn up. If only they have the write that got no answer, the first disk looks out of date.
+    let resume = || dead.export(&["--volume", "db", "--to", "part.img"], &dead.devices.concat());
+    let exported = dead.expected.unanswered(160 * MIB).filter(|block| !missing.contains(&(block.start as u64 / MIB)));
+    let [newest, first] = ["again.img", "part.img"].map(|name| std::fs::read(dead.folder.join(name)));
+    let (newest, first) = (newest?, first?);
+    if exported.is_some_and(|block| newest[block.clone()] != first[block]) {
+        let refusal = String::from_utf8(shell::output(&mut resume()?)?.stderr)?;
+        ensure!(refusal.contains("remove it and start again"), "{refusal}");
+        std::fs::remove_file(dead.folder.join("part.img"))?;
+    }
+    shell::run(&mut resume()?)?;
     dead.check_image("part.img")
 }
 
