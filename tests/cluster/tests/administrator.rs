@@ -197,7 +197,9 @@ fn every_list_fits_a_terminal_with_the_longest_names() {
             let text = scli(system, &format!("{noun} list"))?;
             assert!(text.contains(&format!("{id}  {}", long(noun))), "{text}");
         }
-        scli(system, &format!("sds maintenance {}", long("sds")))?;
+        // It is rightly refused while a busy machine keeps the other server from answering.
+        let enter = || scli(system, &format!("sds maintenance {}", long("sds"))).map(|_| true);
+        cluster::shell::wait_until("the server is in maintenance mode", Duration::from_secs(30), enter)?;
         let lists = VERBS.iter().filter(|verb| verb.verb == "list").map(|verb| format!("{} list", verb.noun));
         let others = [
             format!("volume where {}", long("volume")),

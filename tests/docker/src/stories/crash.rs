@@ -16,7 +16,8 @@ fn first_mut(site: &mut Site) -> anyhow::Result<&mut Host> {
 }
 
 /// A container that writes a growing, synced count.
-const COUNT: &str = "i=0; while :; do i=$((i+1)); echo $i > /d/n.new && sync && mv /d/n.new /d/n && sync; done";
+const COUNT: &str =
+    "i=0; while :; do i=$((i+1)); echo $i > /d/n.new && sync -f /d && mv /d/n.new /d/n && sync -f /d; done";
 
 fn counting(host: &Host, name: &str, volume: &str) -> anyhow::Result<()> {
     let arguments = ["run", "--detach", "--network", "none", "--name", name, "--volume-driver", "ashlar", "-v"];
@@ -30,8 +31,13 @@ fn count(host: &Host, name: &str) -> anyhow::Result<u64> {
 }
 
 fn goes_on(host: &Host, name: &str) -> anyhow::Result<()> {
-    let before = count(host, name)?;
-    wait_until("the container goes on writing", Duration::from_secs(30), || Ok(count(host, name)? > before)).map(drop)
+    // A container that has just started may refuse the first look.
+    let mut first = None;
+    wait_until("the container goes on writing", Duration::from_secs(30), || {
+        let count = count(host, name)?;
+        Ok(count > *first.get_or_insert(count))
+    })
+    .map(drop)
 }
 
 /// The plugin is killed under a running container, and while it is gone the container stops.

@@ -46,7 +46,7 @@ pub fn drivers_that_are_down_or_late_hold_up_only_their_own(site: &mut Site) -> 
 
     sleeper(host, "c1", &["-v", "prompt:/d"])?;
     host.kill(Daemon::Plugin)?;
-    host.docker(&["exec", "c1", "sh", "-c", "echo y > /d/f && sync"])?;
+    host.docker(&["exec", "c1", "sh", "-c", "echo y > /d/f && sync -f /d"])?;
     let begun = Instant::now();
     host.container(&[], "true")?;
     ensure!(begun.elapsed() < time_limit(Duration::from_secs(5)), "a container without volumes is held up");
@@ -76,7 +76,7 @@ pub fn drivers_that_are_down_or_late_hold_up_only_their_own(site: &mut Site) -> 
 pub fn an_engine_that_starts_again_makes_nothing_anew(site: &mut Site) -> anyhow::Result<()> {
     let host = last(site)?;
     host.docker(&["volume", "create", "-d", "ashlar", "--label", "a=b", "kept"])?;
-    host.container(&["-v", "kept:/d"], "echo x > /d/f && sync")?;
+    host.container(&["-v", "kept:/d"], "echo x > /d/f && sync -f /d")?;
     let mark = calls::mark(host)?;
     renew(host)?;
     ensure!(host.container(&["-v", "kept:/d"], "cat /d/f")? == "x");
@@ -102,7 +102,7 @@ pub fn containers_that_outlive_their_engine_share_their_volumes(site: &mut Site)
 
 fn shared(host: &mut Host) -> anyhow::Result<()> {
     sleeper(host, "c1", &["--volume-driver", "ashlar", "-v", "outlived:/d"])?;
-    host.docker(&["exec", "c1", "sh", "-c", "echo x > /d/f && sync"])?;
+    host.docker(&["exec", "c1", "sh", "-c", "echo x > /d/f && sync -f /d"])?;
     renew(host)?;
     let begun = Instant::now();
     let copy = host.home().join("outlived").display().to_string();
@@ -112,7 +112,7 @@ fn shared(host: &mut Host) -> anyhow::Result<()> {
     }
     ensure!(host.container(&["-v", "outlived:/d"], "cat /d/f")? == "x");
     ensure!(begun.elapsed() < time_limit(Duration::from_secs(10)), "{:?}", begun.elapsed());
-    host.docker(&["exec", "c1", "sh", "-c", "echo y > /d/f && sync"])?;
+    host.docker(&["exec", "c1", "sh", "-c", "echo y > /d/f && sync -f /d"])?;
     host.docker(&["rm", "--force", "c1"])?;
     host.demand_clean()?;
     host.docker(&["volume", "rm", "outlived"]).map(drop)
@@ -157,7 +157,8 @@ pub fn containers_live_through_their_engine(site: &mut Site) -> anyhow::Result<(
 
 fn live(host: &mut Host) -> anyhow::Result<()> {
     let run = ["run", "--detach", "--network", "none", "--name", "c1", "--volume-driver", "ashlar", "-v", "live:/d"];
-    let script = "i=0; while :; do i=$((i+1)); echo $i > /d/n.new && sync && mv /d/n.new /d/n && sync; done";
+    let script =
+        "i=0; while :; do i=$((i+1)); echo $i > /d/n.new && sync -f /d && mv /d/n.new /d/n && sync -f /d; done";
     let id = host.docker(&[&run[..], &["bb:1", "sh", "-c", script]].concat())?;
     let file = host.home().join("volumes/live/data/n").display().to_string();
     let seen =

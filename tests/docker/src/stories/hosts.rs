@@ -13,7 +13,7 @@ use crate::site::Site;
 pub fn a_volume_is_on_one_host_at_a_time(site: &mut Site) -> anyhow::Result<()> {
     let [one, two, ..] = &site.hosts[..] else { anyhow::bail!("a site has two hosts") };
     let run = ["run", "--detach", "--network", "none", "--name", "c1", "--volume-driver", "ashlar", "-v", "moved:/d"];
-    one.docker(&[&run[..], &["bb:1", "sh", "-c", "echo one > /d/f; sync; sleep 1000"]].concat())?;
+    one.docker(&[&run[..], &["bb:1", "sh", "-c", "echo one > /d/f; sync -f /d; sleep 1000"]].concat())?;
     let begun = Instant::now();
     let why = two.docker_refused(&["run", "--rm", "--network", "none", "-v", "moved:/d", "bb:1", "cat", "/d/f"])?;
     ensure!(why.contains("in use: it is mapped to host host1"), "{why}");

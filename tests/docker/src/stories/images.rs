@@ -141,7 +141,7 @@ fn system(host: &Host) -> anyhow::Result<()> {
         host.bash(&format!("test -b {device}")).map(|_| true)
     })?;
     host.bash(&format!("mkfs.ext4 -q {device} && mkdir -p /run/docker/boxed && mount {device} /run/docker/boxed"))?;
-    let told = host.bash("echo boxed >/run/docker/boxed/f && sync && cat /run/docker/boxed/f");
+    let told = host.bash("echo boxed >/run/docker/boxed/f && sync -f /run/docker/boxed && cat /run/docker/boxed/f");
     host.bash("umount /run/docker/boxed")?;
     ensure!(told? == "boxed");
     scli(host, &["volume", "unmap", "boxed", "--sdc", "contained"]).map(drop)

@@ -141,7 +141,7 @@ fn engines(host: &mut Host) -> anyhow::Result<()> {
 fn upgrade(site: &Site, host: &Host, new: &str) -> anyhow::Result<()> {
     sleeper(host, "u1", &["-v", "of-one:/d"])?;
     host.docker(&["plugin", "disable", "--force", "one"])?;
-    host.docker(&["exec", "u1", "sh", "-c", "echo during > /d/g && sync"])?;
+    host.docker(&["exec", "u1", "sh", "-c", "echo during > /d/g && sync -f /d"])?;
     let upgrade = ["plugin", "upgrade", "--skip-remote-check", "--grant-all-permissions", "one", new];
     host.docker(&upgrade)?;
     // Variables are kept, sources of mounts are what the new version says.
@@ -155,7 +155,7 @@ fn upgrade(site: &Site, host: &Host, new: &str) -> anyhow::Result<()> {
         bail!("not the new one, or not as it was set: {shown}");
     }
     ensure!(host.inspect("of-one")?["Status"]["mounts-here"] == 1, "{}", host.inspect("of-one")?);
-    host.docker(&["exec", "u1", "sh", "-c", "echo after > /d/h && sync"])?;
+    host.docker(&["exec", "u1", "sh", "-c", "echo after > /d/h && sync -f /d"])?;
     // The engine took away what the old one had mounted; the container's own mount is left.
     ensure!(host.container(&["-v", "of-one:/d"], "cat /d/h")? == "after");
     host.docker(&["cp", "u1:/d/h", &host.home().join("upgraded").display().to_string()])?;

@@ -63,10 +63,10 @@ pub fn the_managed_plugin_serves_the_same_volumes(site: &mut Site) -> anyhow::Re
     install(site, host, "managed")?;
     let told = (|| {
         host.docker(&["volume", "create", "-d", "managed:latest", "-o", "size=96MiB", "own"])?;
-        host.container(&["-v", "own:/d"], "echo hi > /d/f && sync")?;
+        host.container(&["-v", "own:/d"], "echo hi > /d/f && sync -f /d")?;
         ensure!(host.container(&["-v", "own:/d"], "cat /d/f")? == "hi");
         let run = ["run", "--detach", "--network", "none", "--name", "m1", "-v", "own:/d", "bb:1", "sh", "-c"];
-        host.docker(&[&run[..], &["while :; do date > /d/t && sync; sleep 0.1; done"]].concat())?;
+        host.docker(&[&run[..], &["while :; do date > /d/t && sync -f /d; sleep 0.1; done"]].concat())?;
         // Killed, it is started again by the engine, and the container does not notice.
         let own = host.home().join("managed-etc");
         let kill = format!(
@@ -78,7 +78,7 @@ pub fn the_managed_plugin_serves_the_same_volumes(site: &mut Site) -> anyhow::Re
         wait_until("the engine has started it again", Duration::from_secs(30), || {
             host.docker(&["volume", "inspect", "own"]).map(|_| true)
         })?;
-        host.docker(&["exec", "m1", "sh", "-c", "echo on > /d/g && sync"])?;
+        host.docker(&["exec", "m1", "sh", "-c", "echo on > /d/g && sync -f /d"])?;
         // Disabled, it loses what it had mounted, and the container does not.
         host.docker(&["plugin", "disable", "--force", "managed"])?;
         host.docker(&["plugin", "enable", "managed"])?;

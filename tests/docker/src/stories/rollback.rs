@@ -132,10 +132,10 @@ fn swarm(site: &Site, host: &Host) -> anyhow::Result<()> {
         })?;
         Ok::<_, anyhow::Error>(said)
     };
-    inside("", "echo old > /d/f && sync")?;
+    inside("", "echo old > /d/f && sync -f /d")?;
     ensure!(scli(site, host, &["protect", "web"])?.contains("web, version 1: image and 1 volume saved"));
     host.docker(&["service", "update", "--detach", "--no-resolve-image", "--image", "bb:2", "web"])?;
-    inside("2", "echo new > /d/f && sync")?;
+    inside("2", "echo new > /d/f && sync -f /d")?;
     let replicas = || host.docker(&["service", "ls", "--format", "{{.Replicas}}"]);
     let said = scli(site, host, &["rollback", "web"])?;
     ensure!(said.contains("1 of 1 tasks run") && replicas()? == "1/1", "{said}");

@@ -12,7 +12,7 @@ use crate::stories::checklist::sleeper;
 use crate::stories::managed;
 
 /// Writes its node's name and a count for ever.
-const WRITE: &str = "i=0; while :; do i=$((i+1)); echo $i > /d/$(hostname).$i && sync; sleep 0.2; done";
+const WRITE: &str = "i=0; while :; do i=$((i+1)); echo $i > /d/$(hostname).$i && sync -f /d; sleep 0.2; done";
 
 fn three(site: &Site) -> anyhow::Result<(&Host, &Host, &Host)> {
     match &site.hosts[..] {

@@ -10,7 +10,7 @@ use crate::stories::checklist::sleeper;
 
 /// Writes 100 MB of files with their checksums.
 const WRITE: &str = "cd /d && for i in 1 2 3 4 5; do dd if=/dev/urandom of=f$i bs=1M count=20 2>/dev/null; done && \
-                     sha256sum f1 f2 f3 f4 f5 > sums && sync";
+                     sha256sum f1 f2 f3 f4 f5 > sums && sync -f /d";
 /// Compares them.
 const READ: &str = "cd /d && sha256sum -c -s sums && echo same";
 
@@ -98,7 +98,7 @@ pub fn a_volume_begins_with_the_content_of_another_one(site: &mut Site) -> anyho
     for kind in ["fstype=ext4", "fstype=xfs"] {
         host.docker(&["volume", "create", "-d", "ashlar", "-o", "size=300MiB", "-o", kind, "origin"])?;
         sleeper(host, "c1", &["-v", "origin:/d"])?;
-        host.docker(&["exec", "c1", "sh", "-c", "echo first > /d/f && sync"])?;
+        host.docker(&["exec", "c1", "sh", "-c", "echo first > /d/f && sync -f /d"])?;
         site.scli(&["snapshot", "add", "origin", "--name", "kept"])?;
         // Not synced: `from-volume` sees to that.
         host.docker(&["exec", "c1", "sh", "-c", "echo second > /d/f"])?;
@@ -188,7 +188,7 @@ pub fn what_is_not_there_is_said_to_be_missing(site: &mut Site) -> anyhow::Resul
 pub fn a_volume_that_was_resized_serves(site: &mut Site) -> anyhow::Result<()> {
     let host = first(site)?;
     sleeper(host, "c1", &["--volume-driver", "ashlar", "-v", "resized:/d"])?;
-    host.docker(&["exec", "c1", "sh", "-c", "echo x > /d/f && sync"])?;
+    host.docker(&["exec", "c1", "sh", "-c", "echo x > /d/f && sync -f /d"])?;
     site.scli(&["volume", "resize", "resized", "--size", "256MiB"])?;
     host.docker(&["restart", "--time", "0", "c1"])?;
     ensure!(host.container(&["--volumes-from", "c1"], "cat /d/f")? == "x");
