@@ -144,7 +144,7 @@ impl<'a> Asked<'a> {
         let mut findings: Vec<Finding> = self.neighbours().into_iter().collect();
         findings.extend(self.rebuild(Plan::Lose, self.thinned().all));
         if let Err(error) = self.check_copies(&self.stopped_groups()) {
-            findings.push(Finding::new("Until then", format!("{}. {}", error.message, sentence(&error.remedy))));
+            findings.push(Finding::new("Until then", format!("{}, so their writes would hang.", error.message)));
         }
         findings.extend(self.managers_left());
         Advice { may: true, message: format!("No data is lost with {names}."), findings }

@@ -94,14 +94,24 @@ pub fn resolve(mut command: AdminCommand, current: impl FnOnce() -> Vec<Alert>) 
     command
 }
 
-/// The objects that a user's text means: the whole object, such as `SDS sds2`, or a name in it.
+/// The objects that a user's text means: the whole object, such as `SDS sds2`, or a name in it. Letter case matters only where an
+/// object matches exactly.
 fn select(mut objects: BTreeMap<String, Severity>, text: Option<&str>) -> BTreeMap<String, Severity> {
     match text {
         None => {}
         Some(text) if objects.contains_key(text) => objects.retain(|object, _| object == text),
-        Some(text) => objects.retain(|object, _| object.split(' ').any(|word| word.trim_end_matches(',') == text)),
+        Some(text) if objects.keys().any(|object| words(object).any(|word| word == text)) => {
+            objects.retain(|object, _| words(object).any(|word| word == text));
+        }
+        Some(text) => {
+            objects.retain(|object, _| words(object).chain([&**object]).any(|it| it.eq_ignore_ascii_case(text)))
+        }
     }
     objects
+}
+
+fn words(object: &str) -> impl Iterator<Item = &str> {
+    object.split(' ').map(|word| word.trim_end_matches(','))
 }
 
 /// Refuses a selection that is empty or ambiguous. `kind`: `current` or `muted`.

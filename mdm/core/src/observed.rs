@@ -374,6 +374,13 @@ impl Observed {
         self.registered.get(&sds).map_or(Nanos(0), |(_, since)| *since)
     }
 
+    /// For how long this member has listened for a registered server and got no heartbeat, in milliseconds.
+    pub(crate) fn silent_ms(&self, sds: SdsId, now: Nanos) -> u64 {
+        let Some((_, registered)) = self.registered.get(&sds) else { return 0 };
+        let heard = self.heartbeats.get(&sds).map_or(*registered, |last| last.at.max(*registered));
+        now.ms_since(heard.max(self.listening_since))
+    }
+
     /// The heartbeats of a server, if any came.
     pub fn heartbeat_record(&self, sds: SdsId) -> Option<&HeartbeatRecord> {
         self.heartbeats.get(&sds)

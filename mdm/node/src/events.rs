@@ -25,6 +25,17 @@ const FRESH_DEVICES_MAX: usize = 2048;
 const HELD_MS: u64 = 3000;
 /// A new leader has to watch for so long before it knows of everything that is wrong.
 const WATCHED_MS: u64 = 60_000;
+/// It knows of these much sooner, from the state and from heartbeats.
+const SOON_KNOWN: [&str; 7] = [
+    "groups_not_served",
+    "writes_blocked",
+    "groups_degraded",
+    "sds_away",
+    "sds_in_maintenance",
+    "mdm_away",
+    "device_failed",
+];
+const SOON_KNOWN_MS: u64 = 10_000;
 /// Changes in one entry of the log.
 const CHANGES_MAX: usize = 64;
 /// Entries that a receiver gets at a time.
@@ -102,9 +113,8 @@ impl Node {
     fn note_alerts(&mut self, clock: Clock, current: &[Alert]) {
         let now = clock.now;
         let (mut begun, mut over) = self.state.alert_changes(current);
-        if now.ms_since(self.observed.leader_since()) < WATCHED_MS {
-            over.clear();
-        }
+        let led_ms = now.ms_since(self.observed.leader_since());
+        over.retain(|(code, _)| led_ms >= if SOON_KNOWN.contains(&code.as_str()) { SOON_KNOWN_MS } else { WATCHED_MS });
         let Some(leadership) = &mut self.leadership else { return };
         let changed = begun.iter().map(key).chain(over.iter().cloned()).collect();
         let held = leadership.alert_watch.held(changed, now);

@@ -86,11 +86,11 @@ fn copies(view: &SystemView, facts: &Assessment, events: &[Event]) -> String {
     let thin: u64 = facts.pools.iter().map(|pool| pool.incomplete_bytes).sum();
     let since = view.alerts.iter().zip(&view.alerts_since_s).filter(|(alert, _)| is_about_copies(&alert.code));
     let since = since.map(|(_, since_s)| *since_s).filter(|since_s| *since_s > 0).min();
+    // After a power cut, the size is unknown until a data server has reported it.
+    let data = if thin == 0 { "Some placement groups".to_owned() } else { format!("About {} of data", size(thin)) };
     match since {
-        Some(since_s) => {
-            format!("About {} of data have had fewer copies than they should since {}.", size(thin), date(since_s))
-        }
-        None => format!("About {} of data have fewer copies than they should.", size(thin)),
+        Some(since_s) => format!("{data} have had fewer copies than they should since {}.", date(since_s)),
+        None => format!("{data} have fewer copies than they should."),
     }
 }
 

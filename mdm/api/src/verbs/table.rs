@@ -160,7 +160,8 @@ pub(super) const VERBS: &[Verb] = &[
         ADMINISTRATOR,
         &[E::NotFound, E::InvalidArgument, E::TooMany],
         |v| {
-            let (code, object, for_s) = (v.text("code"), v.text_opt("object"), parse_span(&v.text("for"))?);
+            let (code, object, for_s) =
+                (v.text("code").to_lowercase(), v.text_opt("object"), parse_span(&v.text("for"))?);
             change(Admin::MuteAlert { code, object, for_s, found: BTreeMap::new() })
         },
     ),
@@ -171,7 +172,7 @@ pub(super) const VERBS: &[Verb] = &[
         &[ALERT_CODE, ALERT_OBJECT],
         ADMINISTRATOR,
         &[E::NotFound, E::InvalidArgument, E::WrongState],
-        |v| change(Admin::UnmuteAlert { code: v.text("code"), object: v.text_opt("object") }),
+        |v| change(Admin::UnmuteAlert { code: v.text("code").to_lowercase(), object: v.text_opt("object") }),
     ),
     verb(
         "event",

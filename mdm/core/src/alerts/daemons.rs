@@ -86,7 +86,7 @@ fn managers(facts: &Facts<'_>) -> Option<Problem> {
 }
 
 fn server(facts: &Facts<'_>, sds: &Sds) -> Option<Problem> {
-    let comeback = facts.causes.servers.get(&sds.id).copied();
+    let comeback = facts.causes.servers.get(&sds.id).or(facts.causes.unheard.get(&sds.id)).copied();
     let problem = |code, message, remedies| {
         Problem::new(facts.state, Severity::Warning, code, format!("SDS {}", sds.name), message, remedies)
     };
@@ -102,6 +102,7 @@ fn server(facts: &Facts<'_>, sds: &Sds) -> Option<Problem> {
     let remedy = comeback?;
     let message = match facts.state.devices_of(sds.id).len() {
         _ if sds.incarnation.is_none() => "It has never connected; it must join with `sds join` first".to_owned(),
+        _ if sds.connected => "The managers get no heartbeats from it, so its copies cannot take over".to_owned(),
         0 => "Disconnected".to_owned(),
         1 => "Disconnected: its device is offline".to_owned(),
         devices => format!("Disconnected: its {devices} devices are offline"),

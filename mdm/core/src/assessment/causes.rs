@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{DeviceId, SdsId};
-use mdm_api::model::{Device, DeviceState};
+use mdm_api::model::{Device, DeviceState, Sds};
 use mdm_api::remedy::{Condition, Remedy};
 
 use crate::alerts::LeaderView;
@@ -17,10 +17,15 @@ const OPENING_MS: u64 = 10_000;
 const FORMATTING_MS: u64 = 120_000;
 /// Other servers may still report leases with a server for so long after it has died.
 const LEASES_REPORTED_MS: u64 = 2000;
+/// A server that still counts as connected is in doubt after so long without a heartbeat.
+const UNHEARD_MS: u64 = 2000;
 
 pub(crate) struct Causes {
     /// The servers that are disconnected.
     pub(crate) servers: BTreeMap<SdsId, Remedy>,
+    /// Servers that count as connected but send no heartbeats. The failure detector waits for longer if other servers still reach
+    /// them, or if it hears none at all.
+    pub(crate) unheard: BTreeMap<SdsId, Remedy>,
     /// The devices that cannot be relied on.
     pub(crate) devices: BTreeMap<DeviceId, Remedy>,
     /// Of these, the ones that need an operator although their server runs.
@@ -31,7 +36,9 @@ pub(crate) struct Causes {
 
 impl Causes {
     pub(super) fn of(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>) -> Self {
-        let servers = disconnected(state, view);
+        let servers = comebacks(state, view, |sds| !sds.connected);
+        let is_unheard = |sds: &Sds| sds.connected && view.observed.silent_ms(sds.id, view.now) >= UNHEARD_MS;
+        let unheard = comebacks(state, view, is_unheard);
         let troubled = survey.all().iter().filter(|row| !row.is_fit || has_problem(row));
         let broken = troubled.clone().filter(|row| !servers.contains_key(&row.device.sds) && is_broken(view, row));
         let broken_devices: BTreeSet<DeviceId> = broken.map(|row| row.id).collect();
@@ -44,7 +51,7 @@ impl Causes {
             None => Remedy::Wait { until: Condition::DeviceInUse },
         };
         let devices = troubled.map(|row| (row.id, remedy(row))).collect();
-        Self { servers, devices, broken_devices, broken_links: view.observed.broken_links(state, view.now) }
+        Self { servers, unheard, devices, broken_devices, broken_links: view.observed.broken_links(state, view.now) }
     }
 
     /// True if the device's server runs, but has lost the managers. Its secondaries still take writes (F9).
@@ -75,8 +82,9 @@ impl Causes {
     }
 }
 
-fn disconnected(state: &State, view: &LeaderView<'_>) -> BTreeMap<SdsId, Remedy> {
-    let away = state.sds().values().filter(|sds| !sds.connected);
+/// What brings back each server that `is_away`.
+fn comebacks(state: &State, view: &LeaderView<'_>, is_away: impl Fn(&Sds) -> bool) -> BTreeMap<SdsId, Remedy> {
+    let away = state.sds().values().filter(|sds| is_away(sds));
     let mut away: BTreeMap<SdsId, Remedy> =
         away.map(|sds| (sds.id, Causes::comeback(state, sds.id.0, PeerRole::Sds(sds.id)))).collect();
     if away.is_empty() {

@@ -68,7 +68,8 @@ impl<'a> Facts<'a> {
     pub(crate) fn of(state: &'a State, view: &'a LeaderView<'a>, survey: &'a Survey<'a>) -> Self {
         let hangs = view.observed.waits.hangs(state, view.observed, view.now);
         let causes = Causes::of(state, view, survey);
-        let cut_off: BTreeSet<_> = causes.broken_links.iter().flat_map(|(from, to)| [*from, *to]).collect();
+        let ends = causes.broken_links.iter().flat_map(|(from, to)| [from, to]);
+        let cut_off: BTreeSet<_> = ends.chain(causes.unheard.keys()).copied().collect();
         let unsound = survey.all().iter().filter(|row| {
             !row.is_fit
                 || row.slot.is_none()
@@ -144,8 +145,15 @@ impl<'a> Facts<'a> {
     }
 
     fn safety(&self) -> Safety {
-        let of_volumes = if self.volumes.is_empty() { Safety::Safe } else { Safety::Unavailable };
-        self.pools.iter().map(PoolFacts::safety).fold(of_volumes, Safety::max)
+        let mut unheard = self.causes.unheard.keys().flat_map(|sds| self.state.devices.of(*sds));
+        let least = if !self.volumes.is_empty() {
+            Safety::Unavailable
+        } else if unheard.any(|device| self.state.pgs.naming(device.id).next().is_some()) {
+            Safety::AtRisk
+        } else {
+            Safety::Safe
+        };
+        self.pools.iter().map(PoolFacts::safety).fold(least, Safety::max)
     }
 
     pub(crate) fn report(&self) -> Report {

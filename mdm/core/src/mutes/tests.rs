@@ -78,6 +78,16 @@ fn a_mute_that_is_renewed_notifies_nobody() {
 }
 
 #[test]
+fn an_object_is_found_in_any_letter_case() {
+    for text in ["SDS1", "Device Disk1 of sds sds1"] {
+        let mut state = State::default();
+        mute(&mut state, Some(text), &[failed(0, Warning), failed(1, Warning)]).unwrap();
+        assert_eq!(state.mutes().into_iter().map(|mute| mute.object).collect::<Vec<_>>(), [failed(1, Warning).object]);
+        state.unmute_alert(CODE, Some(text)).unwrap();
+    }
+}
+
+#[test]
 fn what_is_ambiguous_or_too_much_is_refused_and_changes_nothing() {
     let mut state = State::default();
     let many: Vec<Alert> = (0..=MUTED_MAX).map(|server| failed(server, Warning)).collect();

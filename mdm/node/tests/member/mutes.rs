@@ -137,7 +137,7 @@ fn a_wrong_code_object_or_time_is_refused_and_audited() {
     let wrong_time = "A mute must last between 1 s and 30 days";
     for (command, code, text) in [
         (mute("sds_awya", None, 60), ErrorCode::NotFound, "There is no current alert 'sds_awya'"),
-        (mute(CODE, Some("sds"), 60), ErrorCode::NotFound, "There is no current alert 'sds_away' for 'sds'"),
+        (mute(CODE, Some("sd"), 60), ErrorCode::NotFound, "There is no current alert 'sds_away' for 'sd'"),
         (mute(CODE, Some("sds2"), 60), ErrorCode::NotFound, "There is no current alert 'sds_away' for 'sds2'"),
         (mute(CODE, None, 0), ErrorCode::InvalidArgument, wrong_time),
         (mute(CODE, None, MUTE_S_MAX + 1), ErrorCode::InvalidArgument, wrong_time),

@@ -3,6 +3,8 @@
 //! ```text
 //! status                     probes all volumes, checks the statements, and shows the whole text of `scli status`
 //! can stop sds0 mdm0         also: can lose, can remove
+//! safety                     the first word of `scli status`, at once
+//! open-events                the alerts whose end is not recorded yet
 //! follow-remedies            an operator follows the first remedy until no alert is left
 //! maintenance sds0           for two hours
 //! same-host mdm0 sds0        the manager gets the server's name
@@ -32,6 +34,11 @@ impl Story {
                 let answer = format!("{} {}", if advice.may { "YES." } else { "NO." }, advice.message);
                 let findings = advice.findings.iter().map(|finding| format!("{}: {}", finding.title, finding.text));
                 Ok([answer].into_iter().chain(findings).collect())
+            }
+            ["safety"] => Ok(status_lines(&self.world.view().ok_or("nobody leads")?).into_iter().take(1).collect()),
+            ["open-events"] => {
+                let (_, open) = self.world.state().ok_or("nobody leads")?.alert_changes(&[]);
+                Ok(open.into_iter().map(|(code, object)| format!("{code} {object}")).collect())
             }
             ["follow-remedies"] => {
                 Ok(vec![if self.world.follow_remedies()? { "healed" } else { "data is lost" }.to_owned()])
