@@ -58,7 +58,8 @@ impl Waits {
         }
     }
 
-    /// Without a leader there was no failover, so the time before this one led does not count.
+    /// Without a leader there was no failover, so the time before this one led does not count. It does count if the client cannot
+    /// reach a server that was running all the time.
     pub(crate) fn hangs(&self, state: &State, observed: &Observed, now: Nanos) -> Vec<Hang> {
         let long = self.0.iter().filter(|(key, wait)| {
             wait.waiting.read_ms.max(wait.waiting.write_ms) >= HANG_MS
@@ -70,7 +71,9 @@ impl Waits {
             let has_lasted = |since: Nanos| wait.reported_at.ms_since(since.max(observed.leader_since())) >= HANG_MS;
             let was_running = |sds: &SdsId| {
                 state.sds().get(sds).is_some_and(|sds| sds.connected)
-                    && observed.heartbeat_record(*sds).is_some_and(|last| has_lasted(last.steady_since))
+                    && observed
+                        .heartbeat_record(*sds)
+                        .is_some_and(|last| wait.reported_at.ms_since(last.steady_since) >= HANG_MS)
             };
             let unreachable: Vec<SdsId> = wait.waiting.unreachable.iter().copied().filter(was_running).collect();
             let is_news = !unreachable.is_empty() || has_lasted(wait.explained_at);

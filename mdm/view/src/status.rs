@@ -119,7 +119,10 @@ fn compared(view: &SystemView) -> String {
 fn data(view: &SystemView, facts: &Assessment) -> String {
     let bytes: u64 = facts.pools.iter().map(|pool| pool.data_bytes).sum();
     let volumes = view.volumes.iter().filter(|volume| !volume.removing && volume.snapshot_origin().is_none()).count();
-    format!("About {} in {volumes} volume{}", size(bytes), if volumes == 1 { "." } else { "s." })
+    let is_unreported = bytes == 0 && volumes > 0 && facts.safety != Safety::Safe;
+    let amount =
+        if is_unreported { "No size is reported for the data".to_owned() } else { format!("About {}", size(bytes)) };
+    format!("{amount} in {volumes} volume{}", if volumes == 1 { "." } else { "s." })
 }
 
 fn space(view: &SystemView) -> String {

@@ -82,7 +82,17 @@ fn unusable_at(facts: &Facts<'_>, sdc: SdcId, own: &[&Mapping]) -> Option<Proble
     if is_away {
         let message = format!("Disconnected from the MDMs; volumes {volumes} are mapped to it");
         let problem = Problem::new(state, Severity::Warning, "sdc_away", object, message, vec![comeback]);
-        return Some(problem.note("If its host is dead, unmap the volumes: `scli volume unmap VOLUME --sdc CLIENT`"));
+        let leader = Daemon::of(state, PeerRole::Mdm(facts.view.cluster.answered_by));
+        let unseen = format!(
+            "It must reach the leader, {} at {}: otherwise its hanging requests do not show here",
+            leader.title(),
+            leader.address
+        );
+        return Some(
+            problem
+                .note(&unseen)
+                .note("If its host is dead, unmap the volumes: `scli volume unmap VOLUME --sdc CLIENT`"),
+        );
     }
     let why = unserved.iter().find_map(|volume| Some((&volume.name, reason(volume.id)?)));
     let message = match (why, unserved.len()) {
