@@ -178,8 +178,11 @@ impl Disks {
                     }
                 }
                 let size_bytes = handle.geometry().size;
-                slot.handle = Some(handle);
                 let mut events = Vec::new();
+                if handle.geometry().rotational == Some(true) {
+                    events.push(Event::DeviceIsRotational { device });
+                }
+                slot.handle = Some(handle);
                 if slot.path != path {
                     events.push(Event::DeviceMoved { device, path: path.display().to_string() });
                     slot.path = path;

@@ -35,6 +35,7 @@ use crate::map::{MapDelta, MapView};
 use crate::model::UserRole;
 use crate::msgpack;
 use crate::recollection::Recollection;
+use crate::slow::DiskLoad;
 use crate::ticket::Credential;
 use crate::usage::{Latency, Usage};
 
@@ -373,6 +374,9 @@ pub struct Heartbeat {
     /// Branches that have no visible layers any more in any group that it leads, and never get one again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub emptied: Vec<EmptiedBranches>,
+    /// Servers that answer it much later than its other peers do, each with the mean round trip in microseconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slow_peers: Vec<(SdsId, u64)>,
 }
 
 /// Consecutive ancestors of a volume. Their data is now in the next older one, their base.
@@ -431,6 +435,12 @@ pub struct DeviceReport {
     /// What it has read and written since it was opened.
     #[serde(default, skip_serializing_if = "DeviceIo::is_none")]
     pub io: DeviceIo,
+    /// How long its disk has been busy.
+    #[serde(default, skip_serializing_if = "DiskLoad::is_none")]
+    pub load: DiskLoad,
+    /// The kernel says that it is a hard disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rotational: bool,
     /// How long the reads and writes of clients took that it has led.
     #[serde(default, skip_serializing_if = "Latency::is_none")]
     pub latency: Latency,

@@ -42,6 +42,7 @@ pub mod release;
 pub mod remedy;
 pub mod removal;
 pub mod rights;
+pub mod slow;
 pub mod space;
 pub mod text;
 pub mod ticket;

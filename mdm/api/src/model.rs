@@ -13,6 +13,7 @@ use crate::ids::{
     StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
 };
 use crate::recollection::RescueNotes;
+use crate::slow::SlowMark;
 
 /// The system itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -290,6 +291,9 @@ pub struct Device {
     /// It does not do what it is asked, and others go on without it: its copies do not come in-sync before it is well again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stalled: bool,
+    /// It is much slower than its peers, and the system avoids it.
+    #[serde(default, skip_serializing_if = "SlowMark::is_clear")]
+    pub slow: SlowMark,
     /// While it is being added: the process of its server that may erase data on the disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub erase_by: Option<ProcessIncarnation>,

@@ -33,6 +33,8 @@ pub enum Remedy {
     ReplaceDisk { device: DeviceId },
     /// `scli device clear-error`.
     ClearError { device: DeviceId },
+    /// Find out why a data server answers slowly.
+    CheckServer { sds: SdsId },
     /// Add devices of this total size, or delete data.
     AddSpace { pool: StoragePoolId, bytes: u64 },
     /// Add a device on a server that has no working one in the pool.
@@ -61,6 +63,8 @@ pub enum Condition {
     Copied,
     /// Data has moved to the devices that have space.
     Rebalanced,
+    /// It is known whether a device is still slow.
+    Measured,
     /// A condition of a later release.
     #[serde(other)]
     Other,
@@ -105,6 +109,7 @@ impl Remedy {
             Self::CancelReplacement { device } => ("cancel_replacement", vec![("device", device.0)]),
             Self::ReplaceDisk { device } => ("replace_disk", vec![("device", device.0)]),
             Self::ClearError { device } => ("clear_error", vec![("device", device.0)]),
+            Self::CheckServer { sds } => ("check_server", vec![("sds", sds.0)]),
             Self::AddSpace { pool, .. } => ("add_space", vec![("storage-pool", pool.0)]),
             Self::AddServer { pool } => ("add_server", vec![("storage-pool", pool.0)]),
             Self::Wait { .. } => ("wait", Vec::new()),

@@ -44,6 +44,7 @@ pub fn disk_state(view: &SystemView, disk: &DeviceView) -> (Tone, &'static str) 
     match (device_state(view, disk), disk.device.state) {
         ("normal", _) if percent(disk.used_bytes, disk.device.size_bytes) >= FILLING => (Tone::Weak, "Nearly full"),
         ("normal", _) => (Tone::Good, "Healthy"),
+        ("slow", _) => (Tone::Weak, "Slow"),
         ("offline", _) => (if is_awaited() { Tone::Weak } else { Tone::Bad }, "Offline"),
         (_, DeviceState::Adding) => (Tone::Weak, "Being added"),
         (_, DeviceState::Removing) => (Tone::Weak, "Being emptied"),
@@ -101,7 +102,7 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
     Sheet {
         state: tag(disk_state(view, disk)),
         tools: html! {
-            @if device.state == DeviceState::Failed { (action(seen, "device", "clear-error", device.id, "")) }
+            @if device.state == DeviceState::Failed || device.slow.is_set() { (action(seen, "device", "clear-error", device.id, "")) }
             (action(seen, "device", if is_leaving { "keep" } else { "replace" }, device.id, "main"))
         },
         above: server.map(|sds| (sds.name.clone(), links::show("sds", sds.id))),

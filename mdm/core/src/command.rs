@@ -9,6 +9,7 @@ use mdm_api::ids::{
     DeviceId, KeyId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId, VtreeId,
 };
 use mdm_api::invite::Invited;
+use mdm_api::slow::{SlowMark, SlowStage};
 use serde::{Deserialize, Serialize};
 
 use crate::events::{AlertKey, Receiver};
@@ -224,6 +225,8 @@ pub enum LeaderCommand {
         /// The latter.
         well: Vec<DeviceId>,
     },
+    /// Devices have become slow, have stayed so, or have recovered.
+    MarkSlowDevices(Vec<SlowChange>),
     /// Devices whose places others have taken, which are in use by now.
     DevicesReplaced(Vec<DeviceId>),
     /// Every group of a pool has all copies that it was to get.
@@ -281,6 +284,7 @@ impl LeaderCommand {
             Self::SnapshotsComplete { .. } => "snapshots_complete",
             Self::SnapshotsAbandoned { .. } => "snapshots_abandoned",
             Self::DevicesStalled { .. } => "devices_stalled",
+            Self::MarkSlowDevices(_) => "mark_slow_devices",
             Self::DevicesReplaced(_) => "devices_replaced",
             Self::CopiesComplete(_) => "copies_complete",
             Self::PausesOver(_) => "pauses_over",
@@ -326,6 +330,14 @@ pub struct FenceDone {
     pub sdc: SdcId,
     /// The fence that was confirmed; a later one is another.
     pub fence_revision: Revision,
+}
+
+/// A change of a device's mark. It is skipped if the mark is no longer `from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowChange {
+    pub device: DeviceId,
+    pub from: SlowMark,
+    pub to: Option<SlowStage>,
 }
 
 /// A change of a group by the leader.

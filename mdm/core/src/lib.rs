@@ -40,6 +40,7 @@ pub mod renewals;
 pub mod rescue;
 mod room;
 pub mod rules;
+mod slowness;
 pub mod state;
 mod survey;
 #[cfg(test)]

@@ -16,6 +16,7 @@ use crate::growth::Growth;
 use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
 use crate::pace::Paces;
 use crate::renewals::Renewals;
+use crate::slowness::Slowness;
 use crate::state::{PgRecord, State};
 use crate::versions::Versions;
 use crate::volume_use::Layers;
@@ -81,6 +82,7 @@ pub struct Observed {
     /// Certificates that are due.
     pub renewals: Renewals,
     pub(crate) blank_disks: BlankDisks,
+    pub(crate) slowness: Slowness,
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
     /// Who cannot be reached by whom.
     cut_off: BTreeMap<(SdsId, SdsId), Complaint>,
@@ -217,8 +219,11 @@ impl Observed {
         }
     }
 
-    /// Looks at the state: who is registered, and since when. To be called by every member, now and then.
+    /// Looks at the state: who is registered and since when, and what is slow. To be called by every member, now and then.
     pub fn note_registered(&mut self, state: &State, now: Nanos) {
+        if self.slowness.is_due(now) {
+            self.slowness = self.slowness.next(state, self, now);
+        }
         if self.registered_in.replace(state.revision()) == Some(state.revision()) {
             return;
         }

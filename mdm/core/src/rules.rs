@@ -81,6 +81,8 @@ pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
 pub const MUTES: u16 = RELEASE_0_3;
 /// Events are sent by mail.
 pub const MAIL: u16 = RELEASE_0_3;
+/// Slow devices are marked.
+pub const SLOW_DEVICES: u16 = RELEASE_0_3;
 /// An accepted loss of data is an event.
 pub const LOSS_EVENTS: u16 = RELEASE_0_3;
 /// In-sync copies in one fault unit count as one.
@@ -142,6 +144,7 @@ impl Command {
             Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,
             Self::Leader(LeaderCommand::DevicesStalled { .. }) => STALLED_DEVICES,
+            Self::Leader(LeaderCommand::MarkSlowDevices(_)) => SLOW_DEVICES,
             Self::Admin(AdminCommand::SetAccessLimit { .. }) => ACCESS_LIMITS,
             Self::Admin(AdminCommand::KeepSettings { .. }) => KEPT_SETTINGS,
             Self::Admin(AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }) => MUTES,

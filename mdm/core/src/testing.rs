@@ -276,6 +276,7 @@ impl World {
             comparisons: Vec::new(),
             blank_disks: None,
             emptied: Vec::new(),
+            slow_peers: Vec::new(),
             layers: None,
         }
     }

@@ -364,6 +364,7 @@ pub fn device_state(view: &SystemView, device: &DeviceView) -> &'static str {
     match device.device.state {
         DeviceState::Normal if !is_connected => "offline",
         DeviceState::Normal if device.problem.is_some() => "unavailable",
+        DeviceState::Normal if device.device.slow.is_set() => "slow",
         DeviceState::Normal => "normal",
         DeviceState::Adding => "adding",
         DeviceState::Failed => "failed",

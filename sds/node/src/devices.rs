@@ -29,6 +29,7 @@ use sds_store::store::Options;
 
 use crate::action::{Action, Severity};
 use crate::commands::Purpose;
+use crate::disk_meter::DiskMeter;
 use crate::doubts::Doubts;
 use crate::event::KnownDevice;
 use crate::fast_reads::FastReads;
@@ -107,6 +108,8 @@ pub(crate) struct Device {
     refused: Option<String>,
     label: Option<DiskLabel>,
     pub(crate) stalls: Stalls,
+    pub(crate) meter: DiskMeter,
+    pub(crate) is_rotational: bool,
     pub(crate) layer_count: LayerCount,
     /// Operations of a formatter that have not ended. What comes after it uses the same numbers.
     format_operations: usize,
@@ -126,6 +129,8 @@ impl Device {
             refused: None,
             label: None,
             stalls: Stalls::default(),
+            meter: DiskMeter::default(),
+            is_rotational: false,
             layer_count: LayerCount::default(),
             format_operations: 0,
             failure: None,
@@ -272,6 +277,12 @@ impl Node {
         }
     }
 
+    pub(crate) fn device_is_rotational(&mut self, device: DeviceId) {
+        if let Some(slot) = self.devices.get_mut(&device) {
+            slot.is_rotational = true;
+        }
+    }
+
     pub(crate) fn device_opened(&mut self, device: DeviceId, result: Result<u64, String>, out: &mut Vec<Action>) {
         if !self.devices.get(&device).is_some_and(|slot| matches!(slot.stage, Stage::Requested)) {
             if result.is_ok() && !self.devices.contains_key(&device) {
@@ -361,6 +372,9 @@ impl Node {
     }
 
     pub(crate) fn device_disk(&mut self, device: DeviceId, done: Vec<DiskDone>, out: &mut Vec<Action>) {
+        if let Some(slot) = self.devices.get_mut(&device) {
+            slot.meter.ended(self.now, done.len());
+        }
         for done in done {
             let Some(done) = self.end_fast_read(device, done, out) else { continue };
             let Some(slot) = self.devices.get_mut(&device) else { return };

@@ -95,6 +95,8 @@ pub enum Event {
     DeviceMoved { device: DeviceId, path: String },
     /// What is printed on the disk: comes before [`Event::DeviceOpened`].
     DeviceLabelled { device: DeviceId, label: DiskLabel },
+    /// The device is on a hard disk: comes before [`Event::DeviceOpened`].
+    DeviceIsRotational { device: DeviceId },
     /// What a device was asked neither ends nor fails, or does so again. What was asked stays asked: its answers come when the
     /// stall has passed, and none of them is an error for it.
     DeviceStalled {

@@ -210,8 +210,8 @@ fn is_same_but_for_roles(map: &ClusterMap, new: &MapObject) -> bool {
             Sds { incarnation, connected, rehearsal_s, ..old.clone() } == *new
         }
         (Some(MapObject::Device(old)), MapObject::Device(new)) => {
-            let Device { open_count, opened_by, stalled, .. } = *new;
-            Device { open_count, opened_by, stalled, ..old.clone() } == *new
+            let Device { open_count, opened_by, stalled, slow, .. } = *new;
+            Device { open_count, opened_by, stalled, slow, ..old.clone() } == *new
         }
         (Some(old), new) => old == new,
     }

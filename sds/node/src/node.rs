@@ -151,6 +151,7 @@ impl Node {
             Event::Disk { device, done } => self.device_disk(device, done, out),
             Event::DeviceMoved { device, path } => self.device_moved(device, path, out),
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
+            Event::DeviceIsRotational { device } => self.device_is_rotational(device),
             Event::DeviceStalled { device, cause, holds_writes } => {
                 self.device_stalled(device, cause, holds_writes, out);
             }
@@ -257,10 +258,9 @@ impl Node {
     /// Hands out operations, one batch for each device.
     fn flush_disk_requests(&mut self, out: &mut Vec<Action>) {
         while let Some(device) = self.touched.pop_first() {
-            let requests =
-                self.devices.get_mut(&device).map(|slot| std::mem::take(&mut slot.outbox)).unwrap_or_default();
-            if !requests.is_empty() {
-                out.push(Action::Disk { device, requests });
+            if let Some(slot) = self.devices.get_mut(&device).filter(|slot| !slot.outbox.is_empty()) {
+                slot.meter.began(self.now, &slot.outbox);
+                out.push(Action::Disk { device, requests: std::mem::take(&mut slot.outbox) });
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::action::Action;
 use crate::groups::Group;
 use crate::limits::{LEASES_WANTED_MS, QUIET_ASK_MS, UNREACHABLE_MS};
 use crate::node::{Node, Work};
+use crate::round_trips::RoundTrips;
 
 struct Peer {
     addresses: Vec<String>,
@@ -44,6 +45,7 @@ pub(crate) struct Peers {
     next_full_round: Nanos,
     /// When the leading manager last acknowledged a heartbeat; none if a connection to a manager has ended since.
     acknowledged_at: Option<Nanos>,
+    pub(crate) round_trips: RoundTrips,
 }
 
 impl Peers {
@@ -276,7 +278,8 @@ impl Node {
         let answer = context.leases.receive(now, message);
         if let Some(peer) = self.peers.all.get_mut(&sds) {
             peer.last_lease = Some(now);
-            if matches!(message, LeaseMessage::Grant { .. }) {
+            if let LeaseMessage::Grant { sent_at, .. } = message {
+                self.peers.round_trips.note(now, sds, *sent_at);
                 let wake = |(pg, device)| Work::Replica { pg, device, event: ReplicaEvent::Tick };
                 self.work.extend(std::mem::take(&mut peer.waiting).into_iter().map(wake));
             }

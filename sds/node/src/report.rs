@@ -208,6 +208,7 @@ impl Node {
             blank_disks: None,
             layers: self.layer_report.told().cloned(),
             emptied: self.emptied(),
+            slow_peers: self.peers.round_trips.slow_peers(now),
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();
@@ -290,6 +291,8 @@ impl Node {
                     reads: count(done.disk_reads, done.disk_read_bytes),
                     writes: count(done.disk_writes, done.disk_written_bytes),
                 },
+                load: slot.meter.load(now),
+                is_rotational: slot.is_rotational,
                 latency: slot.open().map(|open| open.latency).unwrap_or_default(),
                 layers: None,
             }

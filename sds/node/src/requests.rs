@@ -170,6 +170,9 @@ impl Node {
         if !is_read || !is_chosen || group.replica.role() != Role::Secondary {
             return None;
         }
+        if self.map.device(device).is_some_and(|record| record.slow.is_set()) {
+            return None;
+        }
         group.read_at = self.now;
         if group.replica.holds_read_grants(self.now) {
             return Some(device);

@@ -99,6 +99,7 @@ impl Node {
             return self.device_gone(device, cause, out);
         }
         let Some(slot) = self.devices.get_mut(&device) else { return };
+        slot.meter.set_paused(now, cause == Some(DiskError::NoSpace));
         if !slot.stalls.note(now, cause, holds_writes) {
             return;
         }

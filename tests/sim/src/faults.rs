@@ -29,6 +29,7 @@ mod members;
 mod old_pages;
 mod passing_errors;
 mod sequences;
+mod slowness;
 mod snapshots;
 
 use guests::Guest;
@@ -384,6 +385,7 @@ impl World {
                         _ => link.loss_ppm = loss,
                     }
                 }
+                self.core.watch.slowed.extend(links.iter().flat_map(|(from, to)| [*from, *to]));
                 self.core.marks.hit("F10");
                 self.until(Undo::Links(links));
                 true

@@ -250,6 +250,11 @@ impl Net {
         self.links[from * self.nodes + to].cut
     }
 
+    /// True if packets in this direction are delayed.
+    pub fn is_slow(&self, from: NodeId, to: NodeId) -> bool {
+        self.links[from * self.nodes + to].slowness > 1
+    }
+
     fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
         self.conns.get_mut(id.0 as usize)?.as_mut()
     }

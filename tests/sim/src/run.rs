@@ -154,6 +154,7 @@ impl World {
             self.run_until(ANSWERED_WITHIN, World::is_redundant);
         }
         self.core.marks.hit_if("excused", is_excused);
+        self.check_slow_marks()?;
         self.check_data(outcome, is_excused)
     }
 

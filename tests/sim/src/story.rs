@@ -14,6 +14,8 @@
 //! crash sds0, start sds0     also: power-off, power-on, pause, resume
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
+//! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
+//! slow-network sds0          its round trips to other servers take 30 ms
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
 //! stopwatch, within 2000 ms  at most so much time has passed between the two
@@ -179,6 +181,7 @@ impl Story {
             ["start", host] => self.at(host, World::start),
             ["power-off", host] => self.at(host, |world, node| world.crash(node, true)),
             ["power-on", host] => self.at(host, World::power_on),
+            ["slow-network", host] => self.at(host, |world, node| world.set_server_slowness(node, 500)),
             ["pause", host] => self.at(host, World::pause),
             ["resume", host] => self.at(host, World::resume),
             ["cut", from, to] => {
@@ -420,6 +423,11 @@ impl Story {
         let node = self.node(host)?;
         if matches!(what, "fails-writes" | "fails-flush" | "hangs") {
             self.world.mark_device(node, 0);
+        }
+        let speeds = [("slows", 1500), ("crawls", 30_000), ("speeds-up", 1)];
+        if let Some((_, factor)) = speeds.into_iter().find(|(word, _)| *word == what) {
+            self.world.set_disk_slowness(node, 0, factor);
+            return Ok(Vec::new());
         }
         let data = self.world.core.plan.data_offset();
         let ring = self.world.core.plan.journal();

@@ -539,7 +539,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "device",
         "clear-error",
-        "Use a failed device again; for errors whose cause has passed, such as a loose cable",
+        "Use a failed or slow device again; for causes that have passed, such as a loose cable",
         &[target("device", "The device")],
         ADMINISTRATOR,
         &[E::DeviceNotFound, E::WrongState, E::DeviceUnusable, E::TimedOut],

@@ -12,6 +12,7 @@ mod group_count;
 mod groups;
 mod layout;
 pub(crate) mod remedies;
+mod slow;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -138,6 +139,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(daemons::outages(facts));
     all.extend(devices::check(facts));
     all.extend(clients::unusable(facts));
+    all.extend(slow::check(facts));
     all.extend(later);
     let mut manual = daemons::upkeep(state, view);
     manual.extend(delivery::check(state, view));

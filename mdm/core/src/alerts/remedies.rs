@@ -94,14 +94,28 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             format!("cancel the replacement of {}: `{}`", device_title(state, device), scli("keep", device))
         }
         Remedy::ReplaceDisk { device } => {
-            let is_failed = state.devices().get(&device)?.state == DeviceState::Failed;
-            let verb = if is_failed { "replace" } else { "reconnect or replace" };
+            let verb = match state.devices().get(&device)? {
+                record if record.state == DeviceState::Failed => "replace",
+                record if record.slow.is_set() => "unless another program keeps it busy, replace",
+                _ => "reconnect or replace",
+            };
             format!("{verb} {}: `{} --path PATH`", disk(device), scli("replace", device))
+        }
+        Remedy::ClearError { device } if state.devices().get(&device)?.state != DeviceState::Failed => {
+            format!("if the cause has passed, end the mark now: `{}`", scli("clear-error", device))
         }
         Remedy::ClearError { device } => {
             format!(
                 "if the disk is intact and the cause has passed, use it again instead: `{}`",
                 scli("clear-error", device)
+            )
+        }
+        Remedy::CheckServer { sds } => {
+            let server = Daemon::of(state, PeerRole::Sds(sds));
+            format!(
+                "check the load of {} on {}, and the speed and errors of its network link",
+                server.title(),
+                server.host
             )
         }
         Remedy::AddSpace { pool, bytes } => format!(
@@ -121,6 +135,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             "wait: the SDS puts its device into use automatically".to_owned()
         }
         Remedy::Wait { until: Condition::Rebalanced } => "wait: data moves to the devices that have space".to_owned(),
+        Remedy::Wait { until: Condition::Measured } => "wait: the system measures it for half a minute".to_owned(),
         Remedy::Wait { .. } => {
             "wait for the failover; if it takes a minute, check the logs of the data servers".to_owned()
         }

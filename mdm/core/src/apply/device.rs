@@ -95,6 +95,7 @@ impl State {
             suspect: false,
             error: None,
             stalled: false,
+            slow: Default::default(),
             erase_by: None,
             wwn: String::new(),
         };

@@ -59,6 +59,7 @@ impl State {
             LeaderCommand::AddGroups { pool, first, members } => self.add_groups(*pool, *first, members),
             LeaderCommand::CopiesCompared { pool, comparison } => self.compared(*pool, comparison, context.at_s),
             LeaderCommand::DevicesStalled { stalled, well } => self.devices_stalled(stalled, well),
+            LeaderCommand::MarkSlowDevices(changes) => self.mark_slow_devices(changes),
         }
     }
 }

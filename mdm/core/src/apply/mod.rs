@@ -29,6 +29,7 @@ mod returning;
 mod sdc;
 mod sds;
 mod session;
+mod slow;
 mod snapshot;
 mod system;
 mod token;

@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Chooses the primary among the eligible members whose log is not in doubt: `prefer` if it is one, else by preference one that is
-    /// not in maintenance mode or leaving, and leads the fewest groups. If all are in doubt, `None`, unless the ISR has only one member:
+    /// not in maintenance mode, leaving or slow, and leads the fewest groups. If all are in doubt, `None`, unless the ISR has only one member:
     /// the MDM leader then asks all for the ends of their logs.
     pub(crate) fn choose_primary(
         &self,
@@ -118,7 +118,8 @@ impl State {
         if let Some(prefer) = prefer.filter(|prefer| sure().any(|device| device == *prefer)) {
             return Some(prefer);
         }
-        let leaves = |device: DeviceId| (self.is_in_maintenance(device), !self.is_staying(device));
+        let leaves =
+            |device: DeviceId| (self.is_in_maintenance(device), !self.is_staying(device), self.is_slow(device));
         let rank = |device: &DeviceId| (leaves(*device), leads.get(device).copied().unwrap_or(0), *device);
         sure().min_by_key(rank).or_else(|| able().find(|_| record.config.isr.len() == 1))
     }

@@ -12,6 +12,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, ProcessIncarnation, SdsId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{Device, DeviceState};
+use mdm_api::slow::SlowMark;
 
 use super::name::clip;
 use super::{done, object, refuse};
@@ -48,13 +49,17 @@ impl State {
         done()
     }
 
-    /// Lets the device's server try once to open it again.
+    /// Lets the server of a failed device try once to open it again, and ends the mark of a slow device.
     pub(super) fn clear_device_error(&mut self, device: &ObjectRef) -> CommandResult {
-        let Device { id, name, state, .. } = self.find_device(device)?.clone();
+        let Device { id, name, state, slow, .. } = self.find_device(device)?.clone();
+        if state != DeviceState::Failed && slow.is_set() {
+            self.set_slow_mark(id, SlowMark::default());
+            return done();
+        }
         if state != DeviceState::Failed {
             return refuse(
                 ErrorCode::WrongState,
-                format!("Device '{name}' has not failed"),
+                format!("Device '{name}' has not failed, and is not marked as slow"),
                 "there is no error to clear",
             );
         }

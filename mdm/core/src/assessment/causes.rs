@@ -65,6 +65,11 @@ impl Causes {
         self.devices.get(&row.id).copied().or(maintenance)
     }
 
+    /// The next step to replace the disk of a device.
+    pub(crate) fn replacement(&self, state: &State, observed: &Observed, device: &Device) -> Remedy {
+        of_broken(state, observed, device, &self.broken_devices)
+    }
+
     /// The remedy if the servers of two devices cannot reach each other.
     pub(crate) fn link(&self, state: &State, one: DeviceId, other: DeviceId) -> Option<Remedy> {
         self.broken_links.first()?;

@@ -1,4 +1,4 @@
-//! Evening out what devices hold, after one was added or grew. Only in pools where nothing is missing, and only a few
+//! Evening out what devices hold, after one was added, grew or became slow. Only in pools where nothing is missing, and only a few
 //! groups at a time: redundancy first. Groups that wait for space do not stop it, since an even pool has more space for them.
 
 use std::cell::{LazyCell, RefCell};
@@ -12,9 +12,9 @@ use super::{batch, is_whole};
 use crate::command::{Command, PgUpdate, PgUpdateKind};
 use crate::limits::BALANCE_MOVES_MAX;
 use crate::observed::Observed;
-use crate::placement::PoolTable;
+use crate::placement::{Move, PoolTable, mix};
 use crate::room::{CopySpace, needs_target};
-use crate::state::{PgRecord, State};
+use crate::state::{FaultUnit, PgRecord, State};
 use crate::survey::Survey;
 
 /// Moves to begin.
@@ -45,11 +45,14 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Comma
         }
         // While copies wait for space, a lost device has no share: the others must make room for its copies.
         let is_used = |device| waiting.is_empty() || observed.is_well(state, device) || state.is_in_maintenance(device);
-        let mut table = PoolTable::of_devices(state, pool.id, is_used);
+        let mut table = PoolTable::of_devices(state, pool.id, |device| is_used(device) && !state.is_evacuated(device));
         let mut moving: BTreeSet<PgId> = others.iter().chain(&waiting).map(|record| record.config.pg).collect();
+        let evacuated = evacuated(state, pool);
         while moving.len() - waiting.len() < BALANCE_MOVES_MAX {
             let free = members(state, pool).filter(|(pg, _)| !moving.contains(pg));
-            let Some(found) = table.next_move(free, |device| may(device) && space.borrow().has_space(device)) else {
+            let Some(found) = next_move(state, &mut table, &evacuated, free, |device| {
+                may(device) && space.borrow().has_space(device)
+            }) else {
                 break;
             };
             space.borrow_mut().take(found.to);
@@ -69,7 +72,35 @@ pub(super) fn is_even(state: &State) -> bool {
 
 /// True if a move to a device that `may_receive` would make the pool more even.
 pub(crate) fn has_move(state: &State, pool: &StoragePool, may_receive: impl Fn(DeviceId) -> bool) -> bool {
-    PoolTable::of(state, pool.id).next_move(members(state, pool), may_receive).is_some()
+    let mut table = PoolTable::of_devices(state, pool.id, |device| !state.is_evacuated(device));
+    next_move(state, &mut table, &evacuated(state, pool), members(state, pool), may_receive).is_some()
+}
+
+/// The slow devices of a pool that still have copies to give away.
+fn evacuated(state: &State, pool: &StoragePool) -> BTreeSet<DeviceId> {
+    let slow = state.devices.briefs().iter().filter(|device| device.is_slow && device.pool == pool.id);
+    let has_copies = |device: &DeviceId| state.is_evacuated(*device) && state.pgs.naming(*device).next().is_some();
+    slow.map(|device| device.id).filter(has_copies).collect()
+}
+
+/// Copies on `evacuated` devices move first. The table gives these devices no share.
+fn next_move<'a>(
+    state: &State,
+    table: &mut PoolTable,
+    evacuated: &BTreeSet<DeviceId>,
+    groups: impl Iterator<Item = (PgId, &'a [DeviceId])> + Clone,
+    may_receive: impl Fn(DeviceId) -> bool,
+) -> Option<Move> {
+    let evacuate = |(pg, members): (PgId, &[DeviceId])| {
+        let from = *members.iter().find(|member| evacuated.contains(member))?;
+        let others = members.iter().filter(|member| **member != from);
+        let taken: Vec<FaultUnit> = others.filter_map(|member| state.fault_unit(*member)).collect();
+        let to =
+            table.choose(&taken, mix(u64::from(pg.index)), |device| may_receive(device) && !state.is_slow(device))?;
+        Some(Move { pg, from, to })
+    };
+    let first = if evacuated.is_empty() { None } else { groups.clone().find_map(evacuate) };
+    first.or_else(|| table.next_move(groups, may_receive))
 }
 
 fn unpaused(state: &State) -> impl Iterator<Item = &StoragePool> {

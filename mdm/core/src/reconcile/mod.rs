@@ -17,13 +17,17 @@ pub mod maintenance;
 pub mod pause;
 pub mod repair;
 pub mod roles;
+pub mod slow;
 pub mod snapshot;
 pub mod stalled;
 #[cfg(test)]
 mod tests;
 pub mod trust;
 
+use std::collections::BTreeSet;
+
 use mdm_api::epoch::Nanos;
+use mdm_api::ids::DeviceId;
 use mdm_api::model::DeviceState;
 use mdm_api::timing::Timing;
 
@@ -40,6 +44,8 @@ const BRANCHES_REST_MS: u64 = 500;
 #[derive(Clone, Debug, Default)]
 pub struct Reconcilers {
     roles_moved_at: Option<Nanos>,
+    /// The end of the last window of measurements that it has acted on.
+    slowness_at: Nanos,
     /// When it last looked for emptied branches.
     branches_at: Option<Nanos>,
     /// When there was nothing to even out: what stands there for long need not be looked at all the time.
@@ -49,7 +55,7 @@ pub struct Reconcilers {
 }
 
 /// What is true of a state for as long as it does not change, whatever is observed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Seen {
     /// Nothing in it waits for a reconciler, unless a device is stalled.
     is_settled: bool,
@@ -61,6 +67,8 @@ struct Seen {
     primaries_wait: bool,
     /// When there was last nothing to repair.
     repaired_at: Option<Nanos>,
+    /// The devices that are marked as slow.
+    slow: BTreeSet<DeviceId>,
 }
 
 impl Seen {
@@ -69,7 +77,8 @@ impl Seen {
         let primaries_wait =
             state.pgs.busy().any(|record| record.config.primary.is_some() && active::is_awaited(record));
         let is_settled = !volumes_wait && are_devices_settled(state);
-        Self { is_settled, is_even: false, volumes_wait, primaries_wait, repaired_at: None }
+        let slow = state.devices.briefs().iter().filter(|device| device.is_slow).map(|device| device.id).collect();
+        Self { is_settled, is_even: false, volumes_wait, primaries_wait, repaired_at: None, slow }
     }
 }
 
@@ -97,6 +106,10 @@ impl Reconcilers {
         }
         let seen = self.seen.get_or_insert_with(|| Seen::of(state));
         commands.extend(stalled::propose(state, observed, now));
+        if std::mem::replace(&mut self.slowness_at, observed.slowness.measured_at) != observed.slowness.measured_at {
+            commands.extend(slow::marks(state, observed));
+        }
+        commands.extend(slow::roles(state, observed, &seen.slow));
         if seen.volumes_wait {
             commands.extend(fence::propose(state, observed));
             commands.extend(snapshot::propose(state, observed, now));

@@ -189,7 +189,9 @@ impl View<'_> {
         // A server in maintenance mode is expected to return with its data.
         let is_late = |device| {
             let is_in_trouble = self.observed.is_well(self.state, device) && self.is_stuck(record, device);
-            is_in_trouble || self.observed.lost_ms(device, self.now) >= self.timing.rebuild_grace_ms
+            is_in_trouble
+                || is_too_slow(self.state, record, device)
+                || self.observed.lost_ms(device, self.now) >= self.timing.rebuild_grace_ms
         };
         let overdue = |device: &DeviceId| is_late(*device) && !self.state.is_in_maintenance(*device);
         let from = lost.into_iter().find(overdue)?;
@@ -238,22 +240,32 @@ impl View<'_> {
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
         let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.dead_after_ms;
         let mut choose = |may: &dyn Fn(DeviceId) -> bool| table.choose(&taken, mix(u64::from(pg.index)), may);
-        // One that was stuck lately is better than none.
-        let chosen = choose(&|device| may(device) && stuck_at(device).is_none())
-            .or_else(|| choose(&|device| may(device) && !stuck_at(device).is_some_and(is_stuck)))?;
+        // One that is slow or was stuck lately is better than none. But a copy does not move between slow devices.
+        let has_slow_copy = record.config.learners.iter().any(|own| state.is_slow(*own) && state.is_fit(*own));
+        let is_better_than_none =
+            |device| !(stuck_at(device).is_some_and(is_stuck) || has_slow_copy && state.is_slow(device));
+        let chosen = choose(&|device| may(device) && stuck_at(device).is_none() && !state.is_slow(device))
+            .or_else(|| choose(&|device| may(device) && is_better_than_none(device)))?;
         space.take(chosen);
         Some(chosen)
     }
 
     /// True if the device answers and can take a copy from the group's primary.
     fn is_live(&self, record: &PgRecord, device: DeviceId) -> bool {
-        self.observed.is_well(self.state, device) && !self.is_stuck(record, device)
+        self.observed.is_well(self.state, device)
+            && !self.is_stuck(record, device)
+            && !is_too_slow(self.state, record, device)
     }
 
     fn is_stuck(&self, record: &PgRecord, device: DeviceId) -> bool {
         stuck_at(self.state, self.observed, record, device, self.timing.rebuild_grace_ms)
             .is_some_and(|at| self.now.ms_since(at) < self.timing.dead_after_ms)
     }
+}
+
+/// True for a member that has fallen behind on an evacuated device. It would do so again and again.
+fn is_too_slow(state: &State, record: &PgRecord, learner: DeviceId) -> bool {
+    state.is_evacuated(learner) && !record.new_copies.contains(&learner)
 }
 
 /// When the group's primary last could not reach the device, or that was full, if it went on for as long as a lost member is waited

@@ -81,7 +81,7 @@ fn moves(state: &State, steady: impl Fn(DeviceId) -> bool) -> Vec<Command> {
         }
         let targets = record.config.isr.iter().copied().filter(|d| *d != primary && steady(*d));
         let Some(target) = targets
-            .filter(|d| state.can_lead(record, *d) && !state.is_in_maintenance(*d))
+            .filter(|d| state.can_lead(record, *d) && !state.is_in_maintenance(*d) && !state.is_slow(*d))
             .min_by_key(|d| (excess[d], *d))
         else {
             continue;

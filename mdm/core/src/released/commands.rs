@@ -15,8 +15,10 @@ use mdm_api::ids::{
 };
 use mdm_api::invite::Invited;
 use mdm_api::model::{AccessMode, MdmRole, Transport, UserRole};
+use mdm_api::slow::SlowStage;
 
 use super::records::{PG, limits, system, text};
+use crate::command::SlowChange;
 use crate::command::{
     Command, CreateSystem, FenceDone, LeaderCommand as Leader, LogEntry, NewToken, PgUpdate, PgUpdateKind, TaskSession,
 };
@@ -280,6 +282,11 @@ fn leader() -> Vec<Leader> {
         Leader::SnapshotsComplete { taken: Revision(24) },
         Leader::SnapshotsAbandoned { taken: Revision(24) },
         Leader::DevicesStalled { stalled: vec![device], well: vec![DeviceId(13)] },
+        Leader::MarkSlowDevices(vec![SlowChange {
+            device,
+            from: super::records::SLOW,
+            to: Some(SlowStage::Evacuated),
+        }]),
         Leader::DevicesReplaced(vec![device]),
         Leader::CopiesComplete(StoragePoolId(5)),
         Leader::PausesOver(vec![(StoragePoolId(5), 1_700_086_400)]),

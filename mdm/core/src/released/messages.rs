@@ -186,6 +186,7 @@ fn heartbeat() -> Heartbeat {
         blank_disks: None,
         layers: None,
         emptied: vec![],
+        slow_peers: vec![],
     }
 }
 
@@ -353,6 +354,8 @@ pub(super) fn all() -> Vec<(String, Message)> {
     let offering = Heartbeat { blank_disks: Some(vec![blank]), ..heartbeat() };
     let layers = heartbeat().devices[0].layers.clone().or_else(|| Some(Default::default()));
     let summing = Heartbeat { layers, ..heartbeat() };
+    let mut measuring = Heartbeat { slow_peers: vec![(SdsId(22), 80_000)], ..heartbeat() };
+    (measuring.devices[0].load, measuring.devices[0].is_rotational) = ([10, 40_960, 500, 700].into(), true);
     let push = MapDelta { from: Revision(39), to: Revision(40), changed: records::objects(), removed: records::keys() };
     let mut all = vec![
         ("Hello.Mdm", hello(PeerRole::Mdm(MdmId(2)))),
@@ -374,6 +377,7 @@ pub(super) fn all() -> Vec<(String, Message)> {
         ("Heartbeat.Comparing", Message::Heartbeat(Box::new(comparing))),
         ("Heartbeat.BlankDisks", Message::Heartbeat(Box::new(offering))),
         ("Heartbeat.Layers", Message::Heartbeat(Box::new(summing))),
+        ("Heartbeat.Slowness", Message::Heartbeat(Box::new(measuring))),
         ("HeartbeatAck", Message::HeartbeatAck { revision: Revision(40), leader: Some(MdmId(2)), wall_s: None }),
         ("Response.NotLeader", Message::Response { id: 7, result: Err(elsewhere()) }),
         ("Recall", Message::Recall),

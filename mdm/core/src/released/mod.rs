@@ -186,4 +186,5 @@ fn the_state_is_read_and_written_as_it_was_released() {
     golden.check("DiskLabel.wwn", &DiskLabel::default().with_wwn(&wwn));
     golden.check("Device.identity", &Device { erase_by, wwn, ..records::device() });
     golden.check("Device.stalled", &Device { stalled: true, ..records::device() });
+    golden.check("Device.slow", &Device { slow: records::SLOW, ..records::device() });
 }

@@ -18,6 +18,7 @@ use mdm_api::model::{
     ProtectionDomain, RebuildSpeed, Sdc, Sds, StoragePool, System, Transport, User, UserRole, Volume,
 };
 use mdm_api::recollection::{LayerReport, RescueNotes};
+use mdm_api::slow::{SlowMark, SlowStage};
 
 pub(super) const PG: PgId = PgId { pool: StoragePoolId(5), index: 7 };
 
@@ -93,6 +94,8 @@ pub(super) fn sds_in_maintenance() -> Sds {
     Sds { maintenance: Some(Maintenance { until_s: 1_700_003_600, protected: true }), ..sds() }
 }
 
+pub(super) const SLOW: SlowMark = SlowMark { stage: Some(SlowStage::Demoted), count: 2 };
+
 pub(super) fn device() -> Device {
     Device {
         id: DeviceId(8),
@@ -108,6 +111,7 @@ pub(super) fn device() -> Device {
         suspect: true,
         error: Some(text("why")),
         stalled: false,
+        slow: Default::default(),
         erase_by: None,
         wwn: String::new(),
     }

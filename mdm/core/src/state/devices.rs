@@ -20,12 +20,13 @@ pub(crate) struct Brief {
     pub(crate) size_bytes: u64,
     pub(crate) state: DeviceState,
     pub(crate) stalled: bool,
+    pub(crate) is_slow: bool,
 }
 
 impl Brief {
     pub(crate) fn of(device: &Device) -> Self {
         let Device { id, sds, pool, opened_by, size_bytes, state, stalled, .. } = *device;
-        Self { id, sds, pool, opened_by, size_bytes, state, stalled }
+        Self { id, sds, pool, opened_by, size_bytes, state, stalled, is_slow: device.slow.is_set() }
     }
 }
 

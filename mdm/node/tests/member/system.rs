@@ -277,6 +277,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         comparisons: Vec::new(),
         blank_disks: None,
         emptied: Vec::new(),
+        slow_peers: Vec::new(),
         layers: None,
     }
 }

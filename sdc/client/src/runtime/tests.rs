@@ -160,6 +160,7 @@ fn first_map(address: SocketAddr) -> Vec<MapObject> {
             suspect: false,
             error: None,
             stalled: false,
+            slow: Default::default(),
             erase_by: None,
             wwn: String::new(),
         }),

@@ -46,6 +46,10 @@ pub struct Watch {
     pub exposed: BTreeSet<PgId>,
     /// Something was done to a device for which blocks of it may be bad, or itself suspect.
     pub is_damaged: bool,
+    /// Hosts whose disks or links a fault has made slow.
+    pub slowed: BTreeSet<NodeId>,
+    /// Devices that were ever marked as slow.
+    pub marked_slow: BTreeSet<DeviceId>,
     /// Configurations that were looked at.
     pub configs: u64,
     /// The newest revision that any metadata manager has had.
@@ -158,6 +162,7 @@ impl Watch {
             }
             for (id, device) in state.devices() {
                 self.incarnations.insert(*id, device.incarnation);
+                marks.hit_if("slow", device.slow.is_set() && self.marked_slow.insert(*id));
             }
         }
     }

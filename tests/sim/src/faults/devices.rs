@@ -15,7 +15,7 @@ impl World {
         match &mut self.hosts[node] {
             Host::Sds(host) => {
                 let slot = self.faults.rng.index(host.slots.len());
-                host.slots[slot].disk.condition.slowness = slowness;
+                self.set_disk_slowness(node, slot, slowness);
                 self.until(Undo::Disk(node, slot));
             }
             Host::Mdm(host) => {
@@ -142,6 +142,7 @@ impl World {
         let disk = &mut host.slots[slot].disk;
         let count = disk.decay(data_offset, share, how);
         disk.condition.apply_slowness = apply_slowness;
+        self.core.watch.slowed.extend((apply_slowness > 1).then_some(node));
         self.core.trace.line(self.core.now, || format!("{count} pages of host {node}, slot {slot}: {how:?}"));
         self.core.watch.may_lose_blocks |= count > 0;
         self.until(Undo::Disk(node, slot));

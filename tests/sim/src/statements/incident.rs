@@ -12,6 +12,8 @@ use crate::world::World;
 
 /// Servers notice a dead disk within this time, also without any I/O.
 pub(super) const NOTICED_WITHIN: Time = 20 * SECOND;
+/// The managers mark a slow part within this time, if it has work.
+const SLOW_NOTICED_WITHIN: Time = 50 * SECOND;
 /// Longer than any seed, also where the managers' clocks are hours apart.
 const DAY_S: u64 = 24 * 3600;
 
@@ -25,6 +27,8 @@ enum Lasting {
     CutServerFromManagers,
     UnplugDisk,
     SilenceDisk,
+    SlowDisk,
+    SlowServer,
     FillFileSystem,
     Maintenance,
     PauseRebuild,
@@ -33,7 +37,7 @@ enum Lasting {
 }
 
 /// Each as often as it is drawn.
-const KINDS: [Lasting; 16] = [
+const KINDS: [Lasting; 18] = [
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopServer,
@@ -45,6 +49,8 @@ const KINDS: [Lasting; 16] = [
     Lasting::UnplugDisk,
     Lasting::UnplugDisk,
     Lasting::SilenceDisk,
+    Lasting::SlowDisk,
+    Lasting::SlowServer,
     Lasting::FillFileSystem,
     Lasting::Maintenance,
     Lasting::PauseRebuild,
@@ -123,6 +129,15 @@ impl World {
                     (_, disk) => disk.full = true,
                 }
             }
+            Lasting::SlowDisk => {
+                let slot = self.core.rng.index(self.slots_of(server));
+                self.set_disk_slowness(server, slot, 1500);
+                self.probe_for(SLOW_NOTICED_WITHIN);
+            }
+            Lasting::SlowServer => {
+                self.set_server_slowness(server, 500);
+                self.probe_for(SLOW_NOTICED_WITHIN);
+            }
             Lasting::Maintenance => {
                 if self.attempt(AdminCommand::MaintainSds { sds: ObjectRef(name), for_s: DAY_S, protected: false })
                     && is_hard
@@ -161,6 +176,7 @@ impl World {
     fn end_incident(&mut self, outcome: &mut Outcome) -> Result<(), String> {
         self.heal_links(|_, _| true);
         self.unstall();
+        self.end_slowness();
         (0..self.hosts.len()).for_each(|node| self.power_on(node));
         let pool = self.state().and_then(|state| state.storage_pools().values().next());
         if pool.is_some_and(|pool| pool.min_isr == pool.copies) {

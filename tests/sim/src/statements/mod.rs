@@ -29,7 +29,7 @@ const LAG: Time = 30 * SECOND;
 /// S5: "being copied" means that bytes were copied within this time.
 const COPIED_WITHIN: Time = 10 * SECOND;
 /// Alerts about how a seed's system is set up. They last.
-const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_few_groups"];
+pub(crate) const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_few_groups"];
 
 /// What the checks remember.
 #[derive(Default)]
@@ -218,7 +218,11 @@ impl World {
             Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device } => {
                 let (slot, (node, _)) = (self.slot_of(device)?, *self.core.directory.devices.get(&device)?);
                 let is_managed = runs(node) && !self.is_cut(node, self.leader()?.0);
-                is_managed && (self.is_dead(slot) || slot.disk.damage.is_any())
+                is_managed && (self.is_dead(slot) || slot.disk.damage.is_any() || slot.disk.condition.slowness > 1)
+            }
+            Remedy::CheckServer { sds } => {
+                let node = self.node_of(PeerRole::Sds(sds))?;
+                self.core.directory.sds_nodes.iter().any(|other| self.core.net.is_slow(node, *other))
             }
             Remedy::AddServer { .. } => {
                 let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);

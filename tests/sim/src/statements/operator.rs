@@ -135,6 +135,7 @@ impl World {
                 }
                 self.add_disks(view, 0)?;
             }
+            Remedy::CheckServer { sds } => self.set_server_slowness(node_of(PeerRole::Sds(sds))?, 1),
             Remedy::Wait { .. } => {}
             _ => drop(command(self, remedy.command().ok_or("it has no command")?)?),
         }

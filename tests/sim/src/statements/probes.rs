@@ -43,6 +43,15 @@ impl World {
         self.hanging()
     }
 
+    /// A light load: a probe every two seconds.
+    pub(crate) fn probe_for(&mut self, span: Time) {
+        let end = self.core.now + span;
+        while self.core.now < end {
+            self.probe();
+            self.run_for(2 * SECOND);
+        }
+    }
+
     /// The volumes that have unanswered requests at clients that run.
     pub(super) fn hanging(&self) -> BTreeSet<VolumeId> {
         let running = self.core.directory.sdc_nodes.iter().filter(|node| self.core.reach[**node].running);

@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! status                     probes all volumes, checks the statements, and shows the whole text of `scli status`
+//! alert-texts                each alert but those about the set-up, with its remedy; `_` stands for a measured figure
+//! load 50 s                  probes all volumes every two seconds
 //! can stop sds0 mdm0         also: can lose, can remove
 //! safety                     the first word of `scli status`, at once
 //! open-events                the alerts whose end is not recorded yet
@@ -13,12 +15,13 @@
 //! ```
 
 use mdm_api::advice::Plan;
-use mdm_api::command::AdminCommand;
+use mdm_api::command::{AdminCommand, Alert};
 use mdm_api::event::EventFilter;
 use mdm_api::text::size;
 
 use super::Story;
-use crate::statements::status_lines;
+use crate::clock::SECOND;
+use crate::statements::{SET_UP, status_lines};
 
 impl Story {
     pub(super) fn statement_command(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
@@ -26,6 +29,16 @@ impl Story {
             ["status"] => {
                 let view = self.world.check_statements()?.ok_or("the managers have no majority")?;
                 Ok(status_lines(&view).iter().map(|line| without_dates(line)).collect())
+            }
+            ["alert-texts"] => {
+                let view = self.world.check_statements()?.ok_or("the managers have no majority")?;
+                let alerts = view.alerts.iter().filter(|alert| !SET_UP.contains(&alert.code.as_str()));
+                let line = |one: &Alert| format!("{} {}: {}; {}", one.code, one.object, one.message, one.remedy);
+                Ok(alerts.map(|alert| without_figures(&line(alert))).collect())
+            }
+            ["load", seconds, "s"] => {
+                self.world.probe_for(seconds.parse::<u64>().map_err(|_| "how long?")? * SECOND);
+                Ok(Vec::new())
             }
             ["can", plan, ref objects @ ..] => {
                 let plans = [("stop", Plan::Stop), ("lose", Plan::Lose), ("remove", Plan::Remove)];
@@ -61,6 +74,17 @@ impl Story {
             _ => self.space_command(words),
         }
     }
+}
+
+/// Milliseconds and seconds would change with every change of timing.
+fn without_figures(line: &str) -> String {
+    let mut words: Vec<&str> = line.split(' ').collect();
+    for at in 1..words.len() {
+        if matches!(words[at].trim_end_matches([',', '.']), "ms" | "s" | "seconds") {
+            words[at - 1] = "_";
+        }
+    }
+    words.join(" ")
 }
 
 /// Dates would change with every change of timing.

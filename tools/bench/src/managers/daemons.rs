@@ -108,6 +108,7 @@ impl Server {
             used_bytes: DEVICE_BYTES / 4,
             free_bytes: DEVICE_BYTES / 4 * 3,
             io: mdm_api::io::DeviceIo { reads: count, writes: count },
+            load: [2 * requests, 2 * count.bytes, 100 * requests, 200 * requests].into(),
             ..DeviceReport::default()
         };
         let (unreachable, leases_with) = self.partners.iter().partition(|other| silent.binary_search(other).is_ok());
@@ -128,6 +129,7 @@ impl Server {
             comparisons: Vec::new(),
             blank_disks: None,
             emptied: Vec::new(),
+            slow_peers: Vec::new(),
             layers,
         }
     }

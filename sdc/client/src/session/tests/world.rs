@@ -219,6 +219,7 @@ pub(super) fn first_map() -> ClusterMap {
             suspect: false,
             error: None,
             stalled: false,
+            slow: Default::default(),
             erase_by: None,
             wwn: String::new(),
         }));

@@ -204,6 +204,7 @@ impl World {
                 suspect: false,
                 error: None,
                 stalled: false,
+                slow: Default::default(),
                 erase_by: None,
                 wwn: String::new(),
             }));

@@ -106,6 +106,7 @@ fn view() -> SystemView {
         suspect: false,
         error: None,
         stalled: false,
+        slow: Default::default(),
         erase_by: None,
         wwn: String::new(),
     };

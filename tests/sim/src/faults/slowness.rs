@@ -1,0 +1,41 @@
+//! Disks and servers that stay slow until an operator repairs them, and the check that no other part is marked as slow.
+
+use crate::host::Host;
+use crate::net::NodeId;
+use crate::world::World;
+
+impl World {
+    /// Each operation of the disk takes so many times as long.
+    pub(crate) fn set_disk_slowness(&mut self, server: NodeId, slot: usize, factor: u64) {
+        if let Host::Sds(host) = &mut self.hosts[server] {
+            host.slots[slot].disk.condition.slowness = factor;
+            self.core.watch.slowed.extend((factor > 1).then_some(server));
+        }
+    }
+
+    /// Each packet between this data server and another one takes so many times as long.
+    pub(crate) fn set_server_slowness(&mut self, server: NodeId, factor: u64) {
+        for other in self.core.directory.sds_nodes.clone().into_iter().filter(|other| *other != server) {
+            self.core.net.link(server, other).slowness = factor;
+            self.core.net.link(other, server).slowness = factor;
+        }
+        self.core.watch.slowed.extend((factor > 1).then_some(server));
+    }
+
+    pub(crate) fn end_slowness(&mut self) {
+        for server in self.core.directory.sds_nodes.clone() {
+            self.set_server_slowness(server, 1);
+            (0..self.slots_of(server)).for_each(|slot| self.set_disk_slowness(server, slot, 1));
+        }
+    }
+
+    /// Hot volumes, rebuilds, crashes, pauses and stalls mark nothing.
+    pub(crate) fn check_slow_marks(&self) -> Result<(), String> {
+        let (watch, devices) = (&self.core.watch, &self.core.directory.devices);
+        let is_healthy = |device: &&_| devices.get(*device).is_some_and(|(node, _)| !watch.slowed.contains(node));
+        match watch.marked_slow.iter().find(is_healthy) {
+            Some(device) => Err(format!("device {device} was marked as slow, and no fault has slowed its host")),
+            None => Ok(()),
+        }
+    }
+}
