@@ -143,8 +143,12 @@ async fn more_connections_than_allowed_are_refused_until_one_leaves() {
     let (first, _second) = (go(&rig, &[]).await, go(&rig, &[]).await);
     let mut third = dial(&rig).await;
     ended(&mut third).await;
-    drop(first);
     tokio::time::timeout(LONG, async {
+        // The server lists a connection a moment after its client has the reply.
+        while rig.server.connections().len() < 2 {
+            tokio::task::yield_now().await;
+        }
+        drop(first);
         while rig.server.connections().len() > 1 {
             tokio::task::yield_now().await;
         }
