@@ -6,6 +6,8 @@
 //! its host resets what was connected to it, while one that is merely cut off from here is given the whole of it. A
 //! server that others still exchange leases with is spared for a while (F6), unless a fence waits for it.
 
+use std::cell::LazyCell;
+
 use mdm_api::epoch::Nanos;
 use mdm_api::model::Sds;
 use mdm_api::timing::Timing;
@@ -17,9 +19,15 @@ use crate::state::State;
 
 /// What to propose now. To be asked at every tick, some tens of milliseconds apart, while leading.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) -> Vec<Command> {
+    // Found once: otherwise a blackout would take a look at all servers for each of them.
+    let live = LazyCell::new(|| {
+        let records = observed.heartbeat_records().map(|(_, record)| record);
+        records.filter(|record| is_recent(record, timing, now)).collect::<Vec<_>>()
+    });
     let change = |sds: &Sds| {
         let incarnation = sds.incarnation?;
-        let command = match (sds.connected, classify(state, observed, timing, now, sds)) {
+        let others = || live.iter().copied().filter(|record| record.heartbeat.sds != sds.id);
+        let command = match (sds.connected, classify(state, observed, timing, now, sds, others)) {
             (true, Verdict::Dead) => LeaderCommand::SdsDown { sds: sds.id, incarnation },
             (false, Verdict::Alive) => LeaderCommand::SdsUp { sds: sds.id, incarnation },
             _ => return None,
@@ -57,7 +65,15 @@ enum Verdict {
     Dead,
 }
 
-fn classify(state: &State, observed: &Observed, timing: &Timing, now: Nanos, sds: &Sds) -> Verdict {
+/// `live_others`: the other servers that are heard now.
+fn classify<'a, Others: Iterator<Item = &'a HeartbeatRecord>>(
+    state: &State,
+    observed: &Observed,
+    timing: &Timing,
+    now: Nanos,
+    sds: &Sds,
+    live_others: impl Fn() -> Others,
+) -> Verdict {
     let record = observed.heartbeat_record(sds.id);
     // Heartbeats of another process of that server say nothing for the one that is registered; rather the contrary.
     let own = record.filter(|record| record.heartbeat.incarnation == sds.incarnation);
@@ -76,15 +92,15 @@ fn classify(state: &State, observed: &Observed, timing: &Timing, now: Nanos, sds
     if now.ms_since(registered) < timing.remove_after_reset_ms {
         return Verdict::Unknown; // Spares the looks at all other servers when all have just started.
     }
-    let listened = has_listened(observed, timing, now, sds);
+    // This member has heard another server for a whole silence span, so its own network works.
+    let listened = live_others().any(|other| now.ms_since(other.steady_since) >= timing.dead_after_ms);
     let since = if listened { registered } else { registered.max(observed.leader_since()) };
     let last = own.map_or(since, |record| record.at.max(since)).max(observed.listening_since());
     let silent_ms = now.ms_since(last);
     // What was heard of before the registration was its predecessor, or itself without a name.
     let replaced = own.is_none() && record.is_some_and(|record| record.at > observed.registered_since(sds.id));
     let reset = own.is_some_and(|record| record.reset_at.is_some());
-    let shunned =
-        live_others(observed, timing, now, sds).filter(|other| other.heartbeat.unreachable.contains(&sds.id)).count();
+    let shunned = live_others().filter(|other| other.heartbeat.unreachable.contains(&sds.id)).count();
     // Nothing shortens the span right after a change of leader: resets of that time may be the change's.
     let is_new = now.ms_since(observed.leader_since()) < timing.dead_after_ms;
     let is_shortened = !is_new && (replaced || reset || shunned >= 2);
@@ -94,7 +110,7 @@ fn classify(state: &State, observed: &Observed, timing: &Timing, now: Nanos, sds
     }
     if silent_ms < limit_ms + CORROBORATION_MS_MAX
         && !replaced
-        && is_corroborated(observed, timing, now, sds)
+        && live_others().any(|other| corroborates(other, sds))
         && !is_fence_pending(state)
     {
         return Verdict::Unknown;
@@ -102,32 +118,13 @@ fn classify(state: &State, observed: &Observed, timing: &Timing, now: Nanos, sds
     Verdict::Dead
 }
 
-/// True if this member has heard another server for a whole silence span: its own ears were open.
-fn has_listened(observed: &Observed, timing: &Timing, now: Nanos, sds: &Sds) -> bool {
-    live_others(observed, timing, now, sds).any(|other| now.ms_since(other.steady_since) >= timing.dead_after_ms)
-}
-
-/// Servers other than this one that are heard now.
-fn live_others<'a>(
-    observed: &'a Observed,
-    timing: &'a Timing,
-    now: Nanos,
-    sds: &'a Sds,
-) -> impl Iterator<Item = &'a HeartbeatRecord> {
-    observed
-        .heartbeat_records()
-        .filter(move |(id, record)| **id != sds.id && is_recent(record, timing, now))
-        .map(|(_, record)| record)
-}
-
 fn is_recent(record: &HeartbeatRecord, timing: &Timing, now: Nanos) -> bool {
     now.ms_since(record.at) < 2 * timing.heartbeat_ms
 }
 
-/// F6: another live server still exchanges leases with it, and can reach it.
-fn is_corroborated(observed: &Observed, timing: &Timing, now: Nanos, sds: &Sds) -> bool {
-    live_others(observed, timing, now, sds)
-        .any(|other| other.heartbeat.leases_with.contains(&sds.id) && !other.heartbeat.unreachable.contains(&sds.id))
+/// F6: the other server still exchanges leases with it, and can reach it.
+fn corroborates(other: &HeartbeatRecord, sds: &Sds) -> bool {
+    other.heartbeat.leases_with.contains(&sds.id) && !other.heartbeat.unreachable.contains(&sds.id)
 }
 
 /// True while a fence is pending: an unresponsive server is then not spared.

@@ -32,6 +32,11 @@ struct Place {
     at: Nanos,
 }
 
+/// Notes the time if a daemon is heard on the same connection as before, as it nearly always is. False otherwise.
+fn refresh(place: Option<&mut Place>, connection: ConnectionId, now: Nanos) -> bool {
+    place.filter(|place| place.connection == connection).map(|place| place.at = now).is_some()
+}
+
 /// Who has which identity.
 #[derive(Default)]
 pub(crate) struct Identities {
@@ -78,7 +83,7 @@ impl Node {
         if !is_true && self.living_server(now, sds).is_some_and(|place| place.connection != connection) {
             return false;
         }
-        if is_true {
+        if is_true && !refresh(self.identities.servers.get_mut(&sds), connection, now) {
             let host = self.host_of(connection);
             self.identities.servers.insert(sds, Place { connection, host, at: now });
         }
@@ -112,8 +117,11 @@ impl Node {
         key: RequestKey,
         peer: PeerRole,
     ) -> Result<(), CommandError> {
-        self.demand_other_place(now, key, peer)?;
         let (PeerRole::Sdc(sdc), connection) = (peer, key.connection) else { return Ok(()) };
+        if refresh(self.identities.clients.get_mut(&sdc), connection, now) {
+            return Ok(());
+        }
+        self.demand_other_place(now, key, peer)?;
         let host = self.host_of(connection);
         if !host.is_empty() {
             self.identities.clients.insert(sdc, Place { connection, host, at: now });
