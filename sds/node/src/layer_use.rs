@@ -12,6 +12,7 @@ use mdm_api::map::ClusterMap;
 use mdm_api::placement::pg_index;
 
 use crate::devices::Device;
+use crate::node::Node;
 
 /// Slots that are looked at with each heartbeat: well below a millisecond's worth.
 const SLOTS_AT_ONCE: u32 = 4096;
@@ -88,6 +89,25 @@ fn batch<'a>(counts: impl Iterator<Item = &'a Bytes>, from: Layer) -> LayerUse {
         *sums.entry(*layer).or_default() += bytes;
     }
     LayerUse { from, is_end: sums.len() <= LAYERS_AT_ONCE, bytes: sums.into_iter().take(LAYERS_AT_ONCE).collect() }
+}
+
+impl Node {
+    /// The space that a tree takes in the groups led here, counted now. The simulator compares the reported figures with it.
+    pub fn led_bytes(&self, vtree: VtreeId) -> u64 {
+        let of_device = |(id, device): (&DeviceId, &Device)| {
+            let pool = self.map.storage_pool(self.map.device(*id)?.pool)?;
+            let is_led = |chunk: u64| {
+                let pg = PgId { pool: pool.id, index: pg_index(vtree, chunk, pool.pg_count) };
+                self.map.pg(pg).is_some_and(|config| config.primary == Some(*id))
+            };
+            let store = &device.open()?.store;
+            let batches = (0..).step_by(SLOTS_AT_ONCE as usize);
+            let layers = batches.map_while(|slot| store.layer_bytes(slot..slot + SLOTS_AT_ONCE)).flatten();
+            let led = layers.filter(|(layer, _)| layer.chunk.vtree == vtree && is_led(layer.chunk.index));
+            Some(led.map(|(_, bytes)| bytes).sum::<u64>())
+        };
+        self.devices.iter().filter_map(of_device).sum()
+    }
 }
 
 impl Device {

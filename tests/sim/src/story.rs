@@ -22,7 +22,7 @@
 //! groups                     who keeps what
 //! copied                     what went to learners since their servers started, chunks and parts of chunks
 //! secondary-reads            how many reads secondaries have answered since their servers started
-//! unmap sdc0, map sdc0       by the operator; also snapshot, remove-volume, add-disk sds0, replace sds0, return sds0
+//! unmap sdc0, map sdc0       by the operator; also snapshot, remove-snapshot, remove-volume, add-disk sds0, replace sds0, return sds0
 //! give-up sds0               its first device is removed by force; also accept-loss sds0, clear-error sds0
 //! verify                     the copies are compared; falsify sds0 changes a block there with its checksum while it does not run,
 //!                            recopy sds0 has its copies made anew
@@ -220,6 +220,12 @@ impl Story {
                 let volume = ObjectRef(world.core.directory.volumes[0].to_string());
                 let snapshots = vec![NewSnapshot { volume, name: String::new(), labels: BTreeMap::new() }];
                 Ok(self.operate(AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false }))
+            }
+            ["remove-snapshot"] => {
+                let mut volumes = world.state().ok_or("nobody leads")?.volumes().values();
+                let snapshot = volumes.find(|volume| volume.snapshot_origin().is_some()).ok_or("no snapshot")?;
+                let volume = ObjectRef(snapshot.id.to_string());
+                Ok(self.operate(AdminCommand::RemoveVolume { volume, only_snapshot: true }))
             }
             ["groups"] => Ok(self.groups()),
             ["unmap", host] => {

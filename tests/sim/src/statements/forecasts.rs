@@ -12,6 +12,7 @@ use mdm_view::status::assessment;
 use super::LAG;
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
+use crate::host::Host;
 use crate::net::NodeId;
 use crate::world::World;
 
@@ -104,7 +105,8 @@ impl World {
         }
     }
 
-    fn try_loss(&mut self, place: usize) -> Result<(), String> {
+    /// S4 and S8: asks whether a server can be lost, and turns it off after a yes.
+    pub(crate) fn try_loss(&mut self, place: usize) -> Result<(), String> {
         let name = format!("sds{place}");
         self.probe();
         self.watch_until(COUNTED_WITHIN, |_| false)?;
@@ -112,12 +114,18 @@ impl World {
         if !self.can(Plan::Lose, &[&name])?.may || view.storage_pools[0].healing != Some(Healing::Possible) {
             return Ok(());
         }
-        let before = self.volume_figures();
+        let (before, merges) = (self.volume_figures(), self.core.marks.count("merged"));
         self.crash(self.core.directory.sds_nodes[place], true);
         self.await_copies(|world| {
             world.state().and_then(|state| state.sds_by_name(&name)).is_some_and(|sds| !sds.connected)
         })?;
-        if !self.watch_until(LAG, |world| world.volume_figures() == before)? {
+        // A new primary merges the layers that removed snapshots have left. That frees space.
+        let is_right = |world: &Self| {
+            let after = world.volume_figures();
+            let has_merged = world.core.marks.count("merged") > merges;
+            after == before || has_merged && after.len() == before.len() && world.are_stored(&after)
+        };
+        if !self.watch_until(LAG, is_right)? {
             return Err(self.wrong(&format!("S8: the volumes had {before:?}, and have {:?}", self.volume_figures())));
         }
         self.core.marks.hit("S8");
@@ -127,6 +135,16 @@ impl World {
 
     pub(crate) fn volume_figures(&self) -> Vec<(VolumeId, u64)> {
         self.view().iter().flat_map(|view| &view.volume_use).map(|used| (used.volume, used.tree_bytes)).collect()
+    }
+
+    /// True if each volume's figure is the space that its tree takes at the primaries.
+    fn are_stored(&self, figures: &[(VolumeId, u64)]) -> bool {
+        let servers =
+            || self.hosts.iter().filter_map(|host| if let Host::Sds(host) = host { host.data_node() } else { None });
+        figures.iter().all(|(id, bytes)| {
+            let volume = self.state().and_then(|state| state.volumes().get(id));
+            volume.is_some_and(|volume| *bytes == servers().map(|server| server.led_bytes(volume.vtree)).sum::<u64>())
+        })
     }
 
     fn try_removal(&mut self) -> Result<(), String> {

@@ -5,6 +5,7 @@
 //! alert-texts                each alert but those about the set-up, with its remedy; `_` stands for a measured figure
 //! load 50 s                  probes all volumes every two seconds
 //! can stop sds0 mdm0         also: can lose, can remove
+//! lose sds0                  after a yes from `can lose`, the server is lost; all copies must return, and the figures stay right
 //! safety                     the first word of `scli status`, at once
 //! open-events                the alerts whose end is not recorded yet
 //! follow-remedies            an operator follows the first remedy until no alert is left
@@ -47,6 +48,10 @@ impl Story {
                 let answer = format!("{} {}", if advice.may { "YES." } else { "NO." }, advice.message);
                 let findings = advice.findings.iter().map(|finding| format!("{}: {}", finding.title, finding.text));
                 Ok([answer].into_iter().chain(findings).collect())
+            }
+            ["lose", sds] => {
+                let place = sds.trim_start_matches("sds").parse().map_err(|_| "which server?")?;
+                self.world.try_loss(place).map(|()| Vec::new())
             }
             ["safety"] => Ok(status_lines(&self.world.view().ok_or("nobody leads")?).into_iter().take(1).collect()),
             ["open-events"] => {
