@@ -146,6 +146,8 @@ pub(crate) struct Slowness {
     pub(crate) measured_at: Nanos,
     /// The devices that are in use.
     tracks: BTreeMap<DeviceId, Track>,
+    /// Those of them that deserve the mark or have it.
+    suspects: BTreeSet<DeviceId>,
     /// The windows in which most disks of a pool were very slow, and the least latency of these disks.
     pools: BTreeMap<StoragePoolId, (Recent, u64)>,
 }
@@ -161,8 +163,7 @@ impl Slowness {
 
     /// The devices that deserve the mark or have it, in order.
     pub(crate) fn suspects(&self) -> impl Iterator<Item = (DeviceId, &Track)> {
-        let suspects = self.tracks.iter().filter(|(_, track)| track.is_lastingly_slow() || track.mark.is_set());
-        suspects.map(|(device, track)| (*device, track))
+        self.suspects.iter().map(|device| (*device, &self.tracks[device]))
     }
 
     /// The latency of most disks of a pool, if they are lastingly slow together.
@@ -179,10 +180,11 @@ impl Slowness {
             pools.map(|pool| (*pool, survey.in_pool(*pool).filter_map(sample).collect())).collect();
         let mut servers = slow_servers(state, observed, now);
         let busy_bytes = BUSY_SERVER_BYTES_PER_S * now.ms_since(self.measured_at) / 1000;
-        servers.retain(|sds, _| {
-            let own = pools.iter().flat_map(|(_, samples)| samples).filter(|one| one.row.device.sds == *sds);
-            own.map(|one| one.bytes).fold(0, u64::saturating_add) < busy_bytes
-        });
+        let mut moved: BTreeMap<SdsId, u64> = servers.keys().map(|sds| (*sds, 0)).collect();
+        for sample in pools.iter().flat_map(|(_, samples)| samples) {
+            moved.entry(sample.row.device.sds).and_modify(|bytes| *bytes = bytes.saturating_add(sample.bytes));
+        }
+        servers.retain(|sds, _| moved[sds] < busy_bytes);
         let (mut tracks, mut slow_pools) = (Vec::new(), BTreeMap::new());
         for (pool, samples) in &pools {
             let mut peers = Peers::of(samples);
@@ -193,11 +195,13 @@ impl Slowness {
                 tracks.push((sample.row.id, track));
             }
             let (mut recent, _) = self.pools.get(pool).copied().unwrap_or_default();
-            let latency_us = latency_of_slow_majority(samples);
+            let latency_us = latency_of_slow_majority(samples, survey.in_pool(*pool).count());
             recent.push(latency_us.is_some());
             slow_pools.insert(*pool, (recent, latency_us.unwrap_or_default()));
         }
-        Self { measured_at: now, tracks: tracks.into_iter().collect(), pools: slow_pools }
+        let suspects = tracks.iter().filter(|(_, track)| track.is_lastingly_slow() || track.mark.is_set());
+        let suspects = suspects.map(|(device, _)| *device).collect();
+        Self { measured_at: now, tracks: tracks.into_iter().collect(), suspects, pools: slow_pools }
     }
 
     /// `None` for a device that is not in use. It begins with a new record when it returns.
@@ -231,7 +235,10 @@ impl Peers {
         let limits = if sample.row.report?.is_rotational { HARD_DISK_LIMITS } else { SSD_LIMITS };
         let divisor = if sample.row.device.slow.is_set() { RECOVERY_DIVISOR } else { 1 };
         let own = sample.speed.filter(|speed| speed.is_beyond(limits, divisor))?;
-        let peer = self.median_outside(sample.unit())?;
+        let Some(peer) = self.median_outside(sample.unit()) else {
+            // A marked disk has not recovered just because its peers are gone.
+            return sample.track.evidence.filter(|_| sample.row.device.slow.is_set());
+        };
         (own.cost_us >= peer.cost_us.saturating_mul(SLOW_FACTOR / divisor))
             .then_some(Evidence::Disk { latency_us: own.latency_us, peer_latency_us: peer.latency_us })
     }
@@ -245,9 +252,10 @@ impl Peers {
     }
 }
 
-fn latency_of_slow_majority(samples: &[Sample<'_>]) -> Option<u64> {
+/// Devices that are not in use count as fast: a pool is not slow because its only working disk is.
+fn latency_of_slow_majority(samples: &[Sample<'_>], devices: usize) -> Option<u64> {
     let slow = || samples.iter().filter_map(|one| one.speed).filter(|speed| speed.cost_us >= POOL_SLOW_COST_US);
-    slow().map(|speed| speed.latency_us).min().filter(|_| 2 * slow().count() > samples.len())
+    slow().map(|speed| speed.latency_us).min().filter(|_| 2 * slow().count() > devices)
 }
 
 /// Servers that at least two other fault units find slow, and at least half of the servers that they work with.

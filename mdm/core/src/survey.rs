@@ -84,8 +84,12 @@ impl<'a> Survey<'a> {
         self.by_pool.get(&pool).map_or(&[][..], Vec::as_slice).iter().map(|place| &self.all[*place])
     }
 
+    pub(crate) fn row(&self, device: DeviceId) -> Option<&Row<'a>> {
+        self.all.get(self.all.binary_search_by_key(&device, |row| row.id).ok()?)
+    }
+
     /// What its server has last said of a device.
     pub(crate) fn report(&self, device: DeviceId) -> Option<&'a DeviceReport> {
-        self.all[self.all.binary_search_by_key(&device, |row| row.id).ok()?].report
+        self.row(device)?.report
     }
 }

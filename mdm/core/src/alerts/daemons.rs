@@ -102,7 +102,9 @@ fn server(facts: &Facts<'_>, sds: &Sds) -> Option<Problem> {
     let remedy = comeback?;
     let message = match facts.state.devices_of(sds.id).len() {
         _ if sds.incarnation.is_none() => "It has never connected; it must join with `sds join` first".to_owned(),
-        _ if sds.connected => "The managers get no heartbeats from it, so its copies cannot take over".to_owned(),
+        _ if sds.connected => {
+            "The managers get no heartbeats from it, so it cannot take over if another server fails".to_owned()
+        }
         0 => "Disconnected".to_owned(),
         1 => "Disconnected: its device is offline".to_owned(),
         devices => format!("Disconnected: its {devices} devices are offline"),

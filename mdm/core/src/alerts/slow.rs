@@ -19,9 +19,10 @@ const FAST_WINDOWS_MIN: u64 = 3;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
     let slowness = &facts.view.observed.slowness;
-    let lasting: BTreeSet<_> =
-        slowness.suspects().filter(|(_, track)| track.is_lastingly_slow()).map(|(device, _)| device).collect();
-    let slow = facts.survey.all().iter().filter(|row| row.device.slow.is_set() || lasting.contains(&row.id));
+    let lasting = slowness.suspects().filter(|(_, track)| track.is_lastingly_slow()).map(|(device, _)| device);
+    let marked = facts.state.devices.briefs().iter().filter(|device| device.is_slow).map(|device| device.id);
+    let slow: BTreeSet<_> = lasting.chain(marked).collect();
+    let slow = slow.iter().filter_map(|device| facts.survey.row(*device));
     // Other alerts cover the devices that do not work at all.
     let working = slow.filter(|row| row.is_fit && !facts.causes.broken_devices.contains(&row.id));
     let mut objects = BTreeSet::new();
@@ -56,7 +57,10 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
         }
         None if track.fast_windows >= FAST_WINDOWS_MIN => {
             let left = span(recovery_s(row.device.slow).saturating_sub(fast_s).max(WINDOW_S));
-            let finding = format!("It was slow, and has not been for {}. Its mark ends in {left}", span(fast_s));
+            let finding = format!(
+                "It was slow, and has kept up with its peers for {}. It is used normally again in {left}",
+                span(fast_s)
+            );
             (finding, vec![Remedy::ClearError { device: row.id }])
         }
         None => ("It was slow, and is being measured".to_owned(), vec![Remedy::Wait { until: Condition::Measured }]),

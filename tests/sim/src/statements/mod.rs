@@ -30,6 +30,8 @@ const LAG: Time = 30 * SECOND;
 const COPIED_WITHIN: Time = 10 * SECOND;
 /// Alerts about how a seed's system is set up. They last.
 pub(crate) const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_few_groups"];
+/// Its remedy is only a text: to repair what the disks share.
+const POOL_SLOW: &str = "pool_slow";
 
 /// What the checks remember.
 #[derive(Default)]
@@ -191,7 +193,13 @@ impl World {
         let listed = view.alerts.iter().enumerate().filter(|(_, alert)| !alert.object.ends_with(" more"));
         for (at, alert) in listed.filter(|(_, alert)| !SET_UP.contains(&alert.code.as_str())) {
             let first = view.remedies(at).first();
-            if first.and_then(|remedy| self.is_needed(view, *remedy)) != Some(true) {
+            let applies = match alert.code.as_str() {
+                POOL_SLOW => {
+                    2 * self.disks().filter(|slot| slot.disk.condition.slowness > 1).count() > self.disks().count()
+                }
+                _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
+            };
+            if !applies {
                 return Err(format!("S6: {first:?} does not apply, for {}", alert.code));
             }
         }

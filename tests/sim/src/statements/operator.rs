@@ -136,6 +136,7 @@ impl World {
                 self.add_disks(view, 0)?;
             }
             Remedy::CheckServer { sds } => self.set_server_slowness(node_of(PeerRole::Sds(sds))?, 1),
+            Remedy::Manual if view.alerts[0].code == super::POOL_SLOW => self.end_slowness(),
             Remedy::Wait { .. } => {}
             _ => drop(command(self, remedy.command().ok_or("it has no command")?)?),
         }
