@@ -232,8 +232,8 @@ impl EventLoop {
                 Action::SendPeer { to, bytes, is_snapshot } => self.peers.send(to, bytes, is_snapshot),
                 Action::Peers(peers) => self.peers.set_addresses(peers),
                 Action::Respond { key, result } => self.respond(key, result),
-                Action::HeartbeatAck { connection, revision, leader, wall_s } => {
-                    let message = ControlMessage::HeartbeatAck { revision, leader, wall_s: Some(wall_s) };
+                Action::HeartbeatAck { connection, revision, leader, wall_s, probe } => {
+                    let message = ControlMessage::HeartbeatAck { revision, leader, wall_s: Some(wall_s), probe };
                     self.send(connection, Outgoing::Message(message));
                 }
                 Action::Push { connection, delta } => self.send(connection, Outgoing::Push(Parts::default(), delta)),

@@ -19,10 +19,11 @@ use mdm_api::usage::Latency;
 use mdm_client::outage::OnceAMinute;
 use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
-use mdm_client::{ClientError, Connector, MdmClient, Members, follow, keep_certificate};
+use mdm_client::{ClientError, Connector, MdmClient, Members, broadcast, follow, keep_certificate};
 use sdc_client::runtime::{Answer, Client, Cluster, Opening};
 use sdc_client::session::WaitingReports;
 use tokio::sync::{mpsc, watch};
+use tokio::time::MissedTickBehavior;
 
 use crate::identity::Membership;
 use crate::metrics::Metrics;
@@ -63,6 +64,7 @@ impl Complaint {
 /// The metadata manager of one system.
 pub struct SystemLink {
     client: MdmClient,
+    connector: Connector,
     map: watch::Receiver<Arc<ClusterMap>>,
     /// This client's id in the system.
     pub sdc: SdcId,
@@ -90,19 +92,26 @@ impl SystemLink {
         let keep = move |identity: &Identity, members| kept.keep(identity, members);
         tokio::spawn(keep_certificate(client.clone(), connector.clone(), members.clone(), keep));
         let shown = connector.clone();
-        let deltas = follow(connector, members.clone(), MapView::Sdc(membership.sdc), Revision(0));
+        let deltas = follow(connector.clone(), members.clone(), MapView::Sdc(membership.sdc), Revision(0));
         let mut random = [0; 8];
         getrandom::fill(&mut random)?;
-        let mut link = Self::start(client, members, membership.sdc, u64::from_le_bytes(random), deltas);
+        let mut link = Self::start(client, connector, members, membership.sdc, u64::from_le_bytes(random), deltas);
         link.tunnels = Some(Tunnels::new(move || shown.identity()));
         Ok(link)
     }
 
     /// Keeps the map that `deltas` carry.
-    fn start(client: MdmClient, members: Members, sdc: SdcId, start: u64, deltas: mpsc::Receiver<MapDelta>) -> Self {
+    fn start(
+        client: MdmClient,
+        connector: Connector,
+        members: Members,
+        sdc: SdcId,
+        start: u64,
+        deltas: mpsc::Receiver<MapDelta>,
+    ) -> Self {
         let (sender, map) = watch::channel(Arc::new(ClusterMap::default()));
         tokio::spawn(keep_map(deltas, sender));
-        Self { client, map, sdc, members, start, tunnels: None }
+        Self { client, connector, map, sdc, members, start, tunnels: None }
     }
 
     /// Tells the system that this client is there, until it is taken in.
@@ -174,8 +183,10 @@ impl SystemLink {
     /// Tells the leader which volumes of these clients hang; for ever.
     pub async fn report_waiting(&self, clients: &[Client]) {
         let mut reports = WaitingReports::default();
+        let mut period = tokio::time::interval(Duration::from_millis(REPORT_MS));
+        period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
+            period.tick().await;
             let mut waiting = Vec::new();
             for client in clients {
                 match client.waiting().await {
@@ -183,13 +194,21 @@ impl SystemLink {
                     Err(error) => tracing::debug!(%error, "a data thread has ended"),
                 }
             }
-            for report in reports.reports(REPORT_MS, waiting) {
-                if let Err(error) = self.client.request(Request::Io(report), PRESENT_TIMEOUT).await {
-                    tracing::debug!(%error, "cannot report waiting requests to the leading metadata manager");
-                    // The others would be out of date when they arrive.
-                    break;
+            self.send_reports(reports.reports(REPORT_MS, waiting).into_iter().map(Request::Io).collect()).await;
+        }
+    }
+
+    /// If the leader does not answer, all members get the reports, and followers relay them.
+    async fn send_reports(&self, mut reports: Vec<Request>) {
+        while let Some(report) = reports.last() {
+            if let Err(error) = self.client.request(report.clone(), PRESENT_TIMEOUT).await {
+                tracing::debug!(%error, "cannot report waiting requests to the leading metadata manager");
+                if matches!(error, ClientError::Unavailable(_)) {
+                    tokio::spawn(broadcast(self.connector.clone(), self.members.clone(), reports, PRESENT_TIMEOUT));
                 }
+                return;
             }
+            reports.pop();
         }
     }
 
@@ -246,6 +265,7 @@ impl SystemLink {
     fn handle(&self) -> Self {
         Self {
             client: self.client.clone(),
+            connector: self.connector.clone(),
             map: self.map.clone(),
             sdc: self.sdc,
             members: self.members.clone(),
@@ -381,8 +401,8 @@ mod tests {
         });
         let role = PeerRole::Sdc(sdc);
         let connector = Connector::of_daemon(certified(&authority, role), role, SYSTEM).unwrap();
-        let client = MdmClient::start(connector, members.clone(), None);
-        (SystemLink::start(client, members, sdc, 1, mpsc::channel(1).1), requests)
+        let client = MdmClient::start(connector.clone(), members.clone(), None);
+        (SystemLink::start(client, connector, members, sdc, 1, mpsc::channel(1).1), requests)
     }
 
     #[tokio::test]

@@ -198,11 +198,19 @@ async fn send_reports(
     let Reports { mut heartbeats, mut blank_disks, recollections, stored_map } = reports;
     let is_asked = AtomicBool::new(false);
     let acknowledgements = async {
+        // What this member last asked for as the leader.
+        let mut probed = None;
         while let Some(message) = reader.next().await? {
             let event = match message {
                 // Heartbeat replies are the first news of the leader; they come from the MDMs that are still reachable.
-                ControlMessage::HeartbeatAck { leader: Some(leader), wall_s, .. } => {
+                ControlMessage::HeartbeatAck { leader: Some(leader), wall_s, probe, .. } => {
                     members.led_by(leader);
+                    let before = std::mem::replace(&mut probed, Some(probe).filter(|_| leader == mdm));
+                    if let Some(servers) = probed.clone().filter(|_| probed != before)
+                        && events.send(Event::ProbePeers(servers)).await.is_err()
+                    {
+                        break;
+                    }
                     // The one that leads dates the tickets.
                     wall_s.filter(|_| leader == mdm).map(|wall_s| Event::ManagerTime { wall_s })
                 }

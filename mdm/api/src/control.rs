@@ -123,6 +123,9 @@ pub enum ControlMessage {
         leader: Option<MdmId>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         wall_s: Option<u64>,
+        /// Servers that the receiver could not reach. It keeps trying, even if it shares no group with them any more.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        probe: Vec<SdsId>,
     },
     /// `mdm rescue` asks a data server for all that it knows and has, in answer to a heartbeat.
     Recall,

@@ -6,6 +6,7 @@
 //! twice; the deltas that a follower delivers follow on each other.
 
 pub mod admission;
+mod broadcast;
 pub mod clock;
 mod connection;
 mod follow;
@@ -28,6 +29,7 @@ pub mod tunnel;
 mod verify;
 mod view;
 
+pub use broadcast::broadcast;
 pub use connection::{ConnectError, Connection, Connector, FramedReader, FramedWriter, serve_here, tune};
 pub use follow::{Members, follow};
 pub use leader::{ClientError, MdmClient};

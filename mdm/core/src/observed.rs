@@ -4,6 +4,8 @@
 //! Every member feeds it with the heartbeats that it gets, so that a new leader starts from its own record. Bounded: one
 //! entry for each server, device and unavailable group of the state; [`Observed::observe`] drops the others.
 
+mod links;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::control::{DeviceReport, Heartbeat};
@@ -24,9 +26,6 @@ use crate::waits::Waits;
 
 /// How often a server's heartbeats count for the forecast of full pools.
 const GROWTH_EVERY_MS: u64 = 5000;
-/// A link is broken if a server has said so for this long without a break, and lately.
-const BROKEN_AFTER_MS: u64 = 3000;
-const LATELY_MS: u64 = 1000;
 
 /// A server's heartbeats: the last one, and how steadily they come.
 #[derive(Clone, Debug)]
@@ -56,11 +55,13 @@ struct Complaint {
     ms: u64,
     /// Since when it has said so without a break.
     since: Nanos,
+    /// The contrary was seen since.
+    has_recovered: bool,
 }
 
 impl Complaint {
     fn note<K: Ord>(all: &mut BTreeMap<K, Self>, key: K, now: Nanos, gap_ms: u64, kept_ms: u64) {
-        let known = all.entry(key).or_insert(Self { said_at: now, ms: 0, since: now });
+        let known = all.entry(key).or_insert(Self { said_at: now, ms: 0, since: now, has_recovered: false });
         if now.ms_since(known.said_at) >= gap_ms {
             known.since = now;
         }
@@ -68,7 +69,7 @@ impl Complaint {
             known.ms = 0; // Another trouble. Only a leader forgets them by itself.
         }
         known.ms += Some(now.ms_since(known.said_at)).filter(|ms| *ms < gap_ms).unwrap_or(0);
-        known.said_at = now;
+        (known.said_at, known.has_recovered) = (now, false);
     }
 }
 
@@ -195,11 +196,7 @@ impl Observed {
 
     /// Notes what keeps copies from being made.
     fn note_complaints(&mut self, now: Nanos, heartbeat: &Heartbeat, gap_ms: u64) {
-        // A server that nobody hears is not cut off from one alone.
-        let is_heard = |sds: &&SdsId| self.heartbeats.get(sds).is_some_and(|last| now.ms_since(last.at) < gap_ms);
-        for other in heartbeat.unreachable.iter().filter(is_heard) {
-            Complaint::note(&mut self.cut_off, (*other, heartbeat.sds), now, gap_ms, CUT_OFF_KEPT_MS);
-        }
+        self.note_links(now, heartbeat, gap_ms);
         for report in heartbeat.devices.iter().filter(|report| report.full || report.copies_wait) {
             Complaint::note(&mut self.full, report.device, now, gap_ms, FULL_KEPT_MS);
         }
@@ -313,19 +310,6 @@ impl Observed {
         state.is_fit(device) && self.stalled.get(&device) != Some(&true)
     }
 
-    /// Pairs of connected servers that cannot reach each other, the lower id first.
-    pub(crate) fn broken_links(&self, state: &State, now: Nanos) -> BTreeSet<(SdsId, SdsId)> {
-        let lasts = |cut: &Complaint| {
-            now.ms_since(cut.said_at) < LATELY_MS && cut.said_at.ms_since(cut.since) >= BROKEN_AFTER_MS
-        };
-        let is_connected = |sds| state.sds().get(sds).is_some_and(|sds| sds.connected);
-        // One end alone may only want a connection that the other does not need.
-        let is_said = |pair| self.cut_off.get(&pair).is_some_and(lasts);
-        let mutual =
-            self.cut_off.keys().filter(|(to, from)| to < from && is_said((*to, *from)) && is_said((*from, *to)));
-        mutual.filter(|(to, from)| is_connected(to) && is_connected(from)).copied().collect()
-    }
-
     /// True if data of the pool was copied in the last seconds.
     pub(crate) fn is_copying(&self, pool: StoragePoolId, now: Nanos) -> bool {
         self.paces.of(pool).is_some_and(|pace| pace.has_progress(now))
@@ -340,11 +324,6 @@ impl Observed {
     pub(crate) fn report(&self, state: &State, device: DeviceId) -> Option<&DeviceReport> {
         let sds = state.sds_of(device)?;
         self.heartbeat_of(sds.id, sds.incarnation?)?.devices.iter().find(|report| report.device == device)
-    }
-
-    /// When the first server last said that it cannot reach the second one, if it has said so for as long as this in all.
-    pub(crate) fn cut_off_at(&self, from: SdsId, to: SdsId, for_ms: u64) -> Option<Nanos> {
-        self.cut_off.get(&(to, from)).filter(|cut| cut.ms >= for_ms).map(|cut| cut.said_at)
     }
 
     /// When the device was last said to be full, if it has been for as long as this in all. Forgotten after a minute.
@@ -366,12 +345,6 @@ impl Observed {
             heartbeat.is_some_and(|heartbeat| heartbeat.fenced_through.min(heartbeat.map_revision) >= revision)
         };
         state.sds().values().filter(|sds| sds.connected).all(knows)
-    }
-
-    /// True if there is a server that could not reach this one for so long.
-    pub(crate) fn is_cut_off(&self, to: SdsId, for_ms: u64) -> bool {
-        let mut pairs = self.cut_off.range((to, SdsId(0))..=(to, SdsId(u64::MAX)));
-        pairs.any(|(_, cut)| cut.ms >= for_ms)
     }
 
     /// Since when the server's present process is known here as registered.

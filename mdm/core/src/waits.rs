@@ -24,6 +24,7 @@ pub(crate) struct Hang {
     /// Connected servers that the client cannot reach.
     pub(crate) unreachable: Vec<SdsId>,
     pub(crate) lacks_space: bool,
+    pub(crate) reported_at: Nanos,
 }
 
 #[derive(Clone, Debug)]
@@ -77,7 +78,8 @@ impl Waits {
             };
             let unreachable: Vec<SdsId> = wait.waiting.unreachable.iter().copied().filter(was_running).collect();
             let is_news = !unreachable.is_empty() || has_lasted(wait.explained_at);
-            is_news.then_some(Hang { sdc, volume, unreachable, lacks_space: wait.waiting.lacks_space })
+            let (lacks_space, reported_at) = (wait.waiting.lacks_space, wait.reported_at);
+            is_news.then_some(Hang { sdc, volume, unreachable, lacks_space, reported_at })
         };
         long.filter_map(hang).collect()
     }

@@ -5,7 +5,7 @@ use mdm_api::audit::AuditLine;
 use mdm_api::control::{PeerRole, Request, RequestError, Response};
 use mdm_api::epoch::Revision;
 use mdm_api::error::CommandError;
-use mdm_api::ids::{MdmId, UserId};
+use mdm_api::ids::{MdmId, SdsId, UserId};
 use mdm_api::map::MapDelta;
 use mdm_api::map_parts::Parts;
 use mdm_raft::{FileOp, PersistId};
@@ -77,6 +77,8 @@ pub enum Action {
         leader: Option<MdmId>,
         /// This member's wall clock, by which it dates tickets.
         wall_s: u64,
+        /// The servers that the receiver must keep connecting to.
+        probe: Vec<SdsId>,
     },
     /// Send a delta of the map; then [`crate::Event::PushWritten`].
     Push { connection: ConnectionId, delta: MapDelta },

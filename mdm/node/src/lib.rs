@@ -41,6 +41,7 @@ pub mod own_log;
 mod people;
 mod proposals;
 mod recent_io;
+mod relay;
 mod requests;
 mod rules;
 mod saving;

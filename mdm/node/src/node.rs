@@ -30,6 +30,7 @@ use crate::logins::{DIRECTORY_QUESTIONS_MAX, Logins, PASSWORD_CHECKS_MAX};
 use crate::people::LoginCounts;
 use crate::proposals::{Proposals, Purpose};
 use crate::recent_io::RecentIos;
+use crate::relay;
 use crate::rules::Rules;
 use crate::saving::Sources;
 use crate::tables::Tables;
@@ -267,10 +268,7 @@ impl Node {
             Event::PeerMessage { from, log_rules, bytes } => {
                 self.members_seen.insert(from, clock.now);
                 self.rules.note(from, log_rules);
-                match time::decode(&bytes) {
-                    Some(report) => self.time_told(from, report, clock.now, out),
-                    None => self.raft_event(clock, RaftEvent::Message { from, bytes }),
-                }
+                self.peer_message(clock, from, bytes, out);
             }
             Event::PeerAt { from, peer_address } => self.member_moved(from, &peer_address, out),
             Event::PeerLost(peer) => self.raft_event(clock, RaftEvent::Unreachable { peer }),
@@ -301,6 +299,16 @@ impl Node {
         }
         self.drain(clock, out);
         self.publish_changes(clock, out);
+    }
+
+    fn peer_message(&mut self, clock: Clock, from: MdmId, bytes: Bytes, out: &mut Vec<Action>) {
+        if let Some(report) = time::decode(&bytes) {
+            self.time_told(from, report, clock.now, out);
+        } else if let Some((sdc, waiting)) = relay::decode(&bytes) {
+            self.observed.waits.note(&self.state, sdc, waiting, clock.now);
+        } else {
+            self.raft_event(clock, RaftEvent::Message { from, bytes });
+        }
     }
 
     fn tick(&mut self, clock: Clock, out: &mut Vec<Action>) {
@@ -412,7 +420,8 @@ impl Node {
             self.close(connection, error, out);
             return;
         }
-        if known.peer != PeerRole::Sds(heartbeat.sds) {
+        let sds = heartbeat.sds;
+        if known.peer != PeerRole::Sds(sds) {
             self.close(connection, not_yours("a data server may send only its own heartbeats"), out);
             return;
         }
@@ -432,7 +441,8 @@ impl Node {
             }
         }
         let (revision, wall_s) = (self.state.revision(), clock.wall_s);
-        out.push(Action::HeartbeatAck { connection, revision, leader: self.leader, wall_s });
+        let probe = self.observed.probed_peers(&self.state, sds, clock.now);
+        out.push(Action::HeartbeatAck { connection, revision, leader: self.leader, wall_s, probe });
     }
 
     /// Answers a request if its connection is still there.

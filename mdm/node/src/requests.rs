@@ -62,6 +62,9 @@ impl Node {
                     if self.leads_current() {
                         self.lead_request(clock, key, peer, request, out);
                     } else {
+                        if let (PeerRole::Sdc(sdc), Request::Io(report)) = (peer, request) {
+                            self.relay_waiting(sdc, report.waiting, out);
+                        }
                         self.redirect(key, out);
                     }
                 }

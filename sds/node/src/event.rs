@@ -123,6 +123,8 @@ pub enum Event {
         /// Seconds since 1970.
         wall_s: u64,
     },
+    /// The leading manager wants these servers to be probed, instead of those it named before.
+    ProbePeers(Vec<SdsId>),
     /// A connection for heartbeats is open. Its manager may have just started, and know nothing of earlier reports.
     ManagerConnected,
     /// A connection that carried heartbeats has ended: that manager may soon take this server for dead.

@@ -162,6 +162,7 @@ impl Node {
                 self.clients.manager_time = Some((wall_s, self.now));
                 self.peers.manager_answered(self.now);
             }
+            Event::ProbePeers(servers) => self.probe_peers(&servers, out),
             Event::ManagerConnected => self.layer_report.repeat(),
             Event::ManagerLost => self.manager_lost(out),
             Event::ClientOpen(open) => self.client_open(open, out),
@@ -318,12 +319,13 @@ impl Node {
     }
 }
 
-/// True for what comes all the time and changes nothing but how long leases hold.
+/// True for what comes all the time and changes nothing but leases and probes.
 fn is_routine(event: &Event) -> bool {
     matches!(
         event,
         Event::Tick
             | Event::ManagerTime { .. }
+            | Event::ProbePeers(_)
             | Event::PeerFrame { frame: PeerFrame::Lease(_) | PeerFrame::ReadGrant(_), .. }
     )
 }

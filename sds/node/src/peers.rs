@@ -36,10 +36,12 @@ struct Peer {
     last_lease: Option<Nanos>,
 }
 
-/// The servers that share groups with this one.
+/// The servers that share groups with this one, or are probed.
 #[derive(Default)]
 pub(crate) struct Peers {
     all: BTreeMap<SdsId, Peer>,
+    /// Servers that the leading manager wants to be probed. True: it was reached since.
+    probed: BTreeMap<SdsId, bool>,
     next_round: Nanos,
     /// From when on a round includes the quiet peers.
     next_full_round: Nanos,
@@ -130,12 +132,25 @@ impl Node {
             let groups = self.groups.shared_with(*sds).filter_map(|(pg, device)| self.groups.get(pg, device));
             groups.flat_map(Group::locations).any(|member| member.server == *sds && is_held(member))
         };
-        self.peers.silent(now).filter(holds_member).collect()
+        // Both ends stop probing at different times, so a connection that ends after a success means nothing.
+        let is_probed = |sds: &SdsId| self.peers.probed.get(sds) == Some(&false);
+        self.peers.silent(now).filter(|sds| is_probed(sds) || holds_member(sds)).collect()
+    }
+
+    /// Keeps connecting to these servers, instead of those named before.
+    pub(crate) fn probe_peers(&mut self, servers: &[SdsId], out: &mut Vec<Action>) {
+        let was_reached = |sds: SdsId| self.peers.probed.get(&sds).copied().unwrap_or(self.peers.is_up(sds));
+        let probed: BTreeMap<SdsId, bool> = servers.iter().map(|sds| (*sds, was_reached(*sds))).collect();
+        if probed != self.peers.probed {
+            self.peers.probed = probed;
+            self.choose_peers(out);
+        }
     }
 
     /// Compares the connections with those that are needed.
     pub(crate) fn choose_peers(&mut self, out: &mut Vec<Action>) {
-        let wanted = self.sharing_servers();
+        let mut wanted = self.sharing_servers();
+        wanted.extend(self.peers.probed.keys().filter_map(|sds| Some((*sds, self.map.sds(*sds)?.addresses.clone()))));
         let gone: Vec<SdsId> = self.peers.all.keys().filter(|sds| !wanted.contains_key(sds)).copied().collect();
         for sds in gone {
             self.peers.all.remove(&sds);
@@ -172,6 +187,7 @@ impl Node {
         let Some(peer) = self.peers.all.get_mut(&sds) else { return };
         (peer.up, peer.version, peer.was_reset) = (Some(incarnation), version, false);
         peer.wanted_until = now.plus_ms(LEASES_WANTED_MS);
+        self.peers.probed.entry(sds).and_modify(|was_reached| *was_reached = true);
         if let Some(context) = self.context.as_mut() {
             ask(now, sds, &mut context.leases, out);
         }

@@ -19,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 const PAUSE: Duration = Duration::from_secs(4);
 const SAFE: i32 = 0;
 const AT_RISK: i32 = 3;
+const UNAVAILABLE: i32 = 4;
 const NO: i32 = 3;
 
 fn json(system: &System, arguments: &[&str]) -> anyhow::Result<Value> {
@@ -215,6 +216,27 @@ fn after_a_yes_a_server_dies_without_an_outage_and_the_status_follows() {
         let expected = blocks.finish()?;
         ensure!(!expected.has_failed() && expected.answered() > 0, "a write failed");
         expected.check(&system.nbd("demo")?)
+    })
+    .unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+fn a_client_that_is_cut_off_from_the_leader_and_a_server_is_said_to_hang() {
+    if harness::skip_without_root() {
+        return;
+    }
+    let options = Options { sds: 2, devices: 1, isolate: true, volumes: vec!["demo:64MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        system.wait_healthy(TIMEOUT)?;
+        let blocks = Writer::start(&system.nbd("demo")?, 64)?;
+        shell::wait_until("it writes", TIMEOUT, || Ok(blocks.rounds() > 0))?;
+        system.dev(&["cut", "sdc1", &system.leader()?])?;
+        system.dev(&["cut", "sdc1", "sds2"])?;
+        wait_status(system, UNAVAILABLE)?;
+        ensure!(has_alert(system, "sds_unreachable")?, "no alert names the server");
+        system.dev(&["heal"])?;
+        wait_status(system, SAFE)?;
+        blocks.finish()?.check(&system.nbd("demo")?)
     })
     .unwrap_or_else(|error| panic!("{error:#}"));
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::Severity;
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{SdcId, SdsId};
+use mdm_api::io::REPORT_MS;
 use mdm_api::model::{Mapping, Volume};
 use mdm_api::remedy::Remedy;
 
@@ -20,21 +21,31 @@ const MAPPING_MS: u64 = 30_000;
 pub(super) fn hanging(facts: &Facts<'_>) -> Vec<Problem> {
     let mut by_client: BTreeMap<SdcId, Vec<&Hang>> = BTreeMap::new();
     facts.hangs.iter().for_each(|hang| by_client.entry(hang.sdc).or_default().push(hang));
-    by_client.into_iter().map(|(sdc, hangs)| hanging_at(facts, PeerRole::Sdc(sdc), &hangs)).collect()
+    by_client.into_iter().map(|(sdc, hangs)| hanging_at(facts, sdc, &hangs)).collect()
 }
 
-fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
-    let state = facts.state;
+/// The leader, if only followers hear the client. It then gets no new tickets, so servers may refuse it.
+fn unreachable_leader(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Option<PeerRole> {
+    let view = facts.view;
+    let silent_ms = *view.clients.silent_ms.get(&sdc)?;
+    let is_relayed = hangs.iter().any(|hang| silent_ms >= view.now.ms_since(hang.reported_at) + REPORT_MS);
+    is_relayed.then_some(PeerRole::Mdm(view.cluster.answered_by))
+}
+
+fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
+    let (state, client, leader) = (facts.state, PeerRole::Sdc(sdc), unreachable_leader(facts, sdc, hangs));
+    let fix_link = |to| Remedy::FixLink { from: client, to };
     let object = Daemon::of(state, client).title();
     let volumes: Vec<&Volume> = hangs.iter().filter_map(|hang| state.volumes().get(&hang.volume)).collect();
     let names = named(volumes.iter().map(|volume| &volume.name));
     let unreachable: BTreeSet<SdsId> = hangs.iter().flat_map(|hang| &hang.unreachable).copied().collect();
     if let Some(first) = unreachable.first() {
-        let servers = unreachable.iter().map(|sds| Daemon::of(state, PeerRole::Sds(*sds)));
-        let servers = named(servers.map(|sds| format!("{} at {}", sds.title(), sds.address)));
-        let message = format!("It cannot reach {servers}: its requests to the volumes {names} hang");
-        let remedy = Remedy::FixLink { from: client, to: PeerRole::Sds(*first) };
-        return Problem::new(state, Severity::Critical, "sds_unreachable", object, message, vec![remedy]);
+        let daemons = leader.into_iter().chain(unreachable.iter().copied().map(PeerRole::Sds));
+        let daemons = daemons.map(|daemon| Daemon::of(state, daemon));
+        let daemons = named(daemons.map(|daemon| format!("{} at {}", daemon.title(), daemon.address)));
+        let message = format!("It cannot reach {daemons}: its requests to the volumes {names} hang");
+        let remedies = leader.into_iter().chain([PeerRole::Sds(*first)]).map(fix_link).collect();
+        return Problem::new(state, Severity::Critical, "sds_unreachable", object, message, remedies);
     }
     let mut pools = facts.pools.iter().filter(|own| volumes.iter().any(|volume| volume.pool == own.pool.id));
     let devices = facts.causes.devices.iter().filter(|(device, _)| state.is_fit(**device));
@@ -43,7 +54,7 @@ fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
         Some(pool) => (" for lack of space", BTreeSet::from_iter(pool.relief(facts, pool.more_space()))),
         None => {
             let links = links.map(|(from, to)| Remedy::FixLink { from: PeerRole::Sds(*from), to: PeerRole::Sds(*to) });
-            ("", devices.map(|(_, remedy)| *remedy).chain(links).collect())
+            ("", devices.map(|(_, remedy)| *remedy).chain(links).chain(leader.map(fix_link)).collect())
         }
     };
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);
@@ -83,14 +94,9 @@ fn unusable_at(facts: &Facts<'_>, sdc: SdcId, own: &[&Mapping]) -> Option<Proble
         let message = format!("Disconnected from the MDMs; volumes {volumes} are mapped to it");
         let problem = Problem::new(state, Severity::Warning, "sdc_away", object, message, vec![comeback]);
         let leader = Daemon::of(state, PeerRole::Mdm(facts.view.cluster.answered_by));
-        let unseen = format!(
-            "It must reach the leader, {} at {}: otherwise its hanging requests do not show here",
-            leader.title(),
-            leader.address
-        );
         return Some(
             problem
-                .note(&unseen)
+                .note(&format!("It must reach the leader, {} at {}", leader.title(), leader.address))
                 .note("If its host is dead, unmap the volumes: `scli volume unmap VOLUME --sdc CLIENT`"),
         );
     }

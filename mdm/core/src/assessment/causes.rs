@@ -9,7 +9,7 @@ use mdm_api::remedy::{Condition, Remedy};
 
 use crate::alerts::LeaderView;
 use crate::observed::Observed;
-use crate::state::{JoinStatus, State};
+use crate::state::{FaultUnit, JoinStatus, State};
 use crate::survey::{Row, Survey};
 
 /// A device is opened, or formatted, within this time.
@@ -74,8 +74,15 @@ impl Causes {
     pub(crate) fn link(&self, state: &State, one: DeviceId, other: DeviceId) -> Option<Remedy> {
         self.broken_links.first()?;
         let (one, other) = (state.sds_of(one)?.id, state.sds_of(other)?.id);
-        let (from, to) = *self.broken_links.get(&(one.min(other), one.max(other)))?;
-        Some(Remedy::FixLink { from: PeerRole::Sds(from), to: PeerRole::Sds(to) })
+        self.broken_links.get(&(one.min(other), one.max(other))).copied().map(fix_link)
+    }
+
+    /// The remedy if the server of a device cannot reach some server of a fault unit.
+    pub(crate) fn link_to_unit(&self, state: &State, device: DeviceId, unit: FaultUnit) -> Option<Remedy> {
+        let own = state.sds_of(device)?.id;
+        let is_in_unit = |sds: &SdsId| state.sds().get(sds).map(FaultUnit::of) == Some(unit);
+        let mut links = self.broken_links.iter();
+        links.find(|(from, to)| *from == own && is_in_unit(to) || *to == own && is_in_unit(from)).copied().map(fix_link)
     }
 
     /// What brings a disconnected daemon back. After a reset its certificate is revoked, so a start does not help.
@@ -85,6 +92,10 @@ impl Causes {
             _ => Remedy::Start { daemon },
         }
     }
+}
+
+pub(super) fn fix_link((from, to): (SdsId, SdsId)) -> Remedy {
+    Remedy::FixLink { from: PeerRole::Sds(from), to: PeerRole::Sds(to) }
 }
 
 /// What brings back each server that `is_away`.

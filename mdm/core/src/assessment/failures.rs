@@ -33,19 +33,22 @@ impl<'a> Facts<'a> {
         Majority { running: running.count(), all: voters.count() }
     }
 
+    /// The remedy if a client cannot reach the server of the device.
+    fn cut_from_client(&self, device: DeviceId) -> Option<Remedy> {
+        let sds = self.hangs.first().and_then(|_| self.state.sds_of(device))?.id;
+        let hang = self.hangs.iter().find(|hang| hang.unreachable.contains(&sds))?;
+        Some(Remedy::FixLink { from: PeerRole::Sdc(hang.sdc), to: PeerRole::Sds(sds) })
+    }
+
     /// Why an in-sync member cannot be relied on to carry its group.
     pub(crate) fn doubt(&self, record: &PgRecord, device: DeviceId) -> Option<Remedy> {
         let sds = self.state.sds_of(device)?;
-        let from_client = || {
-            let hang = self.hangs.iter().find(|hang| hang.unreachable.contains(&sds.id))?;
-            Some(Remedy::FixLink { from: PeerRole::Sdc(hang.sdc), to: PeerRole::Sds(sds.id) })
-        };
         let is_unsure = record.suspects.contains(&device) || record.uncertain.contains_key(&device);
         (self.causes.devices.get(&device).copied())
             .or_else(|| self.causes.unheard.get(&sds.id).copied())
             .or_else(|| sds.maintenance.map(|_| Remedy::EndMaintenance { sds: sds.id }))
             .or_else(|| record.config.isr.iter().find_map(|other| self.causes.link(self.state, device, *other)))
-            .or_else(from_client)
+            .or_else(|| self.cut_from_client(device))
             .or(is_unsure.then_some(Remedy::Wait { until: Condition::FailedOver }))
     }
 
@@ -55,7 +58,12 @@ impl<'a> Facts<'a> {
         let pool = self.state.storage_pools().get(&record.config.pg.pool);
         let needed = pool.filter(|_| !mutants::is_on(Mutant::StopBelowMinimum)).map_or(1, |pool| pool.min_isr.max(1));
         let left = isr.clone().filter(|device| !is_leaving(*device) && self.doubt(record, *device).is_none());
-        !isr.clone().any(is_leaving) || self.state.spread(left) >= usize::from(needed)
+        // Any member that stays can become the next primary.
+        let may_lose_client = || {
+            record.config.primary.is_some_and(is_leaving)
+                && isr.clone().any(|device| !is_leaving(device) && self.cut_from_client(device).is_some())
+        };
+        !isr.clone().any(is_leaving) || self.state.spread(left) >= usize::from(needed) && !may_lose_client()
     }
 
     fn is_on(&self, host: &Host<'_>, device: DeviceId) -> bool {

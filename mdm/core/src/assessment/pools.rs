@@ -7,12 +7,13 @@ use mdm_api::assessment::{PoolAssessment, Safety};
 use mdm_api::command::PoolRoom;
 use mdm_api::comparison::Difference;
 use mdm_api::control::DeviceReport;
-use mdm_api::ids::{DeviceId, PgId, VolumeId};
+use mdm_api::ids::{DeviceId, PgId, SdsId, VolumeId};
 use mdm_api::model::StoragePool;
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::remedy::{Condition, Remedy};
 
 use super::Facts;
+use super::causes::fix_link;
 use crate::affected::TAKEOVER_MS;
 use crate::reconcile::balance;
 use crate::room::{CopySpace, data_bytes, fits, needs_target, room};
@@ -179,7 +180,9 @@ impl<'a> PoolFacts<'a> {
         }
         let space = self.space(facts, targets);
         if space.has_target(state, record) || mutants::is_on(Mutant::WaitWithoutTarget) {
-            return None;
+            // `None` as soon as the primary can reach one of the targets.
+            let links = space.targets(state, record).map(|unit| causes.link_to_unit(state, primary, unit));
+            return links.collect::<Option<Vec<Remedy>>>()?.into_iter().min();
         }
         let working = || state.staying_isr(record).filter(|device| !causes.devices.contains_key(device));
         let is_free = |unit: FaultUnit| working().all(|device| state.fault_unit(device) != Some(unit));
@@ -232,9 +235,17 @@ impl<'a> PoolFacts<'a> {
         let even = fits(facts.state, self.pool, |device| !facts.causes.devices.contains_key(&device));
         let is_enough = self.without_space == 0 && self.data_bytes <= even / 100 * RELIEVED_PERCENT;
         match first {
-            None if is_enough && self.will_rebalance(facts) => vec![Remedy::Wait { until: Condition::Rebalanced }],
+            None if is_enough && self.will_rebalance(facts) => {
+                vec![self.broken_link(facts).unwrap_or(Remedy::Wait { until: Condition::Rebalanced })]
+            }
             _ => first.into_iter().chain([space]).collect(),
         }
+    }
+
+    /// No data moves to the servers at the ends of a broken link.
+    fn broken_link(&self, facts: &Facts<'_>) -> Option<Remedy> {
+        let is_in_pool = |sds: SdsId| facts.state.devices.of(sds).any(|device| device.pool == self.pool.id);
+        facts.causes.broken_links.iter().find(|(from, to)| is_in_pool(*from) || is_in_pool(*to)).copied().map(fix_link)
     }
 
     /// Also true before the first move, and between two moves.

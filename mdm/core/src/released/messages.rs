@@ -378,7 +378,10 @@ pub(super) fn all() -> Vec<(String, Message)> {
         ("Heartbeat.BlankDisks", Message::Heartbeat(Box::new(offering))),
         ("Heartbeat.Layers", Message::Heartbeat(Box::new(summing))),
         ("Heartbeat.Slowness", Message::Heartbeat(Box::new(measuring))),
-        ("HeartbeatAck", Message::HeartbeatAck { revision: Revision(40), leader: Some(MdmId(2)), wall_s: None }),
+        (
+            "HeartbeatAck",
+            Message::HeartbeatAck { revision: Revision(40), leader: Some(MdmId(2)), wall_s: None, probe: Vec::new() },
+        ),
         ("Response.NotLeader", Message::Response { id: 7, result: Err(elsewhere()) }),
         ("Recall", Message::Recall),
         ("Recollection", Message::Recollection(Box::new(recollection()))),

@@ -67,10 +67,23 @@ impl CopySpace {
     pub(crate) fn has_target(&self, state: &State, record: &PgRecord) -> bool {
         has_free_unit(&self.with_space, state, record)
     }
+
+    /// The fault units of these devices.
+    pub(crate) fn targets<'s>(&'s self, state: &'s State, record: &'s PgRecord) -> impl Iterator<Item = FaultUnit> {
+        free_units(&self.with_space, state, record)
+    }
+}
+
+fn free_units<'s>(
+    units: &'s BTreeSet<FaultUnit>,
+    state: &'s State,
+    record: &'s PgRecord,
+) -> impl Iterator<Item = FaultUnit> {
+    units.iter().copied().filter(|unit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit)))
 }
 
 fn has_free_unit(units: &BTreeSet<FaultUnit>, state: &State, record: &PgRecord) -> bool {
-    units.iter().any(|unit| state.staying_isr(record).all(|device| state.fault_unit(device) != Some(*unit)))
+    free_units(units, state, record).next().is_some()
 }
 
 /// True if the group lacks a copy, and none is being made. Ask this first: a [`CopySpace`] takes a pass over all devices.

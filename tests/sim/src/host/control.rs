@@ -7,6 +7,7 @@ use mdm_api::control::{ControlMessage, Heartbeat, PeerRole, Request, RequestErro
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
+use mdm_api::ids::SdsId;
 use mdm_api::limits::{FOLLOW_SILENCE_MS, FOLLOW_SILENCE_MS_MAX};
 use mdm_api::map::{MapDelta, MapView};
 use mdm_api::map_parts::Joiner;
@@ -32,6 +33,8 @@ pub enum Received {
     Delta(MapDelta),
     /// The wall clock of the member that leads, which dates tickets.
     Time(u64),
+    /// The servers that the leader wants to be probed.
+    Probe(Vec<SdsId>),
     /// A connection for heartbeats is open.
     Connected,
     /// A connection that carried heartbeats has ended.
@@ -115,6 +118,16 @@ impl Control {
         };
         self.asked.insert(self.next, asked);
         self.work(core);
+    }
+
+    /// Sends a request to every member that is connected, and dials the others. The answers are ignored.
+    pub fn tell_all(&mut self, core: &mut Core, request: &Request) {
+        self.next += 1;
+        for member in Self::members(core).to_vec() {
+            if let Some(conn) = self.line(core, member, false) {
+                self.put(core, conn, self.next, request.clone());
+            }
+        }
     }
 
     /// Forgets the questions; no answer comes to any of them.
@@ -230,12 +243,12 @@ impl Control {
                 self.have = delta.to;
                 out.push(Received::Delta(delta));
             }
-            ControlMessage::HeartbeatAck { leader: Some(leader), wall_s: Some(wall_s), .. } => {
+            ControlMessage::HeartbeatAck { leader: Some(leader), wall_s: Some(wall_s), probe, .. } => {
                 let leads = core.directory.mdm_ids.get(&leader).copied();
                 let is_from =
                     |((member, _), line): (&(NodeId, bool), &Line)| line.conn == conn && Some(*member) == leads;
                 if self.lines.iter().any(is_from) {
-                    out.push(Received::Time(wall_s));
+                    out.extend([Received::Time(wall_s), Received::Probe(probe)]);
                 }
             }
             ControlMessage::Refused { .. } => self.drop_line(core, conn),

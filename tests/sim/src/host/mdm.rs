@@ -238,8 +238,8 @@ impl MdmHost {
                 Action::Respond { key, result } => {
                     self.send(core, key.connection, &ControlMessage::Response { id: key.id, result }, false);
                 }
-                Action::HeartbeatAck { connection, revision, leader, wall_s } => {
-                    let message = ControlMessage::HeartbeatAck { revision, leader, wall_s: Some(wall_s) };
+                Action::HeartbeatAck { connection, revision, leader, wall_s, probe } => {
+                    let message = ControlMessage::HeartbeatAck { revision, leader, wall_s: Some(wall_s), probe };
                     self.send(core, connection, &message, false);
                 }
                 Action::Push { connection, delta } => self.send(core, connection, &ControlMessage::Push(delta), true),

@@ -8,7 +8,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::{Guid, SdcId, SdsId, SystemId};
-use mdm_api::io::REPORT_MS;
+use mdm_api::io::{IoReport, REPORT_MS};
 use mdm_api::map::{ClusterMap, MapView};
 use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
@@ -69,6 +69,8 @@ pub struct SdcHost {
     next_present: Nanos,
     next_report: Nanos,
     reports: WaitingReports,
+    /// All members get them if the leader does not answer.
+    last_reports: Vec<IoReport>,
     rng: Rng,
 }
 
@@ -91,6 +93,7 @@ impl SdcHost {
             next_present: Nanos::NEVER,
             next_report: Nanos::NEVER,
             reports: WaitingReports::default(),
+            last_reports: Vec::new(),
             rng,
         }
     }
@@ -145,7 +148,8 @@ impl SdcHost {
         if self.next_report <= now {
             self.next_report = now.plus_ms(REPORT_MS);
             let waiting = self.volumes.iter_mut().filter_map(|volume| volume.session()?.waiting(now)).collect();
-            for report in self.reports.reports(REPORT_MS, waiting) {
+            self.last_reports = self.reports.reports(REPORT_MS, waiting);
+            for report in self.last_reports.clone() {
                 core.trace.line(core.now, || format!("sdc@{}: reports {:?}", self.node, report.waiting));
                 control.ask(core, KEY_REPORT, Request::Io(report), REPORT_TIMEOUT_MS);
             }
@@ -224,8 +228,13 @@ impl SdcHost {
                     self.follow_transport(core);
                 }
                 Received::Answer(KEY_PRESENT, _) => self.next_present = core.local(self.node).plus_ms(PRESENT_PAUSE_MS),
+                Received::Answer(KEY_REPORT, None) => {
+                    let Some(control) = &mut self.control else { continue };
+                    self.last_reports.drain(..).for_each(|report| control.tell_all(core, &Request::Io(report)));
+                }
                 Received::Answer(KEY_REGISTER | KEY_REPORT, _)
                 | Received::Time(_)
+                | Received::Probe(_)
                 | Received::Connected
                 | Received::Lost => {}
                 Received::Answer(key, answer) if key > KEY_CREDENTIAL => {

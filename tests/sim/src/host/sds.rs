@@ -377,6 +377,7 @@ impl SdsHost {
             match received {
                 Received::Delta(delta) => self.store_map(core, MapEvent::Delta(delta)),
                 Received::Time(wall_s) => self.step(core, Event::ManagerTime { wall_s }),
+                Received::Probe(servers) => self.step(core, Event::ProbePeers(servers)),
                 Received::Connected => self.step(core, Event::ManagerConnected),
                 Received::Lost => self.step(core, Event::ManagerLost),
                 Received::Answer(key, answer) => {

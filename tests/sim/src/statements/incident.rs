@@ -23,6 +23,7 @@ enum Lasting {
     StopManager,
     StopClient,
     CutClientFromServer,
+    CutClientFromLeaderAndServer,
     CutServers,
     CutServerFromManagers,
     UnplugDisk,
@@ -37,13 +38,14 @@ enum Lasting {
 }
 
 /// Each as often as it is drawn.
-const KINDS: [Lasting; 18] = [
+const KINDS: [Lasting; 19] = [
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopManager,
     Lasting::StopClient,
     Lasting::CutClientFromServer,
+    Lasting::CutClientFromLeaderAndServer,
     Lasting::CutServers,
     Lasting::CutServerFromManagers,
     Lasting::UnplugDisk,
@@ -117,6 +119,11 @@ impl World {
             Lasting::StopManager => self.crash(manager, is_hard),
             Lasting::StopClient => self.crash(client, is_hard),
             Lasting::CutClientFromServer => self.cut_both_ways(server, &[client]),
+            // A client that reaches no manager cannot report anything (docs/alerts.md).
+            Lasting::CutClientFromLeaderAndServer => {
+                let leader = self.leader().map(|(node, _)| node).filter(|_| directory.mdm_nodes.len() > 1);
+                self.cut_both_ways(client, &Vec::from_iter(leader.into_iter().chain([server])));
+            }
             Lasting::CutServers => self.cut_both_ways(server, &[directory.sds_nodes[(place + 1) % self.core.plan.sds]]),
             Lasting::CutServerFromManagers => self.cut_both_ways(server, &directory.mdm_nodes),
             Lasting::UnplugDisk | Lasting::SilenceDisk | Lasting::FillFileSystem => {

@@ -10,7 +10,8 @@ use crate::clock::{SECOND, Time};
 use crate::cluster::{command, map_command};
 use crate::history::{BLOCK, History};
 use crate::host::Host;
-use crate::host::volume::{Load, Volume};
+use crate::host::volume::{Load, Stage, Volume};
+use crate::net::NodeId;
 use crate::plan::Fault;
 use crate::workload::{Drawn, read, write, zero_chunks};
 use crate::world::World;
@@ -52,11 +53,20 @@ impl World {
         }
     }
 
+    /// The volumes of a client that take probes. It cannot open one while it is cut off from the leader, and then counts as stopped
+    /// (docs/alerts.md).
+    fn probed_at(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
+        let volumes = match &self.hosts[node] {
+            Host::Sdc(host) if self.core.reach[node].running => &host.volumes[..],
+            _ => &[],
+        };
+        let can_open = move || self.leader().is_none_or(|(leader, _)| !self.is_cut(node, leader));
+        volumes.iter().filter(move |volume| matches!(volume.stage, Stage::Open(_)) || can_open())
+    }
+
     /// The volumes that have unanswered requests at clients that run.
     pub(super) fn hanging(&self) -> BTreeSet<VolumeId> {
-        let running = self.core.directory.sdc_nodes.iter().filter(|node| self.core.reach[**node].running);
-        let volumes =
-            running.flat_map(|node| if let Host::Sdc(host) = &self.hosts[*node] { &host.volumes[..] } else { &[] });
+        let volumes = self.core.directory.sdc_nodes.iter().flat_map(|node| self.probed_at(*node));
         let is_meant = |id: &VolumeId| {
             self.core.directory.volumes.contains(id) || self.statements.filler.is_some_and(|(filler, _)| filler == *id)
         };
@@ -67,7 +77,8 @@ impl World {
     pub(super) fn is_probed(&self, volume: VolumeId) -> bool {
         let directory = &self.core.directory;
         let mut own = directory.mappings.iter().filter(|(id, _)| *id == volume);
-        directory.volumes.contains(&volume) && own.all(|(_, sdc)| self.core.reach[directory.sdc_ids[sdc]].running)
+        directory.volumes.contains(&volume)
+            && own.all(|(_, sdc)| self.probed_at(directory.sdc_ids[sdc]).any(|probed| probed.id == volume))
     }
 
     /// In a small pool that is whole, writes so many percent of what is said to be free. False if a write hangs.

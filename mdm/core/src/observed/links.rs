@@ -1,0 +1,78 @@
+//! Links between data servers: which are broken, and which work again.
+//!
+//! Servers connect only while they share a group, and the MDM moves groups away from a broken link. So it has both ends *probe* the
+//! link until it works. Otherwise its alert would end too early, and nobody would notice the repair.
+
+use std::collections::BTreeSet;
+
+use mdm_api::control::Heartbeat;
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::SdsId;
+
+use super::{Complaint, Observed};
+use crate::limits::CUT_OFF_KEPT_MS;
+use crate::state::State;
+
+/// A link is broken if both ends have said so for this long without a break, and lately.
+const BROKEN_AFTER_MS: u64 = 3000;
+const LATELY_MS: u64 = 1000;
+/// A link has recovered if it carries leases so long after the last complaint.
+const RECOVERED_AFTER_MS: u64 = 10_000;
+/// A link is probed for so long after the last complaint. Idle servers exchange several leases in the added time.
+const PROBED_MS: u64 = RECOVERED_AFTER_MS + 10_000;
+
+impl Observed {
+    pub(super) fn note_links(&mut self, now: Nanos, heartbeat: &Heartbeat, gap_ms: u64) {
+        // A server that nobody hears is not cut off from one alone.
+        let is_heard = |sds: &&SdsId| self.heartbeats.get(sds).is_some_and(|last| now.ms_since(last.at) < gap_ms);
+        for other in heartbeat.unreachable.iter().filter(is_heard) {
+            Complaint::note(&mut self.cut_off, (*other, heartbeat.sds), now, gap_ms, CUT_OFF_KEPT_MS);
+        }
+        if self.cut_off.is_empty() {
+            return;
+        }
+        for other in &heartbeat.leases_with {
+            if let Some(cut) = self.cut_off.get_mut(&(*other, heartbeat.sds)) {
+                cut.has_recovered |= now.ms_since(cut.said_at) >= RECOVERED_AFTER_MS;
+            }
+        }
+    }
+
+    /// True if both servers are connected, and `holds` for what each says of the other. One end alone may only want a connection that
+    /// the other does not need.
+    fn is_mutual(&self, state: &State, (one, other): (SdsId, SdsId), holds: impl Fn(&Complaint) -> bool) -> bool {
+        [(one, other), (other, one)].iter().all(|pair| {
+            self.cut_off.get(pair).is_some_and(&holds) && state.sds().get(&pair.0).is_some_and(|sds| sds.connected)
+        })
+    }
+
+    fn complaints_about(&self, to: SdsId) -> impl Iterator<Item = (&(SdsId, SdsId), &Complaint)> {
+        self.cut_off.range((to, SdsId(0))..=(to, SdsId(u64::MAX)))
+    }
+
+    /// Pairs of connected servers that cannot reach each other, the lower id first.
+    pub(crate) fn broken_links(&self, state: &State, now: Nanos) -> BTreeSet<(SdsId, SdsId)> {
+        let lasts = |cut: &Complaint| {
+            now.ms_since(cut.said_at) < LATELY_MS && cut.said_at.ms_since(cut.since) >= BROKEN_AFTER_MS
+        };
+        let pairs = self.cut_off.keys().copied().filter(|(to, from)| to < from);
+        pairs.filter(|pair| self.is_mutual(state, *pair, lasts)).collect()
+    }
+
+    /// The servers to which this one must keep connecting, even if they share no group.
+    pub fn probed_peers(&self, state: &State, sds: SdsId, now: Nanos) -> Vec<SdsId> {
+        let was_broken = |cut: &Complaint| cut.ms >= BROKEN_AFTER_MS && now.ms_since(cut.said_at) < PROBED_MS;
+        let pairs = self.complaints_about(sds).map(|(pair, _)| *pair);
+        pairs.filter(|pair| self.is_mutual(state, *pair, was_broken)).map(|(_, other)| other).collect()
+    }
+
+    /// When the first server last said that it cannot reach the second one, if it has said so for as long as this in all.
+    pub(crate) fn cut_off_at(&self, from: SdsId, to: SdsId, for_ms: u64) -> Option<Nanos> {
+        self.cut_off.get(&(to, from)).filter(|cut| cut.ms >= for_ms).map(|cut| cut.said_at)
+    }
+
+    /// True if there is a server that could not reach this one for so long, and has not been seen to reach it since.
+    pub(crate) fn is_cut_off(&self, to: SdsId, for_ms: u64) -> bool {
+        self.complaints_about(to).any(|(_, cut)| cut.ms >= for_ms && !cut.has_recovered)
+    }
+}
