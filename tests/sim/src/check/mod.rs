@@ -48,6 +48,8 @@ pub struct Watch {
     pub is_damaged: bool,
     /// Hosts whose disks or links a fault has made slow.
     pub slowed: BTreeSet<NodeId>,
+    /// Hosts on which a disk has stalled.
+    pub stalled_once: BTreeSet<NodeId>,
     /// Devices that were ever marked as slow.
     pub marked_slow: BTreeSet<DeviceId>,
     /// Configurations that were looked at.

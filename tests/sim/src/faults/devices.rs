@@ -69,6 +69,7 @@ impl World {
             Fault::Hang => {
                 disk.condition.hangs = true;
                 self.core.marks.hit("F19");
+                self.note_stall(node);
                 return true;
             }
             Fault::BadSector => disk.spoil(),
@@ -115,6 +116,9 @@ impl World {
                     Fault::Silence => slot.disk.condition.silent_until = until,
                     _ => slot.disk.condition.full = true,
                 }
+            }
+            if fault == Fault::Silence && (all || node == one) {
+                self.note_stall(node);
             }
         }
         self.undo_after(duration, Undo::Stall);

@@ -29,7 +29,14 @@ impl World {
         }
     }
 
-    /// Hot volumes, rebuilds, crashes, pauses and stalls mark nothing.
+    /// A disk that stalls repeatedly is slow.
+    pub(crate) fn note_stall(&mut self, server: NodeId) {
+        if !self.core.watch.stalled_once.insert(server) {
+            self.core.watch.slowed.insert(server);
+        }
+    }
+
+    /// Hot volumes, rebuilds, crashes, pauses and single stalls mark nothing.
     pub(crate) fn check_slow_marks(&self) -> Result<(), String> {
         let (watch, devices) = (&self.core.watch, &self.core.directory.devices);
         let is_healthy = |device: &&_| devices.get(*device).is_some_and(|(node, _)| !watch.slowed.contains(node));

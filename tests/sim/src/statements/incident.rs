@@ -135,6 +135,9 @@ impl World {
                     (Lasting::SilenceDisk, disk) => disk.silent_until = Time::MAX,
                     (_, disk) => disk.full = true,
                 }
+                if matches!(kind, Lasting::SilenceDisk) {
+                    self.note_stall(server);
+                }
             }
             Lasting::SlowDisk => {
                 let slot = self.core.rng.index(self.slots_of(server));
