@@ -20,7 +20,7 @@ use crate::alerts::{LeaderView, named, remedies};
 use crate::assessment::{Facts, PoolFacts};
 use crate::command::{Command, LogEntry};
 use crate::room::fits;
-use crate::state::{PgRecord, State};
+use crate::state::{FaultUnit, PgRecord, State};
 use crate::survey::Survey;
 use crate::{admit, apply};
 use parts::Parts;
@@ -207,6 +207,25 @@ impl<'a> Asked<'a> {
             .find(|(own, room)| *room == 0 || own.data_bytes > *room)
     }
 
+    /// The remedy if a group could place the copy that it loses only behind broken links.
+    fn blocking_link(&self) -> Option<Remedy> {
+        let (state, causes) = (self.facts.state, &self.facts.causes);
+        causes.broken_links.first()?;
+        let stays = |device: &DeviceId| !self.devices.contains(device) && !causes.devices.contains_key(device);
+        let units_of = |own: &PoolFacts<'_>| {
+            let devices = self.facts.survey.in_pool(own.pool.id).map(|row| row.id).filter(stays);
+            (own.pool.id, devices.filter_map(|device| state.fault_unit(device)).collect())
+        };
+        let units: BTreeMap<StoragePoolId, BTreeSet<FaultUnit>> = self.facts.pools.iter().map(units_of).collect();
+        self.groups().find_map(|record| {
+            let kept: Vec<DeviceId> = record.config.isr.iter().copied().filter(stays).collect();
+            let is_free = |unit: &&FaultUnit| kept.iter().all(|device| state.fault_unit(*device) != Some(**unit));
+            let link = |unit: &FaultUnit| kept.iter().find_map(|device| causes.link_to_unit(state, *device, *unit));
+            let links = units.get(&record.config.pg.pool)?.iter().filter(is_free).map(link);
+            links.collect::<Option<Vec<Remedy>>>()?.into_iter().min()
+        })
+    }
+
     /// The command accepts a removal that has to wait for other servers.
     fn check_targets(&self) -> Result<(), CommandError> {
         let is_unserved =
@@ -215,6 +234,10 @@ impl<'a> Asked<'a> {
         if !unserved.is_empty() {
             let message = format!("{} placement groups are unavailable, so their data cannot be moved", unserved.len());
             return Err(CommandError::new(ErrorCode::WrongState, message, self.remedy_for(&unserved)));
+        }
+        if let Some(link) = self.blocking_link() {
+            let message = "The data servers that would keep its copies cannot reach each other";
+            return Err(CommandError::new(ErrorCode::WrongState, message, remedies::text(self.facts.state, &[link])));
         }
         let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
         let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
@@ -237,6 +260,9 @@ impl<'a> Asked<'a> {
             _ => ("", "About"),
         };
         let text = match self.crowded_pool() {
+            None if self.blocking_link().is_some() => {
+                format!("{first}Not all copies can be rebuilt while the other data servers cannot reach each other.")
+            }
             None => format!("{first}{then} {} are copied to other devices.", size(bytes)),
             Some((_, 0)) => "Too few other servers are left to rebuild the copies.".to_owned(),
             Some((own, _)) => {

@@ -1,6 +1,6 @@
 //! Whether volumes keep working while something is stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::advice::{Advice, Finding, Plan};
 use mdm_api::control::PeerRole;
@@ -51,7 +51,10 @@ impl Asked<'_> {
 
     /// The groups that could not go on.
     pub(super) fn stopped_groups(&self) -> Vec<&PgRecord> {
-        self.groups().filter(|record| !self.facts.survives(record, &|device| self.devices.contains(&device))).collect()
+        let own = self.groups().filter(|record| !self.facts.survives(record, &|device| self.devices.contains(&device)));
+        let of_unheard = self.facts.groups_of_unheard().filter(|_| !self.parts.servers.is_empty());
+        let all: BTreeMap<_, _> = own.chain(of_unheard).map(|record| (record.config.pg, record)).collect();
+        all.into_values().collect()
     }
 
     pub(super) fn check_copies(&self, stopped: &[&PgRecord]) -> Result<(), CommandError> {

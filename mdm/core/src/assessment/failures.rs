@@ -66,6 +66,15 @@ impl<'a> Facts<'a> {
         !isr.clone().any(is_leaving) || self.state.spread(left) >= usize::from(needed) && !may_lose_client()
     }
 
+    /// The groups that depend on a server which sends no heartbeats. Only its leases with other servers delay its being declared dead,
+    /// so the stop of any server can stop these groups.
+    pub(crate) fn groups_of_unheard(&self) -> impl Iterator<Item = &'a PgRecord> {
+        let is_unheard =
+            |device| self.state.sds_of(device).is_some_and(|sds| self.causes.unheard.contains_key(&sds.id));
+        let troubled = if self.causes.unheard.is_empty() { &[][..] } else { &self.troubled };
+        troubled.iter().copied().filter(move |record| !self.survives(record, &is_unheard))
+    }
+
     fn is_on(&self, host: &Host<'_>, device: DeviceId) -> bool {
         self.state.devices().get(&device).is_some_and(|device| host.servers.contains(&device.sds))
     }
@@ -95,8 +104,11 @@ impl<'a> Facts<'a> {
                 && self.majority_without(|mdm| host.managers.contains(mdm)).spare().is_none()
                 && devices.any(|device| state.pgs.holdings().get(&device.id).is_some_and(|held| held.in_sync() > 0))
         };
-        let by_layout =
-            self.hosts.all.iter().filter(|host| ends_failover(host) || self.doubled_on(host).any(|r| stops(host, r)));
+        let needs_witnesses = self.groups_of_unheard().next().is_some();
+        let is_witness = |host: &Host<'_>| needs_witnesses && host.servers.iter().any(|sds| state.sds()[sds].connected);
+        let by_layout = self.hosts.all.iter();
+        let by_layout = by_layout
+            .filter(|host| is_witness(host) || ends_failover(host) || self.doubled_on(host).any(|r| stops(host, r)));
         let mut found: BTreeSet<&str> = by_layout.map(Host::label).take(CRITICAL_HOSTS_MAX).collect();
         let strict = state.storage_pools().values().filter(|pool| pool.min_isr >= pool.copies);
         let groups = self.troubled.iter().copied().chain(strict.flat_map(|pool| state.pgs_of(pool.id)));
