@@ -34,7 +34,9 @@ struct Place {
 
 /// Notes the time if a daemon is heard on the same connection as before, as it nearly always is. False otherwise.
 fn refresh(place: Option<&mut Place>, connection: ConnectionId, now: Nanos) -> bool {
-    place.filter(|place| place.connection == connection).map(|place| place.at = now).is_some()
+    let Some(place) = place.filter(|place| place.connection == connection) else { return false };
+    place.at = now;
+    true
 }
 
 /// Who has which identity.

@@ -38,6 +38,7 @@ mod leadership;
 mod logins;
 mod node;
 pub mod own_log;
+mod peer_report;
 mod people;
 mod proposals;
 mod recent_io;

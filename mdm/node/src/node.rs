@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use mdm_api::command::AdminCommand;
-use mdm_api::control::{Heartbeat, MdmAddress, PeerRole, RequestError, Response};
+use mdm_api::control::{Heartbeat, MdmAddress, PeerRole, RequestError, Response, TimeReport};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, SdcId, SystemId};
@@ -27,14 +27,15 @@ use crate::followers::Followers;
 use crate::identities::Identities;
 use crate::leadership::Leadership;
 use crate::logins::{DIRECTORY_QUESTIONS_MAX, Logins, PASSWORD_CHECKS_MAX};
+use crate::peer_report::PeerReport;
 use crate::people::LoginCounts;
 use crate::proposals::{Proposals, Purpose};
 use crate::recent_io::RecentIos;
-use crate::relay;
+use crate::relay::RelayedReport;
 use crate::rules::Rules;
 use crate::saving::Sources;
 use crate::tables::Tables;
-use crate::time::{self, Time};
+use crate::time::Time;
 use crate::unserved::UnservedVolumes;
 
 /// How long a client counts as connected after it was last heard of.
@@ -302,9 +303,9 @@ impl Node {
     }
 
     fn peer_message(&mut self, clock: Clock, from: MdmId, bytes: Bytes, out: &mut Vec<Action>) {
-        if let Some(report) = time::decode(&bytes) {
+        if let Some(report) = TimeReport::decode(&bytes) {
             self.time_told(from, report, clock.now, out);
-        } else if let Some((sdc, waiting)) = relay::decode(&bytes) {
+        } else if let Some((sdc, waiting)) = RelayedReport::decode(&bytes) {
             self.observed.waits.note(&self.state, sdc, waiting, clock.now);
         } else {
             self.raft_event(clock, RaftEvent::Message { from, bytes });

@@ -2,29 +2,18 @@
 //!
 //! A client that is cut off from the leader's host also loses the data server there. Its requests hang, and only a follower hears it.
 
-use bytes::Bytes;
 use mdm_api::ids::SdcId;
 use mdm_api::io::Waiting;
-use mdm_api::msgpack;
 use mdm_core::rules::RELAYED_REPORTS;
 
 use crate::action::Action;
 use crate::node::Node;
+use crate::peer_report::PeerReport;
 
-/// Before each relayed report. Messages of Raft begin otherwise.
-const HEAD: &[u8] = b"ashlar waiting ";
+pub(crate) type RelayedReport = (SdcId, Vec<Waiting>);
 
-type Report = (SdcId, Vec<Waiting>);
-
-fn encode(report: &Report) -> Bytes {
-    let mut bytes = HEAD.to_vec();
-    msgpack::append(&mut bytes, report);
-    Bytes::from(bytes)
-}
-
-/// The report in a message of another member, if it holds one.
-pub(crate) fn decode(bytes: &[u8]) -> Option<Report> {
-    msgpack::from_slice(bytes.strip_prefix(HEAD)?).ok()
+impl PeerReport for RelayedReport {
+    const HEAD: &'static [u8] = b"ashlar waiting ";
 }
 
 impl Node {
@@ -32,7 +21,7 @@ impl Node {
     pub(crate) fn relay_waiting(&self, sdc: SdcId, waiting: Vec<Waiting>, out: &mut Vec<Action>) {
         let leader = self.leader.filter(|leader| *leader != self.id && self.rules.knows(*leader, RELAYED_REPORTS));
         if let Some(to) = leader.filter(|_| !waiting.is_empty()) {
-            out.push(Action::SendPeer { to, bytes: encode(&(sdc, waiting)), is_snapshot: false });
+            out.push(Action::SendPeer { to, bytes: (sdc, waiting).encode(), is_snapshot: false });
         }
     }
 }

@@ -8,33 +8,23 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use mdm_api::control::TimeReport;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::MdmId;
-use mdm_api::msgpack;
 use mdm_core::rules::TIME;
 
 use crate::action::Action;
 use crate::event::Clock;
 use crate::node::Node;
+use crate::peer_report::PeerReport;
 
 /// How often a member says what its clock shows, in milliseconds.
 const TELL_MS: u64 = 2000;
 /// The time may be so many seconds beyond the clocks of the majority: they are told in whole seconds, and tick differently.
 const SLACK_S: u64 = 2;
-/// Before each [`TimeReport`]. Messages of Raft begin otherwise.
-const HEAD: &[u8] = b"ashlar time ";
 
-fn encode(report: TimeReport) -> Bytes {
-    let mut bytes = HEAD.to_vec();
-    msgpack::append(&mut bytes, &report);
-    Bytes::from(bytes)
-}
-
-/// What a message of another member says of the time, if it is about that.
-pub(crate) fn decode(bytes: &[u8]) -> Option<TimeReport> {
-    msgpack::from_slice(bytes.strip_prefix(HEAD)?).ok()
+impl PeerReport for TimeReport {
+    const HEAD: &'static [u8] = b"ashlar time ";
 }
 
 /// A clock that goes on with this member's monotonic clock.
@@ -135,7 +125,7 @@ impl Node {
     fn tell_time_to(&self, to: MdmId, now: Nanos, out: &mut Vec<Action>) {
         let Some(own) = self.time.clocks.get(&self.id).filter(|_| self.rules.knows(to, TIME)) else { return };
         let report = TimeReport { clock_s: own.at(now), time_s: self.time.at(now) };
-        out.push(Action::SendPeer { to, bytes: encode(report), is_snapshot: false });
+        out.push(Action::SendPeer { to, bytes: report.encode(), is_snapshot: false });
     }
 
     /// Another member has told the time.
@@ -215,7 +205,7 @@ mod tests {
     #[test]
     fn a_report_is_told_from_a_message_of_raft() {
         let report = TimeReport { clock_s: NOW_S, time_s: None };
-        assert_eq!(decode(&encode(report)), Some(report));
-        assert_eq!(decode(b"SARM"), None);
+        assert_eq!(TimeReport::decode(&report.encode()), Some(report));
+        assert_eq!(TimeReport::decode(b"SARM"), None);
     }
 }
