@@ -220,9 +220,7 @@ impl<'a> Asked<'a> {
         self.groups().find_map(|record| {
             let kept: Vec<DeviceId> = record.config.isr.iter().copied().filter(stays).collect();
             let is_free = |unit: &&FaultUnit| kept.iter().all(|device| state.fault_unit(*device) != Some(**unit));
-            let link = |unit: &FaultUnit| kept.iter().find_map(|device| causes.link_to_unit(state, *device, *unit));
-            let links = units.get(&record.config.pg.pool)?.iter().filter(is_free).map(link);
-            links.collect::<Option<Vec<Remedy>>>()?.into_iter().min()
+            causes.link_to_all(state, &kept, units.get(&record.config.pg.pool)?.iter().filter(is_free).copied())
         })
     }
 

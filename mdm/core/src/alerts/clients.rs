@@ -11,7 +11,7 @@ use mdm_api::remedy::Remedy;
 
 use super::remedies::{Daemon, best};
 use super::{Problem, alert, named};
-use crate::assessment::{Causes, Facts};
+use crate::assessment::{Causes, Facts, fix_link};
 use crate::waits::{HANG_MS, Hang};
 
 /// A client opens a volume that was mapped to it within this time.
@@ -34,7 +34,7 @@ fn unreachable_leader(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Option<
 
 fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
     let (state, client, leader) = (facts.state, PeerRole::Sdc(sdc), unreachable_leader(facts, sdc, hangs));
-    let fix_link = |to| Remedy::FixLink { from: client, to };
+    let link_to = |to| Remedy::FixLink { from: client, to };
     let object = Daemon::of(state, client).title();
     let volumes: Vec<&Volume> = hangs.iter().filter_map(|hang| state.volumes().get(&hang.volume)).collect();
     let names = named(volumes.iter().map(|volume| &volume.name));
@@ -44,7 +44,7 @@ fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
         let daemons = daemons.map(|daemon| Daemon::of(state, daemon));
         let daemons = named(daemons.map(|daemon| format!("{} at {}", daemon.title(), daemon.address)));
         let message = format!("It cannot reach {daemons}: its requests to the volumes {names} hang");
-        let remedies = leader.into_iter().chain([PeerRole::Sds(*first)]).map(fix_link).collect();
+        let remedies = leader.into_iter().chain([PeerRole::Sds(*first)]).map(link_to).collect();
         return Problem::new(state, Severity::Critical, "sds_unreachable", object, message, remedies);
     }
     let mut pools = facts.pools.iter().filter(|own| volumes.iter().any(|volume| volume.pool == own.pool.id));
@@ -53,8 +53,8 @@ fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
     let (reason, remedies) = match pools.next().filter(|_| hangs.iter().any(|hang| hang.lacks_space)) {
         Some(pool) => (" for lack of space", BTreeSet::from_iter(pool.relief(facts, pool.more_space()))),
         None => {
-            let links = links.map(|(from, to)| Remedy::FixLink { from: PeerRole::Sds(*from), to: PeerRole::Sds(*to) });
-            ("", devices.map(|(_, remedy)| *remedy).chain(links).chain(leader.map(fix_link)).collect())
+            let links = links.copied().map(fix_link);
+            ("", devices.map(|(_, remedy)| *remedy).chain(links).chain(leader.map(link_to)).collect())
         }
     };
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);

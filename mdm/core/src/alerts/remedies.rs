@@ -102,7 +102,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             format!("{verb} {}: `{} --path PATH`", disk(device), scli("replace", device))
         }
         Remedy::ClearError { device } if state.devices().get(&device)?.state != DeviceState::Failed => {
-            format!("if the cause has passed, use it normally again now: `{}`", scli("clear-error", device))
+            format!("if the cause has passed, return it to normal use now: `{}`", scli("clear-error", device))
         }
         Remedy::ClearError { device } => {
             format!(

@@ -58,7 +58,7 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
         None if track.fast_windows >= FAST_WINDOWS_MIN => {
             let left = span(recovery_s(row.device.slow).saturating_sub(fast_s).max(WINDOW_S));
             let finding = format!(
-                "It was slow, and has kept up with its peers for {}. It is used normally again in {left}",
+                "It was slow, and has kept up with its peers for {}. It returns to normal use in {left}",
                 span(fast_s)
             );
             (finding, vec![Remedy::ClearError { device: row.id }])

@@ -77,8 +77,20 @@ impl Causes {
         self.broken_links.get(&(one.min(other), one.max(other))).copied().map(fix_link)
     }
 
+    /// The remedy if a broken link lies between the devices and each of the fault units. `None` if there is no such unit.
+    pub(crate) fn link_to_all(
+        &self,
+        state: &State,
+        devices: &[DeviceId],
+        units: impl Iterator<Item = FaultUnit>,
+    ) -> Option<Remedy> {
+        self.broken_links.first()?;
+        let links = units.map(|unit| devices.iter().find_map(|device| self.link_to_unit(state, *device, unit)));
+        links.collect::<Option<Vec<Remedy>>>()?.into_iter().min()
+    }
+
     /// The remedy if the server of a device cannot reach some server of a fault unit.
-    pub(crate) fn link_to_unit(&self, state: &State, device: DeviceId, unit: FaultUnit) -> Option<Remedy> {
+    fn link_to_unit(&self, state: &State, device: DeviceId, unit: FaultUnit) -> Option<Remedy> {
         let own = state.sds_of(device)?.id;
         let is_in_unit = |sds: &SdsId| state.sds().get(sds).map(FaultUnit::of) == Some(unit);
         let mut links = self.broken_links.iter();
@@ -94,7 +106,7 @@ impl Causes {
     }
 }
 
-pub(super) fn fix_link((from, to): (SdsId, SdsId)) -> Remedy {
+pub(crate) fn fix_link((from, to): (SdsId, SdsId)) -> Remedy {
     Remedy::FixLink { from: PeerRole::Sds(from), to: PeerRole::Sds(to) }
 }
 

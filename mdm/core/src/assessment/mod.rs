@@ -22,7 +22,7 @@ use crate::state::{PgRecord, State, of_pool};
 use crate::survey::Survey;
 use crate::waits::Hang;
 
-pub(crate) use causes::Causes;
+pub(crate) use causes::{Causes, fix_link};
 use hosts::Hosts;
 pub(crate) use pools::PoolFacts;
 

@@ -180,9 +180,7 @@ impl<'a> PoolFacts<'a> {
         }
         let space = self.space(facts, targets);
         if space.has_target(state, record) || mutants::is_on(Mutant::WaitWithoutTarget) {
-            // `None` as soon as the primary can reach one of the targets.
-            let links = space.targets(state, record).map(|unit| causes.link_to_unit(state, primary, unit));
-            return links.collect::<Option<Vec<Remedy>>>()?.into_iter().min();
+            return causes.link_to_all(state, &[primary], space.targets(state, record));
         }
         let working = || state.staying_isr(record).filter(|device| !causes.devices.contains_key(device));
         let is_free = |unit: FaultUnit| working().all(|device| state.fault_unit(device) != Some(unit));
