@@ -35,7 +35,8 @@ fn a_manager_that_is_gone_is_reported_missed_by_nobody_and_removed() {
         system.kill("mdm1")?;
         assert!(own(&["volume", "list"])?.contains("data"));
         // What is wrong is said everywhere.
-        shell::wait_until("the manager is missed", Duration::from_secs(20), || Ok(!alerts(system)?.is_empty()))?;
+        let is_missed = || Ok(alerts(system)?.iter().any(|alert| alert["code"] == "mdm_away"));
+        shell::wait_until("the manager is missed", Duration::from_secs(20), is_missed)?;
         assert!(system.scli(&["system", "show"])?.contains("mdm1"));
         assert!(system.scli(&["--query_all"])?.contains("mdm1"));
         let status = system.dev(&["status"])?;

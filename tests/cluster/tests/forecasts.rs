@@ -236,7 +236,9 @@ fn a_client_that_is_cut_off_from_the_leader_and_a_server_is_said_to_hang() {
         ensure!(has_alert(system, "sds_unreachable")?, "no alert names the server");
         system.dev(&["heal"])?;
         wait_status(system, SAFE)?;
-        blocks.finish()?.check(&system.nbd("demo")?)
+        let expected = blocks.finish()?;
+        ensure!(!expected.has_failed(), "a write failed");
+        expected.check(&system.nbd("demo")?)
     })
     .unwrap_or_else(|error| panic!("{error:#}"));
 }
