@@ -11,6 +11,7 @@ use clap::Args;
 use daemon::printing::print;
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::invite::Invited;
+use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::model::{AccessMode, Limits};
 
 use crate::admin::Admin;
@@ -36,6 +37,9 @@ pub struct UpArguments {
     /// Size of each device; devices are sparse files, and only their journals take space at once.
     #[arg(long, default_value = "4GiB", value_parser = size)]
     device_size: u64,
+    /// Placement groups of the pool, a power of two; fewer need less CPU time.
+    #[arg(long, default_value_t = PG_COUNT_DEFAULT, value_parser = power_of_two)]
+    placement_groups: u32,
     /// Volume to create, as name:size; may be repeated.
     #[arg(long, default_value = "demo:1GiB", value_parser = volume::parse)]
     volume: Vec<(String, u64)>,
@@ -58,6 +62,11 @@ fn odd(text: &str) -> Result<usize, String> {
         "5" => Ok(5),
         _ => Err("choose 1, 3 or 5".to_owned()),
     }
+}
+
+fn power_of_two(text: &str) -> Result<u32, String> {
+    let count = text.parse().ok().filter(|count: &u32| count.is_power_of_two() && *count <= PG_COUNT_MAX);
+    count.ok_or_else(|| format!("choose a power of two up to {PG_COUNT_MAX}"))
 }
 
 fn size(text: &str) -> Result<u64, String> {
@@ -249,8 +258,9 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
     progress.step("creating a protection domain and a storage pool");
     admin.change(AdminCommand::AddProtectionDomain { name: DOMAIN.to_owned() })?;
     let protection_domain = Some(ObjectRef::from(DOMAIN));
+    let pg_count = arguments.placement_groups;
     let pool =
-        AdminCommand::AddStoragePool { name: POOL.to_owned(), protection_domain, copies: 2, min_isr: 0, pg_count: 0 };
+        AdminCommand::AddStoragePool { name: POOL.to_owned(), protection_domain, copies: 2, min_isr: 0, pg_count };
     admin.change(pool)?;
     for name in names(state, Role::Sds) {
         add_sds(state, &admin, &progress, &name, arguments)?;
