@@ -243,6 +243,21 @@ fn a_client_that_is_cut_off_from_the_leader_and_a_server_is_said_to_hang() {
     .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
+/// Starts to remove a device, and keeps it after 32 MiB were copied. False if the removal had ended by then.
+fn remove_and_keep(system: &System, device: &str) -> anyhow::Result<bool> {
+    let copied_before = all_copied(system)?;
+    system.scli(&["device", "remove", device])?;
+    shell::wait_until("32 MiB are copied", TIMEOUT, || Ok(all_copied(system)? - copied_before > 32 * MIB))?;
+    let mut is_kept = false;
+    // It may be refused for a moment, while another copy of a group moves.
+    shell::wait_until("it is kept or gone", TIMEOUT, || {
+        let answer = system.scli(&["device", "keep", device]);
+        is_kept = answer.is_ok();
+        if system.scli(&["device", "list"])?.contains(device) { answer.map(|_| true) } else { Ok(true) }
+    })?;
+    Ok(is_kept)
+}
+
 #[test]
 fn a_failed_disk_is_replaced_by_one_command_and_an_evacuation_is_called_off() {
     let Some(broken) = FileSystem::make(1100).unwrap() else { return };
@@ -278,11 +293,17 @@ fn a_failed_disk_is_replaced_by_one_command_and_an_evacuation_is_called_off() {
         // Four devices share two copies of 192 MiB.
         let has_share = |name: &str| Ok(show(name)?["used_bytes"].as_u64().is_some_and(|used| used > 96 * MIB * 3 / 4));
         shell::wait_until("the new disk has its share", TIMEOUT, || has_share("broken"))?;
-        let copied_before = all_copied(system)?;
-        system.scli(&["device", "remove", "sds2-device1"])?;
-        shell::wait_until("a third is copied", TIMEOUT, || Ok(all_copied(system)? - copied_before > 32 * MIB))?;
-        // It may be refused for a moment, while another copy of a group moves.
-        shell::wait_until("it is kept", PAUSE, || system.scli(&["device", "keep", "sds2-device1"]).map(|_| true))?;
+        let path = show("sds2-device1")?["path"].as_str().context("a device has a path")?.to_owned();
+        for attempt in 1.. {
+            if remove_and_keep(system, "sds2-device1")? {
+                break;
+            }
+            ensure!(attempt < 5, "every evacuation ended before it could be called off");
+            let device = ["--name", "sds2-device1", "--sds", "sds2", "--storage-pool", "pool1", "--path", &path];
+            let add = [&["device", "add", "--erase"], &device[..]].concat();
+            shell::wait_until("it is added again", TIMEOUT, || system.scli(&add).map(|_| true))?;
+            shell::wait_until("it has its share again", TIMEOUT, || has_share("sds2-device1"))?;
+        }
         system.wait_healthy(TIMEOUT)?;
         shell::wait_until("what had left is back", TIMEOUT, || has_share("sds2-device1"))?;
         ensure!(show("sds2-device1")?["state"] == "normal", "{}", show("sds2-device1")?);
