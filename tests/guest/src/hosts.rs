@@ -211,11 +211,14 @@ fn kills(host: &mut Host<'_>) -> anyhow::Result<String> {
         guest churn /srv/data/load --until /run/stop >/run/load 2>&1 & load=$!
         until grep -q begun /run/load; do sleep 0.3; done
         began=$(date +%s)
+        # Not by name: a child of the data client has its name too, until it has started its own program.
+        main_pid() { systemctl show --property=MainPID --value ashlar-sdc; }
+        new=$(main_pid)
         for round in 1 2 3 4 5 6; do
-            old=$(busybox pidof sdc)
+            old=$new
+            [ $old -gt 0 ]
             kill -KILL $old
-            new=$old
-            while [ -z \"$new\" ] || [ \"$new\" = \"$old\" ]; do sleep 0.3; new=$(busybox pidof sdc) || true; done
+            while [ $new = 0 ] || [ $new = $old ]; do sleep 0.3; new=$(main_pid); done
         done
         echo six in $(($(date +%s) - began)) s
         touch /run/stop

@@ -85,7 +85,7 @@ impl<'a> World<'a> {
 
     /// Sends the data client a signal and waits until it is gone.
     pub fn end_client(&mut self, signal: &str) -> anyhow::Result<()> {
-        self.run(&format!("kill -{signal} $(pidof sdc)"))?;
+        self.run(&format!("kill -{signal} $(cat /run/sdc.pid)"))?;
         self.wait("the data client is gone", TIMEOUT, "! pidof sdc").map(drop)
     }
 
