@@ -116,6 +116,7 @@ impl System {
         for volume in &options.volumes {
             option("volume", volume);
         }
+        arguments.extend(harness::pool_options());
         if !options.attach {
             arguments.push("--no-attach".to_owned());
         }

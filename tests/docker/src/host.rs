@@ -43,6 +43,8 @@ pub struct Surroundings {
     pub password_file: PathBuf,
     /// More lines of the plugin's configuration.
     pub plugin_config: String,
+    /// How long the plugin lets a mount take.
+    pub mount_timeout: Duration,
 }
 
 pub struct Host {
@@ -81,10 +83,23 @@ impl Host {
         let mdm: Vec<&str> = self.around.mdm.split(',').collect();
         let text = format!(
             "mdm = {mdm:?}\nca = {:?}\npassword_file = {:?}\nsdc_socket = \"{home}/run/sdc.sock\"\n\
-             state_directory = \"{home}/plugin\"\nmount_directory = \"{home}/volumes\"\ndefault_size = \"64MiB\"\n{}{more}",
-            self.around.ca, self.around.password_file, self.around.plugin_config
+             state_directory = \"{home}/plugin\"\nmount_directory = \"{home}/volumes\"\ndefault_size = \"64MiB\"\n\
+             mount_timeout_s = {}\n{}{more}",
+            self.around.ca,
+            self.around.password_file,
+            self.around.mount_timeout.as_secs(),
+            self.around.plugin_config
         );
         std::fs::write(self.home().join("docker.toml"), text).context("cannot write a configuration")
+    }
+
+    /// Restarts the plugin with another time-out of mounts, and returns the one that it had.
+    pub fn replace_mount_timeout(&mut self, timeout: Duration) -> anyhow::Result<Duration> {
+        let before = std::mem::replace(&mut self.around.mount_timeout, timeout);
+        self.signal(Daemon::Plugin, Signal::TERM)?;
+        self.write_plugin_config("")?;
+        self.start(Daemon::Plugin)?;
+        Ok(before)
     }
 
     /// Starts a daemon and waits until it answers.

@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     let (first, step) = arguments.half.map_or((0, 1), |half| (usize::from(half) - 1, 2));
     let told: Vec<&stories::Story> = stories::ALL.iter().filter(is_told).skip(first).step_by(step).collect();
     let started = Instant::now();
-    let result = site::with_site(&stories::plan(), |site| {
+    let result = site::with_site(&stories::plan(&told), |site| {
         println!("docker: the site is up after {:.1} s", started.elapsed().as_secs_f64());
         let mut failed = Vec::new();
         for story in &told {

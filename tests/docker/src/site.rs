@@ -22,6 +22,8 @@ pub struct Plan {
     pub hosts: usize,
     /// More lines of every plugin's configuration.
     pub plugin_config: String,
+    /// How long every plugin lets a mount take.
+    pub mount_timeout: Duration,
 }
 
 pub struct Site {
@@ -52,7 +54,9 @@ impl Site {
         let (mdm, sds) = (plan.mdm.to_string(), plan.sds.to_string());
         let options = ["--mdm", &mdm, "--sds", &sds, "--devices", "1", "--device-size", "4GiB"];
         let more = ["--volume", "demo:64MiB", "--no-attach", "--isolate", "--detach"];
-        self.dev(&[&["up"], &options[..], &more[..]].concat())?;
+        let pool = harness::pool_options();
+        let pool: Vec<&str> = pool.iter().map(String::as_str).collect();
+        self.dev(&[&["up"], &options[..], &more[..], &pool].concat())?;
         for line in self.dev(&["env"])?.lines() {
             if let Some((name, value)) = line.strip_prefix("export ").and_then(|line| line.split_once('=')) {
                 self.environment.push((name.to_owned(), value.trim_matches('\'').to_owned()));
@@ -90,6 +94,7 @@ impl Site {
             ca: self.variable("ASHLAR_CA")?.to_owned(),
             password_file,
             plugin_config: plan.plugin_config.clone(),
+            mount_timeout: plan.mount_timeout,
         })
     }
 

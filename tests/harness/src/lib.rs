@@ -25,6 +25,14 @@ pub fn time_limit(strict: Duration) -> Duration {
     if checks_speed() { strict } else { DEADLINE_MIN.max(10 * strict) }
 }
 
+/// Options of `dev up` for a system that shares the machine with those of other tests.
+///
+/// `tests/run` gives such a system fewer placement groups, except in `speed` and `long`: see `docs/testing.md`.
+pub fn pool_options() -> Vec<String> {
+    let count = std::env::var("TEST_PLACEMENT_GROUPS");
+    count.map_or_else(|_| Vec::new(), |count| vec![format!("--placement-groups={count}")])
+}
+
 /// Reports that a test, or a part of it, cannot run on this machine.
 ///
 /// # Panics

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use crate::host::{Daemon, Host};
 use crate::shell::{succeed, wait_until};
 use crate::site::Site;
+use crate::stories::SHORT_MOUNT_TIMEOUT;
 use crate::stories::walk::first;
 
 fn first_mut(site: &mut Site) -> anyhow::Result<&mut Host> {
@@ -86,6 +87,8 @@ pub fn containers_start_when_managers_are_back(site: &mut Site) -> anyhow::Resul
     }
     host.docker(&["stop", "--time", "0", "c2"])?;
     let process = host.docker(&["inspect", "--format", "{{.State.Pid}}", "c1"])?;
+    // The engine does not answer before its mount has failed.
+    let usual_timeout = first_mut(site)?.replace_mount_timeout(SHORT_MOUNT_TIMEOUT)?;
     let managers = ["mdm1", "mdm2", "mdm3"];
     managers.iter().try_for_each(|mdm| site.dev(&["pause", mdm]).map(drop))?;
     let started = (|| {
@@ -104,7 +107,8 @@ pub fn containers_start_when_managers_are_back(site: &mut Site) -> anyhow::Resul
     ensure!(!runs("c2")?, "a container that was stopped was started");
     host.docker(&["rm", "--force", "c1", "c2"])?;
     host.demand_clean()?;
-    host.docker(&["volume", "rm", "kept7", "kept8"]).map(drop)
+    host.docker(&["volume", "rm", "kept7", "kept8"])?;
+    first_mut(site)?.replace_mount_timeout(usual_timeout).map(drop)
 }
 
 /// An engine that starts while the plugin is away gives its containers up after a minute or two. The plugin starts them when it

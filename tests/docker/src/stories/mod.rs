@@ -18,6 +18,8 @@ mod swarm;
 mod tls;
 mod walk;
 
+use std::time::Duration;
+
 use crate::site::{Plan, Site};
 
 pub struct Story {
@@ -84,9 +86,14 @@ pub const ALL: &[Story] = &[
 ];
 
 /// Shorter spans than the defaults, so that stories are short.
-const PLUGIN: &str = "preempt_grace_s = 5\nrelease_unused_s = 6\nhold_s = 2\nmount_timeout_s = 15\n";
+const PLUGIN: &str = "preempt_grace_s = 5\nrelease_unused_s = 6\nhold_s = 2\n";
 
-/// The site that the stories need.
-pub fn plan() -> Plan {
-    Plan { mdm: 3, sds: 3, hosts: 3, plugin_config: PLUGIN.to_owned() }
+/// The time-out of mounts where speed counts, and where a story waits for a mount to fail.
+const SHORT_MOUNT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The site that these stories need.
+pub fn plan(stories: &[&Story]) -> Plan {
+    let is_strict = harness::checks_speed() || stories.iter().any(|story| story.is_long);
+    let mount_timeout = if is_strict { SHORT_MOUNT_TIMEOUT } else { harness::DEADLINE_MIN };
+    Plan { mdm: 3, sds: 3, hosts: 3, plugin_config: PLUGIN.to_owned(), mount_timeout }
 }
