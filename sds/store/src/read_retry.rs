@@ -111,6 +111,7 @@ impl Store {
 
     /// The device responds. It may have come back just now, so the unreadable blocks get one more try.
     pub(crate) fn probe_passed(&mut self, retry: Option<u64>, out: &mut Vec<Action>) {
+        self.scrub.probe_passed();
         let Some(id) = retry else { return };
         let Some(retry) = self.operations.read_retries.get_mut(&id) else { return };
         let (place, unread) = (retry.place, retry.unread());

@@ -9,7 +9,8 @@
 //! written again by the next checkpoint, at the other location; of a bad frame all that still hangs on it is applied,
 //! or written again at the head, and the tail passes it.
 //!
-//! Always true: nothing is checked that changed between the read and its end; a scrub writes nothing itself.
+//! Always true: nothing is checked that changed between the read and its end; a scrub writes nothing itself. A read that fails counts
+//! only if the device has passed a probe and the read fails again, so an unplugged disk has no damage.
 //!
 //! [`Options::scrub_period_ms`]: crate::store::Options::scrub_period_ms
 
@@ -67,6 +68,8 @@ enum Step {
     /// The metadata at the place of the pass, as it was referred to.
     Meta(LocationRef),
     Checksums,
+    /// A super block, to see whether the device responds at all.
+    Probe,
     Unit(Unit),
     Frame {
         mark: Mark,
@@ -93,6 +96,8 @@ pub(crate) struct Scrub {
     resumes_at: u32,
     due: Nanos,
     step: Option<Step>,
+    /// A read at this place has failed, and the device was probed.
+    is_probed: bool,
     /// The page whose checksums are kept in memory meanwhile.
     pinned: Option<u32>,
     /// Frames before this position are damaged: the tail must pass them.
@@ -109,10 +114,16 @@ impl Scrub {
             resumes_at: page,
             due: Nanos(0),
             step: None,
+            is_probed: false,
             pinned: None,
             rotten_before: 0,
             rewrites: false,
         }
+    }
+
+    /// The device has passed a probe.
+    pub(crate) fn probe_passed(&mut self) {
+        self.step.take_if(|step| matches!(step, Step::Probe));
     }
 
     /// The page that it has come to.
@@ -172,6 +183,7 @@ impl Store {
             }
         };
         let resumes_at = self.scrub.resumes_at;
+        self.scrub.is_probed = false;
         self.scrub.place = match self.scrub.place {
             Place::Super(copy) if copy + 1 < SUPER_COPIES => Place::Super(copy + 1),
             Place::Super(_) => Place::Root(0),
@@ -310,7 +322,10 @@ impl Store {
 
     pub(crate) fn scrub_read(&mut self, piece: usize, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         match self.scrub.step.take() {
-            None | Some(Step::Checksums) => {}
+            None | Some(Step::Checksums | Step::Probe) => {}
+            Some(Step::Super(_) | Step::Meta(_) | Step::Unit(_)) if result.is_err() && !self.scrub.is_probed => {
+                return self.probe_for_scrub(out);
+            }
             Some(Step::Super(sequence)) => self.check_super(sequence, &result, out),
             Some(Step::Meta(reference)) => self.check_location(reference, &result, out),
             Some(Step::Unit(unit)) => {
@@ -324,10 +339,19 @@ impl Store {
                     self.scrub.step = Some(Step::Frame { mark, end, pieces });
                     return;
                 }
+                if pieces.iter().flatten().any(Result::is_err) && !self.scrub.is_probed {
+                    return self.probe_for_scrub(out);
+                }
                 self.check_frame(mark, end, pieces, out);
             }
         }
         self.next_place();
+    }
+
+    /// The place is read again if the device passes.
+    fn probe_for_scrub(&mut self, out: &mut Vec<Action>) {
+        (self.scrub.step, self.scrub.is_probed) = (Some(Step::Probe), true);
+        self.probe(None, out);
     }
 
     fn check_super(&mut self, sequence: u64, result: &Result<Bytes, DiskError>, out: &mut Vec<Action>) {

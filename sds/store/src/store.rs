@@ -265,12 +265,7 @@ impl Store {
             (Operation::Read(id, part), result) => self.read_done(id, part, result, out),
             (Operation::JobRead(id, part), result) => self.job_read_done(id, part, result, out),
             (Operation::Checksums(page), result) => self.checksums_read(page, result, out),
-            (Operation::Scrub(piece), result) => {
-                if result.is_err() {
-                    self.probe(None, out);
-                }
-                self.scrub_read(piece, result, out);
-            }
+            (Operation::Scrub(piece), result) => self.scrub_read(piece, result, out),
             (Operation::Probe { retry, copy, .. }, Ok(_)) => {
                 self.operations.good_super_copy = copy;
                 self.probe_passed(retry, out);

@@ -322,3 +322,18 @@ fn a_pass_goes_on_after_a_restart_where_it_was() {
     let second = machine.store.counters().scrubbed_bytes - first;
     assert!(first < second * 9 / 10, "the rest of a pass read {first} bytes, a whole one {second}");
 }
+
+#[test]
+fn a_disk_that_is_unplugged_at_any_point_of_a_pass_fails_and_has_no_damage() {
+    for reads in 0..40 {
+        let mut machine = filled();
+        machine.disk.reads_left = Some(reads);
+        for _ in 0..8 * PERIOD_MS / 20 {
+            machine.tick(20);
+            machine.run_disk();
+        }
+        let counters = machine.store.counters();
+        assert_eq!((counters.bad_blocks, counters.damages), (0, 0), "after {reads} reads");
+        assert!(machine.call(Request::Checkpoint).is_err(), "after {reads} reads");
+    }
+}
