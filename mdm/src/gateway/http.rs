@@ -23,8 +23,6 @@ use crate::places::Places;
 
 /// The longest body: a list of all volumes' ids.
 const BODY_BYTES_MAX: usize = 4 << 20;
-/// How long the handshake may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the body of a request may take to come.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may stay without a request.
@@ -66,7 +64,7 @@ async fn converse(
 ) -> anyhow::Result<()> {
     let Some(acceptor) = acceptor else { return Ok(()) };
     mdm_client::tune(&stream)?;
-    let stream = stranger.during(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream))).await???;
+    let stream = stranger.during(acceptor.accept(stream)).await??;
     let is_known = Arc::new(Notify::new());
     let (host, known) = (address.ip().to_canonical().to_string(), is_known.clone());
     let service = service_fn(move |request| {

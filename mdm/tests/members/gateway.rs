@@ -1,7 +1,9 @@
 //! The REST API of running members, asked by curl.
 
+use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -109,6 +111,20 @@ async fn callers_who_say_nothing_hold_nobody_up() {
     let admin = caller.login(&member, "admin");
     assert_eq!(caller.ask(&member, &admin, DOMAINS, None), (200, json!([])));
     drop(silent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_caller_may_spend_its_time_for_a_login_on_the_handshake() {
+    let mut member = Member::new("mdm1");
+    member.create();
+    member.start();
+    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
+    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let mut slow = TcpStream::connect(&member.gateway_address).expect("connected");
+    // A third of the 30 s that the manual promises.
+    slow.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    let read = slow.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(read, Err(ErrorKind::WouldBlock), "the gateway has closed the connection");
 }
 
 #[tokio::test(flavor = "multi_thread")]
