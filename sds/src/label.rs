@@ -33,9 +33,11 @@ pub(crate) fn read(devices: &Path, udev: &Path, number: &str) -> DiskLabel {
     let entries = fs::read_dir(&device).into_iter().flatten().flatten();
     let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let slot = names.find_map(|name| name.strip_prefix("enclosure_device:").map(str::to_owned));
+    // A virtio disk has only the long form.
+    let of_udev = ["ID_SERIAL_SHORT", "ID_SERIAL"].into_iter().map(property).find(|serial| !serial.is_empty());
     DiskLabel::new(
         &file("model").unwrap_or_else(|| property("ID_MODEL")),
-        &file("serial").unwrap_or_else(|| property("ID_SERIAL_SHORT")),
+        &file("serial").or(of_udev).unwrap_or_default(),
         &slot.unwrap_or_else(|| property("ID_PATH")),
     )
     .with_wwn(&wwn(&disk, partition.as_deref()).unwrap_or_default())
@@ -78,6 +80,8 @@ mod tests {
             fs::write(disk.join("device/wwid"), wwid).unwrap();
             assert_eq!(read(&devices, &udev, "8:17").wwn, wwn);
         }
+        fs::write(udev.join("b8:17"), "E:ID_SERIAL=volume-7\n").unwrap();
+        assert_eq!(read(&devices, &udev, "8:17").serial, "volume-7");
         assert!(read(&devices, &udev, "8:99").is_empty(), "nothing is known of it");
         assert_eq!(of(root.path()), None);
     }

@@ -4,6 +4,7 @@
 //! same disk, whatever name it goes by. flock, which belongs to the open file description, keeps out a second SDS, and a
 //! second open in this process. Both end with the descriptor, so nothing is left behind by a crash. Others take the flock
 //! too, for moments: udev while it looks at a disk, which follows whenever somebody has written to it. So it is waited for.
+//! On a block device the flock then becomes a shared one, because udev handles no event of a disk that is locked exclusively.
 //!
 //! A partition need not end with a whole block; the rest is not used.
 
@@ -157,6 +158,10 @@ pub(crate) fn open_exclusively(path: &Path) -> Result<Media, OpenError> {
         return Err(OpenError::io(path, "opening", source));
     }
     lock(path, &fd, limits::LOCK_TIMEOUT)?;
+    if is_block {
+        let shared = rustix::fs::flock(&fd, FlockOperation::NonBlockingLockShared);
+        shared.map_err(|errno| OpenError::io(path, "locking", errno))?;
+    }
     // Reads then skip the access time. Only the owner may ask for that.
     match rustix::fs::fcntl_setfl(&fd, flags | OFlags::NOATIME) {
         Ok(()) | Err(Errno::PERM) => {}
@@ -317,6 +322,8 @@ fn make_lasting(path: &Path, fd: &OwnedFd) -> Result<(), OpenError> {
 pub struct InspectedDevice {
     file: File,
     size: u64,
+    /// The path, if it is a block device.
+    block_device: Option<PathBuf>,
 }
 
 /// Opens for offline inspection. Never writes.
@@ -324,14 +331,18 @@ pub struct InspectedDevice {
 /// # Errors
 /// See [`OpenError`].
 pub fn inspect(path: &Path) -> Result<InspectedDevice, OpenError> {
-    examine(path)?;
+    let (_, is_block) = examine(path)?;
     let fd = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).map_err(|errno| match errno {
         Errno::ACCESS | Errno::PERM => OpenError::Permission(path.to_owned()),
         errno => OpenError::io(path, "opening", errno),
     })?;
     let end = rustix::fs::seek(&fd, rustix::fs::SeekFrom::End(0));
     let size = end.map_err(|errno| OpenError::io(path, "sizing", errno))?;
-    Ok(InspectedDevice { file: File::from(fd), size: whole_blocks(size) })
+    Ok(InspectedDevice {
+        file: File::from(fd),
+        size: whole_blocks(size),
+        block_device: is_block.then(|| path.to_owned()),
+    })
 }
 
 impl InspectedDevice {
@@ -353,14 +364,17 @@ impl InspectedDevice {
         self.file
     }
 
-    /// Keeps SDSs from the device until this is closed. False: one has it open, and what is read may change meanwhile.
+    /// Keeps SDSs from the device until this is closed. False: it is in use, and what is read may change meanwhile.
     ///
     /// # Errors
     /// What the kernel says.
     pub fn lock(&self) -> io::Result<bool> {
-        match rustix::fs::flock(&self.file, FlockOperation::NonBlockingLockShared) {
-            Ok(()) => Ok(true),
-            Err(Errno::WOULDBLOCK) => Ok(false),
+        // The claim is given up at once, so that it keeps nobody from mounting or formatting the disk.
+        let claim = |path| rustix::fs::open(path, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty());
+        let locked = rustix::fs::flock(&self.file, FlockOperation::NonBlockingLockShared);
+        match locked.and_then(|()| self.block_device.as_deref().map(claim).transpose()) {
+            Ok(_) => Ok(true),
+            Err(Errno::WOULDBLOCK | Errno::BUSY) => Ok(false),
             Err(errno) => Err(errno.into()),
         }
     }

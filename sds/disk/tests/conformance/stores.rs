@@ -306,3 +306,14 @@ fn a_busy_device_is_refused_until_it_is_free() {
         assert!(Rig::open(device, EngineKind::Uring).is_ok());
     });
 }
+
+#[test]
+fn udev_can_lock_a_disk_that_is_in_use_and_inspection_sees_that_it_is() {
+    on_loop_device(512, |device, _| {
+        let rig = Rig::formatted(device, EngineKind::Uring);
+        std::fs::File::open(device).unwrap().try_lock_shared().unwrap();
+        assert!(!sds_disk::inspect(device).unwrap().lock().unwrap());
+        drop(rig);
+        assert!(Rig::open(device, EngineKind::Uring).is_ok());
+    });
+}
