@@ -21,7 +21,7 @@ pub mod pki;
 mod renew;
 pub mod resolve;
 pub mod same_host;
-mod search;
+pub mod search;
 pub mod socket;
 pub mod token;
 pub mod trust;

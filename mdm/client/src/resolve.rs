@@ -14,17 +14,22 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use crate::search::first_answer;
+
 /// Most names that are resolved concurrently. Further lookups wait.
 const NAMES_MAX: usize = 16;
 
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| Resolver::new(|name| Ok(name.to_socket_addrs()?.collect())));
 
-/// Connects to `host:port`. The caller limits the time.
+/// Connects to `host:port`, at the first address of the host that answers. The caller limits the time.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    match address.parse::<SocketAddr>() {
-        Ok(address) => TcpStream::connect(address).await,
-        Err(_) => TcpStream::connect(&RESOLVER.resolve(address).await?[..]).await,
-    }
+    let addresses = match address.parse::<SocketAddr>() {
+        Ok(address) => vec![address],
+        Err(_) => RESOLVER.resolve(address).await?,
+    };
+    let connected = first_answer(&addresses, TcpStream::connect).await;
+    let (_, stream) = connected.ok_or_else(|| io::Error::other("the name has no address"))??;
+    Ok(stream)
 }
 
 /// What the system says of a name; an error as its kind and its words.

@@ -12,15 +12,15 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// The first answer, and which address it came from. Each address is asked once: the next as soon as the one before has
 /// failed, or has been silent for 250 ms; what is still under way when one answers is dropped. The error is the last one;
 /// `None`: there is no address.
-pub(super) async fn first_answer<T, E, A>(
-    addresses: &[String],
-    ask: impl Fn(String) -> A,
-) -> Option<Result<(usize, T), E>>
+pub async fn first_answer<P: Clone, T, E, A>(addresses: &[P], ask: impl Fn(P) -> A) -> Option<Result<(usize, T), E>>
 where
     T: Send + 'static,
     E: Send + 'static,
     A: Future<Output = Result<T, E>> + Send + 'static,
 {
+    if let [only] = addresses {
+        return Some(ask(only.clone()).await.map(|answer| (0, answer)));
+    }
     let mut rest = addresses.iter().cloned().enumerate().peekable();
     let mut asked = JoinSet::new();
     let mut last = None;

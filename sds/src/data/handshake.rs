@@ -13,6 +13,7 @@ use mdm_api::ids::{KeyId, ProcessIncarnation, SdcId, SdsId, SystemId};
 use mdm_api::model::{DomainKey, Transport};
 use mdm_api::ticket::{Nonce, equal, peer_proof};
 use mdm_client::admission::{MustGo, Stranger, next_caller};
+use mdm_client::search::first_answer;
 use mdm_client::{resolve, same_host};
 use sds_api::open::{OPEN_BOUNDS, OPEN_VERSION, OPEN_VERSION_MIN, OpenMessage, PeerLink, common_version};
 use sds_api::seal::{SealKeys, Sealer};
@@ -256,24 +257,25 @@ fn verify_peer(
 
 /// Calls another server until its links are dropped.
 pub(crate) async fn dial(shared: Rc<Shared>, peer: SdsId, link: PeerLink) {
-    let mut attempt = 0;
+    let connect =
+        |address: String| async move { tokio::time::timeout(CONNECT_TIMEOUT, resolve::connect(&address)).await? };
+    let mut first = 0;
     loop {
-        let addresses = shared.links.borrow().get(&peer).map(|links| links.addresses.clone()).unwrap_or_default();
-        if let Some(address) = addresses.get(attempt % addresses.len().max(1)) {
-            match tokio::time::timeout(CONNECT_TIMEOUT, resolve::connect(address)).await {
-                Err(_) => links::not_reached(&shared, peer, false),
-                Ok(Err(error)) => {
-                    let reset = error.kind() == std::io::ErrorKind::ConnectionRefused;
-                    links::not_reached(&shared, peer, reset);
-                }
-                Ok(Ok(stream)) => {
-                    if let Err(error) = called(&shared, peer, link, stream).await {
-                        tracing::debug!(%peer, %address, error = %format!("{error:#}"), "the handshake with another data server failed");
-                    }
+        let mut addresses = shared.links.borrow().get(&peer).map(|links| links.addresses.clone()).unwrap_or_default();
+        first %= addresses.len().max(1);
+        addresses.rotate_left(first);
+        match first_answer(&addresses, connect).await {
+            None => {}
+            Some(Err(error)) => links::not_reached(&shared, peer, error.kind() == io::ErrorKind::ConnectionRefused),
+            Some(Ok((place, stream))) => {
+                if let Err(error) = called(&shared, peer, link, stream).await {
+                    let address = &addresses[place];
+                    tracing::debug!(%peer, %address, error = %format!("{error:#}"), "the handshake with another data server failed");
+                    // Something else may answer at this address.
+                    first += place + 1;
                 }
             }
         }
-        attempt += 1;
         tokio::time::sleep(REDIAL).await;
     }
 }

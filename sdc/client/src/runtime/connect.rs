@@ -10,6 +10,7 @@ use mdm_api::frame::FrameKind;
 use mdm_api::ids::{SdcId, SdsId, SystemId};
 use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
+use mdm_client::search::first_answer;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{resolve, same_host, socket};
 use sds_api::open::{OPEN_BOUNDS, OpenMessage, OpenRefusal, TRANSPORT_VERSION, common_version};
@@ -99,15 +100,16 @@ pub(super) async fn connect(target: Target) -> Result<Wire, ConnectError> {
             }
         }
     }
-    let mut last = ConnectError::NoAddress;
-    for address in &target.addresses {
-        match within_time(call(address, &target)).await {
-            Ok(wire) => return Ok(wire),
-            Err(error) => last = error,
+    let calling = first_answer(&target.addresses, |address| {
+        let target = target.clone();
+        async move {
+            within_time(call(&address, &target)).await.inspect_err(
+                |error| tracing::debug!(%address, sds = %target.sds, %error, "cannot connect to the data server"),
+            )
         }
-        tracing::debug!(%address, sds = %target.sds, error = %last, "cannot connect to the data server");
-    }
-    Err(last)
+    });
+    let (_, wire) = calling.await.ok_or(ConnectError::NoAddress)??;
+    Ok(wire)
 }
 
 async fn within_time(made: impl Future<Output = Result<Wire, ConnectError>>) -> Result<Wire, ConnectError> {
