@@ -8,7 +8,7 @@ use sds_disk::EngineChoice;
 use serde::{Deserialize, Serialize};
 
 /// The keys that may stand in the file, for the message about one that may not.
-const KEYS: &str = "name, data_directory, listen, managers, metrics_listen, disk_engine, scrub_period_s";
+const KEYS: &str = "name, data_directory, listen, also_listen, managers, metrics_listen, disk_engine, scrub_period_s";
 
 /// How devices are driven.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -47,6 +47,9 @@ pub struct Config {
     /// `ip:port` for clients and other servers; 7072 by custom. If it is not 0.0.0.0 or [::], the system is told of it at
     /// each start.
     pub listen: SocketAddr,
+    /// Further addresses like `listen`, in other networks.
+    #[serde(default)]
+    pub also_listen: Vec<SocketAddr>,
     /// Where the metadata managers are, for when none answers where it was last known.
     #[serde(default, deserialize_with = "mdm_client::managers::read")]
     pub managers: Vec<String>,
@@ -73,7 +76,15 @@ impl Config {
 
     /// The addresses that this server reports to the MDM; if empty, the MDM keeps the ones it has.
     pub fn addresses(&self) -> Vec<String> {
-        if self.listen.ip().is_unspecified() { Vec::new() } else { vec![self.listen.to_string()] }
+        if self.listeners().any(|address| address.ip().is_unspecified()) {
+            return Vec::new();
+        }
+        self.listeners().map(|address| address.to_string()).collect()
+    }
+
+    /// Where it listens for clients and other servers.
+    pub fn listeners(&self) -> impl Iterator<Item = SocketAddr> {
+        [self.listen].into_iter().chain(self.also_listen.iter().copied())
     }
 }
 
@@ -95,6 +106,8 @@ mod tests {
         assert_eq!(config.scrub_period_s, 7 * 24 * 3600);
         assert_eq!(parse(&format!("{GOOD}scrub_period_s = 0\n")).unwrap().scrub_period_s, 0);
         assert!(parse(&GOOD.replace("10.0.0.1", "0.0.0.0")).unwrap().addresses().is_empty());
+        let two = parse(&format!("{GOOD}also_listen = ['10.0.1.1:7072']\n")).unwrap();
+        assert_eq!(two.addresses(), ["10.0.0.1:7072", "10.0.1.1:7072"]);
     }
 
     #[test]

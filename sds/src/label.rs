@@ -81,7 +81,7 @@ mod tests {
             assert_eq!(read(&devices, &udev, "8:17").wwn, wwn);
         }
         fs::write(udev.join("b8:17"), "E:ID_SERIAL=volume-7\n").unwrap();
-        assert_eq!(read(&devices, &udev, "8:17").serial, "volume-7");
+        assert_eq!(read(&devices, &udev, "8:17").serial_number, "volume-7");
         assert!(read(&devices, &udev, "8:99").is_empty(), "nothing is known of it");
         assert_eq!(of(root.path()), None);
     }

@@ -5,17 +5,38 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use anyhow::Context;
+use socket2::{Domain, Socket, Type};
 
 /// How often an address that this host does not have is tried again.
 const AGAIN: Duration = Duration::from_millis(500);
+/// Connections that wait to be accepted.
+const BACKLOG: i32 = 4096;
 
-/// Listens for clients and other servers; without that there is nothing to do, so the address is waited for.
-pub(crate) fn for_data(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let listener = retry_bind(address, AGAIN, || TcpListener::bind(address)).with_context(|| {
-        format!("cannot listen on {address}: stop what uses the port, or change 'listen' in the configuration")
-    })?;
-    listener.set_nonblocking(true).context("cannot set up the listening socket")?;
-    Ok(listener)
+/// Listens for clients and other servers. A single address is waited for. With several, a dead network card must not keep the server
+/// from starting.
+pub(crate) fn for_data(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+    let listen = |address: &SocketAddr| {
+        let bound = match addresses {
+            [_] => retry_bind(*address, AGAIN, || TcpListener::bind(address)),
+            _ => bind_in_advance(*address),
+        };
+        let listener = bound.with_context(|| {
+            format!("cannot listen on {address}: stop what uses the port, or change 'listen' in the configuration")
+        })?;
+        listener.set_nonblocking(true).context("cannot set up the listening socket")?;
+        Ok(listener)
+    };
+    addresses.iter().map(listen).collect()
+}
+
+/// Also succeeds if the host does not have the address yet.
+fn bind_in_advance(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv4() { socket.set_freebind_v4(true) } else { socket.set_freebind_v6(true) }?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 fn retry_bind<T>(address: SocketAddr, again: Duration, bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
@@ -41,6 +62,11 @@ mod tests {
     use super::*;
 
     const NOBODYS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)), 0);
+
+    #[test]
+    fn with_several_addresses_one_that_is_missing_is_not_waited_for() {
+        assert_eq!(for_data(&[NOBODYS, "127.0.0.1:0".parse().unwrap()]).unwrap().len(), 2);
+    }
 
     #[test]
     fn an_address_that_comes_up_late_is_waited_for_and_a_used_port_is_not() {

@@ -40,7 +40,8 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         }
         Command::Check(arguments) => {
             let (path, config) = (&arguments.config, Config::read(&arguments.config)?);
-            let listeners = [("listen", Some(config.listen)), ("metrics_listen", config.metrics_listen)];
+            let mut listeners = vec![("listen", Some(config.listen)), ("metrics_listen", config.metrics_listen)];
+            listeners.extend(config.also_listen.iter().map(|address| ("also_listen", Some(*address))));
             daemon::config::check_listeners(path, &listeners)?;
             daemon::config::show(path, &config, &[])
         }

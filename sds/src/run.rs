@@ -84,7 +84,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
         heartbeat_ms,
         connections,
     };
-    let listener = listen::for_data(config.listen)?;
+    let listeners = listen::for_data(&config.listeners().collect::<Vec<_>>())?;
     memory.log();
     if let Some(address) = config.metrics_listen {
         runtime.spawn(daemon::metrics::serve_at(address, move || metrics::text(&metrics_receiver, &steps)));
@@ -131,7 +131,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let event_loop = std::thread::Builder::new()
         .name("event-loop".to_owned())
         .spawn(move || {
-            let result = run_event_loop((shard, inbox), settings, engine, (wiring, tls), listener, known, stopping);
+            let result = run_event_loop((shard, inbox), settings, engine, (wiring, tls), listeners, known, stopping);
             // The waiting side is gone only if the process is ending anyhow.
             let _ = ended_sender.send(());
             result
@@ -171,17 +171,18 @@ fn run_event_loop(
     settings: Settings,
     engine: sds_disk::EngineChoice,
     wiring: (Wiring, Tls),
-    listener: std::net::TcpListener,
+    listeners: Vec<std::net::TcpListener>,
     known: Vec<sds_node::KnownDevice>,
     stopping: oneshot::Receiver<()>,
 ) -> anyhow::Result<()> {
     let local = tokio::task::LocalSet::new();
     let result = local.block_on(&runtime, async move {
         let (disks, opened) = Disks::start(settings.system, engine, inbox.clone());
-        let listener = TcpListener::from_std(listener).context("listening socket")?;
+        let listeners = listeners.into_iter().map(TcpListener::from_std);
+        let listeners = listeners.collect::<Result<_, _>>().context("listening socket")?;
         // A task like those that read from sockets: it runs once all of those have run that were woken with it, and
         // takes what they have read in one turn.
-        let event_loop = EventLoop::new(settings, disks, opened, inbox, wiring).run(listener, known, stopping);
+        let event_loop = EventLoop::new(settings, disks, opened, inbox, wiring).run(listeners, known, stopping);
         match tokio::task::spawn_local(event_loop).await {
             Ok(result) => result,
             Err(error) => std::panic::resume_unwind(error.into_panic()), // nobody cancels it

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Advice, Healing, Question};
 use crate::assessment::Assessment;
 use crate::audit::{AuditFilter, AuditLine};
@@ -120,6 +121,19 @@ pub enum AdminCommand {
         protection_domain: Option<ObjectRef>,
         fault_set: Option<ObjectRef>,
         addresses: Vec<String>,
+    },
+    /// As `AddSds`, with a role for each address.
+    AddSdsWithRoles {
+        name: String,
+        protection_domain: Option<ObjectRef>,
+        fault_set: Option<ObjectRef>,
+        addresses: Vec<(String, AddressRole)>,
+    },
+    /// An `address` without a port means the server's address on that host, or a new one with the port of its first.
+    ChangeSdsAddress {
+        sds: ObjectRef,
+        address: String,
+        change: AddressChange,
     },
     RenameSds {
         sds: ObjectRef,

@@ -242,6 +242,10 @@ impl Request {
             Self::Admin { command: AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }, .. } => 9,
             Self::TestReceivers => 9,
             Self::Admin {
+                command: AdminCommand::AddSdsWithRoles { .. } | AdminCommand::ChangeSdsAddress { .. },
+                ..
+            } => 9,
+            Self::Admin {
                 command: AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. },
                 ..
             } => 9,

@@ -7,6 +7,7 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::AddressRole;
 use crate::epoch::{AttachGeneration, Revision, SnapSeq};
 use crate::ids::{
     DeviceId, DeviceIncarnation, FaultSetId, Guid, KeyId, MdmId, ProcessIncarnation, ProtectionDomainId, SdcId, SdsId,
@@ -236,6 +237,23 @@ pub struct Sds {
     /// When it was told to behave as after a failure for some seconds, until it counts as down: seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal_s: Option<u64>,
+    /// The addresses whose role is not [`AddressRole::All`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub address_roles: BTreeMap<String, AddressRole>,
+}
+
+impl Sds {
+    /// The role of one of its addresses.
+    pub fn role_of(&self, address: &str) -> AddressRole {
+        self.address_roles.get(address).copied().unwrap_or_default()
+    }
+
+    /// The addresses that servers or clients connect to.
+    pub fn addresses_for(&self, callers: AddressRole) -> impl Iterator<Item = &String> {
+        self.addresses
+            .iter()
+            .filter(move |address| self.address_roles.get(*address).is_none_or(|role| *role == callers))
+    }
 }
 
 /// A data server that is taken out for a while: others lead its placement groups, and no copies are made in its place.

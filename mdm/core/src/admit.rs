@@ -280,6 +280,11 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
             check_name(name)?;
             addresses.iter().try_for_each(|address| check_text("address", address))
         }
+        Admin::AddSdsWithRoles { name, addresses, .. } => {
+            check_name(name)?;
+            addresses.iter().try_for_each(|(address, _)| check_text("address", address))
+        }
+        Admin::ChangeSdsAddress { address, .. } => check_text("address", address),
         Admin::ReplaceDevice { path, .. } | Admin::EraseAndReplaceDevice { path, .. } => check_text("path", path),
         Admin::AddDevice { name, path, .. } | Admin::EraseAndAddDevice { name, path, .. } => {
             name.as_deref().map_or(Ok(()), check_name)?;

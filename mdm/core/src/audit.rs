@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use mdm_api::address::AddressChange;
 use mdm_api::audit::{AuditFilter, AuditLine, AuditObject, By, clip};
 use mdm_api::command::{AdminCommand as Admin, CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::control::JoinRole;
@@ -171,7 +172,17 @@ impl Subject<'_> {
             }
             Admin::VerifyStoragePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
             Admin::RemoveStoragePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
-            Admin::AddSds { name, .. } => (vec![object("sds", 0, name)], String::new()),
+            Admin::AddSds { name, .. } | Admin::AddSdsWithRoles { name, .. } => {
+                (vec![object("sds", 0, name)], String::new())
+            }
+            Admin::ChangeSdsAddress { sds, address, change } => {
+                let detail = match change {
+                    AddressChange::Add(role) => format!("add {address} for {}", role.word()),
+                    AddressChange::SetRole(role) => format!("use {address} for {}", role.word()),
+                    AddressChange::Remove => format!("remove {address}"),
+                };
+                (vec![self.sds(sds)], detail)
+            }
             Admin::RenameSds { sds, name } => (vec![self.sds(sds)], to(name)),
             Admin::RemoveSds { sds, force, .. } => (vec![self.sds(sds)], forced(*force)),
             Admin::AddDevice { name, sds, path, .. } => {

@@ -83,6 +83,8 @@ pub const MUTES: u16 = RELEASE_0_3;
 pub const MAIL: u16 = RELEASE_0_3;
 /// Slow devices are marked.
 pub const SLOW_DEVICES: u16 = RELEASE_0_3;
+/// The addresses of a data server have roles and can be changed. Its start keeps those that it does not report.
+pub const ADDRESS_ROLES: u16 = RELEASE_0_3;
 /// Followers relay the reports of hanging requests to the leader.
 pub const RELAYED_REPORTS: u16 = RELEASE_0_3;
 /// An accepted loss of data is an event.
@@ -142,6 +144,7 @@ impl Command {
             Self::Admin(AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. }) => {
                 DISK_IDENTITY
             }
+            Self::Admin(AdminCommand::AddSdsWithRoles { .. } | AdminCommand::ChangeSdsAddress { .. }) => ADDRESS_ROLES,
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
             Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,

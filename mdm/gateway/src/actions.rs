@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::address::AddressRole;
 use mdm_api::command::{AdminCommand, CommandAnswer, NewSnapshot, ObjectRef};
 use mdm_api::limits::LOCK_S_MAX;
 use mdm_api::model::{LOCK_LABEL, RebuildSpeed};
@@ -38,6 +39,15 @@ const IGNORED_LIMITS: [&str; 5] = [
 
 /// The port of a data server, unless said otherwise.
 const SDS_PORT: u64 = 7072;
+
+/// ScaleIO's word for the role of an address.
+pub(crate) const fn role_name(role: AddressRole) -> &'static str {
+    match role {
+        AddressRole::All => "all",
+        AddressRole::Servers => "sdsOnly",
+        AddressRole::Clients => "sdcOnly",
+    }
+}
 
 /// Where the value of a verb's argument comes from.
 enum From {
@@ -78,6 +88,7 @@ const fn act(
 const NAME: (&str, From) = ("name", From::Text(&["name"]));
 const NEW_NAME: (&str, From) = ("new-name", From::Text(&["newName", "name", "sdcName"]));
 const CLIENT: (&str, From) = ("sdc", From::Text(&["sdcId", "guid", "sdcGuid", "hostId"]));
+const IP: (&str, From) = ("address", From::Text(&["ip"]));
 const DOMAIN: (&str, From) = ("protection-domain", From::Text(&["protectionDomainId"]));
 
 const ACTIONS: &[Action] = &[
@@ -113,6 +124,14 @@ const ACTIONS: &[Action] = &[
         ],
     ),
     act(Sds, "setSdsName", ("sds", "rename", "sds"), &[NEW_NAME]),
+    act(Sds, "addSdsIp", ("sds", "add-address", "sds"), &[IP, ("role", From::All(&["role"], address_role))]),
+    act(
+        Sds,
+        "setSdsIpRole",
+        ("sds", "set-address", "sds"),
+        &[("address", From::Text(&["sdsIpToSet"])), ("role", From::All(&["newRole"], new_address_role))],
+    ),
+    act(Sds, "removeSdsIp", ("sds", "remove-address", "sds"), &[IP]),
     act(Sds, "removeSds", ("sds", "remove", "sds"), &[("force", From::Flag("force"))]),
     // In ScaleIO, maintenance mode lasts until it is ended explicitly, so use the longest duration.
     act(Sds, "enterMaintenanceMode", ("sds", "maintenance", "sds"), &[("for", From::Is("30d"))]),
@@ -218,11 +237,34 @@ const MAP: &[(&str, From)] = &[
 
 fn addresses(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let port = fields.number("sdsPort")?.unwrap_or(SDS_PORT);
-    // One client puts each address in an object of its own.
-    let ip = |entry: &Fields| entry.object("SdsIp").as_ref().unwrap_or(entry).text("ip");
-    let ips: Vec<String> = fields.objects("sdsIpList").iter().filter_map(ip).collect();
+    let ips: Vec<String> = ip_list(fields).filter_map(|entry| entry.text("ip")).collect();
     let bracketed = |ip: &String| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
     Ok(ips.iter().map(bracketed).collect())
+}
+
+/// The entries that have an address. One client puts each in an object of its own.
+fn ip_list(fields: &Fields) -> impl Iterator<Item = Fields> {
+    let entries = fields.objects("sdsIpList").into_iter().map(|entry| entry.object("SdsIp").unwrap_or(entry));
+    entries.filter(|entry| entry.text("ip").is_some())
+}
+
+/// The role of each address of a new data server.
+fn address_roles(fields: &Fields) -> Result<Vec<AddressRole>, Refusal> {
+    let role = |entry| Ok(address_role(&entry)?.first().and_then(|word| AddressRole::from_word(word)));
+    ip_list(fields).map(|entry| role(entry).map(Option::unwrap_or_default)).collect()
+}
+
+fn address_role(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    address_role_in(fields, "role")
+}
+
+fn new_address_role(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    address_role_in(fields, "newRole")
+}
+
+fn address_role_in(fields: &Fields, name: &str) -> Result<Vec<String>, Refusal> {
+    let roles = [AddressRole::All, AddressRole::Servers, AddressRole::Clients];
+    word(fields, name, &roles.map(|role| (role_name(role), role.word())))
 }
 
 fn new_size(fields: &Fields) -> Result<Vec<String>, Refusal> {
@@ -421,6 +463,15 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
             labels.extend(rmcache(fields)?.into_iter().map(|value| (RMCACHE_LABEL.to_owned(), value)));
             Change::Command(AdminCommand::AddVolume { name, storage_pool, size_bytes, labels })
         }
+        Call::Change(AdminCommand::AddSds { name, protection_domain, fault_set, addresses }) => {
+            let roles = address_roles(fields)?;
+            Change::Command(if roles.iter().all(|role| *role == AddressRole::All) {
+                AdminCommand::AddSds { name, protection_domain, fault_set, addresses }
+            } else {
+                let addresses = addresses.into_iter().zip(roles).collect();
+                AdminCommand::AddSdsWithRoles { name, protection_domain, fault_set, addresses }
+            })
+        }
         Call::Change(command) => Change::Command(command),
         Call::Account(change) => {
             let password = ["password", "newPassword"].iter().find_map(|name| fields.text(name));
@@ -613,6 +664,29 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
+    }
+
+    #[test]
+    fn addresses_have_the_roles_of_scaleio() {
+        use mdm_api::address::AddressChange::{Add, Remove, SetRole};
+
+        let list = r#"[{"SdsIp": {"ip": "10.0.0.1", "role": "sdcOnly"}}, {"ip": "10.0.1.1", "role": "SdsOnly"}]"#;
+        let wanted = [("10.0.0.1:7072", AddressRole::Clients), ("10.0.1.1:7072", AddressRole::Servers)];
+        match command(ask(Sds, None, "", &format!(r#"{{"name": "s", "sdsIpList": {list}}}"#))) {
+            AdminCommand::AddSdsWithRoles { addresses, .. } => {
+                assert_eq!(addresses, wanted.map(|(address, role)| (address.to_owned(), role)));
+            }
+            other => panic!("{other:?}"),
+        }
+        for (action, body, change) in [
+            ("addSdsIp", r#"{"ip": "10.0.0.1", "role": "sdsOnly"}"#, Add(AddressRole::Servers)),
+            ("setSdsIpRole", r#"{"sdsIpToSet": "10.0.0.1", "newRole": "all"}"#, SetRole(AddressRole::All)),
+            ("removeSdsIp", r#"{"ip": "10.0.0.1"}"#, Remove),
+        ] {
+            let wanted = AdminCommand::ChangeSdsAddress { sds: ObjectRef(hex(7)), address: "10.0.0.1".into(), change };
+            assert_eq!(command(ask(Sds, Some(7), action, body)), wanted);
+        }
+        assert!(ask(Sds, Some(7), "addSdsIp", r#"{"ip": "10.0.0.1", "role": "backup"}"#).is_err());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use mdm_api::event::Event;
 use mdm_api::model::{AccessMode, DeviceState, RebuildSpeed, Sds, UserRole, Volume};
 use serde_json::{Map, Value, json};
 
-use crate::actions::{POLICIES, concurrent_copies};
+use crate::actions::{POLICIES, concurrent_copies, role_name};
 use crate::cluster::{cluster, host, port};
 use crate::family::group_of;
 use crate::fixed;
@@ -174,7 +174,8 @@ fn of_pool(view: &StoragePoolView) -> Value {
 }
 
 fn of_sds(sds: &Sds) -> Value {
-    let ips: Vec<Value> = sds.addresses.iter().map(|own| json!({ "ip": host(own), "role": "all" })).collect();
+    let ips: Vec<Value> =
+        sds.addresses.iter().map(|own| json!({ "ip": host(own), "role": role_name(sds.role_of(own)) })).collect();
     let (state, kind) = match sds.maintenance {
         None => ("NoMaintenance", "NoMaintenance"),
         Some(maintenance) if maintenance.protected => ("InMaintenance", "ProtectedMaintenanceMode"),

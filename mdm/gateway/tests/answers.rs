@@ -72,6 +72,7 @@ fn view() -> SystemView {
         connected: true,
         maintenance: None,
         rehearsal_s: None,
+        address_roles: Default::default(),
     };
     let device = Device {
         id: DeviceId(7),

@@ -47,7 +47,7 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::String(text) => printable(text).into_owned(),
         Value::Array(items) if items.is_empty() => "-".to_owned(),
         Value::Array(items) => items.iter().map(|item| cell(key, item)).collect::<Vec<_>>().join(", "),
-        Value::Object(labels) if key == "labels" => {
+        Value::Object(labels) if matches!(key, "labels" | "address_roles") => {
             let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", cell("", value))).collect();
             if labels.is_empty() { "-".to_owned() } else { printable(&labels.join(", ")).into_owned() }
         }

@@ -298,6 +298,7 @@ pub fn server(view: &SystemView, sds: &Sds) -> Row {
     ]);
     row.0.extend(disk_rates(view, |device| device.sds == sds.id));
     row.0.push(version(view, PeerRole::Sds(sds.id)));
+    row.0.push(("address_roles", json!(sds.address_roles)));
     row
 }
 

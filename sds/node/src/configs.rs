@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::address::AddressRole;
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, PgId, SdsId};
@@ -245,8 +246,12 @@ impl Node {
     /// The servers that share a group with this one.
     pub(crate) fn sharing_servers(&self) -> BTreeMap<SdsId, Vec<String>> {
         let me = self.settings.sds;
-        let address = |server: SdsId| Some((server, self.map.sds(server)?.addresses.clone()));
-        self.groups.servers().filter(|server| *server != me).filter_map(address).collect()
+        self.groups.servers().filter(|server| *server != me).filter_map(|server| self.with_addresses(server)).collect()
+    }
+
+    /// A server with the addresses at which other servers reach it.
+    pub(crate) fn with_addresses(&self, server: SdsId) -> Option<(SdsId, Vec<String>)> {
+        Some((server, self.map.sds(server)?.addresses_for(AddressRole::Servers).cloned().collect()))
     }
 }
 

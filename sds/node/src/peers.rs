@@ -150,7 +150,7 @@ impl Node {
     /// Compares the connections with those that are needed.
     pub(crate) fn choose_peers(&mut self, out: &mut Vec<Action>) {
         let mut wanted = self.sharing_servers();
-        wanted.extend(self.peers.probed.keys().filter_map(|sds| Some((*sds, self.map.sds(*sds)?.addresses.clone()))));
+        wanted.extend(self.peers.probed.keys().filter_map(|sds| self.with_addresses(*sds)));
         let gone: Vec<SdsId> = self.peers.all.keys().filter(|sds| !wanted.contains_key(sds)).copied().collect();
         for sds in gone {
             self.peers.all.remove(&sds);

@@ -36,7 +36,6 @@ const REDIAL: Duration = Duration::from_millis(50);
 
 /// Accepts connections until the process ends.
 pub(crate) async fn listen(shared: Rc<Shared>, listener: TcpListener) {
-    tokio::task::spawn_local(listen_here(shared.clone()));
     loop {
         let (stream, address) = next_caller(|| listener.accept()).await;
         let socket = mdm_client::tune(&stream).and_then(|()| stream.into_std());
@@ -45,7 +44,7 @@ pub(crate) async fn listen(shared: Rc<Shared>, listener: TcpListener) {
 }
 
 /// The same for clients of this host, without TCP.
-async fn listen_here(shared: Rc<Shared>) {
+pub(crate) async fn listen_here(shared: Rc<Shared>) {
     let mut is_logged = false;
     let listener = loop {
         match same_host::listen(shared.system, shared.sds) {

@@ -114,11 +114,14 @@ impl EventLoop {
     /// Runs until asked to stop, or until the node itself says that it must end: then the error says why.
     pub(crate) async fn run(
         mut self,
-        listener: TcpListener,
+        listeners: Vec<TcpListener>,
         known: Vec<KnownDevice>,
         mut stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<()> {
-        tokio::task::spawn_local(handshake::listen(self.shared.clone(), listener));
+        for listener in listeners {
+            tokio::task::spawn_local(handshake::listen(self.shared.clone(), listener));
+        }
+        tokio::task::spawn_local(handshake::listen_here(self.shared.clone()));
         self.step(Event::Boot { devices: known });
         let mut drain_until = None;
         let mut alarm = Alarm::new().context("cannot create a timer")?;

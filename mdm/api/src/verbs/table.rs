@@ -8,6 +8,7 @@ use super::entry::{
     verb,
 };
 use super::{Call, HostMaintenance, Verb};
+use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Plan, Question};
 use crate::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
@@ -51,11 +52,19 @@ const PROTECTED: Argument = optional(
 );
 const END: Argument = optional("end", Kind::Flag, "End maintenance mode after the server has started again");
 
+const ADDRESS: Argument = target("address", "The address: host:port, or only the host");
+const ROLES: Kind = Kind::Choice(AddressRole::WORDS);
+
 const ALERT_CODE: Argument = target("code", "The alert's code, such as sds_away");
 const ALERT_OBJECT: Argument = Argument {
     required: false,
     ..target("object", "The alert's object or its name, such as sds2; default: all with this code")
 };
+
+fn change_address(v: &Values, with_role: fn(AddressRole) -> AddressChange) -> Result<Call, CommandError> {
+    let role = AddressRole::from_word(&v.text("role")).unwrap_or_default();
+    change(Admin::ChangeSdsAddress { sds: v.object("sds"), address: v.text(ADDRESS.name), change: with_role(role) })
+}
 
 fn maintenance_s(v: &Values) -> Result<u64, CommandError> {
     v.text_opt(FOR.name).map_or(Ok(MAINTENANCE_S), |text| parse_span(&text))
@@ -439,6 +448,33 @@ pub(super) const VERBS: &[Verb] = &[
         ADMINISTRATOR,
         &[E::SdsNotFound, E::NameInUse],
         |v| change(Admin::RenameSds { sds: v.object("sds"), name: v.text("new-name") }),
+    ),
+    verb(
+        "sds",
+        "add-address",
+        "Add an address to a data server; it must listen there",
+        &[target("sds", "The server"), ADDRESS, optional("role", ROLES, "Who connects to it; default: all")],
+        ADMINISTRATOR,
+        &[E::SdsNotFound],
+        |v| change_address(v, AddressChange::Add),
+    ),
+    verb(
+        "sds",
+        "set-address",
+        "Reserve an address of a data server for other servers or for clients",
+        &[target("sds", "The server"), ADDRESS, required("role", ROLES, "Who connects to it")],
+        ADMINISTRATOR,
+        &[E::SdsNotFound],
+        |v| change_address(v, AddressChange::SetRole),
+    ),
+    verb(
+        "sds",
+        "remove-address",
+        "Remove an address from a data server",
+        &[target("sds", "The server"), ADDRESS],
+        ADMINISTRATOR,
+        &[E::SdsNotFound],
+        |v| change_address(v, |_| AddressChange::Remove),
     ),
     verb(
         "sds",

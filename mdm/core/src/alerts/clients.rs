@@ -41,7 +41,7 @@ fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
     let unreachable: BTreeSet<SdsId> = hangs.iter().flat_map(|hang| &hang.unreachable).copied().collect();
     if let Some(first) = unreachable.first() {
         let daemons = leader.into_iter().chain(unreachable.iter().copied().map(PeerRole::Sds));
-        let daemons = daemons.map(|daemon| Daemon::of(state, daemon));
+        let daemons = daemons.map(|daemon| Daemon::as_seen_by(state, daemon, client));
         let daemons = named(daemons.map(|daemon| format!("{} at {}", daemon.title(), daemon.address)));
         let message = format!("It cannot reach {daemons}: its requests to the volumes {names} hang");
         let remedies = leader.into_iter().chain([PeerRole::Sds(*first)]).map(link_to).collect();

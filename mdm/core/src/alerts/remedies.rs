@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::address::host_of;
+use mdm_api::address::{AddressRole, host_of};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{DeviceState, Sdc};
@@ -68,7 +68,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             )
         }
         Remedy::FixLink { from, to } => {
-            let (from, to) = (Daemon::of(state, from), Daemon::of(state, to));
+            let (from, to) = (Daemon::as_seen_by(state, from, to), Daemon::as_seen_by(state, to, from));
             let (one, other) = (from.title(), to.title());
             format!("check the network and firewalls between {one} ({}) and {other} ({})", from.address, to.address)
         }
@@ -177,6 +177,17 @@ impl Daemon {
         };
         let (name, host, address) = found.unwrap_or_default();
         Self { program, name, host, address }
+    }
+
+    /// The same, with the address of a data server that the other daemon uses.
+    pub(super) fn as_seen_by(state: &State, daemon: PeerRole, other: PeerRole) -> Self {
+        let callers = if matches!(other, PeerRole::Sdc(_)) { AddressRole::Clients } else { AddressRole::Servers };
+        let used = match daemon {
+            PeerRole::Sds(id) => state.sds().get(&id).and_then(|sds| sds.addresses_for(callers).next()),
+            _ => None,
+        };
+        let own = Self::of(state, daemon);
+        Self { address: used.cloned().unwrap_or(own.address), ..own }
     }
 
     /// `SDS sds2`.

@@ -5,6 +5,7 @@
 //! Equal states and equal entries give equal states and equal answers on every member.
 
 mod access_limit;
+mod addresses;
 mod authority;
 mod comparison;
 pub(crate) mod copies;
@@ -177,8 +178,13 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::VerifyStoragePool { storage_pool } => state.verify_pool(storage_pool, context.at_s),
         A::RemoveStoragePool { storage_pool } => state.remove_pool(storage_pool),
         A::AddSds { name, protection_domain, fault_set, addresses } => {
-            state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), addresses)
+            state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), (addresses, &[]))
         }
+        A::AddSdsWithRoles { name, protection_domain, fault_set, addresses } => {
+            let (addresses, roles): (Vec<_>, Vec<_>) = addresses.iter().cloned().unzip();
+            state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), (&addresses, &roles))
+        }
+        A::ChangeSdsAddress { sds, address, change } => state.change_sds_address(sds, address, *change),
         A::RenameSds { sds, name } => state.rename_sds(sds, name),
         A::RemoveSds { sds, force, .. } => state.noting_loss(context.at_s, |state| state.remove_sds(sds, *force)),
         A::AddDevice { name, sds, storage_pool, path } => {

@@ -1,13 +1,15 @@
 //! Data servers and their processes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::address::AddressRole;
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef, PresentedDevice};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, ProcessIncarnation, SdsId};
 use mdm_api::map::MapKey;
 use mdm_api::model::Sds;
 
+use super::addresses::{check_roles, note_listeners, set_role};
 use super::name::{check_addresses, check_name, in_use};
 use super::{done, object, refuse};
 use crate::limits::{DEVICES_PER_SDS_MAX, FIRST_SDS_MAX, NONCES_MAX, SDS_MAX};
@@ -19,7 +21,7 @@ impl State {
         name: &str,
         domain: Option<&ObjectRef>,
         fault_set: Option<&ObjectRef>,
-        addresses: &[String],
+        (addresses, roles): (&[String], &[AddressRole]),
     ) -> CommandResult {
         check_name(name)?;
         check_addresses(addresses)?;
@@ -38,18 +40,10 @@ impl State {
         if self.sds.values().any(|sds| sds.name == name) {
             return in_use("SDS", name);
         }
-        let taken = |sds: &&Sds| addresses.iter().any(|address| sds.addresses.contains(address));
-        if let Some(other) = self.sds.values().find(taken) {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                format!("SDS '{}' is already at one of these addresses", other.name),
-                "use another address or port",
-            );
-        }
+        self.check_addresses_are_free(addresses)?;
         self.check_count("SDSs", self.sds.len(), FIRST_SDS_MAX, SDS_MAX)?;
-        let id = SdsId(self.ids.allocate());
-        let sds = Sds {
-            id,
+        let mut sds = Sds {
+            id: SdsId::default(),
             name: name.to_owned(),
             protection_domain: domain,
             fault_set: fault_set.map(|set| set.id),
@@ -58,8 +52,14 @@ impl State {
             connected: false,
             maintenance: None,
             rehearsal_s: None,
+            address_roles: BTreeMap::new(),
         };
-        self.sds.insert(id, sds);
+        addresses.iter().zip(roles).for_each(|(address, role)| set_role(&mut sds, address.clone(), *role));
+        if !roles.is_empty() {
+            check_roles(&sds)?;
+        }
+        let id = SdsId(self.ids.allocate());
+        self.sds.insert(id, Sds { id, ..sds });
         self.registrations.insert(id, Registration::default());
         self.touch(MapKey::Sds(id));
         object(id.0)
@@ -152,9 +152,7 @@ impl State {
         if let Some(sds) = self.sds.get_mut(&id) {
             sds.incarnation = Some(incarnation);
             sds.connected = true;
-            if !addresses.is_empty() {
-                sds.addresses = addresses.to_vec();
-            }
+            note_listeners(sds, addresses, self.log_rules);
         }
         self.touch(MapKey::Sds(id));
         let own: BTreeSet<DeviceId> = self.devices_of(id).into_iter().collect();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::address::{AddressChange, AddressRole};
 use mdm_api::audit::By;
 use mdm_api::command::{
     AdminCommand as Admin, DaemonCommand as Daemon, NewAuthority, NewSnapshot, ObjectRef, PresentedDevice,
@@ -94,6 +95,17 @@ pub(super) fn admin() -> Vec<Admin> {
             protection_domain: Some(domain),
             fault_set: Some(set),
             addresses: vec![text("10.0.0.2:7072")],
+        },
+        Admin::AddSdsWithRoles {
+            name: text("sds2"),
+            protection_domain: None,
+            fault_set: None,
+            addresses: vec![(text("10.0.0.2:7072"), AddressRole::All), (text("10.0.1.2:7072"), AddressRole::Servers)],
+        },
+        Admin::ChangeSdsAddress {
+            sds: name("sds1"),
+            address: text("10.0.1.1"),
+            change: AddressChange::Add(AddressRole::Clients),
         },
         Admin::RenameSds { sds: name("sds1"), name: new.clone() },
         Admin::RemoveSds { sds: name("sds1"), force: true, accept_loss: vec![] },

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::PathBuf;
 
+use mdm_api::address::{AddressChange, AddressRole};
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::control::{DeviceReport, TimeReport};
 use mdm_api::disk::DiskLabel;
@@ -128,6 +129,7 @@ fn log_entries_are_read_and_written_as_they_were_released() {
     golden.check("By", &commands::asked());
     let (storage_pool, rebuild) = (ObjectRef::from("pool"), Some(RebuildSpeed::Paused));
     golden.check("Receiver.Mail", &crate::events::Receiver::Mail);
+    golden.check("AddressChanges", &vec![AddressChange::SetRole(AddressRole::All), AddressChange::Remove]);
     golden.check("ForgetReplacement", &PgUpdateKind::ForgetReplacement);
     golden.check("SetRebuild", &AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild });
 }
@@ -174,6 +176,8 @@ fn the_state_is_read_and_written_as_it_was_released() {
     golden.check("System.notes", &System { rescue_notes: Some(records::rescue_notes()), ..records::system() });
     golden.check("Sds.maintenance", &records::sds_in_maintenance());
     golden.check("Sds.rehearsal", &Sds { rehearsal_s: Some(1_700_000_000), ..records::sds() });
+    let address_roles = BTreeMap::from([("10.0.1.1:7072".to_owned(), AddressRole::Servers)]);
+    golden.check("Sds.address_roles", &Sds { address_roles, ..records::sds() });
     golden.check("Volume.snapshot", &records::snapshot());
     golden.check("Volume.limited", &Volume { is_limited: true, last_snapshot: 7, ..records::volume() });
     golden.check("Mapping.limited", &Mapping { is_limited: true, ..records::mapping() });

@@ -87,6 +87,7 @@ pub(super) fn sds() -> Sds {
         connected: true,
         maintenance: None,
         rehearsal_s: None,
+        address_roles: Default::default(),
     }
 }
 

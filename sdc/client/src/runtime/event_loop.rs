@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use mdm_api::address::AddressRole;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
@@ -512,7 +513,8 @@ impl EventLoop {
     fn open_path(&mut self, session_index: u16, sds: SdsId) {
         let Some(entry) = self.sessions.get(&session_index) else { return };
         let link = self.links.entry((entry.pool, sds)).or_insert_with(|| {
-            let addresses = self.map.sds(sds).map(|sds| sds.addresses.clone()).unwrap_or_default();
+            let addresses = self.map.sds(sds).into_iter().flat_map(|sds| sds.addresses_for(AddressRole::Clients));
+            let addresses = addresses.cloned().collect();
             let transport = self.map.transport(sds).unwrap_or_default();
             let credential = entry.credential.clone();
             let (system, sdc) = (self.system, self.sdc);

@@ -145,6 +145,7 @@ fn first_map(address: SocketAddr) -> Vec<MapObject> {
             connected: true,
             maintenance: None,
             rehearsal_s: None,
+            address_roles: Default::default(),
         }),
         MapObject::Device(Device {
             id: DeviceId(1),

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use daemon::printing::printable;
+use mdm_api::address::AddressRole;
 use mdm_api::command::{ClusterView, MdmView, SystemView};
 use mdm_api::io::{IoCount, IoRate, RATE_S};
 use mdm_api::model::{MdmRole, Sds, Volume};
@@ -217,7 +218,12 @@ pub fn query_sds(view: &SystemView, sds: &Sds) -> String {
     );
     let _ = writeln!(text, "IP information (total {} IPs):", sds.addresses.len());
     for (index, address) in sds.addresses.iter().enumerate() {
-        let _ = writeln!(text, "         {}: {}     Role: All (SDS and SDC)", index + 1, host(address));
+        let role = match sds.role_of(address) {
+            AddressRole::All => "All (SDS and SDC)",
+            AddressRole::Servers => "SDS Only",
+            AddressRole::Clients => "SDC Only",
+        };
+        let _ = writeln!(text, "         {}: {}     Role: {role}", index + 1, host(address));
     }
     let _ = writeln!(text, "        Port: {}", sds.addresses.first().map_or("N/A", |a| port(a)));
     let devices: Vec<_> = view.devices.iter().filter(|d| d.device.sds == sds.id).collect();

@@ -189,6 +189,7 @@ impl World {
                 connected: false,
                 maintenance: None,
                 rehearsal_s: None,
+                address_roles: Default::default(),
             }));
             objects.push(MapObject::Device(Device {
                 id: device(number),

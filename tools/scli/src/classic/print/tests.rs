@@ -91,6 +91,7 @@ fn view() -> SystemView {
         connected: true,
         maintenance: None,
         rehearsal_s: None,
+        address_roles: Default::default(),
     };
     let device = Device {
         id: DeviceId(0xd76c_3bd9_0000_0000),
