@@ -384,6 +384,27 @@ pub struct Heartbeat {
     /// Servers that answer it much later than its other peers do, each with the mean round trip in microseconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_peers: Vec<(SdsId, u64)>,
+    /// Faults on the paths to other servers that do not stop the traffic.
+    #[serde(default, skip_serializing_if = "PathReport::is_empty")]
+    pub paths: PathReport,
+}
+
+/// Addresses of other data servers, as the cluster map has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PathReport {
+    /// Those that do not answer, although another address of their server does.
+    pub silent: Vec<String>,
+    /// Those to which jumbo frames are lost.
+    pub small_mtu: Vec<String>,
+}
+
+impl PathReport {
+    /// True if it reports nothing.
+    pub fn is_empty(&self) -> bool {
+        self.silent.is_empty() && self.small_mtu.is_empty()
+    }
 }
 
 /// Consecutive ancestors of a volume. Their data is now in the next older one, their base.

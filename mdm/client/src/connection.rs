@@ -16,8 +16,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use super::mtu;
 use super::pki::{self, Identity, PkiError};
-use super::resolve;
 
 /// How long a connection may take, handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -287,7 +287,7 @@ impl Connector {
 
     async fn connect_slowly(&self, address: &str) -> Result<Connection, ConnectError> {
         let io = |source| ConnectError::of(address, source);
-        let stream = resolve::connect(address).await.map_err(io)?;
+        let stream = mtu::connect_control(address).await.map_err(io)?;
         tune(&stream).map_err(io)?;
         let name = ServerName::try_from("mdm.ashlar").expect("a constant that is a host name");
         let stream = tokio_rustls::TlsConnector::from(self.tls()).connect(name, stream).await.map_err(io)?;

@@ -16,6 +16,7 @@ mod leader;
 pub mod local;
 mod lock;
 pub mod managers;
+pub mod mtu;
 pub mod outage;
 pub mod pki;
 mod renew;

@@ -23,11 +23,22 @@ static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| Resolver::new(|name| Ok(n
 
 /// Connects to `host:port`, at the first address of the host that answers. The caller limits the time.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
+    connect_by(address, TcpStream::connect).await
+}
+
+/// The same, with another way to connect to one address.
+pub(crate) async fn connect_by<Connecting>(
+    address: &str,
+    connect: impl Fn(SocketAddr) -> Connecting,
+) -> io::Result<TcpStream>
+where
+    Connecting: Future<Output = io::Result<TcpStream>> + Send + 'static,
+{
     let addresses = match address.parse::<SocketAddr>() {
         Ok(address) => vec![address],
         Err(_) => RESOLVER.resolve(address).await?,
     };
-    let connected = first_answer(&addresses, TcpStream::connect).await;
+    let connected = first_answer(&addresses, connect).await;
     let (_, stream) = connected.ok_or_else(|| io::Error::other("the name has no address"))??;
     Ok(stream)
 }

@@ -277,6 +277,7 @@ impl World {
             blank_disks: None,
             emptied: Vec::new(),
             slow_peers: Vec::new(),
+            paths: Default::default(),
             layers: None,
         }
     }

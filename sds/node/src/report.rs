@@ -209,6 +209,7 @@ impl Node {
             layers: self.layer_report.told().cloned(),
             emptied: self.emptied(),
             slow_peers: self.peers.round_trips.slow_peers(now),
+            paths: Default::default(),
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();

@@ -14,7 +14,7 @@ use mdm_api::model::{DomainKey, Transport};
 use mdm_api::ticket::{Nonce, equal, peer_proof};
 use mdm_client::admission::{MustGo, Stranger, next_caller};
 use mdm_client::search::first_answer;
-use mdm_client::{resolve, same_host};
+use mdm_client::{mtu, same_host};
 use sds_api::open::{OPEN_BOUNDS, OPEN_VERSION, OPEN_VERSION_MIN, OpenMessage, PeerLink, common_version};
 use sds_api::seal::{SealKeys, Sealer};
 use tokio::net::{TcpListener, TcpStream};
@@ -257,7 +257,7 @@ fn verify_peer(
 /// Calls another server until its links are dropped.
 pub(crate) async fn dial(shared: Rc<Shared>, peer: SdsId, link: PeerLink) {
     let connect =
-        |address: String| async move { tokio::time::timeout(CONNECT_TIMEOUT, resolve::connect(&address)).await? };
+        |address: String| async move { tokio::time::timeout(CONNECT_TIMEOUT, mtu::connect_data(&address)).await? };
     let mut first = 0;
     loop {
         let mut addresses = shared.links.borrow().get(&peer).map(|links| links.addresses.clone()).unwrap_or_default();

@@ -5,6 +5,7 @@ mod alarm;
 mod client;
 mod handshake;
 mod links;
+mod paths;
 mod places;
 mod protect;
 mod shared;
@@ -35,8 +36,8 @@ use self::step_cpu::StepCpu;
 use crate::control::ControlRequest;
 use crate::disks::{Disks, Opened};
 use crate::inbox::{Completions, Inbox};
-use mdm_client::clock;
 use mdm_client::gate::Gate;
+use mdm_client::{clock, mtu};
 
 /// How often metrics are made.
 const STATS_MS: u64 = 1000;
@@ -122,6 +123,7 @@ impl EventLoop {
             tokio::task::spawn_local(handshake::listen(self.shared.clone(), listener));
         }
         tokio::task::spawn_local(handshake::listen_here(self.shared.clone()));
+        tokio::task::spawn_local(paths::probe(self.shared.clone()));
         self.step(Event::Boot { devices: known });
         let mut drain_until = None;
         let mut alarm = Alarm::new().context("cannot create a timer")?;
@@ -224,7 +226,9 @@ impl EventLoop {
                 self.step(event);
             }
             self.shared.node.borrow_mut().count_layers(now);
-            let heartbeat = self.shared.node.borrow().heartbeat(now);
+            let mut heartbeat = self.shared.node.borrow().heartbeat(now);
+            heartbeat.paths.silent.clone_from(&self.shared.silent_addresses.borrow());
+            heartbeat.paths.small_mtu = mtu::mismatches();
             self.wiring.heartbeats.send_replace(Some(heartbeat));
         }
         if self.next_stats <= now {

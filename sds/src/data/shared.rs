@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     taken: Notify,
     pub(crate) clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     pub(crate) links: RefCell<BTreeMap<SdsId, Links>>,
+    /// Addresses of other servers that do not answer probes.
+    pub(crate) silent_addresses: RefCell<Vec<String>>,
     /// Sockets with something to write at the end of the iteration.
     dirty: RefCell<Vec<Rc<Socket>>>,
     pub(crate) next_connection: Cell<u64>,
@@ -51,6 +53,7 @@ impl Shared {
             taken: Notify::new(),
             clients: RefCell::default(),
             links: RefCell::default(),
+            silent_addresses: RefCell::default(),
             dirty: RefCell::default(),
             next_connection: Cell::new(1),
             places,

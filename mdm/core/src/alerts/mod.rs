@@ -11,6 +11,7 @@ mod devices;
 mod group_count;
 mod groups;
 mod layout;
+mod paths;
 pub(crate) mod remedies;
 mod slow;
 mod space;
@@ -141,7 +142,8 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(clients::unusable(facts));
     all.extend(slow::check(facts));
     all.extend(later);
-    let mut manual = daemons::upkeep(state, view);
+    let mut manual = paths::check(state, view);
+    manual.extend(daemons::upkeep(state, view));
     manual.extend(delivery::check(state, view));
     manual.extend(upgrade::check(state, view));
     manual.extend(layout::check(facts));

@@ -187,6 +187,7 @@ fn heartbeat() -> Heartbeat {
         layers: None,
         emptied: vec![],
         slow_peers: vec![],
+        paths: Default::default(),
     }
 }
 
@@ -356,6 +357,8 @@ pub(super) fn all() -> Vec<(String, Message)> {
     let summing = Heartbeat { layers, ..heartbeat() };
     let mut measuring = Heartbeat { slow_peers: vec![(SdsId(22), 80_000)], ..heartbeat() };
     (measuring.devices[0].load, measuring.devices[0].is_rotational) = ([10, 40_960, 500, 700].into(), true);
+    let mut probing = heartbeat();
+    (probing.paths.silent, probing.paths.small_mtu) = (vec![text("10.0.1.2:7072")], vec![text("10.0.0.3:7072")]);
     let push = MapDelta { from: Revision(39), to: Revision(40), changed: records::objects(), removed: records::keys() };
     let mut all = vec![
         ("Hello.Mdm", hello(PeerRole::Mdm(MdmId(2)))),
@@ -377,6 +380,7 @@ pub(super) fn all() -> Vec<(String, Message)> {
         ("Heartbeat.Comparing", Message::Heartbeat(Box::new(comparing))),
         ("Heartbeat.BlankDisks", Message::Heartbeat(Box::new(offering))),
         ("Heartbeat.Layers", Message::Heartbeat(Box::new(summing))),
+        ("Heartbeat.Paths", Message::Heartbeat(Box::new(probing))),
         ("Heartbeat.Slowness", Message::Heartbeat(Box::new(measuring))),
         (
             "HeartbeatAck",

@@ -278,6 +278,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         blank_disks: None,
         emptied: Vec::new(),
         slow_peers: Vec::new(),
+        paths: Default::default(),
         layers: None,
     }
 }

@@ -12,7 +12,7 @@ use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
 use mdm_client::search::first_answer;
 use mdm_client::tunnel::Tunnels;
-use mdm_client::{resolve, same_host, socket};
+use mdm_client::{mtu, same_host, socket};
 use sds_api::open::{OPEN_BOUNDS, OpenMessage, OpenRefusal, TRANSPORT_VERSION, common_version};
 use sds_api::seal::SealKeys;
 use socket2::{SockRef, TcpKeepalive};
@@ -117,7 +117,7 @@ async fn within_time(made: impl Future<Output = Result<Wire, ConnectError>>) -> 
 }
 
 async fn call(address: &str, target: &Target) -> Result<Wire, ConnectError> {
-    let stream = resolve::connect(address).await?;
+    let stream = mtu::connect_data(address).await?;
     tune(&stream)?;
     handshake(stream.into_std()?.into(), target).await
 }

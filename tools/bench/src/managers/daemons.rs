@@ -130,6 +130,7 @@ impl Server {
             blank_disks: None,
             emptied: Vec::new(),
             slow_peers: Vec::new(),
+            paths: Default::default(),
             layers,
         }
     }
