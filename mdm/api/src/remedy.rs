@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, ObjectRef};
 use crate::control::PeerRole;
-use crate::ids::{DeviceId, SdsId, StoragePoolId};
+use crate::ids::{DeviceId, MdmId, SdsId, StoragePoolId};
 use crate::model::RebuildSpeed;
 
 /// One step. Of several that could help, the least in this order is advised first, so those that lose data come last.
@@ -19,6 +19,8 @@ pub enum Remedy {
     Rejoin { daemon: PeerRole },
     /// Repair the network between two daemons that both run.
     FixLink { from: PeerRole, to: PeerRole },
+    /// Make the disk of a manager respond again.
+    RepairManagerDisk { mdm: MdmId },
     /// Free space in the file system that holds a device.
     FreeFileSystem { device: DeviceId },
     /// Make a disk work again whose data is needed.
@@ -102,6 +104,7 @@ impl Remedy {
             Self::Start { daemon } => ("start", of_daemons(&[daemon])),
             Self::Rejoin { daemon } => ("rejoin", of_daemons(&[daemon])),
             Self::FixLink { from, to } => ("fix_link", of_daemons(&[from, to])),
+            Self::RepairManagerDisk { mdm } => ("repair_manager_disk", vec![("mdm", mdm.0)]),
             Self::FreeFileSystem { device } => ("free_file_system", vec![("device", device.0)]),
             Self::RepairDisk { device } => ("repair_disk", vec![("device", device.0)]),
             Self::EndMaintenance { sds } => ("end_maintenance", vec![("sds", sds.0)]),

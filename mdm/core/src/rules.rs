@@ -87,6 +87,8 @@ pub const SLOW_DEVICES: u16 = RELEASE_0_3;
 pub const ADDRESS_ROLES: u16 = RELEASE_0_3;
 /// Followers relay the reports of hanging requests to the leader.
 pub const RELAYED_REPORTS: u16 = RELEASE_0_3;
+/// A manager tells the others that its disk hangs.
+pub const STALLED_MANAGERS: u16 = RELEASE_0_3;
 /// An accepted loss of data is an event.
 pub const LOSS_EVENTS: u16 = RELEASE_0_3;
 /// In-sync copies in one fault unit count as one.

@@ -25,7 +25,7 @@ use crate::node::{CLIENT_SEEN_MS, Node};
 use crate::proposals::Purpose;
 
 /// A member of the group counts as connected for so long after it was last heard: a few heartbeats of Raft.
-const MEMBER_SEEN_MS: u64 = 1500;
+pub(crate) const MEMBER_SEEN_MS: u64 = 1500;
 /// Pause after a change of the group was refused, because the learner has not caught up yet for instance.
 const GROUP_PAUSE_MS: u64 = 200;
 /// How long a member that gave the leadership away because it heard no data server does not do so again.
@@ -197,10 +197,10 @@ impl Node {
         true
     }
 
-    /// The members that are heard, this one included.
+    /// The members that are heard and whose disks work, this one included.
     pub(crate) fn connected_members(&self, now: Nanos) -> BTreeSet<MdmId> {
         let seen = self.members_seen.iter().filter(|(_, at)| now.ms_since(**at) < MEMBER_SEEN_MS);
-        seen.map(|(id, _)| *id).chain([self.id]).collect()
+        &seen.map(|(id, _)| *id).chain([self.id]).collect() - &self.stalls.members(now)
     }
 
     /// The group as this member sees it.
@@ -264,6 +264,7 @@ impl Node {
         read(&LeaderView {
             observed: &self.observed,
             cluster: &cluster,
+            stalled_managers: &self.stalls.members(now),
             clients: &clients,
             seconds: &seconds,
             clocks_apart_s: &clocks_apart_s,

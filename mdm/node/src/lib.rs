@@ -47,6 +47,7 @@ mod requests;
 mod rules;
 mod saving;
 mod session;
+mod stalls;
 mod stats;
 mod tables;
 mod task;

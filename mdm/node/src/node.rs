@@ -34,6 +34,7 @@ use crate::recent_io::RecentIos;
 use crate::relay::RelayedReport;
 use crate::rules::Rules;
 use crate::saving::Sources;
+use crate::stalls::{StallReport, Stalls};
 use crate::tables::Tables;
 use crate::time::Time;
 use crate::unserved::UnservedVolumes;
@@ -109,6 +110,7 @@ pub struct Node {
     pub(crate) time: Time,
     /// When other members were last heard of here.
     pub(crate) members_seen: BTreeMap<MdmId, Nanos>,
+    pub(crate) stalls: Stalls,
     /// The state changed in this step.
     pub(crate) has_applied: bool,
     /// Time of the last check for connected peers that are no longer admitted.
@@ -240,6 +242,7 @@ impl Node {
             rules: Rules::default(),
             time: Time::default(),
             members_seen: BTreeMap::new(),
+            stalls: Stalls::default(),
             has_applied: false,
             checked_at: Nanos(0),
             receivers: Vec::new(),
@@ -307,6 +310,8 @@ impl Node {
             self.time_told(from, report, clock.now, out);
         } else if let Some((sdc, waiting)) = RelayedReport::decode(&bytes) {
             self.observed.waits.note(&self.state, sdc, waiting, clock.now);
+        } else if StallReport::decode(&bytes).is_some() {
+            self.stalls.note(from, clock.now);
         } else {
             self.raft_event(clock, RaftEvent::Message { from, bytes });
         }
@@ -315,6 +320,7 @@ impl Node {
     fn tick(&mut self, clock: Clock, out: &mut Vec<Action>) {
         self.raft_event(clock, RaftEvent::Tick);
         self.drain(clock, out);
+        self.report_stall(clock.now, out);
         self.keep_time(clock.now, out);
         let clock = self.corrected(clock);
         self.lead(clock, out);

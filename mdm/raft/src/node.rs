@@ -294,6 +294,10 @@ impl RaftNode {
 
     fn one_tick(&mut self, out: &mut Vec<Action>) {
         self.ticks += 1;
+        if self.is_stalled() && self.raw.raft.state == StateRole::Leader {
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        }
         let leads = self.raw.raft.state == StateRole::Leader;
         // While a flush is under way nobody campaigns: the library counts on all entries being durable by then. A member
         // whose disk hangs falls silent altogether, so that another one leads.
@@ -325,6 +329,11 @@ impl RaftNode {
                 self.send_payload(id, Payload::Here, false, out);
             }
         }
+    }
+
+    /// True if its disk hangs, and other members can go on without it. It then follows no leader, because its state falls behind.
+    pub fn is_stalled(&self) -> bool {
+        self.flush_is_stuck() && self.members.voters() != [self.settings.id.0]
     }
 
     pub(crate) fn flush_is_stuck(&self) -> bool {

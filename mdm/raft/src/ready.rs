@@ -294,13 +294,16 @@ impl RaftNode {
     }
 
     fn announce_leader(&mut self, out: &mut Vec<Action>) {
-        // A term is announced only when it is durable: whoever fences by it must never see it twice.
-        if self.pending.hold || self.outstanding.as_ref().is_some_and(|o| o.batch.hold) {
-            return;
-        }
         let raft = &self.raw.raft;
-        let leader = (raft.leader_id != raft::INVALID_ID).then_some(MdmId(raft.leader_id));
-        let now = (leader, raft.term, raft.state == StateRole::Leader);
+        let now = if self.is_stalled() {
+            (None, self.announced.1, false)
+        } else if self.pending.hold || self.outstanding.as_ref().is_some_and(|o| o.batch.hold) {
+            // A term is announced only when it is durable: whoever fences by it must never see it twice.
+            return;
+        } else {
+            let leader = (raft.leader_id != raft::INVALID_ID).then_some(MdmId(raft.leader_id));
+            (leader, raft.term, raft.state == StateRole::Leader)
+        };
         if now != self.announced {
             self.announced = now;
             out.push(Action::LeaderChanged { leader: now.0, term: now.1, is_self: now.2 });

@@ -60,6 +60,7 @@ enum Undo {
     Errors(Vec<(NodeId, usize)>),
     ClearErrors,
     Files(NodeId),
+    ManagerDisk(NodeId),
     SystemDisk(NodeId),
     Map(VolumeId, SdcId),
     Lift(VolumeId),
@@ -252,6 +253,7 @@ impl World {
                     host.slowness = 1;
                 }
             }
+            Undo::ManagerDisk(node) => self.repair_manager_disk(node),
             Undo::Map(volume, sdc) => {
                 self.operator().command(map_command(volume, sdc));
             }
@@ -474,6 +476,11 @@ impl World {
                 let slowness = *self.faults.rng.pick(&[5, 50, 300]);
                 let node = self.pick(&[&directory.sds_nodes[..], &directory.mdm_nodes].concat());
                 self.slow_disk(node, slowness)
+            }
+            Fault::HangManagerDisk => {
+                let node = self.pick(&directory.mdm_nodes);
+                self.until(Undo::ManagerDisk(node));
+                self.hang_manager_disk(node)
             }
             _ => self.damage(fault),
         }

@@ -79,6 +79,7 @@ pub enum Fault {
     Evacuate,
     StaleHost,
     PassingErrors,
+    HangManagerDisk,
 }
 
 impl Fault {
@@ -87,7 +88,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 60] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -147,6 +148,7 @@ impl Fault {
         Self::Evacuate,
         Self::StaleHost,
         Self::PassingErrors,
+        Self::HangManagerDisk,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -300,6 +302,7 @@ impl Plan {
         plan.evacuate(&mut Rng::new(seed ^ 0x4556_4143));
         plan.delay_maps(&mut Rng::new(seed ^ 0x5354_414c));
         plan.pass_errors(&mut Rng::new(seed ^ 0x4552_5253));
+        plan.fail_in_part(&mut Rng::new(seed ^ 0x5041_5254));
         plan.faults.retain(|fault| !Fault::ON_REQUEST.contains(fault));
         plan.with(&[])
     }
@@ -444,6 +447,16 @@ impl Plan {
         if rng.below(5) < 2 {
             let weight = rng.between(4, 12);
             self.faults.extend((0..weight).map(|_| Fault::PassingErrors));
+        }
+    }
+
+    /// In some seeds the disks of managers hang.
+    fn fail_in_part(&mut self, rng: &mut Rng) {
+        for fault in [Fault::HangManagerDisk] {
+            if rng.one_in(6) {
+                let weight = rng.between(1, 4);
+                self.faults.extend((0..weight).map(|_| fault));
+            }
         }
     }
 

@@ -15,6 +15,7 @@
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
+//! disk leader hangs          the disk of a manager
 //! slow-network sds0          its round trips to other servers take 30 ms
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
@@ -427,6 +428,9 @@ impl Story {
 
     fn disk(&mut self, host: &str, what: &str) -> Result<Vec<String>, String> {
         let node = self.node(host)?;
+        if what == "hangs" && self.world.hang_manager_disk(node) {
+            return Ok(Vec::new());
+        }
         if matches!(what, "fails-writes" | "fails-flush" | "hangs") {
             self.world.mark_device(node, 0);
         }

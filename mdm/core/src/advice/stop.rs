@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::advice::{Advice, Finding, Plan};
-use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::remedy::Remedy;
 use mdm_api::text::size;
@@ -88,7 +87,7 @@ impl Asked<'_> {
         }
         let members = self.facts.view.cluster.members.iter();
         let away = members.filter(|one| one.mdm.voter && !one.connected && !self.parts.managers.contains(&one.mdm.id));
-        let starts: Vec<Remedy> = away.map(|member| Remedy::Start { daemon: PeerRole::Mdm(member.mdm.id) }).collect();
+        let starts: Vec<Remedy> = away.map(|member| self.facts.manager_comeback(member.mdm.id)).collect();
         let (running, all) = (left.running, left.all);
         let remedy = if 2 * (running + starts.len()) > all {
             remedies::text(self.facts.state, &starts)

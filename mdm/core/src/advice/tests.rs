@@ -24,6 +24,7 @@ fn ask(live: &Live, plan: Plan, objects: &[&str]) -> Result<Advice, CommandError
     let view = LeaderView {
         observed: &live.observed,
         cluster: &cluster,
+        stalled_managers: &BTreeSet::new(),
         clients: &clients,
         seconds: &seconds,
         clocks_apart_s: &clocks_apart_s,

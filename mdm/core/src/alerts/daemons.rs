@@ -80,7 +80,8 @@ fn managers(facts: &Facts<'_>) -> Option<Problem> {
         majority.all
     );
     let object = format!("MDM {}", named(away.clone().map(|member| &member.mdm.name)));
-    let remedies = away.map(|member| Remedy::Start { daemon: PeerRole::Mdm(member.mdm.id) }).collect();
+    let mut remedies: Vec<Remedy> = away.map(|member| facts.manager_comeback(member.mdm.id)).collect();
+    remedies.sort();
     let problem = Problem::new(facts.state, severity, "mdm_away", object, message, remedies);
     Some(problem.note("To replace a manager that is lost: `scli mdm remove`, then `mdm join` on the new host"))
 }

@@ -19,7 +19,7 @@ mod space;
 mod tests;
 mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{Alert, ClusterView, Severity};
 use mdm_api::epoch::Nanos;
@@ -44,6 +44,8 @@ pub struct LeaderView<'a> {
     pub observed: &'a Observed,
     /// Of the members of its group.
     pub cluster: &'a ClusterView,
+    /// Members that count as disconnected because their disks hang.
+    pub stalled_managers: &'a BTreeSet<MdmId>,
     pub clients: &'a Clients,
     /// Hosts that were refused because another one has their identity.
     pub seconds: &'a [SecondHost],

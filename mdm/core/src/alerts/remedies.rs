@@ -72,6 +72,14 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             let (one, other) = (from.title(), to.title());
             format!("check the network and firewalls between {one} ({}) and {other} ({})", from.address, to.address)
         }
+        Remedy::RepairManagerDisk { mdm } => {
+            let manager = Daemon::of(state, PeerRole::Mdm(mdm));
+            format!(
+                "check the disk under the data directory of {}, and the kernel log on {}: its writes hang",
+                manager.title(),
+                manager.host
+            )
+        }
         Remedy::FreeFileSystem { device } => {
             let (path, sds) = (&state.devices().get(&device)?.path, &state.sds_of(device)?.name);
             format!(

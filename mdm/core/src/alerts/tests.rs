@@ -47,8 +47,21 @@ impl Watch {
         let cluster = cluster_view(state, MdmId(0), None, &connected).unwrap();
         let (observed, clients, seconds, now) = (&self.live.observed, &self.clients, &self.seconds, self.live.now);
         let (clocks_apart_s, undelivered, time_s) = (&self.clocks_apart_s, &self.undelivered, self.time_s);
-        let cluster = &cluster;
-        read(state, &LeaderView { observed, cluster, clients, seconds, clocks_apart_s, undelivered, now, time_s })
+        let (cluster, stalled_managers) = (&cluster, &BTreeSet::new());
+        read(
+            state,
+            &LeaderView {
+                observed,
+                cluster,
+                stalled_managers,
+                clients,
+                seconds,
+                clocks_apart_s,
+                undelivered,
+                now,
+                time_s,
+            },
+        )
     }
 
     fn alerts(&self) -> Vec<Alert> {

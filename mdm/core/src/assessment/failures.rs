@@ -33,6 +33,15 @@ impl<'a> Facts<'a> {
         Majority { running: running.count(), all: voters.count() }
     }
 
+    /// What brings back a manager that counts as disconnected.
+    pub(crate) fn manager_comeback(&self, mdm: MdmId) -> Remedy {
+        if self.view.stalled_managers.contains(&mdm) {
+            Remedy::RepairManagerDisk { mdm }
+        } else {
+            Remedy::Start { daemon: PeerRole::Mdm(mdm) }
+        }
+    }
+
     /// The remedy if a client cannot reach the server of the device.
     fn cut_from_client(&self, device: DeviceId) -> Option<Remedy> {
         let sds = self.hangs.first().and_then(|_| self.state.sds_of(device))?.id;

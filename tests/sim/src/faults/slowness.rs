@@ -22,6 +22,24 @@ impl World {
         self.core.watch.slowed.extend((factor > 1).then_some(server));
     }
 
+    /// False if the manager does not run.
+    pub(crate) fn hang_manager_disk(&mut self, manager: NodeId) -> bool {
+        let Host::Mdm(host) = &mut self.hosts[manager] else { return false };
+        host.disk_hangs = host.member().is_some();
+        host.disk_hangs
+    }
+
+    pub(crate) fn repair_manager_disk(&mut self, manager: NodeId) {
+        if let Host::Mdm(host) = &mut self.hosts[manager] {
+            host.repair_disk(&mut self.core);
+        }
+    }
+
+    /// True if the manager runs, and its disk does not hang.
+    pub(crate) fn manager_works(&self, manager: NodeId) -> bool {
+        self.core.reach[manager].running && !matches!(&self.hosts[manager], Host::Mdm(host) if host.disk_hangs)
+    }
+
     pub(crate) fn end_slowness(&mut self) {
         for server in self.core.directory.sds_nodes.clone() {
             self.set_server_slowness(server, 1);

@@ -57,6 +57,10 @@ pub struct MdmHost {
     pub is_leaving: bool,
     /// Times that its disk takes.
     pub slowness: u64,
+    /// Its disk completes nothing.
+    pub disk_hangs: bool,
+    /// A write waits for that to end.
+    is_write_held: bool,
     /// Raft messages that are sent twice, of a million.
     pub doubles_ppm: u64,
 }
@@ -82,6 +86,8 @@ impl MdmHost {
             is_wiped: false,
             is_leaving: false,
             slowness: 1,
+            disk_hangs: false,
+            is_write_held: false,
             doubles_ppm: 0,
         }
     }
@@ -110,6 +116,15 @@ impl MdmHost {
         self.outbound.clear();
         self.redial.clear();
         self.peers.clear();
+        (self.disk_hangs, self.is_write_held) = (false, false);
+    }
+
+    /// Its disk responds again.
+    pub fn repair_disk(&mut self, core: &mut Core) {
+        self.disk_hangs = false;
+        if std::mem::take(&mut self.is_write_held) {
+            core.later(self.node, 0, Input::Files);
+        }
     }
 
     /// Something happened.
@@ -117,6 +132,7 @@ impl MdmHost {
         match input {
             Input::Start => self.start(core),
             Input::Wake => self.wake(core),
+            Input::Files if self.disk_hangs => self.is_write_held = true,
             Input::Files => {
                 if let Some(id) = self.files.finish() {
                     self.birth = None;

@@ -35,6 +35,7 @@ impl World {
     /// disk that fails only its next write.
     pub(super) fn are_all_faults_named(&self, view: &SystemView) -> bool {
         let runs = |daemon| self.node_of(daemon).is_some_and(|node| self.core.reach[node].running);
+        let works = |mdm| self.node_of(PeerRole::Mdm(mdm)).is_some_and(|node| self.manager_works(node));
         let facts = assessment(view);
         let is_named = |one: NodeId, other: NodeId| {
             let is_away =
@@ -53,7 +54,7 @@ impl World {
         let mut trusted =
             trusted.filter(|one| runs(PeerRole::Sds(one.device.sds))).filter_map(|one| self.slot_of(one.device.id));
         view.sds.iter().all(|sds| !sds.connected || runs(PeerRole::Sds(sds.id)))
-            && view.cluster.members.iter().all(|one| !one.connected || runs(PeerRole::Mdm(one.mdm.id)))
+            && view.cluster.members.iter().all(|one| !one.connected || works(one.mdm.id))
             && trusted.all(|slot| !self.is_dead(slot) && !slot.is_failing())
             && pairs.all(|(one, other)| !self.is_cut(one, other) || is_named(one, other))
     }

@@ -21,6 +21,7 @@ const DAY_S: u64 = 24 * 3600;
 enum Lasting {
     StopServer,
     StopManager,
+    HangManagerDisk,
     StopClient,
     CutClientFromServer,
     CutClientFromLeaderAndServer,
@@ -38,11 +39,12 @@ enum Lasting {
 }
 
 /// Each as often as it is drawn.
-const KINDS: [Lasting; 19] = [
+const KINDS: [Lasting; 20] = [
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopManager,
+    Lasting::HangManagerDisk,
     Lasting::StopClient,
     Lasting::CutClientFromServer,
     Lasting::CutClientFromLeaderAndServer,
@@ -117,6 +119,7 @@ impl World {
         match kind {
             Lasting::StopServer => self.crash(server, is_hard),
             Lasting::StopManager => self.crash(manager, is_hard),
+            Lasting::HangManagerDisk => drop(self.hang_manager_disk(manager)),
             Lasting::StopClient => self.crash(client, is_hard),
             Lasting::CutClientFromServer => self.cut_both_ways(server, &[client]),
             // A client that reaches no manager cannot report anything (docs/alerts.md).
@@ -187,6 +190,7 @@ impl World {
         self.heal_links(|_, _| true);
         self.unstall();
         self.end_slowness();
+        self.repair_managers();
         (0..self.hosts.len()).for_each(|node| self.power_on(node));
         let pool = self.state().and_then(|state| state.storage_pools().values().next());
         if pool.is_some_and(|pool| pool.min_isr == pool.copies) {

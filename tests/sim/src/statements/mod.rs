@@ -67,7 +67,7 @@ impl World {
 
     fn has_majority(&self) -> bool {
         let managers = &self.core.directory.mdm_nodes;
-        2 * managers.iter().filter(|node| self.core.reach[**node].running).count() > managers.len()
+        2 * managers.iter().filter(|node| self.manager_works(**node)).count() > managers.len()
     }
 
     fn node_of(&self, daemon: PeerRole) -> Option<NodeId> {
@@ -217,6 +217,10 @@ impl World {
             Remedy::FixLink { from, to } => {
                 let (from, to) = (self.node_of(from)?, self.node_of(to)?);
                 runs(from) && runs(to) && self.is_cut(from, to)
+            }
+            Remedy::RepairManagerDisk { mdm } => {
+                let node = self.node_of(PeerRole::Mdm(mdm))?;
+                runs(node) && !self.manager_works(node)
             }
             Remedy::FreeFileSystem { device } => {
                 let slot = self.slot_of(device)?;

@@ -40,7 +40,7 @@ impl World {
         while followed.len() < STEPS_MAX {
             let Some(view) = self.check_statements()? else {
                 // `scli` then names the managers that it cannot reach.
-                self.core.directory.mdm_nodes.clone().into_iter().for_each(|node| self.power_on(node));
+                self.repair_managers();
                 continue;
             };
             let Some(remedy) = first_remedy(&view) else {
@@ -65,6 +65,13 @@ impl World {
             }
         }
         Err(self.wrong(&format!("S7: the remedies do not heal the system: {:?}", &followed[STEPS_MAX - 4..])))
+    }
+
+    pub(super) fn repair_managers(&mut self) {
+        for node in self.core.directory.mdm_nodes.clone() {
+            self.repair_manager_disk(node);
+            self.power_on(node);
+        }
     }
 
     /// With no alert left, the data must be safe, and nothing may be stopped or dead. False if another alert has appeared.
@@ -108,6 +115,7 @@ impl World {
                 let ends = (node_of(from)?, node_of(to)?);
                 self.heal_links(|from, to| (from, to) == ends);
             }
+            Remedy::RepairManagerDisk { mdm } => self.repair_manager_disk(node_of(PeerRole::Mdm(mdm))?),
             Remedy::FreeFileSystem { device } if !followed.contains(&remedy) => self.condition_of(device)?.full = false,
             Remedy::FreeFileSystem { device } | Remedy::RepairDisk { device } => {
                 // A cable is plugged in again. A broken disk is copied while its server is stopped.
