@@ -19,6 +19,8 @@ pub enum Remedy {
     Rejoin { daemon: PeerRole },
     /// Repair the network between two daemons that both run.
     FixLink { from: PeerRole, to: PeerRole },
+    /// Find out why a data server loses its connections again and again.
+    FixFlapping { sds: SdsId },
     /// Make the disk of a manager respond again.
     RepairManagerDisk { mdm: MdmId },
     /// Free space in the file system that holds a device.
@@ -67,6 +69,8 @@ pub enum Condition {
     Rebalanced,
     /// It is known whether a device is still slow.
     Measured,
+    /// A data server has stayed connected for long enough.
+    Steady,
     /// A condition of a later release.
     #[serde(other)]
     Other,
@@ -104,6 +108,7 @@ impl Remedy {
             Self::Start { daemon } => ("start", of_daemons(&[daemon])),
             Self::Rejoin { daemon } => ("rejoin", of_daemons(&[daemon])),
             Self::FixLink { from, to } => ("fix_link", of_daemons(&[from, to])),
+            Self::FixFlapping { sds } => ("fix_flapping", vec![("sds", sds.0)]),
             Self::RepairManagerDisk { mdm } => ("repair_manager_disk", vec![("mdm", mdm.0)]),
             Self::FreeFileSystem { device } => ("free_file_system", vec![("device", device.0)]),
             Self::RepairDisk { device } => ("repair_disk", vec![("device", device.0)]),

@@ -29,7 +29,9 @@ pub fn propose(state: &State, observed: &Observed, timing: &Timing, now: Nanos) 
         let others = || live.iter().copied().filter(|record| record.heartbeat.sds != sds.id);
         let command = match (sds.connected, classify(state, observed, timing, now, sds, others)) {
             (true, Verdict::Dead) => LeaderCommand::SdsDown { sds: sds.id, incarnation },
-            (false, Verdict::Alive) => LeaderCommand::SdsUp { sds: sds.id, incarnation },
+            (false, Verdict::Alive) if !observed.is_kept_out(sds.id) => {
+                LeaderCommand::SdsUp { sds: sds.id, incarnation }
+            }
             _ => return None,
         };
         Some(Command::Leader(command))

@@ -4,6 +4,7 @@
 //! Every member feeds it with the heartbeats that it gets, so that a new leader starts from its own record. Bounded: one
 //! entry for each server, device and unavailable group of the state; [`Observed::observe`] drops the others.
 
+mod flapping;
 mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,8 @@ use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::model::{Mapping, Sds};
 
+pub(crate) use self::flapping::Flapping;
+use self::flapping::Outages;
 use crate::blank_disks::BlankDisks;
 use crate::growth::Growth;
 use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
@@ -87,6 +90,7 @@ pub struct Observed {
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
     /// Who cannot be reached by whom.
     cut_off: BTreeMap<(SdsId, SdsId), Complaint>,
+    outages: BTreeMap<SdsId, Outages>,
     /// Devices on which writes or copies wait for space.
     full: BTreeMap<DeviceId, Complaint>,
     /// Since when devices cannot be counted on.
@@ -216,14 +220,19 @@ impl Observed {
         }
     }
 
-    /// Looks at the state: who is registered and since when, and what is slow. To be called by every member, now and then.
+    /// Looks at the state: who is registered and since when, what is slow, and what flaps. To be called by every member, now and then.
     pub fn note_registered(&mut self, state: &State, now: Nanos) {
         if self.slowness.is_due(now) {
             self.slowness = self.slowness.next(state, self, now);
         }
-        if self.registered_in.replace(state.revision()) == Some(state.revision()) {
-            return;
+        if self.registered_in.replace(state.revision()) != Some(state.revision()) {
+            self.note_processes(state, now);
+            self.note_outages(state, now);
         }
+        self.check_flapping(state, now);
+    }
+
+    fn note_processes(&mut self, state: &State, now: Nanos) {
         self.registered.retain(|sds, _| state.sds().contains_key(sds));
         for (id, incarnation) in state.sds().values().filter_map(|sds| Some((sds.id, sds.incarnation?))) {
             let known = self.registered.entry(id).or_insert((incarnation, now));

@@ -19,6 +19,7 @@ pub(crate) fn awaited(view: &SystemView, remedy: Remedy) -> String {
     match remedy {
         Remedy::Start { daemon } | Remedy::Rejoin { daemon } => name(daemon),
         Remedy::FixLink { from, to } => format!("the link between {} and {}", name(from), name(to)),
+        Remedy::FixFlapping { sds } => format!("a steady link of {}", name(PeerRole::Sds(sds))),
         Remedy::EndMaintenance { sds } => format!("the end of the maintenance of {}", name(PeerRole::Sds(sds))),
         Remedy::ResumeRebuild { .. } => "the end of the pause".to_owned(),
         Remedy::FreeFileSystem { .. } | Remedy::AddSpace { .. } => "space".to_owned(),

@@ -191,10 +191,11 @@ impl Replica {
         let (committed, last) = (self.log.committed(), self.log.last().seq);
         let found = leader.members.iter().find(|(device, member)| {
             let rested = leader.flaps.get(device).is_none_or(|(_, until)| self.now >= *until);
-            let is_stalled = self.locations.get(*device).is_some_and(|location| location.is_stalled);
+            // The MDM would refuse it, and writes would depend on it meanwhile.
+            let is_unfit = self.locations.get(*device).is_some_and(|location| location.is_stalled || location.is_down);
             !self.is_required(**device)
                 && rested
-                && !is_stalled
+                && !is_unfit
                 && member.stage == Stage::Streaming
                 && (member.resync.is_none() || mutants::is_on(Mutant::LearnerTooEarly))
                 && member.operations_done == member.operations_sent

@@ -22,6 +22,7 @@ use crate::world::World;
 mod clocks;
 mod devices;
 mod evacuation;
+pub(crate) mod flapping;
 mod guests;
 mod limits;
 mod majority;
@@ -61,6 +62,7 @@ enum Undo {
     ClearErrors,
     Files(NodeId),
     ManagerDisk(NodeId),
+    Flap(NodeId),
     SystemDisk(NodeId),
     Map(VolumeId, SdcId),
     Lift(VolumeId),
@@ -94,6 +96,8 @@ pub struct Faults {
     limits: Limits,
     /// Volumes that were limited, whether or not they are still.
     limited: BTreeSet<VolumeId>,
+    /// Servers whose link flaps, and how many more times.
+    flapping: BTreeMap<NodeId, u64>,
     guests: Vec<Guest>,
     snapshots: Vec<Taken>,
     successor: Option<Successor>,
@@ -129,6 +133,7 @@ impl Faults {
             unmaps: BTreeMap::new(),
             limits: Limits::new(),
             limited: BTreeSet::new(),
+            flapping: BTreeMap::new(),
             guests: Vec::new(),
             snapshots: Vec::new(),
             successor: None,
@@ -253,6 +258,7 @@ impl World {
                     host.slowness = 1;
                 }
             }
+            Undo::Flap(node) => self.link_down(node),
             Undo::ManagerDisk(node) => self.repair_manager_disk(node),
             Undo::Map(volume, sdc) => {
                 self.operator().command(map_command(volume, sdc));
@@ -265,6 +271,7 @@ impl World {
     pub fn heal(&mut self) {
         self.faults.is_over = true;
         self.core.trace.line(self.core.now, || "all faults end".to_owned());
+        self.faults.flapping.clear();
         for (_, undo) in std::mem::take(&mut self.faults.active) {
             self.undo(undo);
         }
@@ -476,6 +483,10 @@ impl World {
                 let slowness = *self.faults.rng.pick(&[5, 50, 300]);
                 let node = self.pick(&[&directory.sds_nodes[..], &directory.mdm_nodes].concat());
                 self.slow_disk(node, slowness)
+            }
+            Fault::Flap => {
+                let (node, times) = (self.pick(&directory.sds_nodes), self.faults.rng.between(3, 5));
+                self.flap(node, times)
             }
             Fault::HangManagerDisk => {
                 let node = self.pick(&directory.mdm_nodes);

@@ -80,6 +80,8 @@ pub enum Fault {
     StaleHost,
     PassingErrors,
     HangManagerDisk,
+    /// The network link of a data server goes down again and again.
+    Flap,
 }
 
 impl Fault {
@@ -88,7 +90,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -149,6 +151,7 @@ impl Fault {
         Self::StaleHost,
         Self::PassingErrors,
         Self::HangManagerDisk,
+        Self::Flap,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -450,9 +453,9 @@ impl Plan {
         }
     }
 
-    /// In some seeds the disks of managers hang.
+    /// In some seeds the disks of managers hang, and in some the links of data servers flap.
     fn fail_in_part(&mut self, rng: &mut Rng) {
-        for fault in [Fault::HangManagerDisk] {
+        for fault in [Fault::HangManagerDisk, Fault::Flap] {
             if rng.one_in(6) {
                 let weight = rng.between(1, 4);
                 self.faults.extend((0..weight).map(|_| fault));

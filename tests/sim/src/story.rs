@@ -17,6 +17,7 @@
 //! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
 //! disk leader hangs          the disk of a manager
 //! slow-network sds0          its round trips to other servers take 30 ms
+//! flap sds0                  its link is down for 2 s of every 6
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
 //! stopwatch, within 2000 ms  at most so much time has passed between the two
@@ -183,6 +184,7 @@ impl Story {
             ["power-off", host] => self.at(host, |world, node| world.crash(node, true)),
             ["power-on", host] => self.at(host, World::power_on),
             ["slow-network", host] => self.at(host, |world, node| world.set_server_slowness(node, 500)),
+            ["flap", host] => self.at(host, |world, node| _ = world.flap(node, u64::MAX)),
             ["pause", host] => self.at(host, World::pause),
             ["resume", host] => self.at(host, World::resume),
             ["cut", from, to] => {

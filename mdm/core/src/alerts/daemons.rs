@@ -100,6 +100,22 @@ fn server(facts: &Facts<'_>, sds: &Sds) -> Option<Problem> {
             remedies,
         ));
     }
+    if let Some(flapping) = facts.causes.flapping.get(&sds.id) {
+        let effect = if flapping.is_kept_out {
+            format!(
+                "It is kept out until it has been steady for {}, or is restarted",
+                mdm_api::text::span(flapping.required_ms / 1000)
+            )
+        } else {
+            "Its copies are needed, so it stays in use, and writes pause at each outage".to_owned()
+        };
+        let remedies = comeback.or(facts.causes.unsteady(sds.id)).into_iter().collect();
+        return Some(problem(
+            "sds_flapping",
+            format!("It has lost its connection again and again. {effect}"),
+            remedies,
+        ));
+    }
     let remedy = comeback?;
     let message = match facts.state.devices_of(sds.id).len() {
         _ if sds.incarnation.is_none() => "It has never connected; it must join with `sds join` first".to_owned(),

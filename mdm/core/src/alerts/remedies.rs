@@ -72,6 +72,14 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             let (one, other) = (from.title(), to.title());
             format!("check the network and firewalls between {one} ({}) and {other} ({})", from.address, to.address)
         }
+        Remedy::FixFlapping { sds } => {
+            let server = Daemon::of(state, PeerRole::Sds(sds));
+            format!(
+                "check the cable, switch port and network card of {} on {}, and whether that host freezes or is overloaded",
+                server.title(),
+                server.host
+            )
+        }
         Remedy::RepairManagerDisk { mdm } => {
             let manager = Daemon::of(state, PeerRole::Mdm(mdm));
             format!(
@@ -144,6 +152,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
         }
         Remedy::Wait { until: Condition::Rebalanced } => "wait: data moves to the devices that have space".to_owned(),
         Remedy::Wait { until: Condition::Measured } => "wait: the system measures it for half a minute".to_owned(),
+        Remedy::Wait { until: Condition::Steady } => "wait: the data server must stay connected for a while".to_owned(),
         Remedy::Wait { .. } => {
             "wait for the failover; if it takes a minute, check the logs of the data servers".to_owned()
         }

@@ -8,7 +8,7 @@ use mdm_api::model::{Device, DeviceState, Sds};
 use mdm_api::remedy::{Condition, Remedy};
 
 use crate::alerts::LeaderView;
-use crate::observed::Observed;
+use crate::observed::{Flapping, Observed};
 use crate::state::{FaultUnit, JoinStatus, State};
 use crate::survey::{Row, Survey};
 
@@ -19,6 +19,8 @@ const FORMATTING_MS: u64 = 120_000;
 const LEASES_REPORTED_MS: u64 = 2000;
 /// A server that still counts as connected is in doubt after so long without a heartbeat.
 const UNHEARD_MS: u64 = 2000;
+/// A server that has flapped is probably repaired if it has been steady for so long.
+const REPAIRED_MS: u64 = 20_000;
 
 pub(crate) struct Causes {
     /// The servers that are disconnected.
@@ -26,6 +28,8 @@ pub(crate) struct Causes {
     /// Servers that count as connected but send no heartbeats. The failure detector waits for longer if other servers still reach
     /// them, or if it hears none at all.
     pub(crate) unheard: BTreeMap<SdsId, Remedy>,
+    /// The servers that come and go, whether or not they are connected now.
+    pub(crate) flapping: BTreeMap<SdsId, Flapping>,
     /// The devices that cannot be relied on.
     pub(crate) devices: BTreeMap<DeviceId, Remedy>,
     /// Of these, the ones that need an operator although their server runs.
@@ -36,7 +40,14 @@ pub(crate) struct Causes {
 
 impl Causes {
     pub(super) fn of(state: &State, view: &LeaderView<'_>, survey: &Survey<'_>) -> Self {
-        let servers = comebacks(state, view, |sds| !sds.connected);
+        let mut servers = comebacks(state, view, |sds| !sds.connected);
+        let flapping: BTreeMap<SdsId, Flapping> = view.observed.flapping(view.now).collect();
+        for (sds, flapping) in &flapping {
+            // One that still takes writes needs its link to the managers first.
+            if let Some(remedy @ Remedy::Start { .. }) = servers.get_mut(sds) {
+                *remedy = of_flapping(*sds, flapping);
+            }
+        }
         let is_unheard = |sds: &Sds| sds.connected && view.observed.silent_ms(sds.id, view.now) >= UNHEARD_MS;
         let unheard = comebacks(state, view, is_unheard);
         let troubled = survey.all().iter().filter(|row| !row.is_fit || has_problem(row));
@@ -51,7 +62,13 @@ impl Causes {
             None => Remedy::Wait { until: Condition::DeviceInUse },
         };
         let devices = troubled.map(|row| (row.id, remedy(row))).collect();
-        Self { servers, unheard, devices, broken_devices, broken_links: view.observed.broken_links(state, view.now) }
+        let broken_links = view.observed.broken_links(state, view.now);
+        Self { servers, unheard, flapping, devices, broken_devices, broken_links }
+    }
+
+    /// The remedy if a server comes and goes.
+    pub(crate) fn unsteady(&self, sds: SdsId) -> Option<Remedy> {
+        self.flapping.get(&sds).map(|flapping| of_flapping(sds, flapping))
     }
 
     /// True if the device's server runs, but has lost the managers. Its secondaries still take writes (F9).
@@ -108,6 +125,14 @@ impl Causes {
 
 pub(crate) fn fix_link((from, to): (SdsId, SdsId)) -> Remedy {
     Remedy::FixLink { from: PeerRole::Sds(from), to: PeerRole::Sds(to) }
+}
+
+fn of_flapping(sds: SdsId, flapping: &Flapping) -> Remedy {
+    if flapping.steady_ms >= REPAIRED_MS {
+        Remedy::Wait { until: Condition::Steady }
+    } else {
+        Remedy::FixFlapping { sds }
+    }
 }
 
 /// What brings back each server that `is_away`.

@@ -144,7 +144,7 @@ impl<'a> PoolFacts<'a> {
         // A pause does not hold back data with a single copy.
         let pause = self.pause().filter(|_| config.isr.len() > 1);
         let remedy = self.obstacle(facts, targets, record, primary).or(pause).unwrap_or(COPYING);
-        if !self.is_rebuilt_later && matches!(remedy, Remedy::Start { .. }) {
+        if !self.is_rebuilt_later && matches!(remedy, Remedy::Start { .. } | Remedy::FixFlapping { .. }) {
             self.is_rebuilt_later = space.is_some_and(|space| space.has_target(state, record));
         }
         self.lacking.add(record, remedy);
@@ -162,7 +162,13 @@ impl<'a> PoolFacts<'a> {
     /// What must happen before a group gets its next copy. `None`: the system makes it automatically.
     fn obstacle(&self, facts: &Facts<'_>, targets: &Targets, record: &PgRecord, primary: DeviceId) -> Option<Remedy> {
         let (state, causes) = (facts.state, &facts.causes);
-        let cause = |device| causes.devices.get(&device).copied().or_else(|| causes.link(state, primary, device));
+        // A server that flaps may be connected just now. Its copies do not last.
+        let flaps = |device| causes.flapping.keys().next().and_then(|_| causes.unsteady(state.sds_of(device)?.id));
+        let cause = |device| {
+            let own = causes.devices.get(&device).copied();
+            own.or_else(|| causes.link(state, primary, device))
+                .or_else(|| flaps(device).filter(|remedy| !matches!(remedy, Remedy::Wait { .. })))
+        };
         let has_space = |device| !facts.survey.report(device).is_some_and(|report| report.copies_wait || report.full);
         if record.config.learners.iter().any(|device| cause(*device).is_none() && has_space(*device)) {
             return None;

@@ -25,7 +25,7 @@ pub(crate) const EVACUATE_AFTER_S: u64 = 300;
 const RECOVERY_S: u64 = 600;
 const RECOVERY_S_MAX: u64 = 24 * 3600;
 /// Copies move away if they fill the other devices to at most the first level. Beyond the second, the slow device is used again.
-const EVACUATE_PERCENT: u64 = 75;
+pub(crate) const EVACUATE_PERCENT: u64 = 75;
 const REFILL_PERCENT: u64 = 85;
 
 /// For how long a device must be fast before this mark ends, in seconds.

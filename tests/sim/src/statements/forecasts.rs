@@ -53,7 +53,11 @@ impl World {
             view.devices.iter().filter(|one| one.problem.is_none() && one.device.state != DeviceState::Failed);
         let mut trusted =
             trusted.filter(|one| runs(PeerRole::Sds(one.device.sds))).filter_map(|one| self.slot_of(one.device.id));
-        view.sds.iter().all(|sds| !sds.connected || runs(PeerRole::Sds(sds.id)))
+        let hides_flapping = |sds| {
+            self.is_flapping(self.core.directory.sds_ids[&sds])
+                && !facts.remedies.iter().flatten().any(|remedy| *remedy == Remedy::FixFlapping { sds })
+        };
+        view.sds.iter().all(|sds| (!sds.connected || runs(PeerRole::Sds(sds.id))) && !hides_flapping(sds.id))
             && view.cluster.members.iter().all(|one| !one.connected || works(one.mdm.id))
             && trusted.all(|slot| !self.is_dead(slot) && !slot.is_failing())
             && pairs.all(|(one, other)| !self.is_cut(one, other) || is_named(one, other))

@@ -5,6 +5,7 @@ use mdm_api::model::RebuildSpeed;
 
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
+use crate::faults::flapping;
 use crate::host::Host;
 use crate::net::NodeId;
 use crate::run::Outcome;
@@ -26,6 +27,7 @@ enum Lasting {
     CutClientFromServer,
     CutClientFromLeaderAndServer,
     CutServers,
+    Flap,
     CutServerFromManagers,
     UnplugDisk,
     SilenceDisk,
@@ -39,7 +41,7 @@ enum Lasting {
 }
 
 /// Each as often as it is drawn.
-const KINDS: [Lasting; 20] = [
+const KINDS: [Lasting; 21] = [
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopServer,
@@ -49,6 +51,7 @@ const KINDS: [Lasting; 20] = [
     Lasting::CutClientFromServer,
     Lasting::CutClientFromLeaderAndServer,
     Lasting::CutServers,
+    Lasting::Flap,
     Lasting::CutServerFromManagers,
     Lasting::UnplugDisk,
     Lasting::UnplugDisk,
@@ -128,6 +131,10 @@ impl World {
                 self.cut_both_ways(client, &Vec::from_iter(leader.into_iter().chain([server])));
             }
             Lasting::CutServers => self.cut_both_ways(server, &[directory.sds_nodes[(place + 1) % self.core.plan.sds]]),
+            Lasting::Flap => {
+                self.flap(server, u64::MAX);
+                self.probe_for(flapping::NOTICED_WITHIN);
+            }
             Lasting::CutServerFromManagers => self.cut_both_ways(server, &directory.mdm_nodes),
             Lasting::UnplugDisk | Lasting::SilenceDisk | Lasting::FillFileSystem => {
                 let Host::Sds(host) = &mut self.hosts[server] else { return };
@@ -187,11 +194,13 @@ impl World {
 
     /// Ends the faults that have had no effect, so that no alert could name them.
     fn end_incident(&mut self, outcome: &mut Outcome) -> Result<(), String> {
+        self.core.directory.sds_nodes.clone().into_iter().for_each(|server| self.end_flapping(server));
         self.heal_links(|_, _| true);
         self.unstall();
         self.end_slowness();
         self.repair_managers();
         (0..self.hosts.len()).for_each(|node| self.power_on(node));
+        self.await_steady_servers()?;
         let pool = self.state().and_then(|state| state.storage_pools().values().next());
         if pool.is_some_and(|pool| pool.min_isr == pool.copies) {
             command(self, set_pool(self.core.plan.min_isr, None))?;

@@ -218,6 +218,7 @@ impl World {
                 let (from, to) = (self.node_of(from)?, self.node_of(to)?);
                 runs(from) && runs(to) && self.is_cut(from, to)
             }
+            Remedy::FixFlapping { sds } => self.is_flapping(self.node_of(PeerRole::Sds(sds))?),
             Remedy::RepairManagerDisk { mdm } => {
                 let node = self.node_of(PeerRole::Mdm(mdm))?;
                 runs(node) && !self.manager_works(node)

@@ -115,6 +115,10 @@ impl World {
                 let ends = (node_of(from)?, node_of(to)?);
                 self.heal_links(|from, to| (from, to) == ends);
             }
+            Remedy::FixFlapping { sds } => {
+                let node = node_of(PeerRole::Sds(sds))?;
+                self.end_flapping(node);
+            }
             Remedy::RepairManagerDisk { mdm } => self.repair_manager_disk(node_of(PeerRole::Mdm(mdm))?),
             Remedy::FreeFileSystem { device } if !followed.contains(&remedy) => self.condition_of(device)?.full = false,
             Remedy::FreeFileSystem { device } | Remedy::RepairDisk { device } => {
