@@ -58,11 +58,23 @@ fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
         }
     };
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);
+    let remedies = if remedies.is_empty() { flapping_servers(facts, &volumes) } else { remedies };
     if remedies.is_empty() {
         let remedy = format!("check the load with `scli top`, and the log of {object} (`journalctl -u ashlar-sdc`)");
         return alert(Severity::Critical, "requests_hang", object, message, remedy).into();
     }
     Problem::new(state, Severity::Critical, "requests_hang", object, message, best(&remedies))
+}
+
+/// A server that flaps stays in use if it has last copies. Its clients may never get through between two outages.
+fn flapping_servers(facts: &Facts<'_>, volumes: &[&Volume]) -> BTreeSet<Remedy> {
+    let in_use = facts.causes.flapping.iter().filter(|(_, flapping)| !flapping.is_kept_out).map(|(sds, _)| *sds);
+    let is_needed = |sds: &SdsId| {
+        let mut pools = facts.state.devices.of(*sds).map(|device| device.pool);
+        pools.any(|pool| volumes.iter().any(|volume| volume.pool == pool))
+    };
+    let remedies = in_use.filter(is_needed).filter_map(|sds| facts.causes.unsteady(sds));
+    remedies.filter(|remedy| matches!(remedy, Remedy::FixFlapping { .. })).collect()
 }
 
 pub(super) fn unusable(facts: &Facts<'_>) -> Vec<Problem> {
