@@ -37,3 +37,11 @@ fn a_run_without_seeds_fails() {
     let status = Command::new(env!("CARGO_BIN_EXE_sim")).args(["--seeds", "0"]).status().expect("sim runs");
     assert!(!status.success());
 }
+
+/// In these seeds the client never gets through between two outages. Stories do not reach that timing.
+#[test]
+fn a_hang_at_a_flapping_server_with_the_last_copies_is_explained() {
+    for seed in [1668, 3450] {
+        assert_eq!(run(seed, &Options::default()).failure, None, "seed {seed}");
+    }
+}
