@@ -45,3 +45,9 @@ fn a_hang_at_a_flapping_server_with_the_last_copies_is_explained() {
         assert_eq!(run(seed, &Options::default()).failure, None, "seed {seed}");
     }
 }
+
+/// In this seed every check of the statements falls into an outage of the server.
+#[test]
+fn a_dead_disk_in_a_flapping_server_needs_a_repair() {
+    assert_eq!(run(143_611_770_203_316, &Options::default()).failure, None);
+}

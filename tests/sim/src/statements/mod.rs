@@ -227,10 +227,10 @@ impl World {
                 let slot = self.slot_of(device)?;
                 slot.disk.condition.full || slot.waits_for_space() && self.is_dead(slot)
             }
-            // Only a server that follows the managers can take a new disk.
+            // Only a server that follows the managers can take a new disk. A flapping one does between its outages.
             Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device } => {
                 let (slot, (node, _)) = (self.slot_of(device)?, *self.core.directory.devices.get(&device)?);
-                let is_managed = runs(node) && !self.is_cut(node, self.leader()?.0);
+                let is_managed = runs(node) && (self.is_flapping(node) || !self.is_cut(node, self.leader()?.0));
                 is_managed && (self.is_dead(slot) || slot.disk.damage.is_any() || slot.disk.condition.slowness > 1)
             }
             Remedy::CheckServer { sds } => {
