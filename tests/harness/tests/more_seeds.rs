@@ -1,12 +1,20 @@
 //! More seeds of the simulator.
 
 use std::hash::{BuildHasher, RandomState};
+use std::process::Command;
 
 use harness::script::run;
 
 /// A seed that no run had before. A failure prints how to repeat it.
-fn fresh_seed() -> String {
+fn random_seed() -> String {
     (RandomState::new().hash_one(()) >> 16).to_string()
+}
+
+/// A seed that no other commit has. A developer and CI get the same one. `None` outside a repository.
+fn seed_of_commit() -> Option<String> {
+    let output = Command::new("git").args(["rev-parse", "--verify", "--quiet", "HEAD^{tree}"]).output().ok()?;
+    let hash = String::from_utf8(output.stdout).ok()?;
+    Some(u64::from_str_radix(hash.get(..12)?, 16).ok()?.to_string())
 }
 
 #[test]
@@ -16,13 +24,13 @@ fn seeds_101_to_200_keep_all_promises() {
 
 #[test]
 fn fresh_seeds_keep_all_promises() {
-    run("tests/sim/run", &["--seed", &fresh_seed(), "--seeds", "200"]);
+    run("tests/sim/run", &["--seed", &seed_of_commit().unwrap_or_else(random_seed), "--seeds", "200"]);
 }
 
 #[test]
 #[ignore = "long: a quarter of an hour"]
 fn five_thousand_fresh_seeds_keep_all_promises() {
-    run("tests/sim/run", &["--seed", &fresh_seed(), "--seeds", "5000"]);
+    run("tests/sim/run", &["--seed", &random_seed(), "--seeds", "5000"]);
 }
 
 #[test]
