@@ -145,6 +145,7 @@ impl Node {
             self.last_event = self.now;
             self.next_upkeep = self.next_upkeep.min(self.now.next_of_every(UPKEEP_MS));
         }
+        let is_tick = matches!(event, Event::Tick);
         match event {
             Event::Boot { devices } => self.boot(devices, out),
             Event::DeviceOpened { device, result } => self.device_opened(device, result, out),
@@ -177,7 +178,13 @@ impl Node {
             Event::Tick => {}
         }
         self.run(out);
-        self.run_timers(out);
+        if self.peers.deadline() <= self.now {
+            self.ask_leases(out);
+            self.ask_read_grants(out);
+        }
+        if is_tick {
+            self.run_timers(out);
+        }
         self.run(out);
         self.flush_disk_requests(out);
     }
@@ -196,6 +203,8 @@ impl Node {
         .unwrap_or(Nanos::NEVER)
     }
 
+    /// This work grows with the number of groups. A server that is short of CPU time finds it due after every event, so only a tick
+    /// runs it. Otherwise the server would repeat its requests and never get to their answers.
     fn run_timers(&mut self, out: &mut Vec<Action>) {
         let now = self.now;
         while let Some((pg, device)) = self.groups.pop_due(now) {
@@ -203,10 +212,6 @@ impl Node {
         }
         if self.commands.deadline() <= now {
             self.retry_commands(out);
-        }
-        if self.peers.deadline() <= now {
-            self.ask_leases(out);
-            self.ask_read_grants(out);
         }
         if self.next_store_tick <= now {
             let works = self.tick_stores() || self.throttles.is_busy(now);

@@ -405,6 +405,19 @@ fn a_second_process_under_the_same_id_stops_the_first() {
 }
 
 #[test]
+fn a_server_that_is_late_takes_all_input_before_it_runs_its_timers() {
+    let (mut world, _) = pair();
+    let (node, mut now) = (&mut world.servers.get_mut(&sds(1)).unwrap().node, world.now);
+    for _ in 0..3 {
+        now = now.plus_ms(200);
+        node.step(now, Event::ManagerTime { wall_s: 1000 }, &mut Vec::new());
+        assert!(node.next_deadline() <= now, "input has run the timers");
+    }
+    node.step(now, Event::Tick, &mut Vec::new());
+    assert!(node.next_deadline() > now);
+}
+
+#[test]
 fn heartbeats_name_the_servers_with_which_leases_are_exchanged() {
     let (mut world, _) = pair();
     world.wait_ms(500);

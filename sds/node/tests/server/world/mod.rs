@@ -333,8 +333,10 @@ impl World {
             }
             self.now = self.now.plus_ms(5);
             for (id, server) in self.servers.iter_mut().filter(|(_, server)| server.alive) {
-                let event = if self.heard.contains(id) { Event::ManagerTime { wall_s: 1000 } } else { Event::Tick };
-                server.inbox.push_back(Wire::Event(event));
+                if self.heard.contains(id) {
+                    server.inbox.push_back(Wire::Event(Event::ManagerTime { wall_s: 1000 }));
+                }
+                server.inbox.push_back(Wire::Event(Event::Tick));
             }
         }
         panic!("never: {what}");
