@@ -20,7 +20,9 @@ fn options() -> Options {
 
 /// A volume whose copies are on these devices of the two servers alone.
 fn volume_on(system: &System, devices: [&Path; 2]) -> anyhow::Result<Address> {
-    system.scli(&["storage-pool", "add", "--name", "slow", "--copies", "2"])?;
+    let options = harness::pool_options();
+    let add = ["storage-pool", "add", "--name", "slow", "--copies", "2"];
+    system.scli(&Vec::from_iter(add.into_iter().chain(options.iter().map(String::as_str))))?;
     for (server, device) in ["sds1", "sds2"].into_iter().zip(devices) {
         let path = device.to_str().context("a path")?;
         system.scli(&["device", "add", "--sds", server, "--storage-pool", "slow", "--path", path])?;
@@ -90,6 +92,8 @@ fn writes_go_on_without_a_device_that_is_silent_and_it_returns_by_itself() {
     let run = |system: &System| {
         let address = volume_on(system, [&one.sparse("a")?, &two.sparse("b")?])?;
         write(&address, 0..32)?;
+        // Writes cannot go on without the last copy.
+        system.wait_healthy(TIMEOUT)?;
         one.freeze(true)?;
         let began = Instant::now();
         let written = write(&address, 16..48);
