@@ -3,8 +3,9 @@
 //! `faketime` stands between the programs and the kernel's clock. As on a host whose date is changed, monotonic clocks go on, and so
 //! does the clock of the directory where files are kept.
 
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 
@@ -15,6 +16,20 @@ pub struct Clocks<'a> {
     system: &'a System,
     library: PathBuf,
     folder: tempfile::TempDir,
+    memory_owner: Child,
+}
+
+/// Starts a process that owns the shared memory of `faketime`, until its input is closed.
+///
+/// Otherwise `dev start` owns it, and removes it when it ends. A daemon that is just opening it then dies of SIGBUS.
+fn start_memory_owner(library: &Path) -> anyhow::Result<Child> {
+    let mut command = Command::new("cat");
+    command.env("LD_PRELOAD", library).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.spawn().context("cannot start cat")?;
+    // The memory exists once it answers.
+    child.stdin.as_mut().context("its input is a pipe")?.write_all(b"\n")?;
+    child.stdout.as_mut().context("its output is a pipe")?.read_exact(&mut [0])?;
+    Ok(child)
 }
 
 impl<'a> Clocks<'a> {
@@ -26,7 +41,8 @@ impl<'a> Clocks<'a> {
             library.exists().then_some(library)
         });
         let library = library.context("faketime is not installed")?;
-        let clocks = Self { system, library, folder: tempfile::tempdir().context("cannot make a directory")? };
+        let folder = tempfile::tempdir().context("cannot make a directory")?;
+        let clocks = Self { system, memory_owner: start_memory_owner(&library)?, library, folder };
         let nodes: Vec<String> = system.processes()?.into_iter().map(|(name, _)| name).collect();
         clocks.set(&nodes.iter().map(String::as_str).collect::<Vec<_>>(), 0)?;
         for node in &nodes {
@@ -55,6 +71,7 @@ impl<'a> Clocks<'a> {
     /// Has a program go by the clock of a node.
     pub fn on<'c>(&self, node: &str, command: &'c mut Command) -> &'c mut Command {
         command.env("LD_PRELOAD", &self.library).env("FAKETIME_TIMESTAMP_FILE", self.file(node));
+        command.env("FAKETIME_SHARED", format!("/faketime_sem_{0} /faketime_shm_{0}", self.memory_owner.id()));
         // It is read each time; monotonic clocks and times of files are left as they are.
         command.envs(["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|name| (name, "1")))
     }
