@@ -51,3 +51,9 @@ fn a_hang_at_a_flapping_server_with_the_last_copies_is_explained() {
 fn a_dead_disk_in_a_flapping_server_needs_a_repair() {
     assert_eq!(run(143_611_770_203_316, &Options::default()).failure, None);
 }
+
+/// Two servers flap in this seed, and the managers notice only one of them.
+#[test]
+fn writes_that_hang_beside_a_flapping_server_do_not_advise_to_wait() {
+    assert_eq!(run(250_982_021_442_297, &Options::default()).failure, None);
+}

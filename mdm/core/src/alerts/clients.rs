@@ -73,8 +73,7 @@ fn flapping_servers(facts: &Facts<'_>, volumes: &[&Volume]) -> BTreeSet<Remedy> 
         let mut pools = facts.state.devices.of(*sds).map(|device| device.pool);
         pools.any(|pool| volumes.iter().any(|volume| volume.pool == pool))
     };
-    let remedies = in_use.filter(is_needed).filter_map(|sds| facts.causes.unsteady(sds));
-    remedies.filter(|remedy| matches!(remedy, Remedy::FixFlapping { .. })).collect()
+    in_use.filter(is_needed).filter_map(|sds| facts.causes.flapping_repair(sds)).collect()
 }
 
 pub(super) fn unusable(facts: &Facts<'_>) -> Vec<Problem> {

@@ -155,19 +155,18 @@ impl<'a> PoolFacts<'a> {
             state.spread(config.isr.iter().copied().filter(|id| working.contains(id) || facts.causes.is_unmanaged(*id)))
         };
         if copies < usize::from(self.pool.min_isr) && writers() < usize::from(self.pool.min_isr) {
-            self.read_only.add(record, remedy);
+            // With a flapping member, writes hang again soon after the copy is made.
+            let flapping = record.members().filter_map(|device| facts.causes.flapping_repair_at(state, device)).min();
+            self.read_only.add(record, flapping.filter(|_| remedy == COPYING).unwrap_or(remedy));
         }
     }
 
     /// What must happen before a group gets its next copy. `None`: the system makes it automatically.
     fn obstacle(&self, facts: &Facts<'_>, targets: &Targets, record: &PgRecord, primary: DeviceId) -> Option<Remedy> {
         let (state, causes) = (facts.state, &facts.causes);
-        // A server that flaps may be connected just now. Its copies do not last.
-        let flaps = |device| causes.flapping.keys().next().and_then(|_| causes.unsteady(state.sds_of(device)?.id));
         let cause = |device| {
             let own = causes.devices.get(&device).copied();
-            own.or_else(|| causes.link(state, primary, device))
-                .or_else(|| flaps(device).filter(|remedy| !matches!(remedy, Remedy::Wait { .. })))
+            own.or_else(|| causes.link(state, primary, device)).or_else(|| causes.flapping_repair_at(state, device))
         };
         let has_space = |device| !facts.survey.report(device).is_some_and(|report| report.copies_wait || report.full);
         if record.config.learners.iter().any(|device| cause(*device).is_none() && has_space(*device)) {
