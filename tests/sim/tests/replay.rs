@@ -57,3 +57,9 @@ fn a_dead_disk_in_a_flapping_server_needs_a_repair() {
 fn writes_that_hang_beside_a_flapping_server_do_not_advise_to_wait() {
     assert_eq!(run(250_982_021_442_297, &Options::default()).failure, None);
 }
+
+/// In this seed the only manager starts while a server of a full pool is cut off from it.
+#[test]
+fn a_manager_that_has_started_names_a_cut_link_before_disks_are_added() {
+    assert_eq!(run(250_982_021_441_947, &Options::default()).failure, None);
+}

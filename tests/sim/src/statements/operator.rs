@@ -22,6 +22,8 @@ const STEPS_MAX: usize = 40;
 const WAIT_MAX: Time = 180 * SECOND;
 /// A stopped client is reported after 30 s, counted from the last change of the leader.
 const NAMED_WITHIN: Time = 40 * SECOND;
+/// A manager that has just started spares a silent server for 10 s if other servers reach it (F6).
+const LISTENED_WITHIN: Time = 15 * SECOND;
 
 /// Alerts about the set-up come last, so `None` means that nothing else is left.
 fn first_remedy(view: &SystemView) -> Option<Remedy> {
@@ -41,6 +43,7 @@ impl World {
             let Some(view) = self.check_statements()? else {
                 // `scli` then names the managers that it cannot reach.
                 self.repair_managers();
+                self.watch_until(LISTENED_WITHIN, |_| false)?;
                 continue;
             };
             let Some(remedy) = first_remedy(&view) else {
