@@ -55,6 +55,12 @@ pub(crate) async fn serve(
     }
 }
 
+/// Callers may be far away or stalled, and not all of them try again. So they get more time than the 3 s of a daemon.
+fn tune(stream: &TcpStream) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(IDLE_TIMEOUT))
+}
+
 async fn converse(
     stream: TcpStream,
     address: SocketAddr,
@@ -63,7 +69,7 @@ async fn converse(
     gateway: Arc<Gateway>,
 ) -> anyhow::Result<()> {
     let Some(acceptor) = acceptor else { return Ok(()) };
-    mdm_client::tune(&stream)?;
+    tune(&stream)?;
     let stream = stranger.during(acceptor.accept(stream)).await??;
     let is_known = Arc::new(Notify::new());
     let (host, known) = (address.ip().to_canonical().to_string(), is_known.clone());

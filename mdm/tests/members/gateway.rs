@@ -1,11 +1,12 @@
 //! The REST API of running members, asked by curl.
 
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use socket2::{SockFilter, SockRef};
 
 use crate::common::{Member, PASSWORD, system, three, until};
 
@@ -111,6 +112,26 @@ async fn callers_who_say_nothing_hold_nobody_up() {
     let admin = caller.login(&member, "admin");
     assert_eq!(caller.ask(&member, &admin, DOMAINS, None), (200, json!([])));
     drop(silent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_whose_host_is_silent_for_seconds_keeps_its_connection() {
+    const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
+    const TLS_HANDSHAKE: u8 = 0x16;
+    let mut member = Member::new("mdm1");
+    member.create();
+    member.start();
+    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
+    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let mut stalled = TcpStream::connect(&member.gateway_address).expect("connected");
+    // Longer than a daemon may be silent.
+    stalled.set_read_timeout(Some(Duration::from_secs(6))).unwrap();
+    SockRef::from(&stalled).attach_filter(&DROP_ALL).unwrap();
+    assert_eq!(stalled.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+    SockRef::from(&stalled).detach_filter().unwrap();
+    stalled.write_all(&[TLS_HANDSHAKE]).unwrap();
+    let read = stalled.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(read, Err(ErrorKind::WouldBlock), "the gateway has given up the connection");
 }
 
 #[tokio::test(flavor = "multi_thread")]
