@@ -132,8 +132,8 @@ impl Export for VolumeExport {
     }
 
     async fn read(&self, offset: u64, length: u32, pieces: &mut Vec<Piece>) -> Result<(), ExportError> {
-        self.limiter.admit(u64::from(length), None).await;
-        let timer = self.metrics.read(u64::from(length));
+        let waited = self.limiter.admit_timed(u64::from(length), None).await;
+        let timer = self.metrics.read(u64::from(length)).after_limits(waited);
         let data = self.content.read(offset, u64::from(length)).await.map_err(nbd_error)?;
         pieces.extend(data.into_iter().map(Piece::Data));
         timer.done();
@@ -141,8 +141,8 @@ impl Export for VolumeExport {
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), ExportError> {
-        self.limiter.admit(data.len() as u64, Some(offset..offset + data.len() as u64)).await;
-        let timer = self.metrics.write(data.len() as u64);
+        let waited = self.limiter.admit_timed(data.len() as u64, Some(offset..offset + data.len() as u64)).await;
+        let timer = self.metrics.write(data.len() as u64).after_limits(waited);
         self.content.write(offset, data).await.map_err(nbd_error)?;
         timer.done();
         Ok(())

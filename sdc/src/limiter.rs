@@ -107,10 +107,15 @@ impl Limiter {
 
     /// Waits until a request of so many bytes may go; `changes` is the range that it changes, if it does.
     pub async fn admit(&self, bytes: u64, changes: Option<Range<u64>>) {
+        self.admit_timed(bytes, changes).await;
+    }
+
+    /// The same, and says how long the request has waited.
+    pub(crate) async fn admit_timed(&self, bytes: u64, changes: Option<Range<u64>>) -> Duration {
         let (place, released) = {
             let mut state = self.shared.lock();
             if state.bucket.is_open() {
-                return;
+                return Duration::ZERO;
             }
             let now = self.shared.now();
             let turn = state.bucket.enter(now, bytes, changes);
@@ -118,14 +123,16 @@ impl Limiter {
             state.waiting.insert(turn, sender);
             state.release(now);
             if !state.waiting.contains_key(&turn) {
-                return;
+                return Duration::ZERO;
             }
             (Place { shared: &self.shared, turn }, released)
         };
         self.shared.changed.notify_one();
+        let since = Instant::now();
         // The sender goes only with an answer, or with this limiter.
         let _ = released.await;
         drop(place);
+        since.elapsed()
     }
 }
 

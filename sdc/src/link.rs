@@ -13,6 +13,7 @@ use mdm_api::io::{
     IoCount, IoReport, REASON_BYTES_MAX, REPORT_MS, REPORT_UNSERVED_MAX, REPORT_VOLUMES_MAX, UNSERVED_MAX, Unserved,
     VolumeIo,
 };
+use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::{ClusterMap, MapDelta, MapView};
 use mdm_api::ticket::Credential;
 use mdm_api::usage::Latency;
@@ -172,9 +173,32 @@ impl SystemLink {
             let of_unserved = lasting.chunks(REPORT_UNSERVED_MAX).map(|unserved| (Vec::new(), unserved.to_vec()));
             for (volumes, unserved) in of_io.chain(of_unserved) {
                 let latencies = volumes.iter().map(|io| latency_since(&took_before, &took, io.volume)).collect();
-                let report = Request::Io(IoReport { span_ms, volumes, latencies, unserved, waiting: Vec::new() });
+                let report = Request::Io(IoReport { span_ms, volumes, latencies, unserved, ..IoReport::default() });
                 if let Err(error) = self.client.request(report, PRESENT_TIMEOUT).await {
                     tracing::debug!(%error, "cannot send I/O statistics to the leading metadata manager");
+                }
+            }
+        }
+    }
+
+    /// Tells the leader where the time of these clients' requests goes; for ever.
+    pub(crate) async fn report_times(&self, clients: &[Client], metrics: &Metrics) {
+        loop {
+            tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
+            let mut all: BTreeMap<VolumeId, ReadWrite<ClientTimes>> = BTreeMap::new();
+            for client in clients {
+                match client.take_times().await {
+                    Ok(more) => more.into_iter().for_each(|(volume, times)| *all.entry(volume).or_default() += times),
+                    Err(error) => tracing::debug!(%error, "a data thread has ended"),
+                }
+            }
+            for (volume, times) in &mut all {
+                (times.reads.limited_us, times.writes.limited_us) = metrics.take_limited_us(*volume);
+            }
+            for times in Vec::from_iter(all).chunks(REPORT_VOLUMES_MAX) {
+                let report = IoReport { span_ms: REPORT_MS, times: times.to_vec(), ..IoReport::default() };
+                if let Err(error) = self.client.request(Request::Io(report), PRESENT_TIMEOUT).await {
+                    tracing::debug!(%error, "cannot send latencies to the leading metadata manager");
                 }
             }
         }
@@ -430,6 +454,10 @@ mod tests {
         };
         let mut reports = WaitingReports::default().reports(u64::MAX, (0..1000).map(waiting).collect());
         reports.push(IoReport { span_ms: u64::MAX, volumes, latencies, ..IoReport::default() });
+        let most =
+            ClientTimes { requests: u64::MAX, limited_us: u64::MAX, queued_us: u64::MAX, round_trip_us: u64::MAX };
+        let times = vec![(VolumeId(u64::MAX), ReadWrite { reads: most, writes: most }); REPORT_VOLUMES_MAX];
+        reports.push(IoReport { span_ms: u64::MAX, times, ..IoReport::default() });
         for report in reports {
             let bytes = rmp_serde::to_vec_named(&Request::Io(report)).unwrap().len();
             assert!(bytes + 1024 < mdm_api::limits::HANDSHAKE_BYTES_MAX, "{bytes}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mdm_api::ids::VolumeId;
 use mdm_api::io::IoCount;
@@ -51,6 +51,8 @@ struct Series {
     bytes: IntCounter,
     latency: Histogram,
     time_us: AtomicU64,
+    /// Since [`Metrics::take_limited_us`].
+    limited_us: AtomicU64,
     buckets: [AtomicU32; BUCKETS],
 }
 
@@ -68,6 +70,14 @@ pub struct IoTimer<'a> {
 }
 
 impl IoTimer<'_> {
+    /// The I/O has waited for the limits of its mapping before it began.
+    pub(crate) fn after_limits(self, waited: Duration) -> Self {
+        if !waited.is_zero() {
+            self.series.limited_us.fetch_add(u64::try_from(waited.as_micros()).unwrap_or(0), Ordering::Relaxed);
+        }
+        self
+    }
+
     /// The I/O succeeded.
     pub fn done(self) {
         let took = self.start.elapsed();
@@ -136,6 +146,12 @@ impl Metrics {
         self.counted().iter().map(|(id, of)| (*id, both(of))).collect()
     }
 
+    /// How long the reads and the writes of a volume have waited for its limits since the last call.
+    pub(crate) fn take_limited_us(&self, volume: VolumeId) -> (u64, u64) {
+        let take = |series: &OnceLock<Series>| series.get().map_or(0, |one| one.limited_us.swap(0, Ordering::Relaxed));
+        self.counted().get(&volume).map_or((0, 0), |of| (take(&of.reads), take(&of.writes)))
+    }
+
     /// Takes over what the data threads have counted.
     pub fn count_threads(&self, requests: impl Iterator<Item = u64>) {
         let _one_at_a_time = self.counted();
@@ -163,6 +179,7 @@ impl IoMetrics {
                 bytes: metrics.bytes.with_label_values(&labels),
                 latency: metrics.latency.with_label_values(&[operation]),
                 time_us: AtomicU64::new(0),
+                limited_us: AtomicU64::new(0),
                 buckets: Default::default(),
             }
         });

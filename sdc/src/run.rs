@@ -100,6 +100,8 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     });
     let present = link.clone();
     tokio::spawn(async move { present.keep_present().await });
+    let (reporting, clients, limits) = (link.clone(), manager.data_threads().clients(), metrics.clone());
+    tokio::spawn(async move { reporting.report_times(&clients, &limits).await });
     let (reporting, volumes) = (link.clone(), manager.clone());
     tokio::spawn(async move { reporting.report(metrics, || volumes.unserved()).await });
     let (reporting, clients) = (link.clone(), manager.data_threads().clients());

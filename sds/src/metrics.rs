@@ -1,5 +1,6 @@
 //! Metrics for Prometheus.
 
+use mdm_api::usage::BOUNDS_US;
 use prometheus::core::Collector;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, HistogramOpts, TextEncoder};
@@ -17,6 +18,25 @@ fn labelled(labels: Labels<'_>) -> Metric {
         pair
     };
     Metric::from_label(labels.iter().map(pair).collect())
+}
+
+/// `counts` has one more bucket than there are bounds.
+fn histogram(labels: Labels<'_>, bounds_s: impl Iterator<Item = f64>, counts: &[u64], sum_s: f64) -> Metric {
+    let mut histogram = Histogram::default();
+    histogram.set_sample_count(counts.iter().sum());
+    histogram.set_sample_sum(sum_s);
+    let mut below = 0;
+    let bucket = |(bound, count): (f64, &u64)| {
+        below += count;
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(bound);
+        bucket.set_cumulative_count(below);
+        bucket
+    };
+    histogram.set_bucket(bounds_s.zip(counts).map(bucket).collect());
+    let mut metric = labelled(labels);
+    metric.set_histogram(histogram);
+    metric
 }
 
 #[derive(Default)]
@@ -128,21 +148,8 @@ fn operations(f: &Stats, all: &mut Families) {
         let mut metric = labelled(&labels);
         metric.set_counter(counter);
         bytes.push(metric);
-        let mut histogram = Histogram::default();
-        histogram.set_sample_count(metrics.count);
-        histogram.set_sample_sum(metrics.total_ns as f64 / 1e9);
-        let mut below = 0;
-        let bucket = |(bound, count): (&u64, &u64)| {
-            below += count;
-            let mut bucket = Bucket::default();
-            bucket.set_upper_bound(*bound as f64 / 1e9);
-            bucket.set_cumulative_count(below);
-            bucket
-        };
-        histogram.set_bucket(latency_bounds_ns().iter().zip(&metrics.buckets).map(bucket).collect());
-        let mut metric = labelled(&labels);
-        metric.set_histogram(histogram);
-        times.push(metric);
+        let bounds_s = latency_bounds_ns().iter().map(|bound| *bound as f64 / 1e9);
+        times.push(histogram(&labels, bounds_s, &metrics.buckets, metrics.total_ns as f64 / 1e9));
     }
     all.add("operation_bytes_total", "Bytes of client requests served", MetricType::COUNTER, bytes);
     all.add("operation_seconds", "Latency of client requests", MetricType::HISTOGRAM, times);
@@ -188,6 +195,17 @@ fn devices(f: &Stats, all: &mut Families) {
     counter("scrubbed_bytes_total", "Bytes that scrubs have read", |c| c.scrubbed_bytes);
     counter("scrubs_total", "Completed scrubs of the whole device", |c| c.scrubs);
     counter("damages_total", "Super blocks, metadata and frames that scrubs found damaged", |c| c.damages);
+    let latency = |(labels, disk): (&[(&str, &str); 2], &sds_node::DeviceStats)| {
+        let (bounds_s, times) = (BOUNDS_US.into_iter().map(|bound| f64::from(bound) / 1e6), &disk.latency);
+        histogram(labels, bounds_s, &times.buckets, (times.read_us + times.write_us) as f64 / 1e6)
+    };
+    let latencies = labels.iter().zip(&f.devices).map(latency).collect();
+    all.add(
+        "device_operation_seconds",
+        "Latency of the disk's reads, writes and flushes",
+        MetricType::HISTOGRAM,
+        latencies,
+    );
 }
 
 /// All of them, as Prometheus reads them.

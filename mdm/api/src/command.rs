@@ -23,6 +23,7 @@ use crate::ids::{
 };
 use crate::invite::TokenView;
 use crate::io::{MinuteIo, RecentDeviceIo, RecentIo};
+use crate::latency::{DiskTimes, Explanation};
 use crate::model::{
     AccessMode, Device, FaultSet, Limits, Mapping, Mdm, MdmRole, ProtectionDomain, RebuildSpeed, Sdc, Sds, StoragePool,
     System, Transport, User, UserRole, Volume,
@@ -521,6 +522,8 @@ pub enum Query {
     May(Question),
     /// Where is the data of a volume, or what does a device hold?
     Places(PlacesOf),
+    /// Where does the time of a volume's requests go?
+    WhySlow(ObjectRef),
 }
 
 /// An answer to a question.
@@ -543,6 +546,7 @@ pub enum QueryAnswer {
     Events(Vec<Event>),
     May(Advice),
     Places(Vec<Place>),
+    WhySlow(Explanation),
 }
 
 /// Everything there is to see, at one revision.
@@ -773,6 +777,19 @@ pub struct DeviceView {
     /// What is printed on the disk, and where it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskLabel>,
+    /// What its server measures of the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hardware: Option<Box<Hardware>>,
+}
+
+/// What a server measures of a disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Hardware {
+    /// Its operations of the last 15 seconds, unless it is idle.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub times: Option<DiskTimes>,
 }
 
 /// A client and whether it is there.

@@ -30,6 +30,7 @@ use crate::event::TestReport;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SystemId, VolumeId, VtreeId};
 use crate::invite::TokenOrder;
 use crate::io::{DeviceIo, IoReport};
+use crate::latency::LatencyReport;
 use crate::limits::{CONTROL_FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX, SDS_FRAME_BYTES_MAX, UNPACKED_BYTES_MAX};
 use crate::map::{MapDelta, MapView};
 use crate::model::UserRole;
@@ -240,7 +241,7 @@ impl Request {
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,
             Self::Admin { command: AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }, .. } => 9,
-            Self::TestReceivers => 9,
+            Self::TestReceivers | Self::Query(Query::WhySlow(_)) => 9,
             Self::Admin {
                 command: AdminCommand::AddSdsWithRoles { .. } | AdminCommand::ChangeSdsAddress { .. },
                 ..
@@ -387,6 +388,9 @@ pub struct Heartbeat {
     /// Faults on the paths to other servers that do not stop the traffic.
     #[serde(default, skip_serializing_if = "PathReport::is_empty")]
     pub paths: PathReport,
+    /// Only one heartbeat in several seconds has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latencies: Option<LatencyReport>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, SdcId, SdsId, VolumeId};
+use crate::latency::{ClientTimes, ReadWrite};
 use crate::usage::Latency;
 
 /// Clients report this often, in milliseconds.
@@ -93,6 +94,9 @@ pub struct IoReport {
     /// Volumes whose requests wait, or have just stopped waiting. A report says nothing about the volumes that it leaves out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<Waiting>,
+    /// Where the time of requests went.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub times: Vec<(VolumeId, ReadWrite<ClientTimes>)>,
 }
 
 /// A volume with a request that has waited for at least [`WAITING_MS`].
@@ -156,7 +160,7 @@ pub struct RecentIo {
     pub io: VolumeIo,
 }
 
-/// What a device has read and written. Its times are not taken.
+/// What a device has read and written. Releases before 0.3.0 take no times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceIo {
     /// Reads.

@@ -25,6 +25,7 @@ pub mod frame;
 pub mod ids;
 pub mod invite;
 pub mod io;
+pub mod latency;
 pub mod limits;
 pub mod map;
 pub mod map_file;

@@ -127,7 +127,7 @@ impl Request {
         match self {
             Self::Admin { command, .. } => Some(command.role()),
             Self::Query(Query::System | Query::SystemSince(_) | Query::Cluster | Query::Events(_)) => Some(Monitor),
-            Self::Query(Query::May(_) | Query::Places(_)) => Some(Monitor),
+            Self::Query(Query::May(_) | Query::Places(_) | Query::WhySlow(_)) => Some(Monitor),
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),
@@ -190,6 +190,7 @@ mod tests {
                 Call::JoinToken(order) => Request::NewJoinToken(order),
                 Call::May(question) => Request::Query(Query::May(question)),
                 Call::Places(of) => Request::Query(Query::Places(of)),
+                Call::WhySlow(volume) => Request::Query(Query::WhySlow(volume)),
                 Call::MayStopHost(_) => Request::Query(Query::System),
                 Call::MaintainHost(sds, _) => {
                     Request::Admin { request_id, command: AdminCommand::EndMaintenance { sds } }

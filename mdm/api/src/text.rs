@@ -36,3 +36,8 @@ pub fn span(seconds: u64) -> String {
     let unit = UNITS.iter().find(|(_, length)| seconds >= 2 * length);
     unit.map_or_else(|| format!("{seconds} s"), |(name, length)| format!("{} {name}", seconds / length))
 }
+
+/// Microseconds for people: `1.25 ms`, or `125 ms`.
+pub fn milliseconds(us: u64) -> String {
+    if us < 10_000 { format!("{}.{:02} ms", us / 1000, us / 10 % 100) } else { format!("{} ms", us / 1000) }
+}

@@ -6,7 +6,7 @@ use crate::ids::MdmId;
 use crate::io::IoCount;
 
 /// The upper bounds of the latency buckets, in microseconds. One more bucket counts the rest.
-const BOUNDS_US: [u32; 15] =
+pub const BOUNDS_US: [u32; 15] =
     [50, 100, 200, 350, 500, 750, 1000, 2000, 5000, 10_000, 20_000, 50_000, 200_000, 1_000_000, 5_000_000];
 /// The number of buckets.
 pub const BUCKETS: usize = BOUNDS_US.len() + 1;

@@ -16,7 +16,7 @@ use crate::storage::disk_bars;
 use crate::volume::mappings;
 use crate::widgets::{FILLING, Tone, action, bar, creation, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, sentence};
-use crate::{form, host, links};
+use crate::{form, host, latency, links};
 
 /// Volumes of a disk, and disks of a pool, that are named.
 const SHOWN: usize = 8;
@@ -81,6 +81,7 @@ pub fn holdings(view: &SystemView, places: &[Place]) -> Markup {
 pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
     let (view, device) = (seen.view, &disk.device);
     let (label, used) = (disk.disk.clone().unwrap_or_default(), percent(disk.used_bytes, device.size_bytes));
+    let hardware = disk.hardware.clone().unwrap_or_default();
     let problem = device.error.as_deref().or(disk.problem.as_deref());
     let facts = html! {
         (bar(used, None))
@@ -96,6 +97,7 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
             (fact("Errors", problem.map_or("None reported.".to_owned(), sentence)))
         }
     };
+    let latency = html! { @if let Some(times) = &hardware.times { (latency::of_disk(times)) } };
     let holds = html! { (holdings(view, &seen.answers.places)) };
     let server = view.sds.iter().find(|sds| sds.id == device.sds);
     let is_leaving = device.state == DeviceState::Removing;
@@ -106,7 +108,10 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
             (action(seen, "device", if is_leaving { "keep" } else { "replace" }, device.id, "main"))
         },
         above: server.map(|sds| (sds.name.clone(), links::show("sds", sds.id))),
-        parts: vec![html! { div.columns { (plain_panel("Disk", &facts)) (plain_panel("What it holds", &holds)) } }],
+        parts: vec![
+            html! { div.columns { (plain_panel("Disk", &facts)) (plain_panel("What it holds", &holds)) } },
+            latency,
+        ],
         chart_note: OF_DISKS,
         offered: &["clear-error", "keep", "replace"],
         ..Sheet::default()

@@ -16,6 +16,7 @@ mod frame;
 mod hardware;
 pub mod history;
 mod host;
+mod latency;
 mod links;
 mod list;
 mod login;

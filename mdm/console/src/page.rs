@@ -101,6 +101,7 @@ impl Page {
                 question.into_iter().chain(places.map(|device| Query::Places(PlacesOf::Device(device)))).collect()
             }
             (Self::Object { id, .. }, Some("device")) => vec![Query::Places(PlacesOf::Device(ObjectRef(id.clone())))],
+            (Self::Object { id, .. }, Some("volume")) => vec![Query::WhySlow(ObjectRef(id.clone()))],
             (_, Some("event")) => vec![events],
             (_, Some("user")) => vec![Query::Users],
             (_, Some("audit")) => vec![Query::Audit(AuditFilter::default())],

@@ -7,6 +7,7 @@ use mdm_api::advice::Advice;
 use mdm_api::command::{QueryAnswer, SystemView};
 use mdm_api::event::Event;
 use mdm_api::ids::MdmId;
+use mdm_api::latency::Explanation;
 use mdm_api::model::UserRole;
 use mdm_api::places::Place;
 use mdm_api::verbs::{self, Verb};
@@ -23,6 +24,7 @@ pub struct Answers {
     pub(crate) events: Vec<Event>,
     pub(crate) advice: Option<Advice>,
     pub(crate) places: Vec<Place>,
+    pub(crate) latency: Option<Explanation>,
     pub series: Option<Series>,
 }
 
@@ -35,6 +37,7 @@ impl Answers {
             QueryAnswer::Events(events) => self.events = events,
             QueryAnswer::May(advice) => self.advice = Some(advice),
             QueryAnswer::Places(places) => self.places = places,
+            QueryAnswer::WhySlow(found) => self.latency = Some(found),
             QueryAnswer::System(_) | QueryAnswer::SystemSince { .. } | QueryAnswer::Cluster(_) => {}
         }
     }

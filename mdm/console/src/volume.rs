@@ -9,11 +9,11 @@ use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, KEY_LABEL, Limits, Mapping, Vo
 use mdm_view::rows::{date, size};
 
 use crate::hardware::pool_state;
-use crate::links;
 use crate::object::Sheet;
 use crate::seen::Seen;
 use crate::widgets::{Tone, action, bar, button, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, number};
+use crate::{latency, links};
 
 /// `scli backup` keeps a snapshot of each volume's newest backup, with this label for its target.
 const BACKUP_LABEL: &str = "backup.target";
@@ -85,13 +85,17 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
         }
         (action(seen, "volume", "map", id, ""))
     };
+    let latency = html! { @if let Some(found) = seen.answers.latency.as_ref().filter(|_| is_mapped) { (latency::of_volume(view, found)) } };
     let free = html! { span { (size(volume.size_bytes.saturating_sub(own + shared))) " free" } };
     let origin = volume.snapshot_origin().and_then(|origin| links::record(view, origin.volume));
     Sheet {
         state: html! { (tag((tone, &word))) @if volume.is_read_only() { span.tag { "Read-only" } } },
         tools,
         above: origin.map(|origin| (origin.name.clone(), links::show("volume", origin.id))),
-        parts: vec![html! { div.columns { (panel("Space", &free, &facts)) (plain_panel("Clients", &clients)) } }],
+        parts: vec![
+            html! { div.columns { (panel("Space", &free, &facts)) (plain_panel("Clients", &clients)) } },
+            latency,
+        ],
         below: tree(seen, volume, &children),
         offered: if is_snapshot {
             &["clone", "map", "unmap", "limit", "set-access"]

@@ -25,6 +25,7 @@ pub mod events;
 pub mod first_table;
 mod growth;
 mod healing;
+pub mod latencies;
 pub mod limits;
 pub mod mutes;
 pub mod observed;
@@ -49,6 +50,7 @@ pub mod versions;
 pub mod view;
 mod volume_use;
 pub mod waits;
+pub mod why_slow;
 
 pub use apply::apply;
 pub use command::{Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind};

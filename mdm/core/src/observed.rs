@@ -18,6 +18,7 @@ pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
 use crate::blank_disks::BlankDisks;
 use crate::growth::Growth;
+use crate::latencies::Latencies;
 use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
 use crate::pace::Paces;
 use crate::renewals::Renewals;
@@ -83,6 +84,8 @@ pub struct Observed {
     pub versions: Versions,
     /// Requests that wait at clients.
     pub waits: Waits,
+    /// Where the time of requests goes.
+    pub latencies: Latencies,
     /// Certificates that are due.
     pub renewals: Renewals,
     pub(crate) blank_disks: BlankDisks,
@@ -155,6 +158,9 @@ impl Observed {
     pub fn heartbeat(&mut self, now: Nanos, mut heartbeat: Heartbeat, gap_ms: u64) {
         if let Some(disks) = heartbeat.blank_disks.take() {
             self.blank_disks.note(heartbeat.sds, disks);
+        }
+        if let Some(report) = heartbeat.latencies.take() {
+            self.latencies.note_server(heartbeat.sds, report, now);
         }
         heartbeat.tails.sort_by_key(|report| (report.pg, report.device));
         let of_devices =

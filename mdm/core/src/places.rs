@@ -23,7 +23,7 @@ pub fn places(state: &State, of: &PlacesOf) -> Result<Vec<Place>, CommandError> 
     }
 }
 
-fn of_volume(state: &State, volume: &Volume) -> Vec<Place> {
+pub(crate) fn of_volume(state: &State, volume: &Volume) -> Vec<Place> {
     let Some(pool) = state.storage_pools().get(&volume.pool) else { return Vec::new() };
     let mut parts: BTreeMap<DeviceId, (u64, u64)> = BTreeMap::new();
     for (index, chunks) in (0..).zip(chunks_of_groups(volume, pool.pg_count)) {

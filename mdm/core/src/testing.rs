@@ -278,6 +278,7 @@ impl World {
             emptied: Vec::new(),
             slow_peers: Vec::new(),
             paths: Default::default(),
+            latencies: None,
             layers: None,
         }
     }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::Assessment;
-use mdm_api::command::{Alert, ClusterView, DeviceView, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView};
+use mdm_api::command::{
+    Alert, ClusterView, DeviceView, Hardware, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView,
+};
 use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, MdmId, PgId, SdcId, SdsId, VolumeId};
@@ -155,6 +157,7 @@ pub fn assessed_view(
         problem: row.report.and_then(|report| report.problem.clone()),
         disk: state.disks().get(&row.id).cloned(),
         device: row.device.clone(),
+        hardware: hardware(view, row),
     };
     let unsettled = state.unsettled_pgs();
     let Summary { alerts, assessment } = recent.unwrap_or_else(|| Facts::of(state, view, &survey).report().summary);
@@ -183,6 +186,16 @@ pub fn assessed_view(
         versions: observed.versions.list(state),
         blank_disks: observed.blank_disks.offered(state),
     })
+}
+
+/// `None` if nothing is known.
+fn hardware(view: &LeaderView<'_>, row: &Row<'_>) -> Option<Box<Hardware>> {
+    /// Probes and scrubs cause a few.
+    const IDLE_OPERATIONS_MAX: u64 = 10;
+    let mut found = Hardware::default();
+    let times = view.observed.latencies.of_disk(row.device, view.now);
+    found.times = (times.operations() > IDLE_OPERATIONS_MAX).then_some(times);
+    (found != Hardware::default()).then(|| Box::new(found))
 }
 
 /// A storage pool, and how much data it can hold and still take.

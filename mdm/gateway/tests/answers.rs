@@ -154,7 +154,7 @@ fn view() -> SystemView {
             comparison: None,
         }],
         sds: vec![sds],
-        devices: vec![DeviceView { device, used_bytes: 20 << 30, problem: None, disk: None }],
+        devices: vec![DeviceView { device, used_bytes: 20 << 30, problem: None, disk: None, hardware: None }],
         sdcs: vec![SdcView { sdc, connected: true, silent_ms: 0 }],
         volumes: vec![volume(MAPPED, "mapped"), volume(UNMAPPED, "unmapped")],
         mappings: vec![mapping],

@@ -2,13 +2,21 @@
 
 use mdm_api::advice::{Advice, Question};
 use mdm_api::command::AdminCommand;
+use mdm_api::command::ObjectRef;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::CommandError;
+use mdm_api::latency::Explanation;
 use mdm_core::advice::{advise, check_stop};
+use mdm_core::why_slow;
 
 use crate::node::Node;
 
 impl Node {
+    /// The answer to `volume why-slow`.
+    pub fn why_slow(&self, now: Nanos, volume: &ObjectRef) -> Result<Explanation, CommandError> {
+        why_slow::explain(&self.state, &self.observed, volume, now)
+    }
+
     /// Whether something may be done, as this leader sees it.
     pub fn advise(&self, now: Nanos, wall_s: u64, question: &Question) -> Result<Advice, CommandError> {
         self.with_view(now, |view| advise(&self.state, view, wall_s, question))

@@ -261,6 +261,7 @@ impl Node {
                         let unserved = std::mem::take(&mut report.unserved);
                         self.unserved.note(&self.state, sdc, unserved, clock.now);
                         self.observed.waits.note(&self.state, sdc, std::mem::take(&mut report.waiting), clock.now);
+                        self.observed.latencies.note_client(&self.state, sdc, &report.times, clock.now);
                         self.recent_io.note(&self.state, sdc, report, clock.now);
                     }
                     self.answer_ok(key, Response::Noted, out);
@@ -351,6 +352,7 @@ impl Node {
                     }
                     Query::May(question) => self.advise(clock.now, clock.wall_s, &question).map(QueryAnswer::May),
                     Query::Places(of) => places(&self.state, &of).map(QueryAnswer::Places),
+                    Query::WhySlow(volume) => self.why_slow(clock.now, &volume).map(QueryAnswer::WhySlow),
                     Query::Events(filter) => Ok(QueryAnswer::Events(self.state.events(&filter, clock.wall_s))),
                     Query::Audit(filter) => Ok(QueryAnswer::Audit(self.state.audit(&filter, clock.wall_s))),
                 };

@@ -189,7 +189,7 @@ impl Gateway {
         let columns = page.remember_columns(&asked.cookies);
         let mut answers = Answers::default();
         for query in page.queries().into_iter().chain(page.host_query(&view)) {
-            let is_list = !matches!(query, Query::May(_) | Query::Places(_));
+            let is_list = !matches!(query, Query::May(_) | Query::Places(_) | Query::WhySlow(_));
             match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
                 Ok(Response::Query(answer)) => answers.add(answer),
                 Ok(_) => return Err(unexpected()),

@@ -1,6 +1,7 @@
 //! Fields as text.
 
 use daemon::printing::printable;
+use mdm_api::text::milliseconds;
 use serde_json::{Map, Value};
 
 use crate::rows::{Row, date, moment, size, span};
@@ -31,10 +32,7 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::Number(number) if key.ends_with("_bytes_per_s") => {
             format!("{}/s", size(number.as_u64().unwrap_or_default()))
         }
-        Value::Number(number) if key.ends_with("_us") => {
-            let us = number.as_u64().unwrap_or_default();
-            format!("{}.{:02} ms", us / 1000, us / 10 % 100)
-        }
+        Value::Number(number) if key.ends_with("_us") => milliseconds(number.as_u64().unwrap_or_default()),
         Value::Number(number) if matches!(key, "rebuild_remaining_s" | "full_in_s") => {
             span(number.as_u64().unwrap_or_default())
         }

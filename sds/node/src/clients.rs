@@ -33,6 +33,7 @@ pub(crate) struct Handle {
 /// A request that a replica has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InFlight {
+    pub(crate) volume: VolumeId,
     pub(crate) pg: PgId,
     pub(crate) device: DeviceId,
     pub(crate) kind: OperationKind,

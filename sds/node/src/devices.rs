@@ -152,7 +152,13 @@ impl Device {
 
     pub(crate) fn stats(&self, device: DeviceId, now: Nanos) -> DeviceStats {
         let store = self.open().map(|open| (open.store.space(), open.store.counters()));
-        DeviceStats { device, path: self.path.clone(), store, trouble: self.problem(now) }
+        DeviceStats {
+            device,
+            path: self.path.clone(),
+            store,
+            trouble: self.problem(now),
+            latency: self.meter.histogram,
+        }
     }
 
     /// Why it is of no use at present.
@@ -373,7 +379,7 @@ impl Node {
 
     pub(crate) fn device_disk(&mut self, device: DeviceId, done: Vec<DiskDone>, out: &mut Vec<Action>) {
         if let Some(slot) = self.devices.get_mut(&device) {
-            slot.meter.ended(self.now, done.len());
+            done.iter().for_each(|done| slot.meter.ended(self.now, done.id));
         }
         for done in done {
             let Some(done) = self.end_fast_read(device, done, out) else { continue };

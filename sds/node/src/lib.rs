@@ -37,6 +37,7 @@ mod event;
 mod fast_reads;
 mod fences;
 mod groups;
+mod latencies;
 mod layer_use;
 mod loading;
 mod lost_blocks;
@@ -64,6 +65,7 @@ mod transport;
 mod trees;
 
 pub use action::{Action, CommandId, Notice, Severity};
+pub use disk_meter::DiskHistogram;
 pub use event::{ClientOpen, CommandFailure, Event, KnownDevice, Settings};
 pub use map_store::{MapAction, MapEvent, MapStore};
 pub use new_disks::NewDisk;

@@ -21,6 +21,7 @@ use crate::drops::Drops;
 use crate::event::{Event, Settings};
 use crate::fences::Fences;
 use crate::groups::Groups;
+use crate::latencies::Latencies;
 use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
 use crate::peers::Peers;
@@ -70,6 +71,7 @@ pub struct Node {
     pub(crate) commands: Commands,
     pub(crate) counters: Counters,
     pub(crate) layer_report: LayerReport,
+    pub(crate) latencies: Latencies,
     pub(crate) work: VecDeque<Work>,
     /// Devices with operations to hand out at the end of the step.
     pub(crate) touched: BTreeSet<DeviceId>,
@@ -113,6 +115,7 @@ impl Node {
             commands: Commands::default(),
             counters: Counters::default(),
             layer_report: LayerReport::default(),
+            latencies: Latencies::default(),
             work: VecDeque::new(),
             touched: BTreeSet::new(),
             replica_actions: Vec::new(),

@@ -27,6 +27,10 @@ impl Node {
                     && let Some(Stage::Open(open)) = self.devices.get_mut(&request.device).map(|slot| &mut slot.stage)
                 {
                     open.latency.count(took_ns / 1000);
+                    match request.kind {
+                        OperationKind::Read => self.latencies.count_read(request.volume, took_ns),
+                        _ => self.latencies.count_write(request.volume, took_ns, open.store.last_append_ns),
+                    }
                 }
             }
             Err(error) => self.counters.refused(error),

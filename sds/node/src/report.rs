@@ -11,6 +11,7 @@ use sds_replica::Role;
 use sds_store::counters::{Counters as StoreCounters, Space};
 
 use crate::devices::Device;
+use crate::disk_meter::DiskHistogram;
 use crate::node::Node;
 use crate::shares::is_beyond;
 
@@ -128,6 +129,7 @@ pub struct DeviceStats {
     pub store: Option<(Space, StoreCounters)>,
     /// Why it is of no use, if it is not.
     pub trouble: Option<String>,
+    pub latency: DiskHistogram,
 }
 
 /// Everything that metrics show.
@@ -183,9 +185,10 @@ pub struct Stats {
 }
 
 impl Node {
-    /// To be called with each heartbeat: counts a little more of what layers take.
+    /// To be called with each heartbeat: counts a little more of what layers take, and closes a period of latencies if one is over.
     pub fn count_layers(&mut self, now: Nanos) {
         self.layer_report.advance(now, &self.map, &mut self.devices);
+        self.latencies.advance(now, &mut self.devices);
     }
 
     /// What is reported to every MDM, every `heartbeat_ms`.
@@ -210,6 +213,7 @@ impl Node {
             emptied: self.emptied(),
             slow_peers: self.peers.round_trips.slow_peers(now),
             paths: Default::default(),
+            latencies: self.latencies.report.clone(),
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();
@@ -270,7 +274,7 @@ impl Node {
         let report = |(device, slot): (&DeviceId, &Device)| {
             let space = slot.open().map(|open| open.store.space()).unwrap_or_default();
             let done = slot.open().map(|open| open.store.counters()).unwrap_or_default();
-            let count = |requests, bytes| IoCount { requests, bytes, time_us: 0 };
+            let count = |requests, bytes, time_us| IoCount { requests, bytes, time_us };
             let lost = lost.get(device).into_iter().flatten();
             DeviceReport {
                 device: *device,
@@ -289,8 +293,8 @@ impl Node {
                 lost_in: lost.map(|(layer, _)| *layer).take(LOST_LAYERS_MAX).collect(),
                 file_system_full: slot.is_file_system_full(),
                 io: DeviceIo {
-                    reads: count(done.disk_reads, done.disk_read_bytes),
-                    writes: count(done.disk_writes, done.disk_written_bytes),
+                    reads: count(done.disk_reads, done.disk_read_bytes, slot.meter.histogram.read_us),
+                    writes: count(done.disk_writes, done.disk_written_bytes, slot.meter.histogram.write_us),
                 },
                 load: slot.meter.load(now),
                 is_rotational: slot.is_rotational,

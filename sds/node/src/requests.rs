@@ -2,7 +2,7 @@
 //! of this moment. The bytes of a write are verified by the replica, once.
 
 use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::ids::{DeviceId, PgId, VolumeId};
 use mdm_api::model::Volume;
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use sds_api::block::LayerKey;
@@ -36,6 +36,7 @@ impl Handle {
 
 /// A request that may be carried out.
 struct Admitted {
+    volume: VolumeId,
     device: DeviceId,
     is_at_secondary: bool,
     layer: LayerKey,
@@ -46,18 +47,22 @@ struct Admitted {
 impl Node {
     pub(crate) fn client_request(&mut self, connection: u64, request: ClientRequest, out: &mut Vec<Action>) {
         let (tag, pg) = (request.tag, request.pg);
-        let Admitted { device, is_at_secondary, layer, since, identity } = match self.admit(connection, &request) {
-            Ok(admitted) => admitted,
-            Err(error) => {
-                self.counters.refused(&error);
-                out.push(Action::Reply { connection, reply: ClientReply { tag, result: Err(error) } });
-                return;
-            }
-        };
+        let Admitted { volume, device, is_at_secondary, layer, since, identity } =
+            match self.admit(connection, &request) {
+                Ok(admitted) => admitted,
+                Err(error) => {
+                    self.counters.refused(&error);
+                    out.push(Action::Reply { connection, reply: ClientReply { tag, result: Err(error) } });
+                    return;
+                }
+            };
         self.throttles.served(self.now);
         let (kind, (_, bytes)) = (OperationKind::of(&request.operation), request.operation.range());
-        if !self.clients.began(connection, tag, InFlight { pg, device, kind, bytes, since: self.now, is_at_secondary })
-        {
+        if !self.clients.began(
+            connection,
+            tag,
+            InFlight { volume, pg, device, kind, bytes, since: self.now, is_at_secondary },
+        ) {
             let text = format!("two requests with the tag {tag} at once");
             out.push(Action::CloseClient { connection, text });
             return;
@@ -79,6 +84,7 @@ impl Node {
             return Err(ClientError::Retry);
         }
         let (rights, identity) = (handle.rights(&self.map)?, handle.identity(&request.operation));
+        let volume = handle.volume;
         self.check_place(&rights, request)?;
         let (layer, since) =
             (LayerKey { chunk: request.chunk, snap_seq: rights.snap_seq }, self.compared_with(request)?);
@@ -86,7 +92,7 @@ impl Node {
             Ok(device) => (device, false),
             Err(error) => (self.secondary(request).ok_or(error)?, true),
         };
-        Ok(Admitted { device, is_at_secondary, layer, since, identity })
+        Ok(Admitted { volume, device, is_at_secondary, layer, since, identity })
     }
 
     /// For observers: the identity under which a client's change is ordered (I16). None for what changes nothing, and for

@@ -55,6 +55,8 @@ enum Purpose {
         pg: PgId,
         token: Token,
         kept: Option<Request>,
+        /// Only for an append.
+        began: Option<Nanos>,
     },
     /// The last of several removals answers for all.
     Removal {
@@ -137,6 +139,8 @@ pub(crate) struct OpenStore {
     pub(crate) new_copies: BTreeSet<PgId>,
     /// How many primaries write to the device.
     pub(crate) primaries: u64,
+    /// How long the latest append took to become durable.
+    pub(crate) last_append_ns: u64,
     outputs: Vec<Action>,
     draining: bool,
     failed: bool,
@@ -152,6 +156,7 @@ impl OpenStore {
             forgetting: BTreeMap::new(),
             new_copies: BTreeSet::new(),
             primaries: 1,
+            last_append_ns: 0,
             outputs: Vec::new(),
             draining: false,
             failed: false,
@@ -414,7 +419,8 @@ impl OpenStore {
             Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
             Request::Repair { .. } => Purpose::Repair { pg, token },
-            _ => Purpose::Durable { pg, token, kept },
+            Request::Append { .. } => Purpose::Durable { pg, token, kept, began: Some(now) },
+            _ => Purpose::Durable { pg, token, kept, began: None },
         };
         self.ask(now, purpose, request, out);
     }
@@ -504,6 +510,9 @@ impl OpenStore {
             Ok(answer) => answer,
             Err(error) => return self.refused(now, purpose, error, out),
         };
+        if let Purpose::Durable { began: Some(began), .. } = purpose {
+            self.last_append_ns = now.0.saturating_sub(began.0);
+        }
         let mut done = |pg, token, done| out.push(Outcome::Replica { pg, token, result: Ok(done) });
         match (purpose, answer) {
             (Purpose::Durable { pg, token, .. } | Purpose::Repair { pg, token }, _) => {
@@ -554,7 +563,10 @@ impl OpenStore {
     fn refused(&mut self, now: Nanos, purpose: Purpose, error: StoreError, out: &mut Vec<Outcome>) {
         match (purpose, error) {
             // Nothing happened: it waits, in its place, until there is room.
-            (Purpose::Durable { pg, token, kept: Some(request) }, StoreError::NoJournalSpace | StoreError::NoSpace) => {
+            (
+                Purpose::Durable { pg, token, kept: Some(request), .. },
+                StoreError::NoJournalSpace | StoreError::NoSpace,
+            ) => {
                 self.held.entry(pg).or_default().push_front((token, request));
             }
             (Purpose::Removal { pg, token, layers, .. }, StoreError::NoJournalSpace) => {

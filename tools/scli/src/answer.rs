@@ -3,10 +3,13 @@
 use mdm_api::advice::{Advice, Finding};
 use mdm_api::command::SystemView;
 use mdm_api::event::Event;
-use mdm_view::{remedy, status};
+use mdm_api::latency::{Explanation, Part};
+use mdm_view::rows::Row;
+use mdm_view::{latency, remedy, status};
 use serde_json::{Value, json};
 
 use crate::ask::Outcome;
+use crate::output::{Format, table_text};
 use crate::report::{printed, wrapped_at};
 
 /// Exit code of "no". 1 is a refusal or no answer, and 2 a wrong command line.
@@ -35,6 +38,19 @@ pub fn status(view: &SystemView, events: &[Event]) -> Outcome {
     let exit_code = status.safety.exit_code();
     let text = move |columns| shown(&format!("{heading}\n"), &status.findings, columns);
     Outcome::Answer { text: Box::new(text), object, exit_code }
+}
+
+/// Where the time of a volume's requests goes.
+pub fn why_slow(found: Explanation) -> Outcome {
+    let rows = latency::rows(&found);
+    let operations: Vec<Value> = rows.iter().cloned().map(Row::into_object).collect();
+    let (slowest, device) = (found.slowest.map(Part::key), found.device.map(|device| device.to_string()));
+    let object = json!({ "slowest": slowest, "device": device, "message": found.message, "operations": operations });
+    let text = move |columns| {
+        let table = (!rows.is_empty()).then(|| format!("\n{}\n", table_text("volume why-slow", &rows, Format::Table)));
+        shown(&found.message, &[], columns) + &table.unwrap_or_default()
+    };
+    Outcome::Answer { text: Box::new(text), object, exit_code: 0 }
 }
 
 /// What came of something.

@@ -115,6 +115,10 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             };
             Ok(Outcome::Rows { rows: rows::places(&system_view(session).await?, &places), single: false })
         }
+        Call::WhySlow(volume) => match query(session, Query::WhySlow(volume)).await? {
+            QueryAnswer::WhySlow(found) => Ok(answer::why_slow(found)),
+            _ => bail!("unexpected answer"),
+        },
         Call::Status => {
             let view = system_view(session).await?;
             match query(session, Query::Events(EventFilter::default())).await? {

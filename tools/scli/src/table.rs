@@ -61,7 +61,7 @@ fn layout(command: &str) -> Option<Layout> {
         "top" => of(
             &["name"],
             &["read_iops", "read_bytes_per_s", "write_iops", "write_bytes_per_s"],
-            &["write_latency_us", "read_latency_us"],
+            &["write_latency_us", "read_latency_us", "p99_us", "p50_us"],
         ),
         _ => None,
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 use mdm_api::command::SystemView;
+use mdm_api::ids::DeviceId;
 use mdm_api::io::{IoCount, IoRate, RATE_S, REPORT_MS, RecentDeviceIo, RecentIo};
 use mdm_view::rows::Row;
 use rustix::termios::tcgetwinsize;
@@ -97,6 +98,14 @@ fn all(view: &SystemView) -> [(&'static str, Vec<Row>); 4] {
     let by_device = grouped(&view.device_io, |recent| recent.device);
     let of_clients = |recent: &[&RecentIo]| IoRate::of(recent.iter().copied());
     let of_devices = |recent: &[&RecentDeviceIo]| IoRate::of_devices(recent.iter().copied());
+    let disks = ranked(by_device, |id| named(devices.get(id).map(|device| &device.name), id), of_devices);
+    let times = view.devices.iter().filter_map(|one| Some((one.device.id, one.hardware.as_ref()?.times?)));
+    let times: BTreeMap<_, _> = times.collect();
+    let disk = |(id, mut row): (DeviceId, Row)| {
+        let percentile = |share| json!(times.get(&id).and_then(|times| times.percentile_us(share)));
+        row.0.extend([("p50_us", percentile(0.5)), ("p99_us", percentile(0.99))]);
+        row
+    };
     [
         ("volumes", busiest(by_volume, |id| named(volumes.get(id).copied(), id), of_clients)),
         ("clients", busiest(by_client, |id| named(clients.get(id).copied().flatten(), id), of_clients)),
@@ -108,7 +117,7 @@ fn all(view: &SystemView) -> [(&'static str, Vec<Row>); 4] {
                 of_devices,
             ),
         ),
-        ("devices", busiest(by_device, |id| named(devices.get(id).map(|device| &device.name), id), of_devices)),
+        ("devices", disks.into_iter().map(disk).collect()),
     ]
 }
 
@@ -117,11 +126,19 @@ fn busiest<K, T>(
     name: impl Fn(&K) -> String,
     rate: impl Fn(&[&T]) -> IoRate,
 ) -> Vec<Row> {
+    ranked(groups, name, rate).into_iter().map(|(_, row)| row).collect()
+}
+
+fn ranked<K, T>(
+    groups: BTreeMap<K, Vec<&T>>,
+    name: impl Fn(&K) -> String,
+    rate: impl Fn(&[&T]) -> IoRate,
+) -> Vec<(K, Row)> {
     let requests = |rate: &IoRate| rate.reads.requests + rate.writes.requests;
-    let all = groups.into_iter().map(|(owner, recent)| (name(&owner), rate(&recent)));
-    let mut busy: Vec<(String, IoRate)> = all.filter(|(_, rate)| requests(rate) > 0).collect();
+    let all = groups.into_iter().map(|(owner, recent)| (name(&owner), rate(&recent), owner));
+    let mut busy: Vec<(String, IoRate, K)> = all.filter(|(_, rate, _)| requests(rate) > 0).collect();
     busy.sort_by(|one, other| requests(&other.1).cmp(&requests(&one.1)).then_with(|| one.0.cmp(&other.0)));
-    busy.into_iter().map(|(name, rate)| row(name, rate)).collect()
+    busy.into_iter().map(|(name, rate, owner)| (owner, row(name, rate))).collect()
 }
 
 fn objects(view: &SystemView) -> serde_json::Value {

@@ -78,6 +78,8 @@ pub enum Call {
     May(Question),
     /// Where the data of a volume is, or what a device holds.
     Places(PlacesOf),
+    /// Where the time of a volume's requests goes.
+    WhySlow(ObjectRef),
     /// The state of the system on one screen.
     Status,
     /// What was wrong, from when until when.

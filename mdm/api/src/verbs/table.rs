@@ -712,6 +712,15 @@ pub(super) const VERBS: &[Verb] = &[
         &[E::VolumeNotFound],
         |v| Ok(Call::Places(PlacesOf::Volume(v.object("volume")))),
     ),
+    verb(
+        "volume",
+        "why-slow",
+        "Split the latency of a volume into its parts, and name the slowest",
+        &[target("volume", "The volume")],
+        MONITOR,
+        &[E::VolumeNotFound],
+        |v| Ok(Call::WhySlow(v.object("volume"))),
+    ),
     list("volume", "List the volumes"),
     show("volume", "Show a volume", &[target("object", "The volume")], &[E::VolumeNotFound]),
     verb(

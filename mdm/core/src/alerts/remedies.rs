@@ -218,7 +218,7 @@ pub(super) fn client_name(sdc: &Sdc) -> String {
 }
 
 /// `device sdb of SDS sds2`.
-pub(super) fn device_title(state: &State, device: DeviceId) -> String {
+pub(crate) fn device_title(state: &State, device: DeviceId) -> String {
     let both = state.devices().get(&device).zip(state.sds_of(device));
     both.map_or_else(|| device.to_string(), |(device, sds)| format!("device {} of SDS {}", device.name, sds.name))
 }

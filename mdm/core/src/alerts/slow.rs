@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mdm_api::command::Severity;
 use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::slow::SlowStage;
-use mdm_api::text::span;
+use mdm_api::text::{milliseconds, span};
 
 use super::remedies::{best, device_title};
 use super::{Problem, alert};
@@ -98,8 +98,4 @@ fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {
         }
         Some(_) => format!("{effect}. Its copies stay, because no other device can take them"),
     })
-}
-
-fn milliseconds(us: u64) -> String {
-    if us < 10_000 { format!("{}.{:02} ms", us / 1000, us % 1000 / 10) } else { format!("{} ms", us / 1000) }
 }

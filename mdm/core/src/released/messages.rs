@@ -131,7 +131,13 @@ fn system() -> Box<SystemView> {
         fault_sets: vec![records::fault_set()],
         storage_pools: vec![pool],
         sds: vec![records::sds()],
-        devices: vec![DeviceView { device: records::device(), used_bytes: 1 << 39, problem: None, disk: None }],
+        devices: vec![DeviceView {
+            device: records::device(),
+            used_bytes: 1 << 39,
+            problem: None,
+            disk: None,
+            hardware: None,
+        }],
         sdcs: vec![SdcView { sdc: records::sdc(), connected: true, silent_ms: 250 }],
         volumes: vec![records::volume()],
         mappings: vec![records::mapping()],
@@ -162,7 +168,7 @@ fn usage() -> Usage {
     Usage { leader: MdmId(2), now_ns: 9, objects, consoles: vec![(MdmId(2), 443)] }
 }
 
-fn heartbeat() -> Heartbeat {
+pub(super) fn heartbeat() -> Heartbeat {
     Heartbeat {
         sds: SdsId(6),
         incarnation: Some(ProcessIncarnation(60)),
@@ -188,6 +194,7 @@ fn heartbeat() -> Heartbeat {
         emptied: vec![],
         slow_peers: vec![],
         paths: Default::default(),
+        latencies: None,
     }
 }
 

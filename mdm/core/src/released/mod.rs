@@ -7,6 +7,7 @@
 
 mod alike;
 mod commands;
+mod hardware;
 mod messages;
 mod records;
 mod state;
@@ -110,6 +111,9 @@ fn control_messages_are_read_and_written_as_they_were_released() {
         "DeviceReport.damaged",
         &DeviceReport { lost_blocks: 3, lost_in, file_system_full: true, ..Default::default() },
     );
+    for (name, message) in hardware::messages() {
+        golden.check(name, &message);
+    }
     golden.check("IoReport.waiting", &messages::waiting());
     let emptied = mdm_api::control::EmptiedBranches { vtree: mdm_api::ids::VtreeId(11), base: 512, newest: 1024 };
     golden.check("EmptiedBranches", &emptied);

@@ -149,7 +149,7 @@ fn name(request: &Request) -> String {
         Request::Logout => "log out",
         Request::BeginTask => "begin a long task",
         Request::TestReceivers => "test the receivers of events",
-        Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_)) => "see the system",
+        Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_) | Query::WhySlow(_)) => "see the system",
         Request::Query(Query::Cluster) => "see the managers",
         Request::Query(Query::Users) => "see accounts",
         Request::Query(Query::Audit(_)) => "see who did what",

@@ -94,6 +94,7 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
             | Call::May(_)
             | Call::MayStopHost(_)
             | Call::Places(_)
+            | Call::WhySlow(_)
             | Call::Status => continue,
         };
         changes += 1;

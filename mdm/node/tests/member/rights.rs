@@ -81,6 +81,7 @@ impl Accounts {
             Call::Audit(filter) => Request::Query(Query::Audit(filter)),
             Call::May(question) => Request::Query(Query::May(question)),
             Call::Places(of) => Request::Query(Query::Places(of)),
+            Call::WhySlow(volume) => Request::Query(Query::WhySlow(volume)),
         }
     }
 }

@@ -279,6 +279,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         emptied: Vec::new(),
         slow_peers: Vec::new(),
         paths: Default::default(),
+        latencies: None,
         layers: None,
     }
 }
@@ -564,6 +565,7 @@ fn rates_are_those_of_mapped_volumes_and_end_when_a_client_says_no_more() {
         volumes: vec![io(volume), io(VolumeId(4711))],
         unserved: Vec::new(),
         waiting: Vec::new(),
+        times: Vec::new(),
     });
     assert!(matches!(system.world.call(system.leader, connection, report, 100), Some(Ok(_))));
     let recent = system.recent_io();
@@ -585,6 +587,7 @@ fn a_volume_that_cannot_be_used_is_an_alert_for_as_long_as_its_client_says_so() 
         volumes: Vec::new(),
         unserved: vec![told(volume), told(VolumeId(4711))],
         waiting: Vec::new(),
+        times: Vec::new(),
     };
     assert!(matches!(system.world.call(system.leader, connection, Request::Io(report), 100), Some(Ok(_))));
     let reasons = |system: &mut System| {

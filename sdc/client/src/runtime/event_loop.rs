@@ -19,6 +19,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, SystemId, VolumeId};
 use mdm_api::io::Waiting;
+use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::ClusterMap;
 use mdm_api::ticket::Credential;
 use mdm_client::gate::Gate;
@@ -99,6 +100,7 @@ pub(super) enum Command {
         answer: oneshot::Sender<Stats>,
     },
     Waiting(oneshot::Sender<Vec<Waiting>>),
+    TakeTimes(oneshot::Sender<Vec<(VolumeId, ReadWrite<ClientTimes>)>>),
     Close {
         session_index: u16,
     },
@@ -381,6 +383,11 @@ impl EventLoop {
                 let own = self.sessions.values().filter(|entry| entry.guest.is_none());
                 // A caller that has gone away does not want it.
                 let _ = answer.send(own.filter_map(|entry| entry.session.waiting(self.now)).collect());
+            }
+            Command::TakeTimes(answer) => {
+                // A caller that has gone away does not want it.
+                let _ =
+                    answer.send(self.sessions.values_mut().filter_map(|entry| entry.session.take_times()).collect());
             }
             Command::Close { session_index } => self.close(session_index),
         }

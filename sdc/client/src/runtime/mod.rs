@@ -26,6 +26,7 @@ use std::time::Duration;
 use mdm_api::error::CommandError;
 use mdm_api::ids::{SdcId, SystemId, VolumeId};
 use mdm_api::io::Waiting;
+use mdm_api::latency::{ClientTimes, ReadWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
@@ -103,6 +104,13 @@ impl Client {
     pub async fn waiting(&self) -> Result<Vec<Waiting>, IoError> {
         let (answer, answered) = oneshot::channel();
         self.commands.send(Command::Waiting(answer)).await.map_err(|_| IoError::Closed)?;
+        answered.await.map_err(|_| IoError::Closed)
+    }
+
+    /// The times of the reads and writes that its event loop has finished since the last call.
+    pub async fn take_times(&self) -> Result<Vec<(VolumeId, ReadWrite<ClientTimes>)>, IoError> {
+        let (answer, answered) = oneshot::channel();
+        self.commands.send(Command::TakeTimes(answer)).await.map_err(|_| IoError::Closed)?;
         answered.await.map_err(|_| IoError::Closed)
     }
 

@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::epoch::{AttachGeneration, Nanos, Revision, SnapSeq};
 use mdm_api::ids::{SdcId, SdsId, StoragePoolId, VolumeId};
+use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
 
@@ -130,6 +131,8 @@ pub struct Session {
     ready: VecDeque<Ready>,
     failed: Option<IoError>,
     stats: Stats,
+    /// Since [`Session::take_times`].
+    times: ReadWrite<ClientTimes>,
 }
 
 /// What a step has yet to do.
@@ -183,6 +186,7 @@ impl Session {
             ready: VecDeque::new(),
             failed: None,
             stats: Stats::default(),
+            times: ReadWrite::default(),
         })
     }
 
@@ -248,6 +252,12 @@ impl Session {
     /// Counters.
     pub fn stats(&self) -> Stats {
         self.stats
+    }
+
+    /// The times of the reads and writes that have ended since the last call, if any have.
+    pub fn take_times(&mut self) -> Option<(VolumeId, ReadWrite<ClientTimes>)> {
+        let times = std::mem::take(&mut self.times);
+        (times != ReadWrite::default()).then_some((self.identity.volume, times))
     }
 
     /// The index of the session that gave out this tag.

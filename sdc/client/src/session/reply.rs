@@ -27,7 +27,7 @@ impl Session {
             return;
         };
         let Some(piece) = self.pieces.get(slot) else { return };
-        let State::Sent { sds: asked, handle, .. } = piece.state else { return };
+        let State::Sent { sds: asked, handle, at: sent_at, .. } = piece.state else { return };
         if asked != sds {
             self.stats.late_answers += 1;
             return;
@@ -40,6 +40,12 @@ impl Session {
         match reply.result.map(|answer| accept(piece, answer)) {
             Ok(Ok(outcome)) => {
                 self.stats.secondary_reads += u64::from(is_at_secondary);
+                if matches!(piece.work, Work::Read | Work::Write { .. }) {
+                    let times = self.times.of(piece.changes());
+                    times.requests += 1;
+                    times.queued_us += sent_at.0.saturating_sub(piece.since.0) / 1000;
+                    times.round_trip_us += step.now.0.saturating_sub(sent_at.0) / 1000;
+                }
                 self.complete_piece(step, slot, Ok(outcome));
             }
             Err(ClientError::UnknownHandle) if is_at_secondary => self.reopen(step, (sds, handle), slot),

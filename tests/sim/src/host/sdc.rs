@@ -33,6 +33,7 @@ const REPORT_TIMEOUT_MS: u64 = 3000;
 const KEY_REGISTER: u64 = 1 << 40;
 const KEY_PRESENT: u64 = KEY_REGISTER + 1;
 const KEY_REPORT: u64 = KEY_REGISTER + 2;
+const KEY_TIMES: u64 = KEY_REGISTER + 3;
 const KEY_CREDENTIAL: u64 = 1 << 41;
 
 struct Link {
@@ -153,6 +154,11 @@ impl SdcHost {
                 core.trace.line(core.now, || format!("sdc@{}: reports {:?}", self.node, report.waiting));
                 control.ask(core, KEY_REPORT, Request::Io(report), REPORT_TIMEOUT_MS);
             }
+            let times: Vec<_> = self.volumes.iter_mut().filter_map(|volume| volume.session()?.take_times()).collect();
+            if !times.is_empty() {
+                let report = IoReport { span_ms: REPORT_MS, times, ..IoReport::default() };
+                control.ask(core, KEY_TIMES, Request::Io(report), REPORT_TIMEOUT_MS);
+            }
         }
     }
 
@@ -232,7 +238,7 @@ impl SdcHost {
                     let Some(control) = &mut self.control else { continue };
                     self.last_reports.drain(..).for_each(|report| control.tell_all(core, &Request::Io(report)));
                 }
-                Received::Answer(KEY_REGISTER | KEY_REPORT, _)
+                Received::Answer(KEY_REGISTER | KEY_REPORT | KEY_TIMES, _)
                 | Received::Time(_)
                 | Received::Probe(_)
                 | Received::Connected

@@ -13,6 +13,7 @@ use mdm_api::assessment::{Impact, Safety};
 use mdm_api::command::{Severity, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{SdsId, VolumeId};
+use mdm_api::latency::Explanation;
 use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_node::Node;
@@ -63,6 +64,11 @@ impl World {
     pub(crate) fn view(&self) -> Option<SystemView> {
         let (node, leader) = self.leader().filter(|_| self.has_majority())?;
         leader.system_view(self.core.local(node)).ok()
+    }
+
+    pub(crate) fn why_slow(&self, volume: VolumeId) -> Result<Explanation, String> {
+        let (node, leader) = self.leader().ok_or("nobody leads")?;
+        leader.why_slow(self.core.local(node), &volume.to_string().as_str().into()).map_err(|error| error.to_string())
     }
 
     fn has_majority(&self) -> bool {

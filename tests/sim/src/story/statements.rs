@@ -7,6 +7,7 @@
 //! can stop sds0 mdm0         also: can lose, can remove
 //! lose sds0                  after a yes from `can lose`, the server is lost; all copies must return, and the figures stay right
 //! safety                     the first word of `scli status`, at once
+//! why-slow                   the slowest part of the first volume's latency, and the disk that is named
 //! open-events                the alerts whose end is not recorded yet
 //! follow-remedies            an operator follows the first remedy until no alert is left
 //! maintenance sds0           for two hours
@@ -18,6 +19,7 @@
 use mdm_api::advice::Plan;
 use mdm_api::command::{AdminCommand, Alert};
 use mdm_api::event::EventFilter;
+use mdm_api::latency::Part;
 use mdm_api::text::size;
 
 use super::Story;
@@ -54,6 +56,11 @@ impl Story {
                 self.world.try_loss(place).map(|()| Vec::new())
             }
             ["safety"] => Ok(status_lines(&self.world.view().ok_or("nobody leads")?).into_iter().take(1).collect()),
+            ["why-slow"] => {
+                let found = self.world.why_slow(self.world.core.directory.volumes[0])?;
+                let device = found.device.map_or_else(|| "none".to_owned(), |device| self.device_name(device));
+                Ok(vec![format!("slowest part: {}; disk: {device}", found.slowest.map_or("none", Part::key))])
+            }
             ["open-events"] => {
                 let (_, open) = self.world.state().ok_or("nobody leads")?.alert_changes(&[]);
                 Ok(open.into_iter().map(|(code, object)| format!("{code} {object}")).collect())

@@ -131,6 +131,7 @@ impl Server {
             emptied: Vec::new(),
             slow_peers: Vec::new(),
             paths: Default::default(),
+            latencies: None,
             layers,
         }
     }
