@@ -27,6 +27,8 @@ pub enum Command {
     Run(Run),
     /// Validate the configuration file and print the values in effect; start nothing.
     Check(Run),
+    /// Check the health of this host's disks with smartctl. A timer runs this every 10 minutes.
+    Health,
     /// Print the manual page.
     Man {
         /// Write the pages of all commands into this directory instead.

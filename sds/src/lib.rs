@@ -14,6 +14,7 @@
 
 pub mod args;
 pub mod config;
+pub mod health;
 pub mod identity;
 pub mod run;
 

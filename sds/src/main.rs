@@ -7,7 +7,7 @@ use daemon::cli::wrong_line;
 use daemon::printing::print;
 use sds::args::{Arguments, Command};
 use sds::config::Config;
-use sds::{identity, run};
+use sds::{health, identity, run};
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
@@ -45,6 +45,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             daemon::config::check_listeners(path, &listeners)?;
             daemon::config::show(path, &config, &[])
         }
+        Command::Health => Ok(print(&health::check()?)?),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }
 }

@@ -175,6 +175,11 @@ fn devices(f: &Stats, all: &mut Families) {
     gauge("device_free_bytes", "Free space for data, in bytes", |d| d.store.map(|(s, _)| bytes(s.aus_free)));
     gauge("journal_bytes", "Size of the journal", |d| d.store.map(|(s, _)| s.journal_total as f64));
     gauge("journal_bytes_free", "Free bytes of the journal", |d| d.store.map(|(s, _)| s.journal_free as f64));
+    gauge("device_wear_ratio", "Share of the disk's rated writes that is used", |d| {
+        Some(f64::from(d.health?.wear_percent?) / 100.0)
+    });
+    gauge("device_temperature_celsius", "Temperature of the disk", |d| d.health?.temperature_c.map(f64::from));
+    gauge("device_defects", "Defects that the disk reports", |d| Some(d.health?.defects? as f64));
     let mut counter = |name: &str, help: &str, value: fn(&sds_store::counters::Counters) -> u64| {
         let values: Vec<(Labels<'_>, u64)> = labels
             .iter()
@@ -191,6 +196,10 @@ fn devices(f: &Stats, all: &mut Families) {
     counter("journal_written_bytes_total", "Bytes of journal frames", |c| c.journal_bytes);
     counter("payload_bytes_total", "Bytes of user data written to the journal", |c| c.payload_bytes);
     counter("home_written_bytes_total", "Bytes written to their final location on the device", |c| c.in_place_bytes);
+    counter("device_bad_blocks_total", "Blocks of the device that were unreadable or had a wrong checksum", |c| {
+        c.bad_blocks
+    });
+    counter("device_repaired_blocks_total", "Blocks of the device that were repaired", |c| c.repairs);
     counter("checkpoints_total", "Checkpoints", |c| c.checkpoints);
     counter("scrubbed_bytes_total", "Bytes that scrubs have read", |c| c.scrubbed_bytes);
     counter("scrubs_total", "Completed scrubs of the whole device", |c| c.scrubs);

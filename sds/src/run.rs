@@ -105,6 +105,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let shard = shard_runtime(inbox.clone()).context("shard thread")?;
     let (found_disks, blank_disks) = watch::channel(Vec::new());
     runtime.spawn(crate::blank_disks::watch(found_disks));
+    runtime.spawn(crate::health::watch(event_sender.clone()));
     runtime.spawn(control::run(
         (client, connector, members),
         membership.sds,

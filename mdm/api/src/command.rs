@@ -18,6 +18,7 @@ use crate::disk::{BlankDisk, DiskLabel};
 use crate::epoch::{AttachGeneration, Revision};
 use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
+use crate::health::DiskHealth;
 use crate::ids::{
     DeviceId, DeviceIncarnation, Guid, MdmId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId,
 };
@@ -782,6 +783,13 @@ pub struct DeviceView {
     pub hardware: Option<Box<Hardware>>,
 }
 
+impl DeviceView {
+    /// All fields are `None` if nothing is known.
+    pub fn health(&self) -> DiskHealth {
+        self.hardware.as_ref().and_then(|hardware| hardware.health).unwrap_or_default()
+    }
+}
+
 /// What a server measures of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -790,6 +798,9 @@ pub struct Hardware {
     /// Its operations of the last 15 seconds, unless it is idle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub times: Option<DiskTimes>,
+    /// What it says about itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<DiskHealth>,
 }
 
 /// A client and whether it is there.

@@ -27,6 +27,7 @@ use crate::disk::BlankDisk;
 use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
 use crate::event::TestReport;
+use crate::health::DiskHealth;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SystemId, VolumeId, VtreeId};
 use crate::invite::TokenOrder;
 use crate::io::{DeviceIo, IoReport};
@@ -473,6 +474,9 @@ pub struct DeviceReport {
     /// The kernel says that it is a hard disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rotational: bool,
+    /// What its disk says about itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<Box<DiskHealth>>,
     /// How long the reads and writes of clients took that it has led.
     #[serde(default, skip_serializing_if = "Latency::is_none")]
     pub latency: Latency,

@@ -22,6 +22,7 @@ pub mod epoch;
 pub mod error;
 pub mod event;
 pub mod frame;
+pub mod health;
 pub mod ids;
 pub mod invite;
 pub mod io;

@@ -5,16 +5,17 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use mdm_api::advice::Healing;
 use mdm_api::command::{DeviceView, MdmView, SdcView, StoragePoolView, SystemView};
+use mdm_api::health::DiskHealth;
 use mdm_api::model::{DeviceState, Sds};
 use mdm_api::places::Place;
-use mdm_view::rows::{date, device_state, rebuild_speed, size};
+use mdm_view::rows::{date, device_notes, device_state, rebuild_speed, size};
 
 use crate::object::Sheet;
 use crate::overview::{copying, legend, load, room};
 use crate::seen::Seen;
 use crate::storage::disk_bars;
 use crate::volume::mappings;
-use crate::widgets::{FILLING, Tone, action, bar, creation, fact, panel, percent, plain_panel, tag};
+use crate::widgets::{FILLING, Tone, action, bar, code, creation, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, sentence};
 use crate::{form, host, latency, links};
 
@@ -42,6 +43,9 @@ pub fn manager_state(view: &SystemView, member: &MdmView) -> (Tone, &'static str
 pub fn disk_state(view: &SystemView, disk: &DeviceView) -> (Tone, &'static str) {
     let is_awaited = || view.sds.iter().any(|sds| sds.id == disk.device.sds && sds.maintenance.is_some());
     match (device_state(view, disk), disk.device.state) {
+        ("normal", _) if disk.health().failure().is_some() => (Tone::Weak, "Failing"),
+        ("normal", _) if disk.health().is_worn() => (Tone::Weak, "Worn"),
+        ("normal", _) if disk.health().is_hot => (Tone::Weak, "Hot"),
         ("normal", _) if percent(disk.used_bytes, disk.device.size_bytes) >= FILLING => (Tone::Weak, "Nearly full"),
         ("normal", _) => (Tone::Good, "Healthy"),
         ("slow", _) => (Tone::Weak, "Slow"),
@@ -78,6 +82,18 @@ pub fn holdings(view: &SystemView, places: &[Place]) -> Markup {
     }
 }
 
+fn health_text(health: &DiskHealth) -> String {
+    let known = [
+        health.word().map(str::to_owned),
+        health.media.map(|media| media.word().to_uppercase()),
+        health.wear_percent.map(|percent| format!("{percent} % worn")),
+        health.temperature_c.map(|celsius| format!("{celsius} °C")),
+        health.defects.map(|defects| format!("defects: {defects}")),
+    ];
+    let known: Vec<String> = known.into_iter().flatten().collect();
+    if known.is_empty() { "Not known.".to_owned() } else { sentence(&known.join(", ")) }
+}
+
 pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
     let (view, device) = (seen.view, &disk.device);
     let (label, used) = (disk.disk.clone().unwrap_or_default(), percent(disk.used_bytes, device.size_bytes));
@@ -94,6 +110,8 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
             @if !label.model.is_empty() { (fact("Model", &label.model)) }
             @if !label.serial_number.is_empty() { (fact("Serial number", html! { code { (label.serial_number) } })) }
             (fact("Pool", links::pool(view, device.pool)))
+            (fact("Health", health_text(&disk.health())))
+            @for note in device_notes(disk) { (fact("Note", code(&sentence(&note)))) }
             (fact("Errors", problem.map_or("None reported.".to_owned(), sentence)))
         }
     };

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::control::DeviceReport;
+use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, StoragePoolId};
 use mdm_api::model::{Device, Sds};
 
@@ -28,6 +29,12 @@ pub(crate) struct Row<'a> {
     pub(crate) load: u64,
     /// Those of `copies` that were never complete.
     pub(crate) new_copies: u64,
+}
+
+impl<'a> Row<'a> {
+    pub(crate) fn health(&self) -> Option<&'a DiskHealth> {
+        self.report?.health.as_deref()
+    }
 }
 
 pub(crate) struct Survey<'a> {

@@ -195,6 +195,7 @@ fn hardware(view: &LeaderView<'_>, row: &Row<'_>) -> Option<Box<Hardware>> {
     let mut found = Hardware::default();
     let times = view.observed.latencies.of_disk(row.device, view.now);
     found.times = (times.operations() > IDLE_OPERATIONS_MAX).then_some(times);
+    found.health = row.health().copied();
     (found != Hardware::default()).then(|| Box::new(found))
 }
 

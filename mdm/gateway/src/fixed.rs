@@ -272,9 +272,6 @@ const ALL: &[Fixed] = &[
     settable(Device, "mediaType", Is::Text("SSD"), &[Set::To("setMediaType", "mediaType")]),
     fixed(Device, "externalAccelerationType", Is::Text("None")),
     fixed(Device, "ledSetting", Is::Text("Off")),
-    fixed(Device, "ssdEndOfLifeState", Is::Text("NeverFailed")),
-    fixed(Device, "aggregatedState", Is::Text("NeverFailed")),
-    fixed(Device, "temperatureState", Is::Text("NeverFailed")),
     fixed(Device, "rfcacheErrorDeviceDoesNotExist", Is::No),
     fixed(Device, "accelerationPoolId", Is::Nothing),
     // Data clients.

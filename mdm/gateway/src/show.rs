@@ -203,7 +203,12 @@ fn of_device(view: &DeviceView) -> Value {
         DeviceState::Failed => "ErrorDetected",
         DeviceState::Removing => "RemovePending",
     };
+    let health = view.health();
+    let alarm = |is_raised| if is_raised { "FailedNow" } else { "NeverFailed" };
     json!({
+        "ssdEndOfLifeState": alarm(health.is_worn()),
+        "temperatureState": alarm(health.is_hot),
+        "aggregatedState": alarm(health.failure().is_some() || health.is_worn() || health.is_hot),
         "name": device.name,
         "sdsId": device.sds.to_string(),
         "storagePoolId": device.pool.to_string(),

@@ -73,13 +73,18 @@ fn is_occasional(key: &str) -> bool {
     key.ends_with("_iops")
         || key.ends_with("_bytes_per_s")
         || ["claim", "muted_until_s", "rebuild_waits_for", "model", "serial_number", "slot"].contains(&key)
+        || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "notes"].contains(&key)
+}
+
+fn is_nothing(value: &Value) -> bool {
+    value.as_u64() == Some(0) || value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }
 
 /// The fields that a table of these rows has.
 pub fn columns(rows: &[Row]) -> Vec<&'static str> {
     let is_shown = |key: &str| {
         let mut values = rows.iter().flat_map(|row| row.0.iter().filter(|(known, _)| *known == key));
-        !is_occasional(key) || values.any(|(_, value)| value.as_u64() != Some(0) && !value.is_null())
+        !is_occasional(key) || values.any(|(_, value)| !is_nothing(value))
     };
     let keys = rows.first().into_iter().flat_map(|first| first.0.iter().map(|(key, _)| *key));
     keys.filter(|key| is_shown(key)).collect()

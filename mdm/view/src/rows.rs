@@ -9,6 +9,7 @@ use mdm_api::command::{DeviceView, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::disk::DiskLabel;
 use mdm_api::event::Event;
+use mdm_api::health::Media;
 use mdm_api::ids::SdsId;
 use mdm_api::invite::TokenView;
 use mdm_api::io::{IoRate, RATE_S};
@@ -322,10 +323,26 @@ fn devices(view: &SystemView) -> Vec<Row> {
             ("serial_number", known(|disk| &disk.serial_number)),
             ("slot", known(|disk| &disk.slot)),
         ]);
+        let health = d.health();
+        row.0.extend([
+            ("media", json!(health.media.map(Media::word))),
+            ("health", json!(health.word())),
+            ("wear_percent", json!(health.wear_percent)),
+            ("temperature_c", json!(health.temperature_c)),
+            ("defects", json!(health.defects)),
+            ("power_on_hours", json!(health.hours)),
+            ("notes", json!(device_notes(d))),
+        ]);
         row.0.extend(disk_rates(view, |other| other.id == device.id));
         row
     });
     rows.collect()
+}
+
+/// What an operator should know about a disk, although it is no alert.
+pub fn device_notes(device: &DeviceView) -> Vec<String> {
+    let Some(hardware) = &device.hardware else { return Vec::new() };
+    hardware.health.and_then(|health| health.error).map(|error| error.to_string()).into_iter().collect()
 }
 
 /// Which devices have what of volumes.

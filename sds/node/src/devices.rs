@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use mdm_api::command::{PresentedDevice, StoreVerdict};
 use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::Nanos;
+use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId};
 use mdm_api::model::{self, DeviceState};
 use mdm_api::usage::Latency;
@@ -150,7 +151,7 @@ impl Device {
         }
     }
 
-    pub(crate) fn stats(&self, device: DeviceId, now: Nanos) -> DeviceStats {
+    pub(crate) fn stats(&self, device: DeviceId, health: Option<DiskHealth>, now: Nanos) -> DeviceStats {
         let store = self.open().map(|open| (open.store.space(), open.store.counters()));
         DeviceStats {
             device,
@@ -158,6 +159,7 @@ impl Device {
             store,
             trouble: self.problem(now),
             latency: self.meter.histogram,
+            health,
         }
     }
 
@@ -281,6 +283,10 @@ impl Node {
         if let Some(slot) = self.devices.get_mut(&device) {
             slot.label = Some(label);
         }
+    }
+
+    pub(crate) fn health_of(&self, slot: &Device) -> Option<DiskHealth> {
+        self.disk_health.get(&slot.label.as_ref()?.serial_number).copied()
     }
 
     pub(crate) fn device_is_rotational(&mut self, device: DeviceId) {

@@ -1,8 +1,11 @@
 //! Events of a data server, as a state machine.
 
+use std::collections::BTreeMap;
+
 use mdm_api::command::CommandAnswer;
 use mdm_api::disk::DiskLabel;
 use mdm_api::error::CommandError;
+use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, ProcessIncarnation, SdcId, SdsId, SystemId};
 use mdm_api::map::MapDelta;
 use mdm_api::ticket::Nonce;
@@ -97,6 +100,8 @@ pub enum Event {
     DeviceLabelled { device: DeviceId, label: DiskLabel },
     /// The device is on a hard disk: comes before [`Event::DeviceOpened`].
     DeviceIsRotational { device: DeviceId },
+    /// The health of the host's disks, by serial number. It replaces what was said before.
+    DiskHealth(BTreeMap<String, DiskHealth>),
     /// What a device was asked neither ends nor fails, or does so again. What was asked stays asked: its answers come when the
     /// stall has passed, and none of them is an error for it.
     DeviceStalled {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::epoch::{Nanos, Revision};
+use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, KeyId, PgId, ProcessIncarnation, SdsId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::DomainKey;
@@ -60,6 +61,8 @@ pub struct Node {
     /// What replicas share; from the moment at which they may act.
     pub(crate) context: Option<Context>,
     pub(crate) devices: BTreeMap<DeviceId, Device>,
+    /// By serial number.
+    pub(crate) disk_health: BTreeMap<String, DiskHealth>,
     pub(crate) groups: Groups,
     pub(crate) clients: Clients,
     pub(crate) peers: Peers,
@@ -104,6 +107,7 @@ impl Node {
             process: Process::Opening,
             context: None,
             devices: BTreeMap::new(),
+            disk_health: BTreeMap::new(),
             groups: Groups::default(),
             clients: Clients::default(),
             peers: Peers::default(),
@@ -156,6 +160,7 @@ impl Node {
             Event::DeviceMoved { device, path } => self.device_moved(device, path, out),
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
             Event::DeviceIsRotational { device } => self.device_is_rotational(device),
+            Event::DiskHealth(disks) => self.disk_health = disks,
             Event::DeviceStalled { device, cause, holds_writes } => {
                 self.device_stalled(device, cause, holds_writes, out);
             }

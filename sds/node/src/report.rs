@@ -2,6 +2,7 @@
 
 use mdm_api::control::{DeviceReport, Heartbeat, LOST_LAYERS_MAX, ResyncReport, TailReport};
 use mdm_api::epoch::Nanos;
+use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::io::{DeviceIo, IoCount};
 use mdm_api::space::Limit;
@@ -130,6 +131,7 @@ pub struct DeviceStats {
     /// Why it is of no use, if it is not.
     pub trouble: Option<String>,
     pub latency: DiskHistogram,
+    pub health: Option<DiskHealth>,
 }
 
 /// Everything that metrics show.
@@ -298,6 +300,7 @@ impl Node {
                 },
                 load: slot.meter.load(now),
                 is_rotational: slot.is_rotational,
+                health: self.health_of(slot).map(Box::new),
                 latency: slot.open().map(|open| open.latency).unwrap_or_default(),
                 layers: None,
             }
@@ -343,7 +346,11 @@ impl Node {
                 .context
                 .as_ref()
                 .map_or(0, |context| context.resync.values().map(|budget| budget.copied).sum()),
-            devices: self.devices.iter().map(|(device, slot)| slot.stats(*device, self.now)).collect(),
+            devices: self
+                .devices
+                .iter()
+                .map(|(device, slot)| slot.stats(*device, self.health_of(slot), self.now))
+                .collect(),
             map_revision: self.map.revision().0,
             in_service: self.context.is_some() && self.is_current(),
         }

@@ -33,6 +33,8 @@ pub enum Input {
     Net(ConnId, Signal),
     /// Time that was asked for has come.
     Wake,
+    /// A disk of a data server has another health or size.
+    DisksChanged,
     /// An operation of a device ended: device slot and number.
     Disk(usize, u64),
     /// The operations on files ended.

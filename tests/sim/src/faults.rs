@@ -24,6 +24,7 @@ mod devices;
 mod evacuation;
 pub(crate) mod flapping;
 mod guests;
+pub(crate) mod hardware;
 mod limits;
 mod majority;
 mod members;
@@ -63,6 +64,7 @@ enum Undo {
     Files(NodeId),
     ManagerDisk(NodeId),
     Flap(NodeId),
+    Health(NodeId, usize),
     SystemDisk(NodeId),
     Map(VolumeId, SdcId),
     Lift(VolumeId),
@@ -258,6 +260,7 @@ impl World {
                     host.slowness = 1;
                 }
             }
+            Undo::Health(node, slot) => self.change_disk(node, slot, |slot| slot.health = Default::default()),
             Undo::Flap(node) => self.link_down(node),
             Undo::ManagerDisk(node) => self.repair_manager_disk(node),
             Undo::Map(volume, sdc) => {
@@ -484,6 +487,7 @@ impl World {
                 let node = self.pick(&[&directory.sds_nodes[..], &directory.mdm_nodes].concat());
                 self.slow_disk(node, slowness)
             }
+            Fault::BadHealth => self.report_bad_health(),
             Fault::Flap => {
                 let (node, times) = (self.pick(&directory.sds_nodes), self.faults.rng.between(3, 5));
                 self.flap(node, times)

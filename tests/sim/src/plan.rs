@@ -82,6 +82,8 @@ pub enum Fault {
     HangManagerDisk,
     /// The network link of a data server goes down again and again.
     Flap,
+    /// A disk reports that it is failing, worn or hot.
+    BadHealth,
 }
 
 impl Fault {
@@ -90,7 +92,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 62] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -152,6 +154,7 @@ impl Fault {
         Self::PassingErrors,
         Self::HangManagerDisk,
         Self::Flap,
+        Self::BadHealth,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -306,6 +309,7 @@ impl Plan {
         plan.delay_maps(&mut Rng::new(seed ^ 0x5354_414c));
         plan.pass_errors(&mut Rng::new(seed ^ 0x4552_5253));
         plan.fail_in_part(&mut Rng::new(seed ^ 0x5041_5254));
+        plan.change_hardware(&mut Rng::new(seed ^ 0x4841_5244));
         plan.faults.retain(|fault| !Fault::ON_REQUEST.contains(fault));
         plan.with(&[])
     }
@@ -458,6 +462,16 @@ impl Plan {
         for fault in [Fault::HangManagerDisk, Fault::Flap] {
             if rng.one_in(6) {
                 let weight = rng.between(1, 4);
+                self.faults.extend((0..weight).map(|_| fault));
+            }
+        }
+    }
+
+    /// In some seeds disks change without failing.
+    fn change_hardware(&mut self, rng: &mut Rng) {
+        for fault in [Fault::BadHealth] {
+            if rng.one_in(8) {
+                let weight = rng.between(1, 3);
                 self.faults.extend((0..weight).map(|_| fault));
             }
         }

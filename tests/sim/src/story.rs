@@ -15,6 +15,7 @@
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
+//! disk sds0 is-failing       it says so itself; also is-worn, is-hot and is-good
 //! disk leader hangs          the disk of a manager
 //! slow-network sds0          its round trips to other servers take 30 ms
 //! flap sds0                  its link is down for 2 s of every 6
@@ -51,6 +52,7 @@ use crate::clock::{MS, SECOND, Time};
 use crate::cluster::{self, add_device, command, map_command};
 use crate::core::Input;
 use crate::disk::PAGE;
+use crate::faults::hardware;
 use crate::history::{BLOCK, Outcome};
 use crate::host::Host;
 use crate::host::stored_map::SystemDisk;
@@ -435,6 +437,10 @@ impl Story {
         }
         if matches!(what, "fails-writes" | "fails-flush" | "hangs") {
             self.world.mark_device(node, 0);
+        }
+        if let Some(health) = hardware::health(what) {
+            self.world.change_disk(node, 0, |slot| slot.health = health);
+            return Ok(Vec::new());
         }
         let speeds = [("slows", 1500), ("crawls", 30_000), ("speeds-up", 1)];
         if let Some((_, factor)) = speeds.into_iter().find(|(word, _)| *word == what) {

@@ -10,6 +10,7 @@ mod delivery;
 mod devices;
 mod group_count;
 mod groups;
+mod health;
 mod layout;
 mod paths;
 pub(crate) mod remedies;
@@ -143,6 +144,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(devices::check(facts));
     all.extend(clients::unusable(facts));
     all.extend(slow::check(facts));
+    all.extend(health::check(facts));
     all.extend(later);
     let mut manual = paths::check(state, view);
     manual.extend(daemons::upkeep(state, view));

@@ -70,7 +70,7 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
 }
 
 /// A device that is already being emptied waits for whatever its pool waits for.
-fn replacement(facts: &Facts<'_>, row: &Row<'_>) -> Vec<Remedy> {
+pub(super) fn replacement(facts: &Facts<'_>, row: &Row<'_>) -> Vec<Remedy> {
     let remedy = facts.causes.replacement(facts.state, facts.view.observed, row.device);
     let lacking = facts.pools.iter().find(|own| own.pool.id == row.device.pool).map(|own| &own.lacking.remedies);
     match lacking.filter(|lacking| !lacking.is_empty()) {

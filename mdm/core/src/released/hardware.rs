@@ -2,6 +2,7 @@
 
 use mdm_api::command::{Query, QueryAnswer};
 use mdm_api::control::{ControlMessage, Heartbeat, Request, Response};
+use mdm_api::health::{CheckError, DiskHealth, Media, Verdict};
 use mdm_api::ids::{DeviceId, VolumeId};
 use mdm_api::io::IoReport;
 use mdm_api::latency::{Breakdown, ClientTimes, DiskTimes, Explanation, LatencyReport, Part, ReadWrite, ServerTimes};
@@ -21,10 +22,22 @@ pub(super) fn messages() -> Vec<(&'static str, ControlMessage)> {
     (found.slowest, found.device, found.message) = (Some(Part::Disk), Some(device), "why".to_owned());
     found.latency.writes = Some(Breakdown { requests: 1, mean_us: [1, 2, 3, 4] });
     let result = Ok(Box::new(Response::Query(QueryAnswer::WhySlow(found))));
+    let mut checked = heartbeat();
+    checked.devices[0].health = Some(Box::new(health()));
     vec![
+        ("Heartbeat.health", ControlMessage::Heartbeat(Box::new(checked))),
         ("Request.Io.times", request(Request::Io(IoReport { times, ..IoReport::default() }))),
         ("Heartbeat.latencies", ControlMessage::Heartbeat(Box::new(Heartbeat { latencies, ..heartbeat() }))),
         ("Request.Query.WhySlow", request(Request::Query(Query::WhySlow("db".into())))),
         ("Response.Query.WhySlow", ControlMessage::Response { id: 1, result }),
     ]
+}
+
+fn health() -> DiskHealth {
+    let mut health = DiskHealth::default();
+    (health.verdict, health.media, health.error) =
+        (Some(Verdict::SpareLow), Some(Media::Ssd), Some(CheckError::TimedOut));
+    (health.wear_percent, health.temperature_c, health.is_hot) = (Some(91), Some(71), true);
+    (health.defects, health.new_defects, health.hours) = (Some(12), Some(11), Some(9000));
+    health
 }

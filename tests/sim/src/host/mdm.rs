@@ -145,7 +145,7 @@ impl MdmHost {
                 }
             }
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Disk(..) => {}
+            Input::Disk(..) | Input::DisksChanged => {}
         }
         core.arm(self.node, self.next_tick);
     }

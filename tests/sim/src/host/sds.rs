@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::control::{PeerRole, Request, Response};
+use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::Nanos;
 use mdm_api::frame::FrameKind;
+use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, PgId, SdsId, SystemId};
 use mdm_api::map::{MapDelta, MapView};
 use mdm_api::timing::Timing;
@@ -43,6 +45,8 @@ pub struct Slot {
     pub is_lost: bool,
     /// It has had errors that pass.
     pub has_erred: bool,
+    /// What its disk says about itself.
+    pub health: DiskHealth,
 }
 
 impl Slot {
@@ -59,6 +63,7 @@ impl Slot {
             image: None,
             is_lost: false,
             has_erred: false,
+            health: DiskHealth::default(),
         }
     }
 
@@ -240,6 +245,7 @@ impl SdsHost {
                 let released = self.stored_map.written(core);
                 self.follow(core, released);
             }
+            Input::DisksChanged => self.report_disks(core),
             Input::Saved(_) => {}
         }
         self.arm(core);
@@ -278,6 +284,7 @@ impl SdsHost {
         self.stored_map.start(self.system);
         self.stored_map.store.complete_devices(id, &mut devices);
         self.step(core, Event::Boot { devices });
+        self.report_disks(core);
         self.with_control(core, |control, core, _| control.work(core));
     }
 
@@ -298,6 +305,13 @@ impl SdsHost {
         if let (Some(data_node), Some(links)) = (&self.data_node, &mut self.links) {
             links.dial(core, data_node);
         }
+    }
+
+    /// Tells the server what the checks of its disks find. A disk's path is its serial number.
+    fn report_disks(&mut self, core: &mut Core) {
+        let known = self.slots.iter().filter(|slot| slot.health != DiskHealth::default());
+        let health = known.map(|slot| (slot.path.clone(), slot.health)).collect();
+        self.step(core, Event::DiskHealth(health));
     }
 
     /// Tells the server which devices have stalled, or answer again.
@@ -416,6 +430,7 @@ impl SdsHost {
                     if let Some(slot) = self.slots.iter().position(|slot| slot.path == path) {
                         core.directory.devices.entry(device).or_insert((self.node, slot));
                     }
+                    events.push(Event::DeviceLabelled { device, label: DiskLabel::new("", &path, "") });
                     events.push(self.open(device, &path));
                 }
                 Action::CloseDevice { device } => self.close(device),

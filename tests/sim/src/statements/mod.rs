@@ -203,6 +203,7 @@ impl World {
                 POOL_SLOW => {
                     2 * self.disks().filter(|slot| slot.disk.condition.slowness > 1).count() > self.disks().count()
                 }
+                "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
             };
             if !applies {
@@ -237,7 +238,9 @@ impl World {
             Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device } => {
                 let (slot, (node, _)) = (self.slot_of(device)?, *self.core.directory.devices.get(&device)?);
                 let is_managed = runs(node) && (self.is_flapping(node) || !self.is_cut(node, self.leader()?.0));
-                is_managed && (self.is_dead(slot) || slot.disk.damage.is_any() || slot.disk.condition.slowness > 1)
+                let warns = slot.health.failure().is_some() || slot.health.is_worn();
+                is_managed
+                    && (warns || self.is_dead(slot) || slot.disk.damage.is_any() || slot.disk.condition.slowness > 1)
             }
             Remedy::CheckServer { sds } => {
                 let node = self.node_of(PeerRole::Sds(sds))?;

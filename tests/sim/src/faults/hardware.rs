@@ -1,0 +1,48 @@
+//! Disks that change without failing.
+
+use mdm_api::health::{DiskHealth, Verdict};
+
+use super::Undo;
+use crate::core::Input;
+use crate::host::sds::Slot;
+use crate::net::NodeId;
+use crate::world::World;
+
+/// What a disk says about itself.
+pub(crate) fn health(word: &str) -> Option<DiskHealth> {
+    let mut health = DiskHealth::default();
+    health.verdict = Some(Verdict::Passed);
+    match word {
+        "is-failing" => health.verdict = Some(Verdict::SpareLow),
+        "is-worn" => health.wear_percent = Some(95),
+        "is-hot" => (health.is_hot, health.temperature_c) = (true, Some(75)),
+        "is-good" => {}
+        _ => return None,
+    }
+    Some(health)
+}
+
+impl World {
+    /// Changes a disk, and lets its server notice.
+    pub(crate) fn change_disk(&mut self, server: NodeId, slot: usize, change: impl FnOnce(&mut Slot)) {
+        if let Some(host) = self.sds(server) {
+            change(&mut host.slots[slot]);
+            self.core.later(server, 0, Input::DisksChanged);
+        }
+    }
+
+    fn pick_disk(&mut self) -> (NodeId, usize) {
+        let server = self.pick(&self.core.directory.sds_nodes.clone());
+        let slots = self.slots_of(server);
+        (server, self.faults.rng.index(slots))
+    }
+
+    pub(super) fn report_bad_health(&mut self) -> bool {
+        let (server, slot) = self.pick_disk();
+        let word = *self.faults.rng.pick(&["is-failing", "is-worn", "is-hot"]);
+        let Some(health) = health(word) else { return false };
+        self.change_disk(server, slot, |slot| slot.health = health);
+        self.until(Undo::Health(server, slot));
+        true
+    }
+}
