@@ -182,6 +182,9 @@ impl Disks {
                 if handle.geometry().rotational == Some(true) {
                     events.push(Event::DeviceIsRotational { device });
                 }
+                if handle.geometry().discard_granularity.is_some() {
+                    events.push(Event::DeviceDiscards { device });
+                }
                 slot.handle = Some(handle);
                 if slot.path != path {
                     events.push(Event::DeviceMoved { device, path: path.display().to_string() });

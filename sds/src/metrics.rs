@@ -170,9 +170,9 @@ fn devices(f: &Stats, all: &mut Families) {
     };
     gauge("device_healthy", "1 while the device is in use", |d| Some(f64::from(u8::from(d.trouble.is_none()))));
     gauge("device_units", "Allocation units of 64 KiB", |d| d.store.map(|(s, _)| s.aus_total as f64));
-    gauge("device_units_free", "Free allocation units", |d| d.store.map(|(s, _)| s.aus_free as f64));
+    gauge("device_units_free", "Free allocation units", |d| d.store.map(|(s, _)| s.aus_unused() as f64));
     gauge("device_bytes", "Capacity for data, in bytes", |d| d.store.map(|(s, _)| bytes(s.aus_total)));
-    gauge("device_free_bytes", "Free space for data, in bytes", |d| d.store.map(|(s, _)| bytes(s.aus_free)));
+    gauge("device_free_bytes", "Free space for data, in bytes", |d| d.store.map(|(s, _)| bytes(s.aus_unused())));
     gauge("journal_bytes", "Size of the journal", |d| d.store.map(|(s, _)| s.journal_total as f64));
     gauge("journal_bytes_free", "Free bytes of the journal", |d| d.store.map(|(s, _)| s.journal_free as f64));
     gauge("device_wear_ratio", "Share of the disk's rated writes that is used", |d| {
@@ -200,6 +200,7 @@ fn devices(f: &Stats, all: &mut Families) {
         c.bad_blocks
     });
     counter("device_repaired_blocks_total", "Blocks of the device that were repaired", |c| c.repairs);
+    counter("device_discarded_bytes_total", "Bytes of free space that were discarded", |c| c.discarded_bytes);
     counter("checkpoints_total", "Checkpoints", |c| c.checkpoints);
     counter("scrubbed_bytes_total", "Bytes that scrubs have read", |c| c.scrubbed_bytes);
     counter("scrubs_total", "Completed scrubs of the whole device", |c| c.scrubs);

@@ -18,7 +18,7 @@ use crate::disk::{BlankDisk, DiskLabel};
 use crate::epoch::{AttachGeneration, Revision};
 use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
-use crate::health::DiskHealth;
+use crate::health::{DiskHealth, Media};
 use crate::ids::{
     DeviceId, DeviceIncarnation, Guid, MdmId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId,
 };
@@ -113,6 +113,24 @@ pub enum AdminCommand {
         /// None: as it is.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rebuild: Option<RebuildSpeed>,
+    },
+    /// As `AddStoragePool`, for a kind of disks.
+    AddStoragePoolOfMedia {
+        name: String,
+        protection_domain: Option<ObjectRef>,
+        copies: u8,
+        min_isr: u8,
+        pg_count: u32,
+        media: Media,
+    },
+    /// As `SetStoragePool`, with the settings for its disks. `None`: as it is.
+    ConfigureStoragePool {
+        storage_pool: ObjectRef,
+        copies: u8,
+        min_isr: u8,
+        rebuild: Option<RebuildSpeed>,
+        media: Option<Media>,
+        discard: Option<bool>,
     },
     /// Compares the copies of a pool with each other now.
     VerifyStoragePool {
@@ -801,6 +819,9 @@ pub struct Hardware {
     /// What it says about itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<DiskHealth>,
+    /// Why its free space is not discarded any more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discard_problem: Option<String>,
 }
 
 /// A client and whether it is there.

@@ -244,7 +244,11 @@ impl Request {
             Self::Admin { command: AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }, .. } => 9,
             Self::TestReceivers | Self::Query(Query::WhySlow(_)) => 9,
             Self::Admin {
-                command: AdminCommand::AddSdsWithRoles { .. } | AdminCommand::ChangeSdsAddress { .. },
+                command:
+                    AdminCommand::AddSdsWithRoles { .. }
+                    | AdminCommand::ChangeSdsAddress { .. }
+                    | AdminCommand::AddStoragePoolOfMedia { .. }
+                    | AdminCommand::ConfigureStoragePool { .. },
                 ..
             } => 9,
             Self::Admin {
@@ -392,6 +396,9 @@ pub struct Heartbeat {
     /// Only one heartbeat in several seconds has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latencies: Option<LatencyReport>,
+    /// Devices that it is reading in. A large hard disk takes minutes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub opening: Vec<DeviceId>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.
@@ -474,6 +481,9 @@ pub struct DeviceReport {
     /// The kernel says that it is a hard disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rotational: bool,
+    /// Why its free space is not discarded any more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discard_problem: Option<String>,
     /// What its disk says about itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Box<DiskHealth>>,

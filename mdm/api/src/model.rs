@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::AddressRole;
 use crate::epoch::{AttachGeneration, Revision, SnapSeq};
+use crate::health::Media;
 use crate::ids::{
     DeviceId, DeviceIncarnation, FaultSetId, Guid, KeyId, MdmId, ProcessIncarnation, ProtectionDomainId, SdcId, SdsId,
     StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
@@ -205,6 +206,12 @@ pub struct StoragePool {
     /// The number of the comparison of its copies that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparing: Option<u64>,
+    /// The kind of its disks. Hard disks get short queues and more time.
+    #[serde(default, skip_serializing_if = "Media::is_ssd")]
+    pub media: Media,
+    /// Its disks are not told of freed space.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub discard_off: bool,
 }
 
 impl StoragePool {

@@ -80,6 +80,7 @@ pub fn person(state: &State, connected: &BTreeSet<MdmId>, now_s: u64, command: A
 pub fn growth(state: &State, saved_bytes: usize, command: Admin) -> Result<Admin, CommandError> {
     let grows = match &command {
         Admin::AddStoragePool { .. }
+        | Admin::AddStoragePoolOfMedia { .. }
         | Admin::AddVolume { .. }
         | Admin::AddSnapshots { .. }
         | Admin::MapVolume { .. }
@@ -261,6 +262,7 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
         | Admin::AddFaultSet { name, .. }
         | Admin::RenameFaultSet { name, .. }
         | Admin::AddStoragePool { name, .. }
+        | Admin::AddStoragePoolOfMedia { name, .. }
         | Admin::RenameStoragePool { name, .. }
         | Admin::RenameSds { name, .. }
         | Admin::RenameDevice { name, .. }

@@ -160,7 +160,7 @@ impl Subject<'_> {
             Admin::AddFaultSet { name, .. } => (vec![object("fault-set", 0, name)], String::new()),
             Admin::RenameFaultSet { fault_set, name } => (vec![self.fault_set(fault_set)], to(name)),
             Admin::RemoveFaultSet { fault_set } => (vec![self.fault_set(fault_set)], String::new()),
-            Admin::AddStoragePool { name, copies, .. } => {
+            Admin::AddStoragePoolOfMedia { name, copies, .. } | Admin::AddStoragePool { name, copies, .. } => {
                 (vec![object("storage-pool", 0, name)], format!("{copies} copies"))
             }
             Admin::RenameStoragePool { storage_pool, name } => (vec![self.pool(storage_pool)], to(name)),
@@ -169,6 +169,16 @@ impl Subject<'_> {
                 let said = said.map(|(number, what)| format!("{number} {what}"));
                 let said: Vec<String> = said.chain(rebuild.map(|speed| format!("rebuild {}", speed.word()))).collect();
                 (vec![self.pool(storage_pool)], said.join(", "))
+            }
+            Admin::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard } => {
+                let changes = [
+                    (*copies > 0).then(|| format!("{copies} copies")),
+                    (*min_isr > 0).then(|| format!("{min_isr} in sync")),
+                    rebuild.map(|speed| format!("rebuild {}", speed.word())),
+                    media.map(|media| format!("media {}", media.word())),
+                    discard.map(|is_on| format!("discard {}", if is_on { "on" } else { "off" })),
+                ];
+                (vec![self.pool(storage_pool)], changes.into_iter().flatten().collect::<Vec<_>>().join(", "))
             }
             Admin::VerifyStoragePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
             Admin::RemoveStoragePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),

@@ -31,6 +31,11 @@ use crate::waits::Waits;
 /// How often a server's heartbeats count for the forecast of full pools.
 const GROWTH_EVERY_MS: u64 = 5000;
 
+/// A hard disk of 16 TiB is read in within about five minutes.
+const OPENING_MS_MAX: u64 = 900_000;
+/// How long a server's word that it opens a device holds.
+const OPENING_SAID_MS: u64 = 5000;
+
 /// A server's heartbeats: the last one, and how steadily they come.
 #[derive(Clone, Debug)]
 pub struct HeartbeatRecord {
@@ -400,6 +405,13 @@ impl Observed {
     /// How long the device has not been one to count on, in milliseconds; 0 if it is.
     pub fn lost_ms(&self, device: DeviceId, now: Nanos) -> u64 {
         self.lost_since.get(&device).map_or(0, |since| now.ms_since(*since))
+    }
+
+    /// True while its server is reading the device in, for at most [`OPENING_MS_MAX`]. Its copies are then not rebuilt elsewhere.
+    pub(crate) fn is_opening(&self, state: &State, device: DeviceId, now: Nanos) -> bool {
+        let last = state.devices().get(&device).and_then(|record| self.heartbeats.get(&record.sds));
+        last.is_some_and(|last| now.ms_since(last.at) < OPENING_SAID_MS && last.heartbeat.opening.contains(&device))
+            && self.lost_ms(device, now) < OPENING_MS_MAX
     }
 
     /// How long the group has had no primary, in milliseconds; 0 if it has.

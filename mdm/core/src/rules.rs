@@ -85,6 +85,8 @@ pub const MAIL: u16 = RELEASE_0_3;
 pub const SLOW_DEVICES: u16 = RELEASE_0_3;
 /// The addresses of a data server have roles and can be changed. Its start keeps those that it does not report.
 pub const ADDRESS_ROLES: u16 = RELEASE_0_3;
+/// Pools have settings for their disks, devices grow, and data servers change their fault set.
+pub const HARDWARE: u16 = RELEASE_0_3;
 /// Followers relay the reports of hanging requests to the leader.
 pub const RELAYED_REPORTS: u16 = RELEASE_0_3;
 /// A manager tells the others that its disk hangs.
@@ -147,6 +149,9 @@ impl Command {
                 DISK_IDENTITY
             }
             Self::Admin(AdminCommand::AddSdsWithRoles { .. } | AdminCommand::ChangeSdsAddress { .. }) => ADDRESS_ROLES,
+            Self::Admin(AdminCommand::AddStoragePoolOfMedia { .. } | AdminCommand::ConfigureStoragePool { .. }) => {
+                HARDWARE
+            }
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
             Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,

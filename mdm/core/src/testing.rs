@@ -279,6 +279,7 @@ impl World {
             slow_peers: Vec::new(),
             paths: Default::default(),
             latencies: None,
+            opening: Vec::new(),
             layers: None,
         }
     }

@@ -196,6 +196,7 @@ fn hardware(view: &LeaderView<'_>, row: &Row<'_>) -> Option<Box<Hardware>> {
     let times = view.observed.latencies.of_disk(row.device, view.now);
     found.times = (times.operations() > IDLE_OPERATIONS_MAX).then_some(times);
     found.health = row.health().copied();
+    found.discard_problem = row.report.and_then(|report| report.discard_problem.clone());
     (found != Hardware::default()).then(|| Box::new(found))
 }
 

@@ -98,7 +98,17 @@ const ACTIONS: &[Action] = &[
     make(FaultSet, "fault-set", &[NAME, DOMAIN]),
     act(FaultSet, "setFaultSetName", ("fault-set", "rename", "fault-set"), &[NEW_NAME]),
     act(FaultSet, "removeFaultSet", ("fault-set", "remove", "fault-set"), &[]),
-    make(StoragePool, "storage-pool", &[NAME, DOMAIN, ("copies", From::Text(&["numOfCopies"]))]),
+    make(
+        StoragePool,
+        "storage-pool",
+        &[NAME, DOMAIN, ("copies", From::Text(&["numOfCopies"])), ("media", From::All(&["mediaType"], new_media))],
+    ),
+    act(
+        StoragePool,
+        "setMediaType",
+        ("storage-pool", "set", "storage-pool"),
+        &[("media", From::All(&["mediaType"], media))],
+    ),
     act(StoragePool, "setStoragePoolName", ("storage-pool", "rename", "storage-pool"), &[NEW_NAME]),
     act(StoragePool, "removeStoragePool", ("storage-pool", "remove", "storage-pool"), &[]),
     act(
@@ -267,6 +277,15 @@ fn address_role_in(fields: &Fields, name: &str) -> Result<Vec<String>, Refusal> 
     word(fields, name, &roles.map(|role| (role_name(role), role.word())))
 }
 
+fn media(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    word(fields, "mediaType", &[("SSD", "ssd"), ("HDD", "hdd")])
+}
+
+/// Any other kind, such as ScaleIO's `Transitional`, gives the default.
+fn new_media(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    Ok(media(fields).unwrap_or_default())
+}
+
 fn new_size(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let kb = fields.number("volumeSizeInKb")?.map(|kb| kb.div_ceil(1 << 20));
     Ok(kb.or(fields.number("volumeSizeInGb")?).map(rounded).into_iter().collect())
@@ -414,6 +433,8 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
     }
     match (kind, name, id) {
         (System, "snapshotVolumes", _) => return snapshots(fields),
+        // A device has the kind that its disk reports, or that of its pool.
+        (Device, "setMediaType", _) => return media(fields).map(|_| Plan::Nothing),
         (System, "removeConsistencyGroupSnapshots", _) => {
             let group = fields.text("snapGroupId").and_then(|id| u64::from_str_radix(&id, 16).ok());
             let group = group.ok_or_else(|| {

@@ -145,7 +145,6 @@ const ALL: &[Fixed] = &[
     fixed(ProtectionDomain, "fglDefaultMetadataCacheSize", Is::Number(0)),
     fixed(ProtectionDomain, "genType", Is::Text("Mirroring")),
     // Storage pools.
-    settable(StoragePool, "mediaType", Is::Text("SSD"), &[Set::To("setMediaType", "mediaType")]),
     fixed(StoragePool, "dataLayout", Is::Text("MediumGranularity")),
     settable(
         StoragePool,
@@ -269,7 +268,6 @@ const ALL: &[Fixed] = &[
     fixed(Sds, "numOfIoBuffers", Is::Nothing),
     fixed(Sds, "softwareVersionInfo", Is::Text(crate::RELEASE)),
     // Devices.
-    settable(Device, "mediaType", Is::Text("SSD"), &[Set::To("setMediaType", "mediaType")]),
     fixed(Device, "externalAccelerationType", Is::Text("None")),
     fixed(Device, "ledSetting", Is::Text("Off")),
     fixed(Device, "rfcacheErrorDeviceDoesNotExist", Is::No),

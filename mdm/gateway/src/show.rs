@@ -30,7 +30,7 @@ pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
         }
         Object::Pool(view) => (Kind::StoragePool, of_pool(view)),
         Object::Sds(sds) => (Kind::Sds, of_sds(sds)),
-        Object::Device(view) => (Kind::Device, of_device(view)),
+        Object::Device(view) => (Kind::Device, of_device(site.view, view)),
         Object::Sdc(view) => (Kind::Sdc, of_sdc(view, &system)),
         Object::Volume(volume) => (Kind::Volume, of_volume(site, volume)),
         Object::Tree(volume) => (Kind::VTree, of_tree(volume)),
@@ -168,6 +168,7 @@ fn of_pool(view: &StoragePoolView) -> Value {
         "rebuildIoPriorityNumOfConcurrentIosPerDevice": concurrent_copies(view.pool.speed),
         "name": view.pool.name,
         "protectionDomainId": view.pool.protection_domain.to_string(),
+        "mediaType": view.pool.media.word().to_uppercase(),
         "numOfCopies": view.pool.copies,
         "capacityUsageState": usage,
     })
@@ -195,8 +196,10 @@ fn of_sds(sds: &Sds) -> Value {
     })
 }
 
-fn of_device(view: &DeviceView) -> Value {
+fn of_device(system: &SystemView, view: &DeviceView) -> Value {
     let device = &view.device;
+    let pool = system.storage_pools.iter().find(|pool| pool.pool.id == device.pool);
+    let media = view.health().media.or(pool.map(|pool| pool.pool.media)).unwrap_or_default();
     let state = match device.state {
         DeviceState::Adding => "Initializing",
         DeviceState::Normal => "Normal",
@@ -206,6 +209,7 @@ fn of_device(view: &DeviceView) -> Value {
     let health = view.health();
     let alarm = |is_raised| if is_raised { "FailedNow" } else { "NeverFailed" };
     json!({
+        "mediaType": media.word().to_uppercase(),
         "ssdEndOfLifeState": alarm(health.is_worn()),
         "temperatureState": alarm(health.is_hot),
         "aggregatedState": alarm(health.failure().is_some() || health.is_worn() || health.is_hot),

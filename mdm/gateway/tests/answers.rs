@@ -103,6 +103,8 @@ fn view() -> SystemView {
         speed: Default::default(),
         paused_until_s: None,
         comparing: None,
+        media: Default::default(),
+        discard_off: false,
     };
     let sdc = Sdc { id: SdcId(9), guid: Guid([7; 16]), name: None, address: name("web1"), ip: Some(name("10.0.0.9")) };
     let mapping = Mapping {

@@ -244,6 +244,8 @@ fn storage_pools(view: &SystemView) -> Vec<Row> {
             ("full_in_s", p.full_in_s.map_or(Value::Null, |s| json!(s))),
             ("can_heal", p.healing.map_or(Value::Null, |healing| json!(can_heal(healing)))),
             ("rebuild", json!(rebuild_speed(&p.pool))),
+            ("media", json!(p.pool.media.word())),
+            ("discard", json!(!p.pool.discard_off)),
             ("compared_s", p.comparison.as_ref().map_or(Value::Null, |last| json!(last.ended_s))),
             ("differences", p.comparison.as_ref().map_or(Value::Null, |last| json!(last.differences.len()))),
         ])
@@ -342,7 +344,8 @@ fn devices(view: &SystemView) -> Vec<Row> {
 /// What an operator should know about a disk, although it is no alert.
 pub fn device_notes(device: &DeviceView) -> Vec<String> {
     let Some(hardware) = &device.hardware else { return Vec::new() };
-    hardware.health.and_then(|health| health.error).map(|error| error.to_string()).into_iter().collect()
+    let health = hardware.health.and_then(|health| health.error).map(|error| error.to_string());
+    [health, hardware.discard_problem.clone()].into_iter().flatten().collect()
 }
 
 /// Which devices have what of volumes.

@@ -88,6 +88,7 @@ struct Pending {
     /// [`State::watched`] at that time.
     watched_since: Duration,
     timeout: Duration,
+    is_discard: bool,
 }
 
 /// What the watchdog found.
@@ -141,17 +142,15 @@ impl InFlight {
             return Err(SubmitError::TooMany(total));
         }
         for (index, request) in batch.iter().enumerate() {
-            let timeout = match request.op {
-                DiskOp::Discard { .. } => self.hang_limit.saturating_mul(limits::DISCARD_TIMEOUT_FACTOR),
-                _ => self.hang_limit,
-            };
+            let is_discard = matches!(request.op, DiskOp::Discard { .. });
+            let timeout = self.hang_limit.saturating_mul(if is_discard { limits::DISCARD_TIMEOUT_FACTOR } else { 1 });
             if state.operations.contains_key(&request.id) {
                 for admitted in batch.iter().take(index) {
                     state.operations.remove(&admitted.id);
                 }
                 return Err(SubmitError::Duplicate(request.id));
             }
-            let pending = Pending { since: now, watched_since: state.watched, timeout };
+            let pending = Pending { since: now, watched_since: state.watched, timeout, is_discard };
             state.operations.insert(request.id, pending);
         }
         count(&mut state.statistics, batch);
@@ -295,7 +294,9 @@ impl State {
         let aged = |pending: &Pending| {
             now.saturating_duration_since(pending.since).min(watched.saturating_sub(pending.watched_since))
         };
-        let overdue = self.operations.iter().find(|(_, pending)| aged(pending) > pending.timeout);
+        // Nobody waits for a discard, except to close the device.
+        let mut awaited = self.operations.iter().filter(|(_, pending)| !pending.is_discard || self.closing);
+        let overdue = awaited.find(|(_, pending)| aged(pending) > pending.timeout);
         if let Some((id, pending)) = overdue.filter(|_| self.waiting == 0) {
             return WatchStatus::Silent(*id, aged(pending));
         }

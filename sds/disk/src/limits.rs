@@ -36,5 +36,5 @@ pub const HANG_LIMIT: Duration = Duration::from_secs(3);
 /// operation has ended.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Discards may take this many times as long: drives erase slowly, and nobody waits for it.
+/// Closing a device waits this many times as long for a discard: drives erase slowly.
 pub const DISCARD_TIMEOUT_FACTOR: u32 = 12;

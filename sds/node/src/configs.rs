@@ -186,11 +186,12 @@ impl Node {
             spread if spread.min(config.isr.iter().filter(stays).count()) < copies => Urgency::MissingCopy,
             _ => Urgency::Balance,
         };
+        let is_hard_disk = pool.is_some_and(|pool| !pool.media.is_ssd());
         let location = |device: &DeviceId| {
             let model::Device { sds: server, stalled: is_stalled, .. } = *self.map.device(*device)?;
             let record = self.map.sds(server)?;
             let (incarnation, is_down) = (record.incarnation?, !record.connected);
-            Some(MemberLocation { device: *device, server, incarnation, is_down, is_stalled })
+            Some(MemberLocation { device: *device, server, incarnation, is_down, is_stalled, is_hard_disk })
         };
         let locations = config.isr.iter().chain(&config.learners).filter_map(location).collect();
         Some(GroupConfig { config, min_isr, urgency, locations })

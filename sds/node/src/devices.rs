@@ -31,6 +31,7 @@ use sds_store::store::Options;
 use crate::action::{Action, Severity};
 use crate::commands::Purpose;
 use crate::disk_meter::DiskMeter;
+use crate::disk_queue::DiskQueue;
 use crate::doubts::Doubts;
 use crate::event::KnownDevice;
 use crate::fast_reads::FastReads;
@@ -110,7 +111,13 @@ pub(crate) struct Device {
     label: Option<DiskLabel>,
     pub(crate) stalls: Stalls,
     pub(crate) meter: DiskMeter,
+    pub(crate) queue: DiskQueue,
+    /// When an operation last ended.
+    progress_at: Option<Nanos>,
     pub(crate) is_rotational: bool,
+    pub(crate) can_discard: bool,
+    /// Why discards have stopped.
+    pub(crate) discard_error: Option<DiskError>,
     pub(crate) layer_count: LayerCount,
     /// Operations of a formatter that have not ended. What comes after it uses the same numbers.
     format_operations: usize,
@@ -131,7 +138,11 @@ impl Device {
             label: None,
             stalls: Stalls::default(),
             meter: DiskMeter::default(),
+            queue: DiskQueue::default(),
+            progress_at: None,
             is_rotational: false,
+            can_discard: false,
+            discard_error: None,
             layer_count: LayerCount::default(),
             format_operations: 0,
             failure: None,
@@ -174,6 +185,14 @@ impl Device {
     /// True if its [`Device::problem`] is a lack of space under it.
     pub(crate) fn is_file_system_full(&self) -> bool {
         !self.is_closed() && self.refused.is_none() && self.stalls.is_file_system_full()
+    }
+
+    /// True while its store is being read in, and that advances.
+    pub(crate) fn is_opening(&self, now: Nanos) -> bool {
+        matches!(self.stage, Stage::Opening { .. } | Stage::Loading { .. })
+            && self.failure.is_none()
+            && self.problem(now).is_none()
+            && self.progress_at.is_some_and(|at| now.ms_since(at) < OPEN_TIMEOUT_MS)
     }
 
     /// True if a registration need not wait for it.
@@ -285,6 +304,13 @@ impl Node {
         }
     }
 
+    pub(crate) fn follow_media(&mut self) {
+        for (device, slot) in &mut self.devices {
+            let pool = self.map.device(*device).and_then(|record| self.map.storage_pool(record.pool));
+            slot.queue.is_hard_disk = pool.is_some_and(|pool| !pool.media.is_ssd());
+        }
+    }
+
     pub(crate) fn health_of(&self, slot: &Device) -> Option<DiskHealth> {
         self.disk_health.get(&slot.label.as_ref()?.serial_number).copied()
     }
@@ -385,7 +411,12 @@ impl Node {
 
     pub(crate) fn device_disk(&mut self, device: DeviceId, done: Vec<DiskDone>, out: &mut Vec<Action>) {
         if let Some(slot) = self.devices.get_mut(&device) {
-            done.iter().for_each(|done| slot.meter.ended(self.now, done.id));
+            for done in &done {
+                slot.meter.ended(self.now, done.id);
+                slot.queue.ended(done.id);
+            }
+            slot.progress_at = Some(self.now);
+            self.touched.extend(slot.queue.has_waiting().then_some(device));
         }
         for done in done {
             let Some(done) = self.end_fast_read(device, done, out) else { continue };
@@ -461,6 +492,7 @@ impl Node {
             }
             Some(Ok(Opened { store, recovered })) => {
                 let incarnation = store.super_block().incarnation;
+                slot.queue.data_offset = Some(store.super_block().geometry.data_offset);
                 let facts = Facts { incarnation, open_count: recovered.open_count, verdict: recovered.verdict };
                 let mut store = Box::new(OpenStore::new(store));
                 let mut loading = Loading::new(recovered);
@@ -550,6 +582,7 @@ impl Node {
         }
         slot.last_open_count = slot.last_open_count.max(slot.open().map_or(0, |open| open.facts.open_count));
         slot.outbox.clear();
+        slot.queue = DiskQueue::default();
         slot.stage = Stage::Stopped { reason };
         out.push(Action::CloseDevice { device });
     }

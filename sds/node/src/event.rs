@@ -100,6 +100,8 @@ pub enum Event {
     DeviceLabelled { device: DeviceId, label: DiskLabel },
     /// The device is on a hard disk: comes before [`Event::DeviceOpened`].
     DeviceIsRotational { device: DeviceId },
+    /// Discards have an effect on the device: comes before [`Event::DeviceOpened`].
+    DeviceDiscards { device: DeviceId },
     /// The health of the host's disks, by serial number. It replaces what was said before.
     DiskHealth(BTreeMap<String, DiskHealth>),
     /// What a device was asked neither ends nor fails, or does so again. What was asked stays asked: its answers come when the

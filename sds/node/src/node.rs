@@ -160,6 +160,7 @@ impl Node {
             Event::DeviceMoved { device, path } => self.device_moved(device, path, out),
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
             Event::DeviceIsRotational { device } => self.device_is_rotational(device),
+            Event::DeviceDiscards { device } => self.device_discards(device),
             Event::DiskHealth(disks) => self.disk_health = disks,
             Event::DeviceStalled { device, cause, holds_writes } => {
                 self.device_stalled(device, cause, holds_writes, out);
@@ -244,6 +245,8 @@ impl Node {
         self.attend_failed_devices(out);
         self.reopen_devices(out);
         self.probe_devices();
+        self.follow_media();
+        self.follow_discard_settings(out);
         self.register_when_ready(out);
         self.renew_shares();
         self.watch_room(out);
@@ -272,9 +275,14 @@ impl Node {
     /// Hands out operations, one batch for each device.
     fn flush_disk_requests(&mut self, out: &mut Vec<Action>) {
         while let Some(device) = self.touched.pop_first() {
-            if let Some(slot) = self.devices.get_mut(&device).filter(|slot| !slot.outbox.is_empty()) {
-                slot.meter.began(self.now, &slot.outbox);
-                out.push(Action::Disk { device, requests: std::mem::take(&mut slot.outbox) });
+            let Some(slot) = self.devices.get_mut(&device) else { continue };
+            if let Some(space) = slot.open().filter(|_| slot.queue.is_limited()).map(|open| open.store.space()) {
+                slot.queue.journal_percent = 100 - 100 * space.journal_free / space.journal_total;
+            }
+            let requests = slot.queue.release(self.now, std::mem::take(&mut slot.outbox), slot.meter.load(self.now));
+            if !requests.is_empty() {
+                slot.meter.began(self.now, &requests);
+                out.push(Action::Disk { device, requests });
             }
         }
     }

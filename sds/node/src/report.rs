@@ -215,6 +215,7 @@ impl Node {
             emptied: self.emptied(),
             slow_peers: self.peers.round_trips.slow_peers(now),
             paths: Default::default(),
+            opening: self.devices.iter().filter(|(_, slot)| slot.is_opening(now)).map(|(id, _)| *id).collect(),
             latencies: self.latencies.report.clone(),
         };
         for (pg, device, group) in self.groups.reported() {
@@ -280,8 +281,8 @@ impl Node {
             let lost = lost.get(device).into_iter().flatten();
             DeviceReport {
                 device: *device,
-                used_bytes: (space.aus_total - space.aus_free.min(space.aus_total)) * AU_BYTES as u64,
-                free_bytes: space.aus_free * AU_BYTES as u64,
+                used_bytes: (space.aus_total - space.aus_unused().min(space.aus_total)) * AU_BYTES as u64,
+                free_bytes: space.aus_unused() * AU_BYTES as u64,
                 problem: slot.problem(now),
                 silent: slot.stalls.is_silent(),
                 full: self.is_full(*device),
@@ -300,6 +301,7 @@ impl Node {
                 },
                 load: slot.meter.load(now),
                 is_rotational: slot.is_rotational,
+                discard_problem: slot.discard_error.map(crate::discards::describe),
                 health: self.health_of(slot).map(Box::new),
                 latency: slot.open().map(|open| open.latency).unwrap_or_default(),
                 layers: None,

@@ -176,7 +176,7 @@ impl Fullness {
 
 /// True if a device is beyond the limit, even when its freed units are usable again.
 pub(crate) fn is_beyond(limit: Limit, space: &Space, primaries: u64) -> bool {
-    space.aus_free + space.aus_quarantined < limit.free_units(space.aus_total, primaries)
+    space.aus_unused() + space.aus_quarantined < limit.free_units(space.aus_total, primaries)
         || space.records_free < limit.free_units(space.records_total, primaries)
 }
 

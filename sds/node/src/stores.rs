@@ -197,6 +197,12 @@ impl OpenStore {
         self.store.layers_by_group()
     }
 
+    /// Returns why they have stopped, if they have.
+    pub(crate) fn set_discards(&mut self, is_enabled: bool) -> Option<DiskError> {
+        self.store.set_discards(is_enabled);
+        self.store.discard_error()
+    }
+
     pub(crate) fn counters(&self) -> sds_store::counters::Counters {
         self.store.counters()
     }

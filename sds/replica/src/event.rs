@@ -68,6 +68,8 @@ pub struct MemberLocation {
     pub is_down: bool,
     /// The metadata manager has set the device aside, as it does not answer: it is not taken in before that is over.
     pub is_stalled: bool,
+    /// It gets more time to make progress.
+    pub is_hard_disk: bool,
 }
 
 /// Why the store could not.

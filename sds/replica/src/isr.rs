@@ -152,7 +152,16 @@ impl Replica {
         // F2: a member that is marked down has already been unresponsive to everyone for a long time.
         let is_down = self.locations.get(&device).is_some_and(|location| location.is_down);
         let silence_ms = if is_down { timing.remove_after_reset_ms } else { timing.remove_after_silence_ms };
-        if self.now.ms_since(member.progress_at) >= silence_ms {
+        // Leases show that its server is alive, so it is the disk that takes the time.
+        let is_seeking = || {
+            let is_hard_disk = self.locations.get(&device).is_some_and(|location| location.is_hard_disk);
+            is_hard_disk
+                && !is_down
+                && self.role == Role::Primary
+                && self.is_covered(self.now, cx.context, device, member)
+        };
+        let silent_ms = self.now.ms_since(member.progress_at);
+        if silent_ms >= silence_ms && (silent_ms >= crate::limits::HARD_DISK_SILENCE_MS || !is_seeking()) {
             return true;
         }
         // It acknowledges but grants no leases: reads stand still. Only the time in which its server was asked counts.

@@ -68,6 +68,8 @@ pub const ACTIVATE_AGAIN_MS: u64 = 50;
 pub const PROPOSE_AGAIN_MS: u64 = 200;
 /// How soon members get the last commit when there is nothing else to send.
 pub const COMMIT_HEARTBEAT_MS: u64 = 50;
+/// How long a member on a hard disk may make no progress while its server grants leases.
+pub const HARD_DISK_SILENCE_MS: u64 = 5000;
 /// How soon a replica looks again at what waits for time: leases, silence, resync budget.
 pub const RECHECK_MS: u64 = 20;
 /// How long a copy that is ready to start blocks less urgent ones; waiting copies ask again within this time.

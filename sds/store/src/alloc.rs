@@ -5,12 +5,21 @@
 //! still meet. A quarantined unit is not given out before a checkpoint has moved the tail past that record.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use mdm_api::mutants::{self, Mutant};
+
+/// Units that are discarded together: a MiB.
+pub(crate) const EXTENT_UNITS: u64 = 16;
+const EXTENT_MASK: u64 = (1 << EXTENT_UNITS) - 1;
+/// Steps of one search for extents to discard. A step passes one extent, or 64 that need nothing.
+const SEARCH_STEPS: usize = 4096;
 
 /// The units of a device.
 pub struct Allocator {
     taken: Vec<u64>,
+    /// A bit for each extent that may have been written since its last discard.
+    undiscarded: Vec<u64>,
     count: u64,
     free: u64,
     reserved: u64,
@@ -24,11 +33,23 @@ pub struct Allocator {
 impl Allocator {
     /// All free.
     pub fn new(count: u64) -> Self {
-        let mut taken = vec![0; count.div_ceil(64) as usize];
-        if let (Some(last), true) = (taken.last_mut(), !count.is_multiple_of(64)) {
-            *last = u64::MAX << (count % 64);
-        }
-        Self { taken, count, free: count, reserved: 0, cursor: 0, quarantine: VecDeque::new(), frees_at_once: false }
+        let (taken, undiscarded, quarantine) = (Vec::new(), Vec::new(), VecDeque::new());
+        let mut units =
+            Self { taken, undiscarded, count: 0, free: 0, reserved: 0, cursor: 0, quarantine, frees_at_once: false };
+        units.grow(count);
+        units
+    }
+
+    /// Adds free units at the end.
+    pub(crate) fn grow(&mut self, count: u64) {
+        // The bits beyond the last unit count as taken.
+        let beyond = |count: u64| if count.is_multiple_of(64) { 0 } else { u64::MAX << (count % 64) };
+        self.taken.last_mut().into_iter().for_each(|last| *last &= !beyond(self.count));
+        self.taken.resize(count.div_ceil(64) as usize, 0);
+        self.taken.last_mut().into_iter().for_each(|last| *last |= beyond(count));
+        self.undiscarded = vec![u64::MAX; count.div_ceil(64 * EXTENT_UNITS) as usize];
+        self.free += count - self.count;
+        self.count = count;
     }
 
     /// Notes at open that a unit is in use. False if it is already, or does not exist: corruption.
@@ -94,6 +115,54 @@ impl Allocator {
         assert!(self.is_taken(au), "I19: only what was given out is given back");
         self.taken[au as usize / 64] &= !(1 << (au % 64));
         self.free += 1;
+        let extent = u64::from(au) / EXTENT_UNITS;
+        self.undiscarded[extent as usize / 64] |= 1 << (extent % 64);
+    }
+
+    /// Whole extents.
+    pub(crate) fn extents(&self) -> u64 {
+        self.count / EXTENT_UNITS
+    }
+
+    /// Takes the next run of free extents that need a discard, so that no write can overtake it. The search ends at the end of the
+    /// result, which is empty if it found none within its steps.
+    pub(crate) fn take_for_discard(&mut self, from: u64, most: u64) -> Range<u64> {
+        let mut run = from..from;
+        for _ in 0..SEARCH_STEPS {
+            if run.end >= self.extents() || run.end - run.start == most {
+                break;
+            }
+            let needed = self.undiscarded[run.end as usize / 64] >> (run.end % 64);
+            if needed & 1 == 1 && self.take_extent(run.end) {
+                run.end += 1;
+            } else if run.is_empty() {
+                let next = run.end + u64::from(needed.trailing_zeros()).clamp(1, 64 - run.end % 64);
+                run = next..next;
+            } else {
+                break;
+            }
+        }
+        run
+    }
+
+    /// False if a part of it is in use. It is looked at again when that comes free.
+    fn take_extent(&mut self, extent: u64) -> bool {
+        self.undiscarded[extent as usize / 64] &= !(1 << (extent % 64));
+        let (word, mask) = extent_bits(extent);
+        let is_free = self.taken[word] & mask == 0;
+        if is_free {
+            self.taken[word] |= mask;
+            self.free -= EXTENT_UNITS;
+        }
+        is_free
+    }
+
+    /// The discard of these extents has ended.
+    pub(crate) fn give_back_discarded(&mut self, extents: Range<u64>) {
+        for (word, mask) in extents.map(extent_bits) {
+            self.taken[word] &= !mask;
+            self.free += EXTENT_UNITS;
+        }
     }
 
     /// The durable tail has reached `tail`: what waits for no more than that is free.
@@ -142,6 +211,12 @@ impl Allocator {
     pub fn total(&self) -> u64 {
         self.count
     }
+}
+
+/// The word of the units' bitmap that has an extent, and its bits there.
+fn extent_bits(extent: u64) -> (usize, u64) {
+    let first = extent * EXTENT_UNITS;
+    (first as usize / 64, EXTENT_MASK << (first % 64))
 }
 
 #[cfg(test)]

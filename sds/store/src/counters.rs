@@ -9,6 +9,8 @@ pub struct Space {
     pub aus_free: u64,
     /// Units freed but still unusable: they become free with a later checkpoint (I19).
     pub aus_quarantined: u64,
+    /// Free units that are unusable until their discard has ended.
+    pub aus_discarding: u64,
     /// Units promised to entries in the journal that are not applied yet.
     pub aus_reserved: u64,
     /// Chunk records (one for each layer of each chunk).
@@ -19,6 +21,13 @@ pub struct Space {
     pub journal_total: u64,
     /// Bytes of it that appends can use now; what is kept for promises, states and deletes is taken off.
     pub journal_free: u64,
+}
+
+impl Space {
+    /// Units that hold nothing, as users count them.
+    pub fn aus_unused(&self) -> u64 {
+        self.aus_free + self.aus_discarding
+    }
 }
 
 /// Counters since open, for metrics.
@@ -59,6 +68,8 @@ pub struct Counters {
     pub bad_blocks: u64,
     /// Blocks repaired.
     pub repairs: u64,
+    /// Bytes of free space that were discarded.
+    pub discarded_bytes: u64,
     /// Bytes that scrubs have read.
     pub scrubbed_bytes: u64,
     /// Scrubs of the whole device that have ended.

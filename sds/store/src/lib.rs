@@ -36,6 +36,7 @@ mod control;
 pub mod counters;
 mod digest;
 mod direct;
+mod discard;
 pub mod error;
 pub mod event;
 pub mod fast_read;

@@ -27,6 +27,8 @@ pub(crate) enum Operation {
     Checksums(u32),
     /// A step of the checkpoint.
     Checkpoint,
+    /// A discard of free units.
+    Discard,
     /// A read of the scrub; which of its pieces.
     Scrub(usize),
     /// A block of a read that failed; which of its blocks.
@@ -108,8 +110,9 @@ impl Operations {
         Some((operation, place))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.in_flight.is_empty()
+    /// True if nothing but a discard is in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.values().all(|(operation, _)| matches!(operation, Operation::Discard))
     }
 
     /// What an operation in flight is for.

@@ -77,7 +77,7 @@ impl Store {
 
     /// Checks that the device still responds, unless an operation in flight will show that.
     pub fn probe_if_idle(&mut self, out: &mut Vec<Action>) {
-        if self.failed.is_none() && self.operations.is_empty() {
+        if self.failed.is_none() && self.operations.is_idle() {
             // The statistics of an idle device show no I/O.
             let traffic = self.operations.traffic;
             self.probe(None, out);

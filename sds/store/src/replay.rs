@@ -88,6 +88,7 @@ impl Store {
             last_checkpoint: Nanos(0),
             last_append: Nanos(0),
             last_read: Nanos(0),
+            discards: Default::default(),
             direct_units: 0,
             compaction: Compaction::new(),
             drains: Vec::new(),

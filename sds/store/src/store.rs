@@ -23,6 +23,7 @@ use crate::compaction::Compaction;
 use crate::control::Control;
 use crate::counters::{Counters, Space};
 use crate::direct::Batch;
+use crate::discard::Discards;
 use crate::error::StoreError;
 use crate::event::Event;
 use crate::fetch::Waiter;
@@ -140,6 +141,7 @@ pub struct Store {
     /// below those positions, so none is accepted until a checkpoint has corrected the pages.
     pub(crate) has_pages_ahead: bool,
     pub(crate) scrub: Scrub,
+    pub(crate) discards: Discards,
     pub(crate) last_checkpoint: Nanos,
     pub(crate) last_append: Nanos,
     pub(crate) last_read: Nanos,
@@ -247,6 +249,7 @@ impl Store {
             return;
         }
         match &done.result {
+            Err(_) if matches!(operation, Operation::Discard) => {}
             Err(_) => self.operations.failed_reads_in_a_row += 1,
             Ok(bytes) if !bytes.is_empty() => self.operations.failed_reads_in_a_row = 0,
             Ok(_) => {}
@@ -266,6 +269,7 @@ impl Store {
             (Operation::JobRead(id, part), result) => self.job_read_done(id, part, result, out),
             (Operation::Checksums(page), result) => self.checksums_read(page, result, out),
             (Operation::Scrub(piece), result) => self.scrub_read(piece, result, out),
+            (Operation::Discard, result) => self.discard_done(result.err()),
             (Operation::Probe { retry, copy, .. }, Ok(_)) => {
                 self.operations.good_super_copy = copy;
                 self.probe_passed(retry, out);
@@ -316,6 +320,7 @@ impl Store {
         self.start_jobs(out);
         self.start_checkpoint(out);
         self.scrub(out);
+        self.discard(out);
     }
 
     /// True if it goes on with something at the next tick.
@@ -356,6 +361,7 @@ impl Store {
             aus_total: self.units.total(),
             aus_free: self.units.available(),
             aus_quarantined: self.units.quarantined(),
+            aus_discarding: self.discards.units(),
             aus_reserved: self.units.reserved(),
             records_total: self.layers.slot_count(),
             records_free: self.layers.free_slots(),

@@ -105,6 +105,18 @@ pub fn build(world: &mut World) -> Result<(), String> {
     let pool =
         AdminCommand::AddStoragePool { name: "pool".to_owned(), protection_domain: None, copies, min_isr, pg_count };
     command(world, pool)?;
+    if world.core.plan.hard_disks {
+        let (storage_pool, media) = ("pool".into(), Some(mdm_api::health::Media::Hdd));
+        let set = AdminCommand::ConfigureStoragePool {
+            storage_pool,
+            copies: 0,
+            min_isr: 0,
+            rebuild: None,
+            media,
+            discard: None,
+        };
+        command(world, set)?;
+    }
     servers(world)?;
     for (place, node) in world.core.directory.sdc_nodes.clone().into_iter().enumerate() {
         let Host::Sdc(host) = &world.hosts[node] else { continue };

@@ -18,6 +18,20 @@ pub const PAGE: u64 = 4096;
 const SECTOR: usize = 512;
 static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
+static NOISE: [u8; PAGE as usize] = [0xa5; PAGE as usize];
+
+/// What a device does with discards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Discards {
+    /// It carries them out.
+    #[default]
+    Work,
+    /// It answers with an error.
+    Fail,
+    /// It takes 20 s for each, and serves everything else meanwhile.
+    Stall,
+}
+
 /// How a device behaves.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Condition {
@@ -43,6 +57,9 @@ pub struct Condition {
     pub full: bool,
     /// It answers nothing before that time, and then everything.
     pub silent_until: Time,
+    pub discards: Discards,
+    /// A hard disk: it does one operation at a time, and each takes 5 ms more.
+    pub seeks: bool,
 }
 
 struct Running {
@@ -135,6 +152,8 @@ pub struct Disk {
     unreadable: BTreeSet<u64>,
     /// Pages that do not hold what was last written to them, each with the write that went wrong; 0: none did.
     damaged: BTreeMap<u64, u64>,
+    /// When a hard disk has done all that it was asked.
+    free_at: Time,
     next: u64,
     writes: u64,
     rng: Rng,
@@ -155,6 +174,7 @@ impl Disk {
             running: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             damaged: BTreeMap::new(),
+            free_at: 0,
             next: 0,
             writes: 0,
             rng,
@@ -186,9 +206,19 @@ impl Disk {
         };
         let home = if request.class == IoClass::Apply { self.condition.apply_slowness.max(1) } else { 1 };
         let takes = (base + self.rng.around(base / 4 + 1)) * self.condition.slowness.max(1) * home;
+        let is_stalled = matches!(request.op, DiskOp::Discard { .. }) && self.condition.discards == Discards::Stall;
         self.next += 1;
         self.running.insert(self.next, Running { request, through: self.writes });
-        (self.next, (!self.condition.hangs).then_some(takes))
+        (self.next, (!self.condition.hangs).then_some(if is_stalled { 20_000 * MS } else { takes }))
+    }
+
+    /// How long an operation takes with its wait for the ones before it.
+    pub fn in_turn(&mut self, now: Time, takes: Time) -> Time {
+        if !self.condition.seeks {
+            return takes;
+        }
+        self.free_at = self.free_at.max(now) + 5 * MS + takes;
+        self.free_at - now
     }
 
     /// An operation is over.
@@ -339,12 +369,17 @@ impl Disk {
     }
 
     fn discard(&mut self, offset: u64, length: u64) -> Result<Bytes, DiskError> {
-        for page in offset / PAGE..(offset + length) / PAGE {
-            // Contents are undefined afterwards: half of them stay.
-            if self.rng.one_in(2) {
-                self.cached.remove(&page);
-                self.pages.remove(&page);
-            }
+        if self.condition.discards == Discards::Fail {
+            return Err(DiskError::Io);
+        }
+        let range = offset / PAGE..(offset + length) / PAGE;
+        let written = self.pages.range(range.clone()).map(|(page, _)| *page);
+        let written: BTreeSet<u64> = written.chain(self.cached.range(range).map(|(page, _)| *page)).collect();
+        for page in written {
+            self.cached.remove(&page);
+            // Contents are undefined afterwards.
+            let content = if self.rng.one_in(8) { &NOISE } else { &ZEROS };
+            self.set(page, Bytes::from_static(content));
         }
         Ok(Bytes::new())
     }

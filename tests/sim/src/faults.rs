@@ -488,6 +488,7 @@ impl World {
                 self.slow_disk(node, slowness)
             }
             Fault::BadHealth => self.report_bad_health(),
+            Fault::BadDiscards => self.spoil_discards(),
             Fault::Flap => {
                 let (node, times) = (self.pick(&directory.sds_nodes), self.faults.rng.between(3, 5));
                 self.flap(node, times)

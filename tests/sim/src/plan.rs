@@ -84,6 +84,8 @@ pub enum Fault {
     Flap,
     /// A disk reports that it is failing, worn or hot.
     BadHealth,
+    /// A disk fails its discards from now on, or stalls on them.
+    BadDiscards,
 }
 
 impl Fault {
@@ -92,7 +94,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 62] = [
+    pub const ALL: [Self; 63] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -155,6 +157,7 @@ impl Fault {
         Self::HangManagerDisk,
         Self::Flap,
         Self::BadHealth,
+        Self::BadDiscards,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -224,6 +227,10 @@ pub struct Plan {
     pub local_reads: bool,
     /// After the faults, an operator repairs the system by its own remedies alone (S7).
     pub follows_remedies: bool,
+    /// The disks take discards.
+    pub discards: bool,
+    /// The pool is one of hard disks.
+    pub hard_disks: bool,
     /// The fault phase.
     pub fault_time: Time,
     /// Mean time between faults.
@@ -283,6 +290,8 @@ impl Plan {
             lull: *Rng::new(seed ^ 0x4c55_4c4c).pick(&[0, 0, 0, 0, 0, 0, 4, 8]) * SECOND,
             local_reads: Rng::new(seed ^ 0x4c4f_4341).one_in(2),
             follows_remedies: Rng::new(seed ^ 0x5245_4d45).one_in(2),
+            discards: Rng::new(seed ^ 0x4449_5343).one_in(2),
+            hard_disks: Rng::new(seed ^ 0x4844_4453).one_in(12),
             fault_time: 30 * SECOND + rng.below(10 * SECOND),
             fault_every: *rng.pick(&[700, 1500, 3000, 5000]) * MS,
             faults,
@@ -469,7 +478,7 @@ impl Plan {
 
     /// In some seeds disks change without failing.
     fn change_hardware(&mut self, rng: &mut Rng) {
-        for fault in [Fault::BadHealth] {
+        for fault in [Fault::BadHealth, Fault::BadDiscards] {
             if rng.one_in(8) {
                 let weight = rng.between(1, 3);
                 self.faults.extend((0..weight).map(|_| fault));

@@ -13,6 +13,7 @@ use crate::advice::{Plan, Question};
 use crate::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
 use crate::event::EventFilter;
+use crate::health::Media;
 use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, MAINTENANCE_S, PG_COUNT_MAX};
 use crate::model::{
     AccessMode, LIMIT_AS_IT_IS, LOCK_LABEL, Limits, RebuildSpeed, SERIES_KEEP_LABEL, SERIES_LABEL, Transport,
@@ -54,6 +55,8 @@ const END: Argument = optional("end", Kind::Flag, "End maintenance mode after th
 
 const ADDRESS: Argument = target("address", "The address: host:port, or only the host");
 const ROLES: Kind = Kind::Choice(AddressRole::WORDS);
+
+const MEDIA: Argument = optional("media", Kind::Choice(Media::WORDS), "The kind of its disks: ssd (default) or hdd");
 
 const ALERT_CODE: Argument = target("code", "The alert's code, such as sds_away");
 const ALERT_OBJECT: Argument = Argument {
@@ -333,17 +336,18 @@ pub(super) const VERBS: &[Verb] = &[
                 Kind::Number { min: 1, max: PG_COUNT_MAX as u64 },
                 "Number of placement groups, a power of two; cannot be changed later. Default 1024",
             ),
+            MEDIA,
         ],
         ADMINISTRATOR,
         &[E::NameInUse, E::ProtectionDomainNotFound, E::InvalidArgument],
         |v| {
             let copies: u8 = narrow(v, "copies")?;
-            change(Admin::AddStoragePool {
-                name: v.text("name"),
-                protection_domain: v.object_opt("protection-domain"),
-                copies: if copies == 0 { 2 } else { copies },
-                min_isr: narrow(v, "min-in-sync")?,
-                pg_count: narrow(v, "placement-groups")?,
+            let (name, protection_domain) = (v.text("name"), v.object_opt("protection-domain"));
+            let copies = if copies == 0 { 2 } else { copies };
+            let (min_isr, pg_count) = (narrow(v, "min-in-sync")?, narrow(v, "placement-groups")?);
+            change(match Media::from_word(&v.text(MEDIA.name)).unwrap_or_default() {
+                Media::Ssd => Admin::AddStoragePool { name, protection_domain, copies, min_isr, pg_count },
+                media => Admin::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media },
             })
         },
     ),
@@ -361,7 +365,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "storage-pool",
         "set",
-        "Change the number of copies or the rebuild speed; the pool can stay in use",
+        "Change the number of copies, the rebuild speed or the settings for disks; the pool can stay in use",
         &[
             target("storage-pool", "The pool"),
             optional("copies", Kind::Number { min: 2, max: 3 }, "Copies of every block: 2 or 3"),
@@ -375,17 +379,29 @@ pub(super) const VERBS: &[Verb] = &[
                 Kind::Choice(RebuildSpeed::WORDS),
                 "Rebuild speed. gentle: client I/O has priority; fast: it does not; paused: for 24 hours, rebuild only data that has a single copy",
             ),
+            optional("media", Kind::Choice(Media::WORDS), "The kind of its disks"),
+            optional(
+                "discard",
+                Kind::Choice(&["on", "off"]),
+                "Tell the disks of freed space; off is for disks that stall on it",
+            ),
         ],
         ADMINISTRATOR,
         &[E::StoragePoolNotFound, E::InvalidArgument, E::TooFewFaultUnits, E::WrongState],
         |v| {
             let (copies, min_isr) = (narrow(v, "copies")?, narrow(v, "min-in-sync")?);
             let rebuild = RebuildSpeed::from_word(&v.text("rebuild"));
+            let media = Media::from_word(&v.text("media"));
+            let discard = v.text_opt("discard").map(|word| word == "on");
+            if media.is_some() || discard.is_some() {
+                let storage_pool = v.object("storage-pool");
+                return change(Admin::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard });
+            }
             if copies == 0 && min_isr == 0 && rebuild.is_none() {
                 return Err(CommandError::new(
                     E::InvalidArgument,
                     "Nothing to change",
-                    "give --copies, --min-in-sync or --rebuild",
+                    "give --copies, --min-in-sync, --rebuild, --media or --discard",
                 ));
             }
             change(Admin::SetStoragePool { storage_pool: v.object("storage-pool"), copies, min_isr, rebuild })

@@ -88,7 +88,11 @@ fn check_named(state: &State, volumes: &[&Volume], accepted: &[String]) -> Resul
 
 /// Refuses more copies than the devices of a pool have room for.
 pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
-    let Admin::SetStoragePool { storage_pool, copies, .. } = command else { return Ok(()) };
+    let (Admin::SetStoragePool { storage_pool, copies, .. } | Admin::ConfigureStoragePool { storage_pool, copies, .. }) =
+        command
+    else {
+        return Ok(());
+    };
     let Ok(pool) = state.find_pool(storage_pool).cloned() else { return Ok(()) };
     let survey = Survey::of(state, observed);
     let (data, copies) = (room::data_bytes(&survey, &pool), *copies);

@@ -1,10 +1,11 @@
-//! Alerts about disks that still work, but report that they are failing, worn or hot.
+//! Alerts about disks that still work, but report that they are failing, worn or hot, or of the wrong kind for their pool.
 
 use std::collections::BTreeSet;
 
 use mdm_api::command::Severity;
-use mdm_api::health::DiskHealth;
+use mdm_api::health::{DiskHealth, Media};
 use mdm_api::ids::DeviceId;
+use mdm_api::model::StoragePool;
 
 use super::remedies::device_title;
 use super::slow::replacement;
@@ -22,6 +23,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
         all.extend(health.is_hot.then(|| hot(facts, row, health)));
     }
     all.sort_by_key(|problem| problem.alert.code != "device_failing");
+    all.extend(facts.pools.iter().filter_map(|own| wrong_media(facts, own.pool)));
     all
 }
 
@@ -34,7 +36,10 @@ fn worn_or_failing(facts: &Facts<'_>, row: &Row<'_>, health: &DiskHealth) -> Opt
         (None, _) => return None,
     };
     let object = device_title(facts.state, row.id);
-    Some(Problem::new(facts.state, Severity::Warning, code, object, message, replacement(facts, row)))
+    let mut problem = Problem::new(facts.state, Severity::Warning, code, object, message, replacement(facts, row));
+    // The usual text is for a disk that does not respond.
+    problem.alert.remedy = problem.alert.remedy.replace("reconnect or replace", "replace");
+    Some(problem)
 }
 
 /// Mirrored disks get the same writes, so they wear out together.
@@ -54,4 +59,28 @@ fn hot(facts: &Facts<'_>, row: &Row<'_>, health: &DiskHealth) -> Problem {
     let message = format!("It is too hot{temperature}, which slows it and shortens its life");
     let remedy = "check the fans and the air flow of its server";
     alert(Severity::Warning, "device_hot", device_title(facts.state, row.id), message, remedy).into()
+}
+
+/// A pool of SSDs that is set to hard disks is only slower, so that alone raises nothing.
+fn wrong_media(facts: &Facts<'_>, pool: &StoragePool) -> Option<Problem> {
+    let of = |media| {
+        let rows = facts.survey.in_pool(pool.id);
+        rows.filter(move |row| row.health().is_some_and(|health| health.media == Some(media)))
+    };
+    let (hard_disks, ssds) = (of(Media::Hdd).count(), of(Media::Ssd).count());
+    let (message, remedy) = match (hard_disks, ssds) {
+        (0, _) => return None,
+        (_, 0) if pool.media == Media::Hdd => return None,
+        (_, 0) => (
+            "It has hard disks, but the time-outs for SSDs. Copies can drop out under load".to_owned(),
+            format!("run `scli storage-pool set {} --media hdd`", pool.name),
+        ),
+        _ => {
+            let fewer = of(if hard_disks < ssds { Media::Hdd } else { Media::Ssd });
+            let names = named(fewer.map(|row| device_title(facts.state, row.id)));
+            let remedy = format!("remove {names} with `scli device remove`, and use such disks in a pool of their own");
+            ("It has both SSDs and hard disks, so its volumes are as slow as the hard disks".to_owned(), remedy)
+        }
+    };
+    Some(alert(Severity::Warning, "media_mismatch", format!("storage pool {}", pool.name), message, remedy).into())
 }

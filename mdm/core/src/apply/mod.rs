@@ -42,6 +42,7 @@ mod tests;
 
 use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, DaemonCommand};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::health::Media;
 use mdm_api::model::Transport;
 
 use crate::audit;
@@ -167,7 +168,15 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RenameFaultSet { fault_set, name } => state.rename_fault_set(fault_set, name),
         A::RemoveFaultSet { fault_set } => state.remove_fault_set(fault_set),
         A::AddStoragePool { name, protection_domain, copies, min_isr, pg_count } => {
-            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count)
+            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, Media::Ssd)
+        }
+        A::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media } => {
+            state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, *media)
+        }
+        A::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard } => {
+            state.set_copies(storage_pool, *copies, *min_isr)?;
+            state.set_rebuild(storage_pool, *rebuild, context.at_s)?;
+            state.set_disk_settings(storage_pool, *media, *discard)
         }
         A::RenameStoragePool { storage_pool, name } => state.rename_pool(storage_pool, name),
         A::SetStoragePool { storage_pool, copies, min_isr, rebuild } => {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{CommandResult, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::health::Media;
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::map::MapKey;
@@ -26,6 +27,7 @@ impl State {
         copies: u8,
         min_isr: u8,
         pg_count: u32,
+        media: Media,
     ) -> CommandResult {
         check_name(name)?;
         let domain = self.find_domain_or_only(domain)?.id;
@@ -68,8 +70,25 @@ impl State {
             speed: RebuildSpeed::default(),
             paused_until_s: None,
             comparing: None,
+            media,
+            discard_off: false,
         };
         self.pools.insert(id, pool);
+        self.touch(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    pub(super) fn set_disk_settings(
+        &mut self,
+        pool: &ObjectRef,
+        media: Option<Media>,
+        discard: Option<bool>,
+    ) -> CommandResult {
+        let id = self.find_pool(pool)?.id;
+        if let Some(pool) = self.pools.get_mut(&id) {
+            pool.media = media.unwrap_or(pool.media);
+            pool.discard_off = discard.map_or(pool.discard_off, |is_on| !is_on);
+        }
         self.touch(MapKey::StoragePool(id));
         object(id.0)
     }

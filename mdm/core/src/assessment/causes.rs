@@ -51,7 +51,8 @@ impl Causes {
         let is_unheard = |sds: &Sds| sds.connected && view.observed.silent_ms(sds.id, view.now) >= UNHEARD_MS;
         let unheard = comebacks(state, view, is_unheard);
         let troubled = survey.all().iter().filter(|row| !row.is_fit || has_problem(row));
-        let broken = troubled.clone().filter(|row| !servers.contains_key(&row.device.sds) && is_broken(view, row));
+        let broken =
+            troubled.clone().filter(|row| !servers.contains_key(&row.device.sds) && is_broken(state, view, row));
         let broken_devices: BTreeSet<DeviceId> = broken.map(|row| row.id).collect();
         let remedy = |row: &Row<'_>| match servers.get(&row.device.sds) {
             Some(remedy) => *remedy,
@@ -174,7 +175,7 @@ fn has_problem(row: &Row<'_>) -> bool {
 }
 
 /// False for a device that is being opened, or that has recovered from a stall.
-fn is_broken(view: &LeaderView<'_>, row: &Row<'_>) -> bool {
+fn is_broken(state: &State, view: &LeaderView<'_>, row: &Row<'_>) -> bool {
     let is_late = |limit_ms| {
         let running_ms = view.now.ms_since(view.observed.registered_since(row.device.sds));
         has_problem(row) || view.observed.lost_ms(row.id, view.now).min(running_ms) >= limit_ms
@@ -183,7 +184,9 @@ fn is_broken(view: &LeaderView<'_>, row: &Row<'_>) -> bool {
         _ if row.is_fit => row.report.is_some_and(|report| report.silent),
         DeviceState::Failed => true,
         DeviceState::Adding => is_late(FORMATTING_MS),
-        DeviceState::Normal | DeviceState::Removing => is_late(OPENING_MS),
+        DeviceState::Normal | DeviceState::Removing => {
+            is_late(OPENING_MS) && !view.observed.is_opening(state, row.id, view.now)
+        }
     }
 }
 

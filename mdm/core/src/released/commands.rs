@@ -11,6 +11,7 @@ use mdm_api::command::{
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::control::JoinRole;
 use mdm_api::epoch::{AttachGeneration, Epoch, Revision};
+use mdm_api::health::Media;
 use mdm_api::ids::{
     DeviceId, DeviceIncarnation, Guid, KeyId, MdmId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId,
 };
@@ -95,6 +96,22 @@ pub(super) fn admin() -> Vec<Admin> {
             protection_domain: Some(domain),
             fault_set: Some(set),
             addresses: vec![text("10.0.0.2:7072")],
+        },
+        Admin::AddStoragePoolOfMedia {
+            name: text("slow"),
+            protection_domain: None,
+            copies: 2,
+            min_isr: 1,
+            pg_count: 64,
+            media: Media::Hdd,
+        },
+        Admin::ConfigureStoragePool {
+            storage_pool: name("slow"),
+            copies: 3,
+            min_isr: 2,
+            rebuild: None,
+            media: Some(Media::Ssd),
+            discard: Some(false),
         },
         Admin::AddSdsWithRoles {
             name: text("sds2"),

@@ -195,6 +195,7 @@ pub(super) fn heartbeat() -> Heartbeat {
         slow_peers: vec![],
         paths: Default::default(),
         latencies: None,
+        opening: Vec::new(),
     }
 }
 

@@ -182,6 +182,8 @@ fn the_state_is_read_and_written_as_it_was_released() {
     golden.check("Sds.rehearsal", &Sds { rehearsal_s: Some(1_700_000_000), ..records::sds() });
     let address_roles = BTreeMap::from([("10.0.1.1:7072".to_owned(), AddressRole::Servers)]);
     golden.check("Sds.address_roles", &Sds { address_roles, ..records::sds() });
+    let pool = mdm_api::model::StoragePool { media: mdm_api::health::Media::Hdd, discard_off: true, ..records::pool() };
+    golden.check("StoragePool.disks", &pool);
     golden.check("Volume.snapshot", &records::snapshot());
     golden.check("Volume.limited", &Volume { is_limited: true, last_snapshot: 7, ..records::volume() });
     golden.check("Mapping.limited", &Mapping { is_limited: true, ..records::mapping() });

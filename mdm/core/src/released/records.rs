@@ -67,6 +67,8 @@ pub(super) fn pool() -> StoragePool {
         speed: RebuildSpeed::Gentle,
         paused_until_s: None,
         comparing: None,
+        media: Default::default(),
+        discard_off: false,
     }
 }
 

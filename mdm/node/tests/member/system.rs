@@ -280,6 +280,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         slow_peers: Vec::new(),
         paths: Default::default(),
         latencies: None,
+        opening: Vec::new(),
         layers: None,
     }
 }

@@ -182,6 +182,8 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         speed: Default::default(),
         paused_until_s: None,
         comparing: None,
+        media: Default::default(),
+        discard_off: false,
     })];
     objects.extend((0..4).map(|index| {
         MapObject::Pg(PgConfig {

@@ -115,15 +115,17 @@ fn time_in_which_the_process_was_stopped_is_not_the_disks() {
 }
 
 #[test]
-fn a_discard_is_given_more_time() {
+fn a_discard_that_hangs_stalls_nothing_and_does_not_hold_up_the_close() {
     let (table, _) = table(Duration::from_millis(2));
     let op = DiskOp::Discard { offset: 0, length: 4096 };
     table.admit(&[DiskRequest { id: OpId(1), class: IoClass::Background, op }]).expect("fresh");
-    let mut calm = 0;
-    while !matches!(table.watch(Duration::from_millis(2)), WatchStatus::Silent(..)) {
-        calm += 1;
-    }
-    assert!(calm >= 3, "judged after {calm} ticks of 2 ms, not after 24 ms");
+    let is_silent = || matches!(table.watch(Duration::from_millis(2)), WatchStatus::Silent(..));
+    assert!((0..30).all(|_| !is_silent()));
+    std::thread::scope(|scope| {
+        let closing = scope.spawn(|| table.drain());
+        while !is_silent() {}
+        assert_eq!(closing.join().expect("no panic"), Err(DiskError::Hung));
+    });
 }
 
 #[test]

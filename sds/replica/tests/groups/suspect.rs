@@ -102,6 +102,7 @@ impl Learner {
             incarnation,
             is_down: false,
             is_stalled: false,
+            is_hard_disk: false,
         };
         let locations = vec![location(OWN, 1, PROCESS), location(PRIMARY, 2, ProcessIncarnation(6))];
         self.step(Event::Config { config, min_isr: 1, urgency: Urgency::LastCopy, locations })

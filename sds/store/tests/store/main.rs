@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 mod by_hand;
+mod discard;
 mod document;
 mod faults;
 mod formatting;

@@ -65,7 +65,8 @@ impl Disk {
         let (offset, length) = match &request.op {
             DiskOp::Read { offset, length } => (*offset, u64::from(*length)),
             DiskOp::Write { offset, buffers, .. } => (*offset, buffers.iter().map(|b| b.len() as u64).sum()),
-            DiskOp::Flush | DiskOp::Discard { .. } => (0, 0),
+            DiskOp::Discard { offset, length } => (*offset, *length),
+            DiskOp::Flush => (0, 0),
         };
         assert!(offset + length <= self.size, "within the device");
         self.in_flight.push_back((request, self.next));
@@ -120,7 +121,12 @@ impl Disk {
                 }
                 done(Ok(Bytes::new()))
             }
-            DiskOp::Discard { .. } => done(Ok(Bytes::new())),
+            DiskOp::Discard { offset, length } => {
+                let blocks = offset / 4096..(offset + length) / 4096;
+                self.cache.retain(|(_, number, _)| !blocks.contains(number));
+                self.durable.retain(|number, _| !blocks.contains(number));
+                done(Ok(Bytes::new()))
+            }
         }
     }
 

@@ -70,8 +70,10 @@ pub fn number(name: &str, default: u64) -> u64 {
 
 impl World {
     fn new(seed: u64, options: Options) -> Self {
+        let mut machine = Machine::fresh_with(SIZE, JOURNAL, options);
+        machine.store.set_discards(!seed.is_multiple_of(5));
         Self {
-            machine: Machine::fresh_with(SIZE, JOURNAL, options),
+            machine,
             random: Random(seed),
             models: vec![PgModel { term: 1, ..PgModel::default() }; PGS as usize],
             appends: BTreeMap::new(),

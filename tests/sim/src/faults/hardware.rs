@@ -4,6 +4,7 @@ use mdm_api::health::{DiskHealth, Verdict};
 
 use super::Undo;
 use crate::core::Input;
+use crate::disk::Discards;
 use crate::host::sds::Slot;
 use crate::net::NodeId;
 use crate::world::World;
@@ -35,6 +36,13 @@ impl World {
         let server = self.pick(&self.core.directory.sds_nodes.clone());
         let slots = self.slots_of(server);
         (server, self.faults.rng.index(slots))
+    }
+
+    pub(super) fn spoil_discards(&mut self) -> bool {
+        let (server, slot) = self.pick_disk();
+        let discards = *self.faults.rng.pick(&[Discards::Fail, Discards::Stall]);
+        self.change_disk(server, slot, |slot| slot.disk.condition.discards = discards);
+        self.core.plan.discards
     }
 
     pub(super) fn report_bad_health(&mut self) -> bool {

@@ -13,7 +13,7 @@ use mdm_api::timing::Timing;
 use sds_api::client::{ClientError, ClientReply};
 use sds_api::open::OpenMessage;
 use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, MapEvent, Node as DataNode, Settings};
-use sds_store::io::DiskError;
+use sds_store::io::{DiskError, DiskOp};
 
 use crate::check::blocks::Unread;
 use crate::core::{Core, Input};
@@ -33,7 +33,7 @@ pub struct Slot {
     pub disk: Disk,
     open: Option<DeviceId>,
     /// Operations under way: of which opening, and since when.
-    running: BTreeMap<u64, (u32, Nanos)>,
+    running: BTreeMap<u64, (u32, Option<Nanos>)>,
     openings: u32,
     /// Writes that wait for room.
     without_room: BTreeSet<u64>,
@@ -106,7 +106,7 @@ impl Slot {
 
     /// When the oldest operation has taken too long.
     fn overdue(&self) -> Nanos {
-        self.running.values().map(|(_, since)| since.plus_ms(HUNG_MS)).min().unwrap_or(Nanos::NEVER)
+        self.running.values().filter_map(|(_, since)| Some((*since)?.plus_ms(HUNG_MS))).min().unwrap_or(Nanos::NEVER)
     }
 
     /// What keeps it from answering.
@@ -431,6 +431,7 @@ impl SdsHost {
                         core.directory.devices.entry(device).or_insert((self.node, slot));
                     }
                     events.push(Event::DeviceLabelled { device, label: DiskLabel::new("", &path, "") });
+                    events.extend(core.plan.discards.then_some(Event::DeviceDiscards { device }));
                     events.push(self.open(device, &path));
                 }
                 Action::CloseDevice { device } => self.close(device),
@@ -514,10 +515,14 @@ impl SdsHost {
         let now = core.local(self.node);
         let Some(at) = self.slots.iter().position(|slot| slot.open == Some(device)) else { return };
         let slot = &mut self.slots[at];
+        slot.disk.condition.seeks = core.plan.hard_disks;
         for request in requests {
+            // A discard never stalls a device.
+            let since = if matches!(request.op, DiskOp::Discard { .. }) { None } else { Some(now) };
             let (number, takes) = slot.disk.begin(request);
-            slot.running.insert(number, (slot.openings, now));
+            slot.running.insert(number, (slot.openings, since));
             if let Some(takes) = takes {
+                let takes = if since.is_some() { slot.disk.in_turn(core.now, takes) } else { takes };
                 core.later(self.node, takes, Input::Disk(at, number));
             }
         }

@@ -132,6 +132,7 @@ impl Server {
             slow_peers: Vec::new(),
             paths: Default::default(),
             latencies: None,
+            opening: Vec::new(),
             layers,
         }
     }

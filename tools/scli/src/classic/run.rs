@@ -390,6 +390,8 @@ mod tests {
                 speed: Default::default(),
                 paused_until_s: None,
                 comparing: None,
+                media: Default::default(),
+                discard_off: false,
             },
             capacity_bytes: 0,
             used_bytes: 0,

@@ -201,6 +201,8 @@ pub(super) fn first_map() -> ClusterMap {
             speed: Default::default(),
             paused_until_s: None,
             comparing: None,
+            media: Default::default(),
+            discard_off: false,
         }),
     ];
     changed.extend((0..PG_COUNT).map(|pg| MapObject::Pg(config(pg, 1, 1))));

@@ -158,6 +158,8 @@ impl World {
                 speed: Default::default(),
                 paused_until_s: None,
                 comparing: None,
+                media: Default::default(),
+                discard_off: false,
             }),
             MapObject::DomainKey(DomainKey { id: KEY, protection_domain: DOMAIN, secret: [9; 32] }),
             MapObject::Volume(Volume {

@@ -60,6 +60,7 @@ impl Manager {
                 incarnation: self.registered[node_of(*device)],
                 is_down: self.dead[node_of(*device)],
                 is_stalled: false,
+                is_hard_disk: false,
             })
             .collect()
     }

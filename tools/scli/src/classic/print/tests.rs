@@ -64,6 +64,8 @@ fn view() -> SystemView {
         speed: Default::default(),
         paused_until_s: None,
         comparing: None,
+        media: Default::default(),
+        discard_off: false,
     };
     let pool = StoragePoolView {
         pool,
