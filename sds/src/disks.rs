@@ -52,6 +52,8 @@ struct Slot {
     path: PathBuf,
     /// The stall that the node was sent last, and whether writes wait for room.
     stalled: (Option<DiskError>, bool),
+    /// The size that the node was sent last.
+    size_bytes: u64,
     handle: Option<Arc<dyn Device>>,
     in_flight: usize,
     /// What does not fit into the engine at the moment.
@@ -114,6 +116,7 @@ impl Disks {
             opening,
             path: path.clone(),
             stalled: (None, false),
+            size_bytes: 0,
             handle: None,
             in_flight: 0,
             backlog: VecDeque::new(),
@@ -137,7 +140,7 @@ impl Disks {
         }
     }
 
-    /// Devices that have stalled, or answer again, as events for the node: to be called now and then.
+    /// Devices that have stalled, answer again or have another size, as events for the node: to be called now and then.
     pub(crate) fn poll_stalls(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         for (device, slot) in &mut self.slots {
@@ -146,6 +149,11 @@ impl Disks {
             let (cause, holds_writes) = (health.stalled, health.waiting > 0);
             if std::mem::replace(&mut slot.stalled, (cause, holds_writes)) != (cause, holds_writes) {
                 events.push(Event::DeviceStalled { device: *device, cause, holds_writes });
+            }
+            // An unplugged disk has the size 0, and its I/O fails.
+            if let Some(size_bytes) = health.size_bytes.filter(|size| ![0, slot.size_bytes].contains(size)) {
+                slot.size_bytes = size_bytes;
+                events.push(Event::DeviceResized { device: *device, size_bytes });
             }
             // Writes that began to wait for room have left their places, and no completion says so.
             if cause.is_some() {
@@ -185,7 +193,7 @@ impl Disks {
                 if handle.geometry().discard_granularity.is_some() {
                     events.push(Event::DeviceDiscards { device });
                 }
-                slot.handle = Some(handle);
+                (slot.handle, slot.size_bytes) = (Some(handle), size_bytes);
                 if slot.path != path {
                     events.push(Event::DeviceMoved { device, path: path.display().to_string() });
                     slot.path = path;

@@ -14,7 +14,7 @@ use crate::audit::{AuditFilter, AuditLine};
 use crate::comparison::Comparison;
 use crate::config::PgChange;
 use crate::control::PeerRole;
-use crate::disk::{BlankDisk, DiskLabel};
+use crate::disk::{BlankDisk, DeviceGrowth, DiskLabel};
 use crate::epoch::{AttachGeneration, Revision};
 use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
@@ -201,6 +201,11 @@ pub enum AdminCommand {
     EraseAndReplaceDevice {
         device: ObjectRef,
         path: String,
+    },
+    /// A device uses the space that its disk has gained. The leader fills in `to`. Answered when the space is in use.
+    GrowDevice {
+        device: ObjectRef,
+        to: Option<DeviceGrowth>,
     },
     /// A device that is being removed stays.
     KeepDevice {
@@ -463,6 +468,8 @@ pub enum DaemonCommand {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         open_count: Option<u64>,
     },
+    /// The device has grown as far as it can on the disk size that was ordered.
+    DeviceGrown { sds: SdsId, incarnation: ProcessIncarnation, device: DeviceId, to: DeviceGrowth },
     /// A primary asks for a change of its group.
     ChangePg(PgChange),
     /// A data client has started. `ip` is filled in by the leader, which sees where the client calls from.
@@ -819,6 +826,9 @@ pub struct Hardware {
     /// What it says about itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<DiskHealth>,
+    /// What `device grow` would add, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can_grow_by_bytes: Option<u64>,
     /// Why its free space is not discarded any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discard_problem: Option<String>,

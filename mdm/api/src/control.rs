@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
 use crate::comparison::ComparisonReport;
-use crate::disk::BlankDisk;
+use crate::disk::{BlankDisk, DeviceGrowth};
 use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
 use crate::event::TestReport;
@@ -238,6 +238,8 @@ impl Request {
     pub fn since(&self) -> u16 {
         match self {
             Self::Admin { command: AdminCommand::ClearDeviceError { .. }, .. } => 9,
+            Self::Admin { command: AdminCommand::GrowDevice { .. }, .. }
+            | Self::Daemon { command: DaemonCommand::DeviceGrown { .. }, .. } => 9,
             Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,
@@ -484,6 +486,9 @@ pub struct DeviceReport {
     /// Why its free space is not discarded any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discard_problem: Option<String>,
+    /// Its disk has unused space at the end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub can_grow: Option<DeviceGrowth>,
     /// What its disk says about itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Box<DiskHealth>>,

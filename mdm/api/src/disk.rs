@@ -47,6 +47,15 @@ impl DiskLabel {
     }
 }
 
+/// The size of a device on a disk that has grown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceGrowth {
+    /// The size of the disk.
+    pub disk_bytes: u64,
+    /// The device's space for data on it.
+    pub size_bytes: u64,
+}
+
 /// The blank disks that one server reports at most.
 pub const BLANK_DISKS_MAX: usize = 64;
 

@@ -325,6 +325,9 @@ pub struct Device {
     /// The worldwide name of its disk; empty if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub wwn: String,
+    /// While it grows: the size of its disk that it may use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grow_to: Option<u64>,
 }
 
 impl Device {

@@ -123,6 +123,7 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
         state: tag(disk_state(view, disk)),
         tools: html! {
             @if device.state == DeviceState::Failed || device.slow.is_set() { (action(seen, "device", "clear-error", device.id, "")) }
+            @if hardware.can_grow_by_bytes.is_some() { (action(seen, "device", "grow", device.id, "")) }
             (action(seen, "device", if is_leaving { "keep" } else { "replace" }, device.id, "main"))
         },
         above: server.map(|sds| (sds.name.clone(), links::show("sds", sds.id))),
@@ -131,7 +132,7 @@ pub fn disk(seen: &Seen<'_>, disk: &DeviceView) -> Sheet {
             latency,
         ],
         chart_note: OF_DISKS,
-        offered: &["clear-error", "keep", "replace"],
+        offered: &["clear-error", "grow", "keep", "replace"],
         ..Sheet::default()
     }
 }

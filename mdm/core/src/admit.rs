@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::command::{AdminCommand as Admin, DaemonCommand as Daemon, ObjectRef};
 use mdm_api::control::{JoinRole, PeerRole};
+use mdm_api::disk::DeviceGrowth;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, VtreeId};
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
@@ -103,6 +104,10 @@ pub fn growth(state: &State, saved_bytes: usize, command: Admin) -> Result<Admin
 
 /// Refuses what a data server of an earlier release could not keep (F33), and what their devices have no room for.
 pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<Admin, CommandError> {
+    if let Admin::GrowDevice { device, .. } = command {
+        let to = Some(possible_growth(state, observed, &device)?);
+        return Ok(Admin::GrowDevice { device, to });
+    }
     removal::check_room(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
     if matches!(command, Admin::AddSnapshots { .. } | Admin::RestoreVolume { .. }) {
@@ -129,6 +134,20 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
         return refuse(ErrorCode::Unavailable, message, "upgrade it, then try again");
     }
     Ok(command)
+}
+
+fn possible_growth(state: &State, observed: &Observed, device: &ObjectRef) -> Result<DeviceGrowth, CommandError> {
+    let device = state.find_device(device)?;
+    let report = observed.report(state, device.id).filter(|_| observed.is_said_well(state, device.id));
+    let (problem, remedy) = match report.map(|report| report.can_grow) {
+        Some(Some(growth)) => return Ok(growth),
+        Some(None) => (
+            "has no unused space that it can take",
+            "enlarge its disk, and wait 2 s for its SDS to notice. A device grows to at most four times its first size; for more, use `scli device replace`",
+        ),
+        None => ("is not in use", "see `scli status`"),
+    };
+    refuse(ErrorCode::WrongState, format!("Device '{}' {problem}", device.name), remedy)
 }
 
 /// A daemon's command as it is logged. `ip`: where it calls from.

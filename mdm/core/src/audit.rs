@@ -207,7 +207,7 @@ impl Subject<'_> {
             Admin::RenameDevice { device, name } => (vec![self.device(device)], to(name)),
             Admin::RemoveDevice { device, force, .. } => (vec![self.device(device)], forced(*force)),
             Admin::ReplaceDevice { device, path } => (vec![self.device(device)], format!("path {path}")),
-            Admin::KeepDevice { device } | Admin::ClearDeviceError { device } => {
+            Admin::KeepDevice { device } | Admin::GrowDevice { device, .. } | Admin::ClearDeviceError { device } => {
                 (vec![self.device(device)], String::new())
             }
             Admin::RecopyDevice { device } => (vec![self.device(device)], String::new()),

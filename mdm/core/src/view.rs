@@ -197,6 +197,9 @@ fn hardware(view: &LeaderView<'_>, row: &Row<'_>) -> Option<Box<Hardware>> {
     found.times = (times.operations() > IDLE_OPERATIONS_MAX).then_some(times);
     found.health = row.health().copied();
     found.discard_problem = row.report.and_then(|report| report.discard_problem.clone());
+    let growth = row.report.and_then(|report| report.can_grow);
+    found.can_grow_by_bytes =
+        growth.map(|to| to.size_bytes.saturating_sub(row.device.size_bytes)).filter(|bytes| *bytes > 0);
     (found != Hardware::default()).then(|| Box::new(found))
 }
 

@@ -91,6 +91,7 @@ fn view() -> SystemView {
         slow: Default::default(),
         erase_by: None,
         wwn: String::new(),
+        grow_to: None,
     };
     let pool = StoragePool {
         id: POOL,

@@ -74,6 +74,7 @@ pub(crate) fn demand_own(state: &State, peer: PeerRole, command: &DaemonCommand)
             | DaemonCommand::PresentDevice { sds, .. }
             | DaemonCommand::DeviceReady { sds, .. }
             | DaemonCommand::DeviceRefused { sds, .. }
+            | DaemonCommand::DeviceGrown { sds, .. }
             | DaemonCommand::DeviceFailed { sds, .. },
         ) => peer == *sds,
         (PeerRole::Sds(peer), DaemonCommand::ChangePg(change)) => {

@@ -245,6 +245,9 @@ fn waits_after(command: &Command, answer: &CommandAnswer) -> Option<Until> {
         (Command::Admin(AdminCommand::ClearDeviceError { .. }), CommandAnswer::Object { id }) => {
             Some(Until::DeviceBack { device: DeviceId(*id) })
         }
+        (Command::Admin(AdminCommand::GrowDevice { to: Some(to), .. }), CommandAnswer::Object { id }) => {
+            Some(Until::DeviceGrown { device: DeviceId(*id), size_bytes: to.size_bytes })
+        }
         (Command::Admin(AdminCommand::RemoveVolume { .. }), CommandAnswer::Object { id }) => {
             Some(Until::Removed { volume: VolumeId(*id) })
         }

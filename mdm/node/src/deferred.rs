@@ -19,6 +19,8 @@ use crate::event::RequestKey;
 
 /// Formatting zeroes a journal of up to 4 GiB.
 const DEVICE_TIMEOUT_MS: u64 = 120_000;
+/// Growing takes one checkpoint.
+const GROWTH_TIMEOUT_MS: u64 = 20_000;
 /// A fence waits for re-appointments, which take a few seconds. After this timeout an operator has to investigate.
 const FENCE_TIMEOUT_MS: u64 = 30_000;
 /// Another server leads within a second; extra copies take as long as there is data.
@@ -42,6 +44,8 @@ pub(crate) enum Until {
     DeviceReady { device: DeviceId },
     /// The failed device is in use again.
     DeviceBack { device: DeviceId },
+    /// The device has this size.
+    DeviceGrown { device: DeviceId, size_bytes: u64 },
     /// The mappings are gone: every server refuses the clients (I17).
     Unmapped { volume: VolumeId, sdcs: Vec<SdcId>, fence_revision: Revision },
     /// The volume's record is gone.
@@ -102,6 +106,7 @@ impl Deferred {
         }
         let timeout_ms = match &until {
             Until::DeviceReady { .. } | Until::DeviceBack { .. } => DEVICE_TIMEOUT_MS,
+            Until::DeviceGrown { .. } => GROWTH_TIMEOUT_MS,
             Until::Unmapped { .. } | Until::Usable { .. } | Until::Snapshots { .. } => FENCE_TIMEOUT_MS,
             Until::Removed { .. } => REMOVAL_TIMEOUT_MS,
             Until::MayStop { .. } => MAINTENANCE_TIMEOUT_MS,
@@ -123,7 +128,10 @@ impl Deferred {
     /// The lowest map revision that a waiting request needs the data servers to know.
     pub(crate) fn awaited_revision(&self, state: &State) -> Option<Revision> {
         let revision = |waiting: &Waiting| match &waiting.until {
-            Until::DeviceReady { .. } | Until::DeviceBack { .. } | Until::MayStop { .. } => None,
+            Until::DeviceReady { .. }
+            | Until::DeviceBack { .. }
+            | Until::DeviceGrown { .. }
+            | Until::MayStop { .. } => None,
             Until::Unmapped { fence_revision, .. } => Some(*fence_revision),
             Until::Snapshots { taken, .. } => Some(*taken),
             Until::Removed { volume } => state.last_change(MapKey::Volume(*volume)),
@@ -189,6 +197,15 @@ fn decide(
             None => Some(Err(device_not_back("it was removed in the meantime"))),
             Some(record) if record.state != DeviceState::Failed => Some(Ok(command_answer(waiting))),
             Some(record) => record.error.as_deref().map(|reason| Err(device_not_back(reason))),
+        },
+        Until::DeviceGrown { device, size_bytes } => match state.devices().get(device) {
+            Some(record) if record.size_bytes >= *size_bytes => Some(Ok(command_answer(waiting))),
+            Some(record) if record.grow_to.is_some() && record.state != DeviceState::Failed => None,
+            _ => Some(Err(CommandError::new(
+                ErrorCode::DeviceUnusable,
+                "The device did not grow: it has failed or was removed, or its disk has shrunk again",
+                "see `scli device list`",
+            ))),
         },
         Until::Unmapped { volume, sdcs, .. } => {
             // I17: if the volume was mapped again meanwhile, the unmap is complete once the older generations are fenced.
@@ -300,6 +317,11 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
             ErrorCode::TimedOut,
             "The error was cleared, but the SDS has not finished opening the device",
             "opening continues; check `scli device list` and the log of the SDS",
+        )),
+        Until::DeviceGrown { .. } => Err(CommandError::new(
+            ErrorCode::TimedOut,
+            "The SDS has not finished growing the device",
+            "it continues when the SDS runs; check `scli device list`",
         )),
         // It is out of everybody's reach already; its space comes back by itself.
         Until::Removed { .. } => Ok(command_answer(waiting)),

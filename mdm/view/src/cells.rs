@@ -73,7 +73,8 @@ fn is_occasional(key: &str) -> bool {
     key.ends_with("_iops")
         || key.ends_with("_bytes_per_s")
         || ["claim", "muted_until_s", "rebuild_waits_for", "model", "serial_number", "slot"].contains(&key)
-        || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "notes"].contains(&key)
+        || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "can_grow_by_bytes", "notes"]
+            .contains(&key)
 }
 
 fn is_nothing(value: &Value) -> bool {

@@ -333,6 +333,7 @@ fn devices(view: &SystemView) -> Vec<Row> {
             ("temperature_c", json!(health.temperature_c)),
             ("defects", json!(health.defects)),
             ("power_on_hours", json!(health.hours)),
+            ("can_grow_by_bytes", json!(d.hardware.as_ref().and_then(|hardware| hardware.can_grow_by_bytes))),
             ("notes", json!(device_notes(d))),
         ]);
         row.0.extend(disk_rates(view, |other| other.id == device.id));
@@ -345,7 +346,8 @@ fn devices(view: &SystemView) -> Vec<Row> {
 pub fn device_notes(device: &DeviceView) -> Vec<String> {
     let Some(hardware) = &device.hardware else { return Vec::new() };
     let health = hardware.health.and_then(|health| health.error).map(|error| error.to_string());
-    [health, hardware.discard_problem.clone()].into_iter().flatten().collect()
+    let grow = |bytes| format!("its disk has grown: `scli device grow {}` adds {}", device.device.id, size(bytes));
+    [hardware.can_grow_by_bytes.map(grow), health, hardware.discard_problem.clone()].into_iter().flatten().collect()
 }
 
 /// Which devices have what of volumes.

@@ -31,6 +31,8 @@ pub struct Health {
     pub stalled: Option<DiskError>,
     /// Why the device takes nothing more, if it failed for good.
     pub failed: Option<DiskError>,
+    /// Its size in bytes a moment ago, if known.
+    pub size_bytes: Option<u64>,
 }
 
 /// Counters since opening.
@@ -74,6 +76,7 @@ struct State {
     waiting: usize,
     /// The next write may have to.
     lacks_space: bool,
+    size_bytes: Option<u64>,
     /// Nothing more is admitted.
     closing: bool,
     /// Engines end when they are idle.
@@ -113,6 +116,7 @@ impl InFlight {
             silent: false,
             waiting: 0,
             lacks_space: false,
+            size_bytes: None,
             closing: false,
             stopped: false,
             checked_at: Instant::now(),
@@ -213,6 +217,10 @@ impl InFlight {
         self.lock().lacks_space = lacks_space;
     }
 
+    pub(crate) fn set_size(&self, size_bytes: Option<u64>) {
+        self.lock().size_bytes = size_bytes;
+    }
+
     /// Admits nothing more and waits until everything is answered, or the device failed, or is stalled.
     pub(crate) fn drain(&self) -> Result<(), DiskError> {
         let mut state = self.lock();
@@ -269,6 +277,7 @@ impl InFlight {
             waiting: state.waiting,
             stalled: state.stalled().or(state.lacks_space.then_some(DiskError::NoSpace)),
             failed: state.failed,
+            size_bytes: state.size_bytes,
         }
     }
 

@@ -13,6 +13,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{CWD, FallocateFlags, FileType, FlockOperation, Mode, OFlags, Stat};
@@ -120,6 +121,17 @@ pub(crate) struct Media {
     pub(crate) fd: OwnedFd,
     pub(crate) path: PathBuf,
     pub(crate) geometry: Geometry,
+    /// The largest size that it was seen with. Operations must lie within that.
+    pub(crate) largest_size: AtomicU64,
+}
+
+impl Media {
+    /// Asks the kernel for the present size.
+    pub(crate) fn measure(&self) -> Option<u64> {
+        let size = whole_blocks(rustix::fs::seek(&self.fd, rustix::fs::SeekFrom::End(0)).ok()?);
+        self.largest_size.fetch_max(size, Ordering::SeqCst);
+        Some(size)
+    }
 }
 
 impl Drop for Media {
@@ -175,7 +187,7 @@ pub(crate) fn open_exclusively(path: &Path) -> Result<Media, OpenError> {
     geometry.size = whole_blocks(geometry.size);
     check_geometry(path, &geometry)?;
     probe_direct_read(path, &fd)?;
-    Ok(Media { fd, path: path.to_owned(), geometry })
+    Ok(Media { fd, path: path.to_owned(), geometry, largest_size: geometry.size.into() })
 }
 
 /// The kernel has no lock with a time limit, and a thread that were left waiting for one would keep the claim of a disk.

@@ -27,7 +27,7 @@ use crate::transfer::{Step, Transfer};
 
 /// How often one of the writes is tried again.
 const AGAIN: Duration = Duration::from_millis(250);
-/// How often the free space of a file system is checked.
+/// How often the size of the device, and the free space of a file system, are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// With less than this the file system counts as full.
 const LEAST_BYTES: u64 = 4 << 20;
@@ -69,10 +69,10 @@ impl SpaceQueue {
 fn run(media: &Media, inflight: &Arc<InFlight>, queue: &Receiver<Box<Transfer>>) {
     let _guard = DeathGuard(inflight.clone());
     let path = media.path.display();
-    let interval = if media.geometry.kind == MediaKind::SparseFile { CHECK_INTERVAL } else { Duration::MAX };
     loop {
-        inflight.set_lacks_space(interval < Duration::MAX && lacks_space(media));
-        let first = match queue.recv_timeout(interval) {
+        inflight.set_lacks_space(media.geometry.kind == MediaKind::SparseFile && lacks_space(media));
+        inflight.set_size(media.measure());
+        let first = match queue.recv_timeout(CHECK_INTERVAL) {
             Ok(first) => first,
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => return,
@@ -88,7 +88,7 @@ fn lacks_space(media: &Media) -> bool {
     let (Ok(file), Ok(system)) = (rustix::fs::fstat(&media.fd), rustix::fs::fstatvfs(&media.fd)) else { return false };
     let free = if rustix::process::geteuid().is_root() { system.f_bfree } else { system.f_bavail };
     let allocated = u64::try_from(file.st_blocks).unwrap_or(0).saturating_mul(512);
-    allocated < media.geometry.size && free.saturating_mul(system.f_frsize) < LEAST_BYTES
+    allocated < u64::try_from(file.st_size).unwrap_or(0) && free.saturating_mul(system.f_frsize) < LEAST_BYTES
 }
 
 /// Returns when none waits any more, or the device was stopped.

@@ -3,6 +3,8 @@
 //! Always true: a transfer that exists lies within the device, in whole logical blocks, and its buffers are fit for direct
 //! I/O. A short count continues where it stopped; EINTR and EAGAIN are tried again, a bounded number of times.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use rustix::io::Errno;
 use sds_api::buf::{AlignedBuf, aligned, is_aligned};
@@ -88,7 +90,7 @@ fn fits(media: &Media, offset: u64, length: u64, most: u64) -> bool {
     (1..=most).contains(&length)
         && offset.is_multiple_of(block)
         && length.is_multiple_of(block)
-        && end.is_some_and(|end| end <= media.geometry.size)
+        && end.is_some_and(|end| end <= media.largest_size.load(Ordering::SeqCst))
 }
 
 /// Buffers that start on 4 KiB and have whole blocks go as they are. One that only starts elsewhere is copied alone; where

@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use mdm_api::command::{CommandAnswer, DaemonCommand};
 use mdm_api::config::{PgChange, PgChangeKind};
+use mdm_api::disk::DeviceGrowth;
 use mdm_api::epoch::{Epoch, Nanos};
 use mdm_api::ids::{DeviceId, PgId};
 
@@ -26,6 +27,7 @@ pub(crate) enum Purpose {
     Refuse(DeviceId, String),
     /// With the open count of the last opening that has ended.
     Fail(DeviceId, u64, String),
+    Grown(DeviceId, DeviceGrowth),
     Change(PgId, Epoch, PgChangeKind),
 }
 
@@ -103,6 +105,7 @@ impl Node {
                 let (device, open_count, reason) = (*device, Some(*open_count), reason.clone());
                 DaemonCommand::DeviceFailed { sds, incarnation, device, reason, open_count }
             }
+            Purpose::Grown(device, to) => DaemonCommand::DeviceGrown { sds, incarnation, device: *device, to: *to },
             Purpose::Register | Purpose::Change(..) => return None,
         })
     }
@@ -150,6 +153,8 @@ impl Node {
             (Purpose::Register, Ok(CommandAnswer::SdsRegistered { incarnation, revision, refused })) => {
                 self.registered(incarnation, revision, refused, out);
             }
+            // It is reported again for as long as the map orders it.
+            (Purpose::Grown(..), _) => {}
             (purpose, Err(CommandFailure::Unknown)) => self.ask_again(purpose),
             (Purpose::Register, result) => {
                 let text = match result {

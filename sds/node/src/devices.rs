@@ -115,6 +115,8 @@ pub(crate) struct Device {
     /// When an operation last ended.
     progress_at: Option<Nanos>,
     pub(crate) is_rotational: bool,
+    /// The present size of its disk.
+    pub(crate) disk_bytes: u64,
     pub(crate) can_discard: bool,
     /// Why discards have stopped.
     pub(crate) discard_error: Option<DiskError>,
@@ -141,6 +143,7 @@ impl Device {
             queue: DiskQueue::default(),
             progress_at: None,
             is_rotational: false,
+            disk_bytes: 0,
             can_discard: false,
             discard_error: None,
             layer_count: LayerCount::default(),
@@ -327,6 +330,9 @@ impl Node {
                 out.push(Action::CloseDevice { device }); // it was removed while it was being opened
             }
             return;
+        }
+        if let (Some(slot), Ok(size_bytes)) = (self.devices.get_mut(&device), &result) {
+            slot.disk_bytes = *size_bytes;
         }
         match result {
             Err(reason) => self.not_opened(device, reason, out),

@@ -102,6 +102,8 @@ pub enum Event {
     DeviceIsRotational { device: DeviceId },
     /// Discards have an effect on the device: comes before [`Event::DeviceOpened`].
     DeviceDiscards { device: DeviceId },
+    /// The disk of an open device has another size.
+    DeviceResized { device: DeviceId, size_bytes: u64 },
     /// The health of the host's disks, by serial number. It replaces what was said before.
     DiskHealth(BTreeMap<String, DiskHealth>),
     /// What a device was asked neither ends nor fails, or does so again. What was asked stays asked: its answers come when the

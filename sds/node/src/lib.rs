@@ -39,6 +39,7 @@ mod event;
 mod fast_reads;
 mod fences;
 mod groups;
+mod growth;
 mod latencies;
 mod layer_use;
 mod loading;

@@ -161,6 +161,7 @@ impl Node {
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
             Event::DeviceIsRotational { device } => self.device_is_rotational(device),
             Event::DeviceDiscards { device } => self.device_discards(device),
+            Event::DeviceResized { device, size_bytes } => self.device_resized(device, size_bytes, out),
             Event::DiskHealth(disks) => self.disk_health = disks,
             Event::DeviceStalled { device, cause, holds_writes } => {
                 self.device_stalled(device, cause, holds_writes, out);
@@ -245,6 +246,7 @@ impl Node {
         self.attend_failed_devices(out);
         self.reopen_devices(out);
         self.probe_devices();
+        self.grow_devices(out);
         self.follow_media();
         self.follow_discard_settings(out);
         self.register_when_ready(out);

@@ -301,6 +301,7 @@ impl Node {
                 },
                 load: slot.meter.load(now),
                 is_rotational: slot.is_rotational,
+                can_grow: slot.possible_growth(),
                 discard_problem: slot.discard_error.map(crate::discards::describe),
                 health: self.health_of(slot).map(Box::new),
                 latency: slot.open().map(|open| open.latency).unwrap_or_default(),

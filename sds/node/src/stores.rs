@@ -21,6 +21,7 @@ use sds_store::counters::Space;
 use sds_store::error::StoreError;
 use sds_store::event::Event;
 use sds_store::io::{DiskDone, DiskError, DiskRequest, OpId};
+use sds_store::layout::Geometry;
 use sds_store::limits::REMOVE_LAYERS_MAX;
 use sds_store::store::Store;
 
@@ -201,6 +202,15 @@ impl OpenStore {
     pub(crate) fn set_discards(&mut self, is_enabled: bool) -> Option<DiskError> {
         self.store.set_discards(is_enabled);
         self.store.discard_error()
+    }
+
+    pub(crate) fn geometry(&self) -> &Geometry {
+        &self.store.super_block().geometry
+    }
+
+    /// See [`Store::grow`].
+    pub(crate) fn grow(&mut self, size_bytes: u64) -> bool {
+        self.store.grow(size_bytes)
     }
 
     pub(crate) fn counters(&self) -> sds_store::counters::Counters {

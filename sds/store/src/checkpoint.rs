@@ -7,6 +7,9 @@
 //! The image is taken at the start: it speaks of writes in place that were complete then, and of nothing later. What is
 //! applied meanwhile is in the journal behind the tail that the image carries. Only when all four super blocks are
 //! durable is anything reused: journal, locations, quarantined units.
+//!
+//! A device grows by a checkpoint with the larger layout. That writes super block 3 at its new place first, so that no opening finds
+//! the place blank. The new units are used only after the checkpoint.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -33,6 +36,7 @@ enum Step {
     FlushData,
     WritePages,
     FlushPages,
+    NewEnd,
     SuperFirst,
     SuperSecond,
 }
@@ -57,6 +61,12 @@ impl Store {
         marked && applied && self.batches.is_empty() && !self.journal.is_busy()
     }
 
+    /// Starts to use a disk of this size. False if there is nothing to gain, or no more.
+    pub fn grow(&mut self, size_bytes: u64) -> bool {
+        self.growth = self.growth.or_else(|| self.super_block.geometry.grown(size_bytes));
+        self.growth.is_some()
+    }
+
     fn wants_checkpoint(&self) -> bool {
         let candidate = self.journal.tail_candidate().lsn;
         let (gain, ring) = (candidate - self.journal.tail(), self.journal.ring_bytes());
@@ -76,6 +86,7 @@ impl Store {
             || passes
             || self.scrub.rewrites
             || self.has_pages_ahead
+            || self.growth.is_some()
             || self.meta.dirty_pages() >= DIRTY_PAGES_MAX
             || !self.verdict_changes.is_empty()
     }
@@ -117,9 +128,11 @@ impl Store {
             pages = image.pages;
         }
         let swaps = self.options.has(StoreMutant::SwapCheckpoint);
-        let step = if writes.is_empty() || swaps { Step::SuperFirst } else { Step::FlushData };
+        let super_block = SuperBlock { geometry: self.growth.unwrap_or(self.super_block.geometry), ..self.super_block };
+        let first_super = if self.growth.is_some() { Step::NewEnd } else { Step::SuperFirst };
+        let step = if writes.is_empty() || swaps { first_super } else { Step::FlushData };
         self.last_checkpoint = self.now;
-        self.checkpoint = Some(Checkpoint { step, left: 0, writes, pages, super_block: self.super_block, tokens });
+        self.checkpoint = Some(Checkpoint { step, left: 0, writes, pages, super_block, tokens });
         self.begin_step(out);
     }
 
@@ -146,10 +159,14 @@ impl Store {
                     ops.push(DiskOp::Write { offset, buffers: vec![bytes], durable: false });
                 }
             }
-            Step::SuperFirst | Step::SuperSecond => {
+            Step::NewEnd | Step::SuperFirst | Step::SuperSecond => {
                 let bytes = checkpoint.super_block.encode().freeze();
-                let first = if checkpoint.step == Step::SuperFirst { 0 } else { 2 };
-                for offset in &checkpoint.super_block.geometry.super_offsets[first..first + 2] {
+                let copies = match checkpoint.step {
+                    Step::NewEnd => 3..4,
+                    Step::SuperFirst => 0..2,
+                    _ => 2..4,
+                };
+                for offset in &checkpoint.super_block.geometry.super_offsets[copies] {
                     ops.push(DiskOp::Write { offset: *offset, buffers: vec![bytes.clone()], durable: true });
                 }
             }
@@ -176,7 +193,8 @@ impl Store {
             Step::WritePages if skips => Step::SuperFirst,
             Step::FlushData => Step::WritePages,
             Step::WritePages if !swaps => Step::FlushPages,
-            Step::FlushPages => Step::SuperFirst,
+            Step::FlushPages if checkpoint.super_block.geometry != self.super_block.geometry => Step::NewEnd,
+            Step::FlushPages | Step::NewEnd => Step::SuperFirst,
             Step::SuperFirst => Step::SuperSecond,
             Step::WritePages | Step::SuperSecond => {
                 self.finish_checkpoint(out);
@@ -190,6 +208,10 @@ impl Store {
         let checkpoint = self.checkpoint.take().expect("it has just ended");
         self.counters.checkpoints += 1;
         self.has_pages_ahead = false;
+        if let Some(grown) = self.growth.take_if(|grown| *grown == checkpoint.super_block.geometry) {
+            self.super_block.geometry = grown;
+            self.units.grow(grown.au_count);
+        }
         let tail = checkpoint.super_block.checkpoint.tail;
         self.journal.advance_tail(tail);
         self.units.release_before(tail);

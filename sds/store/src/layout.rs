@@ -26,6 +26,8 @@ pub const PAGES_PER_DIRECTORY: u64 = 250;
 /// Records for each chunk's worth of data area. Each snapshot after which something of a chunk was written takes one, and a unit at
 /// least, of which there are 16. Devices say themselves how many they have: those that commit 633ea34 made have two.
 pub const RECORDS_PER_CHUNK: u64 = 8;
+/// A device grows only for as long as it keeps this many records for each chunk.
+const RECORDS_PER_CHUNK_MIN: u64 = 2;
 /// The most allocation units that 32 bits name, less the value that stands for none.
 pub const AUS_MAX: u64 = (u32::MAX - 1) as u64;
 /// Bytes of a block of metadata.
@@ -133,6 +135,18 @@ impl Geometry {
             au_count,
             super_offsets: [0, second, third, last_super_offset(size_bytes)],
         }
+    }
+
+    /// This layout on a larger disk. Only the data area grows. `None` if it would not gain a chunk.
+    pub fn grown(&self, size_bytes: u64) -> Option<Self> {
+        let last = last_super_offset(size_bytes);
+        let fit = last.checked_sub(self.data_offset)? / AU_BYTES as u64;
+        let au_count = fit.min(self.record_count() / RECORDS_PER_CHUNK_MIN * CHUNK_AUS as u64).min(AUS_MAX);
+        let [first, second, third, _] = self.super_offsets;
+        let super_offsets = [first, second, third, last];
+        let grown = Self { size_bytes: last + SUPER_AREA_BYTES, au_count, super_offsets, ..*self };
+        // A new layout may leave some MiB unused, which is no growth.
+        (grown.size_bytes > self.size_bytes && au_count >= self.au_count + CHUNK_AUS as u64).then_some(grown)
     }
 
     fn end(&self) -> u64 {

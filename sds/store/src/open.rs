@@ -370,7 +370,11 @@ impl Opener {
             Phase::Search => {
                 self.read_inner_supers()?;
             }
-            Phase::InnerSupers(_) => {
+            Phase::InnerSupers(tried) => {
+                if let Some(smaller) = self.geometry_before_growth(tried) {
+                    self.read_supers_of(smaller);
+                    return Ok(());
+                }
                 let store = self.choose()?;
                 let (geometry, root) = (store.super_block.geometry, store.super_block.checkpoint);
                 self.store = Some(store);
@@ -402,9 +406,23 @@ impl Opener {
         if geometry.size_bytes > found {
             return Err(OpenError::Truncated { found, expected: geometry.size_bytes });
         }
+        self.read_supers_of(geometry);
+        Ok(())
+    }
+
+    fn read_supers_of(&mut self, geometry: Geometry) {
         self.phase = Phase::InnerSupers(geometry);
         geometry.super_offsets[1..].iter().for_each(|offset| self.reader.want(*offset, PAGE));
-        Ok(())
+    }
+
+    /// If a growth was interrupted, the two copies that agree may be 2 and the former 3.
+    fn geometry_before_growth(&self, tried: Geometry) -> Option<Geometry> {
+        let good = self
+            .copies
+            .iter()
+            .filter_map(|copy| if let Copy::Good(block) = copy { Some(block.geometry) } else { None });
+        let mut smaller = good.filter(|geometry| geometry.size_bytes < tried.size_bytes);
+        smaller.next().filter(|_| quorum(&self.copies).chosen.is_none())
     }
 
     /// Finds the super block that counts and compares it with what the caller expects.

@@ -89,6 +89,7 @@ impl Store {
             last_append: Nanos(0),
             last_read: Nanos(0),
             discards: Default::default(),
+            growth: None,
             direct_units: 0,
             compaction: Compaction::new(),
             drains: Vec::new(),

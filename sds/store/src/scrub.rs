@@ -227,6 +227,7 @@ impl Store {
         let geometry = self.super_block.geometry;
         let place = self.scrub.place;
         match place {
+            Place::Super(_) if self.growth.is_some() => 0, // the last one is moving
             Place::Super(copy) => {
                 let step = Step::Super(self.super_block.sequence);
                 self.read_for_scrub(step, &[(geometry.super_offsets[copy], PAGE)], out)

@@ -33,6 +33,7 @@ use crate::io::{DiskDone, DiskError};
 use crate::journal::{Journal, Purpose};
 use crate::layer::Layer;
 use crate::layers::Layers;
+use crate::layout::Geometry;
 use crate::limits::{
     CHECKSUM_CACHE_BYTES, IDLE_MS, LARGE_BLOCKS_MIN, PAYLOAD_CACHE_BYTES, REMOVALS_PER_STEP, REMOVALS_PER_TICK,
     REMOVALS_PER_TICK_IDLE, SCRUB_PERIOD_MS,
@@ -140,6 +141,8 @@ pub struct Store {
     /// Pages on the device name journal positions beyond the end that the opening found. A replay would skip copies and removals
     /// below those positions, so none is accepted until a checkpoint has corrected the pages.
     pub(crate) has_pages_ahead: bool,
+    /// The larger layout, until a checkpoint has written it.
+    pub(crate) growth: Option<Geometry>,
     pub(crate) scrub: Scrub,
     pub(crate) discards: Discards,
     pub(crate) last_checkpoint: Nanos,

@@ -188,6 +188,11 @@ impl Disk {
         self.size
     }
 
+    /// Adds blank space at the end.
+    pub fn grow(&mut self, bytes: u64) {
+        self.size += bytes;
+    }
+
     /// True while operations are under way.
     pub fn is_busy(&self) -> bool {
         !self.running.is_empty()

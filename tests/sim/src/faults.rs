@@ -64,6 +64,7 @@ enum Undo {
     Files(NodeId),
     ManagerDisk(NodeId),
     Flap(NodeId),
+    Grow(DeviceId),
     Health(NodeId, usize),
     SystemDisk(NodeId),
     Map(VolumeId, SdcId),
@@ -261,6 +262,10 @@ impl World {
                 }
             }
             Undo::Health(node, slot) => self.change_disk(node, slot, |slot| slot.health = Default::default()),
+            Undo::Grow(_) if self.faults.is_over => {}
+            Undo::Grow(device) => {
+                self.operator().command(AdminCommand::GrowDevice { device: ObjectRef(device.to_string()), to: None });
+            }
             Undo::Flap(node) => self.link_down(node),
             Undo::ManagerDisk(node) => self.repair_manager_disk(node),
             Undo::Map(volume, sdc) => {
@@ -489,6 +494,7 @@ impl World {
             }
             Fault::BadHealth => self.report_bad_health(),
             Fault::BadDiscards => self.spoil_discards(),
+            Fault::GrowDisk => self.grow_disk(),
             Fault::Flap => {
                 let (node, times) = (self.pick(&directory.sds_nodes), self.faults.rng.between(3, 5));
                 self.flap(node, times)

@@ -86,6 +86,8 @@ pub enum Fault {
     BadHealth,
     /// A disk fails its discards from now on, or stalls on them.
     BadDiscards,
+    /// A disk is enlarged, and an operator lets its device grow.
+    GrowDisk,
 }
 
 impl Fault {
@@ -94,7 +96,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 64] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -158,6 +160,7 @@ impl Fault {
         Self::Flap,
         Self::BadHealth,
         Self::BadDiscards,
+        Self::GrowDisk,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -478,7 +481,7 @@ impl Plan {
 
     /// In some seeds disks change without failing.
     fn change_hardware(&mut self, rng: &mut Rng) {
-        for fault in [Fault::BadHealth, Fault::BadDiscards] {
+        for fault in [Fault::BadHealth, Fault::BadDiscards, Fault::GrowDisk] {
             if rng.one_in(8) {
                 let weight = rng.between(1, 3);
                 self.faults.extend((0..weight).map(|_| fault));

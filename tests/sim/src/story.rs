@@ -16,6 +16,7 @@
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
 //! disk sds0 is-failing       it says so itself; also is-worn, is-hot and is-good
+//! disk sds0 doubles          its size does; grow sds0 lets the device use it
 //! disk leader hangs          the disk of a manager
 //! slow-network sds0          its round trips to other servers take 30 ms
 //! flap sds0                  its link is down for 2 s of every 6
@@ -282,6 +283,13 @@ impl Story {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 Ok(self.operate(AdminCommand::ClearDeviceError { device }))
             }
+            ["grow", host] => {
+                let id = self.first_device(host)?;
+                let said = self.operate(AdminCommand::GrowDevice { device: ObjectRef(id.to_string()), to: None });
+                let size =
+                    self.world.state().and_then(|state| state.devices().get(&id)).map(|device| device.size_bytes);
+                Ok(said.into_iter().chain(size.map(mdm_api::text::size)).collect())
+            }
             ["falsify", host] => self.falsify(host),
             ["verify"] => {
                 let found = world.differences()?;
@@ -441,6 +449,10 @@ impl Story {
         }
         if let Some(health) = hardware::health(what) {
             self.world.change_disk(node, 0, |slot| slot.health = health);
+            return Ok(Vec::new());
+        }
+        if what == "doubles" {
+            self.world.change_disk(node, 0, |slot| slot.disk.grow(slot.disk.size()));
             return Ok(Vec::new());
         }
         let speeds = [("slows", 1500), ("crawls", 30_000), ("speeds-up", 1)];

@@ -41,9 +41,10 @@ fn layout(command: &str) -> Option<Layout> {
         "host list" => {
             named(&["state", "capacity_bytes", "used_bytes"], &["address", "devices", "processes", "version"])
         }
-        "device list" => {
-            named(&["sds", "state"], &["health", "size_bytes", "used_bytes", "storage_pool", "path", "error"])
-        }
+        "device list" => named(
+            &["sds", "state"],
+            &["can_grow_by_bytes", "health", "size_bytes", "used_bytes", "storage_pool", "path", "error"],
+        ),
         "sdc list" => named(&["connected", "volumes", "version"], &["ip", "address", "guid"]),
         "volume list" => {
             named(&["claim", "size_bytes", "state", "mapped_to"], &["storage_pool", "own_bytes", "shared_bytes"])

@@ -599,6 +599,15 @@ pub(super) const VERBS: &[Verb] = &[
     ),
     verb(
         "device",
+        "grow",
+        "Use the space that the disk of a device has gained; overwrites what is there",
+        &[target("device", "The device")],
+        ADMINISTRATOR,
+        &[E::DeviceNotFound, E::WrongState, E::DeviceUnusable, E::TimedOut],
+        |v| change(Admin::GrowDevice { device: v.object("device"), to: None }),
+    ),
+    verb(
+        "device",
         "recopy",
         "Rebuild the mismatched copies of a device; discards its copies that differ and rebuilds them from other devices",
         &[target("device", "The device whose copies are wrong")],

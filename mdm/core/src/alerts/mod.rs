@@ -153,6 +153,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(layout::check(facts));
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));
+    let mut all: Vec<Problem> = all.into_iter().map(|problem| space::mention_growth(facts, problem)).collect();
     all.sort_by_key(|problem| problem.alert.severity != Severity::Critical);
     all
 }

@@ -96,3 +96,14 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let remedies = own.relief(facts, own.space_for(wanted));
     Some(Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, remedies))
 }
+
+/// Where a pool needs space, disks that have grown are the quickest way to get it.
+pub(super) fn mention_growth(facts: &Facts<'_>, problem: Problem) -> Problem {
+    let Some(Remedy::AddSpace { pool, .. }) = problem.remedies.first() else { return problem };
+    if facts.survey.in_pool(*pool).any(|row| row.report.is_some_and(|report| report.can_grow.is_some())) {
+        problem
+            .note("Some of its disks have grown: `scli device list` shows them, and `scli device grow` uses that space")
+    } else {
+        problem
+    }
+}

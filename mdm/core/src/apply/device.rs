@@ -98,6 +98,7 @@ impl State {
             slow: Default::default(),
             erase_by: None,
             wwn: String::new(),
+            grow_to: None,
         };
         self.devices.put(device);
         self.touch(MapKey::Device(id));

@@ -12,6 +12,7 @@ pub(crate) mod copies;
 mod device;
 mod domain;
 mod erasing;
+mod growing;
 mod leader;
 pub(crate) mod lock;
 mod loss;
@@ -211,6 +212,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.noting_loss(context.at_s, |state| state.remove_device(device, *force))
         }
         A::ReplaceDevice { device, path } => state.replace_device(device, path),
+        A::GrowDevice { device, to } => state.grow_device(device, *to),
         A::KeepDevice { device } => state.keep_device(device),
         A::ClearDeviceError { device } => state.clear_device_error(device),
         A::RecopyDevice { device } => state.recopy_device(device),
@@ -273,6 +275,7 @@ fn daemon(state: &mut State, command: &DaemonCommand, context: &mut Context<'_>)
         D::DeviceFailed { sds, incarnation, device, reason, open_count } => {
             state.device_failed(*sds, *incarnation, *device, reason, *open_count)
         }
+        D::DeviceGrown { sds, incarnation, device, to } => state.device_grown(*sds, *incarnation, *device, *to),
         D::ChangePg(change) => state.change_pg(change),
         D::RegisterSdc { guid, name, address, ip } => {
             state.register_sdc(*guid, name.as_deref(), address, ip.as_deref())

@@ -10,6 +10,7 @@ use mdm_api::command::{
 };
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::control::JoinRole;
+use mdm_api::disk::DeviceGrowth;
 use mdm_api::epoch::{AttachGeneration, Epoch, Revision};
 use mdm_api::health::Media;
 use mdm_api::ids::{
@@ -25,6 +26,8 @@ use crate::command::{
     Command, CreateSystem, FenceDone, LeaderCommand as Leader, LogEntry, NewToken, PgUpdate, PgUpdateKind, TaskSession,
 };
 use crate::events::Receiver;
+
+const GROWTH: DeviceGrowth = DeviceGrowth { disk_bytes: 1 << 41, size_bytes: 1 << 40 };
 
 const PROCESS: ProcessIncarnation = ProcessIncarnation(60);
 
@@ -188,6 +191,7 @@ pub(super) fn admin() -> Vec<Admin> {
         },
         Admin::EraseAndReplaceDevice { device: name("disk1"), path: text("/dev/sdd") },
         Admin::KeepDevice { device: name("disk1") },
+        Admin::GrowDevice { device: name("disk1"), to: Some(GROWTH) },
         Admin::ClearDeviceError { device: name("disk1") },
         Admin::VerifyStoragePool { storage_pool: name("pool") },
         Admin::RecopyDevice { device: name("disk1") },
@@ -238,6 +242,7 @@ fn daemon() -> Vec<Daemon> {
         },
         Daemon::PresentDevice { sds, incarnation, device: presented(StoreVerdict::Clean) },
         Daemon::DeviceReady { sds, incarnation, device: presented(StoreVerdict::Clean) },
+        Daemon::DeviceGrown { sds, incarnation, device, to: GROWTH },
         Daemon::DeviceRefused { sds, incarnation, device, reason: text("why") },
         Daemon::DeviceFailed { sds, incarnation, device, reason: text("why"), open_count: None },
         Daemon::ChangePg(PgChange {

@@ -117,6 +117,7 @@ pub(super) fn device() -> Device {
         slow: Default::default(),
         erase_by: None,
         wwn: String::new(),
+        grow_to: None,
     }
 }
 

@@ -164,6 +164,7 @@ fn first_map(address: SocketAddr) -> Vec<MapObject> {
             slow: Default::default(),
             erase_by: None,
             wwn: String::new(),
+            grow_to: None,
         }),
     ];
     objects.extend(pool_objects(StoragePoolId(5)));

@@ -7,6 +7,7 @@ mod document;
 mod faults;
 mod formatting;
 mod golden;
+mod growth;
 mod killed;
 mod passing_errors;
 mod repair;

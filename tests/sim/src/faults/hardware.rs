@@ -38,6 +38,15 @@ impl World {
         (server, self.faults.rng.index(slots))
     }
 
+    pub(super) fn grow_disk(&mut self) -> bool {
+        let (server, slot) = self.pick_disk();
+        let Some(device) = self.sds(server).and_then(|host| host.slots[slot].device()) else { return false };
+        let bytes = self.faults.rng.between(1, 16) << 20;
+        self.change_disk(server, slot, |slot| slot.disk.grow(bytes));
+        self.until(Undo::Grow(device));
+        true
+    }
+
     pub(super) fn spoil_discards(&mut self) -> bool {
         let (server, slot) = self.pick_disk();
         let discards = *self.faults.rng.pick(&[Discards::Fail, Discards::Stall]);

@@ -312,6 +312,9 @@ impl SdsHost {
         let known = self.slots.iter().filter(|slot| slot.health != DiskHealth::default());
         let health = known.map(|slot| (slot.path.clone(), slot.health)).collect();
         self.step(core, Event::DiskHealth(health));
+        let grown = self.slots.iter().filter(|slot| slot.disk.size() > core.plan.device_bytes);
+        let sizes: Vec<_> = grown.filter_map(|slot| Some((slot.open?, slot.disk.size()))).collect();
+        sizes.into_iter().for_each(|(device, size_bytes)| self.step(core, Event::DeviceResized { device, size_bytes }));
     }
 
     /// Tells the server which devices have stalled, or answer again.

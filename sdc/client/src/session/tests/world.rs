@@ -224,6 +224,7 @@ pub(super) fn first_map() -> ClusterMap {
             slow: Default::default(),
             erase_by: None,
             wwn: String::new(),
+            grow_to: None,
         }));
     }
     let mut map = ClusterMap::default();

@@ -210,6 +210,7 @@ impl World {
                 slow: Default::default(),
                 erase_by: None,
                 wwn: String::new(),
+                grow_to: None,
             }));
             world.disks.insert(device(number), Disk::blank(DEVICE_BYTES));
         }
@@ -485,6 +486,7 @@ impl World {
                 self.presented(incarnation, &device);
                 CommandAnswer::Done
             }
+            DaemonCommand::DeviceGrown { .. } => panic!("no device was told to grow"),
             DaemonCommand::DeviceRefused { device, reason, .. } => {
                 self.refusals.push((device, reason));
                 self.change(vec![], vec![MapKey::Device(device)]);

@@ -112,6 +112,7 @@ fn view() -> SystemView {
         slow: Default::default(),
         erase_by: None,
         wwn: String::new(),
+        grow_to: None,
     };
     let sdc = Sdc {
         id: SdcId(0x6a0d_2f05_0000_0000),
