@@ -155,6 +155,11 @@ pub enum AdminCommand {
         address: String,
         change: AddressChange,
     },
+    /// Moves a data server into a fault set, or out of its set. Copies that then share a fault set are made again elsewhere.
+    SetFaultSet {
+        sds: ObjectRef,
+        fault_set: Option<ObjectRef>,
+    },
     RenameSds {
         sds: ObjectRef,
         name: String,

@@ -238,7 +238,7 @@ impl Request {
     pub fn since(&self) -> u16 {
         match self {
             Self::Admin { command: AdminCommand::ClearDeviceError { .. }, .. } => 9,
-            Self::Admin { command: AdminCommand::GrowDevice { .. }, .. }
+            Self::Admin { command: AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. }, .. }
             | Self::Daemon { command: DaemonCommand::DeviceGrown { .. }, .. } => 9,
             Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
             Self::OnBehalf { request, .. } => request.since().max(3),

@@ -58,6 +58,7 @@ impl AdminCommand {
             Self::RemoveStoragePool { .. } => ("remove_storage_pool", Administrator),
             Self::AddSds { .. } | Self::AddSdsWithRoles { .. } => ("add_sds", Administrator),
             Self::ChangeSdsAddress { .. } => ("change_sds_address", Administrator),
+            Self::SetFaultSet { .. } => ("set_fault_set", Administrator),
             Self::RenameSds { .. } => ("rename_sds", Administrator),
             Self::RemoveSds { .. } => ("remove_sds", Administrator),
             Self::AddDevice { .. } | Self::EraseAndAddDevice { .. } => ("add_device", Administrator),

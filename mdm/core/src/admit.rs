@@ -110,6 +110,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     }
     removal::check_room(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
+    removal::check_fault_set(state, observed, &command)?;
     if matches!(command, Admin::AddSnapshots { .. } | Admin::RestoreVolume { .. }) {
         let old = state.sds().values().filter(|sds| observed.lacks_snapshots(sds.id));
         let old: Vec<&str> = old.map(|sds| sds.name.as_str()).collect();

@@ -193,6 +193,9 @@ impl Subject<'_> {
                 };
                 (vec![self.sds(sds)], detail)
             }
+            Admin::SetFaultSet { sds, fault_set } => {
+                (vec![self.sds(sds)], fault_set.as_ref().map_or_else(|| "none".to_owned(), |set| to(&set.0)))
+            }
             Admin::RenameSds { sds, name } => (vec![self.sds(sds)], to(name)),
             Admin::RemoveSds { sds, force, .. } => (vec![self.sds(sds)], forced(*force)),
             Admin::AddDevice { name, sds, path, .. } => {

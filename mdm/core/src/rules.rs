@@ -152,7 +152,8 @@ impl Command {
             Self::Admin(AdminCommand::AddStoragePoolOfMedia { .. } | AdminCommand::ConfigureStoragePool { .. }) => {
                 HARDWARE
             }
-            Self::Admin(AdminCommand::GrowDevice { .. }) | Self::Daemon(DaemonCommand::DeviceGrown { .. }) => HARDWARE,
+            Self::Admin(AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. })
+            | Self::Daemon(DaemonCommand::DeviceGrown { .. }) => HARDWARE,
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
             Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,

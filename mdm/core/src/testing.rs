@@ -537,13 +537,17 @@ pub(crate) fn check_step(before: &State, after: &State, entry: &LogEntry) {
     }
 }
 
-/// Two copies that are to stay never lie in one fault unit.
+/// Two copies that are to stay never lie in one fault unit, unless a change of fault sets has marked the group.
 fn check_units(state: &State, pg: PgId) {
     let record = &state.pgs()[&pg];
     let moved = record.replacing.filter(|replacing| record.config.isr.contains(&replacing.to)).map(|r| r.from);
     let mut seen = std::collections::BTreeSet::new();
     for member in state.staying_isr(record).filter(|member| Some(*member) != moved) {
-        assert!(seen.insert(state.fault_unit(member)), "two copies in one fault unit: {:?}", record.config);
+        assert!(
+            seen.insert(state.fault_unit(member)) || record.is_doubled,
+            "two copies in one fault unit: {:?}",
+            record.config
+        );
     }
 }
 

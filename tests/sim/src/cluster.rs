@@ -118,6 +118,12 @@ pub fn build(world: &mut World) -> Result<(), String> {
         command(world, set)?;
     }
     servers(world)?;
+    if world.core.plan.faults.contains(&crate::plan::Fault::ShareFaultSet) {
+        command(
+            world,
+            AdminCommand::AddFaultSet { name: crate::faults::hardware::FAULT_SET.to_owned(), protection_domain: None },
+        )?;
+    }
     for (place, node) in world.core.directory.sdc_nodes.clone().into_iter().enumerate() {
         let Host::Sdc(host) = &world.hosts[node] else { continue };
         let add = AdminCommand::AddSdc { guid: host.guid, name: Some(format!("sdc{place}")) };

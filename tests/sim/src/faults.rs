@@ -64,6 +64,7 @@ enum Undo {
     Files(NodeId),
     ManagerDisk(NodeId),
     Flap(NodeId),
+    FaultSet(usize),
     Grow(DeviceId),
     Health(NodeId, usize),
     SystemDisk(NodeId),
@@ -266,6 +267,7 @@ impl World {
             Undo::Grow(device) => {
                 self.operator().command(AdminCommand::GrowDevice { device: ObjectRef(device.to_string()), to: None });
             }
+            Undo::FaultSet(server) => drop(self.operator().command(hardware::set_fault_set(server, false))),
             Undo::Flap(node) => self.link_down(node),
             Undo::ManagerDisk(node) => self.repair_manager_disk(node),
             Undo::Map(volume, sdc) => {
@@ -495,6 +497,7 @@ impl World {
             Fault::BadHealth => self.report_bad_health(),
             Fault::BadDiscards => self.spoil_discards(),
             Fault::GrowDisk => self.grow_disk(),
+            Fault::ShareFaultSet => self.join_fault_set(),
             Fault::Flap => {
                 let (node, times) = (self.pick(&directory.sds_nodes), self.faults.rng.between(3, 5));
                 self.flap(node, times)

@@ -88,6 +88,8 @@ pub enum Fault {
     BadDiscards,
     /// A disk is enlarged, and an operator lets its device grow.
     GrowDisk,
+    /// Two data servers share a fault set for a while.
+    ShareFaultSet,
 }
 
 impl Fault {
@@ -96,7 +98,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
     /// All kinds.
-    pub const ALL: [Self; 64] = [
+    pub const ALL: [Self; 65] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -161,6 +163,7 @@ impl Fault {
         Self::BadHealth,
         Self::BadDiscards,
         Self::GrowDisk,
+        Self::ShareFaultSet,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -479,9 +482,9 @@ impl Plan {
         }
     }
 
-    /// In some seeds disks change without failing.
+    /// In some seeds disks change without failing, or servers change their fault set.
     fn change_hardware(&mut self, rng: &mut Rng) {
-        for fault in [Fault::BadHealth, Fault::BadDiscards, Fault::GrowDisk] {
+        for fault in [Fault::BadHealth, Fault::BadDiscards, Fault::GrowDisk, Fault::ShareFaultSet] {
             if rng.one_in(8) {
                 let weight = rng.between(1, 3);
                 self.faults.extend((0..weight).map(|_| fault));

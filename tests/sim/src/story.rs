@@ -28,6 +28,7 @@
 //! secondary-reads            how many reads secondaries have answered since their servers started
 //! unmap sdc0, map sdc0       by the operator; also snapshot, remove-snapshot, remove-volume, add-disk sds0, replace sds0, return sds0
 //! give-up sds0               its first device is removed by force; also accept-loss sds0, clear-error sds0
+//! add-fault-set              then join-fault-set sds0, leave-fault-set sds0
 //! verify                     the copies are compared; falsify sds0 changes a block there with its checksum while it does not run,
 //!                            recopy sds0 has its copies made anew
 //! rescue mdm2 [from sds0]    the other managers are lost; with `from`, all are, and it starts from that server's map
@@ -282,6 +283,12 @@ impl Story {
             ["clear-error", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 Ok(self.operate(AdminCommand::ClearDeviceError { device }))
+            }
+            ["add-fault-set"] => Ok(self
+                .operate(AdminCommand::AddFaultSet { name: hardware::FAULT_SET.to_owned(), protection_domain: None })),
+            [change @ ("join-fault-set" | "leave-fault-set"), host] => {
+                let server = self.place(self.node(host)?)?;
+                Ok(self.operate(hardware::set_fault_set(server, *change == "join-fault-set")))
             }
             ["grow", host] => {
                 let id = self.first_device(host)?;

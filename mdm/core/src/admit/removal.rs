@@ -117,6 +117,31 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     )
 }
 
+/// Refuses a fault set with which the copies of a pool could not be kept apart for lack of space.
+pub(super) fn check_fault_set(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
+    let Admin::SetFaultSet { sds, fault_set: Some(set) } = command else { return Ok(()) };
+    let (Ok(sds), Ok(set)) = (state.find_sds(sds), state.find_fault_set(set)) else { return Ok(()) };
+    let (changed, survey) = (state.with_fault_set(sds.id, Some(set.id)), Survey::of(state, observed));
+    for pool in state.pools_on(sds.id) {
+        let (data, fits) = (room::data_bytes(&survey, pool), room::fits(&changed, pool, |_| true));
+        // With too few servers the command itself is refused.
+        if fits > 0 && data > fits && fits < room::fits(state, pool, |_| true) {
+            let message = format!(
+                "Storage pool '{}' has {} of data, but only {} would fit with its copies in different fault sets",
+                pool.name,
+                size(data),
+                size(fits)
+            );
+            return refuse(
+                ErrorCode::WrongState,
+                message,
+                "add devices outside this fault set first, or remove volumes",
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to copy the data off devices if the others of their pool could not take it. The copying would never end.
 pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
     let mut leaving = devices_removed(state, command, false);

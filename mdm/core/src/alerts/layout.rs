@@ -28,9 +28,8 @@ fn doubled_copies(facts: &Facts<'_>, host: &Host<'_>) -> Option<Alert> {
         pool.name
     );
     let remedy = format!(
-        "put {servers} into one fault set: create it with `scli fault-set add`. Then, one server at a time, run `scli sds remove` \
-         and `scli sds add --fault-set`, join it with an empty data directory, and add its disks with `--erase`. The pool needs at least \
-         {} hosts",
+        "put {servers} into one fault set: create it with `scli fault-set add`. Then run `scli sds set-fault-set NAME --fault-set SET` \
+         for each. The pool needs at least {} hosts",
         pool.copies
     );
     Some(alert(Severity::Warning, "copies_on_one_host", title(host), message, remedy))

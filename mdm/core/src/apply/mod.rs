@@ -12,6 +12,7 @@ pub(crate) mod copies;
 mod device;
 mod domain;
 mod erasing;
+mod fault_sets;
 mod growing;
 mod leader;
 pub(crate) mod lock;
@@ -195,6 +196,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), (&addresses, &roles))
         }
         A::ChangeSdsAddress { sds, address, change } => state.change_sds_address(sds, address, *change),
+        A::SetFaultSet { sds, fault_set } => state.set_fault_set(sds, fault_set.as_ref()),
         A::RenameSds { sds, name } => state.rename_sds(sds, name),
         A::RemoveSds { sds, force, .. } => state.noting_loss(context.at_s, |state| state.remove_sds(sds, *force)),
         A::AddDevice { name, sds, storage_pool, path } => {

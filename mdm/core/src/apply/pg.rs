@@ -86,6 +86,7 @@ impl State {
     fn put_pg_of_term(&mut self, mut record: PgRecord, renewed: bool) {
         let pg = record.config.pg;
         let revision = self.next_revision();
+        record.is_doubled = record.is_doubled && self.is_doubled(&record.config.isr);
         let Some(before) = self.pgs.get(&pg) else { return };
         if renewed || record.config != before.config {
             let epoch = Epoch(revision.0.max(before.config.epoch.0 + 1));

@@ -193,6 +193,7 @@ pub(crate) fn is_whole(state: &State, record: &PgRecord) -> bool {
     let copies = state.storage_pools().get(&record.config.pg.pool).map_or(0, |pool| usize::from(pool.copies));
     record.config.primary.is_some()
         && record.replacing.is_none()
+        && !record.is_doubled
         && record.config.learners.is_empty()
         && record.config.isr.len() == copies
         && record.config.isr.iter().all(|device| state.is_fit(*device) && state.is_counted(*device))

@@ -127,6 +127,7 @@ pub(super) fn admin() -> Vec<Admin> {
             address: text("10.0.1.1"),
             change: AddressChange::Add(AddressRole::Clients),
         },
+        Admin::SetFaultSet { sds: name("sds1"), fault_set: Some(name("rack")) },
         Admin::RenameSds { sds: name("sds1"), name: new.clone() },
         Admin::RemoveSds { sds: name("sds1"), force: true, accept_loss: vec![] },
         Admin::AddDevice {

@@ -38,6 +38,7 @@ pub(super) fn full() -> State {
         suspects: BTreeSet::from([DeviceId(14)]),
         replacing: Some(Replacement { from: DeviceId(13), to: DeviceId(14) }),
         new_copies: BTreeSet::new(),
+        is_doubled: false,
     };
     let registration =
         Registration { nonces: vec![61, 62], refused: vec![(DeviceId(17), text("why"))], removing: true };

@@ -130,6 +130,7 @@ fn record_of(config: PgConfig) -> PgRecord {
         suspects: Default::default(),
         replacing: None,
         new_copies: Default::default(),
+        is_doubled: false,
     }
 }
 
@@ -201,6 +202,11 @@ impl Rescue {
         for (pg, isr) in changed {
             let revision = state.revision;
             state.pgs.edit(pg, |record| leave_unled(record, isr, revision));
+        }
+        // Maps do not say which groups a change of fault sets has left unfinished.
+        let doubled = state.pgs.values().filter(|record| state.is_doubled(&record.config.isr));
+        for pg in doubled.map(|record| record.config.pg).collect::<Vec<_>>() {
+            state.pgs.edit(pg, |record| record.is_doubled = true);
         }
     }
 
@@ -289,5 +295,5 @@ fn leave_unled(record: &mut PgRecord, isr: Vec<DeviceId>, revision: Revision) {
         rest_given_up: false,
     };
     let suspects = std::mem::take(&mut record.suspects);
-    *record = PgRecord { suspects, ..record_of(config) };
+    *record = PgRecord { suspects, is_doubled: record.is_doubled, ..record_of(config) };
 }

@@ -88,6 +88,7 @@ fn is_busy(record: &PgRecord) -> bool {
         || !record.uncertain.is_empty()
         || !record.suspects.is_empty()
         || record.replacing.is_some()
+        || record.is_doubled
 }
 
 /// The values of each key.

@@ -63,6 +63,9 @@ pub struct PgRecord {
     /// Learners that were never in sync. Their devices have yet to take the group's data, and nothing is lost if they are dropped.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub new_copies: BTreeSet<DeviceId>,
+    /// A change of fault sets has put two in-sync members into one fault unit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_doubled: bool,
 }
 
 impl PgRecord {
@@ -92,6 +95,7 @@ impl PgRecord {
             suspects: BTreeSet::new(),
             replacing: None,
             new_copies: BTreeSet::new(),
+            is_doubled: false,
         }
     }
 

@@ -1,8 +1,10 @@
-//! Disks that change without failing.
+//! Disks that change without failing, and servers that change their fault set.
 
+use mdm_api::command::AdminCommand;
 use mdm_api::health::{DiskHealth, Verdict};
 
 use super::Undo;
+use crate::clock::SECOND;
 use crate::core::Input;
 use crate::disk::Discards;
 use crate::host::sds::Slot;
@@ -23,6 +25,16 @@ pub(crate) fn health(word: &str) -> Option<DiskHealth> {
     Some(health)
 }
 
+/// The one fault set of a simulated system.
+pub(crate) const FAULT_SET: &str = "rack";
+
+pub(crate) fn set_fault_set(server: usize, is_member: bool) -> AdminCommand {
+    AdminCommand::SetFaultSet {
+        sds: format!("sds{server}").as_str().into(),
+        fault_set: is_member.then(|| FAULT_SET.into()),
+    }
+}
+
 impl World {
     /// Changes a disk, and lets its server notice.
     pub(crate) fn change_disk(&mut self, server: NodeId, slot: usize, change: impl FnOnce(&mut Slot)) {
@@ -36,6 +48,17 @@ impl World {
         let server = self.pick(&self.core.directory.sds_nodes.clone());
         let slots = self.slots_of(server);
         (server, self.faults.rng.index(slots))
+    }
+
+    pub(super) fn join_fault_set(&mut self) -> bool {
+        let servers = self.core.directory.sds_nodes.len();
+        let first = self.faults.rng.index(servers);
+        for server in [first, (first + 1) % servers] {
+            self.operator().command(set_fault_set(server, true));
+            let duration = self.duration() + 2 * SECOND;
+            self.undo_after(duration, Undo::FaultSet(server));
+        }
+        true
     }
 
     pub(super) fn grow_disk(&mut self) -> bool {
