@@ -26,6 +26,7 @@ const READ: u16 = 0;
 const WRITE: u16 = 1;
 const DISCONNECT: u16 = 2;
 const FLUSH: u16 = 3;
+const TRIM: u16 = 4;
 
 /// How long a request may take before a run counts as stuck: longer than any pause that is promised.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -175,6 +176,11 @@ impl Client {
     /// Writes; when this returns the data is durable.
     pub fn write(&mut self, offset: u64, data: &[u8]) -> anyhow::Result<()> {
         self.request(WRITE, offset, data.len(), data)
+    }
+
+    /// Discards a range.
+    pub fn trim(&mut self, offset: u64, length: usize) -> anyhow::Result<()> {
+        self.request(TRIM, offset, length, &[])
     }
 
     /// Flushes.

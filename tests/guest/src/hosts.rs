@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
 
+pub mod disks;
 mod whole;
 
 use crate::initrd;
@@ -121,11 +122,17 @@ pub fn run(kernels: &[PathBuf], disk: &Path, only: Option<&str>) -> anyhow::Resu
         let first = FIRST.into_iter().filter(|story| is_wanted(story, index == 0));
         let last = LAST.into_iter().filter(|story| is_wanted(story, index + 1 == kernels.len()));
         let wanted: Vec<Story> = [JOIN].into_iter().chain(first).chain(last).collect();
-        with_system(&options, |system| on_kernel(system, kernel, disk, &wanted))
+        with_system(&options, |system| on_kernel(system, kernel, disk, &wanted, boot))
     })
 }
 
-fn on_kernel(system: &System, kernel: &Path, disk: &Path, stories: &[Story]) -> anyhow::Result<()> {
+fn on_kernel(
+    system: &System,
+    kernel: &Path,
+    disk: &Path,
+    stories: &[Story],
+    boot: fn(&System, &Path, &Path) -> anyhow::Result<Machine>,
+) -> anyhow::Result<()> {
     let release = initrd::release(kernel)?;
     let folder = tempfile::Builder::new().prefix("ashlar-guest-").tempdir()?;
     let folder = folder.path();

@@ -56,13 +56,15 @@ pub struct Machine {
 }
 
 /// QEMU's options for the processors. Emulation is the same wherever the test runs; ASHLAR_GUEST_ACCEL=kvm is for a hurry.
-fn processors(has_systemd: bool) -> String {
+fn processors(counts_instructions: bool) -> String {
     // It has the instructions for checksums and AES. Newer ones are slow to emulate.
     const MODEL: &str = "-cpu Westmere,+rdrand";
     match std::env::var("ASHLAR_GUEST_ACCEL") {
         Ok(accelerator) => format!("-accel {accelerator} -cpu max -smp 2"),
         // The guest's clock counts its instructions, 2 ns each. So a busy machine causes no time-outs between its daemons.
-        Err(_) if has_systemd && !harness::checks_speed() => format!("-accel tcg {MODEL} -smp 1 -icount shift=1"),
+        Err(_) if counts_instructions && !harness::checks_speed() => {
+            format!("-accel tcg {MODEL} -smp 1 -icount shift=1")
+        }
         Err(_) => format!("-accel tcg,thread=multi {MODEL} -smp 2"),
     }
 }
@@ -70,6 +72,18 @@ fn processors(has_systemd: bool) -> String {
 impl Machine {
     /// Boots. A guest that has a disk has a network for its shells alone, `eth0`: its own may come and go.
     pub fn boot(kernel: &Path, initrd: &Path, folder: &Path, tap: Tap, disk: Option<&Path>) -> anyhow::Result<Self> {
+        Self::boot_with(kernel, initrd, folder, tap, disk, &[])
+    }
+
+    /// The same with further options for QEMU. Such a guest has a real clock, as a data server of the system outside needs.
+    pub fn boot_with(
+        kernel: &Path,
+        initrd: &Path,
+        folder: &Path,
+        tap: Tap,
+        disk: Option<&Path>,
+        options: &[String],
+    ) -> anyhow::Result<Self> {
         // 10.0.2.2: this machine, as QEMU's user network has it.
         let (address, machine) = match disk {
             None => (tap.machine.as_str(), tap.machine.as_str()),
@@ -86,7 +100,10 @@ impl Machine {
             tap.own
         );
         let mut command = Command::new("qemu-system-x86_64");
-        command.args(processors(disk.is_some()).split(' ')).args(["-m", &MEMORY_MIB.to_string()]);
+        command
+            .args(processors(disk.is_some() && options.is_empty()).split(' '))
+            .args(options)
+            .args(["-m", &MEMORY_MIB.to_string()]);
         command.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"]);
         command.arg("-serial").arg(format!("file:{}", console.display()));
         command.arg("-kernel").arg(initrd::kernel_image(kernel)?).arg("-initrd").arg(initrd).arg("-append").arg(line);

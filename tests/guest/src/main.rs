@@ -72,6 +72,15 @@ enum Command {
         #[arg(long)]
         only: Option<String>,
     },
+    /// Boot a host with systemd as a data server, with emulated NVMe disks.
+    Disks {
+        /// A kernel package of Debian, unpacked; several run one after the other.
+        #[arg(long, required = true)]
+        kernel: Vec<PathBuf>,
+        /// The disk that `tests/guest/image` has made.
+        #[arg(long)]
+        disk: PathBuf,
+    },
     /// In the guest: heavy file activity in a directory until a file appears.
     Churn {
         /// Where.
@@ -120,6 +129,7 @@ fn main() -> ExitCode {
             steps::run(&kernel, steps::Extent { restarts, kills }, only.as_deref())
         }
         Command::Hosts { kernel, disk, only } => hosts::run(&kernel, &disk, only.as_deref()),
+        Command::Disks { kernel, disk } => kernel.iter().try_for_each(|kernel| hosts::disks::run(kernel, &disk)),
         Command::Ask { request } => work::ask(&request),
         Command::Churn { directory, until, threads } => work::churn::run(&directory, &until, threads),
         Command::Check { directory } => work::churn::check(&directory),

@@ -19,3 +19,9 @@ fn every_step_holds_on_every_kernel() {
     run("tests/guest/run", &["devices", "--only", ""]);
     run("tests/guest/run", &["hosts", "--only", ""]);
 }
+
+#[test]
+#[ignore = "long: emulates a data server on each kernel"]
+fn nvme_disks_show_their_health_and_survive_their_removal() {
+    run("tests/guest/run", &["disks"]);
+}

@@ -312,9 +312,18 @@ impl SdsHost {
         let known = self.slots.iter().filter(|slot| slot.health != DiskHealth::default());
         let health = known.map(|slot| (slot.path.clone(), slot.health)).collect();
         self.step(core, Event::DiskHealth(health));
+        self.labels().into_iter().for_each(|event| self.step(core, event));
         let grown = self.slots.iter().filter(|slot| slot.disk.size() > core.plan.device_bytes);
         let sizes: Vec<_> = grown.filter_map(|slot| Some((slot.open?, slot.disk.size()))).collect();
         sizes.into_iter().for_each(|(device, size_bytes)| self.step(core, Event::DeviceResized { device, size_bytes }));
+    }
+
+    /// Only disks that report their health have a serial number.
+    fn labels(&self) -> Vec<Event> {
+        let known = self.slots.iter().filter(|slot| slot.health != DiskHealth::default());
+        let label =
+            |slot: &Slot| Some(Event::DeviceLabelled { device: slot.open?, label: DiskLabel::new("", &slot.path, "") });
+        known.filter_map(label).collect()
     }
 
     /// Tells the server which devices have stalled, or answer again.
@@ -433,9 +442,9 @@ impl SdsHost {
                     if let Some(slot) = self.slots.iter().position(|slot| slot.path == path) {
                         core.directory.devices.entry(device).or_insert((self.node, slot));
                     }
-                    events.push(Event::DeviceLabelled { device, label: DiskLabel::new("", &path, "") });
                     events.extend(core.plan.discards.then_some(Event::DeviceDiscards { device }));
-                    events.push(self.open(device, &path));
+                    let opened = self.open(device, &path);
+                    events.extend(self.labels().into_iter().chain([opened]));
                 }
                 Action::CloseDevice { device } => self.close(device),
                 Action::Disk { device, requests } => self.submit(core, device, requests),
