@@ -154,7 +154,8 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));
     let mut all: Vec<Problem> = all.into_iter().map(|problem| space::mention_growth(facts, problem)).collect();
-    all.sort_by_key(|problem| problem.alert.severity != Severity::Critical);
+    // In a slow pool copies drop out again and again, so waiting for them heals nothing.
+    all.sort_by_key(|problem| (problem.alert.severity != Severity::Critical, problem.alert.code != "pool_slow"));
     all
 }
 
