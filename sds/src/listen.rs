@@ -21,7 +21,8 @@ pub(crate) fn for_data(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListen
             _ => bind_in_advance(*address),
         };
         let listener = bound.with_context(|| {
-            format!("cannot listen on {address}: stop what uses the port, or change 'listen' in the configuration")
+            let key = if addresses.first() == Some(address) { "listen" } else { "also_listen" };
+            format!("cannot listen on {address}: stop what uses the port, or change '{key}' in the configuration")
         })?;
         listener.set_nonblocking(true).context("cannot set up the listening socket")?;
         Ok(listener)
