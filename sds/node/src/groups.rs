@@ -150,6 +150,12 @@ impl Groups {
         self.all.iter().map(|((pg, device), group)| (*pg, *device, &**group))
     }
 
+    /// All, beginning with this one or its successor.
+    pub(crate) fn iter_from(&self, first: (PgId, DeviceId)) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
+        let all = self.all.range(first..).chain(self.all.range(..first));
+        all.map(|((pg, device), group)| (*pg, *device, &**group))
+    }
+
     /// Those that heartbeats speak of.
     pub(crate) fn reported(&self) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
         self.reported.iter().filter_map(|(pg, device)| Some((*pg, *device, self.get(*pg, *device)?)))

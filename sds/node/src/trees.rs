@@ -36,6 +36,8 @@ pub(crate) struct SharedLayers {
     /// The pass that each group has had, and in which term.
     passed: BTreeMap<PgId, (Term, u64)>,
     current: Option<(PgId, DeviceId, Term)>,
+    /// The group that began a pass last. The search for the next one starts there, so a round takes linear time.
+    latest: (PgId, DeviceId),
     /// All groups have had it.
     is_over: bool,
     /// When what could not be done is tried again.
@@ -201,11 +203,13 @@ impl Node {
             let term = group.serving_term()?;
             folding.round_for(pg, term, fenced).map(|_| (pg, device, term))
         };
-        let to_fold = folding.is_running().then(|| self.groups.iter().find_map(is_to_fold)).flatten();
-        match to_fold.or_else(|| self.groups.iter().find_map(is_due)) {
+        let groups = || self.groups.iter_from(self.layers.latest);
+        let to_fold = folding.is_running().then(|| groups().find_map(is_to_fold)).flatten();
+        match to_fold.or_else(|| groups().find_map(is_due)) {
             Some((pg, device, term)) => {
                 self.layers.folding.pass_begins(pg, term, fenced);
                 self.layers.current = Some((pg, device, term));
+                self.layers.latest = (pg, device);
                 let event = ReplicaEvent::Tidy { pass, trees: self.layers.trees.clone() };
                 self.work.push_back(Work::Replica { pg, device, event });
             }
