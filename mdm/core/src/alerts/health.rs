@@ -6,8 +6,9 @@ use mdm_api::command::Severity;
 use mdm_api::health::{DiskHealth, Media};
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
+use mdm_api::remedy::Remedy;
 
-use super::remedies::device_title;
+use super::remedies::{device_title, replace_disk};
 use super::slow::replacement;
 use super::{Problem, alert, named};
 use crate::assessment::Facts;
@@ -38,7 +39,9 @@ fn worn_or_failing(facts: &Facts<'_>, row: &Row<'_>, health: &DiskHealth) -> Opt
     let object = device_title(facts.state, row.id);
     let mut problem = Problem::new(facts.state, Severity::Warning, code, object, message, replacement(facts, row));
     // The usual text is for a disk that does not respond.
-    problem.alert.remedy = problem.alert.remedy.replace("reconnect or replace", "replace");
+    if let [Remedy::ReplaceDisk { device }] = problem.remedies[..] {
+        problem.alert.remedy = replace_disk(facts.state, device, "replace");
+    }
     Some(problem)
 }
 

@@ -38,6 +38,16 @@ fn start(daemons: &[Daemon]) -> Option<String> {
     ))
 }
 
+fn disk_title(state: &State, device: DeviceId) -> String {
+    let label = state.disks().get(&device).map(|disk| format!(" ({disk})"));
+    format!("the disk of {}{}", device_title(state, device), label.unwrap_or_default())
+}
+
+/// The text of [`Remedy::ReplaceDisk`]. It begins with `verb`.
+pub(super) fn replace_disk(state: &State, device: DeviceId, verb: &str) -> String {
+    format!("{verb} {}: `scli device replace {} --path PATH`", disk_title(state, device), argument(state, device))
+}
+
 fn one(state: &State, remedy: Remedy) -> Option<String> {
     let pool_name = |pool| Some(state.storage_pools().get(&pool)?.name.as_str());
     let pool_argument = |pool| {
@@ -45,10 +55,6 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
         pool_name(pool).filter(|_| namesakes.count() == 1).map_or_else(|| pool.to_string(), str::to_owned)
     };
     let scli = |verb: &str, device| format!("scli device {verb} {}", argument(state, device));
-    let disk = |device| {
-        let label = state.disks().get(&device).map(|disk| format!(" ({disk})"));
-        format!("the disk of {}{}", device_title(state, device), label.unwrap_or_default())
-    };
     Some(match remedy {
         Remedy::Rejoin { daemon } => {
             let daemon = Daemon::of(state, daemon);
@@ -97,7 +103,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
         Remedy::RepairDisk { device } => format!(
             "keep {}: its data may be needed. Check its cable and the kernel log. If it is broken but readable, stop its SDS and \
              copy it to a new disk at the same path",
-            disk(device)
+            disk_title(state, device)
         ),
         Remedy::EndMaintenance { sds } => {
             let name = &state.sds().get(&sds)?.name;
@@ -115,7 +121,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
                 record if record.slow.is_set() => "unless another program keeps it busy, replace",
                 _ => "reconnect or replace",
             };
-            format!("{verb} {}: `{} --path PATH`", disk(device), scli("replace", device))
+            replace_disk(state, device, verb)
         }
         Remedy::ClearError { device } if state.devices().get(&device)?.state != DeviceState::Failed => {
             format!("if the cause has passed, return it to normal use now: `{}`", scli("clear-error", device))
