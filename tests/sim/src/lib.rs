@@ -17,6 +17,7 @@ pub mod marking;
 pub mod marks;
 pub mod net;
 pub mod panics;
+pub mod paths;
 pub mod plan;
 pub mod report;
 pub mod rng;

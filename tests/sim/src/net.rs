@@ -15,6 +15,7 @@ use sds_api::buf::AlignedBuf;
 use sds_api::seal::Sealer;
 
 use crate::clock::{MS, Time};
+use crate::paths::{Paths, Route};
 use crate::rng::Rng;
 
 /// A host with its one process.
@@ -147,6 +148,8 @@ struct Conn {
     ends: [NodeId; 2],
     port: Port,
     caller: PeerRole,
+    /// Only connections to data servers have one.
+    route: Option<Route>,
     open: [bool; 2],
     established: [bool; 2],
     /// `pipes[i]` goes from `ends[i]`.
@@ -175,6 +178,8 @@ pub enum Later {
     DialTimeout(ConnId),
     /// Ends that hear nothing give up, if the link is still as it was.
     GiveUp(ConnId, u32),
+    /// Both ends give up, because their path has dropped a message.
+    Abort(ConnId),
 }
 
 /// A host as the network sees it.
@@ -220,6 +225,8 @@ pub struct Net {
     pub resent: u64,
     /// Bits to flip in the next frames.
     pub flips: u32,
+    /// Faults that affect only some connections or packets of a link.
+    pub paths: Paths,
 }
 
 impl Net {
@@ -237,6 +244,7 @@ impl Net {
             bytes: 0,
             resent: 0,
             flips: 0,
+            paths: Paths::default(),
         }
     }
 
@@ -290,6 +298,7 @@ impl Net {
             ends: [from, to],
             port,
             caller,
+            route: (port == Port::Data).then(|| self.paths.choose(now, [from, to])),
             open: [true, true],
             established: [false, false],
             pipes: [Pipe::default(), Pipe::default()],
@@ -401,6 +410,7 @@ impl Net {
                 }
             }
             Later::GiveUp(id, cuts) => self.give_up(id, cuts, out),
+            Later::Abort(id) => self.abort(id, out),
         }
     }
 
@@ -410,6 +420,9 @@ impl Net {
         conn.pipes[side].scheduled = false;
         if self.links[from * self.nodes + to].cut || !reach[to].powered || reach[to].paused {
             return; // goes on when that ends
+        }
+        if self.is_dropped(id, side) {
+            return out.later.push((now + self.rng.between(3000, 6000) * MS, Later::Abort(id)));
         }
         let Some(conn) = self.conn(id) else { return };
         let Some((_, item)) = conn.pipes[side].queue.pop_front() else { return };
@@ -454,6 +467,13 @@ impl Net {
         }
     }
 
+    /// True if the path drops the next message of a direction.
+    fn is_dropped(&self, id: ConnId, side: usize) -> bool {
+        let Some(conn) = &self.conns[id.0 as usize] else { return false };
+        let bytes = if let Some((_, Item::Frame(frame))) = conn.pipes[side].queue.front() { frame.len() } else { 0 };
+        conn.route.is_some_and(|route| self.paths.drops(route, conn.ends, bytes))
+    }
+
     fn give_up(&mut self, id: ConnId, cuts: u32, out: &mut Effects) {
         let Some(conn) = self.conn(id) else { return };
         let (ends, open) = (conn.ends, conn.open);
@@ -461,9 +481,14 @@ impl Net {
             links[a * self.nodes + b].cut && links[a * self.nodes + b].cuts == cuts
         };
         let is_cut = same(ends[0], ends[1], &self.links) || same(ends[1], ends[0], &self.links);
-        if !is_cut && open == [true, true] {
-            return;
+        if is_cut || open != [true, true] {
+            self.abort(id, out);
         }
+    }
+
+    fn abort(&mut self, id: ConnId, out: &mut Effects) {
+        let Some(conn) = self.conn(id) else { return };
+        let (ends, open) = (conn.ends, conn.open);
         for side in 0..2 {
             if open[side] && self.conn(id).is_some_and(|conn| conn.established[side]) {
                 self.end(id, side);
@@ -521,6 +546,7 @@ impl Net {
 
     /// The process of a host has ended. With power its kernel resets all; without, nobody hears anything.
     pub fn process_ended(&mut self, now: Time, node: NodeId, powered: bool, out: &mut Effects) {
+        self.paths.forget(node);
         for id in self.conns_of(node) {
             let Some(conn) = self.conn(id) else { continue };
             let side = usize::from(conn.ends[1] == node);

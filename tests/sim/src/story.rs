@@ -20,6 +20,8 @@
 //! disk leader hangs          the disk of a manager
 //! slow-network sds0          its round trips to other servers take 30 ms
 //! flap sds0                  its link is down for 2 s of every 6
+//! drop-jumbo-frames sds0     its switch port does
+//! add-address sds0           a second one; then cut-first-address sds0
 //! wait redundant             also: dark, served, isr 1, some isr 2, feeding, answered
 //! run 500 ms                 time passes
 //! stopwatch, within 2000 ms  at most so much time has passed between the two
@@ -190,6 +192,11 @@ impl Story {
             ["power-on", host] => self.at(host, World::power_on),
             ["slow-network", host] => self.at(host, |world, node| world.set_server_slowness(node, 500)),
             ["flap", host] => self.at(host, |world, node| _ = world.flap(node, u64::MAX)),
+            ["drop-jumbo-frames", host] => self.at(host, |world, node| _ = world.core.net.paths.bad_ports.insert(node)),
+            ["add-address", host] => Ok(self.operate(hardware::add_second_address(self.place(self.node(host)?)?))),
+            ["cut-first-address", host] => {
+                self.at(host, |world, node| _ = world.core.net.paths.dead_addresses.insert(node))
+            }
             ["pause", host] => self.at(host, World::pause),
             ["resume", host] => self.at(host, World::resume),
             ["cut", from, to] => {

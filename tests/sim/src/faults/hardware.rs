@@ -1,5 +1,6 @@
-//! Disks that change without failing, and servers that change their fault set.
+//! Disks that change without failing, and servers that change their fault set or their addresses.
 
+use mdm_api::address::{AddressChange, AddressRole};
 use mdm_api::command::AdminCommand;
 use mdm_api::health::{DiskHealth, Verdict};
 
@@ -32,6 +33,14 @@ pub(crate) fn set_fault_set(server: usize, is_member: bool) -> AdminCommand {
     AdminCommand::SetFaultSet {
         sds: format!("sds{server}").as_str().into(),
         fault_set: is_member.then(|| FAULT_SET.into()),
+    }
+}
+
+pub(crate) fn add_second_address(server: usize) -> AdminCommand {
+    AdminCommand::ChangeSdsAddress {
+        sds: format!("sds{server}").as_str().into(),
+        address: format!("spare{server}:7000"),
+        change: AddressChange::Add(AddressRole::All),
     }
 }
 

@@ -300,7 +300,9 @@ impl SdsHost {
         {
             self.next_heartbeat = now.plus_ms(Timing::DEFAULT.heartbeat_ms);
             data_node.count_layers(now);
-            control.beat(core, &data_node.heartbeat(now));
+            let mut heartbeat = data_node.heartbeat(now);
+            heartbeat.paths = core.net.paths.report(core.now, self.node, &core.directory);
+            control.beat(core, &heartbeat);
         }
         if let (Some(data_node), Some(links)) = (&self.data_node, &mut self.links) {
             links.dial(core, data_node);

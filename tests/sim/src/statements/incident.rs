@@ -5,9 +5,10 @@ use mdm_api::model::RebuildSpeed;
 
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
-use crate::faults::flapping;
+use crate::faults::{flapping, hardware};
 use crate::host::Host;
 use crate::net::NodeId;
+use crate::paths::Paths;
 use crate::run::Outcome;
 use crate::world::World;
 
@@ -28,6 +29,8 @@ enum Lasting {
     CutClientFromLeaderAndServer,
     CutServers,
     Flap,
+    DropJumboFrames,
+    CutFirstAddress,
     CutServerFromManagers,
     UnplugDisk,
     SilenceDisk,
@@ -41,7 +44,7 @@ enum Lasting {
 }
 
 /// Each as often as it is drawn.
-const KINDS: [Lasting; 21] = [
+const KINDS: [Lasting; 23] = [
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopServer,
@@ -52,6 +55,8 @@ const KINDS: [Lasting; 21] = [
     Lasting::CutClientFromLeaderAndServer,
     Lasting::CutServers,
     Lasting::Flap,
+    Lasting::DropJumboFrames,
+    Lasting::CutFirstAddress,
     Lasting::CutServerFromManagers,
     Lasting::UnplugDisk,
     Lasting::UnplugDisk,
@@ -135,6 +140,16 @@ impl World {
                 self.flap(server, u64::MAX);
                 self.probe_for(flapping::NOTICED_WITHIN);
             }
+            Lasting::DropJumboFrames => {
+                self.core.net.paths.bad_ports.insert(if is_hard { server } else { client });
+                self.probe_for(NOTICED_WITHIN);
+            }
+            Lasting::CutFirstAddress => {
+                if self.attempt(hardware::add_second_address(place)) {
+                    self.core.net.paths.dead_addresses.insert(server);
+                    self.probe_for(NOTICED_WITHIN);
+                }
+            }
             Lasting::CutServerFromManagers => self.cut_both_ways(server, &directory.mdm_nodes),
             Lasting::UnplugDisk | Lasting::SilenceDisk | Lasting::FillFileSystem => {
                 let Host::Sds(host) = &mut self.hosts[server] else { return };
@@ -196,6 +211,7 @@ impl World {
     fn end_incident(&mut self, outcome: &mut Outcome) -> Result<(), String> {
         self.core.directory.sds_nodes.clone().into_iter().for_each(|server| self.end_flapping(server));
         self.heal_links(|_, _| true);
+        self.core.net.paths = Paths::default();
         self.unstall();
         self.end_slowness();
         self.repair_managers();

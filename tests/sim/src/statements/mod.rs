@@ -31,8 +31,10 @@ const LAG: Time = 30 * SECOND;
 const COPIED_WITHIN: Time = 10 * SECOND;
 /// Alerts about how a seed's system is set up. They last.
 pub(crate) const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_few_groups"];
-/// Its remedy is only a text: to repair what the disks share.
+// The remedies of these alerts are only texts.
 const POOL_SLOW: &str = "pool_slow";
+const MTU_MISMATCH: &str = "mtu_mismatch";
+const PATH_DOWN: &str = "sds_path_down";
 
 /// What the checks remember.
 #[derive(Default)]
@@ -203,6 +205,8 @@ impl World {
                 POOL_SLOW => {
                     2 * self.disks().filter(|slot| slot.disk.condition.slowness > 1).count() > self.disks().count()
                 }
+                MTU_MISMATCH => self.names_any(&alert.object, &self.core.net.paths.bad_ports),
+                PATH_DOWN => self.names_any(&alert.object, &self.core.net.paths.dead_addresses),
                 "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
             };
@@ -211,6 +215,16 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// True if the object of an alert names one of these data servers.
+    fn names_any(&self, object: &str, servers: &BTreeSet<NodeId>) -> bool {
+        servers.iter().any(|node| self.names(object, *node))
+    }
+
+    fn names(&self, object: &str, server: NodeId) -> bool {
+        let place = self.core.directory.sds_nodes.iter().position(|node| *node == server);
+        place.is_some_and(|place| object.contains(&format!("SDS sds{place} ")))
     }
 
     fn is_needed(&self, view: &SystemView, remedy: Remedy) -> Option<bool> {

@@ -1,14 +1,14 @@
 //! S6 and S7: an operator who knows nothing, and follows the first remedy again and again, heals the system.
 
 use mdm_api::assessment::Safety;
-use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
+use mdm_api::command::{AdminCommand, Alert, ObjectRef, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{DeviceId, SdsId};
 use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
 
-use super::{LAG, SET_UP};
+use super::{LAG, MTU_MISMATCH, PATH_DOWN, POOL_SLOW, SET_UP};
 use crate::clock::{SECOND, Time};
 use crate::cluster::{add_device, command};
 use crate::disk::Condition;
@@ -151,9 +151,21 @@ impl World {
                 self.add_disks(view, 0)?;
             }
             Remedy::CheckServer { sds } => self.set_server_slowness(node_of(PeerRole::Sds(sds))?, 1),
-            Remedy::Manual if view.alerts[0].code == super::POOL_SLOW => self.end_slowness(),
+            Remedy::Manual => self.follow_text(&view.alerts[0])?,
             Remedy::Wait { .. } => {}
             _ => drop(command(self, remedy.command().ok_or("it has no command")?)?),
+        }
+        Ok(())
+    }
+
+    fn follow_text(&mut self, alert: &Alert) -> Result<(), String> {
+        let mut named = self.core.directory.sds_nodes.clone();
+        named.retain(|server| self.names(&alert.object, *server));
+        match alert.code.as_str() {
+            POOL_SLOW => self.end_slowness(),
+            MTU_MISMATCH => self.core.net.paths.bad_ports.retain(|node| !named.contains(node)),
+            PATH_DOWN => self.core.net.paths.dead_addresses.retain(|node| !named.contains(node)),
+            _ => return Err("it has no command".to_owned()),
         }
         Ok(())
     }
