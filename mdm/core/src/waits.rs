@@ -35,6 +35,12 @@ struct Wait {
     waiting: Waiting,
 }
 
+impl Wait {
+    fn hangs(&self, now: Nanos) -> bool {
+        self.waiting.read_ms.max(self.waiting.write_ms) >= HANG_MS && now.ms_since(self.reported_at) < KEPT_MS
+    }
+}
+
 /// At most one entry for each mapping.
 #[derive(Clone, Debug, Default)]
 pub struct Waits(BTreeMap<(VolumeId, SdcId), Wait>);
@@ -46,6 +52,11 @@ impl Waits {
             let explained_at = self.0.get(&(waiting.volume, sdc)).map_or(Nanos(0), |wait| wait.explained_at);
             self.0.insert((waiting.volume, sdc), Wait { reported_at: now, explained_at, waiting });
         }
+    }
+
+    /// True if requests to the volume hang at any client, whatever the cause.
+    pub(crate) fn is_hanging(&self, volume: VolumeId, now: Nanos) -> bool {
+        self.0.iter().any(|((waiting, _), wait)| *waiting == volume && wait.hangs(now))
     }
 
     /// To be called after each periodic assessment. Reports lag, so the end of an outage would otherwise look like a new problem.
@@ -63,8 +74,7 @@ impl Waits {
     /// reach a server that was running all the time.
     pub(crate) fn hangs(&self, state: &State, observed: &Observed, now: Nanos) -> Vec<Hang> {
         let long = self.0.iter().filter(|(key, wait)| {
-            wait.waiting.read_ms.max(wait.waiting.write_ms) >= HANG_MS
-                && now.ms_since(wait.reported_at) < KEPT_MS
+            wait.hangs(now)
                 && state.mappings().get(key).is_some_and(|mapping| !mapping.revoked)
                 && !mutants::is_on(Mutant::IgnoreClients)
         });

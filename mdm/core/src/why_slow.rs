@@ -23,6 +23,14 @@ pub fn explain(
     now: Nanos,
 ) -> Result<Explanation, CommandError> {
     let volume = state.find_volume(volume)?;
+    let mut found = explain_finished(state, observed, volume, now);
+    if found.slowest.is_some() && observed.waits.is_hanging(volume.id, now) {
+        found.message.insert_str(0, "Some requests hang: see `scli status`. Only the finished ones are measured. ");
+    }
+    Ok(found)
+}
+
+fn explain_finished(state: &State, observed: &Observed, volume: &Volume, now: Nanos) -> Explanation {
     let client = observed.latencies.at_clients(volume.id, now);
     let server = observed.latencies.at_servers(volume.id, now);
     let mut found = Explanation::default();
@@ -34,7 +42,7 @@ pub fn explain(
     found.slowest = Part::ALL.into_iter().filter(|part| total_us(part) > 0).max_by_key(total_us);
     let Some(slowest) = found.slowest else {
         found.message = why_unmeasured(state, volume, client);
-        return Ok(found);
+        return found;
     };
     let outlier = slowest_disk(state, observed, volume, now).filter(|_| matches!(slowest, Part::Copies | Part::Disk));
     found.device = outlier.map(|disk| disk.device);
@@ -50,7 +58,7 @@ pub fn explain(
     let percent = 100 * total_us(&slowest) / Part::ALL.iter().map(total_us).sum::<u128>();
     let place = ["in the client", "on the network", "waiting for copies", "on the disks"][slowest as usize];
     found.message = format!("Requests to volume {} spend {percent} % of their time {place}. {cause}.", volume.name);
-    Ok(found)
+    found
 }
 
 fn split(client: ClientTimes, server: ServerTimes) -> Option<Breakdown> {
@@ -116,10 +124,12 @@ fn slowest_disk(state: &State, observed: &Observed, volume: &Volume, now: Nanos)
 #[cfg(test)]
 mod tests {
     use mdm_api::ids::{SdcId, VolumeId};
+    use mdm_api::io::Waiting;
     use mdm_api::latency::{DiskTimes, LatencyReport};
 
     use super::*;
     use crate::testing::{GIB, World};
+    use crate::waits::HANG_MS;
 
     struct Measured {
         world: World,
@@ -189,6 +199,15 @@ mod tests {
         let measured = Measured::new().write([0, 0, 100, 9000, 100], disks_us);
         assert_eq!(measured.after(0).device, measured.world.state.devices().keys().nth(1).copied());
         assert_eq!(Measured::new().write([90_000, 0, 100, 9000, 100], disks_us).after(0).device, None);
+    }
+
+    #[test]
+    fn hanging_requests_are_named_before_finished_ones() {
+        let mut measured = Measured::new().write([0, 0, 100, 100, 100], [100; 4]);
+        let waiting = Waiting { write_ms: HANG_MS, ..Waiting::ended(measured.volume) };
+        measured.observed.waits.note(&measured.world.state, measured.sdc, vec![waiting], Nanos(0));
+        let found = measured.after(0);
+        assert!(found.message.starts_with("Some requests hang"), "{found:?}");
     }
 
     #[test]
