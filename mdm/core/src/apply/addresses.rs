@@ -36,6 +36,10 @@ impl State {
         match change {
             AddressChange::Add(role) => {
                 let address = with_port(&sds, address);
+                if sds.addresses.contains(&address) {
+                    let problem = format!("SDS '{}' already has the address {address}", sds.name);
+                    return refuse(ErrorCode::InvalidArgument, problem, "`scli sds set-address` changes its role");
+                }
                 self.check_addresses_are_free(std::slice::from_ref(&address))?;
                 sds.addresses.push(address.clone());
                 check_addresses(&sds.addresses)?;
@@ -160,6 +164,7 @@ mod tests {
             assert!(change(&mut world, malformed, Add(All)).unwrap_err().contains("not a valid"), "{malformed}");
         }
         change(&mut world, "127.0.0.1:9", Add(All)).unwrap();
+        assert!(change(&mut world, "127.0.0.1:9", Add(Clients)).unwrap_err().contains("already has the address"));
         assert!(change(&mut world, "127.0.0.1", Remove).unwrap_err().contains("several"));
     }
 
