@@ -39,6 +39,16 @@ impl Caller {
     }
 }
 
+/// A system of one member, whose gateway answers.
+async fn single_gateway() -> (Member, Caller) {
+    let mut member = Member::new("mdm1");
+    member.create();
+    member.start();
+    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
+    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    (member, caller)
+}
+
 const DOMAINS: &str = "/api/types/ProtectionDomain/instances";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,11 +112,7 @@ async fn a_logout_that_no_leader_hears_is_no_success_and_can_be_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_who_say_nothing_hold_nobody_up() {
-    let mut member = Member::new("mdm1");
-    member.create();
-    member.start();
-    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
-    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let (member, caller) = single_gateway().await;
     let silent: Vec<TcpStream> =
         (0..700).map(|_| TcpStream::connect(&member.gateway_address).expect("connected")).collect();
     let admin = caller.login(&member, "admin");
@@ -118,11 +124,7 @@ async fn callers_who_say_nothing_hold_nobody_up() {
 async fn a_caller_whose_host_is_silent_for_seconds_keeps_its_connection() {
     const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
     const TLS_HANDSHAKE: u8 = 0x16;
-    let mut member = Member::new("mdm1");
-    member.create();
-    member.start();
-    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
-    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let (member, _) = single_gateway().await;
     let mut stalled = TcpStream::connect(&member.gateway_address).expect("connected");
     // Longer than a daemon may be silent.
     stalled.set_read_timeout(Some(Duration::from_secs(6))).unwrap();
@@ -136,11 +138,7 @@ async fn a_caller_whose_host_is_silent_for_seconds_keeps_its_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_caller_may_spend_its_time_for_a_login_on_the_handshake() {
-    let mut member = Member::new("mdm1");
-    member.create();
-    member.start();
-    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
-    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let (member, _) = single_gateway().await;
     let mut slow = TcpStream::connect(&member.gateway_address).expect("connected");
     // A third of the 30 s that the manual promises.
     slow.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
@@ -150,11 +148,7 @@ async fn a_slow_caller_may_spend_its_time_for_a_login_on_the_handshake() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn load_balancers_may_ask_by_any_method_that_changes_nothing() {
-    let mut member = Member::new("mdm1");
-    member.create();
-    member.start();
-    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
-    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let (member, caller) = single_gateway().await;
     let ask = |options: &[&str], path: &str| {
         let mut curl = Command::new("curl");
         curl.args(["-s", "-i", "--max-time", "60", "--cacert", &caller.authority]).args(options);
@@ -172,11 +166,7 @@ async fn load_balancers_may_ask_by_any_method_that_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_hangs_up_during_a_login_leaves_nothing_behind() {
-    let mut member = Member::new("mdm1");
-    member.create();
-    member.start();
-    let caller = Caller { authority: member.data().join("authority.pem").to_str().unwrap().to_owned() };
-    until("the gateway answers", async || caller.ask(&member, "", "/api/version", None).0 == 200).await;
+    let (member, caller) = single_gateway().await;
     let connections = || {
         let url = format!("http://{}/metrics", member.metrics_address);
         let text = Command::new("curl").args(["-s", &url]).output().expect("curl runs").stdout;

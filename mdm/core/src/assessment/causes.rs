@@ -72,12 +72,12 @@ impl Causes {
         self.flapping.get(&sds).map(|flapping| of_flapping(sds, flapping))
     }
 
-    /// The same while an operator must act. The server may be connected just now, but its copies do not last.
+    /// The remedy if a server flaps and an operator must act. The server may be connected just now, but its copies do not last.
     pub(crate) fn flapping_repair(&self, sds: SdsId) -> Option<Remedy> {
         self.unsteady(sds).filter(|remedy| matches!(remedy, Remedy::FixFlapping { .. }))
     }
 
-    /// The same for the server of a device.
+    /// The remedy if the server of a device flaps and an operator must act.
     pub(crate) fn flapping_repair_at(&self, state: &State, device: DeviceId) -> Option<Remedy> {
         self.flapping.first_key_value()?;
         self.flapping_repair(state.sds_of(device)?.id)
