@@ -19,6 +19,8 @@ use crate::resolve;
 
 /// A packet is lost if it is not acknowledged within this time. The kernel sends it three times meanwhile.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
+/// The kernel reports the loss within this time. It takes 3 s if the sender's own interface drops the packet.
+const REPORTED_WITHIN: Duration = Duration::from_secs(6);
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 
 /// The addresses that are being probed. Those that lose jumbo frames have the text by which they were called.
@@ -86,7 +88,7 @@ async fn is_delivered(target: SocketAddr, packets: Packets) -> io::Result<bool> 
     let packet = vec![0; socket.tcp_mss()? as usize];
     stream.write_all(&packet).await?;
     // The server refuses the zeros and closes the connection.
-    let ended = timeout(2 * ACKNOWLEDGED_WITHIN, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+    let ended = timeout(REPORTED_WITHIN, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
     Ok(!matches!(ended, Ok(Err(error)) if error.kind() == ErrorKind::TimedOut))
 }
 

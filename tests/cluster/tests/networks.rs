@@ -75,6 +75,16 @@ fn under_load(system: &System, fault: impl FnOnce() -> anyhow::Result<()>) -> an
 
 #[test]
 fn a_port_that_drops_jumbo_frames_is_named_and_io_goes_on_with_all_copies() {
+    drop_jumbo_frames_at("sds2");
+}
+
+#[test]
+fn a_server_finds_that_its_own_port_drops_jumbo_frames() {
+    drop_jumbo_frames_at("sds1");
+}
+
+/// Of the two servers, sds1 makes the connections.
+fn drop_jumbo_frames_at(server: &str) {
     with_isolated_system(|system| {
         for (port, _) in ports()? {
             ip(&["link", "set", &port.switch_port, "mtu", "9000"])?;
@@ -84,7 +94,7 @@ fn a_port_that_drops_jumbo_frames_is_named_and_io_goes_on_with_all_copies() {
         system.kill("all")?;
         system.start("all")?;
         system.wait_healthy(TIMEOUT)?;
-        let bad = port_of(system, "sds2")?.switch_port;
+        let bad = port_of(system, server)?.switch_port;
         under_load(system, || {
             ip(&["link", "set", &bad, "mtu", "1500"])?;
             wait_for_alert(system, "mtu_mismatch", "SDS sds1 to SDS sds2")?;
