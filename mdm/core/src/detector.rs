@@ -4,10 +4,12 @@
 //! if it heard another server all that time. A connection that was reset, or
 //! several servers that cannot reach one, shorten the span: a killed process is found in a fraction of a second, because
 //! its host resets what was connected to it, while one that is merely cut off from here is given the whole of it. A
-//! server that others still exchange leases with is spared for a while (F6), unless a fence waits for it.
+//! server that others still exchange leases with is spared for a while (F6), unless a fence waits for it or they use a network
+//! of their own.
 
 use std::cell::LazyCell;
 
+use mdm_api::address::AddressRole;
 use mdm_api::epoch::Nanos;
 use mdm_api::model::Sds;
 use mdm_api::timing::Timing;
@@ -112,6 +114,7 @@ fn classify<'a, Others: Iterator<Item = &'a HeartbeatRecord>>(
     }
     if silent_ms < limit_ms + CORROBORATION_MS_MAX
         && !replaced
+        && !has_server_network(sds)
         && live_others().any(|other| corroborates(other, sds))
         && !is_fence_pending(state)
     {
@@ -129,6 +132,11 @@ fn corroborates(other: &HeartbeatRecord, sds: &Sds) -> bool {
     other.heartbeat.leases_with.contains(&sds.id) && !other.heartbeat.unreachable.contains(&sds.id)
 }
 
+/// True if other servers may reach it while no client does.
+fn has_server_network(sds: &Sds) -> bool {
+    sds.address_roles.values().any(|role| *role == AddressRole::Servers)
+}
+
 /// True while a fence is pending: an unresponsive server is then not spared.
 fn is_fence_pending(state: &State) -> bool {
     state.mappings().values().any(|mapping| !mapping.fenced)
@@ -136,6 +144,7 @@ fn is_fence_pending(state: &State) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::address::AddressChange;
     use mdm_api::ids::SdsId;
 
     use super::*;
@@ -279,6 +288,17 @@ mod tests {
         assert!(watch.verdicts().is_empty(), "a reset of that time shortens nothing");
         watch.pass(450, &[dead], &[dead]);
         assert!(watch.is_dead(dead));
+    }
+
+    #[test]
+    fn leases_over_a_network_for_servers_do_not_spare_a_server() {
+        let mut watch = Watch::new();
+        let cut_off = watch.sds(0);
+        let (address, change) = ("10.0.1.1:7072".to_owned(), AddressChange::Add(AddressRole::Servers));
+        let add = mdm_api::command::AdminCommand::ChangeSdsAddress { sds: id(cut_off.0), address, change };
+        watch.world.admin(add).unwrap();
+        watch.pass(1350, &[cut_off], &[]);
+        assert!(watch.is_dead(cut_off));
     }
 
     // F6.
