@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use mdm_api::address::{AddressChange, host_of};
 use mdm_api::command::{AdminCommand as Admin, DaemonCommand as Daemon, ObjectRef};
 use mdm_api::control::{JoinRole, PeerRole};
 use mdm_api::disk::DeviceGrowth;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, VtreeId};
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
-use mdm_api::model::{AccessMode, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
+use mdm_api::model::{AccessMode, Device, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
 use mdm_api::text::steers;
 
 use crate::apply::lock;
@@ -105,7 +106,8 @@ pub fn growth(state: &State, saved_bytes: usize, command: Admin) -> Result<Admin
 /// Refuses what a data server of an earlier release could not keep (F33), and what their devices have no room for.
 pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<Admin, CommandError> {
     if let Admin::GrowDevice { device, .. } = command {
-        let to = Some(possible_growth(state, observed, &device)?);
+        // The log refuses an unknown device, and the audit list then has the attempt.
+        let to = state.find_device(&device).ok().map(|found| possible_growth(state, observed, found)).transpose()?;
         return Ok(Admin::GrowDevice { device, to });
     }
     removal::check_room(state, observed, &command)?;
@@ -137,8 +139,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     Ok(command)
 }
 
-fn possible_growth(state: &State, observed: &Observed, device: &ObjectRef) -> Result<DeviceGrowth, CommandError> {
-    let device = state.find_device(device)?;
+fn possible_growth(state: &State, observed: &Observed, device: &Device) -> Result<DeviceGrowth, CommandError> {
     let report = observed.report(state, device.id).filter(|_| observed.is_said_well(state, device.id));
     let (problem, remedy) = match report.map(|report| report.can_grow) {
         Some(Some(growth)) => return Ok(growth),
@@ -306,6 +307,10 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
             check_name(name)?;
             addresses.iter().try_for_each(|(address, _)| check_text("address", address))
         }
+        Admin::ChangeSdsAddress { address, change: AddressChange::Add(_), .. } if is_wildcard(address) => {
+            let message = format!("Other hosts cannot connect to {address}");
+            refuse(ErrorCode::InvalidArgument, message, "give one of the addresses that `ip address` shows on its host")
+        }
         Admin::ChangeSdsAddress { address, .. } => check_text("address", address),
         Admin::ReplaceDevice { path, .. } | Admin::EraseAndReplaceDevice { path, .. } => check_text("path", path),
         Admin::AddDevice { name, path, .. } | Admin::EraseAndAddDevice { name, path, .. } => {
@@ -363,6 +368,10 @@ fn check_hash(hash: &str) -> Result<(), CommandError> {
 }
 
 /// What is shown on terminals moves no cursor there.
+fn is_wildcard(address: &str) -> bool {
+    [address, host_of(address)].iter().any(|host| ["0.0.0.0", "[::]"].contains(host)) || address == "::"
+}
+
 fn check_text(what: &str, text: &str) -> Result<(), CommandError> {
     if text.chars().any(steers) {
         let message = format!("The {what} {text:?} contains control characters");

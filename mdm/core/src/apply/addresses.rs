@@ -169,6 +169,21 @@ mod tests {
     }
 
     #[test]
+    fn a_wildcard_is_no_address() {
+        let world = World::new(2, 1, 2, 8);
+        for (address, is_accepted) in
+            [("0.0.0.0", false), ("0.0.0.0:7072", false), ("::", false), ("[::]:7072", false), ("10.0.0.0", true)]
+        {
+            let add = AdminCommand::ChangeSdsAddress { sds: "sds1".into(), address: address.into(), change: Add(All) };
+            assert_eq!(
+                crate::admit::person(&world.state, &Default::default(), 0, add).is_ok(),
+                is_accepted,
+                "{address}"
+            );
+        }
+    }
+
+    #[test]
     fn a_start_at_a_known_address_keeps_the_others_and_one_at_a_new_address_replaces_them() {
         let mut world = World::new(2, 1, 2, 8);
         change(&mut world, "10.0.1.1:7072", Add(Clients)).unwrap();
