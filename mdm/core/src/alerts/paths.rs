@@ -39,7 +39,7 @@ fn small_mtu(from: &Sds, to: &Sds, address: &str) -> Alert {
 fn silent(from: &Sds, to: &Sds, address: &str) -> Alert {
     let message = "This address does not answer. The servers use another one";
     let remedy = format!(
-        "check that network on both hosts, and `also_listen` in the configuration of {0}. If the address is not needed: \
+        "check that network on both hosts, and `also_listen` in the configuration of {0}. If {0} no longer has the address: \
          `scli sds remove-address {0} {address}`",
         to.name
     );

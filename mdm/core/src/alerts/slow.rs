@@ -90,7 +90,10 @@ fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {
     let is_another_marked = || facts.survey.in_pool(pool.id).any(|other| other.is_fit && other.device.slow.is_set());
     Some(match mark.stage {
         _ if row.copies == 0 => "It holds no data".to_owned(),
-        None if is_another_marked() => format!("{effect}: a pool avoids only one server or fault set at a time"),
+        None if is_another_marked() => format!(
+            "{effect}: a pool avoids only one server or fault set at a time. If the other has recovered, end its mark with \
+             `scli device clear-error`"
+        ),
         None => effect.to_owned(),
         Some(SlowStage::Evacuated) => format!("{effect} until its copies have moved to other devices"),
         Some(_) if can_evacuate(state, facts.survey, pool, mark) => {
