@@ -78,7 +78,10 @@ fn join(host: &mut Host<'_>) -> anyhow::Result<String> {
         sds join --config /etc/ashlar/sds.toml --token {token}
         systemctl start ashlar-sds"
     ))?;
-    host.system.wait_healthy(TIMEOUT)?;
+    wait_until("it is connected", TIMEOUT, || {
+        let sds: Value = serde_json::from_str(&host.system.scli(&["-o", "json", "sds", "show", "guest"])?)?;
+        Ok(sds["connected"] == true)
+    })?;
     host.system.scli(&["device", "add", "--sds", "guest", "--name", "nvme", "--path", &path("data")])?;
     wait_for_device(host.system, "nvme", "its health is known", |device| {
         device["health"] == "good" && device["media"] == "ssd" && device["temperature_c"] == 50
