@@ -401,6 +401,9 @@ pub struct Heartbeat {
     /// Devices that it is reading in. A large hard disk takes minutes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub opening: Vec<DeviceId>,
+    /// It was told to stop, and is emptying its journals.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopping: bool,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

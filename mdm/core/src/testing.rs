@@ -280,6 +280,7 @@ impl World {
             paths: Default::default(),
             latencies: None,
             opening: Vec::new(),
+            is_stopping: false,
             layers: None,
         }
     }

@@ -656,6 +656,7 @@ impl Node {
 
     /// Applies and checkpoints everything, for an orderly stop.
     pub(crate) fn drain(&mut self) {
+        self.is_stopping = true;
         let devices: Vec<DeviceId> = self.devices.keys().copied().collect();
         for device in devices {
             if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {

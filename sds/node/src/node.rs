@@ -63,6 +63,8 @@ pub struct Node {
     pub(crate) devices: BTreeMap<DeviceId, Device>,
     /// By serial number.
     pub(crate) disk_health: BTreeMap<String, DiskHealth>,
+    /// [`Event::Drain`] has come.
+    pub(crate) is_stopping: bool,
     pub(crate) groups: Groups,
     pub(crate) clients: Clients,
     pub(crate) peers: Peers,
@@ -108,6 +110,7 @@ impl Node {
             context: None,
             devices: BTreeMap::new(),
             disk_health: BTreeMap::new(),
+            is_stopping: false,
             groups: Groups::default(),
             clients: Clients::default(),
             peers: Peers::default(),

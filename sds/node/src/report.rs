@@ -217,6 +217,7 @@ impl Node {
             paths: Default::default(),
             opening: self.devices.iter().filter(|(_, slot)| slot.is_opening(now)).map(|(id, _)| *id).collect(),
             latencies: self.latencies.report.clone(),
+            is_stopping: self.is_stopping,
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();

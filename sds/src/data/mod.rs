@@ -189,6 +189,7 @@ impl EventLoop {
             Some(Seldom::Opened(opened)) => self.disks.opened(opened).into_iter().for_each(|event| self.step(event)),
             Some(Seldom::Stop) => {
                 *drain_until = Some(clock::now().plus_ms(DRAIN_MS));
+                self.next_heartbeat = Nanos(0);
                 self.step(Event::Drain);
             }
             Some(Seldom::Alarm(rung)) => rung.context("the timer")?,

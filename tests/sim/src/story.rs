@@ -11,7 +11,7 @@
 //! answers                    what came of requests that had no answer in time
 //! fill-some                  eight blocks of each chunk are written
 //! fill                       whole chunks are written, one after the other, until there is no answer
-//! crash sds0, start sds0     also: power-off, power-on, pause, resume
+//! crash sds0, start sds0     also: power-off, power-on, pause, resume, begin-stop
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
@@ -187,6 +187,11 @@ impl Story {
             ["fill-some"] => self.fill_some(),
             ["answers"] => Ok(self.answers()),
             ["crash", host] => self.at(host, |world, node| world.crash(node, false)),
+            ["begin-stop", host] => self.at(host, |world, node| {
+                if let Host::Sds(server) = &mut world.hosts[node] {
+                    server.begin_stop(&mut world.core);
+                }
+            }),
             ["start", host] => self.at(host, World::start),
             ["power-off", host] => self.at(host, |world, node| world.crash(node, true)),
             ["power-on", host] => self.at(host, World::power_on),

@@ -65,6 +65,16 @@ fn a_server_may_be_stopped_while_every_group_has_another_copy() {
 }
 
 #[test]
+fn no_server_may_be_stopped_while_another_is_stopping() {
+    let mut live = system(4);
+    let mut heartbeat = live.world.heartbeat(*live.world.state.sds().keys().next().unwrap());
+    heartbeat.is_stopping = true;
+    live.observed.heartbeat(live.now, heartbeat, Timing::DEFAULT.dead_after_ms);
+    let advice = ask(&live, Plan::Stop, &["sds2"]).unwrap();
+    assert!(!advice.may && text(&advice, "What to do").contains("sds1"), "{advice:?}");
+}
+
+#[test]
 fn what_is_lost_for_good_is_named_before_it_happens() {
     let live = system(3);
     assert!(ask(&live, Plan::Lose, &["sds1"]).unwrap().may);

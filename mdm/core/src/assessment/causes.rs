@@ -28,6 +28,8 @@ pub(crate) struct Causes {
     /// Servers that count as connected but send no heartbeats. The failure detector waits for longer if other servers still reach
     /// them, or if it hears none at all.
     pub(crate) unheard: BTreeMap<SdsId, Remedy>,
+    /// Servers that still work, but were told to stop.
+    pub(crate) stopping: BTreeMap<SdsId, Remedy>,
     /// The servers that come and go, whether or not they are connected now.
     pub(crate) flapping: BTreeMap<SdsId, Flapping>,
     /// The devices that cannot be relied on.
@@ -50,6 +52,8 @@ impl Causes {
         }
         let is_unheard = |sds: &Sds| sds.connected && view.observed.silent_ms(sds.id, view.now) >= UNHEARD_MS;
         let unheard = comebacks(state, view, is_unheard);
+        let stopping = view.observed.heartbeat_records().filter(|(_, last)| last.heartbeat.is_stopping);
+        let stopping = stopping.map(|(sds, _)| (*sds, Remedy::Start { daemon: PeerRole::Sds(*sds) })).collect();
         let troubled = survey.all().iter().filter(|row| !row.is_fit || has_problem(row));
         let broken =
             troubled.clone().filter(|row| !servers.contains_key(&row.device.sds) && is_broken(state, view, row));
@@ -64,7 +68,7 @@ impl Causes {
         };
         let devices = troubled.map(|row| (row.id, remedy(row))).collect();
         let broken_links = view.observed.broken_links(state, view.now);
-        Self { servers, unheard, flapping, devices, broken_devices, broken_links }
+        Self { servers, unheard, stopping, flapping, devices, broken_devices, broken_links }
     }
 
     /// The remedy if a server comes and goes.

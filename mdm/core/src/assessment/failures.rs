@@ -55,6 +55,7 @@ impl<'a> Facts<'a> {
         let is_unsure = record.suspects.contains(&device) || record.uncertain.contains_key(&device);
         (self.causes.devices.get(&device).copied())
             .or_else(|| self.causes.unheard.get(&sds.id).copied())
+            .or_else(|| self.causes.stopping.get(&sds.id).copied())
             .or_else(|| self.causes.unsteady(sds.id))
             .or_else(|| sds.maintenance.map(|_| Remedy::EndMaintenance { sds: sds.id }))
             .or_else(|| record.config.isr.iter().find_map(|other| self.causes.link(self.state, device, *other)))

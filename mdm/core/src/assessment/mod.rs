@@ -69,7 +69,12 @@ impl<'a> Facts<'a> {
         let hangs = view.observed.waits.hangs(state, view.observed, view.now);
         let causes = Causes::of(state, view, survey);
         let ends = causes.broken_links.iter().flat_map(|(from, to)| [from, to]);
-        let cut_off: BTreeSet<_> = ends.chain(causes.unheard.keys()).chain(causes.flapping.keys()).copied().collect();
+        let cut_off: BTreeSet<_> = ends
+            .chain(causes.unheard.keys())
+            .chain(causes.stopping.keys())
+            .chain(causes.flapping.keys())
+            .copied()
+            .collect();
         let unsound = survey.all().iter().filter(|row| {
             !row.is_fit
                 || row.slot.is_none()

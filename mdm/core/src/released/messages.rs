@@ -196,6 +196,7 @@ pub(super) fn heartbeat() -> Heartbeat {
         paths: Default::default(),
         latencies: None,
         opening: Vec::new(),
+        is_stopping: false,
     }
 }
 
@@ -389,6 +390,7 @@ pub(super) fn all() -> Vec<(String, Message)> {
         ("Heartbeat.BlankDisks", Message::Heartbeat(Box::new(offering))),
         ("Heartbeat.Layers", Message::Heartbeat(Box::new(summing))),
         ("Heartbeat.Paths", Message::Heartbeat(Box::new(probing))),
+        ("Heartbeat.Stopping", Message::Heartbeat(Box::new(Heartbeat { is_stopping: true, ..heartbeat() }))),
         ("Heartbeat.Slowness", Message::Heartbeat(Box::new(measuring))),
         (
             "HeartbeatAck",

@@ -281,6 +281,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         paths: Default::default(),
         latencies: None,
         opening: Vec::new(),
+        is_stopping: false,
         layers: None,
     }
 }

@@ -221,6 +221,11 @@ impl SdsHost {
         seen
     }
 
+    /// The process is told to stop. It goes on working until somebody ends it.
+    pub fn begin_stop(&mut self, core: &mut Core) {
+        self.step(core, Event::Drain);
+    }
+
     /// The process has ended.
     pub fn ended(&mut self, power_lost: bool) {
         self.seen = self.counted();

@@ -133,6 +133,7 @@ impl Server {
             paths: Default::default(),
             latencies: None,
             opening: Vec::new(),
+            is_stopping: false,
             layers,
         }
     }
