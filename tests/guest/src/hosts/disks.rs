@@ -92,7 +92,7 @@ fn join(host: &mut Host<'_>) -> anyhow::Result<String> {
 fn warnings(host: &mut Host<'_>) -> anyhow::Result<String> {
     let mut monitor = UnixStream::connect(host.folder.join("monitor"))?;
     for (warning, expected) in [(2, &["device_hot"][..]), (1, &["device_failing"]), (0, &[])] {
-        writeln!(monitor, "qom-set data smart_critical_warning {warning}")?;
+        writeln!(monitor, "qom-set /machine/peripheral/data smart_critical_warning {warning}")?;
         wait_until(&format!("the alerts are {expected:?}"), TIMEOUT, || {
             host.run("systemctl reset-failed; systemctl start ashlar-sds-health")?;
             let alerts: Vec<Value> = serde_json::from_str(&host.system.scli(&["-o", "json", "alert", "list"])?)?;
