@@ -11,6 +11,7 @@ use crate::links;
 use crate::widgets::{percent, plain_panel};
 use crate::words::number;
 
+/// Reads and writes are the columns, so that the table fits a phone.
 pub fn of_volume(view: &SystemView, found: &Explanation) -> Markup {
     let rows = mdm_view::latency::rows(found);
     let body = html! {
@@ -19,20 +20,20 @@ pub fn of_volume(view: &SystemView, found: &Explanation) -> Markup {
             table {
                 thead { tr {
                     th { "Operation" }
-                    @for title in ["Requests", "Latency", "Client queue", "Network", "Copies", "Disk"] { th.n { (title) } }
+                    @for row in &rows { th.n { (row.text("operation").unwrap_or_default()) } }
                 } }
                 tbody {
-                    @for row in &rows {
+                    @for (title, at) in ["Requests", "Latency", "Client queue", "Network", "Copies", "Disk"].into_iter().zip(1..) {
                         tr {
-                            th scope="row" { (row.text("operation").unwrap_or_default()) }
-                            @for (key, value) in &row.0[1..] { td.n { (cell(key, value)) } }
+                            th scope="row" { (title) }
+                            @for (key, value) in rows.iter().map(|row| &row.0[at]) { td.n { (cell(key, value)) } }
                         }
                     }
                 }
             }
         }
     };
-    plain_panel("Where the time goes", &body)
+    plain_panel("Latency by part", &body)
 }
 
 pub fn of_disk(times: &DiskTimes) -> Markup {
