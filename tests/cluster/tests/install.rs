@@ -82,6 +82,7 @@ fn the_guide_has_the_units_of_the_packages() {
             Some(("/etc/systemd/system", unit)) => {
                 let daemon = match unit.trim_start_matches("ashlar-").trim_end_matches(".service") {
                     "volumes" => "sdc",
+                    "sds-health" | "sds-health.timer" => "sds",
                     daemon => daemon,
                 };
                 programs::root().join(daemon).join("systemd").join(unit)
@@ -92,7 +93,7 @@ fn the_guide_has_the_units_of_the_packages() {
         assert_eq!(settings(&text), settings(&std::fs::read_to_string(packaged).unwrap()), "{path}");
         units += 1;
     }
-    assert_eq!(units, 5);
+    assert_eq!(units, 7);
 }
 
 #[test]
