@@ -161,9 +161,14 @@ impl World {
         };
         self.core.trace.word(self.core.now ^ (node as u64) << 56);
         self.core.trace.word(word);
+        let configs = self.core.watch.configs;
         self.core.at = Some(node);
         self.hosts[node].input(&mut self.core, input);
         self.core.at = None;
+        // A damaged copy may be the only one in sync for just milliseconds.
+        if self.core.watch.configs != configs {
+            self.note_exposed();
+        }
         if !self.core.watch.protocol.risen.is_empty() {
             self.compare_risen();
         }

@@ -63,3 +63,9 @@ fn writes_that_hang_beside_a_flapping_server_do_not_advise_to_wait() {
 fn a_manager_that_has_started_names_a_cut_link_before_disks_are_added() {
     assert_eq!(run(250_982_021_441_947, &Options::default()).failure, None);
 }
+
+/// In this seed a copy with a bad block is the only one in sync for 20 ms, and the next copy is made from it.
+#[test]
+fn a_block_may_be_lost_if_its_only_copy_in_sync_was_damaged_for_a_moment() {
+    assert_eq!(run(2806, &Options::default()).failure, None);
+}
