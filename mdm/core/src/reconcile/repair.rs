@@ -230,6 +230,8 @@ impl View<'_> {
             .staying_isr(record)
             .chain(record.config.learners.iter().copied().filter(|d| self.is_live(record, *d)));
         let taken: Vec<FaultUnit> = stays.filter_map(|device| state.fault_unit(device)).collect();
+        let is_only_slow = |own: &DeviceId| state.is_slow(*own) && self.can_take_copy(record, *own);
+        let has_slow_copy = record.config.learners.iter().any(is_only_slow);
         let table = self.tables.entry(pg.pool).or_insert_with(|| PoolTable::of(state, pg.pool));
         let (observed, grace_ms) = (self.observed, self.timing.rebuild_grace_ms);
         let (pool, survey) =
@@ -241,8 +243,7 @@ impl View<'_> {
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
         let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.dead_after_ms;
         let mut choose = |may: &dyn Fn(DeviceId) -> bool| table.choose(&taken, mix(u64::from(pg.index)), may);
-        // One that is slow or was stuck lately is better than none. But a copy does not move between slow devices.
-        let has_slow_copy = record.config.learners.iter().any(|own| state.is_slow(*own) && state.is_fit(*own));
+        // One that is slow or was stuck lately is better than none. But slowness alone moves no copy to another slow device.
         let is_better_than_none =
             |device| !(stuck_at(device).is_some_and(is_stuck) || has_slow_copy && state.is_slow(device));
         let chosen = choose(&|device| may(device) && stuck_at(device).is_none() && !state.is_slow(device))
@@ -251,11 +252,14 @@ impl View<'_> {
         Some(chosen)
     }
 
-    /// True if the device answers and can take a copy from the group's primary.
+    /// True if the group counts on this learner.
     fn is_live(&self, record: &PgRecord, device: DeviceId) -> bool {
-        self.observed.is_well(self.state, device)
-            && !self.is_stuck(record, device)
-            && !is_too_slow(self.state, record, device)
+        self.can_take_copy(record, device) && !is_too_slow(self.state, record, device)
+    }
+
+    /// True if the device answers and can take a copy from the group's primary.
+    fn can_take_copy(&self, record: &PgRecord, device: DeviceId) -> bool {
+        self.observed.is_well(self.state, device) && !self.is_stuck(record, device)
     }
 
     fn is_stuck(&self, record: &PgRecord, device: DeviceId) -> bool {

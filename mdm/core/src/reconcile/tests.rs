@@ -6,9 +6,10 @@ use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef};
 use mdm_api::config::{PgChange, PgChangeKind};
 use mdm_api::control::ResyncReport;
 use mdm_api::ids::{DeviceId, PgId, SdcId, SdsId, VolumeId};
+use mdm_api::slow::SlowStage;
 use mdm_api::timing::Timing;
 
-use crate::command::{Command, LeaderCommand, PgUpdateKind};
+use crate::command::{Command, LeaderCommand, PgUpdateKind, SlowChange};
 use crate::reconcile::{appoint, is_settled};
 use crate::testing::{GIB, Live, World, id};
 use crate::view::PgHealth;
@@ -557,6 +558,38 @@ fn a_learner_that_does_not_answer_is_replaced_after_the_grace() {
     assert_eq!(live.world.pg(pg).learners, [silent]);
     live.pass(15_000);
     assert_eq!(live.world.pg(pg).learners.len(), 2, "another takes its place");
+}
+
+/// Three servers hold three copies. The one on a slow server falls behind, and `hinder` keeps it from catching up.
+fn uses_the_other_disk_of_a_slow_server(hinder: impl Fn(&mut Live, DeviceId)) {
+    let mut live = live(3, 2, 3, 1);
+    live.pass(2000);
+    let pg = live.world.pg_ids()[0];
+    let config = live.world.pg(pg);
+    let behind = *config.isr.iter().find(|member| Some(**member) != config.primary).unwrap();
+    let all = live.world.state.devices();
+    let slow = all.values().filter(|device| device.sds == all[&behind].sds);
+    let marks = slow.map(|device| SlowChange { device: device.id, from: device.slow, to: Some(SlowStage::Demoted) });
+    live.world.run(Command::Leader(LeaderCommand::MarkSlowDevices(marks.collect()))).unwrap();
+    live.world.change(pg, mdm_api::config::PgChangeKind::RemoveIsr(behind)).unwrap();
+    live.resync = false;
+    live.pass(70_000);
+    assert_eq!(live.world.pg(pg).learners, [behind], "slowness alone moves nothing");
+    hinder(&mut live, behind);
+    live.resync = true;
+    live.pass(70_000);
+    assert!(live.world.state.is_slow(behind));
+    assert!(live.all_healthy() && !live.world.pg(pg).names(behind));
+}
+
+#[test]
+fn a_copy_on_a_silent_disk_of_a_slow_server_is_made_on_its_other_disk() {
+    uses_the_other_disk_of_a_slow_server(|live, device| live.stalled = [device].into());
+}
+
+#[test]
+fn a_copy_on_a_full_disk_of_a_slow_server_is_made_on_its_other_disk() {
+    uses_the_other_disk_of_a_slow_server(|live, device| live.full = [device].into());
 }
 
 #[test]
