@@ -96,7 +96,7 @@ pub struct Observed {
     pub(crate) blank_disks: BlankDisks,
     pub(crate) slowness: Slowness,
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,
-    /// Who cannot be reached by whom.
+    /// By the server that complains, and the one that it cannot reach.
     cut_off: BTreeMap<(SdsId, SdsId), Complaint>,
     outages: BTreeMap<SdsId, Outages>,
     /// Devices on which writes or copies wait for space.
@@ -266,7 +266,7 @@ impl Observed {
         if !self.heartbeats.keys().eq(state.sds().keys()) {
             self.heartbeats.retain(|sds, _| state.sds().contains_key(sds));
             self.blank_disks.forget_removed(state);
-            self.cut_off.retain(|(to, from), _| state.sds().contains_key(to) && state.sds().contains_key(from));
+            self.cut_off.retain(|(from, to), _| state.sds().contains_key(from) && state.sds().contains_key(to));
         }
         self.cut_off.retain(|_, cut| now.ms_since(cut.said_at) < CUT_OFF_KEPT_MS);
         self.full

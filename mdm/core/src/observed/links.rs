@@ -4,6 +4,7 @@
 //! link until it works. Otherwise its alert would end too early, and nobody would notice the repair.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use mdm_api::control::Heartbeat;
 use mdm_api::epoch::Nanos;
@@ -26,25 +27,15 @@ impl Observed {
         // A server that nobody hears is not cut off from one alone.
         let is_heard = |sds: &&SdsId| self.heartbeats.get(sds).is_some_and(|last| now.ms_since(last.at) < gap_ms);
         for other in heartbeat.unreachable.iter().filter(is_heard) {
-            Complaint::note(&mut self.cut_off, (*other, heartbeat.sds), now, gap_ms, CUT_OFF_KEPT_MS);
+            Complaint::note(&mut self.cut_off, (heartbeat.sds, *other), now, gap_ms, CUT_OFF_KEPT_MS);
         }
         // A server has leases with hundreds of others, and complains about few.
-        let accused: Vec<SdsId> =
-            self.accused().filter(|to| self.cut_off.contains_key(&(*to, heartbeat.sds))).collect();
-        if accused.is_empty() {
-            return;
+        for ((_, other), cut) in self.cut_off.range_mut(complaints_by(heartbeat.sds)) {
+            cut.has_recovered = cut.has_recovered
+                || now.ms_since(cut.said_at) >= RECOVERED_AFTER_MS
+                    && !heartbeat.unreachable.contains(other)
+                    && heartbeat.leases_with.contains(other);
         }
-        for other in heartbeat.leases_with.iter().filter(|other| accused.binary_search(other).is_ok()) {
-            if let Some(cut) = self.cut_off.get_mut(&(*other, heartbeat.sds)) {
-                cut.has_recovered |= now.ms_since(cut.said_at) >= RECOVERED_AFTER_MS;
-            }
-        }
-    }
-
-    /// The servers about which there are complaints, in order.
-    fn accused(&self) -> impl Iterator<Item = SdsId> {
-        let first_from = |from: u64| self.cut_off.range((SdsId(from), SdsId(0))..).next().map(|((to, _), _)| *to);
-        std::iter::successors(first_from(0), move |last| first_from(last.0.checked_add(1)?))
     }
 
     /// True if both servers are connected, and `holds` for what each says of the other. One end alone may only want a connection that
@@ -55,33 +46,35 @@ impl Observed {
         })
     }
 
-    fn complaints_about(&self, to: SdsId) -> impl Iterator<Item = (&(SdsId, SdsId), &Complaint)> {
-        self.cut_off.range((to, SdsId(0))..=(to, SdsId(u64::MAX)))
-    }
-
     /// Pairs of connected servers that cannot reach each other, the lower id first.
     pub(crate) fn broken_links(&self, state: &State, now: Nanos) -> BTreeSet<(SdsId, SdsId)> {
         let lasts = |cut: &Complaint| {
             now.ms_since(cut.said_at) < LATELY_MS && cut.said_at.ms_since(cut.since) >= BROKEN_AFTER_MS
         };
-        let pairs = self.cut_off.keys().copied().filter(|(to, from)| to < from);
+        let pairs = self.cut_off.keys().copied().filter(|(from, to)| from < to);
         pairs.filter(|pair| self.is_mutual(state, *pair, lasts)).collect()
     }
 
     /// The servers to which this one must keep connecting, even if they share no group.
     pub fn probed_peers(&self, state: &State, sds: SdsId, now: Nanos) -> Vec<SdsId> {
         let was_broken = |cut: &Complaint| cut.ms >= BROKEN_AFTER_MS && now.ms_since(cut.said_at) < PROBED_MS;
-        let pairs = self.complaints_about(sds).map(|(pair, _)| *pair);
+        let pairs = self.cut_off.range(complaints_by(sds)).map(|(pair, _)| *pair);
         pairs.filter(|pair| self.is_mutual(state, *pair, was_broken)).map(|(_, other)| other).collect()
     }
 
     /// When the first server last said that it cannot reach the second one, if it has said so for as long as this in all.
     pub(crate) fn cut_off_at(&self, from: SdsId, to: SdsId, for_ms: u64) -> Option<Nanos> {
-        self.cut_off.get(&(to, from)).filter(|cut| cut.ms >= for_ms).map(|cut| cut.said_at)
+        self.cut_off.get(&(from, to)).filter(|cut| cut.ms >= for_ms).map(|cut| cut.said_at)
     }
 
-    /// True if there is a server that could not reach this one for so long, and has not been seen to reach it since.
-    pub(crate) fn is_cut_off(&self, to: SdsId, for_ms: u64) -> bool {
-        self.complaints_about(to).any(|(_, cut)| cut.ms >= for_ms && !cut.has_recovered)
+    /// The servers that another one could not reach for so long, and has not been seen to reach since.
+    pub(crate) fn cut_off_servers(&self, for_ms: u64) -> BTreeSet<SdsId> {
+        let open = self.cut_off.iter().filter(|(_, cut)| cut.ms >= for_ms && !cut.has_recovered);
+        open.map(|((_, to), _)| *to).collect()
     }
+}
+
+/// The keys of one server's complaints.
+fn complaints_by(sds: SdsId) -> RangeInclusive<(SdsId, SdsId)> {
+    (sds, SdsId(0))..=(sds, SdsId(u64::MAX))
 }

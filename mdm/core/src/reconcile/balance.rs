@@ -20,8 +20,9 @@ use crate::survey::Survey;
 /// Moves to begin.
 pub fn propose(state: &State, observed: &Observed, timing: &Timing) -> Vec<Command> {
     // What cannot be reached from everywhere, or is full, would be given up again and again.
+    let cut_off = observed.cut_off_servers(timing.rebuild_grace_ms);
     let is_free = |device| {
-        state.sds_of(device).is_some_and(|sds| !observed.is_cut_off(sds.id, timing.rebuild_grace_ms))
+        state.sds_of(device).is_some_and(|sds| !cut_off.contains(&sds.id))
             && observed.full_at(device, timing.rebuild_grace_ms).is_none()
     };
     let may = |device| observed.is_well(state, device) && !state.is_in_maintenance(device) && is_free(device);
