@@ -15,6 +15,7 @@
 //! cut sds0 mdm0              both ways; cut-one-way; heal mends all links; `leader` is the metadata manager that leads
 //! disk sds0 fails-writes     also: fails-flush, errs, is-unplugged, recovers, hangs, rots, rots-journal, wipes, notes and rolls-back
 //! disk sds0 slows            100 ms for an operation; also crawls (2 s) and speeds-up
+//! disk sds0 stalls-discards  each takes 20 s
 //! disk sds0 is-failing       it says so itself; also is-worn, is-hot and is-good
 //! disk sds0 doubles          its size does; grow sds0 lets the device use it
 //! disk leader hangs          the disk of a manager
@@ -55,7 +56,7 @@ use crate::check::linear;
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::{self, add_device, command, map_command};
 use crate::core::Input;
-use crate::disk::PAGE;
+use crate::disk::{Discards, PAGE};
 use crate::faults::hardware;
 use crate::history::{BLOCK, Outcome};
 use crate::host::Host;
@@ -492,6 +493,7 @@ impl Story {
                     (what != "recovers", what == "is-unplugged");
             }
             "hangs" => slot.disk.condition.hangs = true,
+            "stalls-discards" => slot.disk.condition.discards = Discards::Stall,
             "rots" => {
                 self.world.core.watch.may_lose_blocks = true;
                 slot.disk.rot_all(data);

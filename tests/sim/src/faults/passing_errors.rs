@@ -104,6 +104,9 @@ impl World {
             self.wait(BACK_WITHIN, "I/O did not resume after disk errors", World::is_quiet)?;
         }
         for device in self.failed_but_intact().map(|device| device.id).collect::<Vec<_>>() {
+            // A stalled discard may outlast the faults.
+            let is_free = |world: &Self| !world.slot_of(device).is_some_and(Slot::is_closing);
+            self.wait(BACK_WITHIN, "a failed disk stays locked", is_free)?;
             let answer = cluster::command(self, clear_error(device));
             // It may have returned by itself meanwhile. One that was damaged besides may not open.
             let is_failed = self.failed_but_intact().any(|failed| failed.id == device);

@@ -99,6 +99,11 @@ impl Slot {
         self.is_sick() || self.disk.condition.fails_flush
     }
 
+    /// A closed device stays locked until its last operation has ended.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.open.is_none() && self.disk.is_busy()
+    }
+
     /// True if a write was refused for lack of space, and has not ended since.
     pub fn waits_for_space(&self) -> bool {
         !self.without_room.is_empty()
@@ -511,8 +516,7 @@ impl SdsHost {
     fn open(&mut self, device: DeviceId, path: &str) -> Event {
         let result = match self.slots.iter_mut().find(|slot| slot.path == path) {
             None => Err(format!("there is no {path}: correct the path")),
-            // A closed device stays locked until its last operation has ended.
-            Some(slot) if slot.open.is_some() || slot.disk.is_busy() => Err(format!("{path} is in use")),
+            Some(slot) if slot.open.is_some() || slot.is_closing() => Err(format!("{path} is in use")),
             // The real server reads a block when it opens a device.
             Some(slot) if slot.disk.condition.read_errs => Err(format!("reading {path}: input/output error")),
             Some(slot) => {
