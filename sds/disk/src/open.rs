@@ -27,6 +27,8 @@ use crate::limits;
 /// Interval between attempts to take a lock that is held elsewhere.
 const LOCK_AGAIN: Duration = Duration::from_millis(20);
 
+const OLD_REQUESTS: &str = "After a failure or a stall, it may only be waiting for its old requests to end";
+
 /// Why a device cannot be opened or made, and what to do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -46,11 +48,11 @@ pub enum OpenError {
     /// The device or its file system takes no writes.
     #[error("{path} is read-only; make it writable (blockdev --setrw, or mount -o remount,rw)", path = .0.display())]
     ReadOnly(PathBuf),
-    /// Mounted, or claimed by the kernel for something else.
-    #[error("{path} is in use: mounted, swap, or part of RAID, LVM or similar; see lsblk and release it", path = .0.display())]
+    /// Mounted, or claimed by the kernel for something else. A claim lasts until its last request has ended.
+    #[error("{path} is in use: mounted, swap, or part of RAID, LVM or similar; see lsblk and release it. {OLD_REQUESTS}", path = .0.display())]
     InUse(PathBuf),
     /// Another open holds the lock, and keeps it.
-    #[error("{path} is locked: another SDS (or this one) has it open; stop that one first, see fuser {path}", path = .0.display())]
+    #[error("{path} is locked: another SDS (or this one) has it open; stop that one first, see fuser {path}. {OLD_REQUESTS}", path = .0.display())]
     Locked(PathBuf),
     /// The file system cannot bypass its cache.
     #[error("{path} is on a file system without direct I/O (O_DIRECT); use ext4, XFS or a raw device", path = .0.display())]
