@@ -382,10 +382,11 @@ pub fn access(mode: AccessMode) -> &'static str {
 
 /// Whether a device can be used now: `offline` if its server is disconnected, `unavailable` if the server cannot use it.
 pub fn device_state(view: &SystemView, device: &DeviceView) -> &'static str {
-    let is_connected = view.sds.iter().any(|sds| sds.id == device.device.sds && sds.connected);
+    let server = view.sds.iter().find(|sds| sds.id == device.device.sds && sds.connected);
+    let is_open = server.is_some_and(|sds| sds.incarnation == device.device.opened_by);
     match device.device.state {
-        DeviceState::Normal if !is_connected => "offline",
-        DeviceState::Normal if device.problem.is_some() => "unavailable",
+        DeviceState::Normal if server.is_none() => "offline",
+        DeviceState::Normal if !is_open || device.problem.is_some() => "unavailable",
         DeviceState::Normal if device.device.slow.is_set() => "slow",
         DeviceState::Normal => "normal",
         DeviceState::Adding => "adding",
@@ -550,6 +551,13 @@ mod tests {
         let states: Vec<String> =
             devices(&view).iter().filter_map(|row| row.text("state").map(str::to_owned)).collect();
         assert_eq!(states, ["normal", "offline"]);
+    }
+
+    #[test]
+    fn a_device_that_its_running_server_has_not_opened_is_unavailable() {
+        let mut view = half_a_system();
+        view.sds[0].incarnation = Some(mdm_api::ids::ProcessIncarnation(2));
+        assert_eq!(device_state(&view, &view.devices[0]), "unavailable");
     }
 
     #[test]
