@@ -12,7 +12,7 @@ use mdm_api::disk::DeviceGrowth;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, VtreeId};
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
-use mdm_api::model::{AccessMode, Device, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
+use mdm_api::model::{AccessMode, Device, DeviceState, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
 use mdm_api::text::steers;
 
 use crate::apply::lock;
@@ -127,6 +127,15 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     {
         let message = format!("SDS '{}' runs a release without `clear-error`", sds.name);
         return refuse(ErrorCode::Unavailable, message, "upgrade it, then try again");
+    }
+    if let Admin::ClearDeviceError { device } = &command
+        && let Ok(device) = state.find_device(device)
+        && device.slow.is_set()
+        && device.state != DeviceState::Failed
+        && !observed.responds(state, device.id)
+    {
+        let message = format!("Device '{}' is offline or does not respond, so it stays marked as slow", device.name);
+        return refuse(ErrorCode::WrongState, message, "see `scli alert list`, and try again when the device works");
     }
     if let Admin::AcceptLoss { device } = &command
         && let Some(sds) = state.find_device(device).ok().and_then(|device| state.sds().get(&device.sds))

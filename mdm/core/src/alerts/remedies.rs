@@ -118,7 +118,9 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
         Remedy::ReplaceDisk { device } => {
             let verb = match state.devices().get(&device)? {
                 record if record.state == DeviceState::Failed => "replace",
-                record if record.slow.is_set() => "unless another program keeps it busy, replace",
+                record if record.slow.is_set() && !record.stalled && state.is_fit(device) => {
+                    "unless another program keeps it busy, replace"
+                }
                 _ => "reconnect or replace",
             };
             replace_disk(state, device, verb)

@@ -88,6 +88,8 @@ fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {
         "Reads and writes wait for it"
     };
     let is_another_marked = || facts.survey.in_pool(pool.id).any(|other| other.is_fit && other.device.slow.is_set());
+    let has_space = || can_evacuate(state, facts.survey, pool, mark, |_| true);
+    let has_space_now = || can_evacuate(state, facts.survey, pool, mark, |id| facts.view.observed.is_well(state, id));
     Some(match mark.stage {
         _ if row.copies == 0 => "It holds no data".to_owned(),
         None if is_another_marked() => format!(
@@ -96,9 +98,8 @@ fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {
         ),
         None => effect.to_owned(),
         Some(SlowStage::Evacuated) => format!("{effect} until its copies have moved to other devices"),
-        Some(_) if can_evacuate(state, facts.survey, pool, mark) => {
-            format!("{effect}. Its copies move after {} of slowness", span(EVACUATE_AFTER_S))
-        }
+        Some(_) if has_space_now() => format!("{effect}. Its copies move after {} of slowness", span(EVACUATE_AFTER_S)),
+        Some(_) if has_space() => format!("{effect}. Its copies stay until the other devices of its pool work again"),
         Some(_) => format!("{effect}. Its copies stay, because no other device can take them"),
     })
 }

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::audit::By;
 use mdm_api::command::{AdminCommand, DaemonCommand, NewSnapshot};
 use mdm_api::control::{DeviceReport, PeerRole};
-use mdm_api::ids::{MdmId, SdsId};
+use mdm_api::ids::{DeviceId, MdmId, SdsId};
+use mdm_api::slow::{SlowMark, SlowStage};
 
 use super::*;
-use crate::command::{Command, LeaderCommand};
+use crate::command::{Command, LeaderCommand, SlowChange};
 use crate::testing::{GIB, Live, World, id};
 use crate::view::{cluster_view, system_view};
 
@@ -91,7 +92,7 @@ impl Watch {
     }
 }
 
-fn device_report(device: mdm_api::ids::DeviceId, used_bytes: u64, free_bytes: u64) -> DeviceReport {
+fn device_report(device: DeviceId, used_bytes: u64, free_bytes: u64) -> DeviceReport {
     DeviceReport { device, used_bytes, free_bytes, ..DeviceReport::default() }
 }
 
@@ -347,6 +348,50 @@ fn the_alerts_of_failed_devices_advise_what_loses_no_data() {
     for Alert { remedy, .. } in failed {
         assert!(remedy.starts_with("keep the disk") && remedy.contains("scli device clear-error"), "{remedy}");
         assert!(!remedy.contains("--force") && !remedy.contains("device replace"), "{remedy}");
+    }
+}
+
+/// Two servers with two devices each. One device is marked as slow. Returns it, and the other device of its server.
+fn with_a_slow_device() -> (Watch, [DeviceId; 2]) {
+    let mut watch = Watch::new(2);
+    let world = &mut watch.live.world;
+    let own: [DeviceId; 2] = world.state.devices_of(*world.state.sds().keys().next().unwrap()).try_into().unwrap();
+    let mark = SlowChange { device: own[0], from: SlowMark::default(), to: Some(SlowStage::Demoted) };
+    world.run(Command::Leader(LeaderCommand::MarkSlowDevices(vec![mark]))).unwrap();
+    (watch, own)
+}
+
+#[test]
+fn a_slow_device_is_not_said_to_be_emptied_onto_a_device_that_hangs() {
+    let (mut watch, [_, other]) = with_a_slow_device();
+    let message = |watch: &Watch| watch.alerts().into_iter().find(|alert| alert.code == "device_slow").unwrap().message;
+    watch.report(|_| {});
+    assert!(message(&watch).contains("Its copies move after"), "{}", message(&watch));
+    watch.live.stalled.insert(other);
+    watch.live.pass(3000);
+    assert!(message(&watch).contains("Its copies stay until"), "{}", message(&watch));
+}
+
+#[test]
+fn a_slow_device_that_hangs_or_is_not_opened_is_treated_as_broken() {
+    let hang = |live: &mut Live, device| _ = live.stalled.insert(device);
+    let restart_without = |live: &mut Live, device| {
+        let sds = live.world.state.devices()[&device].sds;
+        live.world.register_with(sds, |devices| devices.retain(|other| other.device != device));
+    };
+    let cases: [(fn(&mut Live, DeviceId), _); 2] = [(hang, "device_unusable"), (restart_without, "device_not_opened")];
+    for (fault, code) in cases {
+        let (mut watch, [slow, _]) = with_a_slow_device();
+        let clear = |Watch { live, .. }: &Watch| {
+            let command = AdminCommand::ClearDeviceError { device: id(slow.0) };
+            crate::admit::by_servers(&live.world.state, &live.observed, command)
+        };
+        clear(&watch).unwrap();
+        fault(&mut watch.live, slow);
+        watch.live.pass(15_000);
+        let alert = watch.alerts().into_iter().find(|alert| alert.code == code).unwrap();
+        assert!(alert.remedy.starts_with("reconnect or replace"), "{alert:?}");
+        assert!(clear(&watch).unwrap_err().message.contains("stays marked"));
     }
 }
 

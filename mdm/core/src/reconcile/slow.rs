@@ -33,10 +33,16 @@ pub(crate) fn recovery_s(mark: SlowMark) -> u64 {
     (RECOVERY_S << mark.count.saturating_sub(1).min(8)).min(RECOVERY_S_MAX)
 }
 
-/// True if the pool can do without its marked devices.
-pub(crate) fn can_evacuate(state: &State, survey: &Survey<'_>, pool: &StoragePool, mark: SlowMark) -> bool {
+/// True if the unmarked devices that `is_target` accepts can hold the pool's data.
+pub(crate) fn can_evacuate(
+    state: &State,
+    survey: &Survey<'_>,
+    pool: &StoragePool,
+    mark: SlowMark,
+    is_target: impl Fn(DeviceId) -> bool,
+) -> bool {
     let percent = if mark.stage == Some(SlowStage::Evacuated) { REFILL_PERCENT } else { EVACUATE_PERCENT };
-    data_bytes(survey, pool) < fits(state, pool, |device| !state.is_slow(device)) / 100 * percent
+    data_bytes(survey, pool) < fits(state, pool, |device| !state.is_slow(device) && is_target(device)) / 100 * percent
 }
 
 /// The marks to change. To be asked once in each window.
@@ -74,8 +80,9 @@ fn next(state: &State, survey: &Survey<'_>, device: &Device, track: &Track) -> O
         return None;
     }
     let has_lasted = track.is_slow_now() && track.slow_windows * WINDOW_S >= EVACUATE_AFTER_S;
+    // The mark does not change with each outage of another device.
     let is_evacuated = (has_lasted || state.is_evacuated(device.id))
-        && can_evacuate(state, survey, state.storage_pools().get(&device.pool)?, device.slow);
+        && can_evacuate(state, survey, state.storage_pools().get(&device.pool)?, device.slow, |_| true);
     Some(if is_evacuated { SlowStage::Evacuated } else { SlowStage::Demoted })
 }
 
