@@ -25,6 +25,8 @@ const GRACE: Duration = Duration::from_secs(60);
 const BEFORE: Duration = Duration::from_secs(20);
 /// How long a rebuild may take, the grace before it included.
 const REBUILDING: Duration = Duration::from_secs(1800);
+/// Each look at a rebuild starts `scli`, which takes CPU time from the writer that is measured.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a return took.
 #[derive(Clone, Copy, Debug)]
@@ -182,6 +184,7 @@ fn follow(system: &System, outcome: &mut Rebuild) -> anyhow::Result<Instant> {
     let mut most = 0;
     let mut estimate: Option<(Instant, u64)> = None;
     shell::wait_until("the copies are made anew", REBUILDING, || {
+        let_pass(LOOK_EVERY);
         let (left, remaining_s, is_whole) = progress(system)?;
         most = most.max(left);
         if left > 0 {
