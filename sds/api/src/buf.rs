@@ -1,79 +1,23 @@
 //! Aligned, shared buffers.
 //!
 //! Payload bytes are read from a socket or a disk once, into memory that direct I/O accepts, and then travel as
-//! `bytes::Bytes`: shared, sliced, never copied. This module owns the only allocation with an alignment.
+//! `bytes::Bytes`: shared, sliced, never copied. This module owns the only allocations with an alignment.
 //!
-//! Buffers that are dropped wait in a pool for the next one of their size: for a large request, to allocate, zero and fault in
-//! memory costs more than to fill it.
-//!
-//! Always true: the start and the capacity of an [`AlignedBuf`] are multiples of [`ALIGNMENT`]; its bytes are initialised; the
-//! pool keeps at most [`POOL_BYTES_MAX`].
+//! Always true: the start and the capacity of an [`AlignedBuf`] are multiples of [`ALIGNMENT`]; its bytes are initialised.
 
 #![allow(unsafe_code)]
 
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+mod pool;
+
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
+pub use pool::{POOL_BYTES_MAX, trim_pool};
+
 /// What O_DIRECT may ask for on any device of today: 4 KiB.
 pub const ALIGNMENT: usize = 4096;
-/// What the pool keeps at most. See [`trim_pool`].
-pub const POOL_BYTES_MAX: usize = 128 << 20;
-/// Up to here it costs less to overwrite memory that was used before with zeros than to ask for new pages.
-const ZEROED_BY_HAND_MAX: usize = 64 << 10;
-/// Sizes that are kept: 4 KiB, 8 KiB, .. 4 MiB.
-const SIZES: usize = 11;
-
-/// Memory that nobody uses, by size. Its bytes are initialised.
-static POOL: [Mutex<Pool>; SIZES] = [const { Mutex::new(Pool { idle: Vec::new(), spare: 0 }) }; SIZES];
-static POOLED_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-struct Pool {
-    idle: Vec<Idle>,
-    /// The fewest that were there since it was last trimmed.
-    spare: usize,
-}
-
-struct Idle(NonNull<u8>);
-
-fn pool(index: usize) -> MutexGuard<'static, Pool> {
-    POOL[index].lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Gives back what nobody has needed since the last call: to be called about once a second.
-pub fn trim_pool() {
-    for index in 0..SIZES {
-        let spare = {
-            let mut pool = pool(index);
-            let rest = pool.idle.len() - pool.spare;
-            let spare = pool.idle.split_off(rest);
-            pool.spare = rest;
-            spare
-        };
-        let capacity = ALIGNMENT << index;
-        POOLED_BYTES.fetch_sub(spare.len() * capacity, Ordering::Relaxed);
-        spare.into_iter().for_each(|Idle(pointer)| free(pointer, capacity));
-    }
-}
-
-fn free(pointer: NonNull<u8>, capacity: usize) {
-    let layout = Layout::from_size_align(capacity, ALIGNMENT).expect("the layout it was allocated with");
-    // SAFETY: allocated in `allocated` with this layout. Freed once: a buffer's memory goes to the pool or here, and so does the pool's.
-    unsafe { dealloc(pointer.as_ptr(), layout) }
-}
-
-// SAFETY: the memory is uniquely owned and has no thread affinity.
-unsafe impl Send for Idle {}
-
-/// Which size of the pool a capacity is.
-fn size_index(capacity: usize) -> Option<usize> {
-    let index = (capacity / ALIGNMENT).trailing_zeros() as usize;
-    (capacity.is_power_of_two() && index < SIZES).then_some(index)
-}
 
 /// A uniquely owned, aligned block of memory. `freeze` turns it into shared `Bytes` without a copy.
 pub struct AlignedBuf {
@@ -93,23 +37,14 @@ impl AlignedBuf {
     /// # Panics
     /// If `length` is 0 or beyond `isize::MAX`; aborts when memory is exhausted, like any allocation.
     pub fn zeroed(length: usize) -> Self {
-        if length > ZEROED_BY_HAND_MAX {
-            return Self::allocated(length);
+        // For a small buffer it costs less to overwrite used memory with zeros than to ask for new pages.
+        if length > pool::SMALL_BYTES_MAX {
+            let capacity = length.next_multiple_of(ALIGNMENT);
+            return Self { pointer: pool::allocate(capacity), length, capacity };
         }
         let mut buffer = Self::to_fill(length);
         buffer.fill(0);
         buffer
-    }
-
-    /// New memory. All of it is zero.
-    fn allocated(length: usize) -> Self {
-        assert!(length > 0, "an aligned buffer has at least one byte");
-        let capacity = length.next_multiple_of(ALIGNMENT);
-        let layout = Layout::from_size_align(capacity, ALIGNMENT).expect("a length within isize::MAX");
-        // SAFETY: the layout has a size above zero.
-        let raw = unsafe { alloc_zeroed(layout) };
-        let Some(pointer) = NonNull::new(raw) else { handle_alloc_error(layout) };
-        Self { pointer, length, capacity }
     }
 
     /// A buffer of `length` bytes with stale content, for callers that overwrite all of it. Taken from the pool if it has one.
@@ -118,23 +53,8 @@ impl AlignedBuf {
     /// As [`Self::zeroed`].
     pub fn to_fill(length: usize) -> Self {
         assert!(length > 0, "an aligned buffer has at least one byte");
-        let capacity = length.next_multiple_of(ALIGNMENT);
-        let Some(index) = capacity.checked_next_power_of_two().and_then(size_index) else {
-            return Self::allocated(length);
-        };
-        let idle = {
-            let mut pool = pool(index);
-            let idle = pool.idle.pop();
-            pool.spare = pool.spare.min(pool.idle.len());
-            idle
-        };
-        let Some(Idle(pointer)) = idle else {
-            let mut buffer = Self::allocated(ALIGNMENT << index);
-            buffer.length = length;
-            return buffer;
-        };
-        POOLED_BYTES.fetch_sub(ALIGNMENT << index, Ordering::Relaxed);
-        Self { pointer, length, capacity: ALIGNMENT << index }
+        let (pointer, capacity) = pool::take(length);
+        Self { pointer, length, capacity }
     }
 
     /// A copy of `bytes` (at least one).
@@ -183,13 +103,8 @@ impl AsRef<[u8]> for AlignedBuf {
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        if let Some(index) = size_index(self.capacity) {
-            if POOLED_BYTES.fetch_add(self.capacity, Ordering::Relaxed) + self.capacity <= POOL_BYTES_MAX {
-                return pool(index).idle.push(Idle(self.pointer));
-            }
-            POOLED_BYTES.fetch_sub(self.capacity, Ordering::Relaxed);
-        }
-        free(self.pointer, self.capacity);
+        // SAFETY: the pool gave out this memory with this capacity, and nobody uses it after this.
+        unsafe { pool::give_back(self.pointer, self.capacity) }
     }
 }
 
@@ -206,27 +121,6 @@ pub fn aligned(bytes: Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn memory_that_was_dropped_is_used_again_and_the_pool_is_bounded() {
-        // A size that no other test uses.
-        let first = AlignedBuf::to_fill(3 << 20);
-        assert_eq!((first.len(), first.capacity()), (3 << 20, 4 << 20));
-        let address = first.as_ptr();
-        drop(first.freeze());
-        let again = AlignedBuf::to_fill((2 << 20) + 1);
-        assert_eq!((again.as_ptr(), again.len()), (address, (2 << 20) + 1));
-        let many: Vec<AlignedBuf> = (0..40).map(|_| AlignedBuf::to_fill(4 << 20)).collect();
-        drop((many, again));
-        let index = size_index(4 << 20).unwrap();
-        assert!(POOLED_BYTES.load(Ordering::Relaxed) <= POOL_BYTES_MAX && pool(index).idle.len() >= 30);
-        trim_pool();
-        drop(AlignedBuf::to_fill(4 << 20));
-        trim_pool();
-        assert_eq!(pool(index).idle.len(), 1, "what was not needed between two looks is given back");
-        assert!(AlignedBuf::zeroed(4 << 20).iter().all(|byte| *byte == 0), "what is asked for as zeros is zeros");
-        assert_eq!(AlignedBuf::to_fill(5 << 20).capacity(), 5 << 20, "the largest are not kept");
-    }
 
     #[test]
     fn a_frozen_buffer_keeps_its_memory_and_alignment() {

@@ -4,13 +4,14 @@ use crate::modules::Source;
 use crate::names::tokens;
 use crate::violation::Violation;
 
-/// Where code may be unsafe: disk engines, the kernel's side of NBD, sockets of data, the one aligned allocation, the calls that
-/// prepare a process for carrying I/O, and the allocator that counts for tests.
+/// Where code may be unsafe: disk engines, the kernel's side of NBD, sockets of data, aligned buffers, the calls that
+/// prepare a process for carrying I/O, and the allocators of the data server and of tests.
 const PLACES: &[&str] = &[
     "sds/disk/src/",
     "sdc/nbd/src/",
     "mdm/net/src/socket.rs",
-    "sds/api/src/buf.rs",
+    "sds/api/src/buf",
+    "sds/src/allocator.rs",
     "mdm/daemon/src/memory.rs",
     "tests/allocations/src/",
 ];
