@@ -18,6 +18,7 @@ pub mod entry;
 pub mod lost;
 pub mod open;
 pub mod peer;
+pub mod pg_table;
 pub mod queue;
 pub mod seal;
 pub mod store;

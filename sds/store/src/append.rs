@@ -6,6 +6,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::buf::aligned;
 use sds_api::entry::{ENTRY_HEADER_BYTES_MAX, Entry, EntryBody};
+use smallvec::SmallVec;
 
 use crate::action::{Action, Answer};
 use crate::error::StoreError;
@@ -13,7 +14,7 @@ use crate::frames::Item;
 use crate::journal::record::{COMMIT_BYTES, Record, encode_entry};
 use crate::journal::{Journal, Purpose};
 use crate::layer::{Pending, units_of};
-use crate::limits::{STATE_BYTES_MAX, STATES_SHARE};
+use crate::limits::{COMMIT_MARK_DELAY_MS, STATE_BYTES_MAX, STATES_SHARE};
 use crate::pg::{LogEntry, Pg};
 use crate::store::Store;
 use sds_api::store::Token;
@@ -111,7 +112,7 @@ impl Store {
     fn note_entry(&mut self, pg_id: PgId, seq: Seq, log: LogEntry) {
         self.resident += log.resident;
         self.log_bytes += log.index_bytes();
-        let pg = self.pgs.entry(pg_id).or_default();
+        let pg = self.pgs.get_or_default(pg_id);
         if let EntryBody::Drop { layers } = log.entry.body {
             pg.drops.push((seq, layers));
         }
@@ -124,7 +125,7 @@ impl Store {
         if entries.is_empty() || !entries.iter().all(is_well_formed) {
             return Err(StoreError::Malformed);
         }
-        let mut last: Vec<(PgId, Seq)> = Vec::new();
+        let mut last: SmallVec<[(PgId, Seq); 1]> = SmallVec::new();
         let (mut cost, mut control) = (0, true);
         let (mut units, mut new_layers): (u64, Vec<(LayerKey, u16)>) = (0, Vec::new());
         let mut may_wait = true;
@@ -215,7 +216,7 @@ impl Store {
             return Err(StoreError::Malformed);
         }
         let room = self.admit_control(pg_id, state.len() + 32, Purpose::State);
-        let pg = self.pgs.entry(pg_id).or_default();
+        let pg = self.pgs.get_or_default(pg_id);
         // Refused or not, it has been heard; if it is still wanted it is asked for again.
         pg.state_wanted = false;
         room?;
@@ -235,14 +236,14 @@ impl Store {
     }
 
     pub(crate) fn add_state(&mut self, pg: PgId, through: Seq, state: Bytes) {
-        self.pgs.entry(pg).or_default().states_on_their_way += 1;
+        self.pgs.get_or_default(pg).states_on_their_way += 1;
         let length = state.len() + 32;
         let record = Record::State { pg, through, state: state.clone() };
         self.journal.add(Bytes::new(), Item::State { pg, through, state }, length, |out| record.encode(out));
     }
 
     pub(crate) fn commit(&mut self, pg_id: PgId, through: Seq) {
-        let pg = self.pgs.entry(pg_id).or_default();
+        let pg = self.pgs.get_or_default(pg_id);
         if pg.forgetting || through <= pg.committed {
             return;
         }
@@ -265,7 +266,7 @@ impl Store {
             pg.committed > pg.committed_durably() && pg.log.range(waiting).any(|(_, log)| log.lsn == Some(held_at))
         };
         cost <= self.journal.room(Purpose::Mark)
-            && self.commit_dirty.iter().filter_map(|id| self.pgs.get(id)).any(holds_tail)
+            && self.commit_dirty.iter().filter_map(|id| self.pgs.get(id)).any(|pg| holds_tail(pg))
     }
 
     /// Commit marks normally use spare space in other frames. If there is no such frame and the marks are needed, they get their own.
@@ -273,7 +274,8 @@ impl Store {
         if self.commit_dirty.is_empty() || self.journal.is_busy() {
             return;
         }
-        let wanted = self.is_idle() || self.is_draining() || self.is_pressed();
+        let may_wait = self.now.ms_since(self.last_append) < COMMIT_MARK_DELAY_MS && !self.is_nearly_full();
+        let wanted = self.is_idle() || self.is_draining() || self.is_pressed() && !may_wait;
         if !wanted || !self.can_mark() {
             return;
         }

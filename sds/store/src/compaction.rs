@@ -62,8 +62,7 @@ impl Store {
     /// asks for states where applied entries do.
     pub(crate) fn compact(&mut self, out: &mut Vec<Action>) {
         let (head, ring) = (self.journal.head(), self.journal.ring_bytes());
-        // Before what is left is no more than the servers keep back from writers (a quarter): they would wait for each other.
-        let stuck = self.journal.used() > ring / 8 * 5 && self.now.ms_since(self.compaction.last_when) >= RETRY_MS;
+        let stuck = self.is_nearly_full() && self.now.ms_since(self.compaction.last_when) >= RETRY_MS;
         // Everything before what frees units is written again past it, once for each time that half of them would come
         // free.
         self.update_idle_goal();
@@ -101,6 +100,11 @@ impl Store {
         (self.compaction.last_head, self.compaction.last_when) = (self.journal.head(), self.now);
     }
 
+    /// True shortly before the journal's free space is down to the quarter that servers keep back from writers.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.journal.used() > self.journal.ring_bytes() / 8 * 5
+    }
+
     /// Before a device falls idle it empties its journal: else what is used there stays so, and a writer whose share of the rest
     /// is too small for one request would wait until somebody else writes.
     fn update_idle_goal(&mut self) {
@@ -114,15 +118,18 @@ impl Store {
     /// repeated: at that time the replica may not have existed, or not have been allowed to act for the group.
     fn compact_groups(&mut self, kept_before: u64, wanted_before: u64, asks_again: bool, out: &mut Vec<Action>) {
         let (mut promises, mut states) = (Vec::new(), Vec::new());
-        for (id, pg) in self.pgs.iter_mut().filter(|(_, pg)| !pg.forgetting) {
+        self.pgs.for_each_mut(|id, pg| {
+            if pg.forgetting {
+                return;
+            }
             if let Some(kept) = pg.promise.as_ref().filter(|kept| kept.lsn < kept_before) {
-                promises.push((*id, kept.value));
+                promises.push((id, kept.value));
             }
             if let Some(kept) = pg.state.as_ref().filter(|kept| kept.lsn < kept_before && pg.states_on_their_way == 0) {
-                states.push((*id, kept.value.clone()));
+                states.push((id, kept.value.clone()));
             }
             if pg.commit_durable.as_ref().is_some_and(|kept| kept.lsn < kept_before) {
-                self.commit_dirty.insert(*id);
+                self.commit_dirty.insert(id);
             }
             // Only what is committed is applied.
             let committed = pg.through().next()..=pg.committed.max(pg.through().next());
@@ -130,9 +137,9 @@ impl Store {
             let may_ask = !pg.state_wanted || (asks_again && pg.states_on_their_way == 0);
             if may_ask && pg.log.range(committed).any(|log| holds(&log)) {
                 pg.state_wanted = true;
-                out.push(Action::WantState { pg: *id });
+                out.push(Action::WantState { pg: id });
             }
-        }
+        });
         for (pg, term) in promises {
             if self.has_room(32, 0) {
                 self.counters.reappended += 1;
@@ -203,7 +210,7 @@ impl Store {
     /// Writes an uncommitted entry a second time, at the head, if there is room.
     pub(crate) fn add_again(&mut self, entry: Entry) {
         let may_return = |pg: &&Pg| !pg.forgetting && entry.version.seq > pg.committed;
-        let Some(pg) = self.pgs.get(&entry.pg).filter(may_return) else { return };
+        let Some(pg) = self.pgs.get(&entry.pg).map(Box::as_ref).filter(may_return) else { return };
         // A dropped layer leaves no record that tells of older entries being done. Its drop must stay behind them in the
         // journal: else the tail could pass the drop first, and a replay bring back what it had removed.
         let layer = effect(&entry).map(|(key, ..)| key);

@@ -53,7 +53,7 @@ impl Control {
 impl Store {
     pub(crate) fn truncate(&mut self, token: Token, pg_id: PgId, after: Seq) -> Accepted {
         self.admit_control(pg_id, 32, Purpose::Control)?;
-        let pg = self.pgs.entry(pg_id).or_default();
+        let pg = self.pgs.get_or_default(pg_id);
         let first_gone = pg.log.range(after.next()..).next().map(|(seq, _)| *seq);
         if after < pg.state_asked || first_gone.is_some_and(|seq| seq <= pg.committed) {
             return Err(StoreError::Committed);
@@ -96,7 +96,7 @@ impl Store {
     /// Promises to a layer exactly the units that its pending writes still need.
     pub(crate) fn refresh_reservation(&mut self, key: LayerKey) {
         let Some(layer) = self.layers.get(&key) else { return };
-        if layer.active().is_none() || !self.pgs.contains_key(&layer.pg()) {
+        if layer.active().is_none() || self.pgs.get(&layer.pg()).is_none() {
             return;
         }
         let wanted = self.units_written(layer) & !layer.units_kept();
@@ -135,7 +135,7 @@ impl Store {
     pub(crate) fn forget_pg(&mut self, token: Token, pg_id: PgId) -> Accepted {
         self.admit_replacement()?;
         self.admit_control(pg_id, 32, Purpose::Control)?;
-        self.pgs.entry(pg_id).or_default().forgetting = true;
+        self.pgs.get_or_default(pg_id).forgetting = true;
         self.commit_dirty.remove(&pg_id);
         for install in self.installs.values_mut().filter(|install| install.pg == pg_id) {
             install.cancelled = true;

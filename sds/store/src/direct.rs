@@ -122,7 +122,7 @@ impl Store {
 
     fn queue_record(&mut self, pg: PgId, batch: u64, cost: u64, what: RecordKind) {
         self.journal.keep(cost);
-        self.pgs.entry(pg).or_default().queued_records.push_back(QueuedRecord { what, batch, cost });
+        self.pgs.get_or_default(pg).queued_records.push_back(QueuedRecord { what, batch, cost });
         self.batches.get_mut(&batch).expect("it is open while something of it waits").left += 1;
     }
 

@@ -122,12 +122,13 @@ impl Store {
 
     pub(crate) fn frame_written(&mut self, lsn: u64, out: &mut Vec<Action>) {
         let mut durable = self.journal.written(Some(lsn));
-        while let Some(frame) = durable {
-            for item in frame.items {
+        while let Some(mut frame) = durable {
+            for item in frame.items.drain(..) {
                 self.item_durable(frame.lsn, item);
             }
             let done = |token| Action::Done { token, result: Ok(Answer::Done) };
-            out.extend(frame.tokens.into_iter().map(done));
+            out.extend(frame.tokens.drain(..).map(done));
+            self.journal.recycle(frame);
             durable = self.journal.written(None);
         }
     }
@@ -138,7 +139,7 @@ impl Store {
                 self.entry_durable(lsn, pg, (version.seq, id), payload_lsn, again);
             }
             Item::Promise { pg, term } => {
-                let kept = &mut self.pgs.entry(pg).or_default().promise;
+                let kept = &mut self.pgs.get_or_default(pg).promise;
                 if kept.as_ref().is_some_and(|old| old.value > term) {
                     self.journal.release(lsn);
                 } else if let Some(old) = kept.replace(Journaled { value: term, lsn }) {
@@ -147,7 +148,7 @@ impl Store {
             }
             Item::State { pg, through, state } => {
                 let length = state.len() as u64;
-                let known = self.pgs.entry(pg).or_default();
+                let known = self.pgs.get_or_default(pg);
                 known.states_on_their_way -= 1;
                 let place = &mut known.state;
                 if place.as_ref().is_some_and(|old| old.value.0 > through) {
@@ -164,7 +165,7 @@ impl Store {
                 self.shed(pg);
             }
             Item::Commit { pg, through } => {
-                let place = &mut self.pgs.entry(pg).or_default().commit_durable;
+                let place = &mut self.pgs.get_or_default(pg).commit_durable;
                 if let Some(old) = place.replace(Journaled { value: through, lsn }) {
                     self.journal.release(old.lsn);
                 }
@@ -177,7 +178,7 @@ impl Store {
 
     /// A durable state says by itself that its entries are committed.
     fn commit_by_state(&mut self, pg_id: PgId, through: Seq) {
-        let pg = self.pgs.entry(pg_id).or_default();
+        let pg = self.pgs.get_or_default(pg_id);
         pg.committed = pg.committed.max(through);
         pg.commit_logged = pg.commit_logged.max(through);
     }

@@ -77,6 +77,8 @@ pub const REMOVALS_PER_TICK_IDLE: usize = 8192;
 pub const DIRTY_PAGES_MAX: usize = 4096;
 /// Milliseconds without an append after which the device counts as idle.
 pub const IDLE_MS: u64 = 200;
+/// Milliseconds after an append in which commit marks wait for the next one, instead of taking a frame of their own.
+pub const COMMIT_MARK_DELAY_MS: u64 = 5;
 /// Milliseconds after which a checkpoint is due on an idle device.
 pub const CHECKPOINT_IDLE_MS: u64 = 1000;
 /// Milliseconds over which a scrub of the whole device is spread by default: a week, as is the custom.

@@ -13,6 +13,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, CHUNK_AUS, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::entry::Entry;
+use sds_api::pg_table::PgTable;
 
 use crate::alloc::Allocator;
 use crate::append::effect;
@@ -29,7 +30,7 @@ use crate::meta::Meta;
 use crate::meta::page::ChunkRecord;
 use crate::mutants::StoreMutant;
 use crate::operations::Operations;
-use crate::pg::{DirectUnits, Journaled, LogEntry, Pg};
+use crate::pg::{DirectUnits, Journaled, LogEntry};
 use crate::recovered::{RecoveredEntry, RecoveredPg};
 use crate::scrub::Scrub;
 use crate::store::{Options, Store};
@@ -59,7 +60,7 @@ impl Store {
             options,
             branches: Arc::default(),
             journal: Journal::new(geometry.journal_bytes, super_block.salt, super_block.open_count, tail),
-            pgs: BTreeMap::new(),
+            pgs: PgTable::default(),
             layers: Layers::new(geometry.record_count()),
             checksum_cache: ChecksumCache::new(options.checksum_cache_bytes),
             fetching: BTreeMap::new(),
@@ -154,7 +155,7 @@ impl Store {
             entry.attach(AlignedBuf::copy_of(&payload).freeze());
         }
         let resident = if keep { payload.len() } else { 0 };
-        let pg = self.pgs.entry(entry.pg).or_default();
+        let pg = self.pgs.get_or_default(entry.pg);
         self.journal.need(lsn);
         if let Some(known) = pg.log.get_mut(&entry.version.seq) {
             let same = known.entry.version == entry.version;
@@ -175,7 +176,7 @@ impl Store {
     fn replay_control(&mut self, record: Record, lsn: u64) -> bool {
         match record {
             Record::Promise { pg, term } => {
-                let kept = &mut self.pgs.entry(pg).or_default().promise;
+                let kept = &mut self.pgs.get_or_default(pg).promise;
                 if kept.as_ref().is_none_or(|old| old.value <= term) {
                     self.journal.need(lsn);
                     if let Some(old) = kept.replace(Journaled { value: term, lsn }) {
@@ -184,7 +185,7 @@ impl Store {
                 }
             }
             Record::State { pg, through, state } => {
-                let kept = &mut self.pgs.entry(pg).or_default().state;
+                let kept = &mut self.pgs.get_or_default(pg).state;
                 if kept.as_ref().is_none_or(|old| old.value.0 <= through) {
                     self.journal.need(lsn);
                     self.state_bytes += state.len() as u64;
@@ -195,7 +196,7 @@ impl Store {
                 }
             }
             Record::Commit { pg, through } => {
-                let kept = &mut self.pgs.entry(pg).or_default().commit_durable;
+                let kept = &mut self.pgs.get_or_default(pg).commit_durable;
                 if kept.as_ref().is_none_or(|old| old.value <= through) {
                     self.journal.need(lsn);
                     if let Some(old) = kept.replace(Journaled { value: through, lsn }) {
@@ -206,7 +207,7 @@ impl Store {
             Record::Truncate { pg, after } => self.truncate_in_memory(pg, after),
             Record::RemoveLayers { pg, through, layers } => {
                 // It was said of committed entries: kept in mind, since the mark of that commit may not have been durable.
-                let known = &mut self.pgs.entry(pg).or_default().committed;
+                let known = &mut self.pgs.get_or_default(pg).committed;
                 *known = through.max(*known);
                 for key in layers {
                     self.neutralise(pg, key, through);
@@ -221,7 +222,7 @@ impl Store {
                 self.forget_log(pg);
                 // Layers made after this position belong to the group's next life.
                 if !kept.is_empty() {
-                    self.pgs.entry(pg).or_default().layers = kept;
+                    self.pgs.get_or_default(pg).layers = kept;
                 }
             }
             Record::Entry(_) | Record::Link { .. } | Record::Install(_) | Record::Repair { .. } => {
@@ -306,7 +307,7 @@ impl Store {
         unused.into_iter().for_each(|key| self.drop_if_unused(key));
         for id in ids {
             self.queue_committed(id);
-            if self.pgs.get(&id).is_some_and(Pg::is_empty) {
+            if self.pgs.get(&id).is_some_and(|pg| pg.is_empty()) {
                 self.pgs.remove(&id);
             }
         }

@@ -13,6 +13,7 @@ use mdm_api::ids::{PgId, VtreeId};
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{AU_BYTES, LayerKey, LayerSet};
 use sds_api::branches::Branches;
+use sds_api::pg_table::PgTable;
 
 use crate::action::{Action, Answer};
 use crate::alloc::Allocator;
@@ -102,7 +103,7 @@ pub struct Store {
     /// Which layers are read through.
     pub(crate) branches: Arc<Branches>,
     pub(crate) journal: Journal<Item>,
-    pub(crate) pgs: BTreeMap<PgId, Pg>,
+    pub(crate) pgs: PgTable<Box<Pg>>,
     pub(crate) layers: Layers,
     pub(crate) checksum_cache: ChecksumCache,
     /// Pages that are being read for their checksums, and who waits for them.
@@ -160,12 +161,18 @@ pub struct Store {
 impl Store {
     /// Takes an event and does all that it leads to.
     pub fn step(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
+        self.handle(now, event, out);
+        self.upkeep(out);
+    }
+
+    /// Takes an event, and leaves the rest to [`Store::upkeep`]. Appends before one upkeep share their journal frames.
+    pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.now = self.now.max(now);
-        self.removals_left = match event {
+        self.removals_left = self.removals_left.max(match event {
             Event::Tick if self.is_idle() && self.now.ms_since(self.last_read) >= IDLE_MS => REMOVALS_PER_TICK_IDLE,
             Event::Tick => REMOVALS_PER_TICK,
             _ => REMOVALS_PER_STEP,
-        };
+        });
         match event {
             Event::Request { token, request } => match self.failed {
                 Some(_) if matches!(request, Request::Commit { .. }) => {}
@@ -174,9 +181,6 @@ impl Store {
             },
             Event::Disk(done) => self.disk(done, out),
             Event::Tick => {}
-        }
-        if self.failed.is_none() && !self.options.only_reads {
-            self.upkeep(out);
         }
     }
 
@@ -314,8 +318,12 @@ impl Store {
     }
 
     /// Everything that follows from the state rather than from an event.
-    fn upkeep(&mut self, out: &mut Vec<Action>) {
+    pub fn upkeep(&mut self, out: &mut Vec<Action>) {
+        if self.failed.is_some() || self.options.only_reads {
+            return;
+        }
         self.run_controls(out);
+        self.removals_left = 0;
         self.retry_repairs(out);
         self.compact(out);
         self.write_commit_marks();
@@ -414,7 +422,7 @@ impl Store {
     fn describe_tail(&self) -> String {
         let tail = self.journal.tail_candidate().lsn;
         let mut held = Vec::new();
-        for (id, pg) in &self.pgs {
+        for (id, pg) in self.pgs.iter() {
             let kept = [
                 ("promise", pg.promise.as_ref().map(|kept| kept.lsn)),
                 ("state", pg.state.as_ref().map(|kept| kept.lsn)),
@@ -470,7 +478,7 @@ impl Store {
     /// Notes a layer in its group's list.
     pub(crate) fn join_group(&mut self, pg: PgId, slot: u32) {
         let Some(layer) = self.layers.at_mut(slot) else { return };
-        let members = self.pgs.entry(pg).or_default().layers.entry(layer.family()).or_default();
+        let members = self.pgs.get_or_default(pg).layers.entry(layer.family()).or_default();
         layer.member = members.len() as u32;
         members.push(slot);
     }

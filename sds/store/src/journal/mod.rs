@@ -65,6 +65,12 @@ struct Building<I> {
     cost: u64,
 }
 
+/// Empty lists of earlier frames. They keep their memory for the next ones.
+struct Spare<I> {
+    content: Option<(Vec<u8>, Vec<Bytes>)>,
+    waiters: Vec<(Vec<I>, Vec<Token>)>,
+}
+
 /// A frame that is to be written now.
 pub struct Cut<I> {
     /// Its position.
@@ -112,6 +118,7 @@ pub struct Journal<I> {
     queued: u64,
     /// Number of requests that wait for frames being filled or in flight.
     open_tokens: usize,
+    spare: Spare<I>,
 }
 
 impl<I> Journal<I> {
@@ -130,6 +137,7 @@ impl<I> Journal<I> {
             in_flight: VecDeque::new(),
             queued: 0,
             open_tokens: 0,
+            spare: Spare { content: None, waiters: Vec::new() },
         }
     }
 
@@ -219,13 +227,15 @@ impl<I> Journal<I> {
                 && building.records.len() + record_bytes_max <= records_target
         });
         if !fits {
+            let (records, payload) = self.spare.content.take().unwrap_or_default();
+            let (items, tokens) = self.spare.waiters.pop().unwrap_or_default();
             self.building.push_back(Building {
-                records: Vec::with_capacity(512),
+                records,
                 record_count: 0,
-                payload: Vec::new(),
+                payload,
                 payload_bytes: 0,
-                items: Vec::new(),
-                tokens: Vec::new(),
+                items,
+                tokens,
                 cost: 0,
             });
         }
@@ -292,6 +302,10 @@ impl<I> Journal<I> {
         let mut buffers = Vec::with_capacity(1 + building.payload.len());
         buffers.push(head.encode(&building.records));
         buffers.append(&mut building.payload);
+        if building.records.len() <= FRAME_RECORDS_TARGET {
+            building.records.clear();
+            self.spare.content = Some((building.records, building.payload));
+        }
         let (lsn, end) = (head.lsn, head.lsn + head.total_bytes());
         assert!(end - self.tail <= self.ring_bytes, "I20: the ring never runs over its tail");
         self.frames.push_back(FrameInfo { mark: self.head, end, needed: 0 });
@@ -330,6 +344,15 @@ impl<I> Journal<I> {
         Some(done)
     }
 
+    /// Takes a durable frame back, to use its memory again.
+    pub fn recycle(&mut self, Durable { mut items, mut tokens, .. }: Durable<I>) {
+        if self.spare.waiters.len() <= FRAMES_IN_FLIGHT {
+            items.clear();
+            tokens.clear();
+            self.spare.waiters.push((items, tokens));
+        }
+    }
+
     fn is_passed(&self, frame: &FrameInfo) -> bool {
         frame.needed == 0 && frame.end <= self.durable
     }
@@ -341,6 +364,10 @@ impl<I> Journal<I> {
     }
 
     fn place_of(&self, lsn: u64) -> usize {
+        // A frame that is being placed is the last one.
+        if self.frames.back().is_some_and(|frame| frame.mark.lsn == lsn) {
+            return self.frames.len() - 1;
+        }
         let index = self.frames.partition_point(|frame| frame.mark.lsn < lsn);
         let found = self.frames.get(index).is_some_and(|frame| frame.mark.lsn == lsn);
         assert!(found, "what is needed is in the ring");

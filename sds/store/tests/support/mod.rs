@@ -284,12 +284,22 @@ pub struct Machine {
     pub now: Nanos,
     pub token: u64,
     pub actions: VecDeque<Action>,
+    /// The next event is not the last of its turn: no upkeep follows it.
+    pub defers_upkeep: bool,
     scratch: Vec<Action>,
 }
 
 impl Machine {
     pub fn new(disk: Disk, store: Store) -> Self {
-        Self { disk, store, now: Nanos(1_000_000_000), token: 0, actions: VecDeque::new(), scratch: Vec::new() }
+        Self {
+            disk,
+            store,
+            now: Nanos(1_000_000_000),
+            token: 0,
+            actions: VecDeque::new(),
+            defers_upkeep: false,
+            scratch: Vec::new(),
+        }
     }
 
     pub fn fresh(size: u64, journal: u64) -> Self {
@@ -306,7 +316,10 @@ impl Machine {
 
     pub fn event(&mut self, event: Event) {
         let mut out = std::mem::take(&mut self.scratch);
-        self.store.step(self.now, event, &mut out);
+        self.store.handle(self.now, event, &mut out);
+        if !std::mem::take(&mut self.defers_upkeep) {
+            self.store.upkeep(&mut out);
+        }
         for action in out.drain(..) {
             match action {
                 Action::Disk(request) => self.disk.submit(request),

@@ -447,6 +447,7 @@ impl World {
     }
 
     fn step(&mut self) {
+        self.machine.defers_upkeep = self.random.chance(30);
         match self.random.below(1000) {
             0..=299 if self.change.is_none() => self.append(),
             300..=449 if self.change.is_none() => self.commit(),
@@ -470,6 +471,7 @@ impl World {
                 }
             }
         }
+        self.machine.defers_upkeep = false;
         self.process_actions();
     }
 }
