@@ -115,7 +115,12 @@ fn families(f: &Stats) -> Vec<MetricFamily> {
     all.gauges("peers", "Connected data servers", &[(&[], f.peers as f64)]);
     let help = "Connected data servers that are rarely asked for leases, because no shared group has work";
     all.gauges("peers_quiet", help, &[(&[], f.quiet_peers as f64)]);
-    all.counters("peer_messages_total", "Messages sent to copies on other servers", &[(&[], f.peer_messages)]);
+    let help = "Messages sent to copies on other servers; one message may serve many groups";
+    all.counters("peer_messages_total", help, &[(&[], f.peer_messages)]);
+    let help = "Writes that waited for credit: for room in a journal, or for earlier writes to a device";
+    all.counters("credit_waits_total", help, &[(&[], f.credit_waits.all)]);
+    let help = "Writes that a timer found waiting for credit that was there; normally 0";
+    all.counters("credit_timeouts_total", help, &[(&[], f.credit_waits.resumed_by_timer)]);
     let labels: Vec<[(&str, &str); 1]> = ROLES.iter().map(|role| [("role", *role)]).collect();
     let roles: Vec<(Labels<'_>, f64)> =
         labels.iter().zip(f.roles).map(|(l, count)| (l.as_slice(), count as f64)).collect();

@@ -25,7 +25,7 @@
 //!
 //! The layout of `Challenge` and `Refused` is the same in all versions: it is what two versions need to part politely.
 //! Version 1 knew `crc` alone, and had no word for it in its hellos. Version 2 could not compare volumes, version 3 not copies.
-//! Up to version 4 only primaries answered reads.
+//! Up to version 4 only primaries answered reads. Up to version 5 each message between replicas was a frame of its own.
 
 use bytes::BufMut;
 use mdm_api::frame::FrameBounds;
@@ -36,7 +36,7 @@ use mdm_api::ticket::{Nonce, TICKET_BYTES};
 use crate::entry::{EntryDecodeError, get_u8, get_u16, get_u32, get_u64};
 
 /// The newest version of the data protocol.
-pub const OPEN_VERSION: u16 = 5;
+pub const OPEN_VERSION: u16 = 6;
 /// The oldest that is still spoken.
 pub const OPEN_VERSION_MIN: u16 = 1;
 /// The first that knows transports besides `crc`.
@@ -47,6 +47,8 @@ pub const DIFFERENCES_VERSION: u16 = 3;
 pub const COMPARISON_VERSION: u16 = 4;
 /// The first whose secondaries answer reads, and whose servers exchange read grants.
 pub const LOCAL_READS_VERSION: u16 = 5;
+/// The first whose servers put messages of several groups into one frame.
+pub const BATCH_VERSION: u16 = 6;
 /// Longest reason in words: a line for a log.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// Longest ticket that is looked at; today's are [`TICKET_BYTES`] long.

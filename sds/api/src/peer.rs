@@ -27,10 +27,13 @@ use crate::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
 use crate::blockmap::BlockMap;
 use crate::digest::LayerDigest;
 use crate::entry::{ENTRY_HEADER_BYTES_MAX, Entry};
+use crate::open::PeerLink;
 use crate::store::LayerContent;
 
+mod batch;
 mod codec;
 
+pub use batch::{BATCH_MESSAGES_MAX, PeerBatch};
 pub use codec::PeerDecodeError;
 
 /// Version of the encoding. 1: the first.
@@ -57,6 +60,16 @@ pub enum PeerFrame {
     Lease(LeaseMessage),
     /// The same for reads at secondaries. Only between servers that speak [`crate::open::LOCAL_READS_VERSION`].
     ReadGrant(ReadGrantMessage),
+}
+
+impl PeerFrame {
+    /// The connection that carries it.
+    pub fn link(&self) -> PeerLink {
+        match self {
+            Self::Lease(_) | Self::ReadGrant(_) => PeerLink::Control,
+            Self::Replica(_) => PeerLink::Bulk,
+        }
+    }
 }
 
 /// From one replica to another.

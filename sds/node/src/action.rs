@@ -7,7 +7,7 @@ use mdm_api::ids::{DeviceId, SdsId};
 use mdm_api::recollection::Recollection;
 use sds_api::client::ClientReply;
 use sds_api::open::OpenRefusal;
-use sds_api::peer::PeerFrame;
+use sds_api::peer::{PeerBatch, PeerFrame};
 use sds_store::io::DiskRequest;
 
 use crate::event::KnownDevice;
@@ -77,6 +77,8 @@ pub enum Action {
     DisconnectPeer { sds: SdsId },
     /// Send a frame over the connection to another server. Lease frames go past bulk ones.
     SendPeer { sds: SdsId, frame: PeerFrame },
+    /// Send several messages in one frame, in order with the other frames of replicas.
+    SendPeerBatch { sds: SdsId, batch: PeerBatch },
     /// A volume is open.
     Opened {
         /// On which connection.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use mdm_api::command::CommandAnswer;
 use mdm_api::disk::DiskLabel;
 use mdm_api::error::CommandError;
@@ -11,7 +12,7 @@ use mdm_api::map::MapDelta;
 use mdm_api::ticket::Nonce;
 use mdm_api::timing::Timing;
 use sds_api::client::ClientRequest;
-use sds_api::peer::PeerFrame;
+use sds_api::peer::{PeerBatch, PeerDecodeError, PeerFrame};
 use sds_store::io::{DiskDone, DiskError};
 
 use crate::action::CommandId;
@@ -169,10 +170,28 @@ pub enum Event {
         incarnation: ProcessIncarnation,
         frame: PeerFrame,
     },
+    /// The same for a frame with several messages.
+    PeerBatch { sds: SdsId, incarnation: ProcessIncarnation, batch: PeerBatch },
     /// A metadata manager asks for all that this server knows and has; answer with [`crate::Action::Recollect`].
     Recall,
     /// The process is about to end in good order: apply and checkpoint everything. [`crate::Node::is_drained`] tells when.
     Drain,
     /// Time has passed; due at [`crate::Node::next_deadline`] at the latest.
     Tick,
+}
+
+impl Event {
+    /// Decodes a frame from another server.
+    pub fn from_peer(
+        sds: SdsId,
+        incarnation: ProcessIncarnation,
+        header: &[u8],
+        payload: Bytes,
+    ) -> Result<Self, PeerDecodeError> {
+        Ok(if PeerBatch::has_header(header) {
+            Self::PeerBatch { sds, incarnation, batch: PeerBatch::decode(header, payload)? }
+        } else {
+            Self::PeerFrame { sds, incarnation, frame: PeerFrame::decode(header, payload)? }
+        })
+    }
 }

@@ -1,24 +1,18 @@
-//! The replicas of this server, and the execution of their actions.
+//! The replicas of this server, with their deadlines and indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use mdm_api::config::PgConfig;
 use mdm_api::copy_state::CopyState;
 use mdm_api::epoch::{Nanos, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
-use sds_api::block::LayerSet;
-use sds_api::peer::{PeerFrame, PeerMessage};
-use sds_api::store::{Request, Token};
-use sds_replica::{Context, Event as ReplicaEvent, MemberLocation, Replica, Role, Settled, Urgency};
+use sds_api::pg_table::PgTable;
+use sds_replica::{Context, MemberLocation, Replica, Role, Settled, Urgency};
+use smallvec::SmallVec;
 
-use crate::action::{Action, Severity};
-use crate::configs::Scope;
-use crate::devices::Stage;
-use crate::fences::is_over;
-use crate::limits::STORE_TICK_MS;
-use crate::node::{Node, Work};
+use crate::deadlines::{Deadlines, Timer};
 use crate::settled::SettledTable;
-use crate::stores::Outcome;
 
 /// What a replica needs to know of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +26,9 @@ pub(crate) struct GroupConfig {
 /// A replica, and what it was sent last.
 pub(crate) struct Group {
     pub(crate) replica: Replica,
-    deadline: Nanos,
+    timer: Timer,
+    /// It is in [`Groups::reported`].
+    is_reported: bool,
     /// The table of settled primaries may have its summary.
     is_summarised: bool,
     /// When a client last asked it for a read as a secondary.
@@ -75,7 +71,7 @@ impl Group {
     pub(crate) fn is_unled(&self, device: DeviceId) -> bool {
         let Some(config) = self.last_sent.as_ref().map(|sent| &sent.config) else { return false };
         let is_learner = config.primary.is_none() && self.replica.role() == Role::Learner;
-        is_learner || config.isr.contains(&device) && (config.primary.is_none() || self.replica.is_at_rest())
+        is_learner || (config.primary.is_none() || self.replica.is_at_rest()) && config.isr.contains(&device)
     }
 
     /// The term in which it serves as primary, if it does.
@@ -95,13 +91,50 @@ impl Group {
     }
 }
 
+/// The replicas by group, and within a group by device. A server seldom has more than one of a group.
+#[derive(Default)]
+struct Replicas {
+    /// Boxed: a group takes kilobytes.
+    by_pg: PgTable<SmallVec<[(DeviceId, Box<Group>); 1]>>,
+    count: usize,
+}
+
+impl Replicas {
+    fn of_pg(&self, pg: PgId) -> &[(DeviceId, Box<Group>)] {
+        self.by_pg.get(&pg).map_or(&[], SmallVec::as_slice)
+    }
+
+    fn get_mut(&mut self, pg: PgId, device: DeviceId) -> Option<&mut Group> {
+        self.by_pg.get_mut(&pg)?.iter_mut().find(|(on, _)| *on == device).map(|(_, group)| &mut **group)
+    }
+
+    fn range(&self, pgs: impl RangeBounds<PgId>) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
+        self.by_pg.range(pgs).flat_map(|(pg, all)| all.iter().map(|(device, group)| (*pg, *device, &**group)))
+    }
+
+    fn insert(&mut self, pg: PgId, device: DeviceId, group: Group) {
+        let all = self.by_pg.get_or_default(pg);
+        all.insert(all.partition_point(|(on, _)| *on < device), (device, Box::new(group)));
+        self.count += 1;
+    }
+
+    fn remove(&mut self, pg: PgId, device: DeviceId) -> Option<Group> {
+        let all = self.by_pg.get_mut(&pg)?;
+        let (_, group) = all.remove(all.iter().position(|(on, _)| *on == device)?);
+        if all.is_empty() {
+            self.by_pg.remove(&pg);
+        }
+        self.count -= 1;
+        Some(*group)
+    }
+}
+
 /// All replicas, and when each wants to be woken.
 #[derive(Default)]
 pub(crate) struct Groups {
-    /// Boxed: a group takes kilobytes, and a look-up would touch a page for each node of the tree.
-    all: BTreeMap<(PgId, DeviceId), Box<Group>>,
+    all: Replicas,
     settled: SettledTable,
-    deadlines: BTreeSet<(Nanos, PgId, DeviceId)>,
+    deadlines: Deadlines,
     /// Those that heartbeats speak of: few of thousands.
     reported: BTreeSet<(PgId, DeviceId)>,
     /// For each server, the replicas whose group has a member there. No set is empty.
@@ -110,28 +143,26 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(crate) fn deadline(&self) -> Nanos {
-        self.deadlines.first().map_or(Nanos::NEVER, |(at, ..)| *at)
+        self.deadlines.first().map_or(Nanos::NEVER, |(at, _)| at)
     }
 
     /// A replica that is due. It has a new deadline once it has been stepped.
     pub(crate) fn pop_due(&mut self, now: Nanos) -> Option<(PgId, DeviceId)> {
-        let (at, pg, device) = *self.deadlines.first()?;
-        if at > now {
-            return None;
+        loop {
+            let (_, (pg, device)) = self.deadlines.first().filter(|(at, _)| *at <= now)?;
+            let group = self.all.get_mut(pg, device).expect("a replica takes its deadlines with it");
+            if self.deadlines.expire(now, (pg, device), &mut group.timer) {
+                return Some((pg, device));
+            }
         }
-        self.deadlines.pop_first();
-        if let Some(group) = self.all.get_mut(&(pg, device)) {
-            group.deadline = Nanos::NEVER;
-        }
-        Some((pg, device))
     }
 
     pub(crate) fn get(&self, pg: PgId, device: DeviceId) -> Option<&Group> {
-        self.all.get(&(pg, device)).map(Box::as_ref)
+        self.all.of_pg(pg).iter().find(|(on, _)| *on == device).map(|(_, group)| &**group)
     }
 
     pub(crate) fn get_mut(&mut self, pg: PgId, device: DeviceId) -> Option<&mut Group> {
-        self.all.get_mut(&(pg, device)).map(|group| group.for_change(pg, &mut self.settled))
+        self.all.get_mut(pg, device).map(|group| group.for_change(pg, &mut self.settled))
     }
 
     /// The summary of the group's primary, if that is here and settled. It may be missing even then.
@@ -141,19 +172,19 @@ impl Groups {
 
     /// Stores the summary of a replica, if it is a settled primary.
     pub(crate) fn summarise(&mut self, pg: PgId, device: DeviceId) {
-        if let Some(group) = self.all.get_mut(&(pg, device)) {
+        if let Some(group) = self.all.get_mut(pg, device) {
             group.summarise(&mut self.settled);
         }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
-        self.all.iter().map(|((pg, device), group)| (*pg, *device, &**group))
+        self.all.range(..)
     }
 
     /// All, beginning with this one or its successor.
     pub(crate) fn iter_from(&self, first: (PgId, DeviceId)) -> impl Iterator<Item = (PgId, DeviceId, &Group)> {
-        let all = self.all.range(first..).chain(self.all.range(..first));
-        all.map(|((pg, device), group)| (*pg, *device, &**group))
+        let later = self.all.range(first.0..).filter(move |(pg, device, _)| (*pg, *device) >= first);
+        later.chain(self.all.range(..=first.0).filter(move |(pg, device, _)| (*pg, *device) < first))
     }
 
     /// Those that heartbeats speak of.
@@ -162,25 +193,22 @@ impl Groups {
     }
 
     pub(crate) fn keys(&self) -> Vec<(PgId, DeviceId)> {
-        self.all.keys().copied().collect()
+        self.iter().map(|(pg, device, _)| (pg, device)).collect()
     }
 
     /// The replicas of one group, of which this server has seldom more than one.
     pub(crate) fn of_pg(&self, pg: PgId) -> Vec<DeviceId> {
-        let range = (pg, DeviceId(0))..=(pg, DeviceId(u64::MAX));
-        self.all.range(range).map(|((_, device), _)| *device).collect()
+        self.all.of_pg(pg).iter().map(|(device, _)| *device).collect()
     }
 
     /// A replica of the group.
     pub(crate) fn first_of(&self, pg: PgId) -> Option<(DeviceId, &Group)> {
-        let first = self.all.range((pg, DeviceId(0))..).next().filter(|((of, _), _)| *of == pg);
-        first.map(|((_, device), group)| (*device, &**group))
+        self.all.of_pg(pg).first().map(|(device, group)| (*device, &**group))
     }
 
     /// The replica of a group, if this server has exactly one.
     pub(crate) fn only_of(&mut self, pg: PgId) -> Option<(DeviceId, &mut Group)> {
-        let mut all = self.all.range_mut((pg, DeviceId(0))..=(pg, DeviceId(u64::MAX)));
-        let ((_, device), group) = all.next().filter(|_| all.next().is_none())?;
+        let [(device, group)] = self.all.by_pg.get_mut(&pg)?.as_mut_slice() else { return None };
         Some((*device, group.for_change(pg, &mut self.settled)))
     }
 
@@ -196,7 +224,7 @@ impl Groups {
 
     /// Records what a replica is sent. False if it has that already, or does not exist.
     pub(crate) fn set_config(&mut self, pg: PgId, device: DeviceId, config: &GroupConfig) -> bool {
-        let group = self.all.get_mut(&(pg, device));
+        let group = self.all.get_mut(pg, device);
         let Some(group) = group.filter(|group| group.last_sent.as_ref() != Some(config)) else { return false };
         if let Some(before) = group.last_sent.replace(config.clone()) {
             self.unlist(pg, device, &before.locations);
@@ -218,231 +246,40 @@ impl Groups {
     }
 
     pub(crate) fn insert(&mut self, pg: PgId, device: DeviceId, replica: Replica) {
+        self.remove(pg, device);
         let group = Group {
             replica,
-            deadline: Nanos::NEVER,
+            timer: Timer::UNSET,
+            is_reported: false,
             is_summarised: false,
             read_at: Nanos(0),
             last_sent: None,
             connected: BTreeMap::new(),
         };
-        self.all.insert((pg, device), Box::new(group));
+        self.all.insert(pg, device, group);
         self.settled.remove(pg);
-        self.settled.fit(self.all.len());
+        self.settled.fit(self.all.count);
     }
 
-    fn remove(&mut self, pg: PgId, device: DeviceId) -> Option<Group> {
-        let group = self.all.remove(&(pg, device))?;
+    pub(crate) fn remove(&mut self, pg: PgId, device: DeviceId) -> Option<Group> {
+        let mut group = self.all.remove(pg, device)?;
         self.settled.remove(pg);
-        self.deadlines.remove(&(group.deadline, pg, device));
+        self.deadlines.set(Nanos(0), (pg, device), &mut group.timer, Nanos::NEVER);
         self.reported.remove(&(pg, device));
         self.unlist(pg, device, group.locations());
-        Some(*group)
+        Some(group)
     }
 
     /// The replica was stepped: it may want to be woken at another time, and to be reported or not.
-    fn stepped(&mut self, pg: PgId, device: DeviceId, context: &Context) {
-        let Some(group) = self.all.get_mut(&(pg, device)) else { return };
+    pub(crate) fn stepped(&mut self, now: Nanos, pg: PgId, device: DeviceId, context: &Context) {
+        let Some(group) = self.all.get_mut(pg, device) else { return };
         group.summarise(&mut self.settled);
-        let deadline = group.replica.deadline(context);
-        if deadline != group.deadline {
-            self.deadlines.remove(&(group.deadline, pg, device));
-            group.deadline = deadline;
-            if deadline != Nanos::NEVER {
-                self.deadlines.insert((deadline, pg, device));
-            }
-        }
-        if group.is_to_be_reported(device) {
-            self.reported.insert((pg, device));
-        } else {
-            self.reported.remove(&(pg, device));
-        }
-    }
-}
-
-impl Node {
-    /// Gives one replica one event and carries out what it wants.
-    pub(crate) fn step_replica(&mut self, pg: PgId, device: DeviceId, event: ReplicaEvent, out: &mut Vec<Action>) {
-        let (Some(group), Some(context)) = (self.groups.get_mut(pg, device), self.context.as_mut()) else {
-            if let ReplicaEvent::Client { client, .. } = event {
-                self.reply(client, Err(sds_api::client::ClientError::Retry), out);
-            }
-            return;
-        };
-        if self.stepped.last() != Some(&(pg, device)) {
-            self.stepped.push((pg, device));
-        }
-        let forgets = match &event {
-            ReplicaEvent::WantState | ReplicaEvent::SaveDoubt => !group.replica.role().leads(),
-            ReplicaEvent::Config { config, .. } => {
-                config.primary == Some(device) && group.replica.config().is_none_or(|known| known.term < config.term)
-            }
-            _ => false,
-        };
-        if forgets {
-            group.replica.forget_sessions(|volume, sdc, generation| is_over(&self.map, volume, sdc, generation));
-        }
-        let is_config = matches!(event, ReplicaEvent::Config { .. });
-        let epoch = group.replica.config().map(|config| config.epoch);
-        let mut actions = std::mem::take(&mut self.replica_actions);
-        group.replica.step(self.now, event, context, &mut actions);
-        // A configuration may mark a member's server as dead. An idle primary must then find out whether it still answers.
-        if group.replica.needs_leases() || is_config && group.replica.role().leads() {
-            for location in group.locations() {
-                self.peers.want_lease(self.now, location.server, (pg, device), &mut context.leases, out);
-            }
-        }
-        let is_new_epoch = is_config && group.replica.config().map(|config| config.epoch) != epoch;
-        self.groups.stepped(pg, device, context);
-        if is_new_epoch {
-            self.refuse_fast_reads(pg, device, out);
-        }
-        for action in actions.drain(..) {
-            self.carry_out(pg, device, action, out);
-        }
-        self.replica_actions = actions;
-    }
-
-    fn carry_out(&mut self, pg: PgId, device: DeviceId, action: sds_replica::Action, out: &mut Vec<Action>) {
-        use sds_replica::Action as ReplicaAction;
-        match action {
-            ReplicaAction::Send(message) => self.send(message, out),
-            ReplicaAction::Store { token, request } => self.ask_store(pg, device, token, request),
-            ReplicaAction::Withdraw => {
-                if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
-                    open.store.withdraw(self.now, pg, &mut self.outcomes);
-                    self.queue_outcomes(device);
-                }
-            }
-            ReplicaAction::Reply { client, result } => self.reply(client, result, out),
-            ReplicaAction::Propose(change) => self.propose(change, out),
-            // The map is pushed as it changes; asking for it would not be faster.
-            ReplicaAction::WantMap { .. } => self.counters.map_wanted += 1,
-            ReplicaAction::Fenced { fence, .. } => self.fence_confirmed(fence, pg, device),
-            ReplicaAction::Dropped { layers: LayerSet::Tree(vtree) } => {
-                let term = self.groups.get(pg, device).and_then(|g| g.last_sent.as_ref()).map(|sent| sent.config.term);
-                self.drops.done(vtree, pg, term.unwrap_or_default());
-            }
-            ReplicaAction::Dropped { .. } => {}
-            ReplicaAction::Compared { number, is_complete, differences } => {
-                self.compared((pg, device), number, is_complete, differences);
-            }
-            ReplicaAction::Tidied { pass, is_complete } => self.tidied(pg, pass, is_complete),
-            ReplicaAction::RestGivenUp => {
-                let text = format!(
-                    "group {pg}: an operator accepted the loss of the data that device {device} lacks; the device \
-                     serves the rest"
-                );
-                out.push(Action::notice(Severity::Warning, text));
-            }
-            ReplicaAction::TooManySessions => self.report_sessions(pg.pool, out),
-            ReplicaAction::Gone => {
-                self.end_group(pg, device, out);
-                if self.map.pg(pg).is_some_and(|config| config.names(device)) {
-                    self.update_groups(&Scope::Some(BTreeSet::from([pg])), out); // it was named again meanwhile
-                }
-            }
-            ReplicaAction::BadBlock { layer, block, repaired } => {
-                self.counters.bad_blocks += 1;
-                self.counters.repaired_blocks += u64::from(repaired);
-                let severity = if repaired { Severity::Warning } else { Severity::Error };
-                let what = if repaired { "repaired from another copy" } else { "no good copy was found yet" };
-                let text = format!("group {pg}, device {device}: block {block} of {:?} is bad: {what}", layer.chunk);
-                out.push(Action::notice(severity, text));
-            }
-        }
-    }
-
-    /// To the replica on another device: of this server at once, else through its server.
-    fn send(&mut self, message: PeerMessage, out: &mut Vec<Action>) {
-        let Some(server) = self.map.device(message.to).map(|device| device.sds) else { return };
-        if server == self.settings.sds {
-            let (pg, device) = (message.pg, message.to);
-            self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::Peer(message) });
-        } else if self.peers.is_up(server) {
-            self.counters.peer_messages += 1;
-            out.push(Action::SendPeer { sds: server, frame: PeerFrame::Replica(message) });
-        }
-    }
-
-    fn ask_store(&mut self, pg: PgId, device: DeviceId, token: Token, request: Request) {
-        let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else { return };
-        if matches!(request, Request::Append { .. }) {
-            self.throttles.served(self.now);
-        }
-        let takes_space = matches!(request, Request::Append { .. } | Request::Install { .. });
-        open.store.submit(self.now, pg, token, request, &mut self.outcomes);
-        self.next_store_tick = self.next_store_tick.min(self.now.plus_ms(STORE_TICK_MS));
-        self.queue_outcomes(device);
-        if takes_space {
-            self.share_out(device);
-        }
-    }
-
-    /// Something came out of a store.
-    pub(crate) fn store_outcome(&mut self, device: DeviceId, outcome: Outcome, out: &mut Vec<Action>) {
-        match outcome {
-            Outcome::Disk(request) => {
-                if let Some(slot) = self.devices.get_mut(&device) {
-                    slot.outbox.push(request);
-                    self.touched.insert(device);
-                }
-            }
-            Outcome::Replica { pg, token, result } => {
-                self.step_replica(pg, device, ReplicaEvent::Store { token, result }, out);
-            }
-            Outcome::WantState(pg) => self.step_replica(pg, device, ReplicaEvent::WantState, out),
-            Outcome::BadBlock { pg, layer, block } => {
-                self.step_replica(pg, device, ReplicaEvent::BadBlock { layer, block }, out);
-            }
-            Outcome::Damaged { damage } => {
-                out.push(Action::notice(Severity::Warning, format!("device {device}: {damage}")));
-            }
-            outcome @ Outcome::Entry { .. } => self.entry_loaded(device, outcome, out),
-            Outcome::VerdictCleared => {
-                let text = format!("device {device}: its copies are in sync again");
-                out.push(Action::notice(Severity::Information, text));
-            }
-            Outcome::Failed { reason } => self.device_failed(device, reason, out),
-        }
-    }
-
-    /// Makes the replica of a group on a device, from what its store has kept.
-    pub(crate) fn begin_group(&mut self, pg: PgId, device: DeviceId) {
-        let (Some(incarnation), Some(context)) = (self.incarnation(), self.context.as_mut()) else { return };
-        let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else { return };
-        let recovered = open.recovered.remove(&pg);
-        if recovered.is_none() {
-            open.store.new_copies.insert(pg);
-        }
-        let identity = sds_replica::Identity { pg, device, server: self.settings.sds, incarnation };
-        self.groups.insert(pg, device, Replica::new(identity, recovered, context));
-    }
-
-    /// The device's copy of the group is in sync, or gone.
-    pub(crate) fn end_new_copy(&mut self, pg: PgId, device: DeviceId) {
-        if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
-            open.store.new_copies.remove(&pg);
-        }
-    }
-
-    /// Removes the replica; its pending requests are retried elsewhere.
-    pub(crate) fn end_group(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
-        let Some(mut group) = self.groups.remove(pg, device) else { return };
-        self.end_new_copy(pg, device);
-        self.shares.outdate();
-        if let Some(context) = self.context.as_mut() {
-            group.replica.close(context);
-        }
-        self.fences.forget(pg, device);
-        self.abandon_requests(pg, device, out);
-    }
-
-    pub(crate) fn end_groups_of(&mut self, device: DeviceId, out: &mut Vec<Action>) {
-        for (pg, on) in self.groups.keys() {
-            if on == device {
-                self.end_group(pg, device, out);
-            }
+        self.deadlines.set(now, (pg, device), &mut group.timer, group.replica.deadline(context));
+        let is_reported = group.is_to_be_reported(device);
+        match (std::mem::replace(&mut group.is_reported, is_reported), is_reported) {
+            (false, true) => drop(self.reported.insert((pg, device))),
+            (true, false) => drop(self.reported.remove(&(pg, device))),
+            _ => {}
         }
     }
 }

@@ -11,7 +11,7 @@ use mdm_api::ids::{DeviceId, KeyId, PgId, ProcessIncarnation, SdsId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::DomainKey;
 use sds_api::peer::PeerFrame;
-use sds_replica::{Context, Credits, Leases, RetainedBudget};
+use sds_replica::{Context, Credits, FastWrites, Leases, RetainedBudget};
 
 use crate::action::Action;
 use crate::clients::Clients;
@@ -25,6 +25,7 @@ use crate::groups::Groups;
 use crate::latencies::Latencies;
 use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
+use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::read_grants::ReadGrants;
 use crate::report::Counters;
@@ -68,6 +69,7 @@ pub struct Node {
     pub(crate) groups: Groups,
     pub(crate) clients: Clients,
     pub(crate) peers: Peers,
+    pub(crate) outbox: Outbox,
     pub(crate) read_grants: ReadGrants,
     pub(crate) fences: Fences,
     pub(crate) drops: Drops,
@@ -95,6 +97,7 @@ pub struct Node {
     /// What the map last said of rehearsed failures.
     pub(crate) rehearsal: Option<u64>,
     pub(crate) has_fast_reads: bool,
+    fast_writes: FastWrites,
     pub(crate) stopped: bool,
 }
 
@@ -114,6 +117,7 @@ impl Node {
             groups: Groups::default(),
             clients: Clients::default(),
             peers: Peers::default(),
+            outbox: Outbox::default(),
             read_grants: ReadGrants::default(),
             fences: Fences::default(),
             drops: Drops::default(),
@@ -137,12 +141,24 @@ impl Node {
             shares: Shares::default(),
             rehearsal: None,
             has_fast_reads: true,
+            fast_writes: FastWrites::On,
             stopped: false,
         }
     }
 
+    /// For tests, before [`Event::Boot`]: every write takes the general path.
+    pub fn disable_fast_writes(&mut self) {
+        self.fast_writes = FastWrites::Off;
+    }
+
     /// Something happened at `now`. What is to be done is appended to `out`.
     pub fn step(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
+        self.handle(now, event, out);
+        self.complete_turn(out);
+    }
+
+    /// The same for one of several events that are there at once. [`Node::finish_turn`] must follow the last of them.
+    pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.now = self.now.max(now);
         self.stepped.clear();
         if self.stopped {
@@ -186,6 +202,11 @@ impl Node {
             Event::PeerUp { sds, incarnation, version } => self.peer_up(sds, incarnation, version, out),
             Event::PeerDown { sds, reset } => self.peer_down(sds, reset),
             Event::PeerFrame { sds, incarnation, frame } => self.peer_frame(sds, incarnation, frame, out),
+            Event::PeerBatch { sds, incarnation, batch } => {
+                for message in batch.messages {
+                    self.peer_frame(sds, incarnation, PeerFrame::Replica(message), out);
+                }
+            }
             Event::Recall => out.push(Action::Recollect(Box::new(self.recollection()))),
             Event::Drain => self.drain(),
             Event::Tick => {}
@@ -199,7 +220,6 @@ impl Node {
             self.run_timers(out);
         }
         self.run(out);
-        self.flush_disk_requests(out);
     }
 
     /// When [`Event::Tick`] is due at the latest.
@@ -210,6 +230,7 @@ impl Node {
             self.groups.deadline(),
             self.commands.deadline(),
             self.peers.deadline(),
+            self.outbox.deadline(),
         ]
         .into_iter()
         .min()
@@ -223,6 +244,7 @@ impl Node {
         while let Some((pg, device)) = self.groups.pop_due(now) {
             self.work.push_back(Work::Replica { pg, device, event: sds_replica::Event::Tick });
         }
+        self.outbox.expire(now);
         if self.commands.deadline() <= now {
             self.retry_commands(out);
         }
@@ -264,12 +286,12 @@ impl Node {
         self.settle_doubts();
     }
 
-    /// Carries work out until there is none.
+    /// Carries work out until there is none. Writes whose credit has come go first.
     pub(crate) fn run(&mut self, out: &mut Vec<Action>) {
         if !self.work.is_empty() {
             self.pace_resync();
         }
-        while let Some(work) = self.work.pop_front() {
+        while let Some(work) = self.pop_woken().or_else(|| self.work.pop_front()) {
             match work {
                 Work::Replica { pg, device, event } => self.step_replica(pg, device, event, out),
                 Work::Store { device, outcome } => self.store_outcome(device, outcome, out),
@@ -277,19 +299,9 @@ impl Node {
         }
     }
 
-    /// Hands out operations, one batch for each device.
-    fn flush_disk_requests(&mut self, out: &mut Vec<Action>) {
-        while let Some(device) = self.touched.pop_first() {
-            let Some(slot) = self.devices.get_mut(&device) else { continue };
-            if let Some(space) = slot.open().filter(|_| slot.queue.is_limited()).map(|open| open.store.space()) {
-                slot.queue.journal_percent = 100 - 100 * space.journal_free / space.journal_total;
-            }
-            let requests = slot.queue.release(self.now, std::mem::take(&mut slot.outbox), slot.meter.load(self.now));
-            if !requests.is_empty() {
-                slot.meter.began(self.now, &requests);
-                out.push(Action::Disk { device, requests });
-            }
-        }
+    fn pop_woken(&mut self) -> Option<Work> {
+        let (pg, device) = self.context.as_mut()?.credits.pop_woken()?;
+        Some(Work::Replica { pg, device, event: sds_replica::Event::Credit })
     }
 
     /// The time of the last step.
@@ -341,6 +353,7 @@ impl Node {
             credits: Credits::default(),
             resync: BTreeMap::new(),
             retained: RetainedBudget { limit: self.settings.retained_bytes, used: 0 },
+            fast_writes: self.fast_writes,
         }
     }
 }

@@ -207,6 +207,7 @@ impl Node {
     }
 
     fn send_peer_lost(&mut self, sds: SdsId, reset: bool) {
+        self.outbox.forget(sds);
         for (pg, device) in self.groups.shared_with(sds).collect::<Vec<_>>() {
             let Some(group) = self.groups.get_mut(pg, device) else { continue };
             let Some(sent) = &group.last_sent else { continue };

@@ -159,8 +159,10 @@ pub struct Stats {
     pub peers: usize,
     /// Of these, servers that are not being asked for leases.
     pub quiet_peers: usize,
-    /// Messages sent to replicas elsewhere.
+    /// Frames sent to replicas elsewhere; one may serve many groups.
     pub peer_messages: u64,
+    /// Writes that had to wait for credit.
+    pub credit_waits: sds_replica::CreditWaits,
     /// Messages of replicas that are not where they should be.
     pub strange_messages: u64,
     /// Times a replica heard of a configuration that the map did not have yet.
@@ -338,6 +340,7 @@ impl Node {
             peers: self.peers.up_count(),
             quiet_peers: self.context.as_ref().map_or(0, |context| self.peers.quiet_count(&context.leases)),
             peer_messages: c.peer_messages,
+            credit_waits: self.context.as_ref().map(|context| context.credits.waits).unwrap_or_default(),
             strange_messages: c.strange_messages,
             map_wanted: c.map_wanted,
             bad_blocks: c.bad_blocks,

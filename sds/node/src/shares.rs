@@ -7,10 +7,10 @@
 //! amount to be used up: what an acknowledgement sets free may be used again at once, so each must carry a share that
 //! knows of what it acknowledges.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::space::{self, Limit, UNIT_BYTES};
 use sds_api::block::AU_BYTES;
 use sds_api::peer::CreditGrant;
@@ -20,15 +20,15 @@ use sds_store::limits::STATES_SHARE;
 use crate::action::{Action, Severity};
 use crate::devices::Stage;
 use crate::limits::{FULL_AFTER_MS, SHARE_AUS_MIN, SHARE_JOURNAL_MIN};
-use crate::node::Node;
+use crate::node::{Node, Work};
 
 const _: () = assert!(UNIT_BYTES == AU_BYTES as u64);
 
 /// How the devices of this server are shared among primaries.
 #[derive(Default)]
 pub(crate) struct Shares {
-    /// The primaries that write to each device.
-    primaries: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
+    /// The primaries that write to each device, each with one of its groups there.
+    primaries: BTreeMap<DeviceId, BTreeMap<DeviceId, PgId>>,
     /// False at the start, and after groups or their primaries have changed.
     is_current: bool,
     /// The share that each device last gave its primaries.
@@ -57,12 +57,12 @@ impl Node {
 
     /// Finds the primaries that write to each device of this server, from the configurations.
     fn find_primaries(&mut self) {
-        let mut primaries: BTreeMap<DeviceId, BTreeSet<DeviceId>> = BTreeMap::new();
+        let mut primaries: BTreeMap<DeviceId, BTreeMap<DeviceId, PgId>> = BTreeMap::new();
         let mut groups: BTreeMap<DeviceId, u64> = BTreeMap::new();
-        for (_, device, group) in self.groups.iter() {
+        for (pg, device, group) in self.groups.iter() {
             *groups.entry(device).or_default() += 1;
             if let Some(primary) = group.last_sent.as_ref().and_then(|sent| sent.config.primary) {
-                primaries.entry(device).or_default().insert(primary);
+                primaries.entry(device).or_default().insert(primary, pg);
             }
         }
         for (device, primaries) in &primaries {
@@ -89,12 +89,29 @@ impl Node {
         };
         let Some(open) = self.devices.get(&device).and_then(|slot| slot.open()) else { return };
         let share = share(&open.store.space(), primaries.len() as u64);
-        if self.shares.given.insert(device, share) == Some(share) {
+        let before = self.shares.given.insert(device, share);
+        if before == Some(share) {
             return; // as long as there is plenty
         }
-        for primary in primaries {
+        let has_grown = before.is_some_and(|before| ends_shortage(before, share));
+        for (primary, pg) in primaries {
             context.credits.set_share(device, *primary, share);
+            if has_grown && *primary != device {
+                self.work.push_back(Work::Replica { pg: *pg, device, event: sds_replica::Event::GrantGrown });
+            }
         }
+    }
+
+    /// For observers: true if a write waits for credit.
+    pub fn waits_for_credit(&self) -> bool {
+        self.context.as_ref().is_some_and(|context| context.credits.has_waiters())
+    }
+
+    /// For observers: a replica whose write waits for credit that is there. Between events there is none.
+    pub fn missed_credit(&self) -> Option<(PgId, DeviceId)> {
+        let context = self.context.as_ref().filter(|context| context.credits.has_waiters())?;
+        let missed = self.groups.iter().find(|(_, _, group)| group.replica.has_missed_credit(context));
+        missed.map(|(pg, device, _)| (pg, device))
     }
 
     /// Says once when writes begin to wait for room on a device, and when they do no longer.
@@ -184,6 +201,14 @@ pub(crate) fn is_beyond(limit: Limit, space: &Space, primaries: u64) -> bool {
 pub(crate) fn takes_copies(space: &Space, primaries: u64) -> bool {
     !is_beyond(Limit::Copies, space, primaries)
         && space.aus_free >= Limit::IncompleteCopies.free_units(space.aus_total, primaries)
+}
+
+/// True if the old share may have been too small for a write, and the new one is much larger. A primary that waits sends nothing that
+/// would be acknowledged, so it would hear of the new share only when it asks again.
+fn ends_shortage(before: CreditGrant, now: CreditGrant) -> bool {
+    let has_grown = |before: u64, now: u64, enough: u64| before < enough && (now >= enough || now > 2 * before);
+    has_grown(before.journal_bytes, now.journal_bytes, SHARE_JOURNAL_MIN)
+        || has_grown(before.aus, now.aus, SHARE_AUS_MIN)
 }
 
 /// What each of `primaries` may have under way.

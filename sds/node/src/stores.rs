@@ -143,6 +143,8 @@ pub(crate) struct OpenStore {
     /// How long the latest append took to become durable.
     pub(crate) last_append_ns: u64,
     outputs: Vec<Action>,
+    /// The store has had events since its last upkeep.
+    needs_upkeep: bool,
     draining: bool,
     failed: bool,
 }
@@ -159,6 +161,7 @@ impl OpenStore {
             primaries: 1,
             last_append_ns: 0,
             outputs: Vec::new(),
+            needs_upkeep: false,
             draining: false,
             failed: false,
         }
@@ -223,6 +226,7 @@ impl OpenStore {
 
     pub(crate) fn tick(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
         self.step(now, Event::Tick, out);
+        self.upkeep(now, out);
     }
 
     /// See [`Store::probe_if_idle`].
@@ -474,13 +478,25 @@ impl OpenStore {
     }
 
     fn step(&mut self, now: Nanos, event: Event, out: &mut Vec<Outcome>) {
-        let mut outputs = std::mem::take(&mut self.outputs);
-        self.store.step(now, event, &mut outputs);
-        self.outputs = outputs;
+        self.store.handle(now, event, &mut self.outputs);
+        self.needs_upkeep = true;
         self.drain(now, out);
     }
 
+    /// Runs [`Store::upkeep`] if there were events since the last call. False if there were none.
+    pub(crate) fn upkeep(&mut self, now: Nanos, out: &mut Vec<Outcome>) -> bool {
+        let is_needed = std::mem::take(&mut self.needs_upkeep);
+        if is_needed {
+            self.store.upkeep(&mut self.outputs);
+            self.drain(now, out);
+        }
+        is_needed
+    }
+
     fn drain(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
+        if self.outputs.is_empty() {
+            return;
+        }
         let mut outputs = std::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             match output {

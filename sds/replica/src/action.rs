@@ -16,6 +16,9 @@ pub enum Action {
     /// Send to the process `message.to_incarnation`, which holds the member `message.to`; dropped if the connection to it
     /// is gone. Nothing is sent to members that [`crate::Event::PeerConnected`] did not name.
     Send(PeerMessage),
+    /// The same for a commit, which nobody waits for. It may be held for [`crate::limits::COMMIT_HEARTBEAT_MS`], to share a frame
+    /// with other messages. Later messages to that member must not pass it.
+    SendCommit(PeerMessage),
     /// Ask the store of this replica's device.
     ///
     /// Requests of one replica are taken in the order given; completions may come in any order. What leaves a record in the journal

@@ -135,7 +135,8 @@ impl Replica {
         let devices: Members = self.lead().members.keys().copied().collect();
         for device in devices {
             let connected = self.peers.get(&device).is_some_and(|peer| peer.connected);
-            if !connected || !self.may_ask(device) {
+            let is_streaming = self.lead().members.get(&device).is_some_and(|member| member.stage == Stage::Streaming);
+            if is_streaming || !connected || !self.may_ask(device) {
                 continue;
             }
             let (now, epoch) = (self.now, self.epoch());

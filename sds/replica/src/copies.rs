@@ -103,7 +103,7 @@ impl Replica {
         let layer = patch.layer;
         let request = if patch.base.is_some() { Request::Capture { layer } } else { Request::Salvage { layer } };
         let token = self.store(cx, Purpose::PatchBase, request);
-        (self.follower.running, self.follower.patch) = (Some((token, Some(id), position)), Some(patch));
+        (self.follower.running, self.follower.patch) = (Some((token, Some(id), position)), Some(Box::new(patch)));
         if let Some(stream) = &mut self.follower.stream {
             stream.work.pop_front();
         }
@@ -112,7 +112,7 @@ impl Replica {
     /// What a patch goes on is in hand: the whole is installed, as a copy would be (F29).
     pub(crate) fn patch_base_read(&mut self, cx: &mut Cx<'_>, token: Token, done: StoreDone) {
         let Some((_, id, position)) = self.follower.running.filter(|(running, ..)| *running == token) else { return };
-        let Some(Patch { layer, base, blocks, copy }) = self.follower.patch.take() else { return };
+        let Some(Patch { layer, base, blocks, copy }) = self.follower.patch.take().map(|patch| *patch) else { return };
         let is_wanted = self.follower.stream.as_ref().is_some_and(|stream| Some(stream.id) == id);
         let whole = match (base, done) {
             (None, StoreDone::Layer(Some(old))) => Some(recover(copy, &old)),

@@ -5,11 +5,13 @@
 //! at most free minus reserve) and sets them here; replicas carry them to primaries with every acknowledgement, and
 //! primaries keep account of what is under way, over all groups of a pair of devices.
 //!
+//! Writes that find too little wait in the account's queue, oldest first (`credit_queue`).
+//!
 //! Always true: `under_way` of a pair is the sum of what the replicas of its primary device reserved and did not return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::CreditGrant;
@@ -32,8 +34,15 @@ pub(crate) fn write_cost(blocks: Option<BlockRange>) -> CreditGrant {
     CreditGrant { aus: blocks.map_or(0, touched), journal_bytes: (2 * BLOCK_BYTES + payload) as u64 }
 }
 
-/// Whether the credits are enough for an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The credit that must be free before a client's change is ordered. A unit of each share is left to merges of layers, which make
+/// room (`tidy.rs`).
+pub(crate) fn credit_needed(blocks: Option<BlockRange>) -> CreditGrant {
+    let cost = write_cost(blocks);
+    CreditGrant { aus: cost.aus + u64::from(cost.aus > 0), ..cost }
+}
+
+/// Whether the credits are enough for an entry; from the best answer to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CreditCheck {
     /// Yes.
     Enough,
@@ -43,10 +52,80 @@ pub enum CreditCheck {
     NoSpace,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+/// The age of a waiting write: lower is older.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(u64);
+
+impl Ticket {
+    /// Passes all that wait.
+    pub(crate) const FIRST: Self = Self(0);
+    /// Of a write that has not waited yet.
+    pub(crate) const LAST: Self = Self(u64::MAX);
+}
+
+/// A write in the queue of an account.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Waiter {
+    pub(crate) ticket: Ticket,
+    pub(crate) pg: PgId,
+    pub(crate) needed: CreditGrant,
+    /// It found too little here, and is woken when that changes.
+    pub(crate) is_short: bool,
+}
+
+/// Counts since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CreditWaits {
+    /// Writes that had to wait for credit.
+    pub all: u64,
+    /// Those among them whose wake-up was missed, so that a timer found them.
+    pub resumed_by_timer: u64,
+}
+
+#[derive(Clone, Debug, Default)]
 struct Account {
     granted: CreditGrant,
     under_way: CreditGrant,
+    /// Oldest first.
+    waiters: Vec<Waiter>,
+}
+
+fn sum(one: CreditGrant, other: CreditGrant) -> CreditGrant {
+    CreditGrant { aus: one.aus + other.aus, journal_bytes: one.journal_bytes + other.journal_bytes }
+}
+
+impl Account {
+    fn covers(&self, amount: CreditGrant) -> bool {
+        amount.aus <= self.granted.aus && amount.journal_bytes <= self.granted.journal_bytes
+    }
+
+    /// `taken` is what is under way, and what older writes need.
+    fn check(&self, taken: CreditGrant, needed: CreditGrant) -> CreditCheck {
+        if needed.aus > self.granted.aus && self.under_way.aus == 0 {
+            CreditCheck::NoSpace
+        } else if self.covers(sum(taken, needed)) {
+            CreditCheck::Enough
+        } else {
+            CreditCheck::Wait
+        }
+    }
+
+    /// Adds what is kept free for a waiter. One that needs more than the whole grant gains nothing if others wait too.
+    fn with_waiter(&self, taken: CreditGrant, waiter: &Waiter) -> CreditGrant {
+        if self.covers(waiter.needed) { sum(taken, waiter.needed) } else { taken }
+    }
+
+    /// The oldest waiter that was short here, and is not any more.
+    fn wake_one(&mut self) -> Option<PgId> {
+        let mut taken = self.under_way;
+        let at = self.waiters.iter().position(|waiter| {
+            let is_due = waiter.is_short && self.check(taken, waiter.needed) != CreditCheck::Wait;
+            taken = self.with_waiter(taken, waiter);
+            is_due
+        })?;
+        self.waiters[at].is_short = false;
+        Some(self.waiters[at].pg)
+    }
 }
 
 /// The accounts of one server.
@@ -58,6 +137,10 @@ pub struct Credits {
     shares: BTreeMap<(DeviceId, DeviceId), CreditGrant>,
     /// What the saved state of each group on a device here may take, where that is less than [`STATE_BYTES_MAX`].
     states: BTreeMap<DeviceId, usize>,
+    /// Accounts that have waiters, and may have more room than when those looked.
+    changed: BTreeSet<(DeviceId, DeviceId)>,
+    /// For metrics.
+    pub waits: CreditWaits,
 }
 
 impl Credits {
@@ -86,38 +169,86 @@ impl Credits {
 
     /// A member has sent its grant.
     pub fn granted(&mut self, primary: DeviceId, member: DeviceId, grant: CreditGrant) {
-        self.accounts.entry((primary, member)).or_default().granted = grant;
+        self.change(primary, member, |account| account.granted = grant);
     }
 
-    /// Is there room for `cost` more towards the member?
+    /// A change after which a waiter may find room.
+    fn change(&mut self, primary: DeviceId, member: DeviceId, change: impl FnOnce(&mut Account)) {
+        let account = self.accounts.entry((primary, member)).or_default();
+        change(account);
+        if !account.waiters.is_empty() {
+            self.changed.insert((primary, member));
+        }
+    }
+
+    /// Is there room for `cost` more towards the member, whoever waits?
     pub fn check(&self, primary: DeviceId, member: DeviceId, cost: CreditGrant) -> CreditCheck {
-        let account = self.accounts.get(&(primary, member)).copied().unwrap_or_default();
-        if account.under_way.aus + cost.aus > account.granted.aus {
-            return if account.under_way.aus == 0 { CreditCheck::NoSpace } else { CreditCheck::Wait };
+        self.check_in_turn(primary, member, cost, Ticket::FIRST)
+    }
+
+    /// The same after the waiters with older tickets have got theirs.
+    pub(crate) fn check_in_turn(
+        &self,
+        primary: DeviceId,
+        member: DeviceId,
+        needed: CreditGrant,
+        ticket: Ticket,
+    ) -> CreditCheck {
+        let unknown = Account::default();
+        let account = self.accounts.get(&(primary, member)).unwrap_or(&unknown);
+        let older = account.waiters.iter().take_while(|waiter| waiter.ticket < ticket);
+        account.check(older.fold(account.under_way, |taken, waiter| account.with_waiter(taken, waiter)), needed)
+    }
+
+    pub(crate) fn new_ticket(&mut self) -> Ticket {
+        self.waits.all += 1;
+        Ticket(self.waits.all)
+    }
+
+    /// Puts a waiter into a queue, or updates it there.
+    pub(crate) fn enqueue(&mut self, primary: DeviceId, member: DeviceId, waiter: Waiter) {
+        self.change(primary, member, |account| {
+            match account.waiters.binary_search_by_key(&waiter.ticket, |other| other.ticket) {
+                Ok(at) => account.waiters[at] = waiter,
+                Err(at) => account.waiters.insert(at, waiter),
+            }
+        });
+    }
+
+    pub(crate) fn dequeue(&mut self, primary: DeviceId, member: DeviceId, ticket: Ticket) {
+        self.change(primary, member, |account| account.waiters.retain(|waiter| waiter.ticket != ticket));
+    }
+
+    /// True if any write waits.
+    pub fn has_waiters(&self) -> bool {
+        self.waits.all > 0 && self.accounts.values().any(|account| !account.waiters.is_empty())
+    }
+
+    /// A replica whose waiting write may find its credit now. The server steps it, and asks again until there is none.
+    pub fn pop_woken(&mut self) -> Option<(PgId, DeviceId)> {
+        while let Some((primary, member)) = self.changed.first().copied() {
+            if let Some(pg) = self.accounts.get_mut(&(primary, member)).and_then(Account::wake_one) {
+                return Some((pg, primary));
+            }
+            self.changed.pop_first();
         }
-        if account.under_way.journal_bytes + cost.journal_bytes > account.granted.journal_bytes {
-            return CreditCheck::Wait;
-        }
-        CreditCheck::Enough
+        None
     }
 
     /// Counts `cost` as under way.
     pub fn reserve(&mut self, primary: DeviceId, member: DeviceId, cost: CreditGrant) {
-        let under_way = &mut self.accounts.entry((primary, member)).or_default().under_way;
-        under_way.aus += cost.aus;
-        under_way.journal_bytes += cost.journal_bytes;
+        let account = self.accounts.entry((primary, member)).or_default();
+        account.under_way = sum(account.under_way, cost);
     }
 
     /// Counts it as under way no more.
     pub fn release(&mut self, primary: DeviceId, member: DeviceId, cost: CreditGrant) {
-        if let Some(account) = self.accounts.get_mut(&(primary, member)) {
-            assert!(
-                account.under_way.aus >= cost.aus && account.under_way.journal_bytes >= cost.journal_bytes,
-                "I24: more returned than was reserved"
-            );
-            account.under_way.aus -= cost.aus;
-            account.under_way.journal_bytes -= cost.journal_bytes;
-        }
+        self.change(primary, member, |Account { under_way, .. }| {
+            let is_reserved = under_way.aus >= cost.aus && under_way.journal_bytes >= cost.journal_bytes;
+            assert!(is_reserved, "I24: more returned than was reserved");
+            under_way.aus -= cost.aus;
+            under_way.journal_bytes -= cost.journal_bytes;
+        });
     }
 
     /// What is under way towards a member, for metrics and tests.
@@ -145,5 +276,53 @@ mod tests {
         assert_eq!(credits.under_way(primary, member), CreditGrant::default());
         credits.granted(primary, member, CreditGrant { aus: 0, journal_bytes: 150 });
         assert_eq!(credits.check(primary, member, one), CreditCheck::NoSpace);
+    }
+
+    const PRIMARY: DeviceId = DeviceId(1);
+
+    fn bytes(journal_bytes: u64) -> CreditGrant {
+        CreditGrant { aus: 0, journal_bytes }
+    }
+
+    /// An account with a grant of 100, of which 90 are under way, and a queue with these needs.
+    fn busy(needs: &[u64]) -> Credits {
+        let mut credits = Credits::default();
+        credits.granted(PRIMARY, PRIMARY, bytes(100));
+        credits.reserve(PRIMARY, PRIMARY, bytes(90));
+        for (index, need) in (0..).zip(needs) {
+            let (ticket, pg) = (credits.new_ticket(), PgId { index, ..PgId::default() });
+            credits.enqueue(PRIMARY, PRIMARY, Waiter { ticket, pg, needed: bytes(*need), is_short: true });
+        }
+        credits
+    }
+
+    fn woken(credits: &mut Credits) -> Vec<u32> {
+        std::iter::from_fn(|| credits.pop_woken()).map(|(pg, _)| pg.index).collect()
+    }
+
+    #[test]
+    fn small_writes_do_not_take_the_credit_that_a_large_one_waits_for() {
+        let mut credits = busy(&[80, 5, 20]);
+        let check = |credits: &Credits| credits.check_in_turn(PRIMARY, PRIMARY, bytes(5), Ticket::LAST);
+        credits.release(PRIMARY, PRIMARY, bytes(60));
+        assert_eq!((check(&credits), woken(&mut credits)), (CreditCheck::Wait, vec![]));
+        credits.release(PRIMARY, PRIMARY, bytes(15));
+        assert_eq!(woken(&mut credits), [0, 1], "oldest first, as far as the credit goes");
+        credits.granted(PRIMARY, PRIMARY, bytes(125));
+        assert_eq!((woken(&mut credits), check(&credits)), (vec![2], CreditCheck::Enough));
+    }
+
+    #[test]
+    fn a_write_that_needs_more_than_the_whole_grant_holds_up_nobody() {
+        let mut credits = busy(&[101, 10]);
+        assert_eq!(woken(&mut credits), [1]);
+    }
+
+    #[test]
+    fn a_write_that_leaves_the_queue_makes_room_for_the_next() {
+        let mut credits = busy(&[50, 10]);
+        assert_eq!(woken(&mut credits), []);
+        credits.dequeue(PRIMARY, PRIMARY, Ticket(1));
+        assert_eq!(woken(&mut credits), [1]);
     }
 }

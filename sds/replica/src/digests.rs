@@ -55,7 +55,7 @@ impl Replica {
     pub(crate) fn on_compare(&mut self, number: u64, members: BTreeSet<DeviceId>) {
         if self.role == Role::Primary {
             let leader = self.lead();
-            (leader.comparison, leader.question) = (Some(Comparison::new(number, members)), None);
+            (leader.comparison, leader.question) = (Some(Box::new(Comparison::new(number, members))), None);
         }
     }
 
@@ -72,7 +72,10 @@ impl Replica {
             Step::Wait => {}
             Step::Look(from, through) => self.gather(cx, None, from, through),
             Step::End { is_complete } => {
-                let Some(Comparison { number, differences, .. }) = self.lead().comparison.take() else { return };
+                let Some(Comparison { number, differences, .. }) = self.lead().comparison.take().map(|done| *done)
+                else {
+                    return;
+                };
                 cx.out.push(Action::Compared { number, is_complete, differences });
             }
         }
@@ -111,7 +114,7 @@ impl Replica {
     fn gather(&mut self, cx: &mut Cx<'_>, asker: Option<Asker>, from: LayerKey, through: LayerKey) {
         let number = self.number();
         let (left, found) = (VecDeque::new(), Vec::new());
-        self.gathering = Some(Gathering { number, asker, from, through, left, found });
+        self.gathering = Some(Box::new(Gathering { number, asker, from, through, left, found }));
         self.store(cx, Purpose::DigestListing { number }, Request::ListChunks { pg: self.me.pg });
     }
 
@@ -145,7 +148,10 @@ impl Replica {
             self.store(cx, Purpose::Digest { number }, Request::Digest { layer });
             return;
         }
-        let Some(Gathering { number, asker, from, through, found, .. }) = self.gathering.take() else { return };
+        let Some(Gathering { number, asker, from, through, found, .. }) = self.gathering.take().map(|done| *done)
+        else {
+            return;
+        };
         if let Some(Asker { device, term, ask }) = asker {
             self.send(cx, device, term, PeerBody::Digests { ask, layers: found });
             return;
@@ -154,7 +160,7 @@ impl Replica {
         let Some(leader) = &mut self.leader else { return };
         let Some(comparison) = &mut leader.comparison else { return };
         let to_ask = comparison.own_found(through, found);
-        leader.question = Some(Question { ask: number, from, through, commit, to_ask });
+        leader.question = Some(Box::new(Question { ask: number, from, through, commit, to_ask }));
     }
 
     /// A member has told its digests.

@@ -218,6 +218,10 @@ pub enum Event {
         fence: u64,
         left: Arc<[LeftLayer]>,
     },
+    /// The credit that a write waits for is there: [`crate::Credits::pop_woken`] has named this replica.
+    Credit,
+    /// This device grants the primary much more than before. The primary may be waiting for it, and is told.
+    GrantGrown,
     /// Time has passed; due whenever [`crate::Replica::deadline`] is reached.
     Tick,
 }

@@ -63,7 +63,7 @@ impl Replica {
         }
         for device in config.isr.iter().chain(&config.learners).copied().filter(|device| *device != own) {
             let leader = self.lead();
-            let member = leader.members.entry(device).or_insert_with(|| Member::new(now));
+            let member = leader.members.get_or_insert_with(device, || Member::new(now));
             if config.learners.contains(&device) && member.stage == Stage::Diverged {
                 // Dropped for its tail: as a learner it is compared by content.
                 member.stage = Stage::Away { again: now };

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 
 use crate::action::{Action, ResyncProgress};
 use crate::comparison::Comparison;
+use crate::credit_queue::CreditWait;
 use crate::digests::Question;
 use crate::event::{ClientRef, Event};
 use crate::fence::PendingFence;
@@ -25,6 +26,7 @@ use crate::replica::{Cx, Purpose, Replica};
 use crate::resync::Resync;
 use crate::resync::patch::Dirty;
 use crate::role::Role;
+use crate::small_map::SmallMap;
 use crate::tidy::Tidying;
 
 /// How a member stands.
@@ -39,6 +41,9 @@ pub(crate) enum Stage {
     /// Its tail does not fit the order: only removal helps.
     Diverged,
 }
+
+/// Credit that is reserved on one device, by entry (I24).
+pub(crate) type Reservations = SmallMap<[(Seq, CreditGrant); 2]>;
 
 /// Another replica of the group, as its primary sees it.
 #[derive(Debug)]
@@ -63,12 +68,11 @@ pub(crate) struct Member {
     /// When it last did what was asked of it, or nothing was.
     pub(crate) progress_at: Nanos,
     /// Sent and not durable there: the last entry and the payload of each message.
-    window: VecDeque<(Seq, usize)>,
-    /// Space reserved for it, by entry (I24).
-    pub(crate) reserved: VecDeque<(Seq, CreditGrant)>,
+    window: SmallMap<[(Seq, usize); 2]>,
+    pub(crate) reserved: Reservations,
     pub(crate) operations_sent: u64,
     pub(crate) operations_done: u64,
-    pub(crate) resync: Option<Resync>,
+    pub(crate) resync: Option<Box<Resync>>,
     /// The learner stalled for lack of space: it is compared again, so that it first removes layers that are gone here.
     pub(crate) is_starved: bool,
 }
@@ -89,8 +93,8 @@ impl Member {
             sent_at: now,
             wants_grant: false,
             progress_at: now,
-            window: VecDeque::new(),
-            reserved: VecDeque::new(),
+            window: SmallMap::default(),
+            reserved: SmallMap::default(),
             operations_sent: 0,
             operations_done: 0,
             resync: None,
@@ -106,7 +110,7 @@ impl Member {
         (self.number, self.operations_sent, self.operations_done) = (0, 0, 0);
         (self.sent, self.acked, self.commit_sent) = (after, after, Seq(0));
         self.acked_most = self.acked_most.max(after);
-        self.window.clear();
+        self.window = SmallMap::default();
         (self.sent_at, self.progress_at) = (now, now);
     }
 
@@ -127,9 +131,7 @@ impl Member {
         self.acked = self.acked.max(through.min(self.sent));
         self.acked_most = self.acked_most.max(self.acked);
         self.operations_done = self.operations_done.max(operations.min(self.operations_sent));
-        while self.window.front().is_some_and(|(seq, _)| *seq <= self.acked) {
-            self.window.pop_front();
-        }
+        self.window.drain_through(&self.acked).for_each(drop);
     }
 
     /// True if it has done all that it was sent.
@@ -156,7 +158,7 @@ impl Member {
     }
 
     fn window_bytes(&self) -> usize {
-        self.window.iter().map(|(_, bytes)| bytes).sum()
+        self.window.values().sum()
     }
 }
 
@@ -188,7 +190,7 @@ pub(crate) type RequestKey = (VolumeId, SdcId, AttachGeneration, RequestNumber);
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(crate) term: Term,
-    pub(crate) members: BTreeMap<DeviceId, Member>,
+    pub(crate) members: SmallMap<[(DeviceId, Member); 2]>,
     /// The learner that is required although the outcome of its `AddIsr` at this epoch is unknown (I5, I9).
     pub(crate) adding: Option<(DeviceId, Epoch)>,
     pub(crate) proposed: Option<Proposed>,
@@ -198,7 +200,7 @@ pub(crate) struct Leader {
     pub(crate) flaps: BTreeMap<DeviceId, (u32, Nanos)>,
     /// Handed to the own store.
     appended: Seq,
-    pub(crate) own_reserved: VecDeque<(Seq, CreditGrant)>,
+    pub(crate) own_reserved: Reservations,
     pub(crate) epoch_start: Option<Seq>,
     pub(crate) requests: BTreeMap<u64, Request>,
     pub(crate) request_bytes: usize,
@@ -206,17 +208,19 @@ pub(crate) struct Leader {
     pub(crate) waiting: BTreeSet<u64>,
     pub(crate) by_identity: BTreeMap<RequestKey, u64>,
     pub(crate) ready: VecDeque<u64>,
+    /// Set while the first of them waits for credit.
+    pub(crate) credit_wait: Option<Box<CreditWait>>,
     pub(crate) overlaps: Overlaps,
-    pub(crate) replies: BTreeMap<Seq, ClientRef>,
+    pub(crate) replies: SmallMap<[(Seq, ClientRef); 2]>,
     pub(crate) fences: Vec<PendingFence>,
     pub(crate) drops: VecDeque<LayerSet>,
     pub(crate) repairs: BTreeMap<u64, Repair>,
     pub(crate) transfer: TransferState,
     /// The pass over the group's layers that is under way.
-    pub(crate) tidying: Option<Tidying>,
+    pub(crate) tidying: Option<Box<Tidying>>,
     /// The comparison of the group's copies that is under way, and what its members are asked.
-    pub(crate) comparison: Option<Comparison>,
-    pub(crate) question: Option<Question>,
+    pub(crate) comparison: Option<Box<Comparison>>,
+    pub(crate) question: Option<Box<Question>>,
     /// What was written while the group has a learner.
     pub(crate) dirty: Option<Dirty>,
     /// It is not known, until there is no learner any more.
@@ -227,21 +231,22 @@ impl Leader {
     pub(crate) fn new(term: Term, appended: Seq) -> Self {
         Self {
             term,
-            members: BTreeMap::new(),
+            members: SmallMap::default(),
             adding: None,
             proposed: None,
             advanced_at: Nanos(0),
             flaps: BTreeMap::new(),
             appended,
-            own_reserved: VecDeque::new(),
+            own_reserved: SmallMap::default(),
             epoch_start: None,
             requests: BTreeMap::new(),
             request_bytes: 0,
             waiting: BTreeSet::new(),
             by_identity: BTreeMap::new(),
             ready: VecDeque::new(),
+            credit_wait: None,
             overlaps: Overlaps::default(),
-            replies: BTreeMap::new(),
+            replies: SmallMap::default(),
             fences: Vec::new(),
             drops: VecDeque::new(),
             repairs: BTreeMap::new(),
@@ -340,7 +345,7 @@ impl Replica {
     }
 
     /// Hands new entries to the own store.
-    fn append_own(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn append_own(&mut self, cx: &mut Cx<'_>) {
         let last = self.log.last().seq;
         let appended = self.lead().appended;
         if appended == last {
@@ -353,7 +358,7 @@ impl Replica {
     }
 
     /// Sends each member what it has not got, within its window.
-    fn feed_members(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn feed_members(&mut self, cx: &mut Cx<'_>) {
         let devices: Members = self.lead().members.keys().copied().collect();
         for device in devices {
             while self.send_entries(cx, device) {}
@@ -375,7 +380,7 @@ impl Replica {
             self.restart_member(cx, device);
             return false;
         }
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity(1);
         let mut bytes = 0;
         for entry in self.log.range(member.sent, last).take(REPLICATE_ENTRIES_MAX) {
             if bytes >= BATCH_BYTES {
@@ -390,7 +395,7 @@ impl Replica {
         }
         let through = entries.last().map_or(member.sent, |entry| entry.version.seq);
         member.sent = through;
-        member.window.push_back((through, bytes));
+        member.window.insert(through, bytes);
         (member.commit_sent, member.sent_at) = (commit, now);
         let (stream, number) = (member.stream, member.next_number());
         self.send(cx, device, term, PeerBody::Replicate { stream, number, commit, entries });
@@ -400,6 +405,8 @@ impl Replica {
     /// Sends the last commit to an idle member, or asks it for its grant: grants travel only with acknowledgements, and a primary
     /// that waits for a grant sends nothing to acknowledge (I24). The same message probes a learner, which reports a lost stream only
     /// when it receives something.
+    ///
+    /// A commit that no entry will carry is handed to the server at once, while the group is still in the processor's cache.
     fn send_commit(&mut self, cx: &mut Cx<'_>, device: DeviceId) {
         let (commit, now, is_learner) = (self.log.committed(), self.now, !self.is_required(device));
         let Some(leader) = self.leader.as_mut() else { return };
@@ -408,18 +415,25 @@ impl Replica {
         let due = now.ms_since(member.sent_at) >= COMMIT_HEARTBEAT_MS;
         let is_probe = is_learner && now.ms_since(member.sent_at) >= LEARNER_PROBE_MS;
         let is_wanted = member.commit_sent < commit || member.wants_grant || is_probe;
-        if member.stage == Stage::Streaming && is_wanted && due {
-            (member.commit_sent, member.sent_at, member.wants_grant) = (commit, now, false);
-            let (stream, number) = (member.stream, member.next_number());
-            self.send(cx, device, term, PeerBody::Replicate { stream, number, commit, entries: vec![] });
+        let is_last = member.commit_sent < commit && member.sent == commit;
+        let is_urgent = is_wanted && due;
+        if member.stage != Stage::Streaming || !(is_urgent || is_last) {
+            return;
         }
+        member.commit_sent = commit;
+        if is_urgent {
+            (member.sent_at, member.wants_grant) = (now, false);
+        }
+        let (stream, number) = (member.stream, member.next_number());
+        let message = self.message(device, term, PeerBody::Replicate { stream, number, commit, entries: vec![] });
+        cx.out.extend(message.map(if is_urgent { Action::Send } else { Action::SendCommit }));
     }
 
     /// Moves on everything that an event may have made possible. The order of the calls is part of the protocol. Each
     /// call, what it moves on, and what it needs to have gone before, by number:
     ///
     /// ```text
-    ///  1 release_credits     credits of own entries that are durable
+    ///  1 release_own_credits credits of own entries that are durable
     ///  2 ask_members         members without a stream are asked for their tails
     ///  3 advance_activation  steps from appointment to service; orders EpochStart
     ///  4 advance_commit      the commit (I9), who waits for its blocks, the role (I11)
@@ -438,13 +452,11 @@ impl Replica {
     /// 16 retry_fetches       repairs whose peer does not answer              4: who has all that is committed
     /// 17 watch_members       proposals to drop a member or take one in       10: all is sent; 15: nothing once released
     ///    advance_comparison  a look at the copies                           10: who knows of the commit
-    /// 18 trim                committed entries that nobody needs any more    4: the commit; 10: what was sent
+    /// 18 trim_log            committed entries that nobody needs any more    4: the commit; 10: what was sent
     /// ```
     pub(crate) fn advance_leader(&mut self, cx: &mut Cx<'_>) {
         self.lead().advanced_at = self.now;
-        let durable = self.log.durable();
-        let own = self.me.device;
-        release_credits(cx, own, own, &mut self.lead().own_reserved, durable);
+        self.release_own_credits(cx);
         self.ask_members(cx);
         self.advance_activation(cx);
         self.advance_commit(cx);
@@ -463,6 +475,15 @@ impl Replica {
         self.retry_fetches(cx);
         self.watch_members(cx);
         self.advance_comparison(cx);
+        self.trim_log(cx);
+    }
+
+    pub(crate) fn release_own_credits(&mut self, cx: &mut Cx<'_>) {
+        let (own, durable) = (self.me.device, self.log.durable());
+        release_credits(cx, own, own, &mut self.lead().own_reserved, durable);
+    }
+
+    pub(crate) fn trim_log(&mut self, cx: &mut Cx<'_>) {
         let streaming = self.lead().members.values().filter(|member| member.stage == Stage::Streaming);
         let needed = streaming.map(|member| member.sent).min().unwrap_or(Seq(u64::MAX));
         self.log.trim(needed, &mut cx.context.retained);
@@ -504,14 +525,15 @@ impl Replica {
         for device in devices {
             self.drop_member(cx, device);
         }
+        self.end_credit_wait(cx);
         // Entries that were ordered in this step are in the log, so they go to the store like all others.
         self.append_own(cx);
         let Some(mut leader) = self.leader.take() else { return };
         let own = self.me.device;
         release_credits(cx, own, own, &mut leader.own_reserved, Seq(u64::MAX));
-        cx.budget(self.me.pg.pool).in_use -= leader.tidying.as_ref().map_or(0, Tidying::slots);
+        cx.budget(self.me.pg.pool).in_use -= leader.tidying.as_deref().map_or(0, Tidying::slots);
         let waiting = leader.requests.into_values().map(|request| request.client);
-        for client in leader.replies.into_values().chain(waiting) {
+        for client in leader.replies.values().copied().chain(waiting) {
             cx.out.push(Action::Reply { client, result: answer.clone() });
         }
         for fence in leader.fences {
@@ -536,7 +558,7 @@ impl Replica {
         let Some(leader) = self.leader.as_mut() else { return };
         for entry in self.log.range(self.log.committed(), self.log.last().seq) {
             if let EntryBody::Write { layer, blocks, .. } | EntryBody::Zero { layer, blocks } = &entry.body {
-                leader.overlaps.inherit(layer.chunk, entry.version.seq, *blocks);
+                leader.overlaps.add_write(layer.chunk, entry.version.seq, *blocks);
             }
         }
     }
@@ -547,14 +569,8 @@ pub(crate) fn release_credits(
     cx: &mut Cx<'_>,
     primary: DeviceId,
     member: DeviceId,
-    reserved: &mut VecDeque<(Seq, CreditGrant)>,
+    reserved: &mut Reservations,
     through: Seq,
 ) {
-    while let Some((seq, cost)) = reserved.front().copied() {
-        if seq > through {
-            break;
-        }
-        cx.context.credits.release(primary, member, cost);
-        reserved.pop_front();
-    }
+    reserved.drain_through(&through).for_each(|cost| cx.context.credits.release(primary, member, cost));
 }

@@ -8,7 +8,7 @@
 //! What the server around it does: carries messages and store requests, one `step` at a time; delivers the completions of
 //! the store in any order; calls `step` with [`Event::Tick`] at [`Replica::deadline`]; keeps one [`Context`] for all
 //! replicas of the process, in which it asks other servers for leases ([`Leases::ask`], [`Leases::receive`]) and sets
-//! shares of space ([`Credits::set_share`]).
+//! shares of space ([`Credits::set_share`]); gives [`Event::Credit`] to the replicas that [`Credits::pop_woken`] names.
 //!
 //! ```text
 //! Replica::new(identity: Identity, recovered: Option<Recovered>, context: &mut Context) -> Replica
@@ -23,19 +23,22 @@
 //! leads from appointment to service; `isr` says who must acknowledge; `resync` feeds learners;
 //! `repair` puts right what a read, a copy or a scrub found bad; `scrub` keeps what the store's scrub found; `trust` says what a
 //! partial or damaged copy may do, and `doubt` saves that; `tidy` merges layers that removed snapshots have left; `comparison`
-//! finds copies that differ; `local_reads` serves reads at a secondary, under the grants of `read_grants`.
+//! finds copies that differ; `local_reads` serves reads at a secondary, under the grants of `read_grants`; `fast_writes` is the short path
+//! of a write.
 
 mod action;
 mod activate;
 mod budget;
 mod comparison;
 mod copies;
+mod credit_queue;
 mod credits;
 mod deadline;
 mod dedup;
 mod digests;
 mod doubt;
 mod event;
+mod fast_writes;
 mod fence;
 mod inspect;
 mod isr;
@@ -55,6 +58,7 @@ mod role;
 mod scrub;
 mod secondary;
 mod settled;
+mod small_map;
 mod state;
 mod tidy;
 mod tree;
@@ -67,8 +71,9 @@ use mdm_api::ids::StoragePoolId;
 
 pub use action::{Action, ResyncProgress, Status};
 pub use budget::{ResyncBudget, Urgency};
-pub use credits::{CreditCheck, Credits, cost};
+pub use credits::{CreditCheck, CreditWaits, Credits, cost};
 pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered, StoreDone, StoreError};
+pub use fast_writes::{Condition, FastWrites};
 pub use lease::Leases;
 pub use replica::Replica;
 pub use role::{ActivationStep, Role};
@@ -86,6 +91,8 @@ pub struct Context {
     pub resync: BTreeMap<StoragePoolId, ResyncBudget>,
     /// Memory for entries that are kept for replicas that come back soon.
     pub retained: RetainedBudget,
+    /// Whether writes may take the short path.
+    pub fast_writes: FastWrites,
 }
 
 /// Memory for entries that are committed and kept for the catch-up of replicas that were away for a moment.

@@ -6,11 +6,13 @@
 //! - Nothing at or below `committed` is ever taken back.
 
 use std::collections::VecDeque;
+use std::fmt;
 
 use mdm_api::epoch::{Seq, Term, Version};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::{HISTORY_TERMS_MAX, TermStart};
 use sds_api::store::Token;
+use smallvec::SmallVec;
 
 use crate::RetainedBudget;
 use crate::limits::{LEARNER_LAG_BYTES_MAX, LEARNER_LAG_ENTRIES_MAX, RETAINED_BYTES_MAX, RETAINED_ENTRIES_MAX};
@@ -24,7 +26,7 @@ struct Pending {
 }
 
 /// The order.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Log {
     base: Version,
     entries: VecDeque<Entry>,
@@ -34,7 +36,24 @@ pub(crate) struct Log {
     committed: Seq,
     /// Entries above this are whole, not `Elsewhere`.
     whole_from: Seq,
-    pending: VecDeque<Pending>,
+    pending: SmallVec<[Pending; 2]>,
+}
+
+/// Names the entries only: they hold megabytes of users' data.
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { base, entries, bytes, history, durable, committed, whole_from, pending } = self;
+        f.debug_struct("Log")
+            .field("base", base)
+            .field("entries", &entries.len())
+            .field("bytes", bytes)
+            .field("history", history)
+            .field("durable", durable)
+            .field("committed", committed)
+            .field("whole_from", whole_from)
+            .field("pending", pending)
+            .finish()
+    }
 }
 
 impl Log {
@@ -122,7 +141,7 @@ impl Log {
 
     /// Everything through `through` is on its way into the journal under this token.
     pub(crate) fn journal(&mut self, token: Token, through: Seq) {
-        self.pending.push_back(Pending { token, through, done: false });
+        self.pending.push(Pending { token, through, done: false });
     }
 
     /// The entries `(after, through]` that a journal write holds.
@@ -149,8 +168,8 @@ impl Log {
         if let Some(pending) = self.pending.iter_mut().find(|pending| pending.token == token) {
             pending.done = true;
         }
-        while self.pending.front().is_some_and(|pending| pending.done) {
-            let pending = self.pending.pop_front().expect("there is a front");
+        let done = self.pending.iter().take_while(|pending| pending.done).count();
+        for pending in self.pending.drain(..done) {
             self.durable = self.durable.max(pending.through);
         }
     }

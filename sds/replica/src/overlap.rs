@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use mdm_api::epoch::Seq;
 use mdm_api::ids::VtreeId;
 use sds_api::block::{BlockRange, ChunkId};
+use smallvec::SmallVec;
 
 /// Identifies the holder of a lock, or a waiter.
 pub(crate) type Owner = u64;
@@ -37,93 +38,96 @@ impl Claim {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Chunk {
-    writes: Vec<(Seq, BlockRange)>,
+struct Claims {
     held: Vec<Claim>,
     waiting: VecDeque<Claim>,
 }
 
-/// All chunks with something in flight.
+/// An uncommitted write.
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    chunk: ChunkId,
+    seq: Seq,
+    range: BlockRange,
+}
+
+impl Write {
+    fn touches(&self, chunk: ChunkId, range: BlockRange) -> bool {
+        self.chunk == chunk && self.range.overlaps(range)
+    }
+}
+
+/// What is in flight in one group.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlaps {
-    chunks: BTreeMap<ChunkId, Chunk>,
+    writes: SmallVec<[Write; 2]>,
+    claims: BTreeMap<ChunkId, Claims>,
 }
 
 impl Overlaps {
     /// True if the blocks are the owner's now; else it waits and comes out of a later call.
     pub(crate) fn claim(&mut self, chunk: ChunkId, owner: Owner, range: BlockRange, mode: Mode) -> bool {
-        let entry = self.chunks.entry(chunk).or_default();
-        entry.waiting.push_back(Claim { owner, range, mode });
-        entry.grant().contains(&owner)
+        self.claims.entry(chunk).or_default().waiting.push_back(Claim { owner, range, mode });
+        self.grant(chunk).contains(&owner)
     }
 
     /// Releases the owner's blocks. Returns the waiters that get their blocks as a result.
     pub(crate) fn release(&mut self, chunk: ChunkId, owner: Owner) -> Vec<Owner> {
-        self.change(chunk, |entry| {
-            entry.held.retain(|claim| claim.owner != owner);
-            entry.waiting.retain(|claim| claim.owner != owner);
-        })
+        if let Some(claims) = self.claims.get_mut(&chunk) {
+            claims.held.retain(|claim| claim.owner != owner);
+            claims.waiting.retain(|claim| claim.owner != owner);
+        }
+        self.grant(chunk)
     }
 
     /// The owner has ordered its write.
     pub(crate) fn ordered(&mut self, chunk: ChunkId, owner: Owner, seq: Seq, range: BlockRange) -> Vec<Owner> {
-        self.change(chunk, |entry| {
-            entry.held.retain(|claim| claim.owner != owner);
-            entry.writes.push((seq, range));
-        })
+        self.add_write(chunk, seq, range);
+        self.release(chunk, owner)
     }
 
-    /// An entry that nobody here ordered (the tail of an earlier term) is in flight.
-    pub(crate) fn inherit(&mut self, chunk: ChunkId, seq: Seq, range: BlockRange) {
-        self.chunks.entry(chunk).or_default().writes.push((seq, range));
+    /// A write is in flight. This alone serves for one that was ordered without a claim of its own.
+    pub(crate) fn add_write(&mut self, chunk: ChunkId, seq: Seq, range: BlockRange) {
+        self.writes.push(Write { chunk, seq, range });
     }
 
     /// The write is committed.
     pub(crate) fn committed(&mut self, chunk: ChunkId, seq: Seq) -> Vec<Owner> {
-        self.change(chunk, |entry| entry.writes.retain(|(write, _)| *write != seq))
+        if let Some(at) = self.writes.iter().position(|write| write.seq == seq) {
+            self.writes.remove(at);
+        }
+        self.grant(chunk)
     }
 
     /// The newest uncommitted write that shares a block with the range.
     pub(crate) fn newest_write(&self, chunk: ChunkId, range: BlockRange) -> Option<Seq> {
-        let writes = self.chunks.get(&chunk)?.writes.iter();
-        writes.filter(|(_, write)| write.overlaps(range)).map(|(seq, _)| *seq).max()
+        self.writes.iter().filter(|write| write.touches(chunk, range)).map(|write| write.seq).max()
     }
 
     /// True if somebody holds blocks of the tree.
     pub(crate) fn is_held(&self, vtree: VtreeId) -> bool {
         let first = ChunkId { vtree, index: 0 };
         let last = ChunkId { vtree, index: u64::MAX };
-        self.chunks.range(first..=last).any(|(_, chunk)| !chunk.held.is_empty())
+        self.claims.range(first..=last).any(|(_, claims)| !claims.held.is_empty())
     }
 
-    fn change(&mut self, chunk: ChunkId, change: impl FnOnce(&mut Chunk)) -> Vec<Owner> {
-        let Some(entry) = self.chunks.get_mut(&chunk) else { return Vec::new() };
-        change(entry);
-        let granted = entry.grant();
-        if entry.writes.is_empty() && entry.held.is_empty() && entry.waiting.is_empty() {
-            self.chunks.remove(&chunk);
-        }
-        granted
-    }
-}
-
-impl Chunk {
     /// Grants, in order of arrival, each claim that conflicts with no holder and no earlier waiter.
-    fn grant(&mut self) -> Vec<Owner> {
+    fn grant(&mut self, chunk: ChunkId) -> Vec<Owner> {
+        let Some(claims) = self.claims.get_mut(&chunk) else { return Vec::new() };
         let mut granted = Vec::new();
-        let mut still: VecDeque<Claim> = VecDeque::new();
-        for claim in std::mem::take(&mut self.waiting) {
+        for claim in std::mem::take(&mut claims.waiting) {
             let written =
-                claim.mode == Mode::Exclusive && self.writes.iter().any(|(_, range)| range.overlaps(claim.range));
-            let blocked = written || self.held.iter().chain(&still).any(|other| claim.conflicts(other));
-            if blocked {
-                still.push_back(claim);
+                claim.mode == Mode::Exclusive && self.writes.iter().any(|write| write.touches(chunk, claim.range));
+            if written || claims.held.iter().chain(&claims.waiting).any(|other| claim.conflicts(other)) {
+                claims.waiting.push_back(claim);
             } else {
-                self.held.push(claim);
+                claims.held.push(claim);
                 granted.push(claim.owner);
             }
         }
-        self.waiting = still;
+        if claims.held.is_empty() && claims.waiting.is_empty() {
+            self.claims.remove(&chunk);
+        }
         granted
     }
 }
@@ -152,7 +156,7 @@ mod tests {
         assert_eq!(overlaps.release(chunk, 2), [3]);
         overlaps.release(chunk, 3);
         overlaps.release(chunk, 4);
-        assert!(overlaps.chunks.is_empty());
+        assert!(overlaps.claims.is_empty() && overlaps.writes.is_empty());
     }
 
     #[test]

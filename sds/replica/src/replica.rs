@@ -4,8 +4,6 @@
 //! - `promised` never decreases, and nothing that depends on it leaves before it is durable (I7).
 //! - There is a [`Leader`] exactly while the role leads.
 
-use std::collections::BTreeMap;
-
 use mdm_api::command::StoreVerdict;
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, Nanos, Seq, Term, Version};
@@ -31,6 +29,7 @@ use crate::read_grants::ReadGrants;
 use crate::role::{ActivationStep, Role};
 use crate::scrub::FoundBlocks;
 use crate::secondary::Follower;
+use crate::small_map::SmallMap;
 use crate::trust::Trust;
 use crate::{Context, state};
 
@@ -169,13 +168,13 @@ pub struct Replica {
     pub(crate) config: Option<PgConfig>,
     pub(crate) min_isr: u8,
     pub(crate) urgency: Urgency,
-    pub(crate) locations: BTreeMap<DeviceId, MemberLocation>,
-    pub(crate) peers: BTreeMap<DeviceId, Peer>,
+    pub(crate) locations: SmallMap<[(DeviceId, MemberLocation); 3]>,
+    pub(crate) peers: SmallMap<[(DeviceId, Peer); 2]>,
     pub(crate) log: Log,
     pub(crate) sessions: Sessions,
     pub(crate) trust: Trust,
     pub(crate) forgetting: bool,
-    pub(crate) tokens: BTreeMap<Token, Purpose>,
+    pub(crate) tokens: SmallMap<[(Token, Purpose); 2]>,
     next_token: u64,
     next_number: u64,
     pub(crate) follower: Follower,
@@ -184,7 +183,7 @@ pub struct Replica {
     pub(crate) found: FoundBlocks,
     pub(crate) lost: LostBlocks,
     /// Digests that somebody waits for.
-    pub(crate) gathering: Option<Gathering>,
+    pub(crate) gathering: Option<Box<Gathering>>,
 }
 
 impl Replica {
@@ -199,13 +198,13 @@ impl Replica {
             config: None,
             min_isr: 1,
             urgency: Urgency::default(),
-            locations: BTreeMap::new(),
-            peers: BTreeMap::new(),
+            locations: SmallMap::default(),
+            peers: SmallMap::default(),
             log: Log::default(),
             sessions: Sessions::default(),
             trust: Trust::new(),
             forgetting: false,
-            tokens: BTreeMap::new(),
+            tokens: SmallMap::default(),
             next_token: 0,
             next_number: 0,
             follower: Follower::default(),
@@ -258,7 +257,7 @@ impl Replica {
         let token = self.token(Purpose::Nothing);
         self.log.journal(token, self.log.last().seq);
         self.log.journaled(token);
-        self.tokens.clear();
+        self.tokens.remove(&token);
     }
 
     /// Something happened at `now`. What is to be done is appended to `out`.
@@ -269,13 +268,18 @@ impl Replica {
         self.now = self.now.max(now);
         let cx = &mut Cx { context, out };
         let only_reads = self.is_read(&event);
+        if matches!(event, Event::Tick) && self.has_missed_credit(cx.context) {
+            cx.context.credits.waits.resumed_by_timer += 1;
+        }
         match event {
             Event::Config { config, min_isr, urgency, locations } => {
                 self.urgency = urgency;
                 self.on_config(cx, config, min_isr, locations);
             }
             Event::Client { client, operation, identity, layer, since } => {
-                if let Err(error) = self.admit(cx, client, operation, identity, layer, since) {
+                if self.order_fast_write(cx, client, &operation, identity, layer).is_none()
+                    && let Err(error) = self.admit(cx, client, operation, identity, layer, since)
+                {
                     cx.out.push(Action::Reply { client, result: Err(error) });
                 }
             }
@@ -295,7 +299,8 @@ impl Replica {
             Event::Tidy { pass, trees } => self.on_tidy(cx, pass, trees),
             Event::Compare { number, members } => self.on_compare(number, members),
             Event::Snapshot { fence, left } => self.on_snapshot(cx, fence, &left),
-            Event::Tick => {}
+            Event::GrantGrown => self.repeat_acknowledgement(),
+            Event::Credit | Event::Tick => {}
         }
         if self.role == Role::Failed {
             return;
@@ -308,7 +313,9 @@ impl Replica {
         if !self.trust.is_whole() && self.leader.is_none() {
             self.lead_with_a_part(cx);
         }
-        if self.leader.is_some() {
+        if self.is_steady(cx.context.fast_writes) {
+            self.advance_steady(cx);
+        } else if self.leader.is_some() {
             self.advance_leader(cx);
         } else {
             self.advance_follower(cx);
@@ -477,7 +484,7 @@ impl Replica {
 
     fn on_lost(&mut self, cx: &mut Cx<'_>, device: DeviceId, reset: bool) {
         let since = self.now;
-        let entry = self.peers.entry(device).or_insert(Peer {
+        let entry = self.peers.get_or_insert_with(device, || Peer {
             incarnation: ProcessIncarnation(0),
             connected: true,
             reset,
@@ -576,10 +583,14 @@ impl Replica {
     }
 
     pub(crate) fn send(&self, cx: &mut Cx<'_>, to: DeviceId, term: Term, body: PeerBody) {
+        cx.out.extend(self.message(to, term, body).map(Action::Send));
+    }
+
+    /// None if there is no connection to that member.
+    pub(crate) fn message(&self, to: DeviceId, term: Term, body: PeerBody) -> Option<PeerMessage> {
         let (pg, from, incarnation) = (self.me.pg, self.me.device, self.me.incarnation);
-        let Some(peer) = self.peers.get(&to).filter(|peer| peer.connected) else { return };
-        let to_incarnation = peer.incarnation;
-        cx.out.push(Action::Send(PeerMessage { pg, term, from, to, incarnation, to_incarnation, body }));
+        let to_incarnation = self.peers.get(&to).filter(|peer| peer.connected)?.incarnation;
+        Some(PeerMessage { pg, term, from, to, incarnation, to_incarnation, body })
     }
 
     pub(crate) fn want_map(&self, cx: &mut Cx<'_>, epoch: Epoch) {

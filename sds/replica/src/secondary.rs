@@ -64,7 +64,7 @@ pub(crate) struct Follower {
     /// Work of any stream that the store has in hand; the next waits for it.
     pub(crate) running: Option<(Token, Option<u64>, Seq)>,
     /// The patch whose base is being read.
-    pub(crate) patch: Option<Patch>,
+    pub(crate) patch: Option<Box<Patch>>,
     /// Layers of which this replica's version is not to be built upon: they are wanted whole.
     pub(crate) unread: BTreeSet<LayerKey>,
 }
@@ -491,6 +491,13 @@ impl Replica {
     /// True while a primary feeds it.
     pub(crate) fn is_fed(&self) -> bool {
         self.follower.stream.is_some()
+    }
+
+    /// The next acknowledgement is sent even if only its grant is new.
+    pub(crate) fn repeat_acknowledgement(&mut self) {
+        if let Some(stream) = &mut self.follower.stream {
+            stream.last_sent = None;
+        }
     }
 
     fn acknowledge(&mut self, cx: &mut Cx<'_>) {

@@ -27,7 +27,7 @@ use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::{LayerContent, Request};
 
 use crate::action::Action;
-use crate::credits::{CreditCheck, write_cost};
+use crate::credits::{CreditCheck, Ticket, write_cost};
 use crate::event::StoreDone;
 use crate::leader::TransferState;
 use crate::limits::IN_FLIGHT_ENTRIES_MAX;
@@ -121,7 +121,7 @@ impl Replica {
         }
         let (steps, merge) = (VecDeque::new(), None);
         self.lead().tidying =
-            Some(Tidying { pass, trees, is_listed: false, steps, merge, is_partial: false, ordered: Seq(0) });
+            Some(Box::new(Tidying { pass, trees, is_listed: false, steps, merge, is_partial: false, ordered: Seq(0) }));
         self.store(cx, Purpose::TidyListing, Request::ListChunks { pg: self.me.pg });
     }
 
@@ -298,7 +298,11 @@ impl Replica {
             };
             let is_write = matches!(entry, EntryBody::Write { .. });
             let cost = write_cost(changed.map(|(_, blocks)| blocks).filter(|_| is_write));
-            let credit = if changed.is_some() { self.check_credits(cx, cost) } else { CreditCheck::Enough };
+            let credit = if changed.is_some() {
+                self.check_credit(cx.context, cost, Ticket::FIRST)
+            } else {
+                CreditCheck::Enough
+            };
             if credit == CreditCheck::NoSpace {
                 // Where a full device has room for one more unit, each makes room for the next.
                 match (by_unit(&entry), self.merge()) {
@@ -323,7 +327,7 @@ impl Replica {
                 tidying.ordered = seq;
             }
             if let Some((layer, blocks)) = changed {
-                self.lead().overlaps.inherit(layer.chunk, seq, blocks);
+                self.lead().overlaps.add_write(layer.chunk, seq, blocks);
             }
             if is_last {
                 self.end_merge(cx, false);

@@ -19,7 +19,7 @@ use sds_api::peer::CreditGrant;
 use sds_api::store::Request;
 
 use crate::action::Action;
-use crate::credits::{CreditCheck, cost, write_cost};
+use crate::credits::{CreditCheck, cost, credit_needed};
 use crate::event::StoreDone;
 use crate::leader::TransferState;
 use crate::limits::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
@@ -80,6 +80,11 @@ impl Change {
         let data = if edges.is_empty() { Bytes::new() } else { AlignedBuf::zeroed(length as usize).freeze() };
         let checksums = piece_checksums(offset, [&data]);
         Ok(Self { identity, data, checksums, edges })
+    }
+
+    /// The credit that must be free before it is ordered.
+    pub(crate) fn credit_needed(&self, blocks: BlockRange) -> CreditGrant {
+        credit_needed((!self.data.is_empty()).then_some(blocks))
     }
 
     /// What to order, once the edges are there.
@@ -191,33 +196,23 @@ impl Replica {
 
     /// Orders what is ready, in order of arrival, as far as bounds, policy and credits allow.
     pub(crate) fn order_ready(&mut self, cx: &mut Cx<'_>) {
-        if self.role != Role::Primary || !self.has_min_isr() {
-            return;
-        }
-        while let Some(id) = self.lead().ready.front().copied() {
-            let in_flight = self.log.last().seq.0 - self.log.committed().0;
-            if in_flight >= IN_FLIGHT_ENTRIES_MAX || self.log.uncommitted_bytes() >= IN_FLIGHT_BYTES_MAX {
-                return;
-            }
+        while let Some(id) = self.lead().ready.front().copied().filter(|_| self.may_order()) {
             let Some(request) = self.lead().requests.get(&id) else {
                 self.lead().ready.pop_front();
                 continue;
             };
-            let Work::Change(change) = &request.work else { return };
-            let identity = change.identity;
-            let cost = write_cost((!change.data.is_empty()).then_some(request.blocks));
+            let Work::Change(change) = &request.work else { break };
+            let (identity, needed) = (change.identity, change.credit_needed(request.blocks));
             let (chunk, blocks) = (request.layer.chunk, request.blocks);
             if !self.is_new(cx, id, &identity) {
                 continue;
             }
-            // A unit of each share is left to merges of layers, which make room (`tidy.rs`).
-            let kept = u64::from(cost.aus > 0);
-            let credit = self.check_credits(cx, CreditGrant { aus: cost.aus + kept, ..cost });
+            let credit = self.claim_credit(cx, needed);
             if credit != CreditCheck::Enough {
                 self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
             }
             match credit {
-                CreditCheck::Enough => {}
+                CreditCheck::Enough => self.end_credit_wait(cx),
                 CreditCheck::Wait => return,
                 CreditCheck::NoSpace => {
                     self.finish_request(cx, id, Err(ClientError::NoSpace)); // F20
@@ -225,7 +220,7 @@ impl Replica {
                 }
             }
             let Some(request) = self.lead().requests.get(&id) else { continue };
-            let Work::Change(change) = &request.work else { return };
+            let Work::Change(change) = &request.work else { break };
             let body = change.body(request.layer, blocks, request.offset);
             let seq = self.order(cx, Some(identity), body);
             let request = self.take_request(id).expect("it was there");
@@ -233,26 +228,22 @@ impl Replica {
             self.lead().replies.insert(seq, request.client);
             self.entered(cx, granted);
         }
+        self.end_credit_wait(cx);
+    }
+
+    /// True if role, policy and the bounds of the group allow one more write.
+    pub(crate) fn may_order(&self) -> bool {
+        let in_flight = self.log.last().seq.0 - self.log.committed().0;
+        self.role == Role::Primary
+            && self.has_min_isr()
+            && in_flight < IN_FLIGHT_ENTRIES_MAX
+            && self.log.uncommitted_bytes() < IN_FLIGHT_BYTES_MAX
     }
 
     fn next_entry(&self, identity: Option<WriteIdentity>, body: EntryBody) -> Entry {
         let term = self.leader.as_ref().expect("the role leads").term;
         let version = Version { term, seq: self.log.last().seq.next() };
         Entry { pg: self.me.pg, version, identity, body }
-    }
-
-    /// I24: accepted means that there is room on all in-sync replicas.
-    pub(crate) fn check_credits(&self, cx: &Cx<'_>, cost: CreditGrant) -> CreditCheck {
-        let own = self.me.device;
-        let mut worst = CreditCheck::Enough;
-        for member in self.required_others().into_iter().chain([own]) {
-            match cx.context.credits.check(own, member, cost) {
-                CreditCheck::NoSpace => return CreditCheck::NoSpace,
-                CreditCheck::Wait => worst = CreditCheck::Wait,
-                CreditCheck::Enough => {}
-            }
-        }
-        worst
     }
 
     /// Puts an entry into the order (I6). It goes to the own store and to the members at the end of the step.
@@ -268,11 +259,11 @@ impl Replica {
             for member in self.required_others() {
                 cx.context.credits.reserve(own, member, cost);
                 if let Some(member) = self.lead().members.get_mut(&member) {
-                    member.reserved.push_back((seq, cost));
+                    member.reserved.insert(seq, cost);
                 }
             }
             cx.context.credits.reserve(own, own, cost);
-            self.lead().own_reserved.push_back((seq, cost));
+            self.lead().own_reserved.insert(seq, cost);
         }
         for member in self.lead().members.values_mut() {
             if let Some(resync) = &mut member.resync {
@@ -325,9 +316,8 @@ impl Replica {
             return;
         }
         let committed = self.log.committed();
-        while let Some(reply) = self.lead().replies.first_entry().filter(|reply| *reply.key() <= committed) {
-            cx.out.push(Action::Reply { client: reply.remove(), result: Ok(ClientAnswer::Done) });
-        }
+        let done = |client| Action::Reply { client, result: Ok(ClientAnswer::Done) };
+        cx.out.extend(self.lead().replies.drain_through(&committed).map(done));
     }
 
     /// Layers must go; ordered when nobody holds chunks of their tree.

@@ -8,7 +8,7 @@ use mdm_api::frame::{FrameBounds, FrameKind};
 use mdm_api::ids::{KeyId, ProcessIncarnation, SdsId};
 use mdm_api::model::Transport;
 use sds_api::open::PeerLink;
-use sds_api::peer::{PEER_HEADER_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX, PeerFrame};
+use sds_api::peer::{EncodedPeer, PEER_HEADER_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX};
 use sds_node::Event;
 use tokio::task::AbortHandle;
 
@@ -77,15 +77,14 @@ impl Links {
     fn holds(&self, socket: &Rc<Socket>) -> bool {
         [&self.control, &self.bulk].into_iter().flatten().any(|held| Rc::ptr_eq(&held.socket, socket))
     }
+}
 
-    /// Queues a frame on the connection that it belongs to.
-    pub(crate) fn send(&self, shared: &Shared, frame: &PeerFrame) {
-        let connected = match frame {
-            PeerFrame::Lease(_) | PeerFrame::ReadGrant(_) => &self.control,
-            PeerFrame::Replica(_) => &self.bulk,
-        };
-        let Some(Connected { socket, .. }) = connected.as_ref().filter(|_| self.is_up) else { return };
-        let encoded = frame.encode();
+/// Queues a frame for another server, if that is connected. `encoded` is emptied for the next frame.
+pub(crate) fn send(shared: &Shared, sds: SdsId, link: PeerLink, encoded: &mut EncodedPeer) {
+    let mut all = shared.links.borrow_mut();
+    if let Some(Some(Connected { socket, .. })) =
+        all.get_mut(&sds).filter(|links| links.is_up).map(|links| links.slot(link))
+    {
         socket.queue(FrameKind::Peer, &encoded.header, &encoded.payload);
         if socket.out_bytes() > OUT_BYTES_MAX {
             tracing::warn!("another data server has stopped reading; closing the connection");
@@ -93,6 +92,8 @@ impl Links {
         }
         shared.touch(socket);
     }
+    encoded.header.clear();
+    encoded.payload.clear();
 }
 
 /// The handshake of a connection is done. `false`: no connection with that server is wanted, or its key was dropped
@@ -183,13 +184,15 @@ pub(crate) async fn serve(
     welcome(&socket);
     let reset = loop {
         match reader.next(|| BOUNDS).await {
-            Ok(Some(frame)) if frame.kind == FrameKind::Peer => match PeerFrame::decode(&frame.header, frame.payload) {
-                Ok(frame) => shared.push_slowly(Event::PeerFrame { sds, incarnation, frame }).await,
-                Err(error) => {
-                    tracing::warn!(%sds, %error, "protocol error from another data server");
-                    break true;
+            Ok(Some(frame)) if frame.kind == FrameKind::Peer => {
+                match Event::from_peer(sds, incarnation, &frame.header, frame.payload) {
+                    Ok(event) => shared.push_slowly(event).await,
+                    Err(error) => {
+                        tracing::warn!(%sds, %error, "protocol error from another data server");
+                        break true;
+                    }
                 }
-            },
+            }
             Ok(Some(frame)) => {
                 tracing::warn!(%sds, kind = ?frame.kind, "protocol error from another data server");
                 break true;

@@ -24,6 +24,7 @@ use mdm_api::control::Heartbeat;
 use mdm_api::epoch::Nanos;
 use mdm_api::recollection::Recollection;
 use sds_api::open::{OpenMessage, PeerLink};
+use sds_api::peer::EncodedPeer;
 use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, Node, Severity, Stats};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -78,6 +79,7 @@ pub(crate) struct EventLoop {
     completions: Vec<Completions>,
     events: VecDeque<Event>,
     actions: Vec<Action>,
+    encoded: EncodedPeer,
     /// When the last iteration looked for what is due.
     now: Nanos,
     next_heartbeat: Nanos,
@@ -105,6 +107,7 @@ impl EventLoop {
             completions: Vec::new(),
             events: VecDeque::new(),
             actions: Vec::new(),
+            encoded: EncodedPeer::default(),
             now: Nanos(0),
             next_heartbeat: Nanos(0),
             next_stats: Nanos(0),
@@ -238,6 +241,7 @@ impl EventLoop {
             let metrics = self.shared.node.borrow().stats();
             self.wiring.metrics.send_replace(Some(metrics));
         }
+        self.run_node(StepCpu::begin_end_of_turn(), Node::finish_turn);
         protect::follow(&self.shared);
         // First what others wait for: they work while the disk is being asked.
         self.shared.flush();
@@ -246,12 +250,15 @@ impl EventLoop {
         }
     }
 
-    /// The time is taken anew for every event: what a lease covers depends on when it is checked (I13).
     fn step(&mut self, event: Event) {
+        self.run_node(StepCpu::begin(&event), |node, now, actions| node.handle(now, event, actions));
+    }
+
+    /// The time is taken anew for every event: what a lease covers depends on when it is checked (I13).
+    fn run_node(&mut self, cpu: Option<StepCpu>, step: impl FnOnce(&mut Node, Nanos, &mut Vec<Action>)) {
         let mut actions = std::mem::take(&mut self.actions);
-        let cpu = StepCpu::begin(&event);
         let began = clock::now();
-        self.shared.node.borrow_mut().step(began, event, &mut actions);
+        step(&mut self.shared.node.borrow_mut(), began, &mut actions);
         self.wiring.steps.observe(clock::now().0.saturating_sub(began.0) as f64 / 1e9);
         for action in actions.drain(..) {
             self.carry_out(action);
@@ -287,9 +294,12 @@ impl EventLoop {
                 drop(links); // closes its connections, which look for it
             }
             Action::SendPeer { sds, frame } => {
-                if let Some(links) = shared.links.borrow().get(&sds) {
-                    links.send(shared, &frame);
-                }
+                frame.encode_into(&mut self.encoded);
+                links::send(shared, sds, frame.link(), &mut self.encoded);
+            }
+            Action::SendPeerBatch { sds, batch } => {
+                batch.encode_into(&mut self.encoded);
+                links::send(shared, sds, PeerLink::Bulk, &mut self.encoded);
             }
             Action::Opened { connection, request, handle, proof } => {
                 if let Some(client) = shared.clients.borrow().get(&connection) {

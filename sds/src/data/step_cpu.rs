@@ -22,7 +22,15 @@ pub(super) struct StepCpu {
 impl StepCpu {
     /// `None` unless the log filter asks for steps.
     pub(super) fn begin(event: &Event) -> Option<Self> {
-        tracing::enabled!(target: TARGET, Level::TRACE).then(|| Self { kind: kind(event), began: thread_cpu() })
+        Self::of_kind(kind(event))
+    }
+
+    pub(super) fn begin_end_of_turn() -> Option<Self> {
+        Self::of_kind("end_of_turn")
+    }
+
+    fn of_kind(kind: &'static str) -> Option<Self> {
+        tracing::enabled!(target: TARGET, Level::TRACE).then(|| Self { kind, began: thread_cpu() })
     }
 
     pub(super) fn end(self) {
@@ -45,7 +53,7 @@ fn kind(event: &Event) -> &'static str {
         Event::Delta(_) => "map",
         Event::PeerUp { .. } => "peer_up",
         Event::PeerDown { .. } => "peer_down",
-        Event::PeerFrame { .. } => "peer_frame",
+        Event::PeerFrame { .. } | Event::PeerBatch { .. } => "peer_frame",
         Event::ClientRequest { .. } => "request",
         Event::Disk { .. } => "disk",
         Event::Tick => "tick",

@@ -1,16 +1,18 @@
-//! What a small request costs: system calls. A busy machine changes their number, so the limit is one of speed.
+//! What a request costs: system calls, messages and journal frames. A busy machine changes their numbers, so the limits are those of speed.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::nbd::Client;
 use cluster::system::{Options, System, with_system};
+use cluster::{fio, shell};
 use harness::checks_speed;
 use serde_json::Value;
 use usage::CallCounter;
 
 const BLOCK: usize = 4096;
 const REQUESTS: u64 = 2000;
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Calls of servers and client for one request at a time, as measured. To be lowered with what makes them fewer.
 const READ_CALLS: f64 = 9.9;
@@ -63,6 +65,56 @@ fn a_small_request_makes_no_more_system_calls_than_recorded() {
         }
         ensure!(!sockets_to_servers(system)?.is_empty(), "the client uses TCP to servers of its own host");
         client.close()
+    };
+    with_system(&options, run).unwrap();
+}
+
+/// The sum of a counter over all data servers and all its labels.
+fn total(system: &System, name: &str) -> anyhow::Result<f64> {
+    let mut sum = 0.0;
+    for server in system.nodes("sds")? {
+        for line in system.metrics(&server)?.lines().filter(|line| line.starts_with(name)) {
+            sum += line.rsplit(' ').next().unwrap_or_default().parse::<f64>().with_context(|| line.to_owned())?;
+        }
+    }
+    Ok(sum)
+}
+
+/// Writes 64 MiB at this depth, and gives the growth of the counters for each write.
+fn for_each_write<const N: usize>(
+    system: &System,
+    kib: u64,
+    depth: u32,
+    counters: [&str; N],
+) -> anyhow::Result<[f64; N]> {
+    let totals = || counters.iter().map(|name| total(system, name)).collect::<anyhow::Result<Vec<f64>>>();
+    // Metrics are renewed once a second.
+    let served = || total(system, "ashlar_sds_operation_bytes_total");
+    let (before, bytes_before) = (totals()?, served()?);
+    let job = format!(
+        "[w]\nioengine=nbd\nuri={}\nrw=randwrite\nbs={kib}k\niodepth={depth}\nio_size=64m\n",
+        system.nbd("demo")?.uri
+    );
+    let writes: u64 = fio::run(system.directory(), &job, TIMEOUT)?.iter().map(|job| job.writes).sum();
+    shell::wait_until("the metrics count all writes", TIMEOUT, || {
+        Ok(served()? - bytes_before >= (writes * kib * 1024) as f64)
+    })?;
+    let after = totals()?;
+    Ok(std::array::from_fn(|at| (after[at] - before[at]) / writes as f64))
+}
+
+#[test]
+fn deep_queues_share_messages_and_frames_and_no_write_waits_for_a_timer() {
+    let options = Options { mdm: 1, sds: 3, devices: 1, volumes: vec!["demo:256MiB"], ..Options::default() };
+    let run = |system: &System| {
+        let [messages, frames] =
+            for_each_write(system, 4, 32, ["ashlar_sds_peer_messages_total", "ashlar_sds_journal_frames_total"])?;
+        println!("{messages:.2} messages and {frames:.2} frames for each write at depth 32");
+        ensure!(!checks_speed() || messages <= 1.0 && frames <= 0.6, "{messages:.2} messages, {frames:.2} frames");
+        let [waits] = for_each_write(system, 1024, 16, ["ashlar_sds_credit_waits_total"])?;
+        let by_timer = total(system, "ashlar_sds_credit_timeouts_total")?;
+        ensure!(waits > 0.0 && by_timer == 0.0, "{waits:.2} waits for each large write, {by_timer} ended by a timer");
+        Ok(())
     };
     with_system(&options, run).unwrap();
 }

@@ -29,8 +29,8 @@ use sds_api::client_codec::{CLIENT_BOUNDS, piece_checksums};
 use sds_api::digest::{Digest, LayerDigest};
 use sds_api::open::{OPEN_BOUNDS, OpenMessage, OpenRefusal, PeerLink};
 use sds_api::peer::{
-    BlocksData, CreditGrant, LeaseMessage, PEER_HEADER_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX, PeerBody, PeerFrame,
-    PeerMessage, ReadGrantKind, ReadGrantMessage, Tail, TermStart,
+    BlocksData, CreditGrant, EncodedPeer, LeaseMessage, PEER_HEADER_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX, PeerBatch,
+    PeerBody, PeerFrame, PeerMessage, ReadGrantKind, ReadGrantMessage, Tail, TermStart,
 };
 use sds_api::store::LayerContent;
 
@@ -67,7 +67,19 @@ pub fn frames() -> Vec<Vec<u8>> {
         let encoded = said.encode();
         frames.push(frame(FrameKind::Peer, &encoded.header, &encoded.payload.concat()));
     }
+    let batched = |frame| match frame {
+        PeerFrame::Replica(message) if PeerBatch::fitting([&message]) == 1 => vec![message; 2],
+        _ => Vec::new(),
+    };
+    let encoded = encode_batch(&PeerBatch { messages: peers().into_iter().flat_map(batched).collect() });
+    frames.push(frame(FrameKind::Peer, &encoded.header, &encoded.payload.concat()));
     frames
+}
+
+fn encode_batch(batch: &PeerBatch) -> EncodedPeer {
+    let mut encoded = EncodedPeer::default();
+    batch.encode_into(&mut encoded);
+    encoded
 }
 
 fn openings() -> Vec<OpenMessage> {
@@ -263,6 +275,12 @@ pub fn check_frame(bytes: &[u8]) {
             reply.encode_header(&mut again);
             assert_eq!(reply.payload().concat(), payload);
             assert_eq!(ClientReply::decode(&again, payload), Ok(reply));
+        }
+        FrameKind::Peer if PeerBatch::has_header(header) => {
+            let Ok(batch) = PeerBatch::decode(header, payload.clone()) else { return };
+            let encoded = encode_batch(&batch);
+            assert_eq!(encoded.payload.concat(), payload);
+            assert_eq!(PeerBatch::decode(&encoded.header, payload), Ok(batch));
         }
         FrameKind::Peer => {
             let Ok(said) = PeerFrame::decode(header, payload.clone()) else { return };

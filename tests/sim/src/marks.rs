@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 39] = [
+pub const ROWS: [(&str, &str); 41] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -41,6 +41,8 @@ pub const ROWS: [(&str, &str); 39] = [
     ("F33", "mixed versions"),
     ("F34", "most metadata managers are lost for good"),
     ("quiet", "a fault while a primary's server renews no leases"),
+    ("batch", "messages of several groups share a frame"),
+    ("credit", "a write waits for credit"),
     ("slow", "a device is marked as slow"),
     ("excused", "all in-sync copies of a group are on damaged devices"),
 ];

@@ -1,6 +1,7 @@
 //! What is drawn for a seed: the cluster, the load, the mix of faults. Every seed leaves out some faults altogether, so
 //! that no kind always hides behind another (swarm testing).
 
+use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
 use sds_store::layout::Geometry;
 
 use crate::clock::{MS, SECOND, Time};
@@ -235,6 +236,12 @@ pub struct Plan {
     pub follows_remedies: bool,
     /// The disks take discards.
     pub discards: bool,
+    /// Writes may take the short path through their primaries.
+    pub fast_writes: bool,
+    /// How long a data server takes events before it finishes its turn; 0: each event is a turn.
+    pub turn_time: Time,
+    /// The version of the data protocol that data servers use with each other.
+    pub peer_version: u16,
     /// The pool is one of hard disks.
     pub hard_disks: bool,
     /// The fault phase.
@@ -297,6 +304,9 @@ impl Plan {
             local_reads: Rng::new(seed ^ 0x4c4f_4341).one_in(2),
             follows_remedies: Rng::new(seed ^ 0x5245_4d45).one_in(2),
             discards: Rng::new(seed ^ 0x4449_5343).one_in(2),
+            fast_writes: !Rng::new(seed ^ 0x4641_5354).one_in(4),
+            turn_time: *Rng::new(seed ^ 0x5455_524e).pick(&[0, 0, MS / 10, MS / 2]),
+            peer_version: if Rng::new(seed ^ 0x5045_4552).one_in(8) { BATCH_VERSION - 1 } else { OPEN_VERSION },
             hard_disks: Rng::new(seed ^ 0x4844_4453).one_in(12),
             fault_time: 30 * SECOND + rng.below(10 * SECOND),
             fault_every: *rng.pick(&[700, 1500, 3000, 5000]) * MS,

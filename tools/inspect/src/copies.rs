@@ -13,7 +13,7 @@ use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Nanos, Version};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 use mdm_api::timing::Timing;
-use sds_replica::{Context, Credits, Identity, Leases, Replica, RetainedBudget};
+use sds_replica::{Context, Credits, FastWrites, Identity, Leases, Replica, RetainedBudget};
 use sds_store::recovered::Recovered;
 
 /// A copy of a placement group.
@@ -42,6 +42,7 @@ pub fn of_device(device: DeviceId, recovered: Recovered) -> Vec<(PgId, GroupCopy
         credits: Credits::default(),
         resync: BTreeMap::new(),
         retained: RetainedBudget { limit: usize::MAX, used: 0 },
+        fast_writes: FastWrites::default(),
     };
     let verdict = recovered.verdict;
     let copies = recovered.pgs.into_iter().map(|group| {

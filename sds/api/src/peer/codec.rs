@@ -5,12 +5,13 @@ use mdm_api::epoch::{Epoch, Nanos, Revision, Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 
 use super::{
-    BlocksData, CreditGrant, EncodedPeer, HISTORY_TERMS_MAX, LAYERS_PER_MESSAGE_MAX, LEASE_GROUPS_MAX, LeaseMessage,
-    PEER_PAYLOAD_BYTES_MAX, PEER_VERSION, PeerBody, PeerFrame, PeerMessage, REPLICATE_ENTRIES_MAX, ReadGrantKind,
-    ReadGrantMessage, Tail, TermStart,
+    BATCH_MESSAGES_MAX, BlocksData, CreditGrant, EncodedPeer, HISTORY_TERMS_MAX, LAYERS_PER_MESSAGE_MAX,
+    LEASE_GROUPS_MAX, LeaseMessage, PEER_PAYLOAD_BYTES_MAX, PEER_VERSION, PeerBatch, PeerBody, PeerFrame, PeerMessage,
+    REPLICATE_ENTRIES_MAX, ReadGrantKind, ReadGrantMessage, Tail, TermStart,
 };
 use crate::block::{BLOCK_BYTES, CHUNK_BLOCKS, LayerKey};
 use crate::blockmap::BlockMap;
+use crate::buf::AlignedBuf;
 use crate::digest::{Digest, LayerDigest};
 use crate::entry::{
     Entry, EntryDecodeError, get_layer, get_pg, get_range, get_u8, get_u32, get_u64, get_version, put_layer, put_pg,
@@ -70,6 +71,8 @@ mod kind {
     /// These two are not sent to servers of earlier releases.
     pub(super) const READ_ASK: u8 = 66;
     pub(super) const READ_GRANT: u8 = 67;
+    /// Not sent to servers of earlier releases.
+    pub(super) const BATCH: u8 = 128;
 }
 
 impl PeerBody {
@@ -107,34 +110,80 @@ impl PeerFrame {
     /// If a list is beyond its limit or a write's data does not fit its blocks: whoever builds messages keeps the limits.
     pub fn encode(&self) -> EncodedPeer {
         let mut out = EncodedPeer::default();
+        self.encode_into(&mut out);
+        out
+    }
+
+    /// The same into an empty buffer that is used again.
+    pub fn encode_into(&self, out: &mut EncodedPeer) {
         out.header.put_u8(PEER_VERSION);
         match self {
-            Self::Replica(message) => encode_message(message, &mut out),
+            Self::Replica(message) => encode_message(message, out),
             Self::Lease(message) => encode_lease(message, &mut out.header),
             Self::ReadGrant(message) => encode_read_grant(message, &mut out.header),
         }
-        out
     }
 
     /// From bytes. All lengths are checked before anything is allocated.
     pub fn decode(header: &[u8], payload: Bytes) -> Result<Self, PeerDecodeError> {
-        let mut reader = Reader { input: header, payload };
-        let version = reader.u8()?;
-        if version != PEER_VERSION {
-            return Err(PeerDecodeError::UnknownVersion(version));
-        }
+        let mut reader = Reader::new(header, payload)?;
         let frame = match reader.u8()? {
             kind @ (kind::LEASE_ASK | kind::LEASE_GRANT) => Self::Lease(decode_lease(&mut reader, kind)?),
             kind @ (kind::READ_ASK | kind::READ_GRANT) => Self::ReadGrant(decode_read_grant(&mut reader, kind)?),
             kind => Self::Replica(decode_message(&mut reader, kind)?),
         };
-        if !reader.input.is_empty() {
-            return Err(PeerDecodeError::Trailing);
-        }
-        if !reader.payload.is_empty() {
-            return Err(PeerDecodeError::PayloadMismatch);
-        }
+        reader.finish()?;
         Ok(frame)
+    }
+}
+
+impl PeerBatch {
+    /// True if this is the header of a batch, not of a [`PeerFrame`].
+    pub fn has_header(header: &[u8]) -> bool {
+        header.get(1) == Some(&kind::BATCH)
+    }
+
+    /// As bytes, into an empty buffer.
+    ///
+    /// # Panics
+    /// As [`PeerFrame::encode`].
+    pub fn encode_into(&self, out: &mut EncodedPeer) {
+        out.header.put_slice(&[PEER_VERSION, kind::BATCH]);
+        put_count(&mut out.header, self.messages.len(), BATCH_MESSAGES_MAX);
+        self.messages.iter().for_each(|message| encode_message(message, out));
+    }
+
+    /// From bytes. All lengths are checked before anything is allocated.
+    pub fn decode(header: &[u8], payload: Bytes) -> Result<Self, PeerDecodeError> {
+        let payload_bytes = payload.len();
+        let mut reader = Reader::new(header, payload)?;
+        match reader.u8()? {
+            kind::BATCH => {}
+            other => return Err(PeerDecodeError::UnknownKind(other)),
+        }
+        let count = reader.count(BATCH_MESSAGES_MAX, 64)?;
+        let mut messages = Vec::with_capacity(count);
+        for _ in 0..count {
+            let left = reader.payload.len();
+            let mut message = match reader.u8()? {
+                kind @ (kind::REPLICATE | kind::DURABLE) => decode_message(&mut reader, kind)?,
+                other => return Err(PeerDecodeError::UnknownKind(other)),
+            };
+            if left - reader.payload.len() < payload_bytes {
+                copy_payloads(&mut message);
+            }
+            messages.push(message);
+        }
+        reader.finish()?;
+        Ok(Self { messages })
+    }
+}
+
+/// A group may keep an entry for hours. A slice of the batch would keep the payload of all other groups in memory too.
+fn copy_payloads(message: &mut PeerMessage) {
+    let PeerBody::Replicate { entries, .. } = &mut message.body else { return };
+    for entry in entries.iter_mut().filter(|entry| !entry.payload().is_empty()) {
+        entry.attach(AlignedBuf::copy_of(entry.payload()).freeze());
     }
 }
 
@@ -357,7 +406,27 @@ struct Reader<'a> {
     payload: Bytes,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    /// Checks the version.
+    fn new(header: &'a [u8], payload: Bytes) -> Result<Self, PeerDecodeError> {
+        let mut reader = Self { input: header, payload };
+        match reader.u8()? {
+            PEER_VERSION => Ok(reader),
+            other => Err(PeerDecodeError::UnknownVersion(other)),
+        }
+    }
+
+    /// Checks that nothing is left.
+    fn finish(self) -> Result<(), PeerDecodeError> {
+        if !self.input.is_empty() {
+            return Err(PeerDecodeError::Trailing);
+        }
+        if !self.payload.is_empty() {
+            return Err(PeerDecodeError::PayloadMismatch);
+        }
+        Ok(())
+    }
+
     fn u8(&mut self) -> Result<u8, PeerDecodeError> {
         Ok(get_u8(&mut self.input)?)
     }

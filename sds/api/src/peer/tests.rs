@@ -232,6 +232,72 @@ proptest! {
     }
 }
 
+fn of_replica(frame: PeerFrame) -> Option<PeerMessage> {
+    if let PeerFrame::Replica(message) = frame { Some(message) } else { None }
+}
+
+fn encoded(batch: &PeerBatch) -> EncodedPeer {
+    let mut encoded = EncodedPeer::default();
+    batch.encode_into(&mut encoded);
+    encoded
+}
+
+/// A `Replicate` with one write of so many blocks.
+fn write_of(blocks: u16) -> PeerMessage {
+    let (blocks, pg) = (BlockRange::new(0, blocks).unwrap(), PgId::default());
+    let data = Bytes::from(vec![7; blocks.bytes()]);
+    let body = EntryBody::Write { layer: LayerKey::default(), blocks, checksums: block_checksums(&data), data };
+    let entries = vec![Entry { pg, version: Version::default(), identity: None, body }];
+    let (incarnation, body) =
+        (ProcessIncarnation(3), PeerBody::Replicate { stream: 1, number: 1, commit: Seq(0), entries });
+    PeerMessage {
+        pg,
+        term: Term(1),
+        from: DeviceId(1),
+        to: DeviceId(2),
+        incarnation,
+        to_incarnation: incarnation,
+        body,
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_batch_survives_its_encoding_and_no_part_of_it_decodes(frames in proptest::collection::vec(frame(), 0..24)) {
+        let messages = frames.into_iter().filter_map(of_replica).filter(|message| PeerBatch::fitting([message]) == 1);
+        let batch = PeerBatch { messages: messages.collect() };
+        let encoded = encoded(&batch);
+        prop_assert!(PeerBatch::has_header(&encoded.header));
+        prop_assert_eq!(PeerBatch::decode(&encoded.header, joined(&encoded)), Ok(batch));
+        let cut = &encoded.header[..encoded.header.len() - 1];
+        prop_assert!(PeerBatch::decode(cut, joined(&encoded)).is_err());
+    }
+}
+
+#[test]
+fn a_batch_takes_small_writes_up_to_a_limit_and_a_large_one_only_without_other_data() {
+    let fitting = |blocks: &[u16]| PeerBatch::fitting(&blocks.iter().copied().map(write_of).collect::<Vec<_>>());
+    assert_eq!([fitting(&[1; 40]), fitting(&[256, 1]), fitting(&[1, 256])], [32, 1, 1]);
+    let release = PeerMessage { body: PeerBody::Release, ..write_of(1) };
+    assert_eq!(
+        PeerBatch::fitting([&write_of(1), &release, &write_of(1)]),
+        1,
+        "nothing passes a message that goes alone"
+    );
+    let encoded = encoded(&PeerBatch { messages: vec![write_of(1), release] });
+    assert_eq!(PeerBatch::decode(&encoded.header, joined(&encoded)), Err(PeerDecodeError::UnknownKind(16)));
+}
+
+#[test]
+fn an_entry_of_a_batch_does_not_keep_the_data_of_other_groups_in_memory() {
+    for (count, is_shared) in [(1, true), (2, false)] {
+        let encoded = encoded(&PeerBatch { messages: vec![write_of(1); count] });
+        let payload = joined(&encoded);
+        let _batch = PeerBatch::decode(&encoded.header, payload.clone()).unwrap();
+        assert_eq!(!payload.is_unique(), is_shared, "{count} messages");
+    }
+}
+
 #[test]
 fn a_count_beyond_its_limit_is_refused_before_anything_is_allocated() {
     let frame = PeerFrame::Replica(PeerMessage {

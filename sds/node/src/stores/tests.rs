@@ -69,6 +69,7 @@ fn opened() -> (OpenStore, Medium) {
 
 /// The answers to replicas, in order, once the disk has nothing more to do.
 fn answers(store: &mut OpenStore, medium: &mut Medium, out: &mut Vec<Outcome>) -> Vec<u64> {
+    store.upkeep(Nanos(0), out);
     let (mut answered, mut outcomes) = (Vec::new(), VecDeque::from(std::mem::take(out)));
     while let Some(outcome) = outcomes.pop_front() {
         match outcome {
@@ -77,6 +78,7 @@ fn answers(store: &mut OpenStore, medium: &mut Medium, out: &mut Vec<Outcome>) -
             Outcome::Failed { reason } => panic!("{reason}"),
             _ => {}
         }
+        store.upkeep(Nanos(0), out);
         outcomes.extend(out.drain(..));
     }
     answered

@@ -1,10 +1,13 @@
-//! What small requests cost data servers in the steady state, in allocations: they do not depend on the machine.
+//! What small requests cost data servers in the steady state, in allocations, messages and frames: they do not depend on the machine.
+
+use sds_api::client::ClientAnswer;
+use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
 
 use crate::world::{World, device, sds};
 
 const REQUESTS: u32 = 2000;
 /// For a write on two servers, with all that is done for it later; for a read. To be lowered with what makes them fewer.
-const WRITE_ALLOCATIONS: f64 = 33.0;
+const WRITE_ALLOCATIONS: f64 = 19.5;
 const READ_ALLOCATIONS: f64 = 2.1;
 
 #[test]
@@ -32,4 +35,48 @@ fn a_small_request_allocates_no_more_than_recorded() {
     }
     println!("allocations: {writes:.1} for each write, {reads:.1} for each read");
     assert!(writes <= WRITE_ALLOCATIONS && reads <= READ_ALLOCATIONS, "{writes} for each write, {reads} for each read");
+}
+
+/// Messages between servers and journal frames for each write, with so many writes at a time.
+fn messages_and_frames(version: u16, depth: u32) -> [f64; 2] {
+    let mut world = World::new(2);
+    (world.version, world.turn_events) = (version, usize::MAX);
+    world.place(&[device(1), device(2)], &[]);
+    let handle = world.open(sds(1));
+    world.write(sds(1), handle, 0, 0, &[7; 4096]);
+    let counts = |world: &World| {
+        let stats: Vec<_> = world.servers.values().map(|server| server.node.stats()).collect();
+        let stores = stats.iter().flat_map(|stats| &stats.devices).filter_map(|device| device.store);
+        [stats.iter().map(|stats| stats.peer_messages).sum::<u64>(), stores.map(|(_, counters)| counters.frames).sum()]
+    };
+    let before = counts(&world);
+    for number in 1..=REQUESTS {
+        let mut write = world.write_operation(number / 8 % 256 * 4096, &[7; 4096]);
+        world.leave_unacknowledged(&mut write);
+        world.request(sds(1), handle, u64::from(number % 8), write);
+        if number % depth == 0 {
+            world.run_until("all are answered", |world| world.replies.len() == number as usize);
+        }
+    }
+    assert!(world.replies.values().all(|reply| *reply == Ok(ClientAnswer::Done)));
+    let after = counts(&world);
+    [0, 1].map(|at| (after[at] - before[at]) as f64 / f64::from(REQUESTS))
+}
+
+#[test]
+fn writes_of_one_turn_share_messages_and_journal_frames() {
+    let [messages, frames] = messages_and_frames(OPEN_VERSION, 8);
+    assert!(messages <= 0.3 && frames <= 0.3, "{messages} messages, {frames} frames");
+}
+
+#[test]
+fn commits_need_no_messages_and_no_frames_of_their_own_while_writes_follow() {
+    let [messages, frames] = messages_and_frames(OPEN_VERSION, 1);
+    assert!(messages <= 2.1 && frames <= 2.1, "{messages} messages, {frames} frames");
+}
+
+#[test]
+fn a_server_of_an_earlier_release_gets_each_message_alone() {
+    let [messages, frames] = messages_and_frames(BATCH_VERSION - 1, 8);
+    assert!(messages >= 2.0 && frames <= 0.3, "{messages} messages, {frames} frames");
 }

@@ -94,7 +94,22 @@ impl Run {
         self.world.wait_ms(1000);
     }
 
+    fn bad_blocks(&self) -> u64 {
+        self.world.servers[&sds(1)].node.stats().bad_blocks
+    }
+
+    /// A failed fast read starts again, so reads find bad blocks in another order, and repair others. This finds the rest.
+    fn repair_all(&mut self) {
+        for (chunk, block) in (0..CHUNKS).flat_map(|chunk| (0..BLOCKS as u32 + 2).map(move |block| (chunk, block))) {
+            let read = ClientOperation::Read { offset: block * 4096, length: 4096 };
+            let tag = self.world.request(sds(1), self.handles[0], chunk, read);
+            self.world.wait_ms(0);
+            self.world.replies.remove(&(sds(1), tag));
+        }
+    }
+
     fn step(&mut self) {
+        let bad_blocks = self.bad_blocks();
         match self.random.below(100) {
             0..45 => self.read(),
             45..70 => self.change(),
@@ -110,6 +125,9 @@ impl Run {
             _ => drop(self.world.lose_blocks(device(1), |byte| byte % 4 == 1)),
         }
         self.world.wait_ms(5);
+        if self.bad_blocks() > bad_blocks {
+            self.repair_all();
+        }
     }
 
     /// All answers, and how many reads went the short way and were served by secondaries.

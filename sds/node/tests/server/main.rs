@@ -3,6 +3,7 @@
 
 mod comparisons;
 mod cost;
+mod credits;
 mod devices;
 mod fast_reads;
 mod life;

@@ -118,6 +118,7 @@ impl Replica {
             current.capturing = true;
             Some((device, stream, current.layer))
         });
+        drop(resyncs);
         if let Some((learner, stream, layer)) = found {
             self.store(cx, Purpose::Capture { learner, stream }, Request::Capture { layer });
         }

@@ -169,7 +169,7 @@ impl Resync {
 impl Replica {
     /// A stream that begins with a `Reset` has been started.
     pub(crate) fn start_resync(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, has: Seq) {
-        let mut resync = Resync::new(stream, has);
+        let mut resync = Box::new(Resync::new(stream, has));
         for entry in self.log.range(self.log.committed(), self.log.last().seq) {
             resync.note(entry);
         }
@@ -195,6 +195,6 @@ impl Replica {
     /// The feeding of a learner, if it belongs to this stream.
     fn resync(&mut self, learner: DeviceId, stream: u64) -> Option<&mut Resync> {
         let member = self.leader.as_mut()?.members.get_mut(&learner)?;
-        member.resync.as_mut().filter(|resync| resync.stream == stream)
+        member.resync.as_deref_mut().filter(|resync| resync.stream == stream)
     }
 }

@@ -3,6 +3,7 @@
 
 mod comparison;
 mod dead_host;
+mod fast_writes;
 mod forced;
 mod learners;
 mod merges;

@@ -655,7 +655,8 @@ fn reads_do_not_put_off_the_moment_at_which_members_are_looked_at() {
     write(&mut world, 0, 2);
     let primary = world.primary().unwrap();
     world.run(500, |_| false);
-    // Nobody gives it a tick: only clients speak to it, all the time.
+    // Nobody gives it a tick, not even with a lease: only clients speak to it, all the time.
+    world.cut(1 - primary, primary, 100);
     let (start, mut deadlines) = (world.now, BTreeSet::new());
     while world.now < start + 12 * MS {
         let client = ClientRef { connection: 0, tag: 1 };

@@ -39,6 +39,7 @@ impl Learner {
             credits: Credits::default(),
             resync: BTreeMap::from([(PG.pool, budget)]),
             retained: RetainedBudget { limit: 1 << 20, used: 0 },
+            fast_writes: sds_replica::FastWrites::On,
         };
         let entry = |seq| Entry {
             pg: PG,

@@ -256,6 +256,10 @@ impl Watch {
                 }
             }
         }
+        marks.hit_if("credit", data_node.waits_for_credit());
+        if let Some((pg, device)) = data_node.missed_credit() {
+            return self.fail(now, format!("I24: a write of {pg} on {device} waits for credit that is there"));
+        }
         let mut around = Around {
             newest: &self.newest,
             fenced: &self.fenced,

@@ -10,8 +10,8 @@ use mdm_api::model::Transport;
 use mdm_api::ticket::{Nonce, equal, peer_proof};
 use sds_api::buf::AlignedBuf;
 use sds_api::client::ClientRequest;
-use sds_api::open::{OPEN_VERSION, OPEN_VERSION_MIN, OpenMessage, PeerLink};
-use sds_api::peer::{LeaseMessage, PeerFrame};
+use sds_api::open::{BATCH_VERSION, OPEN_VERSION, OPEN_VERSION_MIN, OpenMessage, PeerLink};
+use sds_api::peer::{EncodedPeer, LeaseMessage, PeerBatch, PeerFrame};
 use sds_api::seal::SealKeys;
 use sds_node::{ClientBind, ClientOpen, Event, Node as DataNode};
 
@@ -79,7 +79,7 @@ struct Peer {
     ready: BTreeMap<PeerLink, ProcessIncarnation>,
     is_up: bool,
     redial: Nanos,
-    held: Vec<PeerFrame>,
+    held: Vec<Event>,
 }
 
 /// See the module.
@@ -157,7 +157,7 @@ impl Links {
         if peer.is_up
             && let Some(incarnation) = peer.ready.values().next()
         {
-            out.push(Event::PeerUp { sds, incarnation: *incarnation, version: OPEN_VERSION });
+            out.push(Event::PeerUp { sds, incarnation: *incarnation, version: core.plan.peer_version });
         }
         self.dial(core, data_node);
     }
@@ -221,18 +221,27 @@ impl Links {
 
     /// Sends a frame to another server.
     pub fn send_peer(&self, core: &mut Core, sds: SdsId, frame: &PeerFrame) {
-        let link = match frame {
-            PeerFrame::Lease(_) | PeerFrame::ReadGrant(_) => PeerLink::Control,
-            PeerFrame::Replica(_) => PeerLink::Bulk,
-        };
-        let Some(conn) = self.peers.get(&sds).filter(|peer| peer.is_up).and_then(|peer| peer.conns.get(&link)) else {
-            return;
-        };
-        if matches!(frame, PeerFrame::Lease(LeaseMessage::Grant { exclude, .. }) if !exclude.is_empty()) {
-            core.marks.hit("I15");
+        let excludes = matches!(frame, PeerFrame::Lease(LeaseMessage::Grant { exclude, .. }) if !exclude.is_empty());
+        let is_sent = self.send_encoded(core, sds, frame.link(), frame.encode());
+        core.marks.hit_if("I15", is_sent && excludes);
+    }
+
+    /// Sends several messages to another server in one frame.
+    pub fn send_batch(&self, core: &mut Core, sds: SdsId, batch: &PeerBatch) {
+        assert!(core.plan.peer_version >= BATCH_VERSION, "a batch for a server that knows none");
+        let mut encoded = EncodedPeer::default();
+        batch.encode_into(&mut encoded);
+        let is_sent = self.send_encoded(core, sds, PeerLink::Bulk, encoded);
+        core.marks.hit_if("batch", is_sent);
+    }
+
+    /// False if there is no connection.
+    fn send_encoded(&self, core: &mut Core, sds: SdsId, link: PeerLink, encoded: EncodedPeer) -> bool {
+        let conn = self.peers.get(&sds).filter(|peer| peer.is_up).and_then(|peer| peer.conns.get(&link));
+        if let Some(conn) = conn {
+            core.send(*conn, self.node, Frame::new(FrameKind::Peer, encoded.header, joined(&encoded.payload)));
         }
-        let encoded = frame.encode();
-        core.send(*conn, self.node, Frame::new(FrameKind::Peer, encoded.header, joined(&encoded.payload)));
+        conn.is_some()
     }
 
     /// Something came.
@@ -299,13 +308,9 @@ impl Links {
         let stage = *self.stages.get(&conn)?;
         match (stage, kind) {
             (Stage::Peer { sds, incarnation }, FrameKind::Peer) => {
-                let frame = PeerFrame::decode(&header, payload).ok()?;
+                let event = Event::from_peer(sds, incarnation, &header, payload).ok()?;
                 let peer = self.peers.get_mut(&sds)?;
-                if peer.is_up {
-                    out.push(Event::PeerFrame { sds, incarnation, frame });
-                } else {
-                    peer.held.push(frame);
-                }
+                if peer.is_up { out } else { &mut peer.held }.push(event);
                 Some(())
             }
             (Stage::Client { .. }, FrameKind::ClientRequest) => {
@@ -469,9 +474,8 @@ impl Links {
         peer.ready.insert(link, incarnation);
         if peer.ready.len() == 2 && !peer.is_up {
             peer.is_up = true;
-            out.push(Event::PeerUp { sds, incarnation, version: OPEN_VERSION });
-            let held = std::mem::take(&mut peer.held);
-            out.extend(held.into_iter().map(|frame| Event::PeerFrame { sds, incarnation, frame }));
+            out.push(Event::PeerUp { sds, incarnation, version: core.plan.peer_version });
+            out.append(&mut peer.held);
         }
     }
 }

@@ -45,7 +45,7 @@ impl Operator {
         match input {
             Input::Net(conn, signal) => self.control.signal(core, conn, signal, &mut received),
             Input::Start | Input::Wake => self.control.wake(core, &mut received),
-            Input::Disk(..) | Input::DisksChanged | Input::Files | Input::Saved(_) => {}
+            Input::Disk(..) | Input::DisksChanged | Input::EndOfTurn | Input::Files | Input::Saved(_) => {}
         }
         for received in received {
             let Received::Answer(key, answer) = received else { continue };

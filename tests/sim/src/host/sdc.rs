@@ -130,7 +130,7 @@ impl SdcHost {
             Input::Start => self.start(core),
             Input::Wake => self.wake(core),
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Disk(..) | Input::DisksChanged | Input::Files | Input::Saved(_) => {}
+            Input::Disk(..) | Input::DisksChanged | Input::EndOfTurn | Input::Files | Input::Saved(_) => {}
         }
         self.work(core);
     }

@@ -154,6 +154,8 @@ pub struct SdsHost {
     links: Option<Links>,
     rng: Rng,
     next_heartbeat: Nanos,
+    /// [`Input::EndOfTurn`] is on its way.
+    is_in_turn: bool,
     /// What its earlier processes counted.
     seen: Seen,
 }
@@ -190,6 +192,7 @@ impl SdsHost {
             links: None,
             rng,
             next_heartbeat: Nanos(0),
+            is_in_turn: false,
             seen: Seen::default(),
         }
     }
@@ -256,6 +259,7 @@ impl SdsHost {
                 self.follow(core, released);
             }
             Input::DisksChanged => self.report_disks(core),
+            Input::EndOfTurn => self.finish_turn(core),
             Input::Saved(_) => {}
         }
         self.arm(core);
@@ -285,7 +289,11 @@ impl SdsHost {
             retained_bytes: core.plan.retained_bytes,
             timing: Timing::DEFAULT,
         };
-        self.data_node = Some(DataNode::new(settings));
+        let data_node = self.data_node.insert(DataNode::new(settings));
+        if !core.plan.fast_writes {
+            data_node.disable_fast_writes();
+        }
+        self.is_in_turn = false;
         let turn = self.rng.index(8);
         self.control = Some(Control::new(self.node, PeerRole::Sds(id), Some(MapView::Sds(id)), true, turn));
         self.links = Some(Links::new(self.node, self.system, id));
@@ -431,9 +439,24 @@ impl SdsHost {
     }
 
     fn step(&mut self, core: &mut Core, event: Event) {
+        if core.plan.turn_time == 0 {
+            return self.run_node(core, |data_node, now, actions| data_node.step(now, event, actions));
+        }
+        if self.data_node.is_some() && !std::mem::replace(&mut self.is_in_turn, true) {
+            core.later(self.node, core.plan.turn_time, Input::EndOfTurn);
+        }
+        self.run_node(core, |data_node, now, actions| data_node.handle(now, event, actions));
+    }
+
+    fn finish_turn(&mut self, core: &mut Core) {
+        self.is_in_turn = false;
+        self.run_node(core, DataNode::finish_turn);
+    }
+
+    fn run_node(&mut self, core: &mut Core, step: impl FnOnce(&mut DataNode, Nanos, &mut Vec<Action>)) {
         let Some(data_node) = &mut self.data_node else { return };
         let mut actions = Vec::new();
-        data_node.step(core.local(self.node), event, &mut actions);
+        step(data_node, core.local(self.node), &mut actions);
         core.watch.check_server(core.now, self.node, data_node, &mut core.marks);
         if data_node.report_is_due() {
             self.next_heartbeat = core.local(self.node);
@@ -469,6 +492,7 @@ impl SdsHost {
                 Action::ConnectPeer { sds, addresses } => links.want(core, data_node, sds, addresses, &mut events),
                 Action::DisconnectPeer { sds } => links.unwant(core, sds),
                 Action::SendPeer { sds, frame } => links.send_peer(core, sds, &frame),
+                Action::SendPeerBatch { sds, batch } => links.send_batch(core, sds, &batch),
                 Action::Opened { connection, request, handle, proof } => {
                     core.send(ConnId(connection), self.node, opening(&OpenMessage::Opened { request, handle, proof }));
                 }

@@ -25,8 +25,8 @@ use mdm_api::timing::Timing;
 use sds_api::block::{AU_BYTES, ChunkId};
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientRequest, RequestIdentity};
 use sds_api::client_codec::piece_checksums;
-use sds_api::open::OPEN_VERSION;
-use sds_api::peer::{LeaseMessage, PeerFrame};
+use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
+use sds_api::peer::{EncodedPeer, LeaseMessage, PeerFrame};
 use sds_node::{Action, ClientOpen, CommandFailure, Event, KnownDevice, Node, Settings};
 use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
@@ -46,14 +46,9 @@ pub const DEVICE_BYTES: u64 = 64 << 20;
 const JOURNAL_BYTES: u64 = 8 << 20;
 const PG_COUNT: u32 = 4;
 
-enum Wire {
-    Event(Event),
-    Frame { from: SdsId, incarnation: ProcessIncarnation, frame: PeerFrame },
-}
-
 pub struct Server {
     pub node: Node,
-    inbox: VecDeque<Wire>,
+    inbox: VecDeque<Event>,
     known: Vec<KnownDevice>,
     wanted: BTreeSet<SdsId>,
     linked: BTreeMap<SdsId, ProcessIncarnation>,
@@ -79,6 +74,8 @@ pub struct World {
     pub asked: BTreeMap<(SdsId, SdsId), u64>,
     /// What servers speak with each other.
     pub version: u16,
+    /// Events that a server takes in one turn, if so many are there.
+    pub turn_events: usize,
     /// Allocations of all servers so far.
     pub allocated: u64,
     /// Keeps its memory, as that of a daemon does.
@@ -130,6 +127,7 @@ impl World {
             heard: BTreeSet::new(),
             asked: BTreeMap::new(),
             version: OPEN_VERSION,
+            turn_events: 1,
             allocated: 0,
             actions: Vec::new(),
             retained_bytes,
@@ -236,7 +234,7 @@ impl World {
         let delta = MapDelta { from, to: from.next(), changed, removed };
         self.map.apply(&delta).unwrap();
         for server in self.servers.values_mut().filter(|server| server.alive) {
-            server.inbox.push_back(Wire::Event(Event::Delta(delta.clone())));
+            server.inbox.push_back(Event::Delta(delta.clone()));
         }
         from.next()
     }
@@ -261,8 +259,8 @@ impl World {
             changed: self.map.objects().cloned().collect(),
             removed: vec![],
         };
-        let boot = Wire::Event(Event::Boot { devices: known.clone() });
-        let inbox = VecDeque::from([boot, Wire::Event(Event::Delta(whole))]);
+        let boot = Event::Boot { devices: known.clone() };
+        let inbox = VecDeque::from([boot, Event::Delta(whole)]);
         let (wanted, linked) = (BTreeSet::new(), BTreeMap::new());
         let node = Node::new(settings);
         self.servers.insert(id, Server { node, inbox, known, wanted, linked, alive: true, stopped: None });
@@ -286,7 +284,7 @@ impl World {
         self.vanish(id);
         for other in self.servers.values_mut().filter(|other| other.alive) {
             if other.linked.remove(&id).is_some() {
-                other.inbox.push_back(Wire::Event(Event::PeerDown { sds: id, reset: true }));
+                other.inbox.push_back(Event::PeerDown { sds: id, reset: true });
             }
         }
     }
@@ -297,8 +295,8 @@ impl World {
         let holds_writes = cause == Some(DiskError::NoSpace);
         let done = self.disks.get_mut(&device).unwrap().stall(cause.is_some());
         let inbox = &mut self.servers.get_mut(&sds(number)).unwrap().inbox;
-        inbox.push_back(Wire::Event(Event::DeviceStalled { device, cause, holds_writes }));
-        inbox.push_back(Wire::Event(Event::Disk { device, done }));
+        inbox.push_back(Event::DeviceStalled { device, cause, holds_writes });
+        inbox.push_back(Event::Disk { device, done });
     }
 
     /// Data that is written to its place waits, until it is called again; the journal goes on.
@@ -312,7 +310,7 @@ impl World {
 
     /// Sends a server an event from outside.
     pub fn send(&mut self, id: SdsId, event: Event) {
-        self.servers.get_mut(&id).unwrap().inbox.push_back(Wire::Event(event));
+        self.servers.get_mut(&id).unwrap().inbox.push_back(event);
     }
 
     /// Applied blocks on the disk that hold this become zeros; how many there were.
@@ -325,7 +323,7 @@ impl World {
     /// The medium does nothing any more.
     pub fn lose_device(&mut self, number: u64) {
         let event = Event::DeviceGone { device: device(number), cause: DiskError::Io };
-        self.servers.get_mut(&sds(number)).unwrap().inbox.push_back(Wire::Event(event));
+        self.servers.get_mut(&sds(number)).unwrap().inbox.push_back(event);
     }
 
     /// Runs until it holds; what it is is named when it never does.
@@ -338,9 +336,9 @@ impl World {
             self.now = self.now.plus_ms(5);
             for (id, server) in self.servers.iter_mut().filter(|(_, server)| server.alive) {
                 if self.heard.contains(id) {
-                    server.inbox.push_back(Wire::Event(Event::ManagerTime { wall_s: 1000 }));
+                    server.inbox.push_back(Event::ManagerTime { wall_s: 1000 });
                 }
-                server.inbox.push_back(Wire::Event(Event::Tick));
+                server.inbox.push_back(Event::Tick);
             }
         }
         panic!("never: {what}");
@@ -352,17 +350,16 @@ impl World {
             let ids: Vec<SdsId> = self.servers.keys().copied().collect();
             let mut idle = true;
             for id in ids {
-                let Some(wire) = self.servers.get_mut(&id).filter(|s| s.alive).and_then(|s| s.inbox.pop_front()) else {
+                let Some(server) = self.servers.get_mut(&id).filter(|s| s.alive && !s.inbox.is_empty()) else {
                     continue;
                 };
                 idle = false;
-                let event = match wire {
-                    Wire::Event(event) => event,
-                    Wire::Frame { from, incarnation, frame } => Event::PeerFrame { sds: from, incarnation, frame },
-                };
                 let mut actions = std::mem::take(&mut self.actions);
                 let before = allocations::so_far();
-                self.servers.get_mut(&id).unwrap().node.step(self.now, event, &mut actions);
+                for event in server.inbox.drain(..self.turn_events.min(server.inbox.len())) {
+                    server.node.handle(self.now, event, &mut actions);
+                }
+                server.node.finish_turn(self.now, &mut actions);
                 self.allocated += allocations::so_far() - before;
                 for action in actions.drain(..) {
                     self.carry_out(id, action);
@@ -389,11 +386,7 @@ impl World {
                 let server = self.servers.get_mut(b).unwrap();
                 if both && server.linked.get(a) != Some(incarnation) {
                     server.linked.insert(*a, *incarnation);
-                    server.inbox.push_back(Wire::Event(Event::PeerUp {
-                        sds: *a,
-                        incarnation: *incarnation,
-                        version: self.version,
-                    }));
+                    server.inbox.push_back(Event::PeerUp { sds: *a, incarnation: *incarnation, version: self.version });
                 }
             }
         }
@@ -401,7 +394,7 @@ impl World {
 
     fn carry_out(&mut self, id: SdsId, action: Action) {
         let now_event = |world: &mut World, event: Event| {
-            world.servers.get_mut(&id).unwrap().inbox.push_back(Wire::Event(event));
+            world.servers.get_mut(&id).unwrap().inbox.push_back(event);
         };
         match action {
             Action::OpenDevice { device, path } => {
@@ -431,15 +424,13 @@ impl World {
                 if matches!(frame, PeerFrame::Lease(LeaseMessage::Ask { .. })) {
                     *self.asked.entry((id, sds)).or_default() += 1;
                 }
-                let Some(incarnation) = self.servers[&id].node.incarnation() else { return };
-                let linked = self.servers[&id].linked.contains_key(&sds);
-                if let Some(other) = self.servers.get_mut(&sds).filter(|other| other.alive && linked) {
-                    // As bytes, so that what is sent is what can be sent.
-                    let encoded = frame.encode();
-                    let payload = Bytes::from(encoded.payload.concat());
-                    let frame = PeerFrame::decode(&encoded.header, payload).unwrap();
-                    other.inbox.push_back(Wire::Frame { from: id, incarnation, frame });
-                }
+                self.transmit(id, sds, &frame.encode());
+            }
+            Action::SendPeerBatch { sds, batch } => {
+                assert!(self.version >= BATCH_VERSION, "a batch for a server that knows none");
+                let mut encoded = EncodedPeer::default();
+                batch.encode_into(&mut encoded);
+                self.transmit(id, sds, &encoded);
             }
             Action::Opened { handle, .. } => {
                 self.opened.insert(id, Ok(handle));
@@ -454,6 +445,16 @@ impl World {
             Action::FallSilent { .. } => self.silent.push(id),
             Action::CloseDevice { .. } | Action::FollowAnew | Action::Recollect(_) | Action::Notice(_) => {}
             Action::CloseClient { text, .. } => panic!("a client's connection was closed: {text}"),
+        }
+    }
+
+    /// As bytes, so that what is sent is what can be sent.
+    fn transmit(&mut self, from: SdsId, to: SdsId, encoded: &EncodedPeer) {
+        let Some(incarnation) = self.servers[&from].node.incarnation() else { return };
+        let linked = self.servers[&from].linked.contains_key(&to);
+        if let Some(other) = self.servers.get_mut(&to).filter(|other| other.alive && linked) {
+            let payload = Bytes::from(encoded.payload.concat());
+            other.inbox.push_back(Event::from_peer(from, incarnation, &encoded.header, payload).unwrap());
         }
     }
 
@@ -604,7 +605,7 @@ impl World {
             client_nonce,
             now_s: 1000,
         };
-        self.servers.get_mut(&at).unwrap().inbox.push_back(Wire::Event(Event::ClientOpen(open)));
+        self.servers.get_mut(&at).unwrap().inbox.push_back(Event::ClientOpen(open));
     }
 
     pub fn open(&mut self, at: SdsId) -> u32 {
@@ -624,7 +625,7 @@ impl World {
         let snap_seq = self.map.volume(VOLUME).map_or(SnapSeq(0), |volume| volume.snap_seq);
         let request = ClientRequest { tag, handle, pg, epoch, chunk, snap_seq, operation };
         let event = Event::ClientRequest { connection: 1, request };
-        self.servers.get_mut(&at).unwrap().inbox.push_back(Wire::Event(event));
+        self.servers.get_mut(&at).unwrap().inbox.push_back(event);
         tag
     }
 
@@ -635,6 +636,13 @@ impl World {
         let checksums = piece_checksums(offset, [&data]);
         let identity = RequestIdentity { request, oldest_unacked: request };
         ClientOperation::Write { identity, offset, checksums, data }
+    }
+
+    /// The write says that the 200 before it may still be under way.
+    pub fn leave_unacknowledged(&self, write: &mut ClientOperation) {
+        if let ClientOperation::Write { identity, .. } = write {
+            identity.oldest_unacked = RequestNumber(identity.request.0.saturating_sub(200));
+        }
     }
 
     /// One operation, repeated for as long as the answer is "not now".
@@ -651,10 +659,7 @@ impl World {
             match self.replies.remove(&(at, tag)).unwrap() {
                 Err(ClientError::Retry) => {
                     self.now = self.now.plus_ms(20);
-                    self.servers
-                        .values_mut()
-                        .filter(|s| s.alive)
-                        .for_each(|s| s.inbox.push_back(Wire::Event(Event::Tick)));
+                    self.servers.values_mut().filter(|s| s.alive).for_each(|s| s.inbox.push_back(Event::Tick));
                 }
                 other => return other,
             }

@@ -1,7 +1,7 @@
 //! Faults by seed, and the end of every run: heal, wait, compare.
 
 use mdm_api::ids::DeviceId;
-use sds_replica::Event;
+use sds_replica::{Event, FastWrites};
 
 use super::clients::{CHUNKS, HALVES, layer};
 use super::{Happening, MS, Options, World, node_of};
@@ -20,6 +20,8 @@ impl Options {
             retained_bytes: if rng.chance(50) { 0 } else { 1 << 20 },
             fault_ms: rng.between(3000, 8000),
             slow_network: rng.chance(40),
+            fast_writes: if rng.chance(75) { FastWrites::On } else { FastWrites::Off },
+            journal_share: if rng.chance(30) { 24 << 10 } else { 8 << 20 },
         }
     }
 }

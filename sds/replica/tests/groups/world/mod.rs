@@ -23,8 +23,8 @@ use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::{CreditGrant, PeerBody, PeerFrame, PeerMessage};
 use sds_api::store::{Request, Token};
 use sds_replica::{
-    Action, ClientRef, Context, Credits, Event, Identity, Leases, Replica, ResyncBudget, RetainedBudget, Role,
-    StoreDone, Urgency,
+    Action, ClientRef, Context, Credits, Event, FastWrites, Identity, Leases, Replica, ResyncBudget, RetainedBudget,
+    Role, StoreDone, Urgency,
 };
 
 use clients::Client;
@@ -124,6 +124,9 @@ pub struct Options {
     pub retained_bytes: usize,
     pub fault_ms: u64,
     pub slow_network: bool,
+    pub fast_writes: FastWrites,
+    /// What each device lets a primary have under way in its journal.
+    pub journal_share: u64,
 }
 
 impl Options {
@@ -138,6 +141,8 @@ impl Options {
             retained_bytes: 1 << 20,
             fault_ms: 0,
             slow_network: false,
+            fast_writes: FastWrites::On,
+            journal_share: 8 << 20,
         }
     }
 }
@@ -178,12 +183,14 @@ pub struct World {
     /// Replicas that went on with a part of the group.
     pub given_up: usize,
     pub allow_medium: bool,
+    /// If set: the actions of every step of a primary, and the state after it.
+    pub steps: Option<Vec<(Vec<Action>, String)>>,
 }
 
 fn context(node: usize, incarnation: ProcessIncarnation, now: Nanos, options: Options) -> Context {
     let mut credits = Credits::default();
     for primary in 0..options.nodes {
-        credits.set_share(device(node), device(primary), CreditGrant { aus: 64, journal_bytes: 8 << 20 });
+        credits.set_share(device(node), device(primary), CreditGrant { aus: 64, journal_bytes: options.journal_share });
     }
     let mut budget = ResyncBudget::default();
     (budget.slots, budget.is_open) = (2, true);
@@ -192,6 +199,7 @@ fn context(node: usize, incarnation: ProcessIncarnation, now: Nanos, options: Op
         credits,
         resync: BTreeMap::from([(pg().pool, budget)]),
         retained: RetainedBudget { limit: options.retained_bytes, used: 0 },
+        fast_writes: options.fast_writes,
     }
 }
 
@@ -256,6 +264,7 @@ impl World {
             compared: Vec::new(),
             given_up: 0,
             allow_medium: false,
+            steps: None,
         };
         for node in 0..options.nodes {
             world.start(node);
@@ -441,7 +450,17 @@ impl World {
         let mut actions = Vec::new();
         let before = replica.status().role;
         replica.step(now, event, &mut entry.context, &mut actions);
+        while entry.context.credits.pop_woken().is_some() {
+            replica.step(now, Event::Credit, &mut entry.context, &mut actions);
+        }
+        assert!(!replica.has_missed_credit(&entry.context), "a write waits for credit that is there");
         check_summary(replica, now, &entry.context);
+        if let Some(steps) = self.steps.as_mut().filter(|_| replica.role().leads()) {
+            steps.push((
+                actions.clone(),
+                format!("{replica:?} {:?} {:?}", entry.context.credits, entry.context.retained),
+            ));
+        }
         let after = replica.status().role;
         let deadline = replica.deadline(&entry.context);
         if before != after {
@@ -458,7 +477,7 @@ impl World {
     fn act(&mut self, node: usize, action: Action) {
         let incarnation = self.nodes[node].incarnation;
         match action {
-            Action::Send(message) => {
+            Action::Send(message) | Action::SendCommit(message) => {
                 let to = node_of(message.to);
                 match &message.body {
                     PeerBody::Copy { .. } => self.copies += 1,

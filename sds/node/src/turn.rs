@@ -1,0 +1,60 @@
+//! The end of a turn: the work that many events share.
+//!
+//! A turn is all that the event loop finds at once. Its appends share journal frames, its messages share frames to other servers,
+//! and its disk operations are handed out together. The event loop writes to sockets and disks only then, so nothing waits longer.
+
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::DeviceId;
+
+use crate::action::Action;
+use crate::devices::Stage;
+use crate::node::Node;
+
+impl Node {
+    /// Completes the events that [`Node::handle`] has taken since the last call.
+    pub fn finish_turn(&mut self, now: Nanos, out: &mut Vec<Action>) {
+        self.now = self.now.max(now);
+        self.stepped.clear();
+        self.complete_turn(out);
+    }
+
+    pub(crate) fn complete_turn(&mut self, out: &mut Vec<Action>) {
+        if self.stopped {
+            return;
+        }
+        while let Some(device) = self.run_store_upkeep() {
+            self.queue_outcomes(device);
+            self.share_out(device);
+            self.run(out);
+        }
+        self.flush_outbox(out);
+        self.flush_disk_requests(out);
+    }
+
+    /// Runs the upkeep of one store that needs it, and names its device.
+    fn run_store_upkeep(&mut self) -> Option<DeviceId> {
+        self.devices.iter_mut().find_map(|(device, slot)| {
+            let store = match &mut slot.stage {
+                Stage::Open(open) => &mut open.store,
+                Stage::Loading { store, .. } => &mut **store,
+                _ => return None,
+            };
+            store.upkeep(self.now, &mut self.outcomes).then_some(*device)
+        })
+    }
+
+    /// Hands out operations, one batch for each device.
+    fn flush_disk_requests(&mut self, out: &mut Vec<Action>) {
+        while let Some(device) = self.touched.pop_first() {
+            let Some(slot) = self.devices.get_mut(&device) else { continue };
+            if let Some(space) = slot.open().filter(|_| slot.queue.is_limited()).map(|open| open.store.space()) {
+                slot.queue.journal_percent = 100 - 100 * space.journal_free / space.journal_total;
+            }
+            let requests = slot.queue.release(self.now, slot.outbox.drain(..).collect(), slot.meter.load(self.now));
+            if !requests.is_empty() {
+                slot.meter.began(self.now, &requests);
+                out.push(Action::Disk { device, requests });
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! A sorted map for a few entries, stored inline.
+//!
+//! A random write finds its group cold. A `BTreeMap` with one entry costs it two cache misses, and takes room for eleven.
+
+use std::fmt;
+
+use smallvec::{Array, SmallVec};
+
+/// The array is one of pairs of key and value. More entries than it holds go to the heap.
+pub(crate) struct SmallMap<A: Array>(SmallVec<A>);
+
+impl<A: Array> Default for SmallMap<A> {
+    fn default() -> Self {
+        Self(SmallVec::new())
+    }
+}
+
+impl<A: Array<Item: fmt::Debug>> fmt::Debug for SmallMap<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> SmallMap<A> {
+    fn find(&self, key: &K) -> Result<usize, usize> {
+        self.0.binary_search_by(|(other, _)| other.cmp(key))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
+        self.find(key).is_ok()
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        self.find(key).ok().map(|at| &self.0[at].1)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.find(key).ok().map(|at| &mut self.0[at].1)
+    }
+
+    pub(crate) fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
+        let at = self.find(&key).unwrap_or_else(|at| {
+            self.0.insert(at, (key, new()));
+            at
+        });
+        &mut self.0[at].1
+    }
+
+    /// Returns the value that it replaces.
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        match self.find(&key) {
+            Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
+            Err(at) => {
+                self.0.insert(at, (key, value));
+                None
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        self.find(key).ok().map(|at| self.0.remove(at).1)
+    }
+
+    /// Removes the entries up to and including this key, and gives their values in order.
+    pub(crate) fn drain_through(&mut self, last: &K) -> impl Iterator<Item = V> {
+        let count = self.0.partition_point(|(key, _)| key <= last);
+        self.0.drain(..count).map(|(_, value)| value)
+    }
+
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+        self.0.retain(|(key, value)| keep(key, value));
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.0.iter().map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        self.0.iter_mut().map(|(key, value)| (&*key, value))
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.0.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.0.iter().map(|(_, value)| value)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.0.iter_mut().map(|(_, value)| value)
+    }
+}
+
+impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> FromIterator<(K, V)> for SmallMap<A> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut map = Self::default();
+        for (key, value) in entries {
+            map.insert(key, value);
+        }
+        map
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_behaves_like_a_sorted_map(changes in prop::collection::vec((0..4_u8, 0..12_u8, any::<u8>()), 0..60)) {
+            let (mut small, mut map) = (SmallMap::<[(u8, u8); 2]>::default(), BTreeMap::new());
+            for (change, key, value) in changes {
+                match change {
+                    0 => prop_assert_eq!(small.insert(key, value), map.insert(key, value)),
+                    1 => prop_assert_eq!(small.get_or_insert_with(key, || value), map.entry(key).or_insert(value)),
+                    2 => prop_assert_eq!(small.remove(&key), map.remove(&key)),
+                    _ => {
+                        let rest = map.split_off(&(key + 1));
+                        prop_assert!(small.drain_through(&key).eq(std::mem::replace(&mut map, rest).into_values()));
+                    }
+                }
+                prop_assert!(small.iter().eq(map.iter()));
+            }
+        }
+    }
+}
