@@ -12,6 +12,7 @@
 //! The event loop does nothing that blocks: files are opened, closed and written elsewhere. Heartbeats are sent only when
 //! the event loop has just made one, so that a server whose node hangs falls silent, as it should.
 
+pub mod allocator;
 pub mod args;
 pub mod config;
 pub mod health;

@@ -5,9 +5,13 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use daemon::cli::wrong_line;
 use daemon::printing::print;
+use sds::allocator::Allocator;
 use sds::args::{Arguments, Command};
 use sds::config::Config;
 use sds::{health, identity, run};
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {

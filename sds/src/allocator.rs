@@ -1,0 +1,82 @@
+//! The data server's allocator: mimalloc for small objects, the system's for the rest.
+//!
+//! mimalloc takes a tenth off the CPU time of a small write. But it returns memory by `madvise`, which fails in a process that has
+//! locked its memory. The system's allocator unmaps large allocations, so these stay with it.
+
+#![allow(unsafe_code)]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+
+use mimalloc::MiMalloc;
+
+/// Includes the nodes of B-trees, but no aligned buffer.
+const SMALL_BYTES_MAX: usize = 4095;
+
+/// See the module.
+pub struct Allocator;
+
+fn is_small(size: usize) -> bool {
+    size <= SMALL_BYTES_MAX
+}
+
+// SAFETY: the size alone chooses the allocator, so memory goes back to the one that it came from.
+unsafe impl GlobalAlloc for Allocator {
+    // SAFETY: the trait asks for it; the contract is passed on.
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the contract, which is the same.
+        unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
+    }
+
+    // SAFETY: the trait asks for it; the contract is passed on.
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) } }
+    }
+
+    // SAFETY: the trait asks for it; the contract is passed on.
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: as above, and the layout is that of the allocation.
+        unsafe {
+            if is_small(layout.size()) { MiMalloc.dealloc(pointer, layout) } else { System.dealloc(pointer, layout) }
+        }
+    }
+
+    // SAFETY: the trait asks for it; the contract is passed on.
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: as above. The caller promises that the new size is valid with this alignment, and a new allocation does not overlap
+        // the old one.
+        unsafe {
+            match (is_small(layout.size()), is_small(size)) {
+                (true, true) => MiMalloc.realloc(pointer, layout, size),
+                (false, false) => System.realloc(pointer, layout, size),
+                _ => {
+                    let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                    if !moved.is_null() {
+                        moved.copy_from_nonoverlapping(pointer, layout.size().min(size));
+                        self.dealloc(pointer, layout);
+                    }
+                    moved
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
+
+    #[test]
+    fn an_allocation_keeps_its_content_when_it_moves_between_the_two_allocators() {
+        let mut bytes = Vec::new();
+        (0..3 * SMALL_BYTES_MAX).for_each(|index| bytes.push(index as u8));
+        for length in [2 * SMALL_BYTES_MAX, SMALL_BYTES_MAX, 100] {
+            bytes.truncate(length);
+            bytes.shrink_to_fit();
+            assert!(bytes.iter().enumerate().all(|(index, byte)| *byte == index as u8), "{length}");
+        }
+    }
+}
