@@ -11,7 +11,7 @@ use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
 use sdc_api::{LocalAnswer, LocalError, LocalErrorCode, LocalRequest, LocalStatus, LocalSystem, LocalVolume};
 use sdc_client::runtime::{Cluster, Volume};
-use sdc_nbd::attach::{AttachConfig, AttachError, Attached, Attacher};
+use sdc_nbd::attach::{AttachConfig, AttachError, Attached, Attacher, WriteCache, probe};
 use sdc_nbd::export::Export;
 use sdc_nbd::serve::Server;
 use sdc_volume::host::Host;
@@ -120,7 +120,7 @@ impl Manager {
         if let Some(attacher) = self.attacher.get() {
             return Ok(attacher.clone());
         }
-        let made = Attacher::new(self.attach_config.clone())?;
+        let made = Attacher::with_cache(self.attach_config.clone(), probe()?, WriteCache::None)?;
         Ok(self.attacher.get_or_init(|| made).clone())
     }
 

@@ -22,7 +22,8 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::device_setup::set_up;
 use super::state::{Mechanism, Record, Records};
-use super::{AttachConfig, AttachError, VolumeSpec, failed, loop_device, reservation, users};
+use super::{AttachConfig, AttachError, VolumeSpec, WriteCache, failed, loop_device, reservation, users};
+use crate::hold;
 
 /// How long the kernel may take to let go of a loop device that nobody uses.
 const LET_GO: Duration = Duration::from_secs(5);
@@ -31,14 +32,19 @@ fn directory(run_dir: &Path) -> PathBuf {
     run_dir.join("files")
 }
 
-pub(super) fn attach(config: &AttachConfig, records: &Records, volume: &VolumeSpec) -> Result<Record, AttachError> {
+pub(super) fn attach(
+    config: &AttachConfig,
+    records: &Records,
+    volume: &VolumeSpec,
+    cache: WriteCache,
+) -> Result<Record, AttachError> {
     let directory = directory(&config.run_dir);
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
     made.map_err(failed(format!("cannot create {}", directory.display())))?;
     let file = directory.join(format!("{:016x}", volume.id));
     remove_file(&file)?;
     File::create_new(&file).map_err(failed(format!("cannot create {}", file.display())))?;
-    let outcome = build(config, volume, &file).and_then(|record| match records.put(&record) {
+    let outcome = build(config, volume, &file, cache).and_then(|record| match records.put(&record) {
         Ok(()) => Ok(record),
         Err(error) => Err(undo(&record, error)),
     });
@@ -61,13 +67,13 @@ fn undo(record: &Record, error: AttachError) -> AttachError {
     error
 }
 
-fn build(config: &AttachConfig, volume: &VolumeSpec, file: &Path) -> Result<Record, AttachError> {
+fn build(config: &AttachConfig, volume: &VolumeSpec, file: &Path, cache: WriteCache) -> Result<Record, AttachError> {
     let pid = {
         let mut options = OpenOptions::new();
         let fuse = options.read(true).write(true).open("/dev/fuse").map_err(failed("cannot open /dev/fuse"))?;
         mount_file(&fuse, file)?;
         // Our copy of the descriptor closes here: from now on the file lives and dies with the holder.
-        start_holder(config, volume, file, fuse)?
+        start_holder(config, volume, file, fuse, cache)?
     };
     let started = process_start(pid).map_err(failed("cannot check the holder process"))?.ok_or_else(|| died(file))?;
     let mut options = OpenOptions::new();
@@ -113,7 +119,13 @@ fn died(file: &Path) -> AttachError {
     })
 }
 
-fn start_holder(config: &AttachConfig, volume: &VolumeSpec, file: &Path, fuse: File) -> Result<u32, AttachError> {
+fn start_holder(
+    config: &AttachConfig,
+    volume: &VolumeSpec,
+    file: &Path,
+    fuse: File,
+    cache: WriteCache,
+) -> Result<u32, AttachError> {
     let [program, first @ ..] = config.holder.as_slice() else {
         return Err(AttachError::Holder("no program is configured".to_owned()));
     };
@@ -124,6 +136,7 @@ fn start_holder(config: &AttachConfig, volume: &VolumeSpec, file: &Path, fuse: F
         .arg(&volume.export)
         .arg(volume.size_bytes.to_string())
         .arg(config.holder_threads.to_string())
+        .env(hold::FLUSHES, if cache == WriteCache::None { hold::NO_FLUSHES } else { "on" })
         .stdin(Stdio::from(fuse))
         .stderr(Stdio::from(log))
         .output()

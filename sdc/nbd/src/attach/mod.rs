@@ -80,6 +80,15 @@ pub struct AttachConfig {
     pub links: Links,
 }
 
+/// When the NBD server's writes are durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteCache {
+    /// After a flush.
+    Volatile,
+    /// When they are acknowledged. Block devices then send no flushes.
+    None,
+}
+
 /// A device that exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
@@ -133,6 +142,7 @@ pub struct Attacher {
 struct Inner {
     config: AttachConfig,
     mechanism: Mechanism,
+    cache: WriteCache,
     records: Records,
     /// Ids of volumes with an operation in progress.
     working: Mutex<BTreeSet<u64>>,
@@ -151,9 +161,14 @@ impl Attacher {
 
     /// As [`Attacher::new`], with the mechanism given.
     pub fn with_mechanism(config: AttachConfig, mechanism: Mechanism) -> Result<Self, AttachError> {
+        Self::with_cache(config, mechanism, WriteCache::Volatile)
+    }
+
+    /// As [`Attacher::with_mechanism`]. `cache` applies to devices that are attached from now on.
+    pub fn with_cache(config: AttachConfig, mechanism: Mechanism, cache: WriteCache) -> Result<Self, AttachError> {
         let records = Records::open(&config.run_dir)?;
         let (working, released, names) = (Mutex::default(), Condvar::new(), Mutex::default());
-        Ok(Self { inner: Arc::new(Inner { config, mechanism, records, working, released, names }) })
+        Ok(Self { inner: Arc::new(Inner { config, mechanism, cache, records, working, released, names }) })
     }
 
     /// What devices are made of here.
@@ -315,8 +330,8 @@ impl Inner {
             self.clean(&record)?;
         }
         let record = match self.mechanism {
-            Mechanism::Nbd => nbd::attach(&self.config, &self.records, volume)?,
-            Mechanism::FuseLoop => fuse_loop::attach(&self.config, &self.records, volume)?,
+            Mechanism::Nbd => nbd::attach(&self.config, &self.records, volume, self.cache)?,
+            Mechanism::FuseLoop => fuse_loop::attach(&self.config, &self.records, volume, self.cache)?,
         };
         self.link(record, &volume.name)
     }

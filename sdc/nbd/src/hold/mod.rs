@@ -41,6 +41,9 @@ use fuse::{FuseRequest, IN_HEADER, IO_ARGUMENTS, MAX_IO};
 
 /// Set for the second of the two processes of a start.
 const STAGE: &str = "ASHLAR_HOLD_STAGE";
+/// Set to [`NO_FLUSHES`] if the server's writes are durable when it answers. Holders of earlier releases ignore it.
+pub(crate) const FLUSHES: &str = "ASHLAR_HOLD_FLUSHES";
+pub(crate) const NO_FLUSHES: &str = "off";
 /// Each step of a handshake with the server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two attempts to reach the server.
@@ -59,6 +62,7 @@ struct Target {
     export: String,
     /// The last size that the server reported, or the daemon at the start.
     size_bytes: AtomicU64,
+    needs_flushes: bool,
     changes: Changes,
 }
 
@@ -121,6 +125,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> io::Result<()> {
         socket: PathBuf::from(socket),
         export,
         size_bytes: AtomicU64::new(size_bytes),
+        needs_flushes: std::env::var_os(FLUSHES).is_none_or(|value| value != NO_FLUSHES),
         changes: Changes::default(),
     };
     shield();
@@ -231,6 +236,9 @@ fn answer(
             let written = fuse::written(size);
             reply(done.map(|()| &written[..]))
         }
+        // The kernel then completes all later flushes by itself. The loop device is not set to `write through` instead: that setting
+        // outlives the device's file, and after a `losetup -d` the next user of the device would lose its flushes.
+        FuseRequest::Sync if !link.target.needs_flushes => reply(Err(libc::ENOSYS)),
         FuseRequest::Sync => {
             let target = link.target;
             let flush = || link.persist(|client| client.command(Command::Flush, 0, 0, 0));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::common::{have, run, succeed};
 use sdc_nbd::attach::links::Links;
 use sdc_nbd::attach::state::Mechanism;
-use sdc_nbd::attach::{AttachConfig, AttachError, Attacher, VolumeSpec};
+use sdc_nbd::attach::{AttachConfig, AttachError, Attacher, VolumeSpec, WriteCache};
 use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;
@@ -80,6 +80,10 @@ impl Bench {
 
     /// As a daemon does at its start.
     fn attacher(&self) -> Attacher {
+        self.attacher_with(WriteCache::Volatile)
+    }
+
+    fn attacher_with(&self, cache: WriteCache) -> Attacher {
         let config = AttachConfig {
             run_dir: self.path("run"),
             socket: self.path("nbd.sock"),
@@ -88,7 +92,7 @@ impl Bench {
             nbd_connections: 2,
             links: Links { by_name: self.path("ashlar"), by_id: self.path("by-id"), system: 0xabc },
         };
-        Attacher::with_mechanism(config, Mechanism::FuseLoop).unwrap()
+        Attacher::with_cache(config, Mechanism::FuseLoop, cache).unwrap()
     }
 
     fn holder(&self) -> u32 {
@@ -417,4 +421,19 @@ async fn a_failed_attach_leaves_nothing_and_says_why() {
         Err(AttachError::Different(_))
     ));
     bench.attacher().detach("v1", false).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fsync_does_not_reach_a_server_without_a_write_cache() {
+    let Some(mut bench) = Bench::new(64 * MIB) else { return };
+    let attacher = bench.attacher_with(WriteCache::None);
+    let device = attacher.attach(bench.volume.clone()).await.unwrap().device;
+    succeed("dd", &["if=/dev/urandom", &format!("of={}", device.display()), "bs=4k", "count=1", "oflag=direct"]).await;
+    bench.kill();
+    let file = fs::File::open(&device).unwrap();
+    let synced =
+        tokio::time::timeout(Duration::from_secs(30), tokio::task::spawn_blocking(move || file.sync_all())).await;
+    bench.start();
+    synced.expect("it does not wait for the server").unwrap().unwrap();
+    attacher.detach("v1", false).await.unwrap();
 }

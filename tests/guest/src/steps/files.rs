@@ -34,10 +34,13 @@ pub fn appears(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
         world.run(&format!("[ -b /dev/disk/by-id/emc-vol-{system}-{volume} ]"))?;
     }
     let queue = world.run(
-        "cd /sys/block/$(basename $(readlink /dev/ashlar/plain)); cat backend queue/fua queue/discard_granularity ro",
+        "cd /sys/block/$(basename $(readlink /dev/ashlar/plain)); cat backend queue/write_cache queue/discard_granularity ro",
     )?;
     let lines: Vec<&str> = queue.lines().collect();
-    ensure!(lines.len() == 4 && lines[0].starts_with("ashlar-") && lines[1..] == ["1", "512", "0"], "{queue}");
+    ensure!(
+        lines.len() == 4 && lines[0].starts_with("ashlar-") && lines[1..] == ["write through", "512", "0"],
+        "{queue}"
+    );
     // Zeros before anybody wrote: what a fresh volume reads as.
     world.run("/sbin/cmp -n 1048576 /dev/ashlar/plain /dev/zero")?;
     Ok(format!("the slowest was there after {:.2} s", longest.as_secs_f64()))
