@@ -37,6 +37,13 @@ pub struct UpArguments {
     /// Size of each device; devices are sparse files, and only their journals take space at once.
     #[arg(long, default_value = "4GiB", value_parser = size)]
     device_size: u64,
+    /// Blank block device to use instead of a file; give one for each device of each data server, in that order. It is
+    /// formatted, and `down --wipe` does not erase it: use `blkdiscard` before you give it again.
+    #[arg(long, value_name = "PATH", conflicts_with = "device_size")]
+    device_path: Vec<PathBuf>,
+    /// Do not discard the free space of the devices.
+    #[arg(long)]
+    no_discards: bool,
     /// Placement groups of the pool, a power of two; fewer need less CPU time.
     #[arg(long, default_value_t = PG_COUNT_DEFAULT, value_parser = power_of_two)]
     placement_groups: u32,
@@ -86,6 +93,10 @@ pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
     }
     if arguments.sds == 0 || arguments.devices == 0 || arguments.sds > 60 || arguments.devices > 16 {
         bail!("a system has 1 to 60 data servers with 1 to 16 devices each");
+    }
+    let (given, needed) = (arguments.device_path.len(), arguments.sds * arguments.devices);
+    if given != 0 && given != needed {
+        bail!("give --device-path once for each device: --sds and --devices make {needed}, not {given}");
     }
     if arguments.sdc == 0 || arguments.sdc > 16 {
         bail!("a system of 'dev' has 1 to 16 data clients");
@@ -262,8 +273,20 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
     let pool =
         AdminCommand::AddStoragePool { name: POOL.to_owned(), protection_domain, copies: 2, min_isr: 0, pg_count };
     admin.change(pool)?;
+    if arguments.no_discards {
+        let (storage_pool, discard) = (ObjectRef::from(POOL), Some(false));
+        admin.change(AdminCommand::ConfigureStoragePool {
+            storage_pool,
+            copies: 0,
+            min_isr: 0,
+            rebuild: None,
+            media: None,
+            discard,
+        })?;
+    }
+    let mut given = arguments.device_path.iter();
     for name in names(state, Role::Sds) {
-        add_sds(state, &admin, &progress, &name, arguments)?;
+        add_sds(state, &admin, &progress, &name, arguments, &mut given)?;
     }
     for name in names(state, Role::Sdc) {
         progress.step(format!("{name} joins"));
@@ -328,6 +351,7 @@ fn add_sds(
     progress: &Progress,
     name: &str,
     arguments: &UpArguments,
+    given: &mut std::slice::Iter<'_, PathBuf>,
 ) -> anyhow::Result<()> {
     progress.step(format!("{name} joins"));
     let addresses = vec![state.node(name)?.address.clone()];
@@ -339,10 +363,12 @@ fn add_sds(
     admin.wait_until(&what, Duration::from_secs(30), |view| view.sds.iter().any(|s| s.name == name && s.connected))?;
     for index in 1..=arguments.devices {
         progress.step(format!("formatting device {index} of {name}"));
-        let path = state.directory.join(name).join(format!("device{index}"));
-        let file = std::fs::OpenOptions::new().create_new(true).write(true).open(&path);
-        let file = file.with_context(|| format!("cannot create {}", path.display()))?;
-        file.set_len(arguments.device_size).with_context(|| format!("cannot set the size of {}", path.display()))?;
+        let path = match given.next() {
+            Some(path) => std::path::absolute(path).with_context(|| format!("cannot use {}", path.display()))?,
+            None => {
+                create_device_file(state.directory.join(name).join(format!("device{index}")), arguments.device_size)?
+            }
+        };
         admin.change(AdminCommand::AddDevice {
             name: Some(format!("{name}-device{index}")),
             sds: ObjectRef::from(name),
@@ -351,6 +377,13 @@ fn add_sds(
         })?;
     }
     Ok(())
+}
+
+fn create_device_file(path: PathBuf, size_bytes: u64) -> anyhow::Result<PathBuf> {
+    let file = std::fs::OpenOptions::new().create_new(true).write(true).open(&path);
+    let file = file.with_context(|| format!("cannot create {}", path.display()))?;
+    file.set_len(size_bytes).with_context(|| format!("cannot set the size of {}", path.display()))?;
+    Ok(path)
 }
 
 fn make_volume(

@@ -1,16 +1,17 @@
 //! A whole system of this tree, started and taken down by the program `dev`.
 
 use std::ffi::OsStr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
 
+use super::disks::Disks;
 use super::job::Reach;
 use super::library::Library;
 use super::processes::Process;
+use super::program::answer;
 use super::target::{Sender, Target, Workers};
 
 /// A device's least size: `dev`'s own.
@@ -48,27 +49,46 @@ const DAEMON: &str = "sdc1";
 /// The client whose place the library takes, and its volume.
 const LIBRARY: (&str, &str) = ("sdc2", "library");
 
-/// Starts three managers, three servers with a device each, and a client that serves a volume of that size; another volume is open
-/// in this process. Writes both through.
-pub fn start(dev: Option<&Path>, scratch: &Path, size: u64, data_threads: Option<u8>) -> anyhow::Result<[Target; 2]> {
-    let dev = match dev {
-        Some(path) => path.to_path_buf(),
+/// The program `dev`: the one given, or the one beside this program.
+pub fn find_dev(given: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let dev = match given {
+        Some(path) => std::path::absolute(path)?,
         None => std::env::current_exe().context("where is this program")?.with_file_name("dev"),
     };
     if !dev.is_file() {
         bail!(
             "there is no {}: build it beside this program with 'cargo build --release --bin dev --bin mdm --bin sds \
-             --bin sdc --bin scli', or name it with --dev",
+             --bin sdc --bin sdc-hold --bin scli', or name it with --dev",
             dev.display()
         );
     }
+    Ok(dev)
+}
+
+/// Starts three managers, three servers with a device each, and a client that serves a volume of that size; another volume is open
+/// in this process.
+pub fn start(
+    dev: PathBuf,
+    scratch: &Path,
+    disks: &mut Disks,
+    size: u64,
+    data_threads: Option<u8>,
+) -> anyhow::Result<[Target; 2]> {
+    let paths = disks.create_three("ashlar", size)?;
     let mut system = System { dev, folder: scratch.join("ashlar"), daemons: vec![] };
     let (client, other) = LIBRARY;
     let volumes = [format!("bench:{size}B"), format!("{other}:{size}B")];
-    let device = format!("{}B", DEVICE_BYTES_MIN.max(3 * size));
-    let kind = ["--mdm", "3", "--sds", "3", "--devices", "1", "--sdc", "2", "--no-attach", "--detach"];
-    let sizes = ["--device-size", &device, "--volume", &volumes[0], "--volume", &volumes[1]];
-    system.ask(&[&["up"], &kind[..], &sizes].concat())?;
+    let mut devices: Vec<String> = paths.iter().map(|path| format!("--device-path={}", path.display())).collect();
+    // A discard would punch a hole into the fully written file under a loop device.
+    devices.push(if paths.is_empty() {
+        format!("--device-size={}B", DEVICE_BYTES_MIN.max(3 * size))
+    } else {
+        "--no-discards".to_owned()
+    });
+    let mut up = vec!["up", "--mdm", "3", "--sds", "3", "--devices", "1", "--sdc", "2", "--no-attach", "--detach"];
+    up.extend(["--volume", &volumes[0], "--volume", &volumes[1]]);
+    up.extend(devices.iter().map(String::as_str));
+    system.ask(&up)?;
     system.scli(&["volume", "unmap", other])?;
     system.scli(&["volume", "map", other, "--sdc", client])?;
     system.ask(&["kill", client])?;
@@ -97,7 +117,7 @@ pub fn start(dev: Option<&Path>, scratch: &Path, size: u64, data_threads: Option
         sender: Sender::Library(library),
         workers: Workers::Shared(servers),
     };
-    Ok([target.written_through(size, scratch)?, library.written_through(size, scratch)?])
+    Ok([target, library])
 }
 
 impl System {
@@ -130,15 +150,6 @@ impl System {
         command.args(["-c", "eval \"$(\"$0\" env)\" && exec scli \"$@\""]).arg(&self.dev);
         answer(command.env("ASHLAR_DEV_DIR", &self.folder).args(arguments))
     }
-}
-
-fn answer(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.stdin(Stdio::null()).process_group(0).output();
-    let output = output.with_context(|| format!("cannot run {command:?}"))?;
-    if !output.status.success() {
-        bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 impl Drop for System {

@@ -7,7 +7,7 @@ use anyhow::bail;
 pub struct Cell {
     /// In results and for `--cell`.
     pub name: &'static str,
-    /// What fio calls it.
+    /// What fio calls it, or [`DATABASE`].
     pub pattern: &'static str,
     /// Bytes of a request.
     pub bytes: u64,
@@ -15,19 +15,26 @@ pub struct Cell {
     pub depth: u32,
 }
 
+/// The pattern of cells that run `pgbench`. Their requests are transactions.
+const DATABASE: &str = "pgbench";
+
 const fn cell(name: &'static str, pattern: &'static str, bytes: u64, depth: u32) -> Cell {
     Cell { name, pattern, bytes, depth }
 }
 
 /// All of them, in the order of measuring.
-const ALL: [Cell; 7] = [
+const ALL: [Cell; 11] = [
     cell("4k-read-d1", "randread", 4 << 10, 1),
     cell("4k-read-d32", "randread", 4 << 10, 32),
     cell("4k-read-d64", "randread", 4 << 10, 64),
     cell("4k-write-d1", "randwrite", 4 << 10, 1),
     cell("4k-write-d32", "randwrite", 4 << 10, 32),
+    cell("4k-mixed-d32", "randrw", 4 << 10, 32),
+    cell("64k-sequential-d1", "write", 64 << 10, 1),
     cell("1m-read-d8", "read", 1 << 20, 8),
     cell("1m-write-d8", "write", 1 << 20, 8),
+    cell("pgbench-c1", DATABASE, 0, 1),
+    cell("pgbench-c8", DATABASE, 0, 8),
 ];
 
 /// Writes every volume through, before anything is measured on it.
@@ -36,7 +43,21 @@ pub const THROUGH: Cell = cell("through", "write", 1 << 20, 8);
 impl Cell {
     /// True if it changes the volume.
     pub fn writes(&self) -> bool {
-        self.pattern.ends_with("write")
+        self.write_percent() > 0
+    }
+
+    /// How many of a hundred requests are writes.
+    pub fn write_percent(&self) -> u64 {
+        match self.pattern {
+            "read" | "randread" => 0,
+            "randrw" => 30,
+            _ => 100,
+        }
+    }
+
+    /// True if a database makes its load.
+    pub fn is_database(&self) -> bool {
+        self.pattern == DATABASE
     }
 
     /// True if its requests go anywhere, and not one behind the other.

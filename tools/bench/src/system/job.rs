@@ -1,6 +1,7 @@
 //! One run of `fio`: its arguments and its results.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::{Deserializer, Value};
@@ -32,6 +33,10 @@ pub enum Extent {
     Seconds(u64, usize),
 }
 
+fn is_mixed(cell: &Cell) -> bool {
+    (1..100).contains(&cell.write_percent())
+}
+
 /// The command-line arguments for fio.
 pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<String> {
     let mut arguments = vec![
@@ -45,6 +50,9 @@ pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<S
         "--lat_percentiles=1".to_owned(),
         "--clat_percentiles=0".to_owned(),
     ];
+    if is_mixed(cell) {
+        arguments.extend([format!("--rwmixwrite={}", cell.write_percent()), "--unified_rw_reporting=1".to_owned()]);
+    }
     if let Extent::Seconds(seconds, seed) = extent {
         arguments.extend(["--time_based".to_owned(), format!("--runtime={seconds}"), format!("--randseed={seed}")]);
     }
@@ -76,6 +84,27 @@ pub struct Outcome {
     pub cpu_us: f64,
 }
 
+impl Outcome {
+    /// From the time of each request, for senders other than fio.
+    pub fn of_latencies(
+        mut took: Vec<Duration>,
+        request_bytes: u64,
+        elapsed: Duration,
+        cpu_ns: u64,
+    ) -> anyhow::Result<Self> {
+        took.sort_unstable();
+        let longest_of = |percent: usize| took.get(took.len() * percent / 100).context("not one request was answered");
+        Ok(Self {
+            requests: took.len() as u64,
+            bytes: took.len() as u64 * request_bytes,
+            seconds: elapsed.as_secs_f64(),
+            p50_us: longest_of(50)?.as_nanos() as f64 / 1e3,
+            p99_us: longest_of(99)?.as_nanos() as f64 / 1e3,
+            cpu_us: cpu_ns as f64 / 1e3,
+        })
+    }
+}
+
 /// Reads the report about the one job of a run.
 pub fn outcome(text: &str, cell: &Cell) -> anyhow::Result<Outcome> {
     // fio writes notes before its report, and may behind it.
@@ -86,7 +115,13 @@ pub fn outcome(text: &str, cell: &Cell) -> anyhow::Result<Outcome> {
     if job["error"] != 0 {
         bail!("fio: {}: error {}", cell.name, job["error"]);
     }
-    let side = &job[if cell.writes() { "write" } else { "read" }];
+    let side = &job[if is_mixed(cell) {
+        "mixed"
+    } else if cell.writes() {
+        "write"
+    } else {
+        "read"
+    }];
     let number = |of: &Value, key: &str| of[key].as_f64().with_context(|| format!("fio does not report {key}"));
     let latency = &side["lat_ns"]["percentile"];
     let processor_percent = number(job, "usr_cpu")? + number(job, "sys_cpu")?;
@@ -148,6 +183,11 @@ a note behind it
         for part in ["--direct=1 --sync=dsync", "--iodepth=32", "--runtime=5", "--randseed=2", "--rw=randwrite"] {
             assert!(asked.contains(part), "{part}: {asked}");
         }
+        let mixed = arguments(&cell("4k-mixed"), &file, 1 << 20, Extent::Once).join(" ");
+        assert!(
+            mixed.contains("--rw=randrw") && mixed.contains("--rwmixwrite=30") && !asked.contains("mix"),
+            "{mixed}"
+        );
         let engine = Reach::Engine(vec!["--ioengine=rbd".to_owned(), "--rbdname=x".to_owned()]);
         assert!(arguments(&THROUGH, &engine, 1 << 20, Extent::Once).join(" ").ends_with(" --ioengine=rbd --rbdname=x"));
         let through = arguments(&THROUGH, &Reach::Nbd("nbd://x".to_owned()), 1 << 20, Extent::Once).join(" ");

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context;
+
 /// Clock ticks a second of all times in `/proc/PID/stat`.
 const TICKS: u64 = 100;
 
@@ -43,6 +45,17 @@ pub fn switches(text: &str) -> u64 {
 /// Bytes that it had written to devices, of `/proc/PID/io`.
 pub fn written(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
+}
+
+/// Clock ticks for which the host of this virtual machine ran others on its processors, of `/proc/stat`.
+fn steal_ticks(text: &str) -> Option<u64> {
+    text.strip_prefix("cpu ")?.split_whitespace().nth(7)?.parse().ok()
+}
+
+/// The same in seconds since the boot.
+pub fn steal_seconds() -> anyhow::Result<f64> {
+    let ticks = steal_ticks(&std::fs::read_to_string("/proc/stat")?).context("/proc/stat has no steal time")?;
+    Ok(ticks as f64 / TICKS as f64)
 }
 
 /// What a thread has used.
@@ -109,6 +122,7 @@ mod tests {
     fn counters_are_found_among_others() {
         let status = "Name:\tsds\nvoluntary_ctxt_switches:\t150\nnonvoluntary_ctxt_switches:\t545\n";
         assert_eq!(switches(status), 695);
+        assert_eq!(steal_ticks("cpu  1 2 3 4 5 6 7 8 9 10\ncpu0 1 1 1 1 1 1 1 1 1 1\n"), Some(8));
         assert_eq!(run_ns("226955 592552 2\n"), Some(226_955));
         assert_eq!(written("write_bytes: 4096\ncancelled_write_bytes: 7\n"), Some(4096));
         assert_eq!(written("rchar: 1\n"), None);

@@ -58,24 +58,14 @@ impl Library {
         let mut senders = JoinSet::new();
         for number in 0..u64::from(cell.depth) {
             let places = places(cell, size, extent, number);
-            let data = cell.writes().then(|| data.clone());
-            senders.spawn_on(send(self.volume.clone(), places, cell.bytes, data, until), self.runtime.handle());
+            let sender = send(self.volume.clone(), *cell, Random(random::mix(!number)), places, data.clone(), until);
+            senders.spawn_on(sender, self.runtime.handle());
         }
         let mut took = Vec::new();
         while let Some(sent) = self.runtime.block_on(senders.join_next()) {
             took.extend(sent??);
         }
-        let (seconds, cpu_ns) = (begun.elapsed().as_secs_f64(), usage::cpu_ns() - cpu_ns);
-        took.sort_unstable();
-        let longest_of = |percent: usize| took.get(took.len() * percent / 100).context("not one request was answered");
-        Ok(Outcome {
-            requests: took.len() as u64,
-            bytes: took.len() as u64 * cell.bytes,
-            seconds,
-            p50_us: longest_of(50)?.as_nanos() as f64 / 1e3,
-            p99_us: longest_of(99)?.as_nanos() as f64 / 1e3,
-            cpu_us: cpu_ns as f64 / 1e3,
-        })
+        Outcome::of_latencies(took, cell.bytes, begun.elapsed(), usage::cpu_ns() - cpu_ns)
     }
 }
 
@@ -103,9 +93,10 @@ fn places(cell: &Cell, size: u64, extent: Extent, sender: u64) -> Box<dyn Iterat
 /// One request after the other: how long each took.
 async fn send(
     volume: Volume,
+    cell: Cell,
+    mut random: Random,
     places: Box<dyn Iterator<Item = u64> + Send>,
-    bytes: u64,
-    data: Option<Bytes>,
+    data: Bytes,
     until: Option<Instant>,
 ) -> Result<Vec<Duration>, IoError> {
     let mut took = Vec::new();
@@ -114,9 +105,10 @@ async fn send(
         if until.is_some_and(|until| begun >= until) {
             break;
         }
-        match &data {
-            Some(data) => volume.write(place, data.clone()).await?,
-            None => drop(volume.read(place, bytes).await?),
+        if random.below(100) < cell.write_percent() {
+            volume.write(place, data.clone()).await?;
+        } else {
+            volume.read(place, cell.bytes).await?;
         }
         let now = Instant::now();
         took.push(now - begun);

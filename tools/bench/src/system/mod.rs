@@ -7,6 +7,8 @@
 mod ashlar;
 mod calls;
 mod cell;
+mod database;
+mod disks;
 mod idle;
 mod interrupt;
 mod job;
@@ -29,13 +31,18 @@ use daemon::printing::print;
 
 use crate::Format;
 use cell::Cell;
-use job::Extent;
+use database::Database;
+use disks::{Disks, Medium};
+use job::{Extent, Reach};
 use program::Program;
 use scratch::Scratch;
 use served::Peer;
 use show::Results;
 use summary::{Rounds, Row};
-use target::Target;
+use target::{Sender, Target, Workers};
+
+/// The targets that are there without `--peer`.
+const OWN_TARGETS: [&str; 4] = ["raw", "qemu-nbd", "ashlar", "library"];
 
 /// What to measure, and where.
 #[derive(clap::Args)]
@@ -46,6 +53,12 @@ pub struct Arguments {
     /// The program `dev`, with the daemons beside it; if not given, beside this one.
     #[arg(long)]
     dev: Option<PathBuf>,
+    /// What the targets keep their data on.
+    #[arg(long, value_enum, default_value_t = Medium::Files)]
+    medium: Medium,
+    /// Leave this target out; may be repeated.
+    #[arg(long, value_name = "TARGET", value_parser = OWN_TARGETS)]
+    without: Vec<String>,
     /// Size of the volume of each.
     #[arg(long, default_value = "1GiB", value_parser = size)]
     size: u64,
@@ -60,7 +73,8 @@ pub struct Arguments {
     cell: Vec<String>,
     /// One more to measure; may be repeated. The shell runs COMMAND in an empty folder on the same disk. It serves a volume of
     /// $BENCH_SIZE bytes, answers a write when it is durable, and ends on SIGTERM. Its first line of output is an NBD URI, or
-    /// the options of its own fio engine, beginning with --ioengine=.
+    /// the options of its own fio engine, beginning with --ioengine=. Unless the medium is files, $BENCH_DEVICES names three
+    /// blank devices for it.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = served::peer)]
     peer: Vec<Peer>,
     /// The setting data_threads of Ashlar's client daemon; its own default if not given.
@@ -85,7 +99,14 @@ fn size(text: &str) -> Result<u64, String> {
 
 /// `bench system`.
 pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
-    let cells = cell::chosen(&arguments.cell)?;
+    let (mut database_cells, cells): (Vec<Cell>, _) =
+        cell::chosen(&arguments.cell)?.into_iter().partition(Cell::is_database);
+    if let Some(reason) = why_no_database(arguments).filter(|_| !database_cells.is_empty()) {
+        anyhow::ensure!(!cells.is_empty(), "pgbench {reason}");
+        eprintln!("bench: pgbench is left out: it {reason}");
+        database_cells.clear();
+    }
+    let dev = ashlar::find_dev(arguments.dev.as_deref())?;
     if !Program::is_installed("fio")? {
         bail!("fio is not installed; Debian has it in package fio");
     }
@@ -95,9 +116,15 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     }
     interrupt::heed()?;
     // Two copies of the system's volumes, a file for each of the others; journals and logs.
-    let volumes = 6 + arguments.peer.len() as u64;
+    let peers = arguments.peer.len() as u64;
+    let volumes = match arguments.medium {
+        Medium::Files => 6 + peers,
+        Medium::WriteThrough => 8 + 6 * peers,
+        Medium::Memory => 0,
+    };
     let scratch = Scratch::make(&arguments.directory, volumes * arguments.size + (1 << 30))?;
-    let targets = start(arguments, scratch.path())?;
+    let mut disks = Disks::new(arguments.medium, scratch.path())?;
+    let (targets, _unmeasured) = start(arguments, &dev, scratch.path(), &mut disks)?;
     let mut results = Results {
         targets: targets.iter().map(|target| (target.name.clone(), target.about.clone())).collect(),
         size: arguments.size,
@@ -113,6 +140,12 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
         eprintln!("idle");
         results.idle = idle::watch(&targets, arguments.idle)?;
     }
+    if !database_cells.is_empty() {
+        let databases = start_databases(&targets, arguments.size, &dev.with_file_name("sdc-hold"), scratch.path())?;
+        for cell in database_cells {
+            results.cells.push((cell, measure(&cell, arguments, &databases, scratch.path(), false)?));
+        }
+    }
     let text = match format {
         Format::Table => results.text(),
         Format::Json => serde_json::to_string_pretty(&results.json())?,
@@ -120,16 +153,56 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     Ok(print(&format!("{text}\n"))?)
 }
 
-/// Starts everybody, one after the other, each written through.
-fn start(arguments: &Arguments, scratch: &Path) -> anyhow::Result<Vec<Target>> {
-    let size = arguments.size;
-    let mut targets = vec![raw::start(scratch, size)?];
-    targets.extend(served::qemu(scratch, size)?);
-    targets.extend(ashlar::start(arguments.dev.as_deref(), scratch, size, arguments.data_threads)?);
-    for peer in &arguments.peer {
-        targets.push(peer.start(scratch, size)?);
+fn why_no_database(arguments: &Arguments) -> Option<&'static str> {
+    if database::programs().is_none() {
+        Some("needs PostgreSQL; Debian has it in package postgresql")
+    } else if !rustix::process::geteuid().is_root() {
+        Some("needs root, to mount a file system")
+    } else {
+        (arguments.size < database::VOLUME_BYTES_MIN).then_some("needs a --size of 256MiB or more")
     }
-    Ok(targets)
+}
+
+/// Starts everybody, one after the other, each written through. The second list is not measured, but the first may need it running.
+fn start(
+    arguments: &Arguments,
+    dev: &Path,
+    scratch: &Path,
+    disks: &mut Disks,
+) -> anyhow::Result<(Vec<Target>, Vec<Target>)> {
+    let size = arguments.size;
+    let is_wanted = |name: &str| !arguments.without.iter().any(|left_out| left_out == name);
+    let (mut targets, mut unmeasured) = (Vec::new(), Vec::new());
+    if is_wanted("raw") {
+        targets.push(raw::start(scratch, disks, size)?);
+    }
+    if is_wanted("qemu-nbd") {
+        targets.extend(served::qemu(scratch, disks, size)?);
+    }
+    for target in ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads)? {
+        if is_wanted(&target.name) {
+            targets.push(target.written_through(size, scratch)?);
+        } else {
+            unmeasured.push(target);
+        }
+    }
+    for peer in &arguments.peer {
+        targets.push(peer.start(scratch, disks, size)?);
+    }
+    Ok((targets, unmeasured))
+}
+
+/// A database on each target that serves NBD on a unix socket.
+fn start_databases(targets: &[Target], size: u64, holder: &Path, scratch: &Path) -> anyhow::Result<Vec<Target>> {
+    let mut databases = Vec::new();
+    for target in targets {
+        let Sender::Fio(Reach::Nbd(uri)) = &target.sender else { continue };
+        let Some(export) = database::unix_export(uri, scratch) else { continue };
+        let sender = Sender::Database(Box::new(Database::start(&target.name, export, size, holder, scratch)?));
+        let (name, about) = (target.name.clone(), target.about.clone());
+        databases.push(Target { name, about, sender, workers: Workers::Shared(target.processes()) });
+    }
+    Ok(databases)
 }
 
 /// All turns of a cell.

@@ -18,6 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// How often it is looked whether something has happened.
 pub const PAUSE: Duration = Duration::from_millis(20);
 
+/// Runs a command to its end, whatever is pressed meanwhile, and gives what it printed.
+pub fn answer(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stdin(Stdio::null()).process_group(0).output();
+    let output = output.with_context(|| format!("cannot run {command:?}"))?;
+    if !output.status.success() {
+        bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// A running program, the leader of a process group of its own.
 pub struct Program {
     name: String,

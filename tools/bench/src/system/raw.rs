@@ -1,20 +1,18 @@
-//! The ceiling: a file on the same file system, with nothing in between.
+//! The ceiling: one disk, with nothing in between.
 
 use std::path::Path;
 
-use sds_disk::create_file;
-
+use super::disks::Disks;
 use super::interrupt;
 use super::job::Reach;
 use super::target::{Sender, Target, Workers};
 
-/// A file of that size, written through.
-pub fn start(folder: &Path, size: u64) -> anyhow::Result<Target> {
-    let path = folder.join("raw");
-    create_file(&path, size)?;
+/// A disk of that size, written through.
+pub fn start(folder: &Path, disks: &mut Disks, size: u64) -> anyhow::Result<Target> {
+    let path = disks.create("raw", size)?;
     let with = |engine| Target {
         name: "raw".to_owned(),
-        about: format!("a file, O_DIRECT, {engine}"),
+        about: format!("one disk, O_DIRECT, {engine}"),
         sender: Sender::Fio(Reach::File { path: path.clone(), engine }),
         workers: Workers::Nobody,
     };

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use sds_disk::create_file;
 
+use super::disks::Disks;
 use super::interrupt;
 use super::job::Reach;
 use super::program::{PAUSE, Program};
@@ -37,17 +37,17 @@ pub fn peer(text: &str) -> Result<Peer, String> {
     if name.is_empty() || !name.chars().all(is_plain) || command.trim().is_empty() {
         return Err("write a peer as NAME=COMMAND, the name of letters, digits, - and _".to_owned());
     }
-    if ["ashlar", "fio", "library", "qemu-nbd", "raw"].contains(&name) {
+    if super::OWN_TARGETS.contains(&name) || ["fio", "pgbench"].contains(&name) {
         return Err(format!("'{name}' is taken: choose another name"));
     }
     Ok(Peer { name: name.to_owned(), command: command.to_owned() })
 }
 
-/// Waits until a server is `ready`, which gives its URI.
-fn wait(
+/// Waits until a server is `ready`, which gives its address.
+pub fn wait<T>(
     mut program: Program,
-    mut ready: impl FnMut(&Program) -> anyhow::Result<Option<String>>,
-) -> anyhow::Result<(Program, String)> {
+    mut ready: impl FnMut(&Program) -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<(Program, T)> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         interrupt::check()?;
@@ -66,24 +66,24 @@ fn wait(
 }
 
 /// `qemu-nbd` on a file of that size, written through. `None` where it is not installed.
-pub fn qemu(folder: &Path, size: u64) -> anyhow::Result<Option<Target>> {
+pub fn qemu(folder: &Path, disks: &mut Disks, size: u64) -> anyhow::Result<Option<Target>> {
     if !Program::is_installed(QEMU)? {
         eprintln!("bench: {QEMU} is not installed and left out; Debian has it in package qemu-utils");
         return Ok(None);
     }
-    create_file(&folder.join("qemu-nbd.raw"), size)?;
+    let disk = disks.create(QEMU, size)?;
     // Some kernels have no io_uring for everybody.
-    let with_ring = qemu_with("io_uring", folder).and_then(|target| target.written_through(size, folder));
+    let with_ring = qemu_with("io_uring", &disk, folder).and_then(|target| target.written_through(size, folder));
     if let Err(error) = &with_ring {
         interrupt::check()?;
         eprintln!("bench: {QEMU} goes on without io_uring: {error:#}");
-        let target = qemu_with("threads", folder)?;
+        let target = qemu_with("threads", &disk, folder)?;
         return target.written_through(size, folder).map(Some);
     }
     with_ring.map(Some)
 }
 
-fn qemu_with(aio: &str, folder: &Path) -> anyhow::Result<Target> {
+fn qemu_with(aio: &str, disk: &Path, folder: &Path) -> anyhow::Result<Target> {
     let socket = folder.join("qemu-nbd.sock");
     match std::fs::remove_file(&socket) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context("cannot remove an old socket")?,
@@ -91,14 +91,14 @@ fn qemu_with(aio: &str, folder: &Path) -> anyhow::Result<Target> {
     }
     // Past the page cache, and every write durable before it is answered, as it is by the others.
     let mut command = Command::new(QEMU);
-    command.args(["--cache=directsync", "--persistent", "--format=raw"]);
-    command.arg(format!("--socket={SOCKET}")).arg(format!("--aio={aio}")).arg("qemu-nbd.raw").current_dir(folder);
+    command.args(["--cache=directsync", "--persistent", "--shared=64", "--format=raw"]);
+    command.arg(format!("--socket={SOCKET}")).arg(format!("--aio={aio}")).arg(disk).current_dir(folder);
     let program = Program::start(QEMU, &mut command, folder)?;
     let uri = || format!("nbd+unix:///?socket={SOCKET}");
     let (program, uri) = wait(program, |_| Ok(socket.exists().then(uri)))?;
     Ok(Target {
         name: QEMU.to_owned(),
-        about: format!("a file, --cache=directsync --aio={aio}, over NBD"),
+        about: format!("one disk, --cache=directsync --aio={aio}, over NBD"),
         sender: Sender::Fio(Reach::Nbd(uri)),
         workers: Workers::Tree(program),
     })
@@ -118,11 +118,14 @@ fn reach(line: &str) -> anyhow::Result<Reach> {
 
 impl Peer {
     /// Starts it, in a folder of its own, and writes its volume through.
-    pub fn start(&self, folder: &Path, size: u64) -> anyhow::Result<Target> {
+    pub fn start(&self, folder: &Path, disks: &mut Disks, size: u64) -> anyhow::Result<Target> {
         let own = folder.join(&self.name).with_extension("d");
         std::fs::create_dir(&own).with_context(|| format!("cannot make {}", own.display()))?;
         let mut command = Command::new("sh");
         command.arg("-c").arg(&self.command).current_dir(&own).env("BENCH_SIZE", size.to_string());
+        let paths: Vec<String> =
+            disks.create_three(&self.name, size)?.iter().map(|path| path.display().to_string()).collect();
+        command.env("BENCH_DEVICES", paths.join(" "));
         let program = Program::start(&self.name, &mut command, folder)?;
         let first_line = |program: &Program| {
             let printed = program.printed()?;

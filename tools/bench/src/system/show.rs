@@ -1,6 +1,6 @@
 //! Results, for people and for programs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::cell::Cell;
 use super::idle::Idle;
-use super::summary::{MEASURES, Row};
+use super::summary::Row;
 use super::turn::Share;
 
 /// Everything that was measured.
@@ -65,20 +65,18 @@ impl Results {
     }
 
     fn speed(&self) -> String {
-        let there: Vec<&str> = MEASURES
-            .into_iter()
-            .filter(|measure| self.rows().any(|(_, row)| row.ratios.contains_key(measure)))
-            .collect();
+        let there: BTreeSet<&String> = self.rows().flat_map(|(_, row)| row.ratios.keys()).collect();
         let mut head = ["cell", "target", "rate", "lowest", "highest"].map(str::to_owned).to_vec();
         head.extend(there.iter().map(|measure| format!("to {measure}")));
-        head.extend(["p50 us", "p99 us"].map(str::to_owned));
+        head.extend(["p50 us", "p99 us", "steal"].map(str::to_owned));
         let rows = self.rows().map(|(cell, row)| {
             let unit = if cell.is_large() { " MiB/s" } else { "/s" };
             let rate = row.rate;
             let mut line = vec![cell.name.to_owned(), row.target.clone(), format!("{:.0}{unit}", rate.median)];
             line.extend([rate.low, rate.high].map(|rate| format!("{rate:.0}")));
-            line.extend(there.iter().map(|measure| figure(row.ratios.get(measure).copied(), 2)));
+            line.extend(there.iter().map(|measure| figure(row.ratios.get(*measure).copied(), 2)));
             line.extend([row.p50_us, row.p99_us].map(|us| format!("{us:.0}")));
+            line.push(format!("{:.2}", row.steal));
             line
         });
         table(&head, rows)
@@ -121,6 +119,7 @@ impl Results {
                 "ratio_to": row.ratios,
                 "p50_us": row.p50_us,
                 "p99_us": row.p99_us,
+                "steal_processors": row.steal,
                 "cpu_us_per_request": by_program(row, |share| share.cpu_us),
                 "fio_cpu_us_per_request": row.fio_cpu_us,
                 "context_switches_per_request": by_program(row, |share| share.switches),
@@ -157,7 +156,8 @@ mod tests {
         let row = Row {
             target: "ashlar".to_owned(),
             rate: Spread { median: 1000.4, low: 900.0, high: 1100.0 },
-            ratios: BTreeMap::from([("raw", 0.5)]),
+            ratios: BTreeMap::from([("raw".to_owned(), 0.5)]),
+            steal: 0.0,
             p50_us: 10.0,
             p99_us: 20.0,
             fio_cpu_us: 3.0,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::turn::{Later, Share, Turn};
 use crate::median::median;
 
-/// The targets to which the others are compared.
-pub const MEASURES: [&str; 2] = ["raw", "qemu-nbd"];
+/// Ashlar's targets. Every target is compared to all the others.
+const OURS: [&str; 2] = ["ashlar", "library"];
 
 /// What is typical, and how far turns lie apart.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -21,8 +21,10 @@ pub struct Spread {
 pub struct Row {
     pub target: String,
     pub rate: Spread,
-    /// Medians of the ratios of the rounds, for each of [`MEASURES`] that was there.
-    pub ratios: BTreeMap<&'static str, f64>,
+    /// Medians of the ratios of the rounds, to each target that is not Ashlar.
+    pub ratios: BTreeMap<String, f64>,
+    /// The most processors that the machine's host took away in a round.
+    pub steal: f64,
     pub p50_us: f64,
     pub p99_us: f64,
     pub fio_cpu_us: f64,
@@ -48,11 +50,10 @@ pub fn rows(all: &[Rounds]) -> Vec<Row> {
 fn row(own: &Rounds, all: &[Rounds]) -> Row {
     let of = |figure: fn(&Turn) -> f64| median(own.turns.iter().map(figure));
     let rates = || own.turns.iter().map(|turn| turn.rate);
-    let ratio = |measure: &'static str| {
-        let other = all.iter().find(|other| other.target == measure)?;
+    let ratio = |other: &Rounds| {
         // Round by round: what disturbs the machine for a while disturbs both.
         let pairs = own.turns.iter().zip(&other.turns);
-        Some((measure, median(pairs.map(|(turn, other)| turn.rate / other.rate.max(1e-9)))))
+        (other.target.clone(), median(pairs.map(|(turn, other)| turn.rate / other.rate.max(1e-9))))
     };
     let programs: BTreeSet<&String> = own.turns.iter().flat_map(|turn| turn.shares.keys()).collect();
     let share = |program: &String| {
@@ -74,7 +75,8 @@ fn row(own: &Rounds, all: &[Rounds]) -> Row {
             low: rates().fold(f64::INFINITY, f64::min),
             high: rates().fold(0.0, f64::max),
         },
-        ratios: MEASURES.into_iter().filter_map(ratio).collect(),
+        ratios: all.iter().filter(|other| !OURS.contains(&other.target.as_str())).map(ratio).collect(),
+        steal: own.turns.iter().map(|turn| turn.steal).fold(0.0, f64::max),
         p50_us: of(|turn| turn.p50_us),
         p99_us: of(|turn| turn.p99_us),
         fio_cpu_us: of(|turn| turn.fio_cpu_us),
@@ -94,6 +96,7 @@ mod tests {
             rate: *rate,
             p50_us: 1.0,
             p99_us: 2.0,
+            steal: 0.0,
             fio_cpu_us: 3.0,
             shares: BTreeMap::from([("sds".to_owned(), Share { cpu_us: *rate, switches: 1.0 })]),
             written: Some(2.0),
@@ -106,7 +109,7 @@ mod tests {
     fn a_ratio_is_taken_within_each_round() {
         // The machine was slower in each round; the ratio was a half in all but one.
         let rows = rows(&[turns("raw", &[100.0, 50.0, 10.0]), turns("ashlar", &[50.0, 25.0, 9.0])]);
-        assert_eq!(rows[1].ratios, BTreeMap::from([("raw", 0.5)]));
+        assert_eq!(rows[1].ratios, BTreeMap::from([("raw".to_owned(), 0.5)]));
         assert_eq!(rows[1].rate, Spread { median: 25.0, low: 9.0, high: 50.0 });
         assert_eq!(rows[1].shares["sds"], Share { cpu_us: 25.0, switches: 1.0 });
         assert_eq!(rows[0].ratios["raw"].to_bits(), 1.0_f64.to_bits());

@@ -8,8 +8,10 @@ use anyhow::Context;
 
 use super::ashlar::System;
 use super::cell::{Cell, THROUGH};
+use super::database::Database;
 use super::interrupt;
 use super::job::{Extent, Outcome, Reach, arguments, outcome};
+use super::kernel::steal_seconds;
 use super::library::Library;
 use super::processes::{Process, UsageSnapshot, tree};
 use super::program::Program;
@@ -40,6 +42,8 @@ pub enum Sender {
     Fio(Reach),
     /// This process.
     Library(Library),
+    /// `pgbench`.
+    Database(Box<Database>),
 }
 
 /// Something that keeps a volume.
@@ -77,26 +81,28 @@ impl Target {
 
     /// One turn of a cell, with what it cost.
     pub fn turn(&self, cell: &Cell, size: u64, extent: Extent, folder: &Path) -> anyhow::Result<Turn> {
-        let before = self.usage();
+        let (before, stolen) = (self.usage(), steal_seconds()?);
         let outcome = self.ask(cell, size, extent, folder)?;
+        let steal = (steal_seconds()? - stolen) / outcome.seconds;
         let after = self.usage();
         let used = after.since(&before);
         // Work that was put off is a cost of these writes, and must not disturb the next turn.
         let later = if cell.writes() { self.wait_until_idle()?.since(&after) } else { vec![] };
-        Ok(Turn::of(cell, outcome, &used, &later))
+        Ok(Turn { steal, ..Turn::of(cell, outcome, &used, &later) })
     }
 
     /// Has the requests sent.
     pub fn ask(&self, cell: &Cell, size: u64, extent: Extent, folder: &Path) -> anyhow::Result<Outcome> {
         let context = || format!("{} of {}", cell.name, self.name);
-        let reach = match &self.sender {
-            Sender::Fio(reach) => reach,
-            Sender::Library(library) => return library.run(cell, size, extent).with_context(context),
-        };
         let seconds = match extent {
             Extent::Seconds(seconds, _) => seconds,
             // Time limit: a target slower than 2 MiB/s counts as broken.
             Extent::Once => size >> 21,
+        };
+        let reach = match &self.sender {
+            Sender::Fio(reach) => reach,
+            Sender::Library(library) => return library.run(cell, size, extent).with_context(context),
+            Sender::Database(database) => return database.run(cell, seconds, folder).with_context(context),
         };
         let mut command = Command::new("fio");
         command.args(arguments(cell, reach, size, extent)).current_dir(folder);

@@ -32,6 +32,8 @@ pub struct Turn {
     pub rate: f64,
     pub p50_us: f64,
     pub p99_us: f64,
+    /// Processors that the host of this virtual machine took away meanwhile.
+    pub steal: f64,
     /// CPU microseconds of fio for each request.
     pub fio_cpu_us: f64,
     /// The target's own part, by program.
@@ -58,17 +60,19 @@ impl Turn {
             share.cpu_us += used.cpu_ns as f64 / 1e3 / requests;
             share.switches += used.switches as f64 / requests;
         }
-        let bytes = outcome.bytes.max(1) as f64;
+        let bytes = (outcome.bytes * cell.write_percent() / 100) as f64;
         let later_cpu_ns: u64 = later.iter().map(|(_, used)| used.cpu_ns).sum();
         let done = if cell.is_large() { outcome.bytes as f64 / f64::from(1 << 20) } else { requests };
         Self {
             rate: done / outcome.seconds,
             p50_us: outcome.p50_us,
             p99_us: outcome.p99_us,
+            steal: 0.0,
             fio_cpu_us: outcome.cpu_us / requests,
             shares,
-            written: written(used).filter(|_| cell.writes()).map(|written| written / bytes),
+            written: written(used).filter(|_| bytes > 0.0).map(|written| written / bytes),
             later: written(later)
+                .filter(|_| bytes > 0.0)
                 .map(|written| Later { cpu_us: later_cpu_ns as f64 / 1e3 / requests, written: written / bytes }),
         }
     }

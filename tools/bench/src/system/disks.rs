@@ -1,0 +1,105 @@
+//! The disks of the targets: plain files, or loop devices that behave like SSDs without a volatile cache.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use sds_disk::create_file;
+
+use super::interrupt;
+use super::program::answer;
+
+/// A tmpfs that every Linux has.
+const MEMORY: &str = "/dev/shm";
+
+/// What the targets keep their data on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Medium {
+    /// Files; every flush reaches the disk.
+    Files,
+    /// Loop devices on fully written files, set to "write through": a flush costs nothing, as on a data-centre SSD. Needs root.
+    WriteThrough,
+    /// The same on files in memory, so that only CPU time limits the rate. Needs root.
+    Memory,
+}
+
+/// Makes disks, and detaches its loop devices when it is dropped.
+pub struct Disks {
+    pub medium: Medium,
+    folder: PathBuf,
+    loop_devices: Vec<PathBuf>,
+}
+
+impl Disks {
+    pub fn new(medium: Medium, folder: &Path) -> anyhow::Result<Self> {
+        let is_root = rustix::process::geteuid().is_root();
+        ensure!(medium == Medium::Files || is_root, "loop devices need root: run as root, or use --medium files");
+        let folder = if medium == Medium::Memory { Path::new(MEMORY) } else { folder };
+        Ok(Self { medium, folder: folder.to_owned(), loop_devices: Vec::new() })
+    }
+
+    /// A blank disk.
+    pub fn create(&mut self, name: &str, bytes: u64) -> anyhow::Result<PathBuf> {
+        let path = self.folder.join(format!("{name}-{}.disk", std::process::id()));
+        if self.medium == Medium::Files {
+            create_file(&path, bytes)?;
+            return Ok(path);
+        }
+        eprintln!("preparing the disk {name}");
+        let file = File::create_new(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        let device = fill(file, bytes)
+            .with_context(|| format!("cannot fill {}", path.display()))
+            .and_then(|()| self.attach(&path));
+        // The loop device keeps the data.
+        std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+        device
+    }
+
+    /// Three disks that have room for two copies of two volumes of this size. None if the medium is files.
+    pub fn create_three(&mut self, name: &str, volume_bytes: u64) -> anyhow::Result<Vec<PathBuf>> {
+        let count = if self.medium == Medium::Files { 0 } else { 3 };
+        (1..=count).map(|number| self.create(&format!("{name}{number}"), (2 * volume_bytes).max(1 << 30))).collect()
+    }
+
+    fn attach(&mut self, file: &Path) -> anyhow::Result<PathBuf> {
+        let direct = (self.medium == Medium::WriteThrough).then_some("--direct-io=on");
+        let device =
+            PathBuf::from(answer(Command::new("losetup").args(["--find", "--show"]).args(direct).arg(file))?.trim());
+        self.loop_devices.push(device.clone());
+        set_cache(&device, "write through")?;
+        Ok(device)
+    }
+}
+
+/// A file system does extra work for the first write to each block, so every block is written before.
+fn fill(mut file: File, bytes: u64) -> anyhow::Result<()> {
+    let zeros = vec![0; 1 << 20];
+    for _ in 0..bytes.div_ceil(1 << 20) {
+        interrupt::check()?;
+        file.write_all(&zeros)?;
+    }
+    Ok(file.sync_all()?)
+}
+
+fn set_cache(device: &Path, mode: &str) -> anyhow::Result<()> {
+    let path = Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join("queue/write_cache");
+    std::fs::write(&path, mode).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// The kernel keeps the setting for the next user of the device, so the device stays attached if it cannot be reset.
+fn detach(device: &Path) -> anyhow::Result<()> {
+    set_cache(device, "write back")?;
+    answer(Command::new("losetup").arg("--detach").arg(device)).map(drop)
+}
+
+impl Drop for Disks {
+    fn drop(&mut self) {
+        for device in &self.loop_devices {
+            if let Err(error) = detach(device) {
+                eprintln!("bench: {} is not detached: {error:#}", device.display());
+            }
+        }
+    }
+}
