@@ -27,7 +27,7 @@ pub enum Medium {
 
 /// Makes disks, and detaches its loop devices when it is dropped.
 pub struct Disks {
-    pub medium: Medium,
+    medium: Medium,
     folder: PathBuf,
     loop_devices: Vec<PathBuf>,
 }

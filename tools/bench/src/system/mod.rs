@@ -179,7 +179,9 @@ fn start(
     if is_wanted("qemu-nbd") {
         targets.extend(served::qemu(scratch, disks, size)?);
     }
-    for target in ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads)? {
+    let needs_ashlar = is_wanted("ashlar") || is_wanted("library");
+    let own = needs_ashlar.then(|| ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads));
+    for target in own.transpose()?.into_iter().flatten() {
         if is_wanted(&target.name) {
             targets.push(target.written_through(size, scratch)?);
         } else {
