@@ -69,6 +69,7 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     let (peer_events, peer_inbox) = mpsc::channel(PEER_INBOX);
     let (stop, stopped) = watch::channel(false);
     let leader = watch::Sender::new(None);
+    let known_leader = leader.subscribe();
     let (id, system) = (member.mdm()?, member.system()?);
     let connector = Connector::of_daemon(identity.clone(), PeerRole::Mdm(id), system)?;
     let connector = connector.reached_at(config.public_peer_address());
@@ -121,7 +122,8 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     tokio::spawn(listen::accept(control, Port::Control, control_places, inside.clone()));
     tokio::spawn(listen::accept(peer, Port::Peers, peer_places, inside));
     if let Some(address) = config.metrics_listen {
-        tokio::spawn(daemon::metrics::serve_at(address, move || metrics.text()));
+        let is_ready = move || known_leader.borrow().is_some();
+        tokio::spawn(daemon::metrics::serve_with_readiness(address, move || metrics.text(), is_ready));
     }
     tracing::info!(%id, %system, listen = %config.listen, peer_listen = %config.peer_listen, "metadata manager started");
 

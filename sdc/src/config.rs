@@ -12,7 +12,8 @@ use crate::jobs::stores::{self, StoreConfig};
 
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, managers, control_socket, nbd_socket, nbd_mode, nbd_group, nbd_network, \
-                    run_directory, metrics_listen, data_threads, attach, attach_volumes, encryption, backup_stores";
+                    run_directory, holder_cgroup, metrics_listen, data_threads, attach, attach_volumes, encryption, \
+                    backup_stores";
 
 /// `sdc.toml`. Unknown keys are refused.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -44,6 +45,8 @@ pub struct Config {
     pub nbd_network: Option<NbdNetwork>,
     /// What is known of attached devices while the host is up; beside the NBD socket if left out.
     pub run_directory: Option<PathBuf>,
+    /// The control group of the processes that must outlive the daemon's container; the daemon's own if left out.
+    pub holder_cgroup: Option<String>,
     /// ip:port where Prometheus finds metrics; nowhere if left out.
     pub metrics_listen: Option<String>,
     /// Threads that carry I/O; by the number of processors if left out.
@@ -126,6 +129,9 @@ impl Config {
         }
         if config.data_threads.is_some_and(|count| !(1..=THREADS_MAX).contains(&count)) {
             anyhow::bail!("in {}: data_threads must be between 1 and {THREADS_MAX}", path.display());
+        }
+        if config.holder_cgroup.as_deref().is_some_and(|name| !crate::cgroup::is_name(name)) {
+            anyhow::bail!("in {}: holder_cgroup must be one name, such as \"ashlar-holders\"", path.display());
         }
         config.encryption.check().with_context(|| format!("in {}", path.display()))?;
         stores::check(&config.backup_stores).with_context(|| format!("in {}", path.display()))?;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`config`], [`check`] | the configuration file, and `sdc check` |
 //! | [`access`] | who may open the NBD socket |
+//! | [`cgroup`] | the control group of processes that outlive a container |
 //! | [`export`] | an open volume as the NBD server sees it |
 //! | [`volume_task`] | the task of one mapped volume: serve, attach, resize, take away |
 //! | [`jobs`] | the tasks of moves, backups and restores |
@@ -17,6 +18,7 @@
 
 pub mod access;
 pub mod adopted;
+pub mod cgroup;
 pub mod check;
 pub mod config;
 pub mod export;

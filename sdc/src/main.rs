@@ -11,7 +11,7 @@ use daemon::log::LogFormat;
 use daemon::printing::print;
 use daemon::token::TokenArguments;
 
-use sdc::{check, config::Config, identity, run};
+use sdc::{cgroup, check, config::Config, identity, run};
 
 /// Ashlar data client (SDC): provides the volumes mapped to this host as block devices.
 #[derive(Parser)]
@@ -50,6 +50,9 @@ enum Command {
     /// Serve the backing file of a loop device; started by the data client.
     #[command(hide = true)]
     Hold {
+        /// Move into this control group first.
+        #[arg(long)]
+        cgroup: Option<String>,
         /// Socket, export, size in bytes, threads.
         arguments: Vec<std::ffi::OsString>,
     },
@@ -91,7 +94,10 @@ fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
             let membership = runtime()?.block_on(joined)?;
             Ok(print(&format!("This host is client {} of system {}.\n", membership.sdc, membership.system))?)
         }
-        Command::Hold { arguments } => Ok(sdc_nbd::hold::main(arguments.into_iter())?),
+        Command::Hold { cgroup, arguments } => {
+            cgroup.as_deref().map(cgroup::join).transpose()?;
+            Ok(sdc_nbd::hold::main(arguments.into_iter())?)
+        }
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }
 }

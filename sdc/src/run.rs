@@ -10,6 +10,7 @@ use sdc_nbd::attach::links::Links;
 use sdc_nbd::listen::{Access, Listener};
 use sdc_nbd::network::{NetworkError, NetworkListener, TlsFiles};
 use sdc_nbd::serve::Ending;
+use tokio::sync::watch;
 
 use crate::access::Group;
 use crate::config::{Config, NbdNetwork};
@@ -72,12 +73,14 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     let name = config.name.clone();
     let manager =
         Arc::new(Manager::new(config, guid, membership.system, link.clone(), threads, metrics.clone(), attach));
+    let (registered, is_registered) = watch::channel(false);
     if let Some(address) = metrics_address {
         let (metrics, manager) = (metrics.clone(), manager.clone());
-        tokio::spawn(daemon::metrics::serve_at(address, move || {
+        let text = move || {
             metrics.count_threads(manager.data_threads().requests());
             metrics.text()
-        }));
+        };
+        tokio::spawn(daemon::metrics::serve_with_readiness(address, text, move || *is_registered.borrow()));
     }
     let serving = manager.clone();
     tokio::spawn(async move { listener.run(serving.server()).await });
@@ -97,6 +100,7 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     let registering = link.clone();
     tokio::spawn(async move {
         registering.register(guid, name, host).await;
+        registered.send_replace(true);
         tracing::info!("registered with the system");
     });
     tokio::spawn(jobs::run(manager.clone()));
@@ -152,10 +156,12 @@ async fn wait_for_port(mut listener: Option<NetworkListener>, network: &NbdNetwo
 
 fn attach_config(config: &Config, membership: &Membership) -> anyhow::Result<AttachConfig> {
     let own = std::env::current_exe().context("cannot find the path of the sdc executable")?;
+    let mut holder = vec![own.into_os_string(), "hold".into()];
+    holder.extend(config.holder_cgroup.as_ref().map(|name| format!("--cgroup={name}").into()));
     Ok(AttachConfig {
         run_dir: config.run_directory(),
         socket: std::path::absolute(&config.nbd_socket)?,
-        holder: vec![own.into_os_string(), "hold".into()],
+        holder,
         holder_threads: HOLDER_THREADS,
         nbd_connections: NBD_CONNECTIONS,
         links: Links::of_system(membership.system.0),

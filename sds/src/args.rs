@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use daemon::log::LogFormat;
 use daemon::token::TokenArguments;
+use mdm_api::ids::SystemId;
 
 /// Ashlar data server (SDS): stores volume data on the devices of this host.
 #[derive(Debug, Parser)]
@@ -29,6 +30,18 @@ pub enum Command {
     Check(Run),
     /// Check the health of this host's disks with smartctl. A timer runs this every 10 minutes.
     Health,
+    /// Print the paths of this host's blank disks; for ashlar-kube.
+    #[command(hide = true)]
+    BlankDisks,
+    /// Empty both ends of this server's disks, which destroys their data; for ashlar-kube.
+    #[command(hide = true)]
+    Erase {
+        /// The data directory of the server, which must not run.
+        directory: PathBuf,
+        /// Only disks of the system with this id are erased.
+        #[arg(long)]
+        system: SystemId,
+    },
     /// Print the manual page.
     Man {
         /// Write the pages of all commands into this directory instead.

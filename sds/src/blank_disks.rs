@@ -36,6 +36,15 @@ pub(crate) async fn watch(found: watch::Sender<Vec<BlankDisk>>) {
     }
 }
 
+/// The paths of the disks that are blank now, one on each line.
+pub fn paths() -> std::io::Result<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let disks = runtime.block_on(find(PathBuf::from("/"), &mut Late::new()));
+    // A read of a broken disk may never end.
+    runtime.shutdown_background();
+    Ok(disks.into_iter().map(|disk| disk.path + "\n").collect())
+}
+
 async fn find(root: PathBuf, late: &mut Late) -> Vec<BlankDisk> {
     let searched = root.clone();
     let unused = spawn_blocking(move || unused(&searched)).await.unwrap_or_else(|error| {

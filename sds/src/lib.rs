@@ -14,12 +14,13 @@
 
 pub mod allocator;
 pub mod args;
+pub mod blank_disks;
 pub mod config;
+pub mod erase;
 pub mod health;
 pub mod identity;
 pub mod run;
 
-mod blank_disks;
 mod control;
 mod data;
 mod device_list;

@@ -8,7 +8,7 @@ use daemon::printing::print;
 use sds::allocator::Allocator;
 use sds::args::{Arguments, Command};
 use sds::config::Config;
-use sds::{health, identity, run};
+use sds::{blank_disks, erase, health, identity, run};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -50,6 +50,8 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             daemon::config::show(path, &config, &[])
         }
         Command::Health => Ok(print(&health::check()?)?),
+        Command::BlankDisks => Ok(print(&blank_disks::paths()?)?),
+        Command::Erase { directory, system } => erase::erase(&directory, system),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }
 }

@@ -232,3 +232,8 @@ pub(crate) fn text(metrics: &watch::Receiver<Option<Stats>>, steps: &prometheus:
     TextEncoder::new().encode(&families, &mut text)?;
     Ok(text)
 }
+
+/// True once the server has registered and follows the cluster map.
+pub(crate) fn is_in_service(metrics: &watch::Receiver<Option<Stats>>) -> bool {
+    metrics.borrow().as_ref().is_some_and(|stats| stats.in_service)
+}

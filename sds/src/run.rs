@@ -82,7 +82,9 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let listeners = listen::for_data(&config.listeners().collect::<Vec<_>>())?;
     memory.log();
     if let Some(address) = config.metrics_listen {
-        runtime.spawn(daemon::metrics::serve_at(address, move || metrics::text(&metrics_receiver, &steps)));
+        let stats = metrics_receiver.clone();
+        let text = move || metrics::text(&metrics_receiver, &steps);
+        runtime.spawn(daemon::metrics::serve_with_readiness(address, text, move || metrics::is_in_service(&stats)));
     }
     let members = Members::or_at(membership.members.clone(), config.managers.clone());
     let stored_map = StoredMap::load(&config.data_directory, membership.system);

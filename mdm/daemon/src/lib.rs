@@ -7,6 +7,7 @@
 //! | [`config`] | reading a configuration file |
 //! | [`dates`] | timestamps as text |
 //! | [`files`] | the limit of its open files; private files, replaced as a whole |
+//! | [`host_name`] | the name that it takes from its host |
 //! | [`listen`] | listening on a port as soon as it is available |
 //! | [`log`] | the log |
 //! | [`manual`] | its manual pages |
@@ -22,6 +23,7 @@ pub mod cli;
 pub mod config;
 pub mod dates;
 pub mod files;
+pub mod host_name;
 pub mod listen;
 pub mod log;
 pub mod manual;

@@ -35,13 +35,19 @@ const TEXT_FORMAT: HeaderValue = HeaderValue::from_static("text/plain; version=0
 pub trait Text: Fn() -> anyhow::Result<Vec<u8>> + Clone + Send + Sync + 'static {}
 impl<F: Fn() -> anyhow::Result<Vec<u8>> + Clone + Send + Sync + 'static> Text for F {}
 
-fn answer(text: &impl Text, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+/// Says whether the daemon is a working part of its system.
+pub trait Readiness: Fn() -> bool + Clone + Send + Sync + 'static {}
+impl<F: Fn() -> bool + Clone + Send + Sync + 'static> Readiness for F {}
+
+fn answer(text: &impl Text, is_ready: &impl Readiness, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     let (status, body) = match (request.method(), request.uri().path()) {
+        (&Method::GET, "/ready") if is_ready() => (StatusCode::OK, b"ready\n".to_vec()),
+        (&Method::GET, "/ready") => (StatusCode::SERVICE_UNAVAILABLE, b"not ready\n".to_vec()),
         (&Method::GET, "/metrics") => match text() {
             Ok(text) => (StatusCode::OK, text),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}\n").into_bytes()),
         },
-        (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, b"only GET\n".to_vec()),
+        (_, "/metrics" | "/ready") => (StatusCode::METHOD_NOT_ALLOWED, b"only GET\n".to_vec()),
         _ => (StatusCode::NOT_FOUND, b"see /metrics\n".to_vec()),
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));
@@ -50,9 +56,9 @@ fn answer(text: &impl Text, request: &Request<Incoming>) -> Response<Full<Bytes>
     response
 }
 
-async fn converse(stream: TcpStream, text: impl Text, head_timeout: Duration) {
+async fn converse(stream: TcpStream, text: impl Text, is_ready: impl Readiness, head_timeout: Duration) {
     let service = service_fn(move |request| {
-        let response = answer(&text, &request);
+        let response = answer(&text, &is_ready, &request);
         async move { Ok::<_, Infallible>(response) }
     });
     let mut server = http1::Builder::new();
@@ -64,16 +70,16 @@ async fn converse(stream: TcpStream, text: impl Text, head_timeout: Duration) {
 
 /// Serves `/metrics` for ever.
 pub async fn serve(listener: TcpListener, text: impl Text) {
-    serve_within(HEAD_TIMEOUT, listener, text).await;
+    serve_within(HEAD_TIMEOUT, listener, text, || true).await;
 }
 
-async fn serve_within(head_timeout: Duration, listener: TcpListener, text: impl Text) {
+async fn serve_within(head_timeout: Duration, listener: TcpListener, text: impl Text, is_ready: impl Readiness) {
     let strangers = Strangers::new(SCRAPES_MAX, SCRAPE_TIMEOUT);
     loop {
         let (stream, peer) = next_caller(|| listener.accept()).await;
-        let (stranger, text) = (strangers.enter(peer.ip()).await, text.clone());
+        let (stranger, text, is_ready) = (strangers.enter(peer.ip()).await, text.clone(), is_ready.clone());
         tokio::spawn(async move {
-            if let Err(why) = stranger.during(converse(stream, text, head_timeout)).await {
+            if let Err(why) = stranger.during(converse(stream, text, is_ready, head_timeout)).await {
                 tracing::debug!(%peer, %why, "a scrape was ended");
             }
         });
@@ -83,8 +89,13 @@ async fn serve_within(head_timeout: Duration, listener: TcpListener, text: impl 
 /// As [`serve`], on an address that this host may get later, or that another program may still have: what the daemon is
 /// there for does not wait for its metrics.
 pub async fn serve_at(address: SocketAddr, text: impl Text) {
+    serve_with_readiness(address, text, || true).await;
+}
+
+/// As [`serve_at`]. `/ready` answers 503 while `is_ready` is false.
+pub async fn serve_with_readiness(address: SocketAddr, text: impl Text, is_ready: impl Readiness) {
     let listener = listen::when_free(address, "metrics_listen").await;
-    serve(listener, text).await;
+    serve_within(HEAD_TIMEOUT, listener, text, is_ready).await;
 }
 
 #[cfg(test)]
@@ -99,7 +110,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let text = || Ok(b"ashlar_up 1\n".to_vec());
-        tokio::spawn(serve_within(head_timeout, listener, text));
+        tokio::spawn(serve_within(head_timeout, listener, text, || false));
         address
     }
 
@@ -124,6 +135,11 @@ mod tests {
         assert_eq!(body, "ashlar_up 1\n");
         assert!(ask(address, "POST /metrics").await.starts_with("HTTP/1.1 405"));
         assert!(ask(address, "GET /").await.starts_with("HTTP/1.1 404"));
+    }
+
+    #[tokio::test]
+    async fn a_daemon_that_is_not_ready_says_so() {
+        assert!(ask(start(LONG).await, "GET /ready").await.starts_with("HTTP/1.1 503"));
     }
 
     #[tokio::test]
@@ -165,5 +181,6 @@ mod tests {
         };
         tokio::time::timeout(LONG, scrape).await.expect("served");
         assert!(ask(address, "GET /metrics").await.ends_with("late 1\n"));
+        assert!(ask(address, "GET /ready").await.starts_with("HTTP/1.1 200"));
     }
 }

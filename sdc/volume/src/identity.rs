@@ -91,7 +91,8 @@ pub async fn join(directory: &Path, name: Option<String>, token: &str) -> anyhow
     prepare(directory)?;
     let token = JoinToken::parse(token)?;
     let guid = guid(directory)?;
-    let name = name.or_else(|| Some(rustix::system::uname().nodename().to_string_lossy().into_owned()));
+    let name =
+        name.or_else(|| Some(daemon::host_name::shortened(&rustix::system::uname().nodename().to_string_lossy())));
     let role = JoinRole::Sdc { guid, name };
     membership::Membership::join(&token, role, |id| DaemonId::Sdc(SdcId(id))).await?.save(&FILE.path(directory))?;
     Membership::load(directory)
