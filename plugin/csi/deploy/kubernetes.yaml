@@ -11,13 +11,13 @@ metadata:
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
-  name: ashlar
-  annotations:
-    storageclass.kubernetes.io/is-default-class: "false"
+  name: "ashlar"
+  annotations: {"storageclass.kubernetes.io/is-default-class":"false"}
 provisioner: ashlar.csi
 allowVolumeExpansion: true
 volumeBindingMode: Immediate
 reclaimPolicy: Delete
+mountOptions: ["discard"]
 ---
 # Source: ashlar-csi/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -33,7 +33,7 @@ rules:
   - { apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch] }
   - { apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch] }
   - { apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch] }
-  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list] }
+  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch] }
@@ -89,8 +89,8 @@ spec:
       priorityClassName: system-node-critical
       imagePullSecrets: []
       nodeSelector: {}
-      tolerations:
-        - operator: Exists
+      affinity: {}
+      tolerations: [{"operator":"Exists"}]
       # The driver reaches the metadata managers as the data client does, and reads the mount tables of all processes.
       hostNetwork: true
       hostPID: true
@@ -98,8 +98,8 @@ spec:
         -
           name: driver
           image: "ashlar/csi:0.3.0"
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          command: [ashlar-csi]
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           env:
             - { name: CSI_ENDPOINT, value: "unix:///csi/csi.sock" }
             - { name: ASHLAR_CSI_NAME, value: "ashlar.csi" }
@@ -120,21 +120,19 @@ spec:
             - { name: sdc, mountPath: /run/ashlar, mountPropagation: HostToContainer }
             - { name: secret, mountPath: /etc/ashlar, readOnly: true }
         - name: registrar
-          image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.15.0
+          image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0
           args: [--csi-address=/csi/csi.sock, "--kubelet-registration-path=/var/lib/kubelet/plugins/ashlar.csi/socket/csi.sock"]
           # Under SELinux only a privileged container may open the driver's socket.
           securityContext: { privileged: true }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
             - { name: registration, mountPath: /registration }
         - name: livenessprobe
-          image: registry.k8s.io/sig-storage/livenessprobe:v2.17.0
+          image: registry.k8s.io/sig-storage/livenessprobe:v2.19.0
           args: [--csi-address=/csi/csi.sock, "--http-endpoint=127.0.0.1:9821"]
           securityContext: { privileged: true }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
       volumes:
@@ -168,6 +166,7 @@ spec:
       priorityClassName: system-cluster-critical
       imagePullSecrets: []
       nodeSelector: {}
+      affinity: {}
       tolerations: []
       # A replica on another node detaches the volumes of a node that fails.
       topologySpreadConstraints:
@@ -183,8 +182,8 @@ spec:
         -
           name: driver
           image: "ashlar/csi:0.3.0"
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          command: [ashlar-csi]
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           env:
             - { name: CSI_ENDPOINT, value: "unix:///csi/csi.sock" }
             - { name: ASHLAR_CSI_NAME, value: "ashlar.csi" }
@@ -208,47 +207,43 @@ spec:
             - { name: state, mountPath: /var/lib/ashlar/csi }
             - { name: secret, mountPath: /etc/ashlar, readOnly: true }
         - name: attacher
-          image: registry.k8s.io/sig-storage/csi-attacher:v4.10.0
+          image: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
           args: ["--csi-address=/csi/csi.sock","--timeout=60s","--leader-election"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
         - name: livenessprobe
-          image: registry.k8s.io/sig-storage/livenessprobe:v2.17.0
+          image: registry.k8s.io/sig-storage/livenessprobe:v2.19.0
           args: ["--csi-address=/csi/csi.sock"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
         - name: provisioner
-          image: registry.k8s.io/sig-storage/csi-provisioner:v6.0.0
+          image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
           args: ["--csi-address=/csi/csi.sock","--timeout=60s","--leader-election","--extra-create-metadata"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
         - name: resizer
-          image: registry.k8s.io/sig-storage/csi-resizer:v2.0.0
+          image: registry.k8s.io/sig-storage/csi-resizer:v2.2.1
           args: ["--csi-address=/csi/csi.sock","--timeout=60s","--leader-election","--handle-volume-inuse-error=false"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
         - name: snapshotter
@@ -258,8 +253,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          resources:
-            requests: { cpu: 10m, memory: 32Mi }
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           volumeMounts:
             - { name: socket, mountPath: /csi }
       volumes:
@@ -284,6 +278,7 @@ spec:
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
-  name: ashlar
+  name: "ashlar"
+  annotations: {"snapshot.storage.kubernetes.io/is-default-class":"false"}
 driver: ashlar.csi
 deletionPolicy: Delete

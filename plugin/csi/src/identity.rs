@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use plugin_volumes::system::System;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -23,6 +24,7 @@ pub const OF_NODE: [i32; 5] = [1, 2, 3, 4, 5];
 /// The services of this process.
 pub struct Driver {
     pub name: String,
+    pub system: Arc<System>,
     pub controller: Option<Arc<Controller>>,
     pub node: Option<Arc<Node>>,
 }
@@ -45,10 +47,13 @@ impl Driver {
         Ok(all)
     }
 
-    /// Does not ask the metadata managers: restarting the driver would not bring them back.
+    /// Fails after a refused login, but not while the metadata managers are away: restarting the driver would not bring them back.
     pub async fn probe(self: Arc<Self>, _: Empty, _: Instant) -> Result<ProbeResponse, Status> {
         if let Some(node) = &self.node {
             node.client_status().await.map_err(|error| Status::failed_precondition(error.message()))?;
+        }
+        if let Some(refusal) = self.system.login_refusal() {
+            return Err(Status::failed_precondition(refusal));
         }
         Ok(ProbeResponse { ready: Some(true) })
     }

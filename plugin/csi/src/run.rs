@@ -15,7 +15,7 @@ use plugin_volumes::{start, trial};
 use crate::config::{Common, OfController, OfNode};
 use crate::controller::Controller;
 use crate::identity::Driver;
-use crate::node::{Context, Node};
+use crate::node::{Context, Node, Unstaged};
 use crate::server;
 use crate::turns::Turns;
 
@@ -48,7 +48,7 @@ pub async fn run(mut common: Common, controller: Option<OfController>, node: Opt
     let controller = controller.map(|settings| {
         Arc::new(Controller {
             driver: common.name.clone(),
-            system,
+            system: system.clone(),
             policy: settings.policy(),
             defaults: settings.defaults(),
             directory: common.state_directory.clone(),
@@ -56,7 +56,7 @@ pub async fn run(mut common: Common, controller: Option<OfController>, node: Opt
         })
     });
     let end = daemon::signal::end()?;
-    tokio::spawn(server::serve(listener, Arc::new(Driver { name: common.name, controller, node })));
+    tokio::spawn(server::serve(listener, Arc::new(Driver { name: common.name, system, controller, node })));
     tracing::info!(socket = %common.endpoint.display(), "serving");
     end.await;
     tracing::info!("stopping: volumes stay mounted");
@@ -76,5 +76,5 @@ async fn start_node(common: &Common, settings: OfNode, system: Arc<System>) -> a
         tokio::spawn(start::learn_members(context.clone()));
     }
     let volumes = start::resume(context, NODE_POLICY, start::boot_id()?).await?;
-    Ok(Arc::new(Node { driver: common.name.clone(), volumes, turns: Turns::default() }))
+    Ok(Arc::new(Node { driver: common.name.clone(), volumes, turns: Turns::default(), unstaged: Unstaged::default() }))
 }

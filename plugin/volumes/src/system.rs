@@ -21,7 +21,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The metadata managers of one system.
 pub struct System {
-    connector: Connector,
+    /// The CA certificates in use, and the connector that trusts them.
+    trust: watch::Sender<(String, Connector)>,
     members: Members,
     user: String,
     password_file: PathBuf,
@@ -31,6 +32,12 @@ pub struct System {
     obstacle: watch::Sender<Option<String>>,
     /// The last question was not answered.
     is_silent: AtomicBool,
+    /// Why the managers refused the last login, if they did.
+    refusal: watch::Sender<Option<String>>,
+}
+
+fn trusting(ca_pem: &str) -> Result<(String, Connector), pki::PkiError> {
+    Ok((ca_pem.to_owned(), Connector::new(pki::client_config(ca_pem, None)?, PeerRole::Tool, None)))
 }
 
 /// What is left until a time.
@@ -41,12 +48,12 @@ pub fn left(until: Instant) -> Duration {
 impl System {
     /// `ca_pem`: the system's authority.
     pub fn new(ca_pem: &str, mdm: Vec<String>, user: String, password_file: PathBuf) -> anyhow::Result<Self> {
-        let tls = pki::client_config(ca_pem, None).context("the file set as `ca` is not a certificate")?;
-        let connector = Connector::new(tls, PeerRole::Tool, None);
+        let trust = watch::Sender::new(trusting(ca_pem).context("the file set as `ca` is not a certificate")?);
         let (session, cache) = (Mutex::new(None), SystemCache::default());
         let obstacle = mdm.is_empty().then(|| "no address of a metadata manager is known yet".to_owned());
         let (obstacle, is_silent) = (watch::Sender::new(obstacle), AtomicBool::new(false));
-        Ok(Self { connector, members: Members::new(mdm), user, password_file, session, cache, obstacle, is_silent })
+        let (members, refusal) = (Members::new(mdm), watch::Sender::new(None));
+        Ok(Self { trust, members, user, password_file, session, cache, obstacle, is_silent, refusal })
     }
 
     /// Sets the managers' addresses when none were configured.
@@ -88,11 +95,18 @@ impl System {
         let file = tokio::fs::read(&self.password_file).await.map_err(|error| unreadable(&error))?;
         let password = mdm_api::password::from_file(&file).map_err(|error| unreadable(&error))?;
         let request = Request::Login { user: self.user.clone(), password };
-        let first = MdmClient::start(self.connector.clone(), self.members.clone(), None);
-        match first.request(request, timeout.min(LOGIN_TIMEOUT)).await? {
-            Response::LoggedIn { token, .. } => {
-                Ok(MdmClient::start(self.connector.clone(), self.members.clone(), Some(token)))
+        let connector = self.trust.borrow().1.clone();
+        let first = MdmClient::start(connector.clone(), self.members.clone(), None);
+        let answer = first.request(request, timeout.min(LOGIN_TIMEOUT)).await;
+        match &answer {
+            Ok(_) => drop(self.refusal.send_replace(None)),
+            Err(ClientError::Refused(error)) if error.code == ErrorCode::WrongPassword => {
+                self.refusal.send_replace(Some(format!("cannot log in as '{}': {error}", self.user)));
             }
+            Err(_) => {}
+        }
+        match answer? {
+            Response::LoggedIn { token, .. } => Ok(MdmClient::start(connector, self.members.clone(), Some(token))),
             other => Err(ClientError::Unavailable(format!("unexpected answer to a login: {other:?}"))),
         }
     }
@@ -106,6 +120,34 @@ impl System {
         let client = self.login(timeout).await?;
         *session = Some(client.clone());
         Ok(client)
+    }
+
+    /// Why the managers refused the last login, if they did. Without a session, this also starts another attempt.
+    pub fn login_refusal(self: &Arc<Self>) -> Option<String> {
+        let is_logged_out = self.session.try_lock().is_ok_and(|session| session.is_none());
+        if is_logged_out && self.obstacle.borrow().is_none() {
+            let this = self.clone();
+            tokio::spawn(async move {
+                if let Err(error) = this.client(LOGIN_TIMEOUT).await {
+                    tracing::warn!(%error, "cannot log in");
+                }
+            });
+        }
+        self.refusal.borrow().clone()
+    }
+
+    /// Trusts the CAs that the system names after a rotation, from the next login on.
+    async fn follow_authority(&self, view: &SystemView) {
+        let Some(pem) = view.cluster.authority_pem.as_ref().filter(|pem| **pem != self.trust.borrow().0) else {
+            return;
+        };
+        match trusting(pem) {
+            Ok(trust) => {
+                self.trust.send_replace(trust);
+                self.forget_session().await;
+            }
+            Err(error) => tracing::warn!(%error, "cannot use the system's new CA certificate"),
+        }
     }
 
     async fn forget_session(&self) {
@@ -143,6 +185,9 @@ impl System {
             }
             (Ok(_), true) => tracing::info!("the metadata managers respond again"),
             _ => {}
+        }
+        if let Ok(view) = &result {
+            self.follow_authority(view).await;
         }
         result
     }

@@ -20,6 +20,8 @@ use crate::core::machine::Failure;
 
 /// Longest piece of a tool's output that is passed on.
 const MESSAGE_BYTES_MAX: usize = 600;
+/// With blocks of 4 KiB, a smaller ext4 would get no journal.
+const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 /// Directory of a container's data in a file system that was made here: so a container sees neither `lost+found` nor a
 /// directory at all when nothing is mounted.
 pub const DATA: &str = "data";
@@ -128,10 +130,22 @@ pub fn make_arguments(filesystem: FileSystem, given: &[String]) -> Vec<String> {
     arguments
 }
 
+/// As [`make_arguments`], with blocks of 4 KiB unless the user has chosen a size. Ashlar stores such blocks, and `mkfs` cannot see that.
+pub(crate) fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
+    let is_given = |text: &str| spec.make_arguments.iter().any(|word| word.starts_with(text) || word.contains("sect"));
+    let sizes: &[&str] = match spec.filesystem {
+        FileSystem::Ext4 if !is_given("-b") && size_bytes >= JOURNAL_BYTES_MIN => &["-b", "4096"],
+        FileSystem::Xfs if !is_given("-b") && !is_given("-s") => &["-s", "size=4096"],
+        FileSystem::Ext4 | FileSystem::Xfs => &[],
+    };
+    let given: Vec<String> = sizes.iter().map(|word| (*word).to_owned()).chain(spec.make_arguments.clone()).collect();
+    make_arguments(spec.filesystem, &given)
+}
+
 /// Makes a file system with its root directory of the data. Nobody has to be asked: the caller knows that nothing is lost.
 /// `staging` is an empty directory of ours; `owner` has the directory of the data where nobody was named.
 pub async fn make(device: &Device, spec: &Spec, staging: &Path, owner: (u32, u32)) -> Result<(), Failure> {
-    let arguments = make_arguments(spec.filesystem, &spec.make_arguments);
+    let arguments = make_arguments_for(spec, device.size_bytes);
     let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     arguments.push(&device.path);
     succeed(&format!("mkfs.{}", spec.filesystem.name()), &arguments).await?;
@@ -307,5 +321,20 @@ mod tests {
         assert_eq!(made(&[]), "-q -F -E nodiscard");
         assert_eq!(made(&["-E", "stride=8", "-m", "0"]), "-q -F -m 0 -E nodiscard,stride=8");
         assert_eq!(made(&["-Estride=8"]), "-q -F -E nodiscard,stride=8");
+    }
+
+    #[test]
+    fn file_systems_get_blocks_of_4_kib_unless_the_user_chooses_or_the_journal_would_be_lost() {
+        let made = |filesystem, given: &str, size_bytes| {
+            let make_arguments = given.split_whitespace().map(str::to_owned).collect();
+            make_arguments_for(&Spec { filesystem, make_arguments, ..Spec::of(&[].into()) }, size_bytes).join(" ")
+        };
+        assert_eq!(made(FileSystem::Ext4, "", 8 << 20), "-q -F -b 4096 -E nodiscard");
+        assert_eq!(made(FileSystem::Ext4, "", 7 << 20), "-q -F -E nodiscard");
+        assert_eq!(made(FileSystem::Ext4, "-b1024", 1 << 30), "-q -F -b1024 -E nodiscard");
+        assert_eq!(made(FileSystem::Xfs, "", 1 << 30), "-q -f -K -s size=4096");
+        for given in ["-s size=512", "-b size=1024", "-d sectsize=512"] {
+            assert_eq!(made(FileSystem::Xfs, given, 1 << 30), format!("-q -f -K {given}"));
+        }
     }
 }

@@ -8,7 +8,7 @@ use rustix::mount::{FsOpenFlags, fsconfig_set_flag, fsconfig_set_string, fsopen}
 
 use crate::core::labels::{FileSystem, Spec};
 use crate::core::machine::Failure;
-use crate::tools::{blocking, definite, make_arguments, succeed};
+use crate::tools::{blocking, definite, make_arguments_for, succeed};
 
 /// The longest file that every file system of a host can have.
 const FILE_BYTES_MAX: u64 = 1 << 40;
@@ -97,7 +97,7 @@ async fn rehearse(spec: &Spec, size_bytes: u64, directory: &Path) -> Result<(), 
         Ok(file)
     })
     .await?;
-    let mut arguments = make_arguments(spec.filesystem, &spec.make_arguments);
+    let mut arguments = make_arguments_for(spec, size_bytes);
     arguments.push(if spec.filesystem == FileSystem::Xfs { "-N" } else { "-n" }.to_owned());
     arguments.push(file.path().display().to_string());
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

@@ -269,7 +269,10 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
         }
         Step::Unmap { volume, from } => unmap(context, volume, from).await,
         Step::Attach { volume, revision } => context.host().attach(volume, revision).await.map(Outcome::Attached),
-        Step::Detach { volume } => context.host().detach(volume).await.map(done),
+        Step::Detach { volume } => {
+            blocking(move || remove_mount_points(&point)).await?;
+            context.host().detach(volume).await.map(done)
+        }
         Step::Probe { device } => tools::probe(&device).await.map(Outcome::Probed),
         Step::Label { volume, state } => {
             let key = last_seen(context, name, |volume| C::OWNER.state_label(&volume.labels))?;
@@ -340,21 +343,24 @@ pub fn reference(id: impl ToString) -> ObjectRef {
     ObjectRef(id.to_string())
 }
 
-/// Removes the mount points, which are empty, and then the record.
-fn forget(store: &Store, name: &str, point: &std::path::Path) -> std::result::Result<(), Failure> {
-    match std::fs::remove_dir(point) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(passing(format!("cannot remove the mount point {}: {error}", point.display())));
+/// Removes the mount points, which are empty. That also ends the copies of their mounts in other namespaces, such as that of a container
+/// with the host's files: they would keep the device busy.
+fn remove_mount_points(point: &std::path::Path) -> std::result::Result<(), Failure> {
+    let staging = point.parent().zip(point.file_name()).map(|(parent, name)| parent.join(".making").join(name));
+    for path in std::iter::once(point).chain(staging.as_deref()) {
+        match std::fs::remove_dir(path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(passing(format!("cannot remove the mount point {}: {error}", path.display())));
+            }
+            _ => {}
         }
-        _ => {}
     }
-    let staging = point.parent().map(|parent| parent.join(".making").join(name));
-    if let Some(staging) = staging
-        && let Err(error) = std::fs::remove_dir(&staging)
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
-        return Err(passing(format!("cannot remove {}: {error}", staging.display())));
-    }
+    Ok(())
+}
+
+/// Removes the mount points, and then the record.
+fn forget(store: &Store, name: &str, point: &std::path::Path) -> std::result::Result<(), Failure> {
+    remove_mount_points(point)?;
     store.remove(name).map_err(|error| passing(format!("cannot remove the volume's state file: {error}")))
 }
 

@@ -109,7 +109,11 @@ impl Controller {
             let size_bytes = if range.required <= usable(volume) { usable(volume) } else { range.choose(0, 0)? };
             let command =
                 AdminCommand::ResizeVolume { volume: reference(volume.id), size_bytes: size_bytes + overhead(volume) };
-            this.ensure(command, &[ErrorCode::SizeCanOnlyGrow], until).await?;
+            // After RESOURCE_EXHAUSTED, Kubernetes ignores a corrected size and asks for this one for ever.
+            this.ensure(command, &[ErrorCode::SizeCanOnlyGrow], until).await.map_err(|error| match error.code() {
+                Code::ResourceExhausted => Status::out_of_range(error.message()),
+                _ => error,
+            })?;
             // Also for raw volumes: only the node knows when its device has the new size.
             Ok(ControllerExpandVolumeResponse { capacity_bytes: signed(size_bytes), node_expansion_required: true })
         };

@@ -18,6 +18,8 @@ use crate::proto::{CreateVolumeRequest, Map};
 
 /// The size that a clone was requested with. It is created with the size of its source, and then grown.
 const SIZE_LABEL: &str = "csi.size";
+/// The options by which a volume's first pool was chosen.
+const PLACE_LABEL: &str = "csi.place";
 
 /// For requests that say nothing.
 #[derive(Clone, Copy, Debug)]
@@ -120,6 +122,7 @@ impl Plan {
             labels.remove(CSI_STATE);
         }
         labels.extend(self.claim.clone());
+        labels.extend(place_of(&self.given).map(|place| (PLACE_LABEL.to_owned(), place)));
         Ok(AdminCommand::AddVolume { name, storage_pool: Some(reference(pool)), size_bytes, labels })
     }
 
@@ -167,10 +170,21 @@ pub fn difference(view: &SystemView, volume: &Volume, given: &Given) -> Option<S
     option.or_else(|| place_or_key(view, volume, given))
 }
 
+/// The options that choose a pool, as one text.
+fn place_of(given: &Given) -> Option<String> {
+    let options = ["protection-domain", "pool", "copies"].into_iter();
+    let all: Vec<String> = options.filter_map(|name| Some(format!("{name}={}", given.get(name)?))).collect();
+    (!all.is_empty()).then(|| all.join(" "))
+}
+
 fn place_or_key(view: &SystemView, volume: &Volume, given: &Given) -> Option<String> {
     let key = volume.labels.get(KEY_LABEL).map(String::as_str);
     if given.get("encryption-key").is_some_and(|wanted| Some(wanted) != key) {
         return Some(key.map_or("is not encrypted".to_owned(), |key| format!("is encrypted with the key '{key}'")));
+    }
+    // It was created with these options, and may have been moved since.
+    if volume.labels.get(PLACE_LABEL) == place_of(given).as_ref() {
+        return None;
     }
     let pool = &view.storage_pools.iter().find(|pool| pool.pool.id == volume.pool)?.pool;
     (!placement::matches(view, pool, given)).then(|| format!("is in pool '{}' with {} copies", pool.name, pool.copies))

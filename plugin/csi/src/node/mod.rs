@@ -4,6 +4,7 @@
 //! only names that. Publishing is a bind mount from there.
 
 mod context;
+mod restage;
 mod stats;
 mod target;
 
@@ -21,6 +22,7 @@ use plugin_volumes::scan::all_mounts;
 use plugin_volumes::system::left;
 use plugin_volumes::tools::DATA;
 use plugin_volumes::volumes::Volumes;
+pub use restage::Unstaged;
 use sdc_api::LocalStatus;
 use sdc_client::cipher::HEADER_BYTES;
 use tokio::time::Instant;
@@ -42,6 +44,7 @@ pub struct Node {
     pub driver: String,
     pub volumes: Arc<Volumes<Context>>,
     pub turns: Turns,
+    pub unstaged: Unstaged,
 }
 
 fn volume_id(id: &str) -> Result<VolumeId, Status> {
@@ -106,14 +109,18 @@ impl Node {
         required("volume id", &request.volume_id)?;
         absolute("staging target path", &request.staging_target_path)?;
         let Access { purpose, .. } = Access::of(request.volume_capability.as_ref())?;
-        let (name, path) = (volume_id(&request.volume_id)?.to_string(), request.staging_target_path);
-        let (this, key) = (self.clone(), name.clone());
+        let (this, id) = (self.clone(), volume_id(&request.volume_id)?);
         let work = async move {
-            this.client_status().await?;
-            let event = |token, deadline| Event::Stage { token, path, purpose, deadline };
-            this.volumes.ask(&name, left(until), event).await.map(|_| Empty {}).map_err(of_refusal)
+            this.unstaged.forget(id);
+            this.bring_up(id, request.staging_target_path, purpose, until).await.map(|()| Empty {})
         };
-        self.turns.run(&key, until, work).await
+        self.turns.run(&id.to_string(), until, work).await
+    }
+
+    async fn bring_up(&self, id: VolumeId, path: String, purpose: Purpose, until: Instant) -> Result<(), Status> {
+        self.client_status().await?;
+        let event = |token, deadline| Event::Stage { token, path, purpose, deadline };
+        self.volumes.ask(&id.to_string(), left(until), event).await.map(drop).map_err(of_refusal)
     }
 
     pub async fn unstage(self: Arc<Self>, request: AtPath, until: Instant) -> Result<Empty, Status> {
@@ -121,7 +128,10 @@ impl Node {
         absolute("staging target path", &request.path)?;
         let Ok(id) = volume_id(&request.volume_id) else { return Ok(Empty {}) };
         let this = self.clone();
-        let work = async move { this.take_down(id, &request.path, until).await.map(|()| Empty {}) };
+        let work = async move {
+            this.unstaged.note(id, &request.path);
+            this.take_down(id, &request.path, until).await.map(|()| Empty {})
+        };
         self.turns.run(&id.to_string(), until, work).await
     }
 
@@ -134,7 +144,13 @@ impl Node {
         }
         // Nomad unpublishes a volume even after this call has failed, and what is only cached would then be lost.
         let point = self.mount_point(id);
-        if let Err(error) = blocking(move || target::flush(&point)).await {
+        // A turn of its own: writes wait for as long as the pool is full, and must tie up one thread at most.
+        let flush = async move { Ok(blocking(move || target::flush(&point)).await) };
+        let flushed = tokio::time::timeout_at(until, self.turns.run(&format!("the flush of {id}"), until, flush)).await;
+        let stalled = |_| {
+            Status::unavailable(format!("the cached writes of volume {id} are still waiting: `scli status` says why"))
+        };
+        if let Err(error) = flushed.map_err(stalled)?? {
             tracing::warn!(volume = %id, why = error.message(), "the last writes of its containers may be lost");
         }
         let status = self.client_status().await.ok();
@@ -189,10 +205,11 @@ impl Node {
         until: Instant,
     ) -> Result<(), Status> {
         let (name, staging) = (id.to_string(), &request.staging_target_path);
+        self.restage(id, staging, &access.purpose, until).await?;
         let record = self.volumes.record(&name).await.filter(|record| record.ids.contains_key(staging));
         let unstaged =
             || Status::failed_precondition(format!("volume {id} is not staged at {staging}: stage it first"));
-        let fits = record.ok_or_else(unstaged)?.purpose.as_ref() == Some(&access.purpose);
+        let fits = record.ok_or_else(unstaged)?.purpose.is_some_and(|own| own.serves(&access.purpose));
         let staged = self.confirm(id, 0, until).await?;
         let status = self.client_status().await?;
         let device = device(&status, id).filter(|device| device.number == staged.device);

@@ -6,7 +6,7 @@ use plugin_volumes::tools::device_number;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Node, Place, blocking, volume_id, working};
+use super::{Node, Place, blocking, target, volume_id, working};
 use crate::core::status::required;
 use crate::proto::{AtPath, NodeGetVolumeStatsResponse, VolumeCondition, VolumeUsage, signed};
 
@@ -24,6 +24,9 @@ impl Node {
             let own = status
                 .map_err(|error| error.message().to_owned())
                 .and_then(|status| working(&status, id, place.number));
+            let point = this.mount_point(id);
+            let failure = if own.is_ok() { blocking(move || target::failure(&point)).await? } else { None };
+            let own = failure.map_or(own, |failure| Err(format!("{failure}: restart all its pods on this node")));
             let (usage, abnormal, message) = match own {
                 Ok(own) => (blocking(move || usage(&place, own.size_bytes)).await?, false, "healthy".to_owned()),
                 Err(why) => (Vec::new(), true, why),

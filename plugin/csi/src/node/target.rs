@@ -76,6 +76,19 @@ pub fn flush(point: &Path) -> Result<(), Status> {
     flushed.map_err(|error| failed("flush", point, error))
 }
 
+/// How the file system at the driver's own mount point has failed, if one is mounted there and has.
+pub fn failure(point: &Path) -> Result<Option<&'static str>, Status> {
+    if mounted(point)?.is_none() {
+        return Ok(None);
+    }
+    // After a shutdown, ext4 still answers `stat`, but no request for an attribute.
+    if rustix::fs::getxattr(point, "user.ashlar", &mut [0; 0]) == Err(Errno::IO) {
+        return Ok(Some("the volume's file system has shut down"));
+    }
+    let has_stopped = mounts::has_stopped_writing(&own_mounts()?, &point.display().to_string());
+    Ok(has_stopped.then_some("the volume's file system has become read-only after an error"))
+}
+
 /// Removes a target that is not mounted: an empty directory, or an empty file.
 pub fn remove(path: &Path) -> Result<(), Status> {
     let removed = fs::symlink_metadata(path).and_then(|file| match (file.is_dir(), file.len()) {

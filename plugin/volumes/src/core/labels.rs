@@ -278,7 +278,8 @@ mod tests {
 
     #[test]
     fn every_limit_is_read_from_its_label_as_it_was_given() {
-        for (text, bytes) in [("100MiB", 100 << 20), ("2", 2 << 30), ("20GiB", 20 << 30), ("4KiB", 4096), ("0", 0)] {
+        let with_units = [("100MiB", 100 << 20), ("100Mi", 100 << 20), ("20GiB", 20 << 30), ("4KiB", 4096)];
+        for (text, bytes) in with_units.into_iter().chain([("2", 2 << 30), ("10485760", 10 << 20), ("0", 0)]) {
             let given = options::parse(&BTreeMap::from([("bandwidth".to_owned(), text.to_owned())])).expect(text);
             let spec = Spec::of(&of_new("db", &given, "ext4"));
             assert_eq!((spec.limits.bandwidth_bytes_per_s, spec.refusal), (bytes, None), "{text}");

@@ -39,6 +39,17 @@ pub fn other_point(tables: &[String], device: DeviceNumber, point: &str) -> Opti
     all.find(|mount| mount.device == device && !is_own(mount, point)).map(|mount| mount.point)
 }
 
+/// True if the file system at a writable mount has stopped writing, as ext4 does after an error.
+pub fn has_stopped_writing(mountinfo: &str, point: &str) -> bool {
+    let has = |options: Option<&str>, wanted: &[&str]| {
+        options.is_some_and(|options| options.split(',').any(|option| wanted.contains(&option)))
+    };
+    mountinfo.lines().rfind(|line| parse(line).any(|mount| mount.point == point)).is_some_and(|line| {
+        let (of_mount, of_file_system) = (line.split(' ').nth(5), line.rsplit(' ').next());
+        has(of_mount, &["rw"]) && has(of_file_system, &["ro", "emergency_ro", "shutdown"])
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,6 +65,16 @@ mod tests {
         assert_eq!(at(TABLE, "/var/v/db"), Some((7, 3)));
         assert_eq!(at(TABLE, "/var/v/a b"), Some((7, 1)));
         assert_eq!(at(TABLE, "/var/v"), None);
+    }
+
+    #[test]
+    fn a_file_system_that_turned_read_only_is_told_from_one_that_was_mounted_so() {
+        let has_stopped = |options: &str| has_stopped_writing(&format!("3 2 7:1 / /v {options}\n"), "/v");
+        assert!(
+            has_stopped("rw - ext4 /dev/loop1 ro,errors=remount-ro")
+                && has_stopped("rw - ext4 /dev/loop1 rw,emergency_ro")
+        );
+        assert!(!has_stopped("rw - ext4 /dev/loop1 rw,errors=remount-ro") && !has_stopped("ro - ext4 /dev/loop1 ro"));
     }
 
     #[test]

@@ -133,7 +133,8 @@ impl Kind {
         let number = |max: u64| value.parse::<u64>().ok().filter(|number| *number <= max).map(|n| n.to_string());
         match self {
             Self::Size => parse_size(value).ok().filter(|bytes| *bytes > 0).map(|bytes| bytes.to_string()),
-            Self::Rate if value == "0" => Some(value.to_owned()),
+            // A small bare number is GiB, as for sizes. Nobody limits a volume to 1024 GiB/s or more.
+            Self::Rate if value.parse::<u64>().is_ok_and(|bytes| bytes == 0 || bytes >= 1024) => number(u64::MAX),
             Self::Rate => {
                 parse_size(value).ok().filter(|bytes| *bytes == 0 || *bytes >= 1024).map(|bytes| bytes.to_string())
             }
@@ -243,10 +244,6 @@ fn mount_options(value: &str) -> Option<String> {
 /// Checks what a label has of an option.
 pub fn of_label(name: &str, value: &str) -> Result<String, BadOption> {
     let Some(option) = KNOWN.iter().find(|option| option.name == name) else { return Ok(value.to_owned()) };
-    // Rates are stored in bytes, though a bare number that a person types is GiB. Nobody limits a volume to 1024 GiB/s or more.
-    if matches!(option.kind, Kind::Rate) && value.parse::<u64>().is_ok_and(|bytes| bytes >= 1024) {
-        return Ok(value.to_owned());
-    }
     option.check(value)
 }
 

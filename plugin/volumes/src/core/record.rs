@@ -35,6 +35,16 @@ pub enum Purpose {
     },
 }
 
+impl Purpose {
+    /// True if a volume that was staged for this can be used for `other`. Changed mount options wait for the next staging.
+    pub fn serves(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::FileSystem { kind, .. }, Self::FileSystem { kind: wanted, .. }) => kind == wanted,
+            _ => self == other,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// [`VERSION`].

@@ -227,7 +227,7 @@ pub fn a_node_that_restarts_stages_its_volumes_again(site: &Site) -> anyhow::Res
     node.kill_client()?;
     node.driver.revive().and_then(|()| node.start_client())?;
     let [again, forgotten] = pods;
-    node.driver.refuses(PUBLISH, &again.publish(), Code::FailedPrecondition, "stage it first")?;
+    node.driver.ask(PUBLISH, &again.publish()).and_then(|()| again.demand(1))?;
     let again = again.start()?;
     again.demand(1).and_then(|()| again.stop())?;
     // The orchestrator never unstages this one.

@@ -1,6 +1,7 @@
 //! What is tried, and what must come of it. Each story begins without volumes and must leave nothing behind.
 
 mod failures;
+mod kubelet;
 mod outside;
 mod refusals;
 mod sources;
@@ -36,5 +37,11 @@ stories! {
     failures::a_shutdown_keeps_the_cached_writes_of_a_pod_that_still_runs,
     failures::the_state_directory_may_have_a_second_path,
     failures::a_node_that_restarts_stages_its_volumes_again,
+    kubelet::a_container_with_the_hosts_files_does_not_keep_a_volume_on_its_node,
+    kubelet::a_new_pod_starts_after_its_node_lost_the_mapping_but_not_after_unstaging,
+    kubelet::a_file_system_that_shut_down_is_reported_and_mounted_again,
+    kubelet::a_claim_can_be_corrected_and_changed_while_it_is_in_use,
+    kubelet::a_snapshot_is_restored_by_its_class_although_the_volume_left_that_pool,
+    kubelet::a_driver_with_a_wrong_password_is_not_ready,
     outside::csi_sanity_passes_where_it_is_installed,
 }

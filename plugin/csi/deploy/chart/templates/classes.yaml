@@ -3,9 +3,7 @@
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
-  name: {{ .name }}
-  annotations:
-    storageclass.kubernetes.io/is-default-class: {{ .default | default false | quote }}
+  {{- include "ashlar.class" (list . "storageclass.kubernetes.io/is-default-class") | nindent 2 }}
 provisioner: {{ $.Values.driverName }}
 allowVolumeExpansion: true
 volumeBindingMode: Immediate
@@ -13,12 +11,7 @@ reclaimPolicy: {{ .reclaimPolicy | default "Delete" }}
 {{- with .mountOptions }}
 mountOptions: {{ toJson . }}
 {{- end }}
-{{- with .parameters }}
-parameters:
-  {{- range $key, $value := . }}
-  {{ $key }}: {{ $value | quote }}
-  {{- end }}
-{{- end }}
+{{- include "ashlar.parameters" .parameters }}
 {{- end }}
 {{- if and .Values.snapshots (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}
 {{- range .Values.snapshotClasses }}
@@ -26,14 +19,9 @@ parameters:
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
-  name: {{ .name }}
+  {{- include "ashlar.class" (list . "snapshot.storage.kubernetes.io/is-default-class") | nindent 2 }}
 driver: {{ $.Values.driverName }}
 deletionPolicy: {{ .deletionPolicy | default "Delete" }}
-{{- with .parameters }}
-parameters:
-  {{- range $key, $value := . }}
-  {{ $key }}: {{ $value | quote }}
-  {{- end }}
-{{- end }}
+{{- include "ashlar.parameters" .parameters }}
 {{- end }}
 {{- end }}

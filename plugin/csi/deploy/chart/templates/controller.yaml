@@ -1,7 +1,7 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-controller
+  name: {{ include "ashlar.name" . }}-controller
   namespace: {{ .Release.Namespace }}
 spec:
   replicas: {{ .Values.controller.replicas }}
@@ -13,10 +13,11 @@ spec:
     metadata:
       labels: *labels
     spec:
-      serviceAccountName: {{ .Release.Name }}-controller
+      serviceAccountName: {{ include "ashlar.name" . }}-controller
       priorityClassName: system-cluster-critical
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      imagePullSecrets: {{ include "ashlar.pullSecrets" . }}
       nodeSelector: {{ toJson .Values.controller.nodeSelector }}
+      affinity: {{ toJson .Values.controller.affinity }}
       tolerations: {{ toJson .Values.controller.tolerations }}
       # A replica on another node detaches the volumes of a node that fails.
       topologySpreadConstraints:
@@ -57,7 +58,7 @@ spec:
           image: {{ index $.Values.sidecars $name }}
           args: {{ prepend $arguments "--csi-address=/csi/csi.sock" | toJson }}
           {{- include "ashlar.unprivileged" . | nindent 10 }}
-          {{- include "ashlar.sidecar" . | nindent 10 }}
+          {{- include "ashlar.sidecar" $ | nindent 10 }}
         {{- end }}
       volumes:
         - { name: socket, emptyDir: {} }

@@ -3,7 +3,7 @@
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ .Release.Name }}-node
+  name: {{ include "ashlar.name" . }}-node
   namespace: {{ .Release.Namespace }}
 spec:
   selector:
@@ -19,10 +19,10 @@ spec:
     spec:
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      imagePullSecrets: {{ include "ashlar.pullSecrets" . }}
       nodeSelector: {{ toJson .Values.node.nodeSelector }}
-      tolerations:
-        - operator: Exists
+      affinity: {{ toJson .Values.node.affinity }}
+      tolerations: {{ toJson .Values.node.tolerations }}
       # The driver reaches the metadata managers as the data client does, and reads the mount tables of all processes.
       hostNetwork: true
       hostPID: true
@@ -46,13 +46,13 @@ spec:
           args: [--csi-address=/csi/csi.sock, {{ printf "--kubelet-registration-path=%s/socket/csi.sock" $own | quote }}]
           # Under SELinux only a privileged container may open the driver's socket.
           securityContext: { privileged: true }
-          {{- include "ashlar.sidecar" . | nindent 10 }}
+          {{- include "ashlar.sidecar" $ | nindent 10 }}
             - { name: registration, mountPath: /registration }
         - name: livenessprobe
           image: {{ .Values.sidecars.livenessprobe }}
           args: [--csi-address=/csi/csi.sock, "--http-endpoint=127.0.0.1:{{ .Values.node.healthPort }}"]
           securityContext: { privileged: true }
-          {{- include "ashlar.sidecar" . | nindent 10 }}
+          {{- include "ashlar.sidecar" $ | nindent 10 }}
       volumes:
         # Apart from the state directory: a sidecar that got that too would keep copies of the volumes' mounts.
         - { name: socket, hostPath: { path: {{ $own }}/socket, type: DirectoryOrCreate } }

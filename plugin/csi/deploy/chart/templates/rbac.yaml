@@ -2,13 +2,13 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}-controller
+  name: {{ include "ashlar.name" . }}-controller
   namespace: {{ .Release.Namespace }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: {{ .Release.Name }}-controller
+  name: {{ include "ashlar.name" . }}-controller
 rules:
   - { apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update] }
@@ -19,7 +19,7 @@ rules:
   - { apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch] }
   - { apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch] }
   {{- if .Values.snapshots }}
-  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list] }
+  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch] }
@@ -33,15 +33,15 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: {{ .Release.Name }}-controller
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ .Release.Name }}-controller }
+  name: {{ include "ashlar.name" . }}-controller
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ include "ashlar.name" . }}-controller }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}-controller, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ include "ashlar.name" . }}-controller, namespace: {{ .Release.Namespace }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ .Release.Name }}-controller
+  name: {{ include "ashlar.name" . }}-controller
   namespace: {{ .Release.Namespace }}
 rules:
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update] }
@@ -49,8 +49,8 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ .Release.Name }}-controller
+  name: {{ include "ashlar.name" . }}-controller
   namespace: {{ .Release.Namespace }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }}-controller }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "ashlar.name" . }}-controller }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}-controller, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ include "ashlar.name" . }}-controller, namespace: {{ .Release.Namespace }} }

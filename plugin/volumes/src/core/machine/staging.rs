@@ -68,7 +68,9 @@ impl Machine {
                 None
             }
             Some(known) if *known != path => Some(format!("at {known}")),
-            Some(_) if self.record.purpose != Some(purpose) => Some("with another capability".to_owned()),
+            Some(_) if !self.record.purpose.as_ref().is_some_and(|own| own.serves(&purpose)) => {
+                Some("with another capability".to_owned())
+            }
             Some(_) => None,
         };
         match differs {
