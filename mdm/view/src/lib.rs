@@ -8,3 +8,4 @@ pub mod managers;
 pub mod remedy;
 pub mod rows;
 pub mod status;
+pub mod unfinished;

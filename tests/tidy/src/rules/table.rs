@@ -132,6 +132,7 @@ pub const PLACES: &[Place] = &[
         Kind::Shell,
         &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "sdc-client", "daemon", "plugin-volumes"],
     ),
+    place("kubernetes", "plugin/kubernetes", Kind::Shell, &["mdm-api", "mdm-net", "mdm-client", "mdm-view", "daemon"]),
     place(
         "scli",
         "tools/scli",
@@ -154,11 +155,13 @@ pub const PLACES: &[Place] = &[
 ];
 
 /// Front ends and daemons, which no other crate of the product may use as a library, and others only if it is said above.
-const TOPS: &[&str] = &["mdm", "sds", "sdc", "plugin", "csi", "scli"];
+const TOPS: &[&str] = &["mdm", "sds", "sdc", "plugin", "csi", "kubernetes", "scli"];
 
 /// Third-party crates whose types stop at these crates of ours.
 pub const BORDERS: &[(&str, &[&str])] = &[
     ("stateright", &["model"]),
+    ("kube", &["kubernetes"]),
+    ("k8s-openapi", &["kubernetes"]),
     ("raft", &["mdm-raft"]),
     ("raft-proto", &["mdm-raft"]),
     ("protobuf", &["mdm-raft"]),

@@ -1,0 +1,118 @@
+{{- define "system.image" -}}
+{{ printf "%s:%s" .Values.global.image.repository (.Values.global.image.tag | default .Chart.AppVersion) }}
+{{- end }}
+
+{{/* The pod of the operator, or of the uninstall hook. Takes the chart's context and the command. */}}
+{{- define "system.operator" -}}
+{{- $ := index . 0 -}}
+serviceAccountName: ashlar-operator
+priorityClassName: system-cluster-critical
+enableServiceLinks: false
+imagePullSecrets: {{ toJson $.Values.global.imagePullSecrets }}
+nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") $.Values.operator.nodeSelector | toJson }}
+affinity: {{ toJson $.Values.operator.affinity }}
+tolerations: {{ toJson $.Values.operator.tolerations }}
+securityContext: { runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
+containers:
+  - name: main
+    image: {{ include "system.image" $ | quote }}
+    imagePullPolicy: IfNotPresent
+    args: [{{ index . 1 }}]
+    env:
+      - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+    resources: {{ toJson $.Values.resources.operator }}
+    securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+    terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* The pod of a daemon. Takes the chart's context, the role, and the port of its metrics. */}}
+{{- define "system.daemon" -}}
+{{- $ := index . 0 }}
+{{- $role := index . 1 }}
+{{- $kind := trimPrefix "second-" $role }}
+{{- $keys := and (eq $role "client") $.Values.encryption.secret -}}
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - { key: ashlar.csi/{{ $role }}, operator: In, values: ["yes", remove] }
+# Storage traffic needs neither the pod network nor the cluster's DNS.
+hostNetwork: true
+hostPID: {{ eq $role "client" }}
+priorityClassName: system-node-critical
+tolerations:
+  - operator: Exists
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson $.Values.global.imagePullSecrets }}
+containers:
+  - name: main
+    image: {{ include "system.image" $ | quote }}
+    imagePullPolicy: IfNotPresent
+    args: [start, {{ $role }}]
+    env:
+      - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+      - { name: NODE_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+      - { name: MANAGERS, valueFrom: { secretKeyRef: { name: ashlar-csi, key: managers, optional: true } } }
+      - { name: PUBLIC_METRICS, value: {{ quote $.Values.monitoring.enabled }} }
+      {{- if eq $role "manager" }}
+      - { name: CONSOLE_PORT, value: {{ quote $.Values.consolePort }} }
+      {{- end }}
+    {{- if $.Values.monitoring.enabled }}
+    ports:
+      - { name: metrics, containerPort: {{ index . 2 }} }
+    {{- end }}
+    resources: {{ index $.Values.resources $kind | toJson }}
+    {{- if eq $role "manager" }}
+    securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL], add: [NET_BIND_SERVICE] } }
+    {{- else }}
+    securityContext: { privileged: true }
+    {{- end }}
+    terminationMessagePath: /tmp/report
+    terminationMessagePolicy: FallbackToLogsOnError
+    # No liveness probe: a restart would not bring the managers back.
+    readinessProbe:
+      httpGet: { {{ if not $.Values.monitoring.enabled }}host: 127.0.0.1, {{ end }}path: /ready, port: {{ index . 2 }} }
+      periodSeconds: 2
+      timeoutSeconds: 5
+    volumeMounts:
+      - { name: state, mountPath: /var/lib/ashlar }
+      - { name: join, mountPath: /run/secrets/join, readOnly: true }
+      {{- if eq $role "manager" }}
+      - { name: admin, mountPath: /run/secrets/admin, readOnly: true }
+      {{- else }}
+      - { name: dev, mountPath: /dev }
+      {{- end }}
+      {{- if eq $kind "server" }}
+      - { name: udev, mountPath: /run/udev, readOnly: true }
+      {{- end }}
+      {{- if eq $role "client" }}
+      - { name: run, mountPath: /run/ashlar, mountPropagation: Bidirectional }
+      - { name: modules, mountPath: /lib/modules, readOnly: true }
+      - { name: cgroup, mountPath: /sys/fs/cgroup }
+      {{- end }}
+      {{- if $keys }}
+      - { name: keys, mountPath: /run/secrets/keys, readOnly: true }
+      {{- end }}
+volumes:
+  - { name: state, hostPath: { path: /var/lib/ashlar, type: DirectoryOrCreate } }
+  {{- if eq $role "manager" }}
+  - { name: join, secret: { secretName: ashlar-manager-join } }
+  - { name: admin, secret: { secretName: ashlar-admin, optional: true, items: [{ key: password, path: password }] } }
+  {{- else }}
+  - { name: join, secret: { secretName: ashlar-join, optional: true } }
+  - { name: dev, hostPath: { path: /dev, type: Directory } }
+  {{- end }}
+  {{- if eq $kind "server" }}
+  - { name: udev, hostPath: { path: /run/udev } }
+  {{- end }}
+  {{- if eq $role "client" }}
+  - { name: run, hostPath: { path: {{ $.Values.csi.node.sdcDirectory }}, type: DirectoryOrCreate } }
+  - { name: modules, hostPath: { path: /lib/modules } }
+  - { name: cgroup, hostPath: { path: /sys/fs/cgroup, type: Directory } }
+  {{- end }}
+  {{- if $keys }}
+  - { name: keys, secret: { secretName: {{ quote $keys }}, defaultMode: 0400 } }
+  {{- end }}
+{{- end }}

@@ -1,0 +1,87 @@
+# docs/kubernetes.md explains the installation.
+
+global:
+  # Built by tools/image/kubernetes. The tag defaults to the chart's appVersion.
+  image:
+    repository: ashlar/kubernetes
+    tag: ""
+  imagePullSecrets: []
+
+nodes:
+  # The labels of the nodes that get daemons. Empty: all Linux nodes without a taint.
+  selector: {}
+  # When the daemons of a deleted node are removed from the system.
+  removeAfter: 1h
+
+# file, blank, or a list of patterns for /dev/disk/by-id. The node annotation ashlar.csi/disks overrides it.
+disks: file
+# The size of new device files, such as 200GiB. Empty: half of the free space.
+fileSize: ""
+
+# These two count only when the storage pool is created. 0 placement groups means the default.
+copies: 2
+placementGroups: 0
+
+# 1, 3 or 5. A smaller cluster gets as many as it can have.
+managers: 3
+# Allows both copies on one node, if there is no other.
+singleNode: false
+# A node label, such as topology.kubernetes.io/zone. Nodes with the same value never hold two copies of the same data.
+faultSetLabel: ""
+# The port of the console and the REST API on the managers' nodes. 0 turns them off.
+consolePort: 6643
+
+drain:
+  # For how long a drained node may stay away before its copies are rebuilt elsewhere.
+  maintenance: 1h
+  # Lets one node be drained even if volumes then pause.
+  allowPause: false
+upgrade:
+  # Restarts daemons even if volumes or the managers then pause.
+  allowPause: false
+
+encryption:
+  # A Secret in the release's namespace. Each of its keys is an encryption key of that name.
+  secret: ""
+
+# The system runs outside this cluster. Only data clients and the driver are installed.
+external: false
+
+# The system's id. With it, `helm uninstall` DESTROYS ALL VOLUMES.
+deleteData: ""
+# Lets `helm uninstall` go on although volumes may be in use.
+forceUninstall: false
+
+monitoring:
+  # Serves metrics at the nodes' addresses, without authentication.
+  enabled: false
+  # Creates a PodMonitor with these labels, if the cluster has its CRD.
+  labels: {}
+
+operator:
+  replicas: 2
+  nodeSelector: {}
+  affinity: {}
+  tolerations: []
+
+# Give the daemons no memory limit: volumes stop when one is killed.
+resources:
+  operator:
+    requests: { cpu: 10m, memory: 32Mi }
+  manager:
+    requests: { cpu: 50m, memory: 128Mi }
+  server:
+    requests: { cpu: 100m, memory: 256Mi }
+  client:
+    requests: { cpu: 50m, memory: 128Mi }
+
+# The values of the driver's chart: plugin/csi/deploy/chart/values.yaml.
+csi:
+  fullnameOverride: ashlar-csi
+  node:
+    affinity:
+      nodeAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+          nodeSelectorTerms:
+            - matchExpressions:
+                - { key: ashlar.csi/client, operator: In, values: ["yes", remove, package] }

@@ -1,0 +1,109 @@
+//! The pool, its fault sets and its devices. The data server checks again that a disk is blank before it formats it.
+
+use daemon::host_name::shortened;
+use mdm_api::command::AdminCommand;
+
+use super::facts::{Daemon, Node, System};
+use super::plan::{Planner, reference};
+use super::role::{Label, Role};
+use super::task::Task;
+
+const DOMAIN: &str = "domain1";
+const POOL: &str = "pool1";
+
+impl Planner<'_> {
+    /// The fault set that the node's label names.
+    pub(super) fn labelled_fault_set(&self, node: &Node) -> Option<String> {
+        node.labels.get(&self.facts.settings.fault_set_label).map(|value| shortened(value))
+    }
+
+    /// The fault set of the node's servers. Two servers on one node get one as soon as another node can hold a copy.
+    fn fault_set(&self, node: &Node) -> Option<String> {
+        if !node.runs(Role::SecondServer) && !self.needs_second_server() {
+            return self.labelled_fault_set(node);
+        }
+        let has_devices = |other: &Node| self.servers(&other.name).iter().any(|server| !server.devices.is_empty());
+        let is_alone = self.facts.nodes.iter().all(|other| other.name == node.name || !has_devices(other));
+        (!is_alone).then(|| self.labelled_fault_set(node).unwrap_or_else(|| shortened(&node.name)))
+    }
+
+    /// True if the system has this fault set. Otherwise it is added.
+    fn has_fault_set(&mut self, system: &System, name: &str) -> bool {
+        let exists = system.fault_sets.contains(name);
+        if !exists {
+            let protection_domain = system.domain.as_deref().map(reference);
+            self.command(AdminCommand::AddFaultSet { name: name.to_owned(), protection_domain });
+        }
+        exists
+    }
+
+    pub(super) fn add_server(&mut self, system: &System, node: &Node, role: Role) {
+        let (Some(domain), fault_set) = (&system.domain, self.fault_set(node)) else { return };
+        if fault_set.as_ref().is_none_or(|name| self.has_fault_set(system, name)) {
+            self.command(AdminCommand::AddSds {
+                name: role.daemon_name(&node.name),
+                protection_domain: Some(reference(domain)),
+                fault_set: fault_set.as_deref().map(reference),
+                addresses: vec![node.address_of(role)],
+            });
+        }
+    }
+
+    pub(super) fn provide_devices(&mut self, system: &System) {
+        let settings = &self.facts.settings;
+        let Some(domain) = &system.domain else {
+            return self.command(AdminCommand::AddProtectionDomain { name: DOMAIN.to_owned() });
+        };
+        let Some(pool) = &system.pool else {
+            let (name, protection_domain) = (POOL.to_owned(), Some(reference(domain)));
+            let (copies, pg_count) = (settings.copies, settings.placement_groups);
+            return self.command(AdminCommand::AddStoragePool {
+                name,
+                protection_domain,
+                copies,
+                min_isr: 0,
+                pg_count,
+            });
+        };
+        for node in self.own_nodes() {
+            for role in Role::SERVERS.into_iter().filter(|role| node.label(*role) == Some(Label::Yes)) {
+                let Some(server) = self.daemon(&node.name, role).filter(|server| server.is_connected) else { continue };
+                match self.fault_set(node).filter(|wanted| server.fault_set.as_ref() != Some(wanted)) {
+                    Some(wanted) if self.has_fault_set(system, &wanted) => {
+                        self.command(AdminCommand::SetFaultSet {
+                            sds: reference(&server.id),
+                            fault_set: Some(reference(&wanted)),
+                        });
+                    }
+                    _ => self.add_devices(pool, node, role, server),
+                }
+            }
+        }
+    }
+
+    fn add_devices(&mut self, pool: &str, node: &Node, role: Role, server: &Daemon) {
+        let Some(survey) = self.current_survey(node) else { return };
+        // Two servers take the disks in turn.
+        let count = if node.runs(Role::SecondServer) || self.needs_second_server() { 2 } else { 1 };
+        let disks = survey.disks.iter().skip(usize::from(role == Role::SecondServer)).step_by(count);
+        let file = survey.files.get(&role).map(|bytes| (role.device_file(), Some(*bytes)));
+        for (path, file_bytes) in disks.map(|path| (path.clone(), None)).chain(file) {
+            if self.known(&node.name).added.contains(&path) {
+                continue;
+            }
+            let same: Vec<_> = server.devices.iter().filter(|device| device.path == path).collect();
+            if same.iter().any(|device| device.is_working || file_bytes.is_none()) {
+                self.save(|state| state.node(&node.name).added.extend([path]));
+            } else if file_bytes.is_none_or(|bytes| self.task(node, Task::CreateFile { role, bytes }).is_some()) {
+                self.command(match same.first() {
+                    // The node has lost the file.
+                    Some(lost) => AdminCommand::ReplaceDevice { device: reference(&lost.id), path },
+                    None => {
+                        let (sds, storage_pool) = (reference(&server.id), Some(reference(pool)));
+                        AdminCommand::AddDevice { name: None, sds, storage_pool, path }
+                    }
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The operator's session with the metadata managers, and their view as the decisions need it.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use argon2::password_hash::SaltString;
+use argon2::{Argon2, PasswordHasher};
+use mdm_api::advice::{Advice, Question};
+use mdm_api::command::{AdminCommand, ObjectRef, Query, QueryAnswer, SystemView};
+use mdm_api::control::{PeerRole, Request, Response};
+use mdm_api::error::ErrorCode;
+use mdm_api::invite::{Invited, TokenOrder};
+use mdm_api::model::{DeviceState, Sds, UserRole};
+use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
+use mdm_net::clock::random;
+use tokio::time::Instant;
+
+use crate::core::facts::{Daemon, Device, Link, System};
+use crate::core::role::Role;
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// The managers delay logins after five wrong passwords.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(8);
+
+/// Where and as whom the operator logs in.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Login {
+    pub addresses: Vec<String>,
+    pub authority_pem: String,
+    pub user: &'static str,
+    pub password: String,
+}
+
+#[derive(Default)]
+pub struct Managers {
+    session: Option<(Login, MdmClient)>,
+    refused: Option<(Login, Instant)>,
+    cache: SystemCache,
+}
+
+impl Managers {
+    /// Looks at the system, after a login if need be.
+    pub async fn look(&mut self, login: Login) -> Link {
+        if self.refused.as_ref().is_some_and(|(tried, at)| *tried == login && at.elapsed() < REFUSAL_PAUSE) {
+            return Link::Refused;
+        }
+        match self.view(&login).await {
+            Ok(system) => Link::Up(system),
+            Err(error) => {
+                self.session = None;
+                if matches!(error.downcast_ref(), Some(ClientError::Refused(error)) if error.code == ErrorCode::WrongPassword)
+                {
+                    self.refused = Some((login, Instant::now()));
+                    return Link::Refused;
+                }
+                Link::Down(format!("{error:#}"))
+            }
+        }
+    }
+
+    async fn view(&mut self, login: &Login) -> anyhow::Result<System> {
+        if self.session.as_ref().is_none_or(|(known, _)| known != login) {
+            let connector = Connector::new(pki::client_config(&login.authority_pem, None)?, PeerRole::Tool, None);
+            let members = Members::new(login.addresses.clone());
+            let request = Request::Login { user: login.user.to_owned(), password: login.password.clone() };
+            let first = MdmClient::start(connector.clone(), members.clone(), None);
+            let Response::LoggedIn { token, .. } = first.request(request, QUERY_TIMEOUT).await? else {
+                bail!("unexpected answer to a login");
+            };
+            self.session = Some((login.clone(), MdmClient::start(connector, members, Some(token))));
+        }
+        let client = self.client()?;
+        Ok(system(&*self.cache.fetch(|request| client.request(request, QUERY_TIMEOUT)).await?))
+    }
+
+    fn client(&self) -> anyhow::Result<&MdmClient> {
+        self.session.as_ref().map(|(_, client)| client).context("not logged in")
+    }
+
+    /// A question that gets no answer counts as a no.
+    pub async fn ask(&self, question: Question) -> Advice {
+        let asked = async {
+            match self.client()?.request(Request::Query(Query::May(question)), QUERY_TIMEOUT).await? {
+                Response::Query(QueryAnswer::May(advice)) => Ok(advice),
+                _ => Err(anyhow!("unexpected answer to a question")),
+            }
+        };
+        asked.await.unwrap_or_else(|error| Advice { may: false, message: format!("{error:#}"), findings: Vec::new() })
+    }
+
+    pub async fn command(&self, command: AdminCommand) -> anyhow::Result<()> {
+        // Zero is no id.
+        let request = Request::Admin { request_id: u128::from_le_bytes(random()?) | 1, command };
+        Ok(self.client()?.request(request, COMMAND_TIMEOUT).await.map(drop)?)
+    }
+
+    /// A token for one daemon.
+    pub async fn token(&self, invited: Invited) -> anyhow::Result<String> {
+        let request = Request::NewJoinToken(TokenOrder { invited, uses: 1, valid_s: 0 });
+        match self.client()?.request(request, COMMAND_TIMEOUT).await? {
+            Response::JoinToken { token } => Ok(token),
+            _ => bail!("unexpected answer to a request for a token"),
+        }
+    }
+
+    /// Adds an account, or gives the existing one this password.
+    pub async fn set_account(&self, name: &str, role: UserRole, password: &str) -> anyhow::Result<()> {
+        let failed = |error| anyhow!("cannot hash the password of {name}: {error}");
+        let salt = SaltString::encode_b64(&random::<16>()?).map_err(failed)?;
+        let password_hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string();
+        let Response::Query(QueryAnswer::Users(users)) =
+            self.client()?.request(Request::Query(Query::Users), QUERY_TIMEOUT).await?
+        else {
+            bail!("unexpected answer to a request for the accounts");
+        };
+        if users.iter().any(|user| user.name == name) {
+            self.command(AdminCommand::SetPassword { user: ObjectRef::from(name), password_hash }).await
+        } else {
+            self.command(AdminCommand::AddUser { name: name.to_owned(), role, password_hash }).await
+        }
+    }
+}
+
+fn system(view: &SystemView) -> System {
+    let domain = view.protection_domains.iter().map(|domain| domain.id).min();
+    let pool = view
+        .storage_pools
+        .iter()
+        .filter(|pool| Some(pool.pool.protection_domain) == domain)
+        .min_by_key(|pool| pool.pool.id);
+    let version = |daemon| view.version_of(daemon).map(str::to_owned);
+    let managers = view.cluster.members.iter().map(|member| Daemon {
+        program: Role::Manager.program(),
+        id: member.mdm.id.to_string(),
+        name: member.mdm.name.clone(),
+        version: version(PeerRole::Mdm(member.mdm.id)),
+        is_connected: member.connected,
+        is_learner: !member.mdm.voter,
+        is_leader: view.cluster.leader == Some(member.mdm.id),
+        ..Daemon::default()
+    });
+    let servers = view.sds.iter().map(|sds| Daemon { version: version(PeerRole::Sds(sds.id)), ..server(view, sds) });
+    let clients = view.sdcs.iter().map(|client| Daemon {
+        program: Role::Client.program(),
+        id: client.sdc.id.to_string(),
+        name: client.sdc.name.clone().unwrap_or_default(),
+        version: version(PeerRole::Sdc(client.sdc.id)),
+        is_connected: client.connected,
+        has_mappings: view.mappings.iter().any(|mapping| mapping.sdc == client.sdc.id),
+        ..Daemon::default()
+    });
+    let mapped: std::collections::BTreeSet<_> = view.mappings.iter().map(|mapping| mapping.volume).collect();
+    System {
+        authority_pem: view.cluster.authority_pem.clone(),
+        domain: domain.map(|id| id.to_string()),
+        pool: pool.map(|pool| pool.pool.id.to_string()),
+        fault_sets: view.fault_sets.iter().map(|set| set.name.clone()).collect(),
+        daemons: managers.chain(servers).chain(clients).collect(),
+        is_serving: pool.is_some_and(|pool| pool.unavailable_pgs == 0 && pool.data_room().capacity_bytes > 0),
+        unfinished: mdm_view::unfinished::unfinished(view),
+        mapped: view
+            .volumes
+            .iter()
+            .filter(|volume| mapped.contains(&volume.id))
+            .map(|volume| volume.name.clone())
+            .collect(),
+    }
+}
+
+fn server(view: &SystemView, sds: &Sds) -> Daemon {
+    let devices = view.devices.iter().filter(|own| own.device.sds == sds.id).map(|own| Device {
+        id: own.device.id.to_string(),
+        path: own.device.path.clone(),
+        is_working: own.device.state == DeviceState::Adding
+            || own.problem.is_none() && own.device.opened_by == sds.incarnation,
+        is_leaving: own.device.state == DeviceState::Removing,
+    });
+    Daemon {
+        program: Role::Server.program(),
+        id: sds.id.to_string(),
+        name: sds.name.clone(),
+        is_connected: sds.connected,
+        is_in_maintenance: sds.maintenance.is_some(),
+        fault_set: view.fault_sets.iter().find(|set| Some(set.id) == sds.fault_set).map(|set| set.name.clone()),
+        devices: devices.collect(),
+        ..Daemon::default()
+    }
+}

@@ -1,0 +1,80 @@
+//! The start of a daemon's pod. This process becomes the daemon.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+
+use super::{ADMIN_DIRECTORY, Place, config, load_nbd, succeed};
+use crate::core::role::{Role, address};
+
+/// Where the Secret with join tokens is mounted.
+const TOKENS_DIRECTORY: &str = "/run/secrets/join";
+/// The key of a token that an administrator has stored for all nodes.
+const SHARED_TOKEN: &str = "token";
+
+/// A join token, as the operator stores it.
+#[derive(Serialize, Deserialize)]
+pub struct StoredToken {
+    pub token: String,
+    pub issued_s: u64,
+}
+
+/// Marks the error of a daemon that could not join.
+#[derive(Debug)]
+pub struct NoIdentity;
+
+impl std::fmt::Display for NoIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("this daemon has not joined the system")
+    }
+}
+
+/// Returns only if the daemon cannot be started.
+pub fn start(role: Role, place: &Place) -> anyhow::Error {
+    let prepared = config::write(role, place).and_then(|path| {
+        if config::identity(role)?.is_none() {
+            join(role, place, &path).context(NoIdentity)?;
+        }
+        Ok(path)
+    });
+    if role == Role::Client {
+        load_nbd();
+    }
+    prepared.map_or_else(
+        |error| error,
+        |path| replace_with(Command::new(role.program()).args(["run", "--config"]).arg(path)),
+    )
+}
+
+fn join(role: Role, place: &Place, config: &Path) -> anyhow::Result<()> {
+    let read = |key: &str| std::fs::read_to_string(Path::new(TOKENS_DIRECTORY).join(key));
+    let token = match read(&role.token_key(&place.node)) {
+        Ok(text) => serde_json::from_str::<StoredToken>(&text)?.token,
+        Err(_) => read(SHARED_TOKEN).context("there is no join token for it")?,
+    };
+    let mut command = Command::new(role.program());
+    let joined = succeed(command.args(["join", "--config"]).arg(config).env("ASHLAR_JOIN_TOKEN", token.trim()))?;
+    tracing::info!("{}", joined.lines().next().unwrap_or_default());
+    Ok(())
+}
+
+/// Logs in as `admin` at this node's manager, and runs `scli`. Returns only if it cannot.
+pub fn scli(place: &Place, arguments: &[String]) -> anyhow::Error {
+    let command = || {
+        let mut command = Command::new("scli");
+        command.env("ASHLAR_SESSION", std::env::temp_dir().join("session.json"));
+        command
+    };
+    let (manager, authority) =
+        (address(&place.ip, Role::Manager.ports()[0]), Role::Manager.directory() + "/authority.pem");
+    let login =
+        ["login", "--mdm", &manager, "--ca", &authority, "--password-file", &format!("{ADMIN_DIRECTORY}/password")];
+    succeed(command().args(login)).map_or_else(|error| error, |_| replace_with(command().args(arguments)))
+}
+
+fn replace_with(command: &mut Command) -> anyhow::Error {
+    anyhow::Error::new(command.exec()).context(format!("cannot run {}", command.get_program().display()))
+}

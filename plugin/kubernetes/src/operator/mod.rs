@@ -1,0 +1,175 @@
+//! The loop around the decisions: gather the facts, decide, carry out one step.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `cluster` | the Kubernetes API, and the names of our objects |
+//! | `observe` | facts from its objects |
+//! | `act` | actions |
+//! | `pods` | the pods of tasks and guards |
+//! | `events` | notices as Events |
+//! | `election` | the Lease |
+
+mod act;
+mod cluster;
+mod election;
+mod events;
+mod observe;
+mod pods;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::time::Duration;
+
+use anyhow::bail;
+use cluster::Cluster;
+use election::Election;
+use events::Events;
+use observe::Observed;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::core::facts::Facts;
+use crate::core::plan::{Action, Notice, Plan, Step};
+use crate::core::{self, uninstall};
+use crate::managers::Managers;
+
+/// Between two passes that have nothing to do.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The longest time before a failed step is tried again.
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// The port of `/ready`.
+const PORT: u16 = 9614;
+
+/// Which pod this is.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Identity {
+    /// The name of this pod.
+    #[arg(long, env = "POD_NAME")]
+    pub pod: String,
+}
+
+struct Operator {
+    cluster: Cluster,
+    managers: Managers,
+    events: Events,
+    /// The steps that have failed, by their description: when each may be tried again, and its last pause.
+    failed: BTreeMap<String, (Instant, Duration)>,
+}
+
+/// Decides for as long as this replica holds the Lease, until told to end.
+pub async fn run(identity: Identity) -> anyhow::Result<()> {
+    let (mut operator, mut election) = (Operator::new(&identity)?, Election::new(identity.pod));
+    let (installed, is_installed) = watch::channel(false);
+    let has_ipv6 = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+    let address =
+        if has_ipv6 { SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)) } else { (Ipv4Addr::UNSPECIFIED, PORT).into() };
+    tokio::spawn(daemon::metrics::serve_with_readiness(address, || Ok(Vec::new()), move || *is_installed.borrow()));
+    let end = daemon::signal::end()?;
+    let work = async {
+        loop {
+            match operator.pass(&mut election, &installed).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(error) => tracing::warn!("{error:#}"),
+            }
+            sleep(PAUSE).await;
+        }
+    };
+    tokio::select! {
+        () = end => {}
+        () = work => {}
+    }
+    election.resign(&operator.cluster).await
+}
+
+/// The hook of `helm uninstall`.
+pub async fn uninstall(identity: Identity) -> anyhow::Result<()> {
+    let mut operator = Operator::new(&identity)?;
+    // The operator may have been in the middle of a step.
+    let mut quiet_passes = 0;
+    while quiet_passes < 2 {
+        let mut observed = operator.observe().await?;
+        let plan = match uninstall::decide(&observed.facts) {
+            Ok(plan) => plan,
+            Err(message) => {
+                let notice = Notice { node: None, reason: "UninstallRefused", message: message.clone() };
+                operator.events.send(&operator.cluster, &[notice]).await;
+                bail!(message);
+            }
+        };
+        quiet_passes = if plan.steps.is_empty() && !plan.is_waiting { quiet_passes + 1 } else { 0 };
+        if !operator.follow(plan, &mut observed).await {
+            sleep(PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+impl Operator {
+    fn new(identity: &Identity) -> anyhow::Result<Self> {
+        let (cluster, events) = (Cluster::connect()?, Events::new(identity.pod.clone()));
+        Ok(Self { cluster, managers: Managers::default(), events, failed: BTreeMap::new() })
+    }
+
+    /// True if it has changed something.
+    async fn pass(&mut self, election: &mut Election, installed: &watch::Sender<bool>) -> anyhow::Result<bool> {
+        if !election.renew(&self.cluster).await? {
+            installed.send_replace(self.cluster.state().await?.0.is_installed);
+            return Ok(false);
+        }
+        let mut observed = self.observe().await?;
+        installed.send_replace(observed.facts.state.is_installed);
+        self.cluster.allow_privileged_pods().await?;
+        let plan = self.decide(&mut observed.facts).await;
+        Ok(election.is_safe() && self.follow(plan, &mut observed).await)
+    }
+
+    async fn decide(&self, facts: &mut Facts) -> Plan {
+        loop {
+            let plan = core::decide(facts);
+            if plan.questions.is_empty() {
+                return plan;
+            }
+            for question in plan.questions {
+                let advice = self.managers.ask(question.clone()).await;
+                facts.answers.push((question, advice));
+            }
+        }
+    }
+
+    /// Sends the notices, and carries out the first step that has not failed lately. True if there was one.
+    async fn follow(&mut self, plan: Plan, observed: &mut Observed) -> bool {
+        self.events.send(&self.cluster, &plan.notices).await;
+        self.failed.retain(|_, (at, _)| at.elapsed() < RETRY_MAX);
+        let mut steps = plan.steps.into_iter().map(|step| (describe(&step), step));
+        let due = steps.find(|(text, _)| self.failed.get(text).is_none_or(|(at, _)| *at <= Instant::now()));
+        let Some((text, step)) = due else { return false };
+        tracing::info!("step: {text}");
+        for action in step {
+            if let Err(error) = self.act(action, observed).await {
+                let last = self.failed.get(&text).map(|(_, pause)| *pause);
+                let pause = last.map_or(PAUSE / 2, |pause| RETRY_MAX.min(2 * pause));
+                let message = format!("{text}: {error:#}");
+                tracing::warn!("step failed: {message}");
+                // The first failure is often a race that the next pass sees.
+                if last.is_some() {
+                    self.events.send(&self.cluster, &[Notice { node: None, reason: "StepFailed", message }]).await;
+                }
+                self.failed.insert(text, (Instant::now() + pause, pause));
+                break;
+            }
+        }
+        true
+    }
+}
+
+/// A step for the log. No action holds a secret.
+fn describe(step: &Step) -> String {
+    let one = |action: &Action| match action {
+        Action::Save(_) => "Save".to_owned(),
+        Action::Publish(published) => format!("Publish {}", published.managers),
+        Action::Command(command) => format!("{command:?}"),
+        other => format!("{other:?}"),
+    };
+    step.iter().map(one).collect::<Vec<_>>().join(", then ")
+}
