@@ -75,3 +75,9 @@ fn a_block_may_be_lost_if_its_only_copy_in_sync_was_damaged_for_a_moment() {
 fn a_volume_on_a_slow_disk_does_not_count_as_hanging() {
     assert_eq!(run(4849, &Options::default()).failure, None);
 }
+
+/// In this seed the operator adds a disk to a server four seconds after it was cut off from the managers.
+#[test]
+fn the_remedies_heal_a_full_pool_although_a_new_disk_has_to_wait_for_its_server() {
+    assert_eq!(run(7437, &Options::default()).failure, None);
+}

@@ -186,10 +186,21 @@ impl World {
             let node = self.node_of(PeerRole::Sds(sds.id)).ok_or("no such server")?;
             if disk_count(view, sds.id) <= most {
                 let (place, slot) = (node - self.core.plan.mdms, self.plug_in_disk(node));
-                add_device(self, place, slot)?;
+                if let Err(error) = add_device(self, place, slot) {
+                    let device = self.device_of_lost_server(sds.id).ok_or(error)?;
+                    self.core.directory.devices.insert(device, (node, slot));
+                }
             }
         }
         Ok(())
+    }
+
+    /// The new device of a server that has turned out to be disconnected. A server that its peers still reach counts as connected for
+    /// some seconds (F6), and adding a device then times out. The next remedy names the link.
+    fn device_of_lost_server(&self, sds: SdsId) -> Option<DeviceId> {
+        let view = self.view().filter(|view| view.sds.iter().any(|one| one.id == sds && !one.connected))?;
+        let mut devices = view.devices.iter().map(|one| &one.device);
+        devices.rfind(|device| device.sds == sds && device.state == DeviceState::Adding).map(|device| device.id)
     }
 
     fn condition_of(&mut self, device: DeviceId) -> Result<&mut Condition, String> {
