@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the installation.
+# docs/kubernetes.md explains the installation. Sizes and durations are a whole number with one unit: 1536MiB, 90m.
 
 global:
   # Built by tools/image/kubernetes. The tag defaults to the chart's appVersion.

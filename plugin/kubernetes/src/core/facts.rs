@@ -114,8 +114,12 @@ pub struct Pod {
     /// Of the template that it was made from.
     pub revision: String,
     pub created_s: u64,
+    /// Since when its container has been running.
+    pub started_s: Option<u64>,
     pub run: Run,
     pub is_ready: bool,
+    /// Kubelet has failed to start it, or delays its restarts. A single crash or a reboot does not count.
+    pub keeps_failing: bool,
     /// It will never run again.
     pub is_finished: bool,
     pub is_terminating: bool,

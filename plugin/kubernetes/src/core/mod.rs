@@ -40,6 +40,9 @@ mod upgrades;
 use facts::{Facts, PodKind};
 use plan::{Plan, Planner};
 
+/// When a daemon that runs and is not connected is reported.
+const CONNECTED_WITHIN_S: u64 = 60;
+
 /// What the operator should do next.
 pub fn decide(facts: &Facts) -> Plan {
     if facts.state.uninstalling == Some(facts.settings.revision) {
@@ -64,14 +67,31 @@ pub fn decide(facts: &Facts) -> Plan {
 }
 
 impl Planner<'_> {
-    /// Reports daemons that do not run. Such a pod is replaced at once if its template has changed.
+    /// Reports daemons that do not work. One that keeps failing gets a changed template at once, unless that is being tried elsewhere.
     fn watch_pods(&mut self) {
-        for pod in &self.facts.pods {
-            let (PodKind::Daemon(role), Some(why)) = (pod.kind, pod.failure()) else { continue };
-            if self.facts.templates.get(&role).is_some_and(|template| template.revision != pod.revision) {
+        let facts = self.facts;
+        for pod in facts.pods.iter().filter(|pod| !pod.is_terminating && !pod.is_ready) {
+            let (PodKind::Daemon(role), name) = (pod.kind, &pod.name) else { continue };
+            let is_outdated = facts.templates.get(&role).is_some_and(|template| template.revision != pod.revision);
+            if is_outdated && pod.keeps_failing && pod.failure().is_some() && facts.state.restart.is_none() {
                 self.step([plan::delete(pod)]);
             }
-            self.notice(Some(&pod.node), "DaemonFails", format!("The pod {} does not run: {why}", pod.name));
+            let had_token =
+                facts.tokens.get(&role.token_key(&pod.node)).is_some_and(|issued_s| *issued_s < pod.created_s);
+            let is_expected = self.known(&pod.node).leaving.contains(&role) || pod.lacks_identity() && !had_token;
+            let is_disconnected = self.daemon(&pod.node, role).is_some_and(|daemon| !daemon.is_connected);
+            if let Some(why) = pod.failure().filter(|_| pod.keeps_failing && !is_expected) {
+                self.notice(Some(&pod.node), "DaemonFails", format!("The pod {name} does not run: {why}"));
+            } else if is_disconnected
+                && pod.started_s.is_some_and(|started_s| facts.now_s >= started_s + CONNECTED_WITHIN_S)
+            {
+                let remedy = "Its log says why. If its certificate is rejected, see \"Joining a daemon again\" in docs/kubernetes.md";
+                self.notice(
+                    Some(&pod.node),
+                    "DaemonDisconnected",
+                    format!("The pod {name} runs, but is not connected. {remedy}"),
+                );
+            }
         }
     }
 }

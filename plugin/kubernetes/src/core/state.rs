@@ -45,6 +45,7 @@ pub struct NodeState {
     pub survey: Option<Survey>,
     /// A digest of the image, the settings and the boot that the survey was made with.
     pub survey_key: String,
+    pub surveyed_s: u64,
     /// The disks of the survey that have become devices.
     pub added: BTreeSet<String>,
     /// The ids of the daemons that have joined.

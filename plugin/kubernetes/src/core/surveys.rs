@@ -5,6 +5,9 @@ use super::plan::Planner;
 use super::role::{Label, Role, STATE_DIRECTORY, digest};
 use super::task::{Survey, Task};
 
+/// How often a node that is left out is surveyed again.
+const REPEAT_S: u64 = 120;
+
 impl<'a> Planner<'a> {
     /// The nodes that are selected, labelled by hand, or have daemons.
     pub(super) fn own_nodes(&self) -> Vec<&'a Node> {
@@ -40,16 +43,19 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn survey_nodes(&mut self) {
+        let now_s = self.facts.now_s;
         for node in self.own_nodes() {
             if let Some(survey) = self.current_survey(node) {
-                self.report(node, survey);
-                continue;
+                let is_left_out = self.report(node, survey);
+                if !is_left_out || now_s < self.known(&node.name).surveyed_s + REPEAT_S {
+                    continue;
+                }
             }
             let (task, key) = self.survey_task(node);
             match self.task(node, task).map(serde_json::from_str::<Survey>) {
                 Some(Ok(survey)) => self.save(|state| {
                     let known = state.node(&node.name);
-                    (known.survey, known.survey_key) = (Some(survey), key);
+                    (known.survey, known.survey_key, known.surveyed_s) = (Some(survey), key, now_s);
                     known.added.clear();
                 }),
                 Some(Err(error)) => {
@@ -60,29 +66,34 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn report(&mut self, node: &Node, survey: &Survey) {
+    /// True if the node cannot take a role that it should have.
+    fn report(&mut self, node: &Node, survey: &Survey) -> bool {
         let name = Some(node.name.as_str());
         if let Some(other) = self.other_system(survey) {
-            let remedy = format!("if its data is no longer needed, empty {STATE_DIRECTORY} there and reboot the node");
+            let remedy = format!("if its data is no longer needed, empty {STATE_DIRECTORY} there");
             self.notice(
                 name,
                 "OldIdentity",
                 format!("The node is left out. It belongs to the system {other}: {remedy}"),
             );
-            return;
+            return true;
+        }
+        if !survey.warnings.is_empty() {
+            self.notice(name, "NodeLimited", survey.warnings.join(" "));
         }
         let is_open = |role: Role| {
             matches!(node.label(role), None | Some(Label::Yes)) && !self.known(&node.name).daemons.contains_key(&role)
         };
-        let obstacles = survey.obstacles.iter().filter(|(role, _)| **role != Role::SecondServer && is_open(**role));
+        let is_wanted = |role: Role| {
+            is_open(role) && !self.can_take(node, role) && (role != Role::SecondServer || self.needs_second_server())
+        };
+        let obstacles = survey.obstacles.iter().filter(|(role, _)| is_wanted(**role));
         let texts: Vec<String> =
             obstacles.map(|(role, why)| format!("It cannot be a {}: {why}.", role.word())).collect();
         if !texts.is_empty() {
             self.notice(name, "NodeUnfit", texts.join(" "));
         }
-        if !survey.warnings.is_empty() {
-            self.notice(name, "NodeLimited", survey.warnings.join(" "));
-        }
+        !texts.is_empty()
     }
 
     /// The id of another system than ours that the node belongs to.
@@ -102,7 +113,11 @@ impl<'a> Planner<'a> {
             Some(label) => label == Label::Yes,
             None => node.is_selected(&self.facts.settings),
         };
-        let is_fit = |survey: &Survey| !survey.obstacles.contains_key(&role) && !survey.packaged.contains(&role);
+        // A server that has lost only its identity needs no blank disk.
+        let has_devices = self.joining_daemon(&node.name, role).is_some_and(|daemon| !daemon.devices.is_empty());
+        let is_fit = |survey: &Survey| {
+            (has_devices || !survey.obstacles.contains_key(&role)) && !survey.packaged.contains(&role)
+        };
         is_allowed
             && (self.known(&node.name).daemons.contains_key(&role) || self.usable_survey(node).is_some_and(is_fit))
     }

@@ -53,7 +53,7 @@ fn join(role: Role, place: &Place, config: &Path) -> anyhow::Result<()> {
     let read = |key: &str| std::fs::read_to_string(Path::new(TOKENS_DIRECTORY).join(key));
     let token = match read(&role.token_key(&place.node)) {
         Ok(text) => serde_json::from_str::<StoredToken>(&text)?.token,
-        Err(_) => read(SHARED_TOKEN).context("there is no join token for it")?,
+        Err(_) => read(SHARED_TOKEN).ok().context("there is no join token for it")?,
     };
     let mut command = Command::new(role.program());
     let joined = succeed(command.args(["join", "--config"]).arg(config).env("ASHLAR_JOIN_TOKEN", token.trim()))?;
@@ -72,7 +72,9 @@ pub fn scli(place: &Place, arguments: &[String]) -> anyhow::Error {
         (address(&place.ip, Role::Manager.ports()[0]), Role::Manager.directory() + "/authority.pem");
     let login =
         ["login", "--mdm", &manager, "--ca", &authority, "--password-file", &format!("{ADMIN_DIRECTORY}/password")];
-    succeed(command().args(login)).map_or_else(|error| error, |_| replace_with(command().args(arguments)))
+    succeed(command().args(login))
+        .context("cannot log in with the password in the Secret ashlar-admin")
+        .map_or_else(|error| error, |_| replace_with(command().args(arguments)))
 }
 
 fn replace_with(command: &mut Command) -> anyhow::Error {

@@ -140,6 +140,8 @@ fn pod(pod: &k8s::Pod) -> Option<Pod> {
     };
     let status = pod.status.as_ref()?;
     let mut conditions = status.conditions.iter().flatten();
+    let mut waiting = status.container_statuses.iter().flatten().filter_map(|one| one.state.as_ref()?.waiting.as_ref());
+    let running = status.container_statuses.iter().flatten().find_map(|one| one.state.as_ref()?.running.as_ref());
     Some(Pod {
         name: pod.name_any(),
         uid: pod.uid()?,
@@ -147,8 +149,11 @@ fn pod(pod: &k8s::Pod) -> Option<Pod> {
         kind,
         revision: pod.annotations().get(REVISION_ANNOTATION).cloned().unwrap_or_default(),
         created_s: pod.creation_timestamp()?.0.as_second().try_into().ok()?,
+        started_s: running.and_then(|running| running.started_at.as_ref()?.0.as_second().try_into().ok()),
         run: run(status),
         is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+        keeps_failing: waiting
+            .any(|waiting| waiting.reason.as_ref().is_some_and(|reason| reason != "ContainerCreating")),
         is_finished: matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")),
         is_terminating: pod.metadata.deletion_timestamp.is_some(),
         has_finalizer: pod.finalizers().iter().any(|name| name == FINALIZER),

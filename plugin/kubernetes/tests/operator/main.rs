@@ -272,3 +272,15 @@ fn uninstalling_is_refused_for_a_wrong_id_and_erases_only_with_the_right_one() {
         assert!(world.hosts.values().all(|host| host.identities.is_empty() == (id == "system")));
     }
 }
+
+#[test]
+fn a_node_joins_by_itself_once_its_obstacle_is_gone() {
+    let mut world = World::new(1, 3);
+    world.host("node3").obstacles.insert(Role::Server, "port 7072 is in use".to_owned());
+    world.settle();
+    assert!(world.names(Role::Server) == ["node1", "node2"] && world.says("NodeUnfit", "7072"));
+    world.host("node3").obstacles.clear();
+    world.facts.now_s += 120;
+    world.settle();
+    assert_eq!(world.names(Role::Server), ["node1", "node2", "node3"]);
+}

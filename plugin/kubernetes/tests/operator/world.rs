@@ -18,6 +18,7 @@ use random::Random;
 pub struct Host {
     pub identities: BTreeMap<Role, Identity>,
     pub files: BTreeSet<Role>,
+    pub obstacles: BTreeMap<Role, String>,
 }
 
 pub struct World {
@@ -192,6 +193,8 @@ impl World {
             created_s,
             run,
             is_ready,
+            started_s: None,
+            keeps_failing: true,
             is_finished,
             is_terminating,
             has_finalizer,
@@ -381,8 +384,15 @@ impl World {
                 };
                 let blank = Role::SERVERS.into_iter().take(files as usize).filter(|role| !is_in_use(role));
                 let files = blank.map(|role| (role, 1 << 30)).collect();
-                let survey =
-                    Survey { version: pod.revision.clone(), identities, authority_pem, files, ..Survey::default() };
+                let obstacles = self.hosts[node].obstacles.clone();
+                let survey = Survey {
+                    version: pod.revision.clone(),
+                    obstacles,
+                    identities,
+                    authority_pem,
+                    files,
+                    ..Survey::default()
+                };
                 return serde_json::to_string(&survey).expect("JSON");
             }
             Task::CreateSystem if !identities.contains_key(&Role::Manager) => {
