@@ -82,6 +82,8 @@ fn build(config: &AttachConfig, volume: &VolumeSpec, file: &Path, cache: WriteCa
         Some(libc::ENOTCONN) => died(file),
         _ => failed(format!("cannot open {}", file.display()))(error),
     })?;
+    // As in `resize`: without a stat, older kernels make a device of size 0.
+    backing.metadata().map_err(failed(format!("cannot get the size of {}", file.display())))?;
     let index = loop_device::configure(&backing, volume.read_only).map_err(failed("cannot set up a loop device"))?;
     let record = Record {
         volume: volume.clone(),
