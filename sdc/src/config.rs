@@ -12,8 +12,8 @@ use crate::jobs::stores::{self, StoreConfig};
 
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, managers, control_socket, nbd_socket, nbd_mode, nbd_group, nbd_network, \
-                    run_directory, holder_cgroup, metrics_listen, data_threads, attach, attach_volumes, encryption, \
-                    backup_stores";
+                    run_directory, holder_cgroup, detach_at_shutdown, metrics_listen, data_threads, attach, \
+                    attach_volumes, encryption, backup_stores";
 
 /// `sdc.toml`. Unknown keys are refused.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -47,6 +47,9 @@ pub struct Config {
     pub run_directory: Option<PathBuf>,
     /// The control group of the processes that must outlive the daemon's container; the daemon's own if left out.
     pub holder_cgroup: Option<String>,
+    /// In a container: detach all volumes if the daemon is stopped because the host shuts down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub detach_at_shutdown: bool,
     /// ip:port where Prometheus finds metrics; nowhere if left out.
     pub metrics_listen: Option<String>,
     /// Threads that carry I/O; by the number of processors if left out.

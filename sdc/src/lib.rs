@@ -5,6 +5,7 @@
 //! | [`config`], [`check`] | the configuration file, and `sdc check` |
 //! | [`access`] | who may open the NBD socket |
 //! | [`cgroup`] | the control group of processes that outlive a container |
+//! | `host_shutdown` | the shutdown of the host, in a pod |
 //! | [`export`] | an open volume as the NBD server sees it |
 //! | [`volume_task`] | the task of one mapped volume: serve, attach, resize, take away |
 //! | [`jobs`] | the tasks of moves, backups and restores |
@@ -22,6 +23,7 @@ pub mod cgroup;
 pub mod check;
 pub mod config;
 pub mod export;
+mod host_shutdown;
 pub mod jobs;
 pub mod local;
 pub mod manager;

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use crate::access::Group;
 use crate::config::{Config, NbdNetwork};
 use crate::data_thread::DataThreads;
+use crate::host_shutdown;
 use crate::identity::{self, Membership};
 use crate::jobs;
 use crate::link::SystemLink;
@@ -70,7 +71,7 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     let cluster: Arc<dyn Cluster> = link.clone();
     let threads = DataThreads::start_with(config.data_threads, &cluster, membership.system, membership.sdc)?;
     let attach = attach_config(&config, &membership)?;
-    let name = config.name.clone();
+    let (name, in_pod) = (config.name.clone(), config.detach_at_shutdown.then(|| config.control_socket.clone()));
     let manager =
         Arc::new(Manager::new(config, guid, membership.system, link.clone(), threads, metrics.clone(), attach));
     let (registered, is_registered) = watch::channel(false);
@@ -107,7 +108,16 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
     let reporting = manager.clone();
     tokio::spawn(async move { reporting.host().report(|| reporting.unserved()).await });
     tracing::info!(%guid, socket = %manager.nbd_socket().display(), "serving");
-    daemon::signal::end()?.await;
+    let end = daemon::signal::end()?;
+    if in_pod.is_some() {
+        host_shutdown::prepare().await;
+    }
+    end.await;
+    if let Some(socket) = in_pod
+        && let Err(error) = host_shutdown::detach_if_stopping(&socket).await
+    {
+        tracing::error!("cannot prepare for a shutdown of the host: {error:#}");
+    }
     tracing::info!("shutting down: finishing requests in progress; devices stay attached for the next start");
     manager.server().shutdown(Ending::Resume, SHUTDOWN_GRACE).await;
     Ok(())

@@ -35,6 +35,33 @@ const HELP: &str = "Queries the data client of this host; compatible with ScaleI
 says. Then it writes out their cached data and detaches them by force.
 ";
 
+/// Whose mounts are meant.
+#[derive(Clone, Copy)]
+enum Mounts {
+    Own,
+    /// Those of process 1, for a privileged container that sees the host's processes.
+    Host,
+}
+
+impl Mounts {
+    fn table(self) -> &'static str {
+        match self {
+            Self::Own => "/proc/self/mountinfo",
+            Self::Host => "/proc/1/mountinfo",
+        }
+    }
+
+    fn umount(self, point: &Path) -> Command {
+        let (program, options) = match self {
+            Self::Own => ("umount", &[][..]),
+            Self::Host => ("nsenter", &["--mount", "--target=1", "umount"][..]),
+        };
+        let mut command = Command::new(program);
+        command.args(options).arg(point);
+        command
+    }
+}
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match run(&arguments).and_then(|text| Ok(print(&text)?)) {
@@ -56,14 +83,16 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
         // For udev: see sdc/udev.
         ["--query_links", device] => {
             let former = std::env::var(ALIASES).unwrap_or_default();
-            let is_mounted = mount_points(Path::new(device)).is_ok_and(|points| !points.is_empty());
+            let is_mounted = mount_points(Path::new(device), Mounts::Own).is_ok_and(|points| !points.is_empty());
             query_links(&Links::of_system(0), device, &former, is_mounted)?
         }
         // For the host's shutdown: see sdc/systemd.
-        ["--detach_all"] => detach_all(LET_GO)?,
+        ["--detach_all"] => detach_all(LET_GO, Mounts::Own)?,
+        // For a data client in a pod: see `detach_at_shutdown`.
+        ["--detach_all", "--host_mounts"] => detach_all(LET_GO, Mounts::Host)?,
         ["--detach_all", "--wait", seconds] => {
             let seconds: u32 = seconds.parse().context("--wait takes a whole number of seconds")?;
-            detach_all(Duration::from_secs(seconds.into()))?
+            detach_all(Duration::from_secs(seconds.into()), Mounts::Own)?
         }
         ["--rescan"] => match ask_here(&LocalRequest::Rescan)? {
             LocalAnswer::Done => String::new(),
@@ -80,7 +109,7 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
 
 /// Unmounts the file systems on volumes and detaches their devices. Remaining users get a grace period; then the device is
 /// synced and detached by force, because a device without a server would hang the host.
-fn detach_all(grace: Duration) -> anyhow::Result<String> {
+fn detach_all(grace: Duration, mounts: Mounts) -> anyhow::Result<String> {
     let deadline = Instant::now() + grace;
     loop {
         let devices: Vec<_> =
@@ -92,7 +121,7 @@ fn detach_all(grace: Duration) -> anyhow::Result<String> {
         std::thread::scope(|scope| {
             for (volume, device) in devices {
                 scope.spawn(move || {
-                    if let Err(error) = detach(volume, Path::new(&device), deadline) {
+                    if let Err(error) = detach(volume, Path::new(&device), deadline, mounts) {
                         eprintln!("drv_cfg: {error:#}");
                     }
                 });
@@ -102,11 +131,11 @@ fn detach_all(grace: Duration) -> anyhow::Result<String> {
     }
 }
 
-fn detach(volume: VolumeId, device: &Path, deadline: Instant) -> anyhow::Result<()> {
+fn detach(volume: VolumeId, device: &Path, deadline: Instant, mounts: Mounts) -> anyhow::Result<()> {
     loop {
-        for point in mount_points(device)? {
+        for point in mount_points(device, mounts)? {
             // What is still in use is tried again, and `umount` says by whom. It may wait for writes that nobody answers any more.
-            run_until(Command::new("umount").arg(&point), deadline + WRITTEN_WITHIN)?;
+            run_until(&mut mounts.umount(&point), deadline + WRITTEN_WITHIN)?;
         }
         let force = Instant::now() > deadline;
         if force && let Err(error) = write_out(device, deadline + WRITTEN_WITHIN) {
@@ -146,8 +175,8 @@ fn run_until(command: &mut Command, until: Instant) -> anyhow::Result<bool> {
 }
 
 /// Where a device and its partitions are mounted, the innermost first.
-fn mount_points(device: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").context("cannot read the mount table")?;
+fn mount_points(device: &Path, mounts: Mounts) -> anyhow::Result<Vec<PathBuf>> {
+    let table = std::fs::read_to_string(mounts.table()).context("cannot read the mount table")?;
     let name = device.file_name().unwrap_or_default();
     // A partition's folder is in that of its disk.
     let is_of = |folder: PathBuf| {

@@ -9,6 +9,7 @@ use cluster::shell;
 use cluster::system::{Options, System, with_system};
 
 pub mod disks;
+pub mod pods;
 mod whole;
 
 use crate::initrd;
@@ -96,7 +97,13 @@ impl Host<'_> {
     /// The last words of the host, on the standard error.
     fn complain(&mut self) {
         eprintln!("---- console ----\n{}", self.machine.console());
-        for line in ["systemctl list-jobs", "systemctl --failed", "ip -br addr", "journalctl -b --no-pager -n 80"] {
+        for line in [
+            "systemctl list-jobs",
+            "systemctl --failed",
+            "ip -br addr",
+            "journalctl -b --no-pager -n 80",
+            "tail -n 30 /var/lib/pods/*/log",
+        ] {
             match self.machine.try_run(line, Duration::from_secs(60)) {
                 Ok(done) => eprintln!("---- {line} ----\n{}", done.text),
                 Err(error) => eprintln!("---- {line}: {error:#}"),

@@ -81,6 +81,18 @@ enum Command {
         #[arg(long)]
         disk: PathBuf,
     },
+    /// Boot a host with systemd whose data client runs in a container.
+    Pods {
+        /// A kernel package of Debian, unpacked; several run side by side.
+        #[arg(long, required = true)]
+        kernel: Vec<PathBuf>,
+        /// The disk that `tests/guest/image` has made.
+        #[arg(long)]
+        disk: PathBuf,
+        /// Run only the stories whose names contain this, after the first.
+        #[arg(long, default_value = "", hide_default_value = true)]
+        only: String,
+    },
     /// In the guest: heavy file activity in a directory until a file appears.
     Churn {
         /// Where.
@@ -130,6 +142,9 @@ fn main() -> ExitCode {
         }
         Command::Hosts { kernel, disk, only } => hosts::run(&kernel, &disk, only.as_deref()),
         Command::Disks { kernel, disk } => kernel.iter().try_for_each(|kernel| hosts::disks::run(kernel, &disk)),
+        Command::Pods { kernel, disk, only } => {
+            steps::side_by_side(&kernel, |_, kernel| hosts::pods::run(kernel, &disk, &only))
+        }
         Command::Ask { request } => work::ask(&request),
         Command::Churn { directory, until, threads } => work::churn::run(&directory, &until, threads),
         Command::Check { directory } => work::churn::check(&directory),

@@ -25,3 +25,9 @@ fn every_step_holds_on_every_kernel() {
 fn nvme_disks_show_their_health_and_survive_their_removal() {
     run("tests/guest/run", &["disks"]);
 }
+
+#[test]
+#[ignore = "long: emulates 50 starts of a container on each kernel"]
+fn a_data_client_in_a_pod_keeps_volumes_through_its_restarts_and_a_reboot() {
+    run("tests/guest/run", &["pods"]);
+}

@@ -43,6 +43,7 @@ fn table(role: Role, place: &Place, keys: &[String]) -> Table {
     let mut set = |key: &str, value: toml::Value| drop(table.insert(key.to_owned(), value));
     if role == Role::Client {
         set("holder_cgroup", "ashlar-holders".into());
+        set("detach_at_shutdown", true.into());
         let key = |name: &String| {
             let file = format!("{KEYS_DIRECTORY}/{name}");
             (name.clone(), toml! { file = file }.into())
