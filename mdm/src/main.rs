@@ -82,7 +82,8 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
                     ];
                     if arguments.map.is_some() {
                         lines.push(
-                            "Join all data clients again, and add all users again. Only admin exists.".to_owned(),
+                            "Join all data clients again, and add all users and quotas again. Only admin exists."
+                                .to_owned(),
                         );
                     } else if !rescued.former.is_empty() {
                         lines.push("Repeat recent changes to users and passwords: they may be missing.".to_owned());

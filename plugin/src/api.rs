@@ -253,7 +253,7 @@ impl Api {
 }
 
 fn find<'a>(view: &'a SystemView, name: &str) -> Option<&'a Volume> {
-    view.volumes.iter().find(|volume| labels::is_named(volume, name))
+    labels::Owner::Docker.find(view, name)
 }
 
 fn is_made(volume: &Volume) -> bool {

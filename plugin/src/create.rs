@@ -13,7 +13,7 @@ use mdm_api::model::{AccessMode, Mapping, Volume};
 use mdm_client::ClientError;
 use tokio::time::Instant;
 
-use crate::core::labels::Spec;
+use crate::core::labels::{Owner, Spec};
 use crate::core::options::{self, Given};
 use crate::core::placement::{self, Defaults};
 use crate::core::{labels, names};
@@ -45,7 +45,7 @@ pub async fn create(
     // Twice: the volume may be made, or be removed, between the look and the command.
     for _ in 0..2 {
         let view = system.view(left(until)).await.map_err(|error| error.to_string())?;
-        if let Some(volume) = view.volumes.iter().find(|volume| labels::is_named(volume, name)) {
+        if let Some(volume) = Owner::Docker.find(&view, name) {
             return compare(&view, volume, name, &given);
         }
         names::check_new(name).map_err(|error| error.to_string())?;
@@ -80,6 +80,11 @@ pub async fn create(
         }
     }
     let own = names::system_name(name);
+    if system.last_view().is_some_and(|view| view.volumes.iter().all(|volume| volume.name != own)) {
+        return Err(format!(
+            "the name '{own}' is taken by a volume outside this account's project: choose another name"
+        ));
+    }
     Err(format!(
         "the name '{own}' is taken by a volume that was not created for Docker: choose another name, or hand it over with `scli volume label {own} --key {} --value {name}`",
         labels::NAME
@@ -96,8 +101,7 @@ async fn copy(
     until: Instant,
 ) -> Result<bool, String> {
     let is_called = |volume: &&Volume| !volume.removing && (volume.name == source || volume.id.to_string() == source);
-    let all = &view.volumes;
-    let found = all.iter().find(|volume| labels::is_named(volume, source)).or_else(|| all.iter().find(is_called));
+    let found = Owner::Docker.find(view, source).or_else(|| view.volumes.iter().find(is_called));
     let source = found.ok_or_else(|| format!("there is no volume or snapshot '{source}' to clone"))?;
     if let Some(option) =
         ["fstype", "mkfs-opts", "encryption-key", "pool", "copies", "size"].iter().find(|o| given.get(o).is_some())
@@ -175,7 +179,7 @@ fn compare(view: &SystemView, volume: &Volume, name: &str, given: &Given) -> Res
 /// Removes a volume that nothing of is left on this host, by a time; says why not.
 pub async fn remove(system: &System, name: &str, until: Instant) -> Result<(), String> {
     let view = system.view(left(until)).await.map_err(|error| error.to_string())?;
-    let Some(volume) = view.volumes.iter().find(|volume| labels::is_named(volume, name)) else {
+    let Some(volume) = Owner::Docker.find(&view, name) else {
         return Err(format!("there is no volume '{name}'"));
     };
     let hosts: Vec<String> = view

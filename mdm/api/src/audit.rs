@@ -55,6 +55,9 @@ pub struct AuditLine {
     /// Its number, counted together with [events](crate::event::Event); 0: written down by an earlier release.
     #[serde(rename = "s", default, skip_serializing_if = "is_zero")]
     pub number: u64,
+    /// The project that the account was limited to.
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// Longest text in a line, in bytes.
@@ -65,7 +68,7 @@ impl AuditLine {
     pub fn new(by: By, at_s: u64, action: &str) -> Self {
         let By { account, address } = by;
         let (objects, detail, refusal) = Default::default();
-        Self { at_s, account, address, action: action.to_owned(), objects, detail, refusal, number: 0 }
+        Self { at_s, account, address, action: action.to_owned(), objects, detail, refusal, number: 0, project: None }
     }
 
     /// The same, refused.

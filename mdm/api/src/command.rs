@@ -34,6 +34,7 @@ use crate::model::{
 use crate::mute::Mute;
 use crate::places::{Place, PlacesOf};
 use crate::policy::{PolicyChange, PolicySettings, PolicyView};
+use crate::project::{Amount, ProjectView};
 use crate::release::DaemonVersion;
 use crate::task::{TaskEvent, TaskId};
 
@@ -416,6 +417,36 @@ pub enum AdminCommand {
         policy: ObjectRef,
         change: PolicyChange,
     },
+    AddProject {
+        name: String,
+        quota: Amount,
+    },
+    /// `None`: as it is. 0: no limit.
+    SetProjectQuota {
+        project: ObjectRef,
+        bytes: Option<u64>,
+        volumes: Option<u64>,
+    },
+    RemoveProject {
+        project: ObjectRef,
+    },
+    /// Moves a volume with all its snapshots and clones into a project, or out of all.
+    SetVolumeProject {
+        volume: ObjectRef,
+        project: Option<ObjectRef>,
+    },
+    /// As `AddUser`, for an account that is limited to a project.
+    AddProjectUser {
+        name: String,
+        role: UserRole,
+        password_hash: String,
+        project: ObjectRef,
+    },
+    /// Limits an account to a project, or lifts the limit.
+    SetUserProject {
+        user: ObjectRef,
+        project: Option<ObjectRef>,
+    },
 }
 
 /// A snapshot to be taken.
@@ -589,6 +620,8 @@ pub enum Query {
     WhySlow(ObjectRef),
     /// How far is a job?
     Job(JobId),
+    /// Which project is the caller limited to? Any member answers.
+    Scope,
 }
 
 /// An answer to a question.
@@ -613,6 +646,7 @@ pub enum QueryAnswer {
     Places(Vec<Place>),
     WhySlow(Explanation),
     Job(Box<JobView>),
+    Scope(Option<String>),
 }
 
 /// Everything there is to see, at one revision.
@@ -682,6 +716,12 @@ pub struct SystemView {
     /// Policies for snapshots and backups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<PolicyView>,
+    /// Projects, in the order of their names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub projects: Vec<ProjectView>,
+    /// The project that the caller is limited to. The view then has no other volumes, and no servers, devices or alerts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
 }
 
 impl SystemView {

@@ -240,6 +240,8 @@ impl Request {
     /// does not know.
     pub fn since(&self) -> u16 {
         match self {
+            Self::Admin { command, .. } if command.is_about_projects() => 9,
+            Self::Query(Query::Scope) => 9,
             Self::Admin { command: AdminCommand::ClearDeviceError { .. }, .. } => 9,
             Self::Admin { command: AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. }, .. }
             | Self::Daemon { command: DaemonCommand::DeviceGrown { .. }, .. } => 9,

@@ -78,6 +78,8 @@ id!(/// A job: a move, a backup or a restore.
     JobId);
 id!(/// A policy for snapshots or backups.
     PolicyId);
+id!(/// A project: a set of volumes with a quota.
+    ProjectId);
 
 /// A placement group: the unit of replication and of write order. The index counts from 0 within the pool.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]

@@ -41,6 +41,7 @@ pub mod password;
 pub mod placement;
 pub mod places;
 pub mod policy;
+pub mod project;
 pub mod recollection;
 pub mod release;
 pub mod remedy;

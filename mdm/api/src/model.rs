@@ -422,6 +422,9 @@ pub struct Volume {
     /// Set if it is a temporary volume of this job. It is removed when the job no longer needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobId>,
+    /// The name of its project. Its snapshots and clones have the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -574,6 +577,9 @@ pub struct User {
     pub name: String,
     /// Its rights.
     pub role: UserRole,
+    /// The name of the project that it is limited to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// A key of a protection domain, shared by its servers, under which the metadata manager signs tickets.

@@ -38,6 +38,19 @@ impl AdminCommand {
         self.described().1
     }
 
+    /// True if it changes projects, or what belongs to them.
+    pub fn is_about_projects(&self) -> bool {
+        matches!(
+            self,
+            Self::AddProject { .. }
+                | Self::SetProjectQuota { .. }
+                | Self::RemoveProject { .. }
+                | Self::SetVolumeProject { .. }
+                | Self::AddProjectUser { .. }
+                | Self::SetUserProject { .. }
+        )
+    }
+
     fn described(&self) -> (&'static str, UserRole) {
         match self {
             Self::RenameSystem { .. } => ("rename_system", Administrator),
@@ -81,7 +94,8 @@ impl AdminCommand {
             Self::MapVolume { .. } => ("map_volume", Configure),
             Self::UnmapVolume { .. } => ("unmap_volume", Configure),
             Self::SetMappingLimits { .. } => ("set_mapping_limits", Configure),
-            Self::AddUser { .. } => ("add_user", Security),
+            Self::AddUser { .. } | Self::AddProjectUser { .. } => ("add_user", Security),
+            Self::SetUserProject { .. } => ("set_user_project", Security),
             Self::RemoveUser { .. } => ("remove_user", Security),
             Self::SetPassword { .. } => ("set_password", Security),
             Self::RemoveJoinToken { .. } => ("remove_join_token", Administrator),
@@ -107,6 +121,10 @@ impl AdminCommand {
             Self::AllowJobs { .. } => ("allow_jobs", Administrator),
             Self::AddPolicy { .. } => ("add_policy", Configure),
             Self::ChangePolicy { .. } => ("change_policy", Configure),
+            Self::AddProject { .. } => ("add_project", Administrator),
+            Self::SetProjectQuota { .. } => ("set_project_quota", Administrator),
+            Self::RemoveProject { .. } => ("remove_project", Administrator),
+            Self::SetVolumeProject { .. } => ("set_volume_project", Administrator),
         }
     }
 }
@@ -136,7 +154,9 @@ impl Request {
         match self {
             Self::Admin { command, .. } => Some(command.role()),
             Self::Query(Query::System | Query::SystemSince(_) | Query::Cluster | Query::Events(_)) => Some(Monitor),
-            Self::Query(Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_)) => Some(Monitor),
+            Self::Query(Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_) | Query::Scope) => {
+                Some(Monitor)
+            }
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),
@@ -159,7 +179,7 @@ mod tests {
     use super::*;
     use crate::command::ObjectRef;
     use crate::invite::TokenOrder;
-    use crate::verbs::{AccountChange, Call, VERBS, Values};
+    use crate::verbs::{Call, VERBS, Values};
 
     #[test]
     fn a_role_includes_the_ones_before_it_but_security_is_apart() {
@@ -184,12 +204,7 @@ mod tests {
             let (request_id, password_hash) = (1, String::new());
             let request = match (verb.make)(&values).unwrap() {
                 Call::Change(command) => Request::Admin { request_id, command },
-                Call::Account(AccountChange::Add { name, role }) => {
-                    Request::Admin { request_id, command: AdminCommand::AddUser { name, role, password_hash } }
-                }
-                Call::Account(AccountChange::SetPassword { user }) => {
-                    Request::Admin { request_id, command: AdminCommand::SetPassword { user, password_hash } }
-                }
+                Call::Account(change) => Request::Admin { request_id, command: change.command(password_hash) },
                 Call::List | Call::Show(ObjectRef(_)) if verb.noun == "user" => Request::Query(Query::Users),
                 Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
                 Call::List | Call::Show(_) | Call::Status => Request::Query(Query::System),

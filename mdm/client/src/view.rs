@@ -2,7 +2,7 @@
 //!
 //! Always true: the volumes are those of one revision, whole, whichever order answers come in.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,18 +14,43 @@ use mdm_api::model::Volume;
 
 use super::leader::ClientError;
 
-/// The cached view, shared by all callers.
+/// The most projects whose views are kept at once.
+const SCOPES_MAX: usize = 16;
+
+/// The cached view, shared by all callers. Callers with different projects never get each other's volumes.
 #[derive(Default)]
-pub struct SystemCache(Mutex<Seen>);
+pub struct SystemCache(Mutex<Scopes>);
+
+#[derive(Default)]
+struct Scopes {
+    views: BTreeMap<Option<String>, Seen>,
+    /// The scope of the last answer.
+    last: Option<String>,
+}
+
+impl Scopes {
+    fn seen(&mut self, scope: &Option<String>) -> &mut Seen {
+        if self.views.len() > SCOPES_MAX && !self.views.contains_key(scope) {
+            self.views.retain(|scope, _| scope.is_none());
+        }
+        self.views.entry(scope.clone()).or_default()
+    }
+}
 
 impl SystemCache {
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, Scopes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What was seen last.
     pub fn last(&self) -> Option<Arc<SystemView>> {
-        self.lock().0.clone()
+        let scope = self.lock().last.clone();
+        self.last_of(&scope)
+    }
+
+    /// What was seen last by a caller with this project, or without one.
+    pub fn last_of(&self, scope: &Option<String>) -> Option<Arc<SystemView>> {
+        self.lock().views.get(scope)?.0.clone()
     }
 
     /// The system as it is now, by asking for what has changed.
@@ -33,12 +58,16 @@ impl SystemCache {
     where
         F: Future<Output = Result<Response, ClientError>>,
     {
-        let known = self.lock().revision();
-        // Falls back to a full fetch if the delta does not fit the cached view.
-        for from in [known, Revision(0)] {
+        let mut scope = self.lock().last.clone();
+        // The first answer tells the caller's scope. Falls back to a full fetch if the delta does not fit its cached view.
+        for is_full in [false, false, true] {
+            let from = if is_full { Revision(0) } else { self.lock().seen(&scope).revision() };
             match ask(Request::Query(Query::SystemSince(from))).await? {
                 Response::Query(QueryAnswer::SystemSince { view, from, removed }) => {
-                    if let Some(view) = self.lock().merge(*view, from, &removed) {
+                    scope.clone_from(&view.scope);
+                    let mut scopes = self.lock();
+                    if let Some(view) = scopes.seen(&scope).merge(*view, from, &removed) {
+                        scopes.last = scope;
                         return Ok(view);
                     }
                 }
@@ -112,6 +141,7 @@ mod tests {
             is_limited: false,
             last_snapshot: 0,
             job: None,
+            project: None,
             labels: std::collections::BTreeMap::new(),
         }
     }

@@ -18,7 +18,7 @@ const GROUPS: [(&str, &str, &[&str]); 5] = [
     ("Volumes", "/list/volume", &["snapshot", "policy", "sdc"]),
     ("Storage", "/storage", &["storage-pool", "sds", "device", "mdm"]),
     ("Activity", "/activity", &["job", "event", "audit"]),
-    ("Settings", "/settings", &["user", "join-token"]),
+    ("Settings", "/settings", &["user", "project", "join-token"]),
 ];
 
 /// Changes with the style or the script, which browsers keep for ever.
@@ -105,7 +105,7 @@ fn top(seen: &Seen<'_>) -> Markup {
             form.find role="search" action="/console/search" aria-label="All objects" {
                 input type="search" name="name" aria-label="Find a volume, client, server, disk or pool" placeholder="Find anything by name";
             }
-            span.me.quiet { (format!("{:?}", seen.role)) }
+            span.me.quiet { (format!("{:?}", seen.role)) @if let Some(project) = &seen.view.scope { ", project " (project) } }
             form method="post" action="/console/logout" { button.bare { "Log out" } }
         }
     }

@@ -51,12 +51,12 @@ pub const SCRIPT: &str = include_str!("live.js");
 
 pub fn show(page: &Page, seen: &Seen<'_>) -> String {
     let content = match page {
+        Page::Storage => seen.refusal("sds").unwrap_or_else(|| storage::content(seen)),
+        Page::Activity => seen.refusal("alert").unwrap_or_else(|| activity::content(seen)),
         Page::Overview { range } => overview::content(seen, *range),
-        Page::Storage => storage::content(seen),
-        Page::Activity => activity::content(seen),
         Page::Settings => settings::content(seen),
         Page::Search { text } => search::content(seen, text),
-        Page::List(listing) => list::content(seen, listing),
+        Page::List(listing) => seen.refusal(listing.noun).unwrap_or_else(|| list::content(seen, listing)),
         Page::Object { noun, id, range } => object::content(seen, noun, id, *range),
         Page::Form { verb, given } => form::content(seen, verb, given, None),
     };

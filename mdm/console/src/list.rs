@@ -35,7 +35,7 @@ fn usual(noun: &str) -> Usual {
     let usual = |columns, sort, filters, together| Usual { columns, sort, filters, together };
     match noun {
         "volume" => usual(
-            &["name", "size_bytes", "requests", "mapped_to", "used_percent", "storage_pool", "claim"],
+            &["name", "size_bytes", "requests", "mapped_to", "used_percent", "storage_pool", "claim", "project"],
             "name",
             &["storage_pool", "mapped_to"],
             &[("snapshot", "add"), ("volume", "map"), ("volume", "unmap"), ("volume", "remove")],
@@ -99,7 +99,8 @@ fn usual(noun: &str) -> Usual {
             &[],
             &[],
         ),
-        "user" => usual(&["name", "role"], "name", &[], &[]),
+        "user" => usual(&["name", "role", "project"], "name", &[], &[]),
+        "project" => usual(&["name", "size_bytes", "max_size_bytes", "volumes", "max_volumes"], "name", &[], &[]),
         _ => usual(&[], "name", &[], &[]),
     }
 }

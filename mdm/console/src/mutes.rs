@@ -12,7 +12,7 @@ use crate::{links, words};
 pub fn line(seen: &Seen<'_>, alert: &Alert) -> Markup {
     let until_s = seen.view.muted_until_s(alert);
     let verb = verbs::find("alert", if until_s.is_some() { "unmute" } else { "mute" });
-    let verb = verb.filter(|verb| seen.role.includes(verb.role));
+    let verb = verb.filter(|verb| seen.allows(verb));
     // A line such as "3 more" sums up alerts and names no object.
     let is_summary = alert.object.strip_suffix(" more").is_some_and(|count| count.parse::<usize>().is_ok());
     let given = links::query([("code", alert.code.as_str()), ("object", if is_summary { "" } else { &alert.object })]);

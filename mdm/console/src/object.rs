@@ -70,7 +70,7 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
         _ => plain_panel("Fields", &details),
     };
     let own = own.unwrap_or_default();
-    let verbs = VERBS.iter().filter(|verb| verb.noun == noun && is_action(verb) && seen.role.includes(verb.role));
+    let verbs = VERBS.iter().filter(|verb| verb.noun == noun && is_action(verb) && seen.allows(verb));
     let verbs = verbs
         .filter(|verb| verb.arguments.iter().any(|argument| argument.positional) && !own.offered.contains(&verb.verb));
     let verbs: Vec<_> = verbs.map(|verb| (verb, links::form_for(verb, id))).collect();

@@ -27,6 +27,7 @@ pub fn content(seen: &Seen<'_>, range: Range) -> Content {
     let status = status(view, &seen.answers.events);
     let (tone, word) = safety(status.safety);
     let lead = match (status.safety, view.alerts.len()) {
+        (Safety::Safe, _) if view.scope.is_some() => "All volumes of this project are available.".to_owned(),
         (Safety::Safe, 0) => "All volumes are available, and nothing needs attention.".to_owned(),
         (Safety::Safe, 1) => "All volumes are available. 1 alert needs attention.".to_owned(),
         (Safety::Safe, alerts) => format!("All volumes are available. {} need attention.", count(alerts, "alert")),
@@ -35,8 +36,8 @@ pub fn content(seen: &Seen<'_>, range: Range) -> Content {
     };
     let head = html! { div.verdict { (icon(tone)) div { h1 { (view.system.name) " is " (word.to_lowercase()) } p { (lead) } } } };
     // These have panels of their own.
-    let findings =
-        status.findings.iter().filter(|finding| !["Space", "Problem", "What to do"].contains(&finding.title.as_str()));
+    let elsewhere = if view.scope.is_some() { &["Space"][..] } else { &["Space", "Problem", "What to do"] };
+    let findings = status.findings.iter().filter(|finding| !elsewhere.contains(&finding.title.as_str()));
     let state = html! { dl.facts { @for finding in findings { (fact(&finding.title, linked(view, &finding.text))) } } };
     let parts = vec![
         problems(seen, SHOWN, |_| true),

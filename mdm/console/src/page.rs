@@ -4,6 +4,7 @@ use mdm_api::advice::{Plan, Question};
 use mdm_api::audit::AuditFilter;
 use mdm_api::command::{ObjectRef, Query, SystemView};
 use mdm_api::event::EventFilter;
+use mdm_api::ids::VolumeId;
 use mdm_api::places::PlacesOf;
 use mdm_api::usage::SYSTEM;
 use mdm_api::verbs::{self, Verb};
@@ -11,6 +12,7 @@ use mdm_view::hosts;
 
 use crate::form::{Typed, typed};
 use crate::history::Range;
+use crate::links;
 use crate::list::Listing;
 
 #[derive(Clone)]
@@ -108,6 +110,19 @@ impl Page {
             (_, Some("join-token")) => vec![Query::JoinTokens],
             _ => Vec::new(),
         }
+    }
+
+    /// All its queries for the user who got this view. Accounts with a project see no events.
+    pub fn queries_in(&self, view: &SystemView) -> Vec<Query> {
+        if view.scope.is_some() && matches!(self, Self::Overview { .. } | Self::Activity) {
+            return Vec::new();
+        }
+        self.queries().into_iter().chain(self.host_query(view)).collect()
+    }
+
+    /// Its [chart](Self::chart) for the user who got this view. Accounts with a project see only the history of their volumes.
+    pub fn chart_in(&self, view: &SystemView) -> Option<(u64, Range)> {
+        self.chart().filter(|(id, _)| view.scope.is_none() || links::record(view, VolumeId(*id)).is_some())
     }
 
     /// For the maintenance form of a host: whether it can be stopped. Only the view tells which data servers it has.

@@ -14,7 +14,9 @@ use mdm_api::verbs::{self, Verb};
 use mdm_view::rows::{self, Row};
 
 use crate::form::Typed;
+use crate::frame::Content;
 use crate::history::Series;
+use crate::words;
 
 /// The leader's answers to [`crate::Page::queries`], and the history of [`crate::Page::chart`].
 #[derive(Default)]
@@ -41,6 +43,7 @@ impl Answers {
             QueryAnswer::System(_)
             | QueryAnswer::SystemSince { .. }
             | QueryAnswer::Cluster(_)
+            | QueryAnswer::Scope(_)
             | QueryAnswer::Job(_) => {}
         }
     }
@@ -74,7 +77,19 @@ impl Seen<'_> {
 
     /// A verb, if the user's role allows it.
     pub(crate) fn may(&self, noun: &str, verb: &str) -> Option<&'static Verb> {
-        verbs::find(noun, verb).filter(|verb| self.role.includes(verb.role))
+        verbs::find(noun, verb).filter(|verb| self.allows(verb))
+    }
+
+    /// True if the user's role and project allow the verb.
+    pub(crate) fn allows(&self, verb: &Verb) -> bool {
+        verb.is_for(self.role, self.view.scope.is_some())
+    }
+
+    /// The page in place of objects that the user's project hides. An empty list would say that there are none.
+    pub(crate) fn refusal(&self, noun: &str) -> Option<Content> {
+        let project = self.view.scope.as_ref().filter(|_| self.may(noun, "list").is_none())?;
+        let text = html! { p { "This account sees only the volumes of project " (project) "." } };
+        Some(Content::fixed(words::several(noun), text))
     }
 
     /// A part of a page that is renewed by itself. One that the browser says it has is left out.

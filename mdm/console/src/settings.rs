@@ -7,8 +7,9 @@ use crate::seen::Seen;
 use crate::widgets::{actions, fact, plain_panel};
 use crate::{links, words};
 
-const LISTS: [(&str, &str); 4] = [
+const LISTS: [(&str, &str); 5] = [
     ("user", "Who may log in, and with which role."),
+    ("project", "Sets of volumes with a quota. An account can be limited to one."),
     ("join-token", "With a token, a new server or client joins the system."),
     ("protection-domain", "Groups of servers. Copies of data never leave their domain."),
     ("fault-set", "Servers that fail together, such as a rack. Each holds one copy at most."),

@@ -5,7 +5,7 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 17] = [
+const NOUNS: [(&str, &str, &str); 18] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
@@ -21,6 +21,7 @@ const NOUNS: [(&str, &str, &str); 17] = [
     ("alert", "alert", "Alerts"),
     ("event", "event", "Events"),
     ("audit", "change", "Changes"),
+    ("project", "project", "Projects"),
     ("user", "account", "Accounts"),
     ("join-token", "join token", "Join tokens"),
 ];
@@ -86,6 +87,8 @@ pub fn button(verb: &Verb) -> String {
         ("policy", "detach") => "Remove volume",
         ("policy", "run") => "Run now",
         ("storage-pool" | "policy", "set") => "Change",
+        ("project", "set") => "Change quota",
+        (_, "set-project") => "Change project",
         ("storage-pool", "verify") => "Compare copies",
         ("device", "keep") => "Cancel removal",
         ("system", "join-token") => "Create join token",
@@ -94,7 +97,7 @@ pub fn button(verb: &Verb) -> String {
         ("join-token", "remove") => "Revoke",
         ("user", "set-password") => "Change password",
         ("can", _) | ("host", "can-stop") => "Check",
-        (noun @ ("volume" | "storage-pool" | "policy"), "add") => return format!("Create {}", one(noun)),
+        (noun @ ("volume" | "storage-pool" | "policy" | "project"), "add") => return format!("Create {}", one(noun)),
         (noun, "add") => return format!("Add {}", one(noun)),
         (_, verb) => return capital(&verb.replace('-', " ")),
     }

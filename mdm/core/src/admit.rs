@@ -322,8 +322,9 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
         | Admin::RenameSds { name, .. }
         | Admin::RenameDevice { name, .. }
         | Admin::RenameSdc { name, .. }
+        | Admin::AddProject { name, .. }
         | Admin::RenameVolume { name, .. } => check_name(name),
-        Admin::AddUser { name, password_hash, .. } => {
+        Admin::AddUser { name, password_hash, .. } | Admin::AddProjectUser { name, password_hash, .. } => {
             check_name(name)?;
             check_hash(password_hash)
         }

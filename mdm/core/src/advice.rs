@@ -171,7 +171,11 @@ impl<'a> Asked<'a> {
         let mut attempt = |command| {
             let command = admit::person(&trial, &connected, now_s, command)?;
             let command = Command::Admin(admit::by_servers(&trial, self.facts.view.observed, command)?);
-            apply(&mut trial, &LogEntry { request_id: 0, at_s: now_s, random: [0; 32], command, by: None }).result
+            apply(
+                &mut trial,
+                &LogEntry { request_id: 0, at_s: now_s, random: [0; 32], command, by: None, project: None },
+            )
+            .result
         };
         for command in servers.chain(devices).chain(managers).chain(clients) {
             if let Err(error) = attempt(command) {

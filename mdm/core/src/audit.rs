@@ -9,10 +9,12 @@ use mdm_api::address::AddressChange;
 use mdm_api::audit::{AuditFilter, AuditLine, AuditObject, By, clip};
 use mdm_api::command::{AdminCommand as Admin, CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::control::JoinRole;
+use mdm_api::ids::VolumeId;
 use mdm_api::invite::Invited;
 use mdm_api::job::JobOrder;
 use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL};
 use mdm_api::policy::PolicyChange;
+use mdm_api::project::NO_PROJECT;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, LeaderCommand, LogEntry, NewToken};
@@ -43,6 +45,10 @@ impl Audit {
         }
     }
 
+    pub(crate) fn forget_project(&mut self, name: &str) {
+        self.0.iter_mut().filter(|line| line.project.as_deref() == Some(name)).for_each(|line| line.project = None);
+    }
+
     pub(crate) fn push(&mut self, line: AuditLine) {
         self.0.push_back(line);
         while self.0.len() > AUDIT_LINES_MAX {
@@ -69,7 +75,16 @@ impl State {
 pub(crate) fn line(state: &State, entry: &LogEntry) -> Option<AuditLine> {
     let (by, name) = (entry.by.clone()?, entry.command.name());
     match &entry.command {
-        Command::Admin(command) => Some(of_command(state, by, entry.at_s, command)),
+        Command::Admin(command) => {
+            let mut line = AuditLine { project: entry.project.clone(), ..of_command(state, by, entry.at_s, command) };
+            // The project reads its lines, and a volume may have left it while the command was under way.
+            if let Some(project) = &entry.project {
+                line.objects.retain(|one| {
+                    one.kind != "volume" || one.id == 0 || state.is_in_project(VolumeId(one.id), project)
+                });
+            }
+            Some(line)
+        }
         Command::Leader(LeaderCommand::SetJoinToken { .. }) => {
             let objects = vec![Subject { state }.system()];
             Some(AuditLine { objects, ..AuditLine::new(by, entry.at_s, name) })
@@ -310,8 +325,31 @@ impl Subject<'_> {
                 let (volume, detail) = policy_change(change);
                 ([self.policy(policy)].into_iter().chain(volume.map(|volume| self.volume(volume))).collect(), detail)
             }
+            Admin::AddProject { name, quota } => {
+                (vec![object("project", 0, name)], quota_change(Some(quota.bytes), Some(quota.volumes)))
+            }
+            Admin::SetProjectQuota { project, bytes, volumes } => {
+                (vec![self.project(project)], quota_change(*bytes, *volumes))
+            }
+            Admin::RemoveProject { project } => (vec![self.project(project)], String::new()),
+            Admin::SetVolumeProject { volume, project } => {
+                (vec![self.volume(volume)], self.new_project(project.as_ref()))
+            }
+            Admin::AddProjectUser { name, role, project, .. } => {
+                (vec![object("user", 0, name)], format!("role {role:?}, {}", self.new_project(Some(project))))
+            }
+            Admin::SetUserProject { user, project } => (vec![self.user(user)], self.new_project(project.as_ref())),
         };
         (objects, detail)
+    }
+
+    fn project(&self, reference: &ObjectRef) -> AuditObject {
+        let found = self.state.find_project(reference);
+        found.map_or_else(|_| object("project", 0, &reference.0), |(name, found)| object("project", found.id.0, name))
+    }
+
+    fn new_project(&self, project: Option<&ObjectRef>) -> String {
+        format!("project {}", project.map_or_else(|| NO_PROJECT.to_owned(), |project| self.project(project).name))
     }
 
     /// The volume of a new job, and what the job does.
@@ -381,6 +419,13 @@ fn policy_change(change: &PolicyChange) -> (Option<&ObjectRef>, String) {
     (volume, word.to_owned())
 }
 
+fn quota_change(bytes: Option<u64>, volumes: Option<u64>) -> String {
+    let limit = |limit: Option<u64>, unit: &str| {
+        limit.map(|limit| if limit == 0 { format!("{unit} without limit") } else { format!("{limit} {unit}") })
+    };
+    [limit(bytes, "bytes"), limit(volumes, "volumes")].into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
 fn forced(force: bool) -> String {
     if force { "forced".to_owned() } else { String::new() }
 }
@@ -442,7 +487,7 @@ mod tests {
             let volume = ObjectRef(format!("{number}-{}", "x".repeat(if number == 9 { 100_000 } else { 20 })));
             let by = Some(By { account: "administrator".to_owned(), address: "10.0.0.9".to_owned() });
             let command = Command::Admin(Admin::RemoveVolume { volume, only_snapshot: false });
-            let entry = LogEntry { request_id: 0, at_s: 1_700_000_000, random: [0; 32], command, by };
+            let entry = LogEntry { request_id: 0, at_s: 1_700_000_000, random: [0; 32], command, by, project: None };
             crate::apply(&mut world.state, &entry).result.unwrap_err();
         }
         assert_eq!(lines(&world, None, None, None).len(), AUDIT_LINES_MAX);

@@ -30,6 +30,9 @@ pub struct LogEntry {
     /// Who asked for it. None: the leader itself, or an earlier release, whose entries have no such field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<By>,
+    /// The project that this account was limited to when it asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 impl std::fmt::Debug for LogEntry {
@@ -40,6 +43,7 @@ impl std::fmt::Debug for LogEntry {
             .field("at_s", &self.at_s)
             .field("command", &self.command)
             .field("by", &self.by)
+            .field("project", &self.project)
             .finish_non_exhaustive()
     }
 }

@@ -34,6 +34,7 @@ mod pace;
 pub mod placement;
 pub mod places;
 pub mod policies;
+pub mod projects;
 #[cfg(test)]
 mod random_tests;
 pub mod reconcile;

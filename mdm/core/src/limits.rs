@@ -48,6 +48,8 @@ pub const ENDED_JOBS_MAX: usize = 128;
 pub const LIVE_PARTS_MAX: usize = 256;
 /// Policies for snapshots and backups.
 pub const POLICIES_MAX: usize = 256;
+/// Projects: each needs an account.
+pub const PROJECTS_MAX: usize = USERS_MAX;
 /// Accounts.
 pub const USERS_MAX: usize = 256;
 /// Join tokens, the ended ones that are still shown included.

@@ -103,6 +103,8 @@ pub const NEW_COPIES: u16 = 8;
 pub const EMPTIED_BRANCHES: u16 = 8;
 /// Moves, backups and restores are jobs, and policies take snapshots and backups.
 pub const JOBS: u16 = RELEASE_0_3;
+/// Volumes and accounts belong to projects.
+pub const PROJECTS: u16 = RELEASE_0_3;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -185,6 +187,7 @@ impl Command {
                 | LeaderCommand::CleanUpAfterJobs { .. }
                 | LeaderCommand::StepPolicy { .. },
             ) => JOBS,
+            Self::Admin(command) if command.is_about_projects() => PROJECTS,
             _ => 0,
         }
     }

@@ -239,10 +239,16 @@ impl World {
 
     /// Runs a command with `by` as its requester.
     pub(crate) fn run_by(&mut self, command: Command, by: Option<By>) -> CommandResult {
+        self.run_in(None, command, by)
+    }
+
+    /// The same for a requester that is limited to a project.
+    pub(crate) fn run_in(&mut self, project: Option<&str>, command: Command, by: Option<By>) -> CommandResult {
+        let project = project.map(str::to_owned);
         let request_id = self.next_request;
         self.next_request += 1;
         let at_s = self.skipped_s.wrapping_add(1_700_000_000 + self.log.len() as u64);
-        let entry = LogEntry { request_id, at_s, random: [self.log.len() as u8; 32], command, by };
+        let entry = LogEntry { request_id, at_s, random: [self.log.len() as u8; 32], command, by, project };
         self.log.push(entry.clone());
         let before = self.state.clone();
         let applied = crate::apply(&mut self.state, &entry);

@@ -188,6 +188,8 @@ pub fn assessed_view(
         jobs: crate::jobs::views(state, &observed.runners),
         job_runners: state.job_runners.iter().copied().collect(),
         policies: state.policy_views(),
+        projects: state.project_views(),
+        scope: None,
     })
 }
 

@@ -258,7 +258,15 @@ const ACTIONS: &[Action] = &[
         ("policy", "detach", "policy"),
         &[SOURCE, ("remove-snapshots", From::All(&["autoSnapshotRemovalAction"], policies::removes_snapshots))],
     ),
-    make(User, "user", &[("name", From::Text(&["name", "userName"])), ("role", From::All(&["userRole"], role))]),
+    make(
+        User,
+        "user",
+        &[
+            ("name", From::Text(&["name", "userName"])),
+            ("role", From::All(&["userRole"], role)),
+            ("project", From::Text(&["ashlarProject"])),
+        ],
+    ),
     act(User, "removeUser", ("user", "remove", "user"), &[]),
     act(User, "setPassword", ("user", "set-password", "user"), &[]),
     act(System, "setSystemName", ("system", "rename", ""), &[NEW_NAME]),

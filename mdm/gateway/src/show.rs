@@ -4,7 +4,7 @@ use mdm_api::command::{Alert, DeviceView, SdcView, Severity, StoragePoolView, Sy
 use mdm_api::control::PeerRole;
 use mdm_api::event::Event;
 use mdm_api::ids::PolicyId;
-use mdm_api::model::{AccessMode, DeviceState, RebuildSpeed, Sds, UserRole, Volume};
+use mdm_api::model::{AccessMode, DeviceState, RebuildSpeed, Sds, User, UserRole, Volume};
 use mdm_api::policy::policy_of_snapshot;
 use serde_json::{Map, Value, json};
 
@@ -50,6 +50,11 @@ pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
     let mut shown = fixed::fields(kind);
     if let Value::Object(own) = own {
         shown.extend(own);
+    }
+    if let Object::Volume(Volume { project: Some(project), .. }) | Object::User(User { project: Some(project), .. }) =
+        object
+    {
+        shown.insert("ashlarProject".to_owned(), project.as_str().into());
     }
     // ScaleIO's fields for versions name the release whose API this is, because clients compare them.
     if let Some(version) = daemon_of(object).and_then(|daemon| site.view.version_of(daemon)) {

@@ -50,6 +50,7 @@ fn volume(id: VolumeId, name: &str) -> Volume {
         is_limited: false,
         last_snapshot: 0,
         job: None,
+        project: None,
         labels: Default::default(),
     }
 }
@@ -185,6 +186,8 @@ fn view() -> SystemView {
         jobs: vec![],
         job_runners: vec![],
         policies: vec![policy()],
+        projects: Vec::new(),
+        scope: None,
         mutes: vec![],
         device_io: vec![RecentDeviceIo {
             device: DeviceId(7),
@@ -196,7 +199,8 @@ fn view() -> SystemView {
 
 /// Asks as a client does.
 fn ask(method: Method, path: &str, body: Value) -> Result<Value, u32> {
-    let (view, users) = (view(), [User { id: UserId(11), name: "admin".to_owned(), role: UserRole::SuperUser }]);
+    let (view, users) =
+        (view(), [User { id: UserId(11), name: "admin".to_owned(), role: UserRole::SuperUser, project: None }]);
     let route = Route::of(method, path).unwrap_or_else(|refusal| panic!("{path}: {refusal:?}"));
     let fields = Fields::read(body.to_string().as_bytes()).unwrap();
     look(&Site::new(&view, &users), &route, &fields).map_err(|refusal| refusal.code)

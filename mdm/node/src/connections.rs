@@ -12,6 +12,8 @@ pub(crate) struct Connection {
     /// The IP address that it comes from; empty if it is not known.
     host: String,
     pub(crate) session: Option<Session>,
+    /// The project that its account was limited to at its last request.
+    pub(crate) scope: Option<String>,
     /// What it showed in the handshake.
     pub(crate) certificate: Option<Certificate>,
     /// It was told why it ends.
@@ -33,7 +35,7 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn insert(&mut self, id: ConnectionId, peer: PeerRole, host: String, certificate: Option<Certificate>) {
-        let connection = Connection { peer, host, session: None, certificate, is_closing: false };
+        let connection = Connection { peer, host, session: None, scope: None, certificate, is_closing: false };
         self.remove(id);
         self.by_peer.insert((peer, id));
         self.all.insert(id, connection);

@@ -48,6 +48,7 @@ mod relay;
 mod requests;
 mod rules;
 mod saving;
+mod scope;
 mod session;
 mod stalls;
 mod stats;

@@ -139,6 +139,7 @@ impl Node {
             random: clock.seed,
             command: Command::CreateSystem(Box::new(create.clone())),
             by: None,
+            project: None,
         };
         mdm_core::apply(&mut state, &entry).result?;
         if create.join_token_hash != [0; 32] && state.log_rules() > 0 {

@@ -15,7 +15,7 @@ use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
 use mdm_core::view::volumes_since;
-use mdm_core::{Command, LogEntry, admit, jobs, mutes};
+use mdm_core::{Command, LogEntry, admit, jobs, mutes, projects};
 use mdm_raft::DropReason;
 
 use crate::action::Action;
@@ -54,10 +54,18 @@ impl Node {
                 }
                 Err(error) => self.deny(clock, key, &Request::Query(Query::Cluster), error, out),
             },
+            Request::Query(Query::Scope) => match demand(&self.state, connection, clock.wall_s, UserRole::Monitor) {
+                Ok(()) => {
+                    let answer = QueryAnswer::Scope(self.present_scope(connection).map(str::to_owned));
+                    self.answer_ok(key, Response::Query(answer), out);
+                }
+                Err(error) => self.deny(clock, key, &Request::Query(Query::Scope), error, out),
+            },
             // A caller that was not let in learns nothing but who leads, which the handshake says to all.
             request => match self.may_ask(connection, clock.wall_s, &request) {
                 Err(error) => self.deny(clock, key, &request, error, out),
                 Ok(()) => {
+                    self.note_scope(key);
                     if let (PeerRole::Mdm(mdm), Request::MemberMoved { peer_address, .. }) = (peer, &request) {
                         self.member_moved(mdm, peer_address, out);
                     }
@@ -93,11 +101,14 @@ impl Node {
                     _ => {}
                 }
                 person(command.role())?;
-                if self.state.shortens_lock(command, wall_s) {
+                // The leader refuses the volumes of other projects, and tells nothing of their locks.
+                let is_own = |project| projects::check_command(&self.state, project, command).is_ok();
+                if self.state.shortens_lock(command, wall_s) && self.present_scope(connection).is_none_or(is_own) {
                     person(UserRole::SuperUser)?;
                 }
                 self.demand_managed(connection, wall_s, command)
             }
+            Request::Query(Query::Audit(_)) if self.present_scope(connection).is_some() => person(UserRole::Monitor),
             Request::JoinToken
             | Request::NewJoinToken(_)
             | Request::Query(_)
@@ -165,10 +176,10 @@ impl Node {
     /// Refuses to make, unmake or take over an account that is more than the caller may make of itself.
     fn demand_managed(&self, connection: &Connection, wall_s: u64, command: &AdminCommand) -> Result<(), CommandError> {
         let account = match command {
-            AdminCommand::AddUser { role, .. } => Some(*role),
-            AdminCommand::RemoveUser { user } | AdminCommand::SetPassword { user, .. } => {
-                self.account(user).and_then(|user| self.state.role_of(user))
-            }
+            AdminCommand::AddUser { role, .. } | AdminCommand::AddProjectUser { role, .. } => Some(*role),
+            AdminCommand::RemoveUser { user }
+            | AdminCommand::SetPassword { user, .. }
+            | AdminCommand::SetUserProject { user, .. } => self.account(user).and_then(|user| self.state.role_of(user)),
             _ => None,
         };
         let has = role_of(&self.state, connection, wall_s)?;
@@ -192,7 +203,9 @@ impl Node {
             Request::Admin { request_id, command } => {
                 let saved_bytes = self.state_bytes(clock.now);
                 let connected = self.connected_members(clock.now);
-                let admitted = admit::person(&self.state, &connected, clock.wall_s, command.clone());
+                let admitted = self.demand_scope(key, request_id, &command);
+                let admitted =
+                    admitted.and_then(|()| admit::person(&self.state, &connected, clock.wall_s, command.clone()));
                 let admitted = admitted.and_then(|command| admit::growth(&self.state, saved_bytes, command));
                 let admitted = admitted.and_then(|command| self.admit_stop(clock.now, command));
                 match admitted.and_then(|command| admit::by_servers(&self.state, &self.observed, command)) {
@@ -333,7 +346,8 @@ impl Node {
         // The secrets that a command may need do not follow from what else was derived from this event's seed.
         let random = blake3::derive_key("ashlar 2026 mdm entry random", &clock.seed);
         let by = purpose.key().and_then(|key| self.by(key.connection));
-        let entry = LogEntry { request_id, at_s: clock.wall_s, random, command, by };
+        let project = purpose.key().and_then(|key| self.scope(key)).map(str::to_owned);
+        let entry = LogEntry { request_id, at_s: clock.wall_s, random, command, by, project };
         let token = self.proposals.asked(purpose);
         self.raft_event(clock, mdm_raft::Event::Propose { token, command: encode(&entry) });
     }
@@ -354,13 +368,21 @@ impl Node {
                 }
             }
             Some(Read::Query(key, query)) => {
+                let scope = self.scope(key);
+                if let Some(Err(error)) = scope.map(|project| projects::check_query(&self.state, project, &query)) {
+                    return self.deny(clock, key, &Request::Query(query), error, out);
+                }
                 let answer = match query {
                     Query::System => return self.list_volumes(clock.now, key, ListQuery::System, out),
                     Query::SystemSince(from) => {
-                        let Some((changed, removed)) = volumes_since(&self.state, from) else {
+                        let since = match scope {
+                            Some(project) => projects::volumes_since(&self.state, project, from),
+                            None => volumes_since(&self.state, from),
+                        };
+                        let Some((changed, removed)) = since else {
                             return self.list_volumes(clock.now, key, ListQuery::SystemSince, out);
                         };
-                        let view = self.view_with(clock.now, changed);
+                        let view = self.view_for(clock.now, key, changed);
                         view.map(|view| QueryAnswer::SystemSince { view: Box::new(view), from, removed })
                     }
                     Query::Cluster => Ok(QueryAnswer::Cluster(self.cluster_view(clock.now))),
@@ -374,7 +396,12 @@ impl Node {
                     Query::Job(job) => jobs::find_view(&self.state, &self.observed.runners, job)
                         .map(|view| QueryAnswer::Job(Box::new(view))),
                     Query::Events(filter) => Ok(QueryAnswer::Events(self.state.events(&filter, clock.wall_s))),
-                    Query::Audit(filter) => Ok(QueryAnswer::Audit(self.state.audit(&filter, clock.wall_s))),
+                    Query::Audit(filter) => {
+                        let mut lines = self.state.audit(&filter, clock.wall_s);
+                        lines.retain(|line| scope.is_none() || line.project.as_deref() == scope);
+                        Ok(QueryAnswer::Audit(lines))
+                    }
+                    Query::Scope => Ok(QueryAnswer::Scope(scope.map(str::to_owned))),
                 };
                 self.answer(key, answer.map(|answer| Box::new(Response::Query(answer))), out);
             }

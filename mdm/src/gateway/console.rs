@@ -188,7 +188,7 @@ impl Gateway {
         let view = self.view(session).await?;
         let columns = page.remember_columns(&asked.cookies);
         let mut answers = Answers::default();
-        for query in page.queries().into_iter().chain(page.host_query(&view)) {
+        for query in page.queries_in(&view) {
             let is_list = !matches!(query, Query::May(_) | Query::Places(_) | Query::WhySlow(_));
             match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
                 Ok(Response::Query(answer)) => answers.add(answer),
@@ -198,7 +198,7 @@ impl Gateway {
                 Err(refusal) => tracing::debug!(reason = refusal.message, "a page lacks some details"),
             }
         }
-        answers.series = page.chart().map(|(object, range)| self.recorder.series(object, range));
+        answers.series = page.chart_in(&view).map(|(object, range)| self.recorder.series(object, range));
         let query = asked.query.clone();
         let mut reply = Reply::page(
             200,

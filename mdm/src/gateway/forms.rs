@@ -75,11 +75,14 @@ impl Gateway {
         show: impl FnOnce(&Seen<'_>) -> String + Send + 'static,
     ) -> Reply {
         let ask = |request| self.pass_on(session, request, QUERY_TIMEOUT);
-        let written =
-            match self.cache.fetch(ask).await.or_else(|error| self.cache.last().ok_or_else(|| unanswered(error))) {
-                Ok(view) => self.write(view, session, Answers::default(), String::new(), show).await,
-                Err(refusal) => Err(refusal),
-            };
+        let view = match self.cache.fetch(ask).await {
+            Ok(view) => Ok(view),
+            Err(error) => self.last_view(session).await.ok_or_else(|| unanswered(error)),
+        };
+        let written = match view {
+            Ok(view) => self.write(view, session, Answers::default(), String::new(), show).await,
+            Err(refusal) => Err(refusal),
+        };
         written.map_or_else(|refusal| Reply::refused(&refusal), |body| Reply::page(status, body))
     }
 

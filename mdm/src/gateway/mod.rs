@@ -12,7 +12,7 @@ mod sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer};
+use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{Request, RequestError, Response};
 use mdm_api::event::EventFilter;
 use mdm_api::ids::MdmId;
@@ -209,6 +209,15 @@ impl Gateway {
         }
     }
 
+    /// The system as accounts with the session's project, or without one, have seen it last.
+    async fn last_view(&self, session: &Session) -> Option<Arc<SystemView>> {
+        let questions = [Request::Resume { token: session.token.clone() }, Request::Query(Query::Scope)];
+        match *visitor::ask(&self.inbox, session.address.clone(), questions).await.ok()? {
+            Response::Query(QueryAnswer::Scope(scope)) => self.cache.last_of(&scope),
+            _ => None,
+        }
+    }
+
     /// A query to the leader. It is abandoned as soon as it is clear that no leader can be elected.
     async fn led<T>(
         &self,
@@ -330,10 +339,7 @@ async fn with_password(change: AccountChange, password: String) -> Result<AdminC
     let failed = |error: String| Refusal::unsupported(format!("cannot hash the password: {error}"));
     let password_hash =
         hashed.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
-    Ok(match change {
-        AccountChange::Add { name, role } => AdminCommand::AddUser { name, role, password_hash },
-        AccountChange::SetPassword { user } => AdminCommand::SetPassword { user, password_hash },
-    })
+    Ok(change.command(password_hash))
 }
 
 /// The leader's refusal, or none found.

@@ -80,7 +80,7 @@ fn is_occasional(key: &str) -> bool {
             .contains(&key)
         || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "can_grow_by_bytes", "notes"]
             .contains(&key)
-        || ["policies", "temporary_for_job"].contains(&key)
+        || ["policies", "temporary_for_job", "project"].contains(&key)
 }
 
 fn is_nothing(value: &Value) -> bool {

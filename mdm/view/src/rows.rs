@@ -14,6 +14,7 @@ use mdm_api::invite::TokenView;
 use mdm_api::io::{IoRate, RATE_S};
 use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, Sds, StoragePool, User, Volume};
 use mdm_api::places::Place;
+use mdm_api::project::ProjectView;
 pub use mdm_api::text::{size, span};
 use serde_json::{Value, json};
 
@@ -74,6 +75,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "snapshot" => volumes(view, |volume| volume.snapshot_origin().is_some()),
         "job" => crate::jobs::jobs(view),
         "policy" => crate::jobs::policies(view),
+        "project" => view.projects.iter().map(project).collect(),
         _ => Vec::new(),
     }
 }
@@ -470,9 +472,22 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.extend(rates(IoRate::of(recent_io.get(&volume.id).into_iter().flatten().copied())));
         row.0.push(("policies", policies_of(view, volume).map(|own| json!(own.policy.name)).collect()));
         row.0.push(("temporary_for_job", json!(volume.job.map(|job| job.to_string()))));
+        row.0.push(("project", json!(volume.project)));
         row
     });
     rows.collect()
+}
+
+fn project(project: &ProjectView) -> Row {
+    let limit = |limit: u64| json!((limit > 0).then_some(limit));
+    Row(vec![
+        ("id", id(project.id)),
+        ("name", json!(project.name)),
+        ("size_bytes", json!(project.used.bytes)),
+        ("max_size_bytes", limit(project.quota.bytes)),
+        ("volumes", json!(project.used.volumes)),
+        ("max_volumes", limit(project.quota.volumes)),
+    ])
 }
 
 /// Who did what.
@@ -492,6 +507,7 @@ pub fn audit(lines: &[AuditLine]) -> Vec<Row> {
             ("objects", Value::Array(objects.collect())),
             ("detail", text_or_null(&line.detail)),
             ("result", json!(result)),
+            ("project", json!(line.project)),
         ])
     });
     rows.collect()
@@ -501,7 +517,12 @@ pub fn audit(lines: &[AuditLine]) -> Vec<Row> {
 pub fn users(users: &[User]) -> Vec<Row> {
     let rows = users.iter().map(|user| {
         let role = format!("{:?}", user.role).to_lowercase();
-        Row(vec![("id", id(user.id)), ("name", json!(user.name)), ("role", json!(role))])
+        Row(vec![
+            ("id", id(user.id)),
+            ("name", json!(user.name)),
+            ("role", json!(role)),
+            ("project", json!(user.project)),
+        ])
     });
     rows.collect()
 }

@@ -13,6 +13,7 @@ use mdm_api::comparison::Comparison;
 use mdm_api::event::Event;
 use mdm_api::model::RebuildSpeed;
 use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::project::ProjectView;
 use mdm_api::text::{capitalized, sentence};
 
 use crate::remedy;
@@ -39,20 +40,53 @@ pub fn assessment(view: &SystemView) -> Cow<'_, Assessment> {
 pub fn status(view: &SystemView, events: &[Event]) -> Status {
     let facts = assessment(view);
     let (problem, remedy) = to_do(view);
-    let lines = [
-        ("Volumes", volumes(view, &facts)),
-        ("Copies", copies(view, &facts, events) + &compared(view)),
-        ("Data", data(view, &facts)),
-        ("Space", space(view)),
-        ("Failures", failures(view, &facts)),
-        ("Managers", managers(view)),
-        ("Rebuild", rebuild(view)),
-        ("Jobs", jobs(view)),
-        ("Problem", problem),
-        ("What to do", remedy),
-    ];
+    let lines = if let Some(project) = view.own_project() {
+        of_project(view, &facts, project)
+    } else {
+        vec![
+            ("Volumes", volumes(view, &facts)),
+            ("Copies", copies(view, &facts, events) + &compared(view)),
+            ("Data", data(view, &facts)),
+            ("Space", space(view)),
+            ("Projects", full_projects(view)),
+            ("Failures", failures(view, &facts)),
+            ("Managers", managers(view)),
+            ("Rebuild", rebuild(view)),
+            ("Jobs", jobs(view)),
+            ("Problem", problem),
+            ("What to do", remedy),
+        ]
+    };
     let lines = lines.into_iter().filter(|(_, text)| !text.is_empty());
     Status { safety: facts.safety, findings: lines.map(|(title, text)| Finding::new(title, text)).collect() }
+}
+
+/// The lines for an account with a project, which sees no servers and no alerts.
+fn of_project(view: &SystemView, facts: &Assessment, project: &ProjectView) -> Vec<(&'static str, String)> {
+    let remedy = match facts.safety {
+        Safety::Safe if project.free_bytes() == 0 => {
+            "The quota is used up: remove volumes or snapshots, or have it raised."
+        }
+        Safety::Safe => "",
+        _ => "Tell an administrator. An account without a project sees the cause.",
+    };
+    vec![
+        ("Volumes", volumes(view, facts)),
+        ("Copies", copies(view, facts, &[])),
+        ("Project", format!("{} has {}.", project.name, project.usage_in_words())),
+        ("Space", space(view)),
+        ("Jobs", jobs(view)),
+        ("What to do", remedy.to_owned()),
+    ]
+}
+
+fn full_projects(view: &SystemView) -> String {
+    let full: Vec<_> = view.projects.iter().filter(|project| project.free_bytes() == 0).collect();
+    match full[..] {
+        [] => String::new(),
+        [project] => format!("Project {} has used up its quota: see `scli project list`.", project.name),
+        _ => format!("{} projects have used up their quotas: see `scli project list`.", full.len()),
+    }
 }
 
 fn jobs(view: &SystemView) -> String {

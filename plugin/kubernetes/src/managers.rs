@@ -10,7 +10,8 @@ use mdm_api::command::{AdminCommand, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::ErrorCode;
 use mdm_api::invite::{Invited, TokenOrder};
-use mdm_api::model::{DeviceState, Sds, UserRole};
+use mdm_api::model::{CSI_NAME_LABEL, DeviceState, Sds, UserRole, Volume};
+use mdm_api::project::Amount;
 use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
 use mdm_net::clock::random;
 use tokio::time::Instant;
@@ -18,6 +19,8 @@ use tokio::time::Instant;
 use crate::core::facts::{Daemon, Device, Link, System};
 use crate::core::role::Role;
 
+/// The project of the CSI driver's account.
+const PROJECT: &str = "kubernetes";
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The managers delay logins after five wrong passwords.
@@ -104,7 +107,7 @@ impl Managers {
         }
     }
 
-    /// Adds an account, or gives the existing one this password.
+    /// Adds an account, or gives the existing one this password. A new account for the driver gets a project.
     pub async fn set_account(&self, name: &str, role: UserRole, password: &str) -> anyhow::Result<()> {
         let failed = |error| anyhow!("cannot hash the password of {name}: {error}");
         let salt = SaltString::encode_b64(&random::<16>()?).map_err(failed)?;
@@ -115,10 +118,18 @@ impl Managers {
             bail!("unexpected answer to a request for the accounts");
         };
         if users.iter().any(|user| user.name == name) {
-            self.command(AdminCommand::SetPassword { user: ObjectRef::from(name), password_hash }).await
-        } else {
-            self.command(AdminCommand::AddUser { name: name.to_owned(), role, password_hash }).await
+            return self.command(AdminCommand::SetPassword { user: ObjectRef::from(name), password_hash }).await;
         }
+        let (name, view) = (name.to_owned(), self.cache.last().context("the system was not seen yet")?);
+        // The claims of an adopted system must keep working.
+        let is_outside = |volume: &Volume| volume.project.is_none() && volume.labels.contains_key(CSI_NAME_LABEL);
+        if role != UserRole::Configure || view.volumes.iter().any(is_outside) {
+            return self.command(AdminCommand::AddUser { name, role, password_hash }).await;
+        }
+        if view.projects.iter().all(|project| project.name != PROJECT) {
+            self.command(AdminCommand::AddProject { name: PROJECT.to_owned(), quota: Amount::default() }).await?;
+        }
+        self.command(AdminCommand::AddProjectUser { name, role, password_hash, project: PROJECT.into() }).await
     }
 }
 

@@ -183,6 +183,7 @@ mod tests {
             is_limited: false,
             last_snapshot: 0,
             job: None,
+            project: None,
             labels: label.into_iter().map(|label| (KEY_LABEL.to_owned(), label.to_owned())).collect(),
         }
     }

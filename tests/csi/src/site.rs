@@ -76,7 +76,9 @@ impl<'a> Site<'a> {
         let (folder, password) = (folder(system), "a password of the tests");
         system.scli(&["volume", "unmap", "demo"])?;
         system.scli(&["volume", "remove", "demo"])?;
-        let mut add = system.scli_command(&["user", "add", "--name", "csi", "--role", "configure"])?;
+        system.scli(&["project", "add", "--name", "csi"])?;
+        let mut add =
+            system.scli_command(&["user", "add", "--name", "csi", "--role", "configure", "--project", "csi"])?;
         shell::run(add.env("ASHLAR_NEW_PASSWORD", password))?;
         secret(&folder.join("password"), password)?;
         secret(&folder.join("key"), &"5a".repeat(32))?;

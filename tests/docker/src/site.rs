@@ -84,7 +84,9 @@ impl Site {
         let password = "a password of the tests";
         let password_file = self.folder.path().join("docker-password");
         std::fs::write(&password_file, password).context("cannot write the password")?;
-        let mut add = self.scli_command(&["user", "add", "--name", "docker", "--role", "configure"])?;
+        self.scli(&["project", "add", "--name", "docker"])?;
+        let mut add =
+            self.scli_command(&["user", "add", "--name", "docker", "--role", "configure", "--project", "docker"])?;
         shell::run(add.env("ASHLAR_NEW_PASSWORD", password))?;
         Ok(Surroundings {
             programs: self.programs.clone(),

@@ -39,8 +39,9 @@
 //! hit F4c                    whether the row was reached
 //! ```
 //!
-//! `story/space.rs` and `story/statements.rs` have more commands.
+//! The files in `story/` have more commands.
 
+mod projects;
 mod space;
 mod statements;
 
@@ -185,6 +186,7 @@ impl Story {
                 let block: u64 = block.parse().map_err(|_| "which block?")?;
                 self.ask(0, read(block * BLOCK as u64, BLOCK), format!("read {block}"), rest)
             }
+            ["tenant", rest @ ..] => self.tenant_command(rest),
             ["fill"] => self.fill(),
             ["fill-some"] => self.fill_some(),
             ["answers"] => Ok(self.answers()),

@@ -13,6 +13,7 @@ use mdm_api::job::JobOrder;
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::{LIMIT_AS_IT_IS, Limits};
 use mdm_api::policy::PolicyChange;
+use mdm_api::project::outside_project;
 use mdm_api::verbs::{AccountChange, Argument, Call, Values, Verb};
 use mdm_view::hosts;
 use mdm_view::rows::{self, Row};
@@ -71,7 +72,7 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
         Call::Account(account) => change(session, verb, with_password(account)?).await,
         Call::MaintainHost(host, change) => maintenance::run(session, &host, change).await,
         Call::MayStopHost(host) => {
-            let question = hosts::find(&system_view(session).await?, &host)?.stop_question();
+            let question = hosts::find(&view_for(session, verb).await?, &host)?.stop_question();
             Ok(answer::advice(advice(session, question).await?))
         }
         Call::List if verb.noun == "user" => {
@@ -85,7 +86,7 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             Ok(Outcome::Rows { rows: rows::join_tokens(&tokens), single: false })
         }
         Call::List => {
-            let view = system_view(session).await?;
+            let view = view_for(session, verb).await?;
             Ok(match verb.noun {
                 "alert" => Outcome::Report { rows: rows::alerts(&view), text: report::alerts },
                 "system" => Outcome::System { row: rows::system(&view), alerts: rows::alerts(&view) },
@@ -93,7 +94,7 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             })
         }
         Call::Show(object) => {
-            let view = system_view(session).await?;
+            let view = view_for(session, verb).await?;
             let row = match verb.noun {
                 "host" => hosts::find(&view, &object)?.details(&view),
                 noun => find(rows::rows(&view, noun), verb, &object)?,
@@ -123,6 +124,9 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
         },
         Call::Status => {
             let view = system_view(session).await?;
+            if view.scope.is_some() {
+                return Ok(answer::status(&view, &[]));
+            }
             match query(session, Query::Events(EventFilter::default())).await? {
                 QueryAnswer::Events(events) => Ok(answer::status(&view, &events)),
                 _ => bail!("unexpected answer"),
@@ -161,11 +165,10 @@ pub async fn with_container_names(session: &Session, verb: &Verb, values: &Value
             if view.is_none() {
                 view = Some(system_view(session).await?);
             }
-            let volume = view.as_ref().and_then(|view| {
-                let is_own_name =
-                    view.volumes.iter().any(|volume| volume.name == value || volume.id.to_string() == value);
-                host::find_in_docker(view, &value).or_else(|| host::find_in_csi(view, &value).filter(|_| !is_own_name))
-            });
+            let view = view.as_ref().context("there is no view of the system")?;
+            let is_own_name = view.volumes.iter().any(|volume| volume.name == value || volume.id.to_string() == value);
+            let volume = host::find_in_docker(view, &value)?
+                .or_else(|| host::find_in_csi(view, &value).filter(|_| !is_own_name));
             known.set(argument.name, volume.map_or(value, |volume| volume.id.to_string()));
         }
     }
@@ -177,6 +180,15 @@ pub async fn system_view(session: &Session) -> anyhow::Result<SystemView> {
     match query(session, Query::System).await? {
         QueryAnswer::System(view) => Ok(*view),
         _ => bail!("unexpected answer"),
+    }
+}
+
+/// The view, unless the account's project hides what the verb is about. An empty list would say that there is nothing.
+async fn view_for(session: &Session, verb: &Verb) -> anyhow::Result<SystemView> {
+    let view = system_view(session).await?;
+    match &view.scope {
+        Some(project) if !verb.is_for(verb.role, true) => Err(outside_project(project).into()),
+        _ => Ok(view),
     }
 }
 
@@ -411,11 +423,7 @@ fn with_password(account: AccountChange) -> anyhow::Result<AdminCommand> {
     let hash = argon2::Argon2::default()
         .hash_password(password.as_bytes(), &salt)
         .map_err(|error| anyhow::anyhow!("hashing the password: {error}"))?;
-    let password_hash = hash.to_string();
-    Ok(match account {
-        AccountChange::Add { name, role } => AdminCommand::AddUser { name, role, password_hash },
-        AccountChange::SetPassword { user } => AdminCommand::SetPassword { user, password_hash },
-    })
+    Ok(account.command(hash.to_string()))
 }
 
 #[cfg(test)]

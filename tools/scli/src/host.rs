@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
+use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{
     AccessMode, CSI_CLAIM_LABEL, CSI_NAME_LABEL, CSI_SNAPSHOT_LABEL, DOCKER_NAME_LABEL, Limits, Volume as Record,
@@ -129,8 +130,8 @@ pub fn claim(volume: VolumeId) -> anyhow::Result<Option<Claim>> {
 pub fn find<'a>(view: &'a SystemView, name: &str) -> anyhow::Result<&'a Record> {
     let by_id = name.parse().ok().and_then(|id: VolumeId| view.volumes.iter().find(|volume| volume.id == id));
     let found = by_id.or_else(|| view.volumes.iter().find(|volume| volume.name == name));
-    let found = found.or_else(|| find_in_docker(view, name)).or_else(|| find_in_csi(view, name));
-    found.with_context(|| format!("there is no volume {name}"))
+    let found = if found.is_some() { found } else { find_in_docker(view, name)? };
+    found.or_else(|| find_in_csi(view, name)).with_context(|| format!("there is no volume {name}"))
 }
 
 /// A volume by the name that the CSI driver was given, or by its claim as `namespace/name` if no other volume has that claim.
@@ -143,8 +144,19 @@ pub fn find_in_csi<'a>(view: &'a SystemView, name: &str) -> Option<&'a Record> {
     found.next().filter(|_| found.next().is_none())
 }
 
-/// A volume by its name in Docker, which may be longer than names of the system.
-pub fn find_in_docker<'a>(view: &'a SystemView, name: &str) -> Option<&'a Record> {
+/// A volume by its name in Docker, which may be longer than names of the system. Any project can give that name to one of its volumes.
+pub fn find_in_docker<'a>(view: &'a SystemView, name: &str) -> anyhow::Result<Option<&'a Record>> {
     let is_called = |volume: &&Record| volume.labels.get(DOCKER_NAME_LABEL).is_some_and(|label| label == name);
-    view.volumes.iter().filter(|volume| !volume.removing).find(is_called)
+    let volumes = || view.volumes.iter().filter(|volume| !volume.removing);
+    let Some(found) = volumes().find(is_called) else { return Ok(None) };
+    let is_meant = |other: &&Record| is_called(other) || other.name == name || other.id.to_string() == name;
+    match volumes().filter(is_meant).find(|other| other.project != found.project) {
+        Some(other) if other.id.to_string() == name => Ok(Some(other)),
+        Some(other) => {
+            let message = format!("Volumes of several projects are called '{name}'");
+            let remedy = format!("use the id of the one that you mean, such as {} or {}", found.id, other.id);
+            Err(CommandError::new(ErrorCode::InvalidArgument, message, remedy).into())
+        }
+        None => Ok(Some(found)),
+    }
 }

@@ -46,9 +46,10 @@ fn layout(command: &str) -> Option<Layout> {
             &["can_grow_by_bytes", "health", "size_bytes", "used_bytes", "storage_pool", "path", "error"],
         ),
         "sdc list" => named(&["connected", "volumes", "version"], &["ip", "address", "guid", "runs_all_jobs"]),
-        "volume list" => {
-            named(&["claim", "size_bytes", "state", "mapped_to"], &["storage_pool", "own_bytes", "shared_bytes"])
-        }
+        "volume list" => named(
+            &["claim", "size_bytes", "state", "mapped_to"],
+            &["project", "storage_pool", "own_bytes", "shared_bytes"],
+        ),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
         "job list" => {
             of(&["id"], &["kind", "volume", "state", "done_percent", "detail"], &["created_s", "target", "runner"])
@@ -58,7 +59,8 @@ fn layout(command: &str) -> Option<Layout> {
             &["kind", "schedule", "keep", "state"],
             &["volume_count", "store", "next_run_s", "label", "id"],
         ),
-        "user list" => named(&["role"], &[]),
+        "project list" => named(&["size_bytes", "max_size_bytes", "volumes", "max_volumes"], &[]),
+        "user list" => named(&["role", "project"], &[]),
         "join-token list" => of(&["id"], &["for", "state", "expires_s"], &["uses", "used_by", "made_by"]),
         "audit list" => of(&["at_s", "action"], &["account", "objects", "result"], &["address", "detail"]),
         "volume where" => {

@@ -39,7 +39,6 @@ pub(super) const JOIN_TOKEN: Verb = verb(
     },
 );
 
-/// Verbs of accounts, of what they did, and of tokens.
 /// Verbs of accounts and of what they did, of keys and of certificates.
 pub(super) const VERBS: &[Verb] = &[
     // Accounts.
@@ -54,6 +53,7 @@ pub(super) const VERBS: &[Verb] = &[
                 Kind::Choice(&["monitor", "configure", "administrator", "security", "superuser"]),
                 "Role; each includes the ones before it, except security, which manages users only",
             ),
+            optional("project", Kind::Object, "Limit it to the volumes of this project; for monitor and configure"),
         ],
         SECURITY,
         &[E::NameInUse],
@@ -65,7 +65,11 @@ pub(super) const VERBS: &[Verb] = &[
                 "superuser" => UserRole::SuperUser,
                 _ => MONITOR,
             };
-            Ok(Call::Account(AccountChange::Add { name: v.text("name"), role }))
+            let name = v.text("name");
+            Ok(Call::Account(match v.object_opt("project") {
+                Some(project) => AccountChange::AddToProject { name, role, project },
+                None => AccountChange::Add { name, role },
+            }))
         },
     ),
     verb("user", "list", "List the users", &[], SECURITY, &[], |_| Ok(Call::List)),

@@ -8,6 +8,7 @@ mod access;
 mod arguments;
 mod entry;
 mod jobs;
+mod projects;
 mod table;
 
 pub use arguments::{Argument, Kind, Values, parse_size, parse_span};
@@ -22,13 +23,11 @@ use crate::model::UserRole;
 use crate::places::PlacesOf;
 
 /// Every verb.
-pub static VERBS: &[Verb] = &joined::<{ table::VERBS.len() + jobs::VERBS.len() + access::VERBS.len() }>([
-    table::VERBS,
-    jobs::VERBS,
-    access::VERBS,
-]);
+pub static VERBS: &[Verb] = &joined::<
+    { table::VERBS.len() + jobs::VERBS.len() + projects::VERBS.len() + access::VERBS.len() },
+>([table::VERBS, jobs::VERBS, projects::VERBS, access::VERBS]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 3]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 4]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {
@@ -120,6 +119,20 @@ pub enum HostMaintenance {
 pub enum AccountChange {
     Add { name: String, role: UserRole },
     SetPassword { user: ObjectRef },
+    AddToProject { name: String, role: UserRole, project: ObjectRef },
+}
+
+impl AccountChange {
+    /// The command, once the password is hashed.
+    pub fn command(self, password_hash: String) -> AdminCommand {
+        match self {
+            Self::Add { name, role } => AdminCommand::AddUser { name, role, password_hash },
+            Self::SetPassword { user } => AdminCommand::SetPassword { user, password_hash },
+            Self::AddToProject { name, role, project } => {
+                AdminCommand::AddProjectUser { name, role, password_hash, project }
+            }
+        }
+    }
 }
 
 /// The verb of a noun, by its name or an alias.
@@ -159,6 +172,7 @@ fn about_noun(noun: &str) -> &'static str {
         "snapshot" => "Snapshots and clones",
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",
+        "project" => "Projects: sets of volumes with a quota, to which accounts can be limited",
         "user" => "Accounts",
         "audit" => "Audit log: who changed what",
         "join-token" => "Join tokens for new daemons; `system join-token` creates one",

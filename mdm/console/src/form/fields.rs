@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use mdm_api::command::SystemView;
 use mdm_api::limits::NAME_BYTES_MAX;
+use mdm_api::project::NO_PROJECT;
 use mdm_api::verbs::{Argument, Kind, Verb};
 use mdm_view::rows::size;
 
@@ -74,6 +75,9 @@ fn choices(view: &SystemView, verb: &Verb, argument: &Argument, targets: &[&str]
         .map(|(id, name)| (format!("{id:016x}"), name.to_owned(), about(id).unwrap_or_default()))
         .collect();
     all.sort_by(|one, other| one.1.cmp(&other.1));
+    if verb.verb == "set-project" && noun == "project" {
+        all.push((NO_PROJECT.to_owned(), "No project".to_owned(), String::new()));
+    }
     if all.len() > OFFERED { Vec::new() } else { all }
 }
 
@@ -133,20 +137,20 @@ pub fn field(
                     @for word in words { option selected[*word == value] { (word) } }
                 },
                 Kind::Object if !choices.is_empty() => select id=(id) name=(name) required[required] aria-describedby=(hint) aria-invalid=[invalid] {
-                    option value="" { (if required { "Choose one" } else if verb.verb == "unmap" { "All clients" } else { "Default" }) }
+                    option value="" { (if required { "Choose one" } else if verb.verb == "unmap" { "All clients" } else if name == "project" { "No project" } else { "Default" }) }
                     @for (id, own, about) in &choices {
                         option value=(id) selected[is_chosen(id, own)] { (own) @if !about.is_empty() { " (" (about) ")" } }
                     }
                 },
                 Kind::Size => {
                     @let own = UNITS.into_iter().find_map(|unit| Some((value.strip_suffix(unit)?.trim_end(), unit)));
-                    @let usual = if name == "size" { "GiB" } else { "MiB" };
+                    @let usual = if name == "bandwidth" { "MiB" } else { "GiB" };
                     @let (number, chosen) = own.unwrap_or((&value, given.text(&format!("{name}-unit")).unwrap_or(usual)));
                     div.row {
                         input id=(id) name=(name) value=(number) size="8" inputmode="decimal" required[required] autocomplete="off"
                             aria-describedby=(hint) aria-invalid=[invalid];
                         select name={ (name) "-unit" } aria-label={ "Unit of " (title.to_lowercase()) } {
-                            @for unit in UNITS { option value=(unit) selected[unit == chosen] { (unit) @if name != "size" { "/s" } } }
+                            @for unit in UNITS { option value=(unit) selected[unit == chosen] { (unit) @if name == "bandwidth" { "/s" } } }
                         }
                     }
                 }

@@ -26,6 +26,7 @@ mod name;
 mod pg;
 mod policy;
 mod pool;
+mod project;
 mod rebuild;
 mod rehearsal;
 mod replacing;
@@ -49,17 +50,19 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::health::Media;
 use mdm_api::model::Transport;
 
-use crate::audit;
 use crate::command::{Applied, Command, Effect, LogEntry};
 use crate::limits::{RECENT_ADMIN_MAX, RECENT_DAEMON_MAX};
 use crate::rules::{AUDIT, EVENTS, LARGE_SYSTEMS, TIME};
 use crate::state::State;
+use crate::{audit, projects};
 
 /// What a command may use besides the state.
 struct Context<'a> {
     at_s: u64,
     /// Who asked; empty for the leader.
     account: &'a str,
+    /// The project that this account is limited to.
+    project: Option<&'a str>,
     random: &'a [u8; 32],
     effects: Vec<Effect>,
 }
@@ -79,7 +82,8 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
     let line = audit::line(state, entry);
     let next = state.next_revision();
     let account = entry.by.as_ref().map_or("", |by| &by.account);
-    let mut context = Context { at_s: entry.at_s, account, random: &entry.random, effects: Vec::new() };
+    let project = entry.project.as_deref();
+    let mut context = Context { at_s: entry.at_s, account, project, random: &entry.random, effects: Vec::new() };
     let result = dispatch(state, &entry.command, &mut context);
     state.volumes.update_index();
     if result.is_ok() {
@@ -162,6 +166,10 @@ fn dispatch(state: &mut State, command: &Command, context: &mut Context<'_>) -> 
 
 fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -> CommandResult {
     use AdminCommand as A;
+    if let Some(project) = context.project {
+        projects::check_command(state, project, command)?;
+        projects::check_quota(state, project, command)?;
+    }
     state.check_job_locks(command)?;
     match command {
         A::RenameSystem { name } => state.rename_system(name),
@@ -230,7 +238,11 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RenameSdc { sdc, name } => state.rename_sdc(sdc, name),
         A::RemoveSdc { sdc } => state.remove_sdc(sdc),
         A::AddVolume { name, storage_pool, size_bytes, labels } => {
-            state.add_volume(name, storage_pool.as_ref(), *size_bytes, labels, context.at_s)
+            let added = state.add_volume(name, storage_pool.as_ref(), *size_bytes, labels, context.at_s)?;
+            if let (CommandAnswer::Volume { id, .. }, Some(project)) = (&added, context.project) {
+                state.put_in_project(*id, Some(project.to_owned()));
+            }
+            Ok(added)
         }
         A::LabelVolume { volume, key, value } => state.label_volume(volume, key, value, context.at_s),
         A::RenameVolume { volume, name } => state.rename_volume(volume, name),
@@ -275,6 +287,14 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_policy(name, settings, volumes, *is_paused, context.at_s)
         }
         A::ChangePolicy { policy, change } => state.change_policy(policy, change, context.at_s),
+        A::AddProject { name, quota } => state.add_project(name, *quota),
+        A::SetProjectQuota { project, bytes, volumes } => state.set_quota(project, *bytes, *volumes),
+        A::RemoveProject { project } => state.remove_project(project),
+        A::SetVolumeProject { volume, project } => state.set_volume_project(volume, project.as_ref()),
+        A::AddProjectUser { name, role, password_hash, project } => {
+            state.add_project_user(name, *role, password_hash, project)
+        }
+        A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
     }
 }
 

@@ -241,7 +241,10 @@ impl State {
         let new = self.volumes.values().filter(|volume| volume.origin.is_some_and(|origin| origin.taken == taken));
         let new: Vec<_> = new.filter_map(|volume| Some((series(volume)?, keeps(volume)?))).collect();
         for ((of, name, _), keep) in new {
-            let all = self.volumes.copies_of(of).filter_map(|volume| Some((series(volume)?, volume.id)));
+            // A flattened snapshot may have gone to another project.
+            let project = self.volumes.get(&of).map(|source| &source.project);
+            let all = self.volumes.copies_of(of).filter(|copy| project.is_none_or(|own| *own == copy.project));
+            let all = all.filter_map(|volume| Some((series(volume)?, volume.id)));
             let mut all: Vec<_> = all.filter(|(own, _)| own.1 == name).map(|(own, id)| (own.2, id)).collect();
             all.sort_unstable_by(|one, other| other.cmp(one));
             for (_, id) in all.into_iter().skip(keep) {
@@ -255,6 +258,7 @@ impl State {
     pub(super) fn snapshots_abandoned(&mut self, taken: Revision) -> CommandResult {
         for id in self.volumes_of_cut(taken) {
             if self.volumes.get(&id).is_some_and(Volume::is_incomplete) {
+                self.note_departure(id);
                 self.volumes.remove(&id);
                 self.add_tombstone(MapKey::Volume(id));
             } else if let Some(volume) = self.volumes.get_mut(&id) {

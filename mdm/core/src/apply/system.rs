@@ -40,7 +40,12 @@ impl State {
             store_id: create.mdm_store_id,
             voter: true,
         };
-        let admin = User { id: UserId(self.ids.allocate()), name: "admin".to_owned(), role: UserRole::SuperUser };
+        let admin = User {
+            id: UserId(self.ids.allocate()),
+            name: "admin".to_owned(),
+            role: UserRole::SuperUser,
+            project: None,
+        };
         self.system = Some(SystemRecord {
             system: System { id: create.system, name: create.name.clone(), rescue_notes: None },
             authority_certificate_pem: create.authority_certificate_pem.clone(),

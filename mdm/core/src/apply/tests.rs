@@ -35,7 +35,7 @@ fn server(world: &World, device: DeviceId) -> SdsId {
 fn nothing_works_before_there_is_a_system_and_there_is_only_one() {
     let mut state = State::default();
     let command = Command::Admin(AdminCommand::AddProtectionDomain { name: "pd".to_owned() });
-    let entry = |command| LogEntry { request_id: 0, at_s: 1, random: [0; 32], command, by: None };
+    let entry = |command| LogEntry { request_id: 0, at_s: 1, random: [0; 32], command, by: None, project: None };
     assert_eq!(code(crate::apply(&mut state, &entry(command)).result), ErrorCode::Unavailable);
     assert!(crate::apply(&mut state, &entry(create_system())).result.is_ok());
     assert_eq!(code(crate::apply(&mut state, &entry(create_system())).result), ErrorCode::WrongState);
@@ -620,7 +620,14 @@ fn the_higher_limits_count_once_all_managers_know_them() {
     };
     // Without the checks of `World`, which look at the whole state after each command.
     let run = |state: &mut State, command| {
-        let entry = LogEntry { request_id: 0, at_s: 0, random: [0; 32], command: Command::Admin(command), by: None };
+        let entry = LogEntry {
+            request_id: 0,
+            at_s: 0,
+            random: [0; 32],
+            command: Command::Admin(command),
+            by: None,
+            project: None,
+        };
         super::apply(state, &entry).result
     };
     let mut state = World::new(0, 0, 2, 4).state;

@@ -29,7 +29,7 @@ impl State {
             return refuse(ErrorCode::TooMany, "There are too many users", "remove one first");
         }
         let id = UserId(self.ids.allocate());
-        let user = User { id, name: name.to_owned(), role };
+        let user = User { id, name: name.to_owned(), role, project: None };
         self.users.insert(id, UserRecord { user, password_hash: password_hash.to_owned() });
         object(id.0)
     }

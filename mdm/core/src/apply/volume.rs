@@ -57,6 +57,7 @@ impl State {
             is_limited: false,
             last_snapshot: 0,
             job: None,
+            project: None,
             labels: labels.clone(),
         };
         self.volumes.put(volume);
@@ -151,6 +152,7 @@ impl State {
     pub(super) fn volumes_dropped(&mut self, volumes: &[VolumeId]) -> CommandResult {
         for id in volumes {
             if self.volumes.get(id).is_some_and(|volume| volume.removing) {
+                self.note_departure(*id);
                 self.volumes.remove(id);
                 self.add_tombstone(MapKey::Volume(*id));
             }

@@ -7,6 +7,7 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::job::{BACKUP_UNFINISHED_LABEL, is_url};
 use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
 use mdm_api::policy::POLICY_BACKUP_LABEL;
+use mdm_api::project::BACKUP_PROJECT_LABEL;
 use mdm_api::task::{BackupTask, TaskVolume, VolumeCopy, Work};
 
 use super::{Backup, Details, Job, JobAction, Move, Part, Runner, Runners, SnapshotUse};
@@ -250,7 +251,8 @@ impl<'a> Steps<'a> {
         let snapshot = self.snapshot(Some(backup.snapshot), SnapshotUse::Backup)?;
         // These describe one snapshot, and would be wrong on a restored volume.
         let is_lasting = |key: &str| !key.starts_with("snapshot.") && !key.starts_with("backup.");
-        let labels = self.state.volumes.get(&self.job.volume).unwrap_or(snapshot).labels.clone();
+        let Volume { labels, project, .. } = self.state.volumes.get(&self.job.volume).unwrap_or(snapshot).clone();
+        let project = project.map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name));
         // A new volume may get the name of a removed one, whose backups must stay.
         let policy = self.job.policy.map(|id| (POLICY_BACKUP_LABEL.to_owned(), format!("{id}/{}", self.job.volume)));
         let unfinished = self.state.jobs.values().filter_map(|job| {
@@ -265,7 +267,7 @@ impl<'a> Steps<'a> {
             store: backup.store.clone(),
             snapshot: self.mapped(snapshot.id, AccessMode::ReadOnly)?,
             name: self.job.volume_name.clone(),
-            labels: labels.into_iter().filter(|(key, _)| is_lasting(key)).chain(policy).collect(),
+            labels: labels.into_iter().filter(|(key, _)| is_lasting(key)).chain(policy).chain(project).collect(),
             earlier: backup.earlier.iter().filter(is_complete).copied().collect(),
             unfinished: unfinished.map(|snapshot| snapshot.id).collect(),
             keep: backup.keep,

@@ -49,8 +49,14 @@ pub(super) fn entries() -> Vec<LogEntry> {
     let daemon = daemon().into_iter().map(Command::Daemon);
     let leader = leader().into_iter().map(Command::Leader);
     let commands = std::iter::once(create).chain(admin).chain(daemon).chain(leader);
-    let entry =
-        |command| LogEntry { request_id: u128::MAX - 1, at_s: 1_700_000_000, random: [7; 32], command, by: None };
+    let entry = |command| LogEntry {
+        request_id: u128::MAX - 1,
+        at_s: 1_700_000_000,
+        random: [7; 32],
+        command,
+        by: None,
+        project: None,
+    };
     commands.map(entry).collect()
 }
 
@@ -58,7 +64,7 @@ pub(super) fn entries() -> Vec<LogEntry> {
 pub(super) fn asked() -> LogEntry {
     let command = Command::Admin(Admin::RemoveVolume { volume: name("volume"), only_snapshot: false });
     let by = Some(By { account: text("admin"), address: text("10.0.0.9") });
-    LogEntry { request_id: u128::MAX - 1, at_s: 1_700_000_000, random: [7; 32], command, by }
+    LogEntry { request_id: u128::MAX - 1, at_s: 1_700_000_000, random: [7; 32], command, by, project: None }
 }
 
 fn name(name: &str) -> ObjectRef {

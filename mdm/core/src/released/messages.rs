@@ -156,6 +156,8 @@ fn system() -> Box<SystemView> {
         jobs: vec![],
         job_runners: vec![],
         policies: vec![],
+        projects: Vec::new(),
+        scope: None,
     })
 }
 

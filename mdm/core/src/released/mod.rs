@@ -10,6 +10,7 @@ mod commands;
 mod hardware;
 mod jobs;
 mod messages;
+mod projects;
 mod records;
 mod state;
 

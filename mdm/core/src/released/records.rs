@@ -141,6 +141,7 @@ pub(super) fn volume() -> Volume {
         is_limited: false,
         last_snapshot: 0,
         job: None,
+        project: None,
         labels: BTreeMap::from([(text("key"), text("value"))]),
     }
 }
@@ -201,11 +202,12 @@ pub(super) fn key() -> DomainKey {
 }
 
 pub(super) fn user() -> User {
-    User { id: UserId(16), name: text("admin"), role: UserRole::SuperUser }
+    User { id: UserId(16), name: text("admin"), role: UserRole::SuperUser, project: None }
 }
 
 pub(super) fn audit_line() -> AuditLine {
     AuditLine {
+        project: None,
         at_s: 1_700_000_000,
         account: text("admin"),
         address: text("10.0.0.9"),

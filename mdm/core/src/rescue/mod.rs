@@ -213,7 +213,11 @@ impl Rescue {
         given_up: Vec<ObjectRef>,
     ) -> Result<Self, CommandError> {
         let (mut empty, command) = (State::default(), Command::CreateSystem(Box::new(create)));
-        crate::apply(&mut empty, &LogEntry { request_id: 0, at_s: 0, random: [0; 32], by: None, command }).result?;
+        crate::apply(
+            &mut empty,
+            &LogEntry { request_id: 0, at_s: 0, random: [0; 32], by: None, project: None, command },
+        )
+        .result?;
         empty.mdms = std::mem::take(&mut empty.mdms).into_values().map(|own| (mdm, Mdm { id: mdm, ..own })).collect();
         let log = OwnLog { committed: empty.clone(), end: empty, at: Box::new(|_| None) };
         let mut rescue = Self { newest: map, is_from_map: true, ..Self::new(now, mdm, log, given_up) };

@@ -148,6 +148,7 @@ impl Rescue {
         self.renew_keys(&mut state, secret);
         self.renew_access(&mut state);
         self.adopt_layers(&mut state, at_s);
+        state.add_lost_projects();
         state.fail_jobs("the metadata managers were rescued while it ran", at_s);
         if let Some(record) = &mut state.system {
             record.system.rescue_notes.get_or_insert_default().rescued_at = state.revision;

@@ -26,6 +26,7 @@ use crate::command::{NewToken, TaskSession, is_first};
 use crate::events::Events;
 use crate::jobs::Job;
 use crate::policies::PolicyRecord;
+use crate::projects::Project;
 
 mod changes;
 mod delta;
@@ -179,6 +180,9 @@ pub struct State {
     pub(crate) job_runners: BTreeSet<SdcId>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) policies: BTreeMap<PolicyId, PolicyRecord>,
+    /// By name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) projects: BTreeMap<String, Project>,
 }
 
 fn is_unset(time_s: &u64) -> bool {
@@ -334,6 +338,16 @@ impl State {
     /// The rights of an account, if it exists.
     pub fn role_of(&self, user: UserId) -> Option<UserRole> {
         self.users.get(&user).map(|record| record.user.role)
+    }
+
+    /// The project that an account is limited to.
+    pub fn project_of(&self, user: UserId) -> Option<&str> {
+        self.users.get(&user)?.user.project.as_deref()
+    }
+
+    /// True if a person's command with this id was carried out lately. The log then repeats its answer.
+    pub fn remembers(&self, request_id: u128) -> bool {
+        self.recent_admin.get(request_id).is_some()
     }
 
     /// True if the volume's mapping to the client, opened by this opener, may be used: nothing older can write any more.

@@ -145,17 +145,12 @@ impl State {
         "`scli sdc list` shows all",
         "SDC"
     );
-    resolve!(
-        find_volume,
-        volumes,
-        VolumeId,
-        Volume,
-        |volume, text| !volume.removing && volume.name == text,
-        VolumeNotFound,
-        "Could not find the volume",
-        "`scli volume list` shows all",
-        "volume"
-    );
+
+    pub(crate) fn find_volume(&self, reference: &ObjectRef) -> Result<&Volume, CommandError> {
+        let is_named = |volume: &Volume, text: &str| !volume.removing && volume.name == text;
+        let by_id = |id| self.volumes.get(&VolumeId(id));
+        find(self.volumes.values(), reference, by_id, is_named, || volume_not_found(reference), "volume")
+    }
 
     pub(crate) fn find_user(&self, reference: &ObjectRef) -> Result<&User, CommandError> {
         let absent = || {
@@ -201,6 +196,11 @@ impl State {
             ),
         }
     }
+}
+
+pub(crate) fn volume_not_found(reference: &ObjectRef) -> CommandError {
+    let message = format!("Could not find the volume '{}'", reference.0);
+    CommandError::new(ErrorCode::VolumeNotFound, message, "`scli volume list` shows all")
 }
 
 /// True if the text is the address, with or without its port.

@@ -10,6 +10,7 @@ mod listings;
 mod matrix;
 mod mutes;
 mod people;
+mod projects;
 mod releases;
 mod rights;
 mod shut_out;

@@ -6,7 +6,7 @@ use mdm_api::control::{PeerRole, Request, RequestError, Response};
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::MdmId;
 use mdm_api::model::UserRole;
-use mdm_api::verbs::{AccountChange, Call, VERBS, Values};
+use mdm_api::verbs::{Call, VERBS, Values};
 use mdm_node::{ConnectionId, SESSION_IDLE_S, SESSION_S};
 
 use crate::harness::World;
@@ -78,12 +78,7 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
         let password_hash = password_hash.clone();
         let request = match (verb.make)(&values).unwrap() {
             Call::Change(command) => admin(request_id, command),
-            Call::Account(AccountChange::Add { name, role }) => {
-                admin(request_id, AdminCommand::AddUser { name, role, password_hash })
-            }
-            Call::Account(AccountChange::SetPassword { user }) => {
-                admin(request_id, AdminCommand::SetPassword { user, password_hash })
-            }
+            Call::Account(change) => admin(request_id, change.command(password_hash)),
             Call::MaintainHost(sds, _) => admin(request_id, AdminCommand::EndMaintenance { sds }),
             Call::JoinToken(_) => Request::JoinToken,
             Call::List

@@ -6,7 +6,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::MdmId;
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::model::UserRole::{self, Administrator, Configure, Monitor, Security, SuperUser};
-use mdm_api::verbs::{AccountChange, Call, VERBS, Values, Verb};
+use mdm_api::verbs::{Call, VERBS, Values, Verb};
 use mdm_node::ConnectionId;
 
 use crate::harness::World;
@@ -14,7 +14,7 @@ use crate::{admin, command};
 
 pub const ROLES: [UserRole; 5] = [Monitor, Configure, Administrator, Security, SuperUser];
 
-fn hash() -> String {
+pub fn hash() -> String {
     format!("$argon2id$v=19$m=19456,t=2,p=1${}${}", "a".repeat(22), "b".repeat(43))
 }
 
@@ -63,26 +63,27 @@ impl Accounts {
         for argument in verb.arguments {
             values.set(argument.name, argument.kind.sample().to_owned());
         }
-        match (verb.make)(&values).unwrap() {
-            Call::Change(change) => self.change(change),
-            Call::Account(AccountChange::Add { name, role }) => {
-                self.change(AdminCommand::AddUser { name, role, password_hash: hash() })
-            }
-            Call::Account(AccountChange::SetPassword { user }) => {
-                self.change(AdminCommand::SetPassword { user, password_hash: hash() })
-            }
-            Call::MaintainHost(sds, _) => self.change(AdminCommand::EndMaintenance { sds }),
-            Call::List if verb.noun == "user" => Request::Query(Query::Users),
-            Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
-            Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status => Request::Query(Query::System),
-            Call::TestReceivers => Request::TestReceivers,
-            Call::JoinToken(order) => Request::NewJoinToken(order),
-            Call::Events { filter, .. } => Request::Query(Query::Events(filter)),
-            Call::Audit(filter) => Request::Query(Query::Audit(filter)),
-            Call::May(question) => Request::Query(Query::May(question)),
-            Call::Places(of) => Request::Query(Query::Places(of)),
-            Call::WhySlow(volume) => Request::Query(Query::WhySlow(volume)),
-        }
+        self.requests += 1;
+        request(verb, &values, self.requests)
+    }
+}
+
+/// What `scli` asks for a verb with these values.
+pub fn request(verb: &Verb, values: &Values, request_id: u128) -> Request {
+    match (verb.make)(values).unwrap() {
+        Call::Change(change) => admin(request_id, change),
+        Call::Account(change) => admin(request_id, change.command(hash())),
+        Call::MaintainHost(sds, _) => admin(request_id, AdminCommand::EndMaintenance { sds }),
+        Call::List if verb.noun == "user" => Request::Query(Query::Users),
+        Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
+        Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status => Request::Query(Query::System),
+        Call::TestReceivers => Request::TestReceivers,
+        Call::JoinToken(order) => Request::NewJoinToken(order),
+        Call::Events { filter, .. } => Request::Query(Query::Events(filter)),
+        Call::Audit(filter) => Request::Query(Query::Audit(filter)),
+        Call::May(question) => Request::Query(Query::May(question)),
+        Call::Places(of) => Request::Query(Query::Places(of)),
+        Call::WhySlow(volume) => Request::Query(Query::WhySlow(volume)),
     }
 }
 

@@ -107,10 +107,13 @@ impl Controller {
             .iter()
             .filter(|pool| is_here && is_supported && placement::matches(&view, &pool.pool, &given));
         let rooms: Vec<_> = pools.map(|pool| pool.data_room()).filter(|room| room.free_bytes > 0).collect();
+        let allowed = view.own_project().map_or(u64::MAX, |project| project.free_bytes());
         Ok(GetCapacityResponse {
-            available_capacity: signed(rooms.iter().map(|room| room.free_bytes).sum()),
+            available_capacity: signed(allowed.min(rooms.iter().map(|room| room.free_bytes).sum())),
             // Volumes are thin: one may be larger than the free space, but not larger than its pool.
-            maximum_volume_size: Some(signed(rooms.iter().map(|room| room.capacity_bytes).max().unwrap_or_default())),
+            maximum_volume_size: Some(signed(
+                rooms.iter().map(|room| room.capacity_bytes).max().unwrap_or_default().min(allowed),
+            )),
             minimum_volume_size: Some(signed(VOLUME_GRANULE_BYTES)),
         })
     }

@@ -56,7 +56,12 @@ impl Owner {
     /// A volume by the front end's name for it.
     pub fn find<'a>(self, view: &'a SystemView, name: &str) -> Option<&'a Volume> {
         match self {
-            Self::Docker => view.volumes.iter().find(|volume| is_named(volume, name)),
+            // An account without a project sees all volumes, and any project can give this name to one of its own.
+            Self::Docker => view
+                .volumes
+                .iter()
+                .filter(|volume| is_named(volume, name))
+                .min_by_key(|volume| volume.project.is_some()),
             Self::Csi => {
                 let id = self.id_of(name)?;
                 view.volumes.iter().find(|volume| volume.id == id && !volume.removing)

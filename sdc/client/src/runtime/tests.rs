@@ -106,6 +106,7 @@ fn volume_record(size_bytes: u64) -> Volume_ {
         is_limited: false,
         last_snapshot: 0,
         job: None,
+        project: None,
         labels: Default::default(),
     }
 }

@@ -150,6 +150,7 @@ pub fn existing_volumes_and_restored_backups_can_be_used(site: &Site) -> anyhow:
         Ok(Volume { id, capability: capability("", Mode::SingleNodeWriter) })
     };
     site.system.scli(&["volume", "add", "--name", "by-hand", "--size", "32MiB"])?;
+    site.system.scli(&["volume", "set-project", "by-hand", "--project", "csi"])?;
     let volume = existing("by-hand")?;
     let by_name = site.pod(0, &Volume { id: "by-hand".to_owned(), ..volume.clone() }, "pod");
     site.controller.refuses(ATTACH, &by_name.attach(), Code::NotFound, &format!("use its id, {}", volume.id))?;

@@ -76,6 +76,8 @@ pub struct Control {
     pub have: Revision,
     /// Kept open to every member for heartbeats.
     heartbeats: bool,
+    /// The account that a tool logs in with.
+    pub user: &'static str,
 }
 
 impl Control {
@@ -96,6 +98,7 @@ impl Control {
             timeout_ms: FOLLOW_SILENCE_MS,
             have: Revision(0),
             heartbeats,
+            user: "admin",
         }
     }
 
@@ -191,7 +194,7 @@ impl Control {
         match signal {
             Signal::Connected => {
                 if self.role == PeerRole::Tool {
-                    let request = Request::Login { user: "admin".to_owned(), password: "right".to_owned() };
+                    let request = Request::Login { user: self.user.to_owned(), password: "right".to_owned() };
                     self.put(core, conn, LOGIN, request);
                 } else {
                     self.line_is_up(conn);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::command::{AdminCommand, CommandAnswer};
+use mdm_api::command::{AdminCommand, CommandAnswer, QueryAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::CommandError;
 
@@ -13,10 +13,17 @@ use crate::net::NodeId;
 /// What came of a command; `None`: nobody answered in time.
 pub type Answer = Option<Result<CommandAnswer, CommandError>>;
 
+/// The name of the account that is limited to a project, and of that project.
+pub const TENANT: &str = "tenant";
+
 /// See the module.
 pub struct Operator {
     node: NodeId,
     control: Control,
+    /// The conversation of [`TENANT`], once it has asked something.
+    tenant: Option<Control>,
+    /// The last view that was asked for.
+    pub view: Option<Box<SystemView>>,
     next: u64,
     /// Answers that nobody has looked at.
     pub answers: BTreeMap<u64, Answer>,
@@ -25,7 +32,18 @@ pub struct Operator {
 impl Operator {
     /// Nothing was asked yet.
     pub fn new(node: NodeId) -> Self {
-        Self { node, control: Control::new(node, PeerRole::Tool, None, false, 0), next: 0, answers: BTreeMap::new() }
+        let control = Control::new(node, PeerRole::Tool, None, false, 0);
+        Self { node, control, tenant: None, view: None, next: 0, answers: BTreeMap::new() }
+    }
+
+    /// Sends a request as [`TENANT`]; its answer comes under the number.
+    pub fn ask_as_tenant(&mut self, core: &mut Core, request: Request, give_up_ms: u64) -> u64 {
+        self.next += 1;
+        let tenant = self.tenant.get_or_insert_with(|| Control::new(self.node, PeerRole::Tool, None, false, 0));
+        tenant.user = TENANT;
+        tenant.ask(core, self.next, request, give_up_ms);
+        core.arm(self.node, tenant.deadline(core.local(self.node)));
+        self.next
     }
 
     /// Gives a command; its answer comes under the number.
@@ -43,20 +61,31 @@ impl Operator {
     pub fn input(&mut self, core: &mut Core, input: Input) {
         let mut received = Vec::new();
         match input {
-            Input::Net(conn, signal) => self.control.signal(core, conn, signal, &mut received),
-            Input::Start | Input::Wake => self.control.wake(core, &mut received),
+            Input::Net(conn, signal) => {
+                let tenant = self.tenant.as_mut().filter(|tenant| tenant.owns(conn));
+                tenant.unwrap_or(&mut self.control).signal(core, conn, signal, &mut received);
+            }
+            Input::Start | Input::Wake => {
+                self.tenant.iter_mut().chain([&mut self.control]).for_each(|control| control.wake(core, &mut received));
+            }
             Input::Disk(..) | Input::DisksChanged | Input::EndOfTurn | Input::Files | Input::Saved(_) => {}
         }
         for received in received {
             let Received::Answer(key, answer) = received else { continue };
             let answer = answer.map(|result| match result {
                 Ok(Response::Command(answer)) => Ok(answer),
+                Ok(Response::Query(QueryAnswer::System(view))) => {
+                    self.view = Some(view);
+                    Ok(CommandAnswer::Done)
+                }
                 Ok(_) => Ok(CommandAnswer::Done),
                 Err(error) => Err(error),
             });
             core.trace.line(core.now, || format!("operator: {answer:?}"));
             self.answers.insert(key, answer);
         }
-        core.arm(self.node, self.control.deadline(core.local(self.node)));
+        for control in self.tenant.iter().chain([&self.control]) {
+            core.arm(self.node, control.deadline(core.local(self.node)));
+        }
     }
 }

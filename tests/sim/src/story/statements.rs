@@ -100,7 +100,7 @@ fn without_figures(line: &str) -> String {
 }
 
 /// Dates would change with every change of timing.
-fn without_dates(line: &str) -> String {
+pub(super) fn without_dates(line: &str) -> String {
     let cut = |piece: &str| match piece.strip_suffix(" UTC") {
         Some(dated) => format!("{}DATE", &dated[..dated.len() - "2027-01-15 08:00".len()]),
         None => piece.to_owned(),

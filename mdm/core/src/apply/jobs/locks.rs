@@ -29,6 +29,12 @@ impl State {
                 let is_left = |volume: &Volume| volume.job.is_some_and(|id| self.active_jobs().all(|job| job.id != id));
                 each(&|volume| if is_left(volume) { Ok(()) } else { unlocked(volume) }, vec![volume])
             }
+            Admin::SetVolumeProject { volume, .. } => {
+                let is_related = |one: &Volume, other: &Volume| one.vtree == other.vtree && other.job.is_none();
+                let tree =
+                    |one: &Volume| self.volumes.values().filter(|other| is_related(one, other)).try_for_each(unlocked);
+                each(&|volume| unlocked(volume).and_then(|()| tree(volume)), vec![volume])
+            }
             Admin::MapVolume { volume, .. } => each(&|volume| self.check_mappable(volume), vec![volume]),
             Admin::RenameVolume { volume, .. }
             | Admin::LabelVolume { volume, .. }

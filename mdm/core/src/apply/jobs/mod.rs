@@ -12,6 +12,7 @@ use mdm_api::ids::{JobId, SdcId, VolumeId};
 use mdm_api::job::{BACKUP_UNFINISHED_LABEL, RESTORING_LABEL};
 use mdm_api::map::MapKey;
 use mdm_api::model::{AccessMode, Limits, Volume};
+use mdm_api::project::BACKUP_PROJECT_LABEL;
 use mdm_api::task::{NOTES_MAX, TaskEvent, TaskId};
 
 use super::name::clip;
@@ -211,9 +212,12 @@ impl State {
     fn complete_restore(&mut self, job: &Job) -> Result<(), CommandError> {
         let Details::Restore(restore) = &job.details else { return Ok(()) };
         self.rename_volume(&id_ref(job.volume), &job.volume_name)?;
+        let mut labels = restore.labels.clone();
+        let project = labels.remove(BACKUP_PROJECT_LABEL).filter(|name| self.projects.contains_key(name));
         self.change_volume(job.volume, |volume| {
             volume.labels.remove(RESTORING_LABEL);
-            volume.labels.extend(restore.labels.clone());
+            volume.labels.extend(labels);
+            volume.project = project;
             volume.job = None;
         });
         Ok(())

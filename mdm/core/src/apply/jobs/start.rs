@@ -8,6 +8,7 @@ use mdm_api::ids::{JobId, PolicyId, SdcId, StoragePoolId, VolumeId};
 use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL, JobOrder, RESTORING_LABEL, is_url};
 use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, Volume, source_label};
 use mdm_api::policy::Policy;
+use mdm_api::project::BACKUP_PROJECT_LABEL;
 use mdm_api::text::moment;
 
 use super::locks::busy;
@@ -422,6 +423,7 @@ impl State {
 
 /// The labels of a backup, without those that identify the original volume or describe one snapshot.
 fn restored_labels(labels: &BTreeMap<String, String>, name: &str) -> Result<BTreeMap<String, String>, CommandError> {
+    let project = labels.get(BACKUP_PROJECT_LABEL).map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name.clone()));
     let mut labels = labels.clone();
     labels.retain(|key, _| {
         !CSI_IDENTITY_LABELS.contains(&key.as_str()) && !key.starts_with("backup.") && !key.starts_with("snapshot.")
@@ -429,7 +431,8 @@ fn restored_labels(labels: &BTreeMap<String, String>, name: &str) -> Result<BTre
     if let Some(docker_name) = labels.get_mut(DOCKER_NAME_LABEL) {
         name.clone_into(docker_name);
     }
-    labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
     check_label_count(labels.len())?;
+    labels.extend(project);
+    labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
     Ok(labels)
 }

@@ -264,7 +264,7 @@ impl Machine {
         }
         if facts.is_lost() {
             out.push(Action::Log(format!(
-                "volume '{}' was moved to another host, unmapped or detached: its old mount here is removed, programs still using it get I/O errors",
+                "volume '{}' was moved to another host or project, unmapped or detached: its old mount here is removed, programs still using it get I/O errors",
                 self.record.name
             )));
             return Next::Do(Step::DropMount);

@@ -167,6 +167,7 @@ pub(super) fn volume(size_bytes: u64, snap_seq: SnapSeq) -> MapObject {
         is_limited: false,
         last_snapshot: 0,
         job: None,
+        project: None,
         labels: Default::default(),
     })
 }

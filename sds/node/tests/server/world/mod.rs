@@ -175,6 +175,7 @@ impl World {
                 is_limited: false,
                 last_snapshot: 0,
                 job: None,
+                project: None,
                 labels: Default::default(),
             }),
             MapObject::Mapping(mapping(1)),

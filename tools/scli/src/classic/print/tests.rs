@@ -42,6 +42,7 @@ fn volume(id: u64, name: &str, gib: u64) -> Volume {
         is_limited: false,
         last_snapshot: 0,
         job: None,
+        project: None,
         labels: Default::default(),
     }
 }
@@ -179,6 +180,8 @@ fn view() -> SystemView {
         jobs: vec![],
         job_runners: vec![],
         policies: vec![],
+        projects: Vec::new(),
+        scope: None,
         io: vec![recent(0x6a0d_2f05_0000_0000, 0x5a2c_67b9_0000_0000)],
     }
 }
