@@ -175,6 +175,9 @@ pub fn what_is_not_there_is_said_to_be_missing(site: &mut Site) -> anyhow::Resul
     // Made by hand for something else.
     ensure!(host.request("/VolumeDriver.Get", r#"{"Name":"demo"}"#)?.1["Err"] != "");
     let refused = host.docker_refused(&["volume", "create", "-d", "ashlar", "demo"])?;
+    ensure!(refused.contains("outside this account's project"), "{refused}");
+    site.scli(&["volume", "set-project", "demo", "--project", "docker"])?;
+    let refused = host.docker_refused(&["volume", "create", "-d", "ashlar", "demo"])?;
     ensure!(refused.contains("not created for Docker"), "{refused}");
     host.docker(&["volume", "create", "-d", "ashlar", "-o", "size=32MiB", "out"])?;
     site.scli(&["volume", "remove", "out"])?;
