@@ -16,6 +16,7 @@ struct Samples {
     count: u64,
     slow: u64,
     sum_us: u64,
+    last_answer: Nanos,
 }
 
 impl Samples {
@@ -42,6 +43,11 @@ impl RoundTrips {
         }
         let took_us = now.0.saturating_sub(sent_at.0) / 1000;
         let samples = self.samples.entry(peer).or_default();
+        // After an outage, all requests that have waited are answered together. They count as one.
+        if sent_at < samples.last_answer {
+            return;
+        }
+        samples.last_answer = now;
         samples.count += 1;
         samples.slow += u64::from(took_us >= SLOW_US);
         samples.sum_us += took_us;
@@ -91,5 +97,15 @@ mod tests {
         assert_eq!(slow_after(1, |_, _| 50), [0; 0], "there is nobody to compare with");
         assert_eq!(slow_after(3, |peer, _| if peer == 1 { 15 } else { 0 }), [0; 0], "fast enough");
         assert_eq!(slow_after(3, |peer, second| if (peer, second) == (1, 7) { 5000 } else { 1 }), [0; 0], "one pause");
+    }
+
+    #[test]
+    fn requests_that_have_waited_for_one_outage_count_once() {
+        let (mut trips, at) = (RoundTrips::default(), |ms: u64| Nanos(0).plus_ms(60_000 + ms));
+        (0..20).for_each(|request| trips.note(at(2000), SdsId(1), at(100 * request)));
+        for ms in [3000, 4000, 7000] {
+            (0..3).for_each(|peer| trips.note(at(ms + 1), SdsId(peer), at(ms)));
+        }
+        assert_eq!(trips.slow_peers(at(7001)), []);
     }
 }

@@ -81,3 +81,9 @@ fn a_volume_on_a_slow_disk_does_not_count_as_hanging() {
 fn the_remedies_heal_a_full_pool_although_a_new_disk_has_to_wait_for_its_server() {
     assert_eq!(run(7437, &Options::default()).failure, None);
 }
+
+/// In this seed most answers of a server come only when its link is up again.
+#[test]
+fn the_disks_of_a_server_that_flaps_are_not_marked_as_slow() {
+    assert_eq!(run(147_067_582_996_313, &Options::default()).failure, None);
+}
