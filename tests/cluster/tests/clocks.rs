@@ -62,8 +62,9 @@ fn the_newest_backups_stay_and_come_back_whatever_clocks_showed_when_they_were_m
         std::fs::create_dir(folder.path().join("backups"))?;
         let image = folder.path().join("image");
         let mut made = Vec::new();
-        // Days by which the clocks of the managers and of the host that backs up are wrong.
-        for (round, (managers, host)) in (1..).zip([(0, 0), (90, 0), (0, -90), (-90, 30), (0, 0)]) {
+        // Days by which the clocks of the managers and of the host that backs up are wrong. A host that is 90 days
+        // ahead of the managers would find their renewed certificates expired.
+        for (round, (managers, host)) in (1..).zip([(0, 0), (90, 0), (0, -90), (-45, 30), (0, 0)]) {
             clocks.set(&MANAGERS, managers)?;
             clocks.set(&["sdc1"], host)?;
             administrator.wait_for(managers.into())?;
