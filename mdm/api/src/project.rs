@@ -50,7 +50,9 @@ impl ProjectView {
         let limit = |limit: u64, text: String| if limit == 0 { String::new() } else { format!(" of {text}") };
         let volumes = limit(self.quota.volumes, self.quota.volumes.to_string());
         let bytes = limit(self.quota.bytes, size(self.quota.bytes));
-        format!("{}{volumes} volumes and snapshots, with {}{bytes}", self.used.volumes, size(self.used.bytes))
+        let kind =
+            if self.used.volumes == 1 && volumes.is_empty() { "volume or snapshot" } else { "volumes and snapshots" };
+        format!("{}{volumes} {kind}, with {}{bytes}", self.used.volumes, size(self.used.bytes))
     }
 }
 
