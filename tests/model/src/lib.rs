@@ -24,6 +24,7 @@
 mod local_reads;
 mod state;
 mod steps;
+pub mod take_over;
 
 pub use state::{Config, Entry, Leader, Lease, Phase, Replica, Set, State};
 pub use steps::Step;
