@@ -69,7 +69,7 @@ async fn serve(
         return Ok(()); // The member has stopped.
     }
     // Clients say little, and there may be thousands, each with a map to be written out.
-    if matches!(caller.role, PeerRole::Sdc(_)) {
+    if matches!(caller.role, PeerRole::Sdc(_) | PeerRole::Sdt(_)) {
         return connection::serve(caller, host, inside.inbox, None).await;
     }
     // The others speak many times a second: on the member's thread, a message and its answer are one wake-up.

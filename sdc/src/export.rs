@@ -68,6 +68,7 @@ fn nbd_error(error: IoError) -> ExportError {
         | IoError::VolumeGone
         | IoError::Medium
         | IoError::Damaged
+        | IoError::Miscompare
         | IoError::TimedOut
         | IoError::Protocol(_)
         | IoError::UnknownPlacement(_) => ExportError::Io,

@@ -20,7 +20,7 @@ use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
 use crate::health::{DiskHealth, Media};
 use crate::ids::{
-    DeviceId, DeviceIncarnation, Guid, JobId, MdmId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId,
+    DeviceId, DeviceIncarnation, Guid, JobId, MdmId, ProcessIncarnation, SdcId, SdsId, SdtId, StoragePoolId, SystemId,
     VolumeId,
 };
 use crate::invite::TokenView;
@@ -32,6 +32,7 @@ use crate::model::{
     System, Transport, User, UserRole, Volume,
 };
 use crate::mute::Mute;
+use crate::nvme::{NvmeCommand, NvmeView, TargetCommand};
 use crate::places::{Place, PlacesOf};
 use crate::policy::{PolicyChange, PolicySettings, PolicyView};
 use crate::project::{Amount, ProjectView};
@@ -447,6 +448,8 @@ pub enum AdminCommand {
         user: ObjectRef,
         project: Option<ObjectRef>,
     },
+    /// About NVMe targets and hosts.
+    Nvme(NvmeCommand),
 }
 
 /// A snapshot to be taken.
@@ -551,6 +554,8 @@ pub enum DaemonCommand {
     MoveVolumes { sdc: SdcId, moves: Vec<VolumeMove> },
     /// The runner of a job reports on its task. Never refused; answered with [`CommandAnswer::Applied`].
     ReportTask { sdc: SdcId, task: TaskId, event: TaskEvent },
+    /// From an NVMe target.
+    Target { sdt: SdtId, command: TargetCommand },
 }
 
 /// A volume that goes on in the place of its copy.
@@ -722,6 +727,9 @@ pub struct SystemView {
     /// The project that the caller is limited to. The view then has no other volumes, and no servers, devices or alerts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<String>,
+    /// NVMe targets, paths and namespaces.
+    #[serde(default, skip_serializing_if = "NvmeView::is_empty")]
+    pub nvme: NvmeView,
 }
 
 impl SystemView {

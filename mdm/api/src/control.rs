@@ -28,14 +28,15 @@ use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
 use crate::event::TestReport;
 use crate::health::DiskHealth;
-use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SystemId, VolumeId, VtreeId};
-use crate::invite::TokenOrder;
+use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SdtId, SystemId, VolumeId, VtreeId};
+use crate::invite::{Invited, TokenOrder};
 use crate::io::{DeviceIo, IoReport};
 use crate::latency::LatencyReport;
 use crate::limits::{CONTROL_FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX, SDS_FRAME_BYTES_MAX, UNPACKED_BYTES_MAX};
 use crate::map::{MapDelta, MapView};
 use crate::model::UserRole;
 use crate::msgpack;
+use crate::nvme::TargetReport;
 use crate::recollection::Recollection;
 use crate::slow::DiskLoad;
 use crate::task::{Assignments, RunnerReport};
@@ -66,13 +67,15 @@ pub enum PeerRole {
     Tool,
     /// A daemon that has no certificate yet; may only join.
     Joiner,
+    /// An NVMe target.
+    Sdt(SdtId),
 }
 
 impl PeerRole {
     /// Longest message that metadata managers take from such a peer, in bytes; a longer one ends the connection.
     pub fn message_bytes_max(self) -> usize {
         match self {
-            Self::Sds(_) => SDS_FRAME_BYTES_MAX,
+            Self::Sds(_) | Self::Sdt(_) => SDS_FRAME_BYTES_MAX,
             _ => HANDSHAKE_BYTES_MAX,
         }
     }
@@ -233,6 +236,8 @@ pub enum Request {
     TestReceivers,
     /// A data client asks for its tasks. Answered with `Tasks`.
     Tasks(RunnerReport),
+    /// An NVMe target tells the leader which hosts it serves. Answered with `Noted`.
+    Target(TargetReport),
 }
 
 impl Request {
@@ -242,6 +247,11 @@ impl Request {
         match self {
             Self::Admin { command, .. } if command.is_about_projects() => 9,
             Self::Query(Query::Scope) => 9,
+            Self::Admin { command: AdminCommand::Nvme(_), .. }
+            | Self::Daemon { command: DaemonCommand::Target { .. }, .. }
+            | Self::NewJoinToken(TokenOrder { invited: Invited::Sdt(_), .. })
+            | Self::Join { role: JoinRole::Sdt { .. }, .. }
+            | Self::Target(_) => 9,
             Self::Admin { command: AdminCommand::ClearDeviceError { .. }, .. } => 9,
             Self::Admin { command: AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. }, .. }
             | Self::Daemon { command: DaemonCommand::DeviceGrown { .. }, .. } => 9,
@@ -305,6 +315,8 @@ pub enum JoinRole {
     Sds { name: String },
     /// A client host.
     Sdc { guid: crate::ids::Guid, name: Option<String> },
+    /// An NVMe target that was added under this name.
+    Sdt { name: String },
 }
 
 /// An answer.

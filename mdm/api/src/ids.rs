@@ -66,6 +66,8 @@ id!(/// One start of one process of a data server. Minted when the process regis
     ProcessIncarnation);
 id!(/// A data client as the system knows it.
     SdcId);
+id!(/// An NVMe target.
+    SdtId);
 id!(/// A volume or a snapshot.
     VolumeId);
 id!(/// A volume with all its snapshots and clones: the unit that placement knows.
@@ -139,6 +141,13 @@ impl FromStr for Guid {
             *byte = u8::from_str_radix(pair, 16).map_err(|_| error())?;
         }
         Ok(Self(bytes))
+    }
+}
+
+impl SdtId {
+    /// The id under which the target connects to data servers. No data client has it, because all ids come from one counter.
+    pub fn as_bearer(self) -> SdcId {
+        SdcId(self.0)
     }
 }
 

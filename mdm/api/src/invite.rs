@@ -27,6 +27,8 @@ pub enum Invited {
     Sds(ObjectRef),
     /// A metadata manager, which gets everything that the system knows.
     Mdm,
+    /// The named NVMe target, even if it has joined before. It can open the volumes of all NVMe hosts.
+    Sdt(ObjectRef),
 }
 
 impl Invited {
@@ -43,6 +45,7 @@ impl fmt::Display for Invited {
             Self::Sdc(None) => f.write_str("sdc"),
             Self::Sdc(Some(sdc)) => write!(f, "sdc:{}", sdc.0),
             Self::Sds(sds) => write!(f, "sds:{}", sds.0),
+            Self::Sdt(sdt) => write!(f, "sdt:{}", sdt.0),
             Self::Mdm => f.write_str("mdm"),
         }
     }
@@ -57,12 +60,13 @@ impl FromStr for Invited {
             ("hosts", None) => Ok(Self::Hosts),
             ("sdc", name) => Ok(Self::Sdc(name.map(ObjectRef::from))),
             ("sds", Some(name)) => Ok(Self::Sds(ObjectRef::from(name))),
+            ("sdt", Some(name)) => Ok(Self::Sdt(ObjectRef::from(name))),
             ("mdm", None) => Ok(Self::Mdm),
             _ => Err(CommandError::new(
                 ErrorCode::InvalidArgument,
                 format!("--for {text}"),
-                "write sds:NAME for a data server, sdc or sdc:NAME for a data client, mdm for a metadata manager, or \
-                 hosts for any data servers and clients",
+                "write sds:NAME for a data server, sdc or sdc:NAME for a data client, sdt:NAME for an NVMe target, mdm \
+                 for a metadata manager, or hosts for any data servers and clients",
             )),
         }
     }
@@ -106,7 +110,7 @@ mod tests {
 
     #[test]
     fn who_is_invited_is_read_as_it_is_shown() {
-        for text in ["hosts", "sdc", "sdc:host1", "sds:sds1", "mdm"] {
+        for text in ["hosts", "sdc", "sdc:host1", "sds:sds1", "sdt:sdt1", "mdm"] {
             assert_eq!(text.parse::<Invited>().unwrap().to_string(), text);
         }
         assert_eq!("sds sds1".parse::<Invited>(), Ok(Invited::Sds(ObjectRef::from("sds1"))));

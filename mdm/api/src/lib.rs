@@ -37,6 +37,7 @@ pub mod msgpack;
 pub mod mutants;
 pub mod mute;
 pub mod name;
+pub mod nvme;
 pub mod password;
 pub mod placement;
 pub mod places;

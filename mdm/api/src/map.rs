@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::config::PgConfig;
 use crate::epoch::Revision;
 use crate::ids::{
-    DeviceId, FaultSetId, KeyId, MdmId, PgId, ProtectionDomainId, SdcId, SdsId, StoragePoolId, SystemId, VolumeId,
+    DeviceId, FaultSetId, KeyId, MdmId, PgId, ProtectionDomainId, SdcId, SdsId, SdtId, StoragePoolId, SystemId,
+    VolumeId,
 };
 use crate::model::{
     Device, DomainKey, FaultSet, Mapping, Mdm, ProtectionDomain, Sdc, Sds, StoragePool, System, Transport, Volume,
 };
+use crate::nvme::{HostSecrets, Namespace, Target};
 
 /// Names an object of the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +47,12 @@ pub enum MapKey {
     Pg(PgId),
     /// A key; only data servers are told.
     DomainKey(KeyId),
+    /// An NVMe target. Data clients are not told.
+    Sdt(SdtId),
+    /// A volume's NVMe namespace. Data clients are not told.
+    Namespace(VolumeId),
+    /// The secrets of an NVMe host. Only targets are told.
+    HostSecrets(SdcId),
 }
 
 /// An object of the map.
@@ -63,6 +71,9 @@ pub enum MapObject {
     Mapping(Mapping),
     Pg(PgConfig),
     DomainKey(DomainKey),
+    Sdt(Target),
+    Namespace(Namespace),
+    HostSecrets(HostSecrets),
 }
 
 impl MapObject {
@@ -81,6 +92,9 @@ impl MapObject {
             Self::Mapping(o) => MapKey::Mapping(o.volume, o.sdc),
             Self::Pg(o) => MapKey::Pg(o.pg),
             Self::DomainKey(o) => MapKey::DomainKey(o.id),
+            Self::Sdt(o) => MapKey::Sdt(o.id),
+            Self::Namespace(o) => MapKey::Namespace(o.volume),
+            Self::HostSecrets(o) => MapKey::HostSecrets(o.host),
         }
     }
 }
@@ -92,6 +106,8 @@ pub enum MapView {
     Sds(SdsId),
     /// A data client: no keys, and only its own mappings and their volumes.
     Sdc(SdcId),
+    /// An NVMe target: no keys, all targets, and all NVMe hosts with their secrets, mappings and volumes.
+    Sdt(SdtId),
 }
 
 /// What changes from one revision to another; `from` 0 starts from nothing.
@@ -220,6 +236,14 @@ impl ClusterMap {
         PgId { pool: StoragePoolId(0), index: 0 }, PgId { pool: StoragePoolId(u64::MAX), index: u32::MAX });
     lookup!(/// A key.
         domain_key, domain_keys, DomainKey, KeyId, DomainKey, KeyId(0), KeyId(u64::MAX));
+    lookup!(/// A data client or an NVMe host.
+        sdc, sdcs, Sdc, SdcId, Sdc, SdcId(0), SdcId(u64::MAX));
+    lookup!(/// An NVMe target.
+        target, targets, Sdt, SdtId, Target, SdtId(0), SdtId(u64::MAX));
+    lookup!(/// A volume's NVMe namespace.
+        namespace, namespaces, Namespace, VolumeId, Namespace, VolumeId(0), VolumeId(u64::MAX));
+    lookup!(/// The secrets of an NVMe host.
+        host_secrets, all_host_secrets, HostSecrets, SdcId, HostSecrets, SdcId(0), SdcId(u64::MAX));
 
     /// The mapping of a volume to a client.
     pub fn mapping(&self, volume: VolumeId, sdc: SdcId) -> Option<&Mapping> {

@@ -14,6 +14,7 @@ use crate::ids::{
     DeviceId, DeviceIncarnation, FaultSetId, Guid, JobId, KeyId, MdmId, ProcessIncarnation, ProtectionDomainId, SdcId,
     SdsId, StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
 };
+use crate::nvme::NvmeHost;
 use crate::recollection::RescueNotes;
 use crate::slow::SlowMark;
 
@@ -348,7 +349,7 @@ impl Device {
     }
 }
 
-/// A data client.
+/// A data client, or an NVMe host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sdc {
     /// Its id.
@@ -362,6 +363,9 @@ pub struct Sdc {
     /// The IP address from which it reaches the metadata manager, once known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
+    /// Set if it is an NVMe host. It then runs no daemon, and targets open its volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nvme: Option<NvmeHost>,
 }
 
 impl Sdc {

@@ -79,11 +79,21 @@ pub enum Mutant {
     HealWithoutSpace,
     /// S7: the remedy for a missing copy is to wait, although no device can take it.
     WaitWithoutTarget,
+    /// I35: a target that takes a volume over does not wait for the fence.
+    TakeOverWithoutFence,
+    /// I30: a target serves a path without proof that the host still uses it.
+    TakeOverWithoutProof,
+    /// I30: a proof from before the fence counts.
+    ProofBeforeFence,
+    /// I16: a target opens all sessions of a volume with one opener.
+    SameOpenerAgain,
+    /// I35: a target whose session was fenced opens it again, and repeats its commands.
+    ReopenSession,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 41] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -120,6 +130,11 @@ impl Mutant {
         Self::StopBelowMinimum,
         Self::HealWithoutSpace,
         Self::WaitWithoutTarget,
+        Self::TakeOverWithoutFence,
+        Self::TakeOverWithoutProof,
+        Self::ProofBeforeFence,
+        Self::SameOpenerAgain,
+        Self::ReopenSession,
     ];
 }
 

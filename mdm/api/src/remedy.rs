@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, ObjectRef};
 use crate::control::PeerRole;
-use crate::ids::{DeviceId, MdmId, SdsId, StoragePoolId};
+use crate::ids::{DeviceId, MdmId, SdsId, SdtId, StoragePoolId};
 use crate::model::RebuildSpeed;
+use crate::nvme::{NvmeCommand, TargetChange};
 
 /// One step. Of several that could help, the least in this order is advised first, so those that lose data come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,6 +30,8 @@ pub enum Remedy {
     RepairDisk { device: DeviceId },
     /// `scli sds maintenance --end`.
     EndMaintenance { sds: SdsId },
+    /// `scli sdt maintenance --end`.
+    EndTargetMaintenance { sdt: SdtId },
     /// `scli storage-pool set --rebuild gentle`.
     ResumeRebuild { pool: StoragePoolId },
     /// `scli device keep`.
@@ -82,6 +85,9 @@ impl Remedy {
         let id = |id: &dyn ToString| ObjectRef(id.to_string());
         Some(match self {
             Self::EndMaintenance { sds } => AdminCommand::EndMaintenance { sds: id(&sds) },
+            Self::EndTargetMaintenance { sdt } => {
+                AdminCommand::Nvme(NvmeCommand::ChangeTarget { sdt: id(&sdt), change: TargetChange::EndMaintenance })
+            }
             Self::ResumeRebuild { pool } => {
                 let rebuild = Some(RebuildSpeed::Gentle);
                 AdminCommand::SetStoragePool { storage_pool: id(&pool), copies: 0, min_isr: 0, rebuild }
@@ -100,6 +106,7 @@ impl Remedy {
                 PeerRole::Mdm(id) => Some(("mdm", id.0)),
                 PeerRole::Sds(id) => Some(("sds", id.0)),
                 PeerRole::Sdc(id) => Some(("sdc", id.0)),
+                PeerRole::Sdt(id) => Some(("sdt", id.0)),
                 PeerRole::Tool | PeerRole::Joiner => None,
             };
             daemons.iter().filter_map(one).collect()
@@ -113,6 +120,7 @@ impl Remedy {
             Self::FreeFileSystem { device } => ("free_file_system", vec![("device", device.0)]),
             Self::RepairDisk { device } => ("repair_disk", vec![("device", device.0)]),
             Self::EndMaintenance { sds } => ("end_maintenance", vec![("sds", sds.0)]),
+            Self::EndTargetMaintenance { sdt } => ("end_maintenance", vec![("sdt", sdt.0)]),
             Self::ResumeRebuild { pool } => ("resume_rebuild", vec![("storage-pool", pool.0)]),
             Self::CancelReplacement { device } => ("cancel_replacement", vec![("device", device.0)]),
             Self::ReplaceDisk { device } => ("replace_disk", vec![("device", device.0)]),

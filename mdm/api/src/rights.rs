@@ -4,6 +4,7 @@ use crate::command::{AdminCommand, DaemonCommand, Query};
 use crate::control::Request;
 use crate::invite::Invited;
 use crate::model::UserRole::{self, Administrator, Configure, Monitor, Security, SuperUser};
+use crate::nvme::TargetCommand;
 
 impl UserRole {
     /// Each role includes the ones before it, except that `Security` is about accounts only (and may look, as everybody may).
@@ -125,6 +126,7 @@ impl AdminCommand {
             Self::SetProjectQuota { .. } => ("set_project_quota", Administrator),
             Self::RemoveProject { .. } => ("remove_project", Administrator),
             Self::SetVolumeProject { .. } => ("set_volume_project", Administrator),
+            Self::Nvme(command) => (command.name(), Administrator),
         }
     }
 }
@@ -144,6 +146,10 @@ impl DaemonCommand {
             Self::OpenMapping { .. } => "open_mapping",
             Self::MoveVolumes { .. } => "move_volumes",
             Self::ReportTask { .. } => "report_task",
+            Self::Target { command: TargetCommand::Register, .. } => "register_sdt",
+            Self::Target { command: TargetCommand::Open(_), .. } => "open_for_hosts",
+            Self::Target { command: TargetCommand::Reserve { .. }, .. } => "reserve",
+            Self::Target { command: TargetCommand::Sync, .. } => "sync_sdt",
         }
     }
 }
@@ -205,6 +211,11 @@ mod tests {
             let request = match (verb.make)(&values).unwrap() {
                 Call::Change(command) => Request::Admin { request_id, command },
                 Call::Account(change) => Request::Admin { request_id, command: change.command(password_hash) },
+                Call::SetHostSecrets { host, force, .. } => {
+                    let command =
+                        crate::nvme::NvmeCommand::SetHostSecrets { host, of_host: None, of_targets: None, force };
+                    Request::Admin { request_id, command: AdminCommand::Nvme(command) }
+                }
                 Call::List | Call::Show(ObjectRef(_)) if verb.noun == "user" => Request::Query(Query::Users),
                 Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
                 Call::List | Call::Show(_) | Call::Status => Request::Query(Query::System),

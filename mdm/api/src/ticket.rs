@@ -18,6 +18,8 @@ use crate::model::{AccessMode, DomainKey};
 pub const TICKET_VERSION: u8 = 1;
 /// Bytes of an encoded ticket, signature included.
 pub const TICKET_BYTES: usize = 1 + 8 * 8 + 1 + 8 + 32;
+/// The version of a ticket for an NVMe target. It has the bearer's id before the signature.
+const BEARER_VERSION: u8 = 2;
 /// A nonce of one side of one connection.
 pub type Nonce = [u8; 32];
 
@@ -87,20 +89,44 @@ impl std::fmt::Debug for Credential {
 impl Credential {
     /// The generation of the mapping that the ticket is for, unchecked. None if it is no ticket that this software knows.
     pub fn generation(&self) -> Option<AttachGeneration> {
-        let is_known = self.ticket.len() == TICKET_BYTES && self.ticket[0] == TICKET_VERSION;
-        is_known.then(|| Ticket::decode(&self.ticket).ok()).flatten().map(|ticket| ticket.generation)
+        is_known(&self.ticket).then(|| Ticket::decode(&self.ticket).ok()).flatten().map(|ticket| ticket.generation)
+    }
+}
+
+fn is_known(ticket: &[u8]) -> bool {
+    match ticket.first() {
+        Some(&TICKET_VERSION) => ticket.len() == TICKET_BYTES,
+        Some(&BEARER_VERSION) => ticket.len() == TICKET_BYTES + 8,
+        _ => false,
     }
 }
 
 impl Ticket {
     /// Signs the ticket and derives its secret.
     pub fn issue(&self, key: &DomainKey) -> Credential {
+        self.issue_to(self.sdc, key)
+    }
+
+    /// As [`Self::issue`], for a bearer that acts for the client.
+    pub fn issue_to(&self, bearer: SdcId, key: &DomainKey) -> Credential {
         let mut ticket = Vec::with_capacity(TICKET_BYTES);
         self.encode(&mut ticket);
+        if bearer != self.sdc {
+            ticket[0] = BEARER_VERSION;
+            ticket.put_u64_le(bearer.0);
+        }
         let signature = keyed(&key.secret, b"ticket", &[&ticket]);
         ticket.extend_from_slice(&signature);
         let secret = keyed(&key.secret, b"ticket secret", &[&ticket]);
         Credential { ticket, secret }
+    }
+
+    /// Who may present the ticket. `bytes` have passed [`Self::check`].
+    pub fn bearer(&self, bytes: &[u8]) -> SdcId {
+        match bytes.first() {
+            Some(&BEARER_VERSION) => SdcId((&bytes[TICKET_BYTES - 32..]).get_u64_le()),
+            _ => self.sdc,
+        }
     }
 
     /// Checks signature, system and time. `key` finds a key by id; `now_s` is the wall clock, `skew_s` how far two hosts'
@@ -112,10 +138,10 @@ impl Ticket {
         skew_s: u64,
         key: impl Fn(KeyId) -> Option<DomainKey>,
     ) -> Result<(Self, [u8; 32]), TicketError> {
-        if bytes.len() != TICKET_BYTES || bytes[0] != TICKET_VERSION {
+        if !is_known(bytes) {
             return Err(TicketError::Malformed);
         }
-        let (body, signature) = bytes.split_at(TICKET_BYTES - 32);
+        let (body, signature) = bytes.split_at(bytes.len() - 32);
         let ticket = Self::decode(body)?;
         let key = key(ticket.key).ok_or(TicketError::UnknownKey(ticket.key))?;
         if !equal(&keyed(&key.secret, b"ticket", &[body]), signature) {
@@ -281,6 +307,18 @@ mod tests {
             let mut bad = credential.ticket.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             assert!(check(&bad, 1500).is_err(), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn the_bearer_of_a_ticket_is_signed_too() {
+        let bytes = ticket().issue_to(SdcId(77), &key()).ticket;
+        assert_eq!(check(&bytes, 1500).unwrap().bearer(&bytes), SdcId(77));
+        assert_eq!(ticket().bearer(&ticket().issue(&key()).ticket), ticket().sdc);
+        for at in 0..bytes.len() {
+            let mut bad = bytes.clone();
+            bad[at] ^= 3;
+            assert!(check(&bad, 1500).is_err(), "byte {at}");
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use mdm_api::control::{ControlMessage, MdmAddress};
 use mdm_api::epoch::Revision;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{MdmId, SdcId, SdsId};
+use mdm_api::ids::{MdmId, SdcId, SdsId, SdtId};
 use mdm_api::limits::{FOLLOW_SILENCE_MS, FOLLOW_SILENCE_MS_MAX};
 use mdm_api::map::{MapDelta, MapObject, MapView};
 use mdm_api::map_parts::Joiner;
@@ -166,7 +166,7 @@ pub fn follow(connector: Connector, members: Members, view: MapView, have: Revis
 
 /// Followers begin with different members, to spread the load.
 fn first_turn(view: MapView) -> usize {
-    let (MapView::Sds(SdsId(id)) | MapView::Sdc(SdcId(id))) = view;
+    let (MapView::Sds(SdsId(id)) | MapView::Sdc(SdcId(id)) | MapView::Sdt(SdtId(id))) = view;
     crc32c::crc32c(&id.to_le_bytes()) as usize
 }
 

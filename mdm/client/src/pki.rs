@@ -170,6 +170,7 @@ pub const fn role_dns(role: PeerRole) -> &'static str {
         PeerRole::Mdm(_) => "mdm.ashlar",
         PeerRole::Sds(_) => "sds.ashlar",
         PeerRole::Sdc(_) => "sdc.ashlar",
+        PeerRole::Sdt(_) => "sdt.ashlar",
         PeerRole::Tool => "tool.ashlar",
         PeerRole::Joiner => "joiner.ashlar",
     }
@@ -180,6 +181,7 @@ fn role_uri(system: SystemId, role: PeerRole) -> String {
         PeerRole::Mdm(id) => format!("ashlar://{system}/mdm/{id}"),
         PeerRole::Sds(id) => format!("ashlar://{system}/sds/{id}"),
         PeerRole::Sdc(id) => format!("ashlar://{system}/sdc/{id}"),
+        PeerRole::Sdt(id) => format!("ashlar://{system}/sdt/{id}"),
         PeerRole::Tool => format!("ashlar://{system}/tool/"),
         PeerRole::Joiner => format!("ashlar://{system}/joiner/"),
     }
@@ -237,6 +239,7 @@ fn parse_uri(uri: &str) -> Option<(SystemId, PeerRole)> {
         "mdm" => PeerRole::Mdm(id.parse::<MdmId>().ok()?),
         "sds" => PeerRole::Sds(id.parse::<SdsId>().ok()?),
         "sdc" => PeerRole::Sdc(id.parse::<SdcId>().ok()?),
+        "sdt" => PeerRole::Sdt(id.parse().ok()?),
         _ => return None,
     };
     parts.next().is_none().then_some((system, role))

@@ -8,6 +8,7 @@ use mdm_api::command::{DeviceView, MdmView, SdcView, StoragePoolView, SystemView
 use mdm_api::health::DiskHealth;
 use mdm_api::model::{DeviceState, Sds};
 use mdm_api::places::Place;
+use mdm_view::nvme;
 use mdm_view::rows::{date, device_notes, device_state, rebuild_speed, size};
 
 use crate::object::Sheet;
@@ -268,7 +269,17 @@ pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
 
 pub fn client(seen: &Seen<'_>, client: &SdcView) -> Sheet {
     let id = client.sdc.id;
-    let host = html! { span.quiet { "Host " (client.sdc.ip.as_deref().unwrap_or(&client.sdc.address)) } };
+    let paths: Vec<String> =
+        nvme::paths_of(seen.view, id).map(|path| nvme::target_name(seen.view, path.target)).collect();
+    let host = html! {
+        span.quiet {
+            @match (&client.sdc.nvme, &paths[..]) {
+                (None, _) => { "Host " (client.sdc.ip.as_deref().unwrap_or(&client.sdc.address)) }
+                (Some(_), []) => "No path",
+                (Some(_), _) => { "Paths through " (paths.join(", ")) }
+            }
+        }
+    };
     Sheet {
         state: tag(if client.connected { (Tone::Good, "Connected") } else { (Tone::Weak, "Disconnected") }),
         tools: creation(seen, "volume", "map", &[("sdc", id.to_string())], "main"),

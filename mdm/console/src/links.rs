@@ -6,6 +6,7 @@ use mdm_api::ids::{DeviceId, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::model::Volume;
 use mdm_api::verbs::Verb;
 use mdm_view::hosts::hosts;
+use mdm_view::nvme;
 
 /// The page of an object.
 pub fn show(noun: &str, id: impl ToString) -> String {
@@ -39,6 +40,10 @@ pub fn names<'a>(view: &'a SystemView, noun: &str) -> Box<dyn Iterator<Item = (u
         "sdc" => {
             Box::new(view.sdcs.iter().map(|one| (one.sdc.id.0, one.sdc.name.as_deref().unwrap_or(&one.sdc.address))))
         }
+        "nvme-host" => {
+            Box::new(nvme::hosts(view).map(|(one, host)| (one.sdc.id.0, one.sdc.name.as_deref().unwrap_or(&host.nqn))))
+        }
+        "sdt" => Box::new(view.nvme.targets.iter().map(|one| (one.target.id.0, one.target.name.as_str()))),
         "sds" => Box::new(view.sds.iter().map(|one| (one.id.0, one.name.as_str()))),
         "host" => Box::new(hosts(view).into_iter().map(|host| (host.first().id.0, host.name()))),
         "device" => Box::new(view.devices.iter().map(|one| (one.device.id.0, one.device.name.as_str()))),
@@ -104,6 +109,8 @@ fn objects<'a>(
         let noun = match before.to_ascii_lowercase().as_str() {
             "sds" | "server" => "sds",
             "sdc" | "client" => "sdc",
+            "sdt" | "target" => "sdt",
+            "host" => "nvme-host",
             "mdm" | "manager" => "mdm",
             "device" | "disk" => "device",
             "pool" | "storage-pool" => "storage-pool",

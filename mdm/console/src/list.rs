@@ -80,6 +80,13 @@ fn usual(noun: &str) -> Usual {
         "sdc" => {
             usual(&["name", "connected", "requests", "ip", "volumes", "version"], "name", &[], &[("sdc", "remove")])
         }
+        "nvme-host" => usual(
+            &["name", "connected", "requests", "paths", "volumes", "nqn"],
+            "name",
+            &[],
+            &[("nvme-host", "remove")],
+        ),
+        "sdt" => usual(&["name", "state", "addresses", "hosts", "volumes", "version"], "name", &[], &[]),
         "mdm" => usual(&["name", "connected", "leader", "role", "address", "version"], "name", &[], &[]),
         "alert" => usual(&["object", "message", "severity", "since_s", "muted_until_s"], "", &[], &[]),
         "event" => usual(&["at_s", "object", "state", "message", "severity"], "-at_s", &[], &[]),

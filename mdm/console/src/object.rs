@@ -43,7 +43,7 @@ fn sheet(seen: &Seen<'_>, noun: &str, id: u64) -> Option<Sheet> {
         "storage-pool" => {
             view.storage_pools.iter().find(|one| one.pool.id.0 == id).map(|one| hardware::pool(seen, one))
         }
-        "sdc" => view.sdcs.iter().find(|one| one.sdc.id.0 == id).map(|one| hardware::client(seen, one)),
+        "sdc" | "nvme-host" => view.sdcs.iter().find(|one| one.sdc.id.0 == id).map(|one| hardware::client(seen, one)),
         "job" => view.jobs.iter().find(|one| one.id.0 == id).map(|one| jobs::job(seen, one)),
         "policy" => view.policies.iter().find(|one| one.policy.id.0 == id).map(|one| jobs::policy(seen, one)),
         "mdm" => {
@@ -56,7 +56,11 @@ fn sheet(seen: &Seen<'_>, noun: &str, id: u64) -> Option<Sheet> {
 
 pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
     // A snapshot is a volume.
-    let noun = if noun == "snapshot" { "volume" } else { noun };
+    let noun = match noun {
+        "snapshot" => "volume",
+        "sdc" if links::find(seen.view, "nvme-host", id).is_some() => "nvme-host",
+        noun => noun,
+    };
     let (row, number) =
         (seen.rows(noun).into_iter().find(|row| row.text("id") == Some(id)), u64::from_str_radix(id, 16));
     let (Some(row), Ok(number)) = (row, number) else {

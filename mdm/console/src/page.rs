@@ -43,9 +43,9 @@ pub enum Page {
     },
 }
 
-/// True for what changes something; the others are lists.
+/// True for the verbs that have a form. The others are lists, or read files.
 pub fn is_action(verb: &Verb) -> bool {
-    !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes" | "test")
+    !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes" | "test" | "set-secret")
 }
 
 impl Page {
@@ -139,9 +139,11 @@ impl Page {
     pub fn chart(&self) -> Option<(u64, Range)> {
         match self {
             Self::Overview { range } => Some((SYSTEM, *range)),
-            Self::Object { noun: "volume" | "snapshot" | "storage-pool" | "sds" | "device" | "sdc", id, range } => {
-                Some((u64::from_str_radix(id, 16).ok()?, *range))
-            }
+            Self::Object {
+                noun: "volume" | "snapshot" | "storage-pool" | "sds" | "device" | "sdc" | "nvme-host",
+                id,
+                range,
+            } => Some((u64::from_str_radix(id, 16).ok()?, *range)),
             _ => None,
         }
     }

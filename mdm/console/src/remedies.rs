@@ -24,7 +24,9 @@ struct Form {
 
 fn form(remedy: Remedy) -> Option<Form> {
     let (label, verb, options) = match remedy {
-        Remedy::EndMaintenance { .. } => ("End maintenance", "maintenance", "&end=true"),
+        Remedy::EndMaintenance { .. } | Remedy::EndTargetMaintenance { .. } => {
+            ("End maintenance", "maintenance", "&end=true")
+        }
         Remedy::ResumeRebuild { .. } => ("Resume the rebuild", "set", "&rebuild=gentle"),
         Remedy::CancelReplacement { .. } => ("Cancel the replacement", "keep", ""),
         Remedy::ReplaceDisk { .. } => ("Replace the disk", "replace", ""),
@@ -38,7 +40,7 @@ fn form(remedy: Remedy) -> Option<Form> {
 
 #[cfg(test)]
 mod tests {
-    use mdm_api::ids::{DeviceId, SdsId, StoragePoolId};
+    use mdm_api::ids::{DeviceId, SdsId, SdtId, StoragePoolId};
 
     use super::*;
 
@@ -47,6 +49,7 @@ mod tests {
         let device = DeviceId(7);
         for remedy in [
             Remedy::EndMaintenance { sds: SdsId(7) },
+            Remedy::EndTargetMaintenance { sdt: SdtId(7) },
             Remedy::ResumeRebuild { pool: StoragePoolId(7) },
             Remedy::CancelReplacement { device },
             Remedy::ClearError { device },

@@ -8,7 +8,8 @@ use crate::seen::Seen;
 use crate::widgets::plain_panel;
 use crate::{links, words};
 
-const NOUNS: [&str; 8] = ["volume", "sdc", "sds", "device", "storage-pool", "mdm", "protection-domain", "fault-set"];
+const NOUNS: [&str; 9] =
+    ["volume", "sdc", "sds", "sdt", "device", "storage-pool", "mdm", "protection-domain", "fault-set"];
 const FIELDS: [&str; 9] = ["name", "id", "claim", "labels", "address", "addresses", "ip", "serial_number", "path"];
 /// Of each kind; its list has all.
 const SHOWN: usize = 20;

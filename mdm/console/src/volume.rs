@@ -65,10 +65,13 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
             (jobs::facts_of_volume(view, volume))
         }
     };
-    let is_mapped = view.mappings.iter().any(|mapping| mapping.volume == id);
+    let mapped = || view.mappings.iter().filter(|mapping| mapping.volume == id);
+    let is_nvme_host = |client| mdm_view::nvme::hosts(view).any(|(host, _)| host.sdc.id == client);
+    let is_mapped = mapped().next().is_some();
     let clients = html! {
         (mappings(seen, "sdc", |mapping| mapping.volume == id))
-        @if is_mapped { p.quiet { "On a client it is " code { "/dev/ashlar/" (volume.name) } "." } }
+        @if mapped().any(|mapping| !is_nvme_host(mapping.sdc)) { p.quiet { "On a client it is " code { "/dev/ashlar/" (volume.name) } "." } }
+        @if mapped().any(|mapping| is_nvme_host(mapping.sdc)) { p.quiet { "On an NVMe host it is " code { (mdm_view::nvme::device_path(view, id)) } "." } }
     };
     let (tone, word) = match pool.map(pool_state) {
         _ if volume.removing => (Tone::Weak, "Being removed".to_owned()),

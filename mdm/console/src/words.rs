@@ -5,12 +5,14 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 18] = [
+const NOUNS: [(&str, &str, &str); 20] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
     ("job", "job", "Jobs"),
     ("sdc", "client", "Clients"),
+    ("nvme-host", "NVMe host", "NVMe hosts"),
+    ("sdt", "NVMe target", "NVMe targets"),
     ("sds", "server", "Servers"),
     ("host", "server", "Servers"),
     ("device", "disk", "Disks"),
@@ -51,6 +53,10 @@ pub fn field(key: &str) -> String {
     match key.replace('-', "_").as_str() {
         "sds" => "Server",
         "sdc" => "Client",
+        "sdt" => "NVMe target",
+        "nvme_host" => "NVMe host",
+        "subsystem_nqn" => "Subsystem NQN",
+        "ips" => "IP addresses",
         "storage_pool" => "Pool",
         "devices" => "Disks",
         "mapped_to" => "Used by",
@@ -67,7 +73,7 @@ pub fn field(key: &str) -> String {
         "volume_count" => "Volumes",
         "at" => "Time of day",
         "objects" => "Objects",
-        key @ ("id" | "ip" | "guid") => return key.to_uppercase(),
+        key @ ("id" | "ip" | "guid" | "nqn") => return key.to_uppercase(),
         key => return capital(&heading(key).to_lowercase()),
     }
     .to_owned()
@@ -87,6 +93,10 @@ pub fn button(verb: &Verb) -> String {
         ("policy", "detach") => "Remove volume",
         ("policy", "run") => "Run now",
         ("storage-pool" | "policy", "set") => "Change",
+        ("sdt", "add-ip") => "Add address",
+        ("sdt", "remove-ip") => "Remove address",
+        ("sdt", "set") => "Change ports",
+        ("nvme-host", "set") => "Limit paths",
         ("project", "set") => "Change quota",
         (_, "set-project") => "Change project",
         ("storage-pool", "verify") => "Compare copies",

@@ -14,6 +14,7 @@ use mdm_api::ids::{MdmId, VtreeId};
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
 use mdm_api::job::JobOrder;
 use mdm_api::model::{AccessMode, Device, DeviceState, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
+use mdm_api::nvme::{NvmeCommand, TargetChange, check_nqn};
 use mdm_api::policy::PolicyChange;
 use mdm_api::task::TaskEvent;
 use mdm_api::text::steers;
@@ -218,7 +219,7 @@ pub fn joining(role: &JoinRole) -> Result<(), CommandError> {
             check_text("address", address)?;
             check_text("address", peer_address)
         }
-        JoinRole::Sds { name } | JoinRole::Sdc { name: Some(name), .. } => check_name(name),
+        JoinRole::Sds { name } | JoinRole::Sdt { name } | JoinRole::Sdc { name: Some(name), .. } => check_name(name),
         JoinRole::Sdc { name: None, .. } => Ok(()),
     }
 }
@@ -234,7 +235,8 @@ pub fn join_token(
     // A name may be given to another one later.
     let invited = match order.invited {
         Invited::Sds(sds) => Invited::Sds(ObjectRef(state.find_sds(&sds)?.id.to_string())),
-        Invited::Sdc(Some(sdc)) => Invited::Sdc(Some(ObjectRef(state.find_sdc(&sdc)?.id.to_string()))),
+        Invited::Sdc(Some(sdc)) => Invited::Sdc(Some(ObjectRef(state.find_data_client(&sdc)?.id.to_string()))),
+        Invited::Sdt(sdt) => Invited::Sdt(ObjectRef(state.find_target(&sdt)?.id.to_string())),
         invited => invited,
     };
     let uses = if order.uses == 0 { invited.uses() } else { order.uses.min(TOKEN_USES_MAX) };
@@ -323,10 +325,16 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
         | Admin::RenameDevice { name, .. }
         | Admin::RenameSdc { name, .. }
         | Admin::AddProject { name, .. }
+        | Admin::Nvme(
+            NvmeCommand::AddTarget { name, .. } | NvmeCommand::ChangeTarget { change: TargetChange::Rename(name), .. },
+        )
         | Admin::RenameVolume { name, .. } => check_name(name),
         Admin::AddUser { name, password_hash, .. } | Admin::AddProjectUser { name, password_hash, .. } => {
             check_name(name)?;
             check_hash(password_hash)
+        }
+        Admin::Nvme(NvmeCommand::AddHost { name, nqn, .. }) => {
+            check_nqn(nqn).and(name.as_deref().map_or(Ok(()), check_name))
         }
         Admin::SetPassword { password_hash, .. } => check_hash(password_hash),
         Admin::AddMdm { name, address, peer_address, .. } => {

@@ -13,6 +13,7 @@ use mdm_api::ids::VolumeId;
 use mdm_api::invite::Invited;
 use mdm_api::job::JobOrder;
 use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL};
+use mdm_api::nvme::{NvmeCommand, TargetChange};
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::NO_PROJECT;
 use serde::{Deserialize, Serialize};
@@ -153,6 +154,8 @@ impl Subject<'_> {
         sds, find_sds, "sds", |found| found.name.clone();
         device, find_device, "device", |found| found.name.clone();
         sdc, find_sdc, "sdc", |found| found.name.clone().unwrap_or_else(|| found.host().to_owned());
+        sdt, find_target, "sdt", |found| found.name.clone();
+        nvme_host, find_nvme_host, "nvme-host", crate::alerts::remedies::client_name;
         volume, find_volume, "volume", |found| found.name.clone();
         user, find_user, "user", |found| found.name.clone();
         policy, find_policy, "policy", |found| found.name.clone();
@@ -339,8 +342,41 @@ impl Subject<'_> {
                 (vec![object("user", 0, name)], format!("role {role:?}, {}", self.new_project(Some(project))))
             }
             Admin::SetUserProject { user, project } => (vec![self.user(user)], self.new_project(project.as_ref())),
+            Admin::Nvme(command) => self.nvme(command),
         };
         (objects, detail)
+    }
+
+    fn nvme(&self, command: &NvmeCommand) -> (Vec<AuditObject>, String) {
+        let limit = |value: Option<u16>| value.map_or_else(|| "as before".to_owned(), |value| value.to_string());
+        let (about, detail) = match command {
+            NvmeCommand::AddTarget { name, nvme_port, .. } => (object("sdt", 0, name), format!("port {nvme_port}")),
+            NvmeCommand::ChangeTarget { sdt, change } => {
+                let detail = match change {
+                    TargetChange::Rename(name) => format!("new name {name}"),
+                    TargetChange::SetPorts { nvme_port, discovery_port } => {
+                        format!("port {}, discovery port {}", limit(*nvme_port), limit(*discovery_port))
+                    }
+                    TargetChange::SetIp(ip, role) => format!("use {ip} as {role:?}"),
+                    TargetChange::RemoveIp(ip) => format!("remove {ip}"),
+                    TargetChange::StartMaintenance { force } | TargetChange::Remove { force } => forced(*force),
+                    TargetChange::EndMaintenance | TargetChange::Reset => String::new(),
+                };
+                (self.sdt(sdt), detail)
+            }
+            NvmeCommand::Balance { .. } => (self.system(), String::new()),
+            NvmeCommand::AddHost { name, nqn, .. } => {
+                (object("nvme-host", 0, name.as_ref().unwrap_or(nqn)), nqn.clone())
+            }
+            NvmeCommand::LimitHostPaths { host, targets_max, addresses_max } => {
+                let (targets, addresses) = (limit(targets_max.map(u16::from)), limit(addresses_max.map(u16::from)));
+                (self.nvme_host(host), format!("targets {targets}, addresses {addresses}"))
+            }
+            NvmeCommand::SetHostSecrets { host, of_host, .. } => {
+                (self.nvme_host(host), if of_host.is_some() { "set" } else { "removed" }.to_owned())
+            }
+        };
+        (vec![about], detail)
     }
 
     fn project(&self, reference: &ObjectRef) -> AuditObject {
@@ -369,6 +405,7 @@ impl Subject<'_> {
         let invited = match &made.invited {
             Invited::Sds(sds) => format!("sds:{}", self.sds(sds).name),
             Invited::Sdc(Some(sdc)) => format!("sdc:{}", self.sdc(sdc).name),
+            Invited::Sdt(sdt) => format!("sdt:{}", self.sdt(sdt).name),
             invited => invited.to_string(),
         };
         object("join-token", JoinToken::id_of(&made.digest), &invited)
@@ -381,6 +418,7 @@ impl Subject<'_> {
                 Some(sdc) => self.sdc(&ObjectRef(sdc.id.to_string())),
                 None => object("sdc", 0, &name.clone().unwrap_or_else(|| guid.to_string())),
             },
+            JoinRole::Sdt { name } => self.sdt(&ObjectRef(name.clone())),
             JoinRole::Mdm { name, .. } => object("mdm", 0, name),
         }
     }

@@ -29,6 +29,7 @@ pub mod jobs;
 pub mod latencies;
 pub mod limits;
 pub mod mutes;
+pub mod nvme;
 pub mod observed;
 mod pace;
 pub mod placement;

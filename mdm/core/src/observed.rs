@@ -96,6 +96,8 @@ pub struct Observed {
     pub renewals: Renewals,
     /// Data clients that run jobs.
     pub runners: Runners,
+    /// NVMe targets and their hosts.
+    pub targets: crate::nvme::Targets,
     pub(crate) blank_disks: BlankDisks,
     pub(crate) slowness: Slowness,
     heartbeats: BTreeMap<SdsId, HeartbeatRecord>,

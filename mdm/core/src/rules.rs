@@ -105,6 +105,8 @@ pub const EMPTIED_BRANCHES: u16 = 8;
 pub const JOBS: u16 = RELEASE_0_3;
 /// Volumes and accounts belong to projects.
 pub const PROJECTS: u16 = RELEASE_0_3;
+/// There are NVMe targets and hosts.
+pub const NVME: u16 = RELEASE_0_3;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -188,6 +190,7 @@ impl Command {
                 | LeaderCommand::StepPolicy { .. },
             ) => JOBS,
             Self::Admin(command) if command.is_about_projects() => PROJECTS,
+            Self::Admin(AdminCommand::Nvme(_)) | Self::Daemon(DaemonCommand::Target { .. }) => NVME,
             _ => 0,
         }
     }

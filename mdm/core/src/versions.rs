@@ -22,7 +22,7 @@ impl Versions {
         if self.of.get(&daemon) == Some(&version) {
             return;
         }
-        if self.of.len() > 2 * (state.sds().len() + state.sdcs().len()) {
+        if self.of.len() > 2 * (state.sds().len() + state.sdcs().len() + state.targets().len()) {
             // A member that joins knows its own version before it has a state.
             self.of.retain(|known, _| matches!(known, PeerRole::Mdm(_)) || is_in(state, *known));
         }
@@ -35,9 +35,9 @@ impl Versions {
         now.ms_since(self.changed_at)
     }
 
-    /// The versions of the system's daemons, ordered by daemon.
+    /// The versions of the system's daemons, ordered by daemon. Earlier tools cannot read a list with NVMe targets.
     pub(crate) fn list(&self, state: &State) -> Vec<DaemonVersion> {
-        let known = self.of.iter().filter(|(daemon, _)| is_in(state, **daemon));
+        let known = self.of.iter().filter(|(daemon, _)| is_in(state, **daemon) && !matches!(daemon, PeerRole::Sdt(_)));
         known.map(|(daemon, version)| DaemonVersion { daemon: *daemon, version: version.clone() }).collect()
     }
 
@@ -52,6 +52,7 @@ fn is_in(state: &State, daemon: PeerRole) -> bool {
         PeerRole::Mdm(id) => state.mdms().contains_key(&id),
         PeerRole::Sds(id) => state.sds().contains_key(&id),
         PeerRole::Sdc(id) => state.sdcs().contains_key(&id),
+        PeerRole::Sdt(id) => state.targets().contains_key(&id),
         PeerRole::Tool | PeerRole::Joiner => false,
     }
 }

@@ -16,6 +16,7 @@ use mdm_api::placement::CHUNK_BYTES;
 use crate::alerts::LeaderView;
 use crate::assessment::{Facts, Summary};
 use crate::healing::{healable_bytes, healing};
+use crate::nvme::paths::Paths;
 use crate::observed::Observed;
 use crate::placement::{ONE, PoolTable};
 use crate::room::{data_bytes, room};
@@ -148,7 +149,13 @@ pub fn assessed_view(
 ) -> Option<SystemView> {
     let (observed, clients) = (view.observed, view.clients);
     let survey = Survey::of(state, observed);
+    let nvme = Paths::of(state, observed, view.now).view();
+    let nvme_hosts: BTreeSet<SdcId> = nvme.paths.iter().map(|path| path.host).collect();
     let sdc = |sdc: &mdm_api::model::Sdc| {
+        // An NVMe host is silent whenever its targets are down. Plugins must not take its volumes for that.
+        if sdc.nvme.is_some() {
+            return SdcView { connected: nvme_hosts.contains(&sdc.id), silent_ms: 0, sdc: sdc.clone() };
+        }
         let silent_ms = clients.silent_ms.get(&sdc.id).copied().unwrap_or(0);
         SdcView { connected: silent_ms < clients.seen_ms || clients.is_connected(sdc.id), silent_ms, sdc: sdc.clone() }
     };
@@ -190,6 +197,7 @@ pub fn assessed_view(
         policies: state.policy_views(),
         projects: state.project_views(),
         scope: None,
+        nvme,
     })
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::assessment::{Assessment, Impact};
+use mdm_api::control::PeerRole;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{SdcId, SdsId, VolumeId};
 use mdm_api::io::{REPORT_MS, Waiting};
@@ -19,8 +20,9 @@ const KEPT_MS: u64 = 5 * REPORT_MS / 2;
 /// The requests of one client to one volume hang.
 #[derive(Clone, Debug)]
 pub(crate) struct Hang {
-    pub(crate) sdc: SdcId,
     pub(crate) volume: VolumeId,
+    /// The daemon that reported it: the client, or an NVMe target.
+    pub(crate) requester: PeerRole,
     /// Connected servers that the client cannot reach.
     pub(crate) unreachable: Vec<SdsId>,
     pub(crate) lacks_space: bool,
@@ -29,6 +31,7 @@ pub(crate) struct Hang {
 
 #[derive(Clone, Debug)]
 struct Wait {
+    requester: PeerRole,
     reported_at: Nanos,
     /// When the state of the pool last explained it.
     explained_at: Nanos,
@@ -48,9 +51,14 @@ pub struct Waits(BTreeMap<(VolumeId, SdcId), Wait>);
 impl Waits {
     /// Takes a client's report. Volumes that are not mapped to it do not count.
     pub fn note(&mut self, state: &State, sdc: SdcId, reported: Vec<Waiting>, now: Nanos) {
+        self.note_from(state, PeerRole::Sdc(sdc), sdc, reported, now);
+    }
+
+    /// The same for a report that a daemon makes for the client.
+    pub fn note_from(&mut self, state: &State, requester: PeerRole, sdc: SdcId, reported: Vec<Waiting>, now: Nanos) {
         for waiting in reported.into_iter().filter(|waiting| state.mappings().contains_key(&(waiting.volume, sdc))) {
             let explained_at = self.0.get(&(waiting.volume, sdc)).map_or(Nanos(0), |wait| wait.explained_at);
-            self.0.insert((waiting.volume, sdc), Wait { reported_at: now, explained_at, waiting });
+            self.0.insert((waiting.volume, sdc), Wait { requester, reported_at: now, explained_at, waiting });
         }
     }
 
@@ -78,7 +86,7 @@ impl Waits {
                 && state.mappings().get(key).is_some_and(|mapping| !mapping.revoked)
                 && !mutants::is_on(Mutant::IgnoreClients)
         });
-        let hang = |(&(volume, sdc), wait): (&(VolumeId, SdcId), &Wait)| {
+        let hang = |(&(volume, _), wait): (&(VolumeId, SdcId), &Wait)| {
             let has_lasted = |since: Nanos| wait.reported_at.ms_since(since.max(observed.leader_since())) >= HANG_MS;
             let was_running = |sds: &SdsId| {
                 state.sds().get(sds).is_some_and(|sds| sds.connected)
@@ -89,7 +97,7 @@ impl Waits {
             let unreachable: Vec<SdsId> = wait.waiting.unreachable.iter().copied().filter(was_running).collect();
             let is_news = !unreachable.is_empty() || has_lasted(wait.explained_at);
             let (lacks_space, reported_at) = (wait.waiting.lacks_space, wait.reported_at);
-            is_news.then_some(Hang { sdc, volume, unreachable, lacks_space, reported_at })
+            is_news.then_some(Hang { volume, requester: wait.requester, unreachable, lacks_space, reported_at })
         };
         long.filter_map(hang).collect()
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use mdm_api::control::{JoinRole, PeerRole};
-use mdm_api::ids::{SdcId, SdsId, SystemId};
+use mdm_api::ids::{SdcId, SdsId, SdtId, SystemId};
 use mdm_client::pki::Identity;
 use mdm_client::token::JoinToken;
 use mdm_client::{Connector, MdmClient, Members, join, keep_certificate};
@@ -20,6 +20,7 @@ use crate::files;
 pub enum DaemonId {
     Sds(SdsId),
     Sdc(SdcId),
+    Sdt(SdtId),
 }
 
 impl From<DaemonId> for PeerRole {
@@ -27,6 +28,7 @@ impl From<DaemonId> for PeerRole {
         match id {
             DaemonId::Sds(sds) => Self::Sds(sds),
             DaemonId::Sdc(sdc) => Self::Sdc(sdc),
+            DaemonId::Sdt(sdt) => Self::Sdt(sdt),
         }
     }
 }

@@ -15,8 +15,9 @@ use crate::fields::Fields;
 use crate::fixed;
 use crate::kept::{self, RMCACHE_LABEL};
 use crate::kind::Kind::{
-    self, Device, FaultSet, ProtectionDomain, Sdc, Sds, SnapshotPolicy, StoragePool, System, User, Volume,
+    self, Device, FaultSet, Host, ProtectionDomain, Sdc, Sds, Sdt, SnapshotPolicy, StoragePool, System, User, Volume,
 };
+use crate::nvme;
 use crate::objects::hex;
 use crate::policies;
 use crate::refusal::Refusal;
@@ -92,6 +93,7 @@ const NAME: (&str, From) = ("name", From::Text(&["name"]));
 const NEW_NAME: (&str, From) = ("new-name", From::Text(&["newName", "name", "sdcName"]));
 const CLIENT: (&str, From) = ("sdc", From::Text(&["sdcId", "guid", "sdcGuid", "hostId"]));
 const IP: (&str, From) = ("address", From::Text(&["ip"]));
+const TARGET_IP: (&str, From) = ("ip", From::Text(&["ip"]));
 const DOMAIN: (&str, From) = ("protection-domain", From::Text(&["protectionDomainId"]));
 const CADENCE: (&str, From) = ("every", From::All(&[policies::CADENCE], policies::cadence));
 const RETAINED: (&str, From) = ("keep", From::All(&[policies::RETAINED], policies::retained));
@@ -176,6 +178,48 @@ const ACTIONS: &[Action] = &[
     act(System, "approveSdc", ("sdc", "add", ""), &[("guid", From::Text(&["sdcGuid", "guid"])), NAME]),
     act(Sdc, "setSdcName", ("sdc", "rename", "sdc"), &[NEW_NAME]),
     act(Sdc, "removeSdc", ("sdc", "remove", "sdc"), &[]),
+    make(
+        Sdt,
+        "sdt",
+        &[
+            NAME,
+            DOMAIN,
+            ("ip", From::All(&["ips"], nvme::ips)),
+            ("port", From::Text(&["nvmePort"])),
+            ("discovery-port", From::Text(&["discoveryPort"])),
+        ],
+    ),
+    act(Sdt, "renameSdt", ("sdt", "rename", "sdt"), &[NEW_NAME]),
+    act(Sdt, "addIp", ("sdt", "add-ip", "sdt"), &[TARGET_IP]),
+    act(Sdt, "modifyIpRole", ("sdt", "add-ip", "sdt"), &[TARGET_IP]),
+    act(Sdt, "removeIp", ("sdt", "remove-ip", "sdt"), &[TARGET_IP]),
+    act(Sdt, "modifyNvmePort", ("sdt", "set", "sdt"), &[("port", From::Text(&["newNvmePort"]))]),
+    act(Sdt, "modifyDiscoveryPort", ("sdt", "set", "sdt"), &[("discovery-port", From::Text(&["newDiscoveryPort"]))]),
+    act(Sdt, "enterMaintenanceMode", ("sdt", "maintenance", "sdt"), &[]),
+    act(Sdt, "exitMaintenanceMode", ("sdt", "maintenance", "sdt"), &[("end", From::Is("true"))]),
+    act(Sdt, "removeSdt", ("sdt", "remove", "sdt"), &[("force", From::Flag("force"))]),
+    make(
+        Host,
+        "nvme-host",
+        &[
+            NAME,
+            ("nqn", From::Text(&["nqn"])),
+            ("max-targets", From::Text(&["maxNumPaths"])),
+            ("max-addresses", From::Text(&["maxNumSysPorts"])),
+        ],
+    ),
+    act(
+        Host,
+        "modifyMaxNumPaths",
+        ("nvme-host", "set", "nvme-host"),
+        &[("max-targets", From::Text(&["newMaxNumPaths"]))],
+    ),
+    act(
+        Host,
+        "modifyMaxNumSysPorts",
+        ("nvme-host", "set", "nvme-host"),
+        &[("max-addresses", From::Text(&["newMaxNumSysPorts"]))],
+    ),
     make(
         Volume,
         "volume",
@@ -535,6 +579,9 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
         }
         Call::Change(AdminCommand::AddPolicy { name, settings, volumes, .. }) => {
             Change::Command(AdminCommand::AddPolicy { name, settings, volumes, is_paused: fields.flag("paused") })
+        }
+        Call::Change(AdminCommand::Nvme(command)) => {
+            Change::Command(AdminCommand::Nvme(nvme::with_roles(command, fields)?))
         }
         Call::Change(command) => Change::Command(command),
         Call::Account(change) => {

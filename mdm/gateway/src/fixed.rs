@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use crate::fields::Fields;
-use crate::kind::Kind::{self, Device, FaultSet, ProtectionDomain, Sdc, Sds, StoragePool, System, VTree, Volume};
+use crate::kind::Kind::{self, Device, FaultSet, ProtectionDomain, Sdc, Sds, Sdt, StoragePool, System, VTree, Volume};
 use crate::refusal::Refusal;
 
 /// A value that never changes.
@@ -273,6 +273,9 @@ const ALL: &[Fixed] = &[
     fixed(Device, "rfcacheErrorDeviceDoesNotExist", Is::No),
     fixed(Device, "accelerationPoolId", Is::Nothing),
     // Data clients.
+    // A target connects to data servers, so it needs no port for them.
+    settable(Sdt, "storagePort", Is::Number(12200), &[Set::To("modifyStoragePort", "newStoragePort")]),
+    fixed(Sdt, "softwareVersionInfo", Is::Text(crate::RELEASE)),
     fixed(Sdc, "sdcApproved", Is::Yes),
     fixed(Sdc, "sdcApprovedIps", Is::Nothing),
     fixed(Sdc, "osType", Is::Text("Linux")),

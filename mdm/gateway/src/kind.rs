@@ -15,12 +15,16 @@ pub enum Kind {
     User,
     Alert,
     SnapshotPolicy,
+    Sdt,
+    /// An NVMe host. It is an [`Kind::Sdc`] too.
+    Host,
+    NvmeController,
     /// Something that other systems have: clients ask for it, and there is none.
     Absent(&'static str),
 }
 
 /// Kinds of which there are objects.
-const PRESENT: [(Kind, &str); 12] = [
+const PRESENT: [(Kind, &str); 15] = [
     (Kind::System, "System"),
     (Kind::ProtectionDomain, "ProtectionDomain"),
     (Kind::FaultSet, "FaultSet"),
@@ -33,24 +37,18 @@ const PRESENT: [(Kind, &str); 12] = [
     (Kind::User, "User"),
     (Kind::Alert, "Alert"),
     (Kind::SnapshotPolicy, "SnapshotPolicy"),
+    (Kind::Sdt, "Sdt"),
+    (Kind::Host, "Host"),
+    (Kind::NvmeController, "NvmeController"),
 ];
 
 /// Older names.
-const ALIASES: [(Kind, &str); 3] =
-    [(Kind::ProtectionDomain, "Domain"), (Kind::StoragePool, "Pool"), (Kind::Sdc, "Client")];
+const ALIASES: [(Kind, &str); 4] =
+    [(Kind::ProtectionDomain, "Domain"), (Kind::StoragePool, "Pool"), (Kind::Sdc, "Client"), (Kind::Host, "NvmeHost")];
 
 /// Kinds of which there are none.
-const ABSENT: [&str; 9] = [
-    "AccelerationPool",
-    "Host",
-    "PeerMdm",
-    "ReplicationConsistencyGroup",
-    "ReplicationPair",
-    "RfcacheDevice",
-    "Sdr",
-    "Sdt",
-    "NvmeHost",
-];
+const ABSENT: [&str; 6] =
+    ["AccelerationPool", "PeerMdm", "ReplicationConsistencyGroup", "ReplicationPair", "RfcacheDevice", "Sdr"];
 
 impl Kind {
     /// The kind of that name, in any letter case.

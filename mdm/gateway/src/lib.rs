@@ -17,6 +17,7 @@ mod fixed;
 mod kept;
 mod kind;
 mod look;
+mod nvme;
 mod objects;
 mod openapi;
 mod policies;

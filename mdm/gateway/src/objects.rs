@@ -7,6 +7,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{Guid, ProtectionDomainId, SdcId, StoragePoolId, VolumeId, VtreeId};
 use mdm_api::job::JobState;
 use mdm_api::model::{FaultSet, Mapping, ProtectionDomain, Sds, User, Volume};
+use mdm_api::nvme::{HostPath, TargetView};
 use mdm_api::policy::Policy;
 use serde_json::{Value, json};
 
@@ -48,6 +49,8 @@ pub(crate) enum Object<'a> {
     User(&'a User),
     Alert(&'a Alert),
     Policy(&'a Policy),
+    Sdt(&'a TargetView),
+    Controller(&'a HostPath),
 }
 
 impl<'a> Object<'a> {
@@ -64,6 +67,8 @@ impl<'a> Object<'a> {
             Self::Tree(volume) => volume.vtree.0,
             Self::User(user) => user.id.0,
             Self::Policy(policy) => policy.id.0,
+            Self::Sdt(view) => view.target.id.0,
+            Self::Controller(path) => path.host.0.rotate_left(16) ^ u64::from(path.controller),
             Self::Alert(alert) => digest(&[&alert.code, &alert.object]),
         }
     }
@@ -80,6 +85,8 @@ impl<'a> Object<'a> {
             Self::Volume(volume) | Self::Tree(volume) => &volume.name,
             Self::User(user) => &user.name,
             Self::Policy(policy) => &policy.name,
+            Self::Sdt(view) => &view.target.name,
+            Self::Controller(_) => "",
             Self::Alert(alert) => &alert.code,
         }
     }
@@ -189,6 +196,9 @@ impl<'a> Site<'a> {
             Kind::User => self.users.iter().map(Object::User).collect(),
             Kind::Alert => view.alerts.iter().map(Object::Alert).collect(),
             Kind::SnapshotPolicy => self.snapshot_policies().map(Object::Policy).collect(),
+            Kind::Sdt => view.nvme.targets.iter().map(Object::Sdt).collect(),
+            Kind::Host => view.sdcs.iter().filter(|client| client.sdc.nvme.is_some()).map(Object::Sdc).collect(),
+            Kind::NvmeController => view.nvme.paths.iter().map(Object::Controller).collect(),
             Kind::Absent(_) => Vec::new(),
         }
     }
@@ -214,6 +224,9 @@ impl<'a> Site<'a> {
                 self.domain_of(volume.pool) == Some(domain.id)
             }
             (Object::Device(view), Object::Domain(domain)) => self.domain_of(view.device.pool) == Some(domain.id),
+            (Object::Sdt(view), Object::Domain(domain)) => view.target.protection_domain == domain.id,
+            (Object::Controller(path), Object::Sdc(client)) => path.host == client.sdc.id,
+            (Object::Controller(path), Object::Sdt(view)) => path.target == view.target.id,
             (Object::Sds(sds), Object::FaultSet(set)) => sds.fault_set == Some(set.id),
             (Object::Sds(sds), Object::Pool(pool)) => {
                 self.view.devices.iter().any(|view| view.device.pool == pool.pool.id && view.device.sds == sds.id)
@@ -240,13 +253,14 @@ impl<'a> Site<'a> {
 
     /// All objects but accounts and alerts, in one answer.
     pub fn everything(&self) -> Value {
-        const LISTS: [(&str, Kind); 9] = [
+        const LISTS: [(&str, Kind); 10] = [
             ("protectionDomainList", Kind::ProtectionDomain),
             ("faultSetList", Kind::FaultSet),
             ("storagePoolList", Kind::StoragePool),
             ("sdsList", Kind::Sds),
             ("deviceList", Kind::Device),
             ("sdcList", Kind::Sdc),
+            ("sdtList", Kind::Sdt),
             ("volumeList", Kind::Volume),
             ("vTreeList", Kind::VTree),
             ("snapshotPolicyList", Kind::SnapshotPolicy),
@@ -380,14 +394,16 @@ pub(crate) fn hex(id: u64) -> String {
 fn missing(kind: Kind) -> Refusal {
     let (code, message) = match kind {
         Kind::Volume | Kind::VTree => (ErrorCode::VolumeNotFound, "Could not find the volume"),
-        Kind::Sdc => (ErrorCode::SdcNotFound, "Could not find the SDC"),
+        Kind::Sdc | Kind::Host => (ErrorCode::SdcNotFound, "Could not find the SDC"),
         Kind::Sds => (ErrorCode::SdsNotFound, "Could not find SDS"),
         Kind::Device => (ErrorCode::DeviceNotFound, "Could not find the device"),
         Kind::ProtectionDomain => (ErrorCode::ProtectionDomainNotFound, "Could not find Protection Domain"),
         Kind::StoragePool => (ErrorCode::StoragePoolNotFound, "Could not find Storage Pool"),
         Kind::FaultSet => (ErrorCode::FaultSetNotFound, "Could not find the Fault Set"),
         Kind::User => (ErrorCode::UserNotFound, "Could not find the user"),
-        Kind::System | Kind::Alert | Kind::SnapshotPolicy | Kind::Absent(_) => (ErrorCode::NotFound, "Not found"),
+        Kind::System | Kind::Alert | Kind::SnapshotPolicy | Kind::Sdt | Kind::NvmeController | Kind::Absent(_) => {
+            (ErrorCode::NotFound, "Not found")
+        }
     };
     CommandError::new(code, message, "").into()
 }

@@ -4,7 +4,7 @@ use mdm_api::command::{Alert, DeviceView, SdcView, Severity, StoragePoolView, Sy
 use mdm_api::control::PeerRole;
 use mdm_api::event::Event;
 use mdm_api::ids::PolicyId;
-use mdm_api::model::{AccessMode, DeviceState, RebuildSpeed, Sds, User, UserRole, Volume};
+use mdm_api::model::{AccessMode, DeviceState, RebuildSpeed, Sdc, Sds, User, UserRole, Volume};
 use mdm_api::policy::policy_of_snapshot;
 use serde_json::{Map, Value, json};
 
@@ -15,7 +15,7 @@ use crate::fixed;
 use crate::kept::{self, RMCACHE_LABEL};
 use crate::kind::Kind;
 use crate::objects::{Object, Site, hex};
-use crate::policies;
+use crate::{nvme, policies};
 
 /// An object with all its fields.
 pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
@@ -45,11 +45,16 @@ pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
                 json!({ "name": user.name, "systemId": system, "userRole": role, "passwordChangeRequired": false }),
             )
         }
+        Object::Sdt(view) => (Kind::Sdt, nvme::of_target(site, view)),
+        Object::Controller(path) => (Kind::NvmeController, nvme::of_controller(site, path)),
         Object::Alert(alert) => (Kind::Alert, of_alert(alert)),
     };
     let mut shown = fixed::fields(kind);
     if let Value::Object(own) = own {
         shown.extend(own);
+    }
+    if let Object::Sdc(SdcView { sdc: Sdc { nvme: Some(host), .. }, .. }) = object {
+        shown.extend(nvme::of_host(host));
     }
     if let Object::Volume(Volume { project: Some(project), .. }) | Object::User(User { project: Some(project), .. }) =
         object
@@ -81,6 +86,7 @@ fn daemon_of(object: Object<'_>) -> Option<PeerRole> {
         Object::System(view) => view.cluster.leader.map(PeerRole::Mdm),
         Object::Sds(sds) => Some(PeerRole::Sds(sds.id)),
         Object::Sdc(view) => Some(PeerRole::Sdc(view.sdc.id)),
+        Object::Sdt(view) => Some(PeerRole::Sdt(view.target.id)),
         _ => None,
     }
 }
@@ -97,8 +103,8 @@ fn role(role: UserRole) -> &'static str {
 }
 
 /// What can be asked of an object, and the fields that name what it belongs to. Clients find their way by these alone.
-pub(crate) const LINKS: [(Kind, &[&str], &[(&str, &str)]); 10] = [
-    (Kind::System, &["Statistics", "ProtectionDomain", "Sdc", "User", "SnapshotPolicy"], &[]),
+pub(crate) const LINKS: [(Kind, &[&str], &[(&str, &str)]); 13] = [
+    (Kind::System, &["Statistics", "ProtectionDomain", "Sdc", "Sdt", "User", "SnapshotPolicy"], &[]),
     (Kind::SnapshotPolicy, &["Statistics", "SourceVolume", "AutoSnapshotVolume"], &[("systemId", "System")]),
     (Kind::ProtectionDomain, &["Statistics", "StoragePool", "Sds", "FaultSet"], &[("systemId", "System")]),
     (Kind::FaultSet, &["Statistics", "Sds"], &[("protectionDomainId", "ProtectionDomain")]),
@@ -110,6 +116,9 @@ pub(crate) const LINKS: [(Kind, &[&str], &[(&str, &str)]); 10] = [
     (Kind::Sds, &["Statistics", "Device"], &[("protectionDomainId", "ProtectionDomain"), ("faultSetId", "FaultSet")]),
     (Kind::Device, &["Statistics"], &[("sdsId", "Sds"), ("storagePoolId", "StoragePool")]),
     (Kind::Sdc, &["Statistics", "Volume"], &[("systemId", "System")]),
+    (Kind::Host, &["Statistics", "Volume", "NvmeController"], &[("systemId", "System")]),
+    (Kind::Sdt, &["NvmeController"], &[("protectionDomainId", "ProtectionDomain")]),
+    (Kind::NvmeController, &[], &[("hostId", "Host"), ("sdtId", "Sdt")]),
     (Kind::Volume, &["Statistics"], &[("vtreeId", "VTree"), ("storagePoolId", "StoragePool")]),
     (Kind::VTree, &["Statistics", "Volume"], &[("storagePoolId", "StoragePool"), ("baseVolumeId", "Volume")]),
 ];
@@ -253,6 +262,7 @@ fn of_sdc(view: &SdcView, system: &str) -> Value {
 fn of_volume(site: &Site<'_>, volume: &Volume) -> Value {
     let mapped = site.mappings(volume.id).iter().map(|mapping| {
         let client = site.client(mapping.sdc);
+        let nqn = client.and_then(|client| client.sdc.nvme.as_ref()).map(|host| &host.nqn);
         // As it was asked for: the limit of the volume is a field of its own.
         let may_write = mapping.access == AccessMode::ReadWrite || mapping.is_limited;
         json!({
@@ -263,8 +273,8 @@ fn of_volume(site: &Site<'_>, volume: &Volume) -> Value {
             "limitBwInMbps": mapping.limits.bandwidth_bytes_per_s >> 20,
             "accessMode": if may_write { "ReadWrite" } else { "ReadOnly" },
             "isDirectBufferMapping": false,
-            "hostType": "SdcHost",
-            "nqn": null,
+            "hostType": if nqn.is_some() { nvme::HOST_TYPE } else { "SdcHost" },
+            "nqn": nqn,
         })
     });
     // Clients ask whether there is a list at all.

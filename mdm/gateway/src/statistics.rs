@@ -193,7 +193,7 @@ pub(crate) fn of(site: &Site<'_>, object: Object<'_>) -> Map<String, Value> {
         }
         Object::Tree(volume) => put(of_tree(site, volume)),
         Object::Policy(policy) => put(policies::statistics(site, policy)),
-        Object::Sdc(_) | Object::User(_) | Object::Alert(_) => {}
+        Object::Sdc(_) | Object::Sdt(_) | Object::Controller(_) | Object::User(_) | Object::Alert(_) => {}
     }
     if matches!(
         object,
@@ -234,7 +234,14 @@ pub(crate) fn of(site: &Site<'_>, object: Object<'_>) -> Map<String, Value> {
 fn of_disks(site: &Site<'_>, object: Object<'_>) -> Value {
     if matches!(
         object,
-        Object::Volume(_) | Object::Tree(_) | Object::Sdc(_) | Object::User(_) | Object::Alert(_) | Object::Policy(_)
+        Object::Volume(_)
+            | Object::Tree(_)
+            | Object::Sdc(_)
+            | Object::User(_)
+            | Object::Alert(_)
+            | Object::Policy(_)
+            | Object::Sdt(_)
+            | Object::Controller(_)
     ) {
         return Value::Null;
     }

@@ -8,8 +8,8 @@ use mdm_api::command::{
 use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::{AttachGeneration, Revision, SnapSeq};
 use mdm_api::ids::{
-    DeviceId, DeviceIncarnation, FaultSetId, Guid, MdmId, PolicyId, ProtectionDomainId, SdcId, SdsId, StoragePoolId,
-    SystemId, UserId, VolumeId, VtreeId,
+    DeviceId, DeviceIncarnation, FaultSetId, Guid, MdmId, PolicyId, ProtectionDomainId, SdcId, SdsId, SdtId,
+    StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
 };
 use mdm_api::io::{DeviceIo, IoCount, RecentDeviceIo, RecentIo, VolumeIo};
 use mdm_api::job::{JobState, JobView};
@@ -17,6 +17,7 @@ use mdm_api::model::{
     AccessMode, Device, DeviceState, FaultSet, LOCK_LABEL, Limits, Mapping, Mdm, MdmRole, Origin, ProtectionDomain,
     RebuildSpeed, Sdc, Sds, StoragePool, System, Transport, User, UserRole, Volume,
 };
+use mdm_api::nvme::{HostPath, IpRole, NvmeHost, Target, TargetState, TargetView};
 use mdm_api::policy::PolicyView;
 use mdm_gateway::{Family, Fields, Kind, Method, Route, Site, look};
 use serde_json::{Value, json};
@@ -118,7 +119,14 @@ fn view() -> SystemView {
         media: Default::default(),
         discard_off: false,
     };
-    let sdc = Sdc { id: SdcId(9), guid: Guid([7; 16]), name: None, address: name("web1"), ip: Some(name("10.0.0.9")) };
+    let sdc = Sdc {
+        id: SdcId(9),
+        guid: Guid([7; 16]),
+        name: None,
+        address: name("web1"),
+        ip: Some(name("10.0.0.9")),
+        nvme: None,
+    };
     let mapping = Mapping {
         volume: MAPPED,
         sdc: sdc.id,
@@ -188,6 +196,7 @@ fn view() -> SystemView {
         policies: vec![policy()],
         projects: Vec::new(),
         scope: None,
+        nvme: Default::default(),
         mutes: vec![],
         device_io: vec![RecentDeviceIo {
             device: DeviceId(7),
@@ -199,8 +208,39 @@ fn view() -> SystemView {
 
 /// Asks as a client does.
 fn ask(method: Method, path: &str, body: Value) -> Result<Value, u32> {
-    let (view, users) =
-        (view(), [User { id: UserId(11), name: "admin".to_owned(), role: UserRole::SuperUser, project: None }]);
+    ask_of(view(), method, path, body)
+}
+
+fn view_with_nvme() -> SystemView {
+    let (mut view, ip) = (view(), [10, 0, 0, 5].into());
+    let nvme = Some(NvmeHost { nqn: "nqn.web".to_owned(), targets_max: 0, addresses_max: 0 });
+    let host = Sdc { id: SdcId(40), nvme, ..view.sdcs[0].sdc.clone() };
+    let target = Target {
+        id: SdtId(41),
+        name: "sdt1".to_owned(),
+        protection_domain: DOMAIN,
+        ips: vec![(ip, IpRole::HostOnly)],
+        nvme_port: 4420,
+        discovery_port: 8009,
+        first_controller: 1,
+        has_joined: true,
+        is_in_maintenance: false,
+    };
+    view.nvme.paths.push(HostPath {
+        host: host.id,
+        target: target.id,
+        controller: 7,
+        from: ip,
+        to: (ip, 4420).into(),
+        host_id: [0; 16],
+    });
+    view.nvme.targets.push(TargetView { target, state: TargetState::Normal, version: None });
+    view.sdcs.push(SdcView { sdc: host, connected: true, silent_ms: 0 });
+    view
+}
+
+fn ask_of(view: SystemView, method: Method, path: &str, body: Value) -> Result<Value, u32> {
+    let users = [User { id: UserId(11), name: "admin".to_owned(), role: UserRole::SuperUser, project: None }];
     let route = Route::of(method, path).unwrap_or_else(|refusal| panic!("{path}: {refusal:?}"));
     let fields = Fields::read(body.to_string().as_bytes()).unwrap();
     look(&Site::new(&view, &users), &route, &fields).map_err(|refusal| refusal.code)
@@ -212,6 +252,9 @@ fn get(path: &str) -> Value {
 
 #[test]
 fn every_link_of_every_object_leads_somewhere() {
+    let get = |path: &str| {
+        ask_of(view_with_nvme(), Method::Get, path, Value::Null).unwrap_or_else(|code| panic!("{path}: {code}"))
+    };
     let mut links = 0;
     for kind in Kind::all() {
         let objects = get(&format!("/api/types/{}/instances", kind.name()));

@@ -67,6 +67,12 @@ impl Node {
             }
             PeerRole::Sds(sds) => self.server_name(sds),
             PeerRole::Sdc(sdc) => self.client_name(sdc),
+            PeerRole::Sdt(sdt) => {
+                format!(
+                    "SDT {}",
+                    self.state.targets().get(&sdt).map_or_else(|| sdt.to_string(), |sdt| sdt.name.clone())
+                )
+            }
         };
         Some(By { account, address: caller.ip().unwrap_or_default().to_owned() })
     }
@@ -156,6 +162,7 @@ fn name_of(request: &Request) -> &'static str {
         Request::RenewCertificate { .. } => "renew_certificate",
         Request::Io(_) => "io",
         Request::Tasks(_) => "tasks",
+        Request::Target(_) => "target_report",
         Request::Usage { .. } => "usage",
         Request::OnBehalf { .. } => "on_behalf",
     }

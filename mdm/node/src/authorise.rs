@@ -89,6 +89,7 @@ pub(crate) fn demand_own(state: &State, peer: PeerRole, command: &DaemonCommand)
             | DaemonCommand::MoveVolumes { sdc, .. }
             | DaemonCommand::ReportTask { sdc, .. },
         ) => peer == *sdc,
+        (PeerRole::Sdt(peer), DaemonCommand::Target { sdt, .. }) => peer == *sdt,
         _ => false,
     };
     if is_own { Ok(()) } else { Err(not_yours("a daemon may send requests only about itself")) }

@@ -27,6 +27,7 @@ pub(crate) fn id_of(peer: PeerRole) -> Option<u64> {
         PeerRole::Mdm(id) => Some(id.0),
         PeerRole::Sds(id) => Some(id.0),
         PeerRole::Sdc(id) => Some(id.0),
+        PeerRole::Sdt(id) => Some(id.0),
         PeerRole::Tool | PeerRole::Joiner => None,
     }
 }
@@ -37,6 +38,7 @@ pub(crate) fn demand_part(state: &State, peer: PeerRole, certificate: Option<Cer
         PeerRole::Mdm(id) => ("metadata manager", id.0, state.mdms().contains_key(&id)),
         PeerRole::Sds(id) => ("data server", id.0, state.sds().contains_key(&id)),
         PeerRole::Sdc(id) => ("data client", id.0, state.sdcs().contains_key(&id)),
+        PeerRole::Sdt(id) => ("NVMe target", id.0, state.targets().contains_key(&id)),
         PeerRole::Tool | PeerRole::Joiner => return Ok(()),
     };
     if !is_there && !state.was_given(id) {
@@ -58,8 +60,12 @@ pub(crate) fn demand_part(state: &State, peer: PeerRole, certificate: Option<Cer
             return Err(unknown_here(&format!("the new certificate of {kind} {id:016x}")));
         }
         let message = format!("The certificate of {kind} {id:016x} was revoked: it was renewed or reset");
-        let remedy =
-            "if this host is a clone, stop it; otherwise run `scli sds reset` or `scli sdc reset`, then join again";
+        let remedy = match peer {
+            PeerRole::Sdt(_) => "if this host is a clone, stop it; otherwise join again",
+            _ => {
+                "if this host is a clone, stop it; otherwise run `scli sds reset` or `scli sdc reset`, then join again"
+            }
+        };
         return Err(CommandError::new(ErrorCode::PermissionDenied, message, remedy));
     }
     Ok(())

@@ -7,9 +7,10 @@ use mdm_api::command::CommandAnswer;
 use mdm_api::control::Response;
 use mdm_api::epoch::{AttachGeneration, Nanos, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{DeviceId, SdcId, SdsId, VolumeId};
+use mdm_api::ids::{DeviceId, SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{DeviceState, Mapping};
+use mdm_api::mutants::{self, Mutant};
 use mdm_api::ticket::Ticket;
 use mdm_core::reconcile::fence::waiting_for;
 use mdm_core::reconcile::trust::signing_key;
@@ -250,7 +251,8 @@ fn usable(
         let message = "Another instance of this SDC has opened the mapping since".to_owned();
         return Some(Err(CommandError::new(ErrorCode::Stale, message, "open it again")));
     }
-    if !state.mapping_is_usable(volume, sdc, opener) {
+    let skips_fence = mutants::is_on(Mutant::TakeOverWithoutFence) && state.is_nvme_host(sdc);
+    if !state.mapping_is_usable(volume, sdc, opener) && !skips_fence {
         return None;
     }
     let Some(ticket) = ticket(mapping) else { return not_mapped() };
@@ -283,7 +285,8 @@ fn ticket(
         expires_s: wall_s.saturating_add(TICKET_S),
         not_before_s: wall_s.saturating_sub(TICKET_SKEW_S),
     };
-    Some(Ok(Box::new(Response::Credential(ticket.issue(key)))))
+    let bearer = state.holder(mapping.volume, mapping.sdc).map_or(mapping.sdc, SdtId::as_bearer);
+    Some(Ok(Box::new(Response::Credential(ticket.issue_to(bearer, key)))))
 }
 
 fn command_answer(waiting: &Waiting) -> Box<Response> {

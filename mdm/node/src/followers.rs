@@ -49,7 +49,7 @@ impl Followers {
     pub(crate) fn clients(&self) -> impl Iterator<Item = SdcId> {
         self.all.values().filter_map(|follower| match follower.view {
             MapView::Sdc(sdc) => Some(sdc),
-            MapView::Sds(_) => None,
+            MapView::Sds(_) | MapView::Sdt(_) => None,
         })
     }
 

@@ -35,7 +35,7 @@ impl Node {
                 Some(sdc) => self.demand_other_place(clock.now, key, PeerRole::Sdc(sdc)),
                 None => Ok(()),
             },
-            JoinRole::Mdm { .. } => Ok(()),
+            JoinRole::Mdm { .. } | JoinRole::Sdt { .. } => Ok(()),
         });
         let kind = JoinKind::of(&role);
         let command = Command::Leader(LeaderCommand::Join { token, role });

@@ -39,6 +39,7 @@ mod leadership;
 mod listings;
 mod logins;
 mod node;
+mod nvme;
 pub mod own_log;
 mod peer_report;
 mod people;

@@ -387,6 +387,7 @@ impl Node {
         let is_own = match view {
             MapView::Sds(sds) => known.peer == PeerRole::Sds(sds),
             MapView::Sdc(sdc) => known.peer == PeerRole::Sdc(sdc),
+            MapView::Sdt(sdt) => known.peer == PeerRole::Sdt(sdt),
         };
         if let Err(error) = self.demand_valid(known, clock.wall_s, None) {
             self.close(connection, error, out);

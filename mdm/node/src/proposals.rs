@@ -39,6 +39,7 @@ pub(crate) enum JoinKind {
     Mdm,
     Sds,
     Sdc,
+    Sdt,
 }
 
 impl JoinKind {
@@ -47,6 +48,7 @@ impl JoinKind {
             JoinRole::Mdm { .. } => Self::Mdm,
             JoinRole::Sds { .. } => Self::Sds,
             JoinRole::Sdc { .. } => Self::Sdc,
+            JoinRole::Sdt { .. } => Self::Sdt,
         }
     }
 
@@ -55,6 +57,7 @@ impl JoinKind {
             Self::Mdm => PeerRole::Mdm(mdm_api::ids::MdmId(id)),
             Self::Sds => PeerRole::Sds(mdm_api::ids::SdsId(id)),
             Self::Sdc => PeerRole::Sdc(mdm_api::ids::SdcId(id)),
+            Self::Sdt => PeerRole::Sdt(mdm_api::ids::SdtId(id)),
         }
     }
 }

@@ -15,7 +15,7 @@ use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
 use mdm_core::view::volumes_since;
-use mdm_core::{Command, LogEntry, admit, jobs, mutes, projects};
+use mdm_core::{Command, LogEntry, admit, jobs, mutes, nvme, projects};
 use mdm_raft::DropReason;
 
 use crate::action::Action;
@@ -127,9 +127,11 @@ impl Node {
                 _ => Err(not_yours("only a metadata manager may ask for the totals of I/O")),
             },
             Request::Daemon { .. } => match connection.peer {
-                PeerRole::Sds(_) | PeerRole::Sdc(_) => Ok(()),
+                PeerRole::Sds(_) | PeerRole::Sdc(_) | PeerRole::Sdt(_) => Ok(()),
                 _ => Err(not_yours("only a data server or data client may send this request")),
             },
+            Request::Credential { .. } | Request::Target(_) if matches!(connection.peer, PeerRole::Sdt(_)) => Ok(()),
+            Request::Target(_) => Err(not_yours("only an NVMe target may send this request")),
             Request::Credential { .. } | Request::Present | Request::Io(_) | Request::Tasks(_) => match connection.peer
             {
                 PeerRole::Sdc(_) => Ok(()),
@@ -140,7 +142,7 @@ impl Node {
                 _ => Err(not_yours("only a host without a certificate may join")),
             },
             Request::CertificateHeld | Request::RenewCertificate { .. } => match connection.peer {
-                PeerRole::Mdm(_) | PeerRole::Sds(_) | PeerRole::Sdc(_) => Ok(()),
+                PeerRole::Mdm(_) | PeerRole::Sds(_) | PeerRole::Sdc(_) | PeerRole::Sdt(_) => Ok(()),
                 _ => Err(not_yours("only a daemon may confirm or renew a certificate")),
             },
             Request::OnBehalf { .. } => match connection.peer {
@@ -155,7 +157,7 @@ impl Node {
         match connection.peer {
             PeerRole::Tool => demand(&self.state, connection, wall_s, UserRole::Monitor),
             PeerRole::Joiner => Err(not_yours("a joining host may send only a join request")),
-            PeerRole::Mdm(_) | PeerRole::Sds(_) | PeerRole::Sdc(_) => Ok(()),
+            PeerRole::Mdm(_) | PeerRole::Sds(_) | PeerRole::Sdc(_) | PeerRole::Sdt(_) => Ok(()),
         }
     }
 
@@ -208,6 +210,8 @@ impl Node {
                     admitted.and_then(|()| admit::person(&self.state, &connected, clock.wall_s, command.clone()));
                 let admitted = admitted.and_then(|command| admit::growth(&self.state, saved_bytes, command));
                 let admitted = admitted.and_then(|command| self.admit_stop(clock.now, command));
+                let admitted =
+                    admitted.and_then(|command| nvme::admit(&self.state, &self.observed, clock.now, command));
                 match admitted.and_then(|command| admit::by_servers(&self.state, &self.observed, command)) {
                     Ok(command) => {
                         for step in appoint::before_removal(&self.state, &self.observed, &command) {
@@ -260,7 +264,12 @@ impl Node {
                     Ok(()) => self.read(clock, Read::Credential { key, volume, sdc, opener }),
                     Err(error) => self.answer(key, Err(error), out),
                 },
+                PeerRole::Sdt(sdt) => self.target_credential(clock.now, key, sdt, (volume, opener), out),
                 _ => self.answer(key, Err(not_yours("only a data client may request credentials")), out),
+            },
+            Request::Target(report) => match peer {
+                PeerRole::Sdt(sdt) => self.target_report(clock.now, key, sdt, report, out),
+                _ => self.answer(key, Err(not_yours("only an NVMe target may send this request")), out),
             },
             Request::Present => match self.demand_one_client(clock.now, key, peer) {
                 Ok(()) => {

@@ -56,7 +56,11 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::Object(fields) => {
             let text = |key: &str| fields.get(key).and_then(Value::as_str);
             let name = printable(text("name").or_else(|| text("sdc")).unwrap_or("-")).into_owned();
-            let bounds = if key == "mapped_to" { bounds(fields) } else { Vec::new() };
+            let bounds = match key {
+                "mapped_to" => bounds(fields),
+                "namespaces" => namespace_facts(fields),
+                _ => Vec::new(),
+            };
             if bounds.is_empty() { name } else { format!("{name} ({})", bounds.join(", ")) }
         }
         other => other.to_string(),
@@ -70,6 +74,13 @@ fn bounds(mapping: &Map<String, Value>) -> Vec<String> {
     let iops = limit("iops").map(|limit| format!("{limit} IOPS"));
     let bandwidth = limit("bandwidth_bytes_per_s").map(|limit| format!("{}/s", size(limit)));
     access.map(str::to_owned).into_iter().chain(iops).chain(bandwidth).collect()
+}
+
+fn namespace_facts(namespace: &Map<String, Value>) -> Vec<String> {
+    let number = namespace.get("nsid").map(|nsid| format!("namespace {nsid}"));
+    let target = namespace.get("target").and_then(Value::as_str).map(|name| format!("through {}", printable(name)));
+    let reserved = namespace.get("holds_reservation").filter(|holds| **holds == true).map(|_| "reserved".to_owned());
+    [number, target, reserved].into_iter().flatten().collect()
 }
 
 /// Rates of I/O, and what is rare, have columns where there is some.

@@ -5,6 +5,7 @@ pub mod hosts;
 pub mod jobs;
 pub mod latency;
 pub mod managers;
+pub mod nvme;
 pub mod remedy;
 pub mod rows;
 pub mod status;

@@ -49,7 +49,7 @@ pub fn moment(seconds: u64) -> String {
 }
 
 /// What is read and written at present.
-fn rates(IoRate { reads, writes }: IoRate) -> [(&'static str, Value); 4] {
+pub(crate) fn rates(IoRate { reads, writes }: IoRate) -> [(&'static str, Value); 4] {
     [
         ("read_iops", json!(reads.requests / RATE_S)),
         ("read_bytes_per_s", json!(reads.bytes / RATE_S)),
@@ -71,6 +71,8 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "host" => hosts(view).iter().map(|host| host.row(view)).collect(),
         "device" => devices(view),
         "sdc" => clients(view),
+        "sdt" => crate::nvme::target_rows(view),
+        "nvme-host" => crate::nvme::host_rows(view),
         "volume" => volumes(view, |_| true),
         "snapshot" => volumes(view, |volume| volume.snapshot_origin().is_some()),
         "job" => crate::jobs::jobs(view),
@@ -401,7 +403,7 @@ pub fn device_state(view: &SystemView, device: &DeviceView) -> &'static str {
 }
 
 fn clients(view: &SystemView) -> Vec<Row> {
-    let rows = view.sdcs.iter().map(|c| {
+    let rows = view.sdcs.iter().filter(|c| c.sdc.nvme.is_none()).map(|c| {
         let mapped = view.mappings.iter().filter(|m| m.sdc == c.sdc.id && !m.revoked).count();
         let mut row = Row(vec![
             ("id", id(c.sdc.id)),

@@ -109,7 +109,11 @@ fn volumes(view: &SystemView, facts: &Assessment) -> String {
     let all = [
         (Impact::Hangs, "Parts of", "cannot be read or written"),
         (Impact::WritesHang, "Writes to parts of", "hang"),
-        (Impact::HangsAtClient, "Requests to", "hang at a data client"),
+        (
+            Impact::HangsAtClient,
+            "Requests to",
+            if view.nvme.is_empty() { "hang at a data client" } else { "hang at a host" },
+        ),
         (Impact::ReadsFail, "Some blocks of", "cannot be read"),
     ];
     all.into_iter().filter_map(one).collect::<Vec<_>>().join(" ")

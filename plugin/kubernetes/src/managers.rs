@@ -152,7 +152,7 @@ fn system(view: &SystemView) -> System {
         ..Daemon::default()
     });
     let servers = view.sds.iter().map(|sds| Daemon { version: version(PeerRole::Sds(sds.id)), ..server(view, sds) });
-    let clients = view.sdcs.iter().map(|client| Daemon {
+    let clients = view.sdcs.iter().filter(|client| client.sdc.nvme.is_none()).map(|client| Daemon {
         program: Role::Client.program(),
         id: client.sdc.id.to_string(),
         name: client.sdc.name.clone().unwrap_or_default(),

@@ -62,6 +62,11 @@ impl std::fmt::Debug for VolumeCipher {
     }
 }
 
+/// True if these first bytes of a volume say that it is encrypted, with whatever key.
+pub fn is_header(first: &[u8]) -> bool {
+    first.starts_with(MAGIC)
+}
+
 impl VolumeCipher {
     /// Derives the keys of a volume from the bytes of a key source.
     pub fn new(source: &[u8], volume: VolumeId) -> Result<Self, TooShort> {

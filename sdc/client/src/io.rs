@@ -46,6 +46,16 @@ pub enum IoRequest {
     /// Completes when every change that was submitted before it has been answered. Answered is durable (P1), so this asks
     /// nobody anything.
     Flush,
+    /// Write if the range has the expected content, in one atomic step; otherwise fail with [`IoError::Miscompare`]. The range
+    /// lies within one 4 KiB block. Data servers before release 0.3.0 do not know it.
+    CompareWrite {
+        /// First byte.
+        offset: u64,
+        /// What must be there.
+        expected: Bytes,
+        /// As many bytes, at least 1.
+        data: Bytes,
+    },
 }
 
 impl IoRequest {
@@ -55,21 +65,21 @@ impl IoRequest {
             Self::Read { offset, length } | Self::Zero { offset, length } | Self::Status { offset, length, .. } => {
                 (*offset, *length)
             }
-            Self::Write { offset, data } => (*offset, data.len() as u64),
+            Self::Write { offset, data } | Self::CompareWrite { offset, data, .. } => (*offset, data.len() as u64),
             Self::Flush => (0, 0),
         }
     }
 
     /// True if it changes the volume.
     pub fn changes(&self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Zero { .. })
+        matches!(self, Self::Write { .. } | Self::Zero { .. } | Self::CompareWrite { .. })
     }
 
     /// Payload bytes that it holds while it is under way.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Self::Read { length, .. } => *length as usize,
-            Self::Write { data, .. } => data.len(),
+            Self::Write { data, .. } | Self::CompareWrite { data, .. } => data.len(),
             Self::Zero { .. } | Self::Status { .. } | Self::Flush => 0,
         }
     }
@@ -83,6 +93,7 @@ impl fmt::Debug for IoRequest {
             Self::Zero { .. } => "Zero",
             Self::Status { .. } => "Status",
             Self::Flush => "Flush",
+            Self::CompareWrite { .. } => "CompareWrite",
         };
         let (offset, length) = self.range();
         write!(f, "{name} {offset}+{length}")
@@ -149,4 +160,7 @@ pub enum IoError {
     /// The client was closed.
     #[error("the volume was closed")]
     Closed,
+    /// A compare-and-write found other content, and wrote nothing.
+    #[error("the content differs from what was expected")]
+    Miscompare,
 }

@@ -79,6 +79,10 @@ impl Content {
         self.volume.size_bytes() - self.hidden_bytes()
     }
 
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.sealed.is_some()
+    }
+
     fn hidden_bytes(&self) -> u64 {
         if self.sealed.is_some() { HEADER_BYTES } else { 0 }
     }

@@ -79,6 +79,11 @@ impl Encryption {
         Ok(())
     }
 
+    /// True if only the labels of volumes choose their keys.
+    pub fn follows_labels(&self) -> bool {
+        self.default.is_none() && self.volumes.is_empty()
+    }
+
     /// The names of its keys, as many as a report to the leader can hold.
     pub fn key_names(&self) -> Vec<String> {
         let fitting = self.keys.keys().scan(KEY_BYTES_MAX, |room, name| {

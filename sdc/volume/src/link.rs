@@ -87,11 +87,22 @@ impl SystemLink {
     pub fn connect_or_at(membership: &Membership, managers: Vec<String>) -> anyhow::Result<Self> {
         let members = Members::or_at(membership.members.clone(), managers);
         let (client, connector) = membership.connect(&members)?;
+        Self::with_view(client, connector, members, MapView::Sdc(membership.sdc), membership.sdc)
+    }
+
+    /// For any daemon that opens volumes. `sdc` is the name under which data servers know it.
+    pub fn with_view(
+        client: MdmClient,
+        connector: Connector,
+        members: Members,
+        view: MapView,
+        sdc: SdcId,
+    ) -> anyhow::Result<Self> {
         let shown = connector.clone();
-        let deltas = follow(connector.clone(), members.clone(), MapView::Sdc(membership.sdc), Revision(0));
+        let deltas = follow(connector.clone(), members.clone(), view, Revision(0));
         let mut random = [0; 8];
         getrandom::fill(&mut random)?;
-        let mut link = Self::start(client, connector, members, membership.sdc, u64::from_le_bytes(random), deltas);
+        let mut link = Self::start(client, connector, members, sdc, u64::from_le_bytes(random), deltas);
         link.tunnels = Some(Tunnels::new(move || shown.identity()));
         Ok(link)
     }
@@ -153,22 +164,17 @@ impl SystemLink {
     /// Tells the leader what is read and written here, and which volumes cannot be used here and why; for ever. A loss costs one line
     /// of figures.
     pub async fn report(&self, metrics: Metrics, unserved: impl Fn() -> Reasons) {
-        let (mut before, mut at, mut reasons) = (BTreeMap::new(), Instant::now(), Reasons::new());
-        let mut took = BTreeMap::new();
+        let (mut counter, mut reasons) = (IoReports::new(metrics), Reasons::new());
         loop {
             tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
-            let took_before = std::mem::replace(&mut took, metrics.latencies());
-            let (now, span) = (metrics.io(), at.elapsed());
-            at = Instant::now();
-            let volumes = done_since(&before, &now);
-            before = now;
-            let span_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-            let of_io = volumes.chunks(REPORT_VOLUMES_MAX).map(|volumes| (volumes.to_vec(), Vec::new()));
             let lasting = lasting(&std::mem::replace(&mut reasons, unserved()), &reasons);
-            let of_unserved = lasting.chunks(REPORT_UNSERVED_MAX).map(|unserved| (Vec::new(), unserved.to_vec()));
-            for (volumes, unserved) in of_io.chain(of_unserved) {
-                let latencies = volumes.iter().map(|io| latency_since(&took_before, &took, io.volume)).collect();
-                let report = Request::Io(IoReport { span_ms, volumes, latencies, unserved, ..IoReport::default() });
+            let of_unserved = |unserved: &[Unserved]| IoReport {
+                span_ms: REPORT_MS,
+                unserved: unserved.to_vec(),
+                ..IoReport::default()
+            };
+            for report in counter.take().into_iter().chain(lasting.chunks(REPORT_UNSERVED_MAX).map(of_unserved)) {
+                let report = Request::Io(report);
                 if let Err(error) = self.client.request(report, PRESENT_TIMEOUT).await {
                     tracing::debug!(%error, "cannot send I/O statistics to the leading metadata manager");
                 }
@@ -237,8 +243,13 @@ impl SystemLink {
         Request::Daemon { request_id, command }
     }
 
+    /// Asks the leader once, and does not wait long.
+    pub async fn ask_once(&self, request: Request) -> Result<Response, ClientError> {
+        self.client.request(request, PRESENT_TIMEOUT).await
+    }
+
     /// Asks until somebody answers.
-    async fn ask(&self, request: Request) -> Result<Response, CommandError> {
+    pub async fn ask(&self, request: Request) -> Result<Response, CommandError> {
         loop {
             match self.client.request(request.clone(), TIMEOUT).await {
                 Ok(response) => return Ok(response),
@@ -339,6 +350,38 @@ fn lasting(before: &Reasons, now: &Reasons) -> Vec<Unserved> {
             Unserved { volume: *volume, reason }
         })
         .collect()
+}
+
+/// Turns the counts in metrics into reports for the leader.
+pub struct IoReports {
+    metrics: Metrics,
+    counts: Counts,
+    latencies: BTreeMap<VolumeId, Latency>,
+    taken_at: Instant,
+}
+
+impl IoReports {
+    pub fn new(metrics: Metrics) -> Self {
+        Self { metrics, counts: Counts::new(), latencies: BTreeMap::new(), taken_at: Instant::now() }
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// The I/O since the last call.
+    pub fn take(&mut self) -> Vec<IoReport> {
+        let before = std::mem::replace(&mut self.latencies, self.metrics.latencies());
+        let volumes = done_since(&std::mem::replace(&mut self.counts, self.metrics.io()), &self.counts);
+        let span = std::mem::replace(&mut self.taken_at, Instant::now()).elapsed();
+        let report = |volumes: &[VolumeIo]| IoReport {
+            span_ms: u64::try_from(span.as_millis()).unwrap_or(u64::MAX),
+            latencies: volumes.iter().map(|io| latency_since(&before, &self.latencies, io.volume)).collect(),
+            volumes: volumes.to_vec(),
+            ..IoReport::default()
+        };
+        volumes.chunks(REPORT_VOLUMES_MAX).map(report).collect()
+    }
 }
 
 /// Reads and writes of each volume.

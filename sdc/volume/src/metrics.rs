@@ -147,7 +147,7 @@ impl Metrics {
     }
 
     /// How long the reads and the writes of a volume have waited for its limits since the last call.
-    pub(crate) fn take_limited_us(&self, volume: VolumeId) -> (u64, u64) {
+    pub fn take_limited_us(&self, volume: VolumeId) -> (u64, u64) {
         let take = |series: &OnceLock<Series>| series.get().map_or(0, |one| one.limited_us.swap(0, Ordering::Relaxed));
         self.counted().get(&volume).map_or((0, 0), |of| (take(&of.reads), take(&of.writes)))
     }

@@ -106,6 +106,15 @@ impl OpenVolume {
         Ok(())
     }
 
+    /// See [`IoRequest::CompareWrite`](sdc_client::io::IoRequest::CompareWrite). An encrypted volume refuses it.
+    pub async fn compare_write(&self, offset: u64, expected: Bytes, data: Bytes) -> Result<(), IoError> {
+        if self.content.is_encrypted() {
+            return Err(IoError::Protocol("an encrypted volume has no compare-and-write"));
+        }
+        self.admit_change(offset, data.len() as u64).await?;
+        self.stored().compare_write(offset, expected, data).await
+    }
+
     /// Makes a range read as zeros, and frees the space of its whole blocks.
     pub async fn zero(&self, offset: u64, length: u64) -> Result<(), IoError> {
         self.admit_change(offset, length).await?;

@@ -90,6 +90,17 @@ pub enum ClientOperation {
         /// Known from [`crate::open::DIFFERENCES_VERSION`] on.
         since: Option<VolumeId>,
     },
+    /// Write bytes within one block, if it has the expected content there.
+    CompareWrite {
+        /// Identity and watermark.
+        identity: RequestIdentity,
+        /// First byte.
+        offset: u32,
+        /// The CRC32C of `both`.
+        checksum: u32,
+        /// The expected bytes, then as many new ones.
+        both: Bytes,
+    },
 }
 
 impl ClientOperation {
@@ -173,4 +184,7 @@ pub enum ClientError {
     /// Below the watermark: a late copy of a request that was answered long ago. No client waits for this.
     #[error("duplicate of a request that has already completed")]
     Forgotten,
+    /// A compare-and-write found other content, and wrote nothing.
+    #[error("the content differs from what was expected")]
+    Miscompare,
 }

@@ -71,6 +71,7 @@ mod operation {
     pub(super) const ZERO: u8 = 3;
     pub(super) const STATUS: u8 = 4;
     pub(super) const DIFFERENCES: u8 = 5;
+    pub(super) const COMPARE_WRITE: u8 = 6;
 }
 
 mod answer {
@@ -88,6 +89,7 @@ mod answer {
     pub(super) const NO_SPACE: u8 = 24;
     pub(super) const MEDIUM: u8 = 25;
     pub(super) const FORGOTTEN: u8 = 26;
+    pub(super) const MISCOMPARE: u8 = 27;
 }
 
 impl ClientOperation {
@@ -98,6 +100,7 @@ impl ClientOperation {
                 (*offset, *length)
             }
             Self::Write { offset, data, .. } => (*offset, data.len() as u32),
+            Self::CompareWrite { offset, both, .. } => (*offset, both.len() as u32 / 2),
         }
     }
 }
@@ -107,7 +110,7 @@ impl ClientRequest {
     pub fn payload(&self) -> &Bytes {
         static NOTHING: Bytes = Bytes::new();
         match &self.operation {
-            ClientOperation::Write { data, .. } => data,
+            ClientOperation::Write { data, .. } | ClientOperation::CompareWrite { both: data, .. } => data,
             _ => &NOTHING,
         }
     }
@@ -124,6 +127,7 @@ impl ClientRequest {
             ClientOperation::Zero { .. } => operation::ZERO,
             ClientOperation::Status { since: None, .. } => operation::STATUS,
             ClientOperation::Status { since: Some(_), .. } => operation::DIFFERENCES,
+            ClientOperation::CompareWrite { .. } => operation::COMPARE_WRITE,
         });
         out.put_u64_le(self.tag);
         out.put_u32_le(self.handle);
@@ -139,6 +143,10 @@ impl ClientRequest {
             ClientOperation::Read { .. } | ClientOperation::Status { since: None, .. } => {}
             ClientOperation::Status { since: Some(since), .. } => out.put_u64_le(since.0),
             ClientOperation::Zero { identity, .. } => put_identity(out, *identity),
+            ClientOperation::CompareWrite { identity, checksum, .. } => {
+                put_identity(out, *identity);
+                out.put_u32_le(*checksum);
+            }
             ClientOperation::Write { identity, checksums, .. } => {
                 let blocks = BlockRange::touching(offset, length).expect("a write lies within its chunk");
                 assert_eq!(checksums.len(), usize::from(blocks.count()), "one checksum for each piece");
@@ -161,7 +169,12 @@ impl ClientRequest {
         let snap_seq = SnapSeq(get_u64(input)?);
         let (offset, length) = (get_u32(input)?, get_u32(input)?);
         let blocks = BlockRange::touching(offset, length).ok_or(ClientDecodeError::BadRange)?;
-        let expected = if kind == operation::WRITE { length as usize } else { 0 };
+        let expected = match kind {
+            operation::WRITE => length as usize,
+            operation::COMPARE_WRITE if blocks.count() > 1 => return Err(ClientDecodeError::BadRange),
+            operation::COMPARE_WRITE => 2 * length as usize,
+            _ => 0,
+        };
         if payload.len() != expected {
             return Err(ClientDecodeError::BadPayload);
         }
@@ -172,6 +185,12 @@ impl ClientRequest {
                 ClientOperation::Status { offset, length, since: Some(VolumeId(get_u64(input)?)) }
             }
             operation::ZERO => ClientOperation::Zero { identity: get_identity(input)?, offset, length },
+            operation::COMPARE_WRITE => ClientOperation::CompareWrite {
+                identity: get_identity(input)?,
+                offset,
+                checksum: get_u32(input)?,
+                both: payload,
+            },
             operation::WRITE => ClientOperation::Write {
                 identity: get_identity(input)?,
                 offset,
@@ -253,6 +272,7 @@ impl ClientReply {
             answer::NO_SPACE => Err(ClientError::NoSpace),
             answer::MEDIUM => Err(ClientError::Medium),
             answer::FORGOTTEN => Err(ClientError::Forgotten),
+            answer::MISCOMPARE => Err(ClientError::Miscompare),
             other => return Err(ClientDecodeError::UnknownKind(other)),
         };
         check_end(input)?;
@@ -299,6 +319,7 @@ fn answer_number(result: &Result<ClientAnswer, ClientError>) -> u8 {
         Err(ClientError::NoSpace) => answer::NO_SPACE,
         Err(ClientError::Medium) => answer::MEDIUM,
         Err(ClientError::Forgotten) => answer::FORGOTTEN,
+        Err(ClientError::Miscompare) => answer::MISCOMPARE,
     }
 }
 

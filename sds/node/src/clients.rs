@@ -160,8 +160,9 @@ impl Node {
         // Its times are looked at below, by the clock that set them.
         let checked = Ticket::check(&open.ticket, self.settings.system, open.now_s, u64::MAX, key);
         let (ticket, secret) = checked.map_err(|error| Some((code(error), error.to_string())))?;
-        if ticket.sdc != open.sdc {
-            return Err(other(format!("the ticket belongs to client {}, not to {}", ticket.sdc, open.sdc)));
+        let bearer = ticket.bearer(&open.ticket);
+        if bearer != open.sdc {
+            return Err(other(format!("the ticket belongs to client {bearer}, not to {}", open.sdc)));
         }
         let nonces = (&open.server_nonce, &open.client_nonce);
         let proof = client_proof(&secret, &open.ticket, self.settings.sds, nonces.0, nonces.1);

@@ -65,7 +65,7 @@ impl OperationKind {
     pub(crate) fn of(operation: &ClientOperation) -> Self {
         match operation {
             ClientOperation::Read { .. } => Self::Read,
-            ClientOperation::Write { .. } => Self::Write,
+            ClientOperation::Write { .. } | ClientOperation::CompareWrite { .. } => Self::Write,
             ClientOperation::Zero { .. } => Self::Zero,
             ClientOperation::Status { .. } => Self::Status,
         }

@@ -22,7 +22,9 @@ impl Handle {
     /// The same over every connection that the session ever has (I16).
     fn identity(&self, operation: &ClientOperation) -> Option<WriteIdentity> {
         match operation {
-            ClientOperation::Write { identity, .. } | ClientOperation::Zero { identity, .. } => Some(WriteIdentity {
+            ClientOperation::Write { identity, .. }
+            | ClientOperation::Zero { identity, .. }
+            | ClientOperation::CompareWrite { identity, .. } => Some(WriteIdentity {
                 volume: self.volume,
                 sdc: self.sdc,
                 session: self.generation,
@@ -189,5 +191,8 @@ impl Node {
 }
 
 fn is_change(operation: &ClientOperation) -> bool {
-    matches!(operation, ClientOperation::Write { .. } | ClientOperation::Zero { .. })
+    matches!(
+        operation,
+        ClientOperation::Write { .. } | ClientOperation::Zero { .. } | ClientOperation::CompareWrite { .. }
+    )
 }

@@ -43,8 +43,9 @@ impl Node {
         let key = |id| self.map.domain_key(id).cloned();
         let (ticket, secret) = Ticket::check(bind.ticket, self.settings.system, 0, u64::MAX, key)
             .map_err(|error| (code(error), error.to_string()))?;
-        if ticket.sdc != bind.sdc {
-            return Err(other(format!("the ticket belongs to client {}, not to {}", ticket.sdc, bind.sdc)));
+        let bearer = ticket.bearer(bind.ticket);
+        if bearer != bind.sdc {
+            return Err(other(format!("the ticket belongs to client {bearer}, not to {}", bind.sdc)));
         }
         let (sds, server, client) = (self.settings.sds, bind.server_nonce, bind.client_nonce);
         if !equal(&bind_proof(&secret, bind.ticket, sds, server, client), bind.proof) {

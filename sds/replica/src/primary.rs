@@ -115,6 +115,10 @@ impl Replica {
                 let length = u32::try_from(data.len()).map_err(|_| ClientError::OutOfRange)?;
                 (offset, length, Work::Change(Change::write(identity, offset, checksums, data)?))
             }
+            ClientOperation::CompareWrite { offset, checksum, both, .. } => {
+                let change = Change::compare_write(identity.ok_or(ClientError::Damaged)?, offset, checksum, both)?;
+                (offset, change.data.len() as u32, Work::Change(change))
+            }
             ClientOperation::Zero { offset, length, .. } => {
                 let identity = identity.ok_or(ClientError::Damaged)?;
                 (offset, length, Work::Change(Change::zero(identity, offset, length)?))

@@ -38,6 +38,8 @@ pub(crate) struct Change {
     checksums: Checksums,
     /// Blocks that are written in part, and what they hold.
     edges: Vec<(u16, Option<Bytes>)>,
+    /// What a compare-and-write must find. Its one block counts as an edge.
+    expected: Option<Bytes>,
 }
 
 /// The blocks at the ends of a byte range that it covers in part.
@@ -68,7 +70,30 @@ impl Change {
             return Err(ClientError::Damaged);
         }
         let edges = edges(offset, data.len() as u32);
-        Ok(Self { identity, data, checksums, edges })
+        Ok(Self { identity, data, checksums, edges, expected: None })
+    }
+
+    /// `both`: the expected bytes, then the new ones.
+    pub(crate) fn compare_write(
+        identity: WriteIdentity,
+        offset: u32,
+        checksum: u32,
+        both: Bytes,
+    ) -> Result<Self, ClientError> {
+        let (expected, data) = (both.slice(..both.len() / 2), both.slice(both.len() / 2..));
+        let blocks = BlockRange::touching(offset, data.len() as u32).filter(|blocks| blocks.count() == 1);
+        let block = blocks.filter(|_| expected.len() == data.len()).ok_or(ClientError::OutOfRange)?.first();
+        if crc32c(&both) != checksum {
+            return Err(ClientError::Damaged);
+        }
+        let checksums = piece_checksums(offset, [&data]);
+        Ok(Self { identity, data, checksums, edges: vec![(block, None)], expected: Some(expected) })
+    }
+
+    /// True for a compare-and-write whose block, once read, has other content.
+    fn miscompares(&self, offset: u32) -> bool {
+        let (Some(expected), [(_, Some(block))]) = (&self.expected, &self.edges[..]) else { return false };
+        !block[offset as usize % BLOCK_BYTES..].starts_with(expected)
     }
 
     /// Whole blocks become a `Zero` entry; a range with partial blocks is written as zeros.
@@ -79,7 +104,7 @@ impl Change {
         let edges = edges(offset, length);
         let data = if edges.is_empty() { Bytes::new() } else { AlignedBuf::zeroed(length as usize).freeze() };
         let checksums = piece_checksums(offset, [&data]);
-        Ok(Self { identity, data, checksums, edges })
+        Ok(Self { identity, data, checksums, edges, expected: None })
     }
 
     /// The credit that must be free before it is ordered.
@@ -203,8 +228,15 @@ impl Replica {
             };
             let Work::Change(change) = &request.work else { break };
             let (identity, needed) = (change.identity, change.credit_needed(request.blocks));
-            let (chunk, blocks) = (request.layer.chunk, request.blocks);
+            let (chunk, blocks, miscompares) =
+                (request.layer.chunk, request.blocks, change.miscompares(request.offset));
             if !self.is_new(cx, id, &identity) {
+                continue;
+            }
+            if miscompares {
+                // I13: this answer is a read.
+                let error = if self.holds_lease(cx) { ClientError::Miscompare } else { ClientError::Retry };
+                self.finish_request(cx, id, Err(error));
                 continue;
             }
             let credit = self.claim_credit(cx, needed);

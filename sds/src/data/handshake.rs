@@ -180,7 +180,11 @@ async fn challenge(
     let caller = match hello {
         OpenMessage::ClientHello { version, system, sdc, nonce: theirs, transport } => {
             check(shared, &socket, version, system)?;
-            protect::admit(shared, &socket, transport, certified, PeerRole::Sdc(sdc))?;
+            let claimed = match certified {
+                Some((_, target @ PeerRole::Sdt(sdt))) if sdt.as_bearer() == sdc => target,
+                _ => PeerRole::Sdc(sdc),
+            };
+            protect::admit(shared, &socket, transport, certified, claimed)?;
             if transport == Transport::Signed {
                 protect::bind(shared, &socket, &mut reader, (version, sdc), (nonce, theirs)).await?;
             }

@@ -23,6 +23,8 @@ pub struct Options {
     pub sds: usize,
     /// Data clients; the volumes are mapped to the first.
     pub sdc: usize,
+    /// NVMe targets.
+    pub sdt: usize,
     /// Devices of each data server.
     pub devices: usize,
     /// Size of each device, as `dev` reads it.
@@ -43,6 +45,7 @@ impl Default for Options {
             mdm: 3,
             sds: 3,
             sdc: 1,
+            sdt: 0,
             devices: 2,
             device_size: "1GiB",
             volumes: vec!["demo:256MiB"],
@@ -111,6 +114,7 @@ impl System {
         option("mdm", &options.mdm.to_string());
         option("sds", &options.sds.to_string());
         option("sdc", &options.sdc.to_string());
+        option("nvme", &options.sdt.to_string());
         option("devices", &options.devices.to_string());
         option("device-size", options.device_size);
         for volume in &options.volumes {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 const PASSWORD: &str = "a long password";
 /// Everything of the other project has this in its name.
-const SECRET: &str = "secret";
+const SECRET: &str = "classified";
 const NO_ID: &str = "7777777777777777";
 
 fn admin(system: &System, line: &str) -> anyhow::Result<Value> {
@@ -106,7 +106,9 @@ fn try_rest(web: &Caller<'_>, other: &Caller<'_>, ids: &[String], client: &str) 
             );
         }
     }
-    for path in ["/api/types/Volume/instances/getByName::secret", "/api/types/Volume/instances/getByName::secret-1"] {
+    for path in
+        ["/api/types/Volume/instances/getByName::classified", "/api/types/Volume/instances/getByName::classified-1"]
+    {
         ensure!(other.ask(path, None)?.0 == 200 && web.ask(path, None)?.0 != 200, "{path}");
     }
     Ok(())
@@ -129,20 +131,20 @@ fn try_console(web: &Caller<'_>, other: &Caller<'_>, ids: &[String], client: &st
 
 #[test]
 fn an_account_of_another_project_learns_and_changes_nothing() {
-    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["secret:8MiB"], ..Options::default() };
+    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["classified:8MiB"], ..Options::default() };
     with_system(&options, |system| {
         for line in [
-            "project add --name secret",
+            "project add --name classified",
             "project add --name web --max-size 64MiB",
-            "user add --name secret --role configure --project secret",
+            "user add --name classified --role configure --project classified",
             "user add --name web --role configure --project web",
-            "snapshot add secret",
-            "volume set-project secret --project secret",
-            "policy add --name daily --every 366d --keep 2 --volume secret",
+            "snapshot add classified",
+            "volume set-project classified --project classified",
+            "policy add --name daily --every 366d --keep 2 --volume classified",
         ] {
             admin(system, line)?;
         }
-        Client::connect(&system.nbd("secret")?)?.write(0, &[7; 4096])?;
+        Client::connect(&system.nbd("classified")?)?.write(0, &[7; 4096])?;
         let (web, other) = (Caller::log_in(system, "web")?, Caller::log_in(system, SECRET)?);
         let text = |object: &Value, key: &str| object[key].as_str().unwrap_or_default().to_owned();
         let volumes = || -> anyhow::Result<Value> {
@@ -179,7 +181,7 @@ fn an_account_of_another_project_learns_and_changes_nothing() {
 
         // A label of one project does not redirect the administrator's commands.
         let long = "a-name-in-docker-that-is-too-long-for-the-system";
-        admin(system, &format!("volume label secret --key docker.name --value {long}"))?;
+        admin(system, &format!("volume label classified --key docker.name --value {long}"))?;
         ensure!(web.scli(&format!("volume label shop --key docker.name --value {long}"))?.1);
         ensure!(admin(system, &format!("volume resize {long} --size 56MiB")).is_err());
         ["sds1", "sds2"].into_iter().try_for_each(|server| system.kill(server))?;

@@ -1,4 +1,4 @@
-//! Hostile input to the decoders of the store, of the data protocol and of NBD: whatever lies on a device or comes over a
+//! Hostile input to the decoders of the store, of the data protocol, of NBD and of NVMe: whatever lies on a device or comes over a
 //! socket, nothing panics and nothing is taken for granted.
 //!
 //! Each target begins with samples that are right, breaks them in small ways, and where a checksum guards the rest, makes the
@@ -9,6 +9,7 @@
 mod device;
 mod mutate;
 mod network;
+mod nvme;
 mod targets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -15,7 +15,7 @@ use sds_store::meta::page::{Kind, LocationRef, decode_page, decode_refs, is_curr
 use sds_store::superblock::{CheckpointRoot, Copy, SuperBlock};
 
 use crate::device;
-use crate::network;
+use crate::{network, nvme};
 
 /// One decoder.
 pub struct Target {
@@ -52,6 +52,7 @@ pub const TARGETS: &[Target] = &[
         check: network::check_frame,
     },
     Target { name: "nbd", samples: network::sessions, seal: |_, _| {}, check: network::check_session },
+    Target { name: "nvme", samples: nvme::samples, seal: |_, _| {}, check: nvme::check },
 ];
 
 const RING: u64 = 64 * 4096;

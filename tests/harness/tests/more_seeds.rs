@@ -28,6 +28,17 @@ fn fresh_seeds_keep_all_promises() {
 }
 
 #[test]
+fn nvme_hosts_keep_all_promises_through_failovers() {
+    run("tests/sim/run", &["--with", "NvmeHost", "--seed", "1", "--seeds", "30"]);
+}
+
+#[test]
+#[ignore = "long: a quarter of an hour"]
+fn nvme_hosts_keep_all_promises_in_2000_seeds() {
+    run("tests/sim/run", &["--with", "NvmeHost", "--seed", "1", "--seeds", "2000"]);
+}
+
+#[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
     run("tests/sim/run", &["--jobs", "--seed", "1", "--seeds", "40"]);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::control::LOG_RULES;
-use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId, SystemId, VolumeId};
+use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId, SdtId, SystemId, VolumeId};
 use mdm_api::model::{AccessMode, Limits};
 use mdm_node::{CreateSystem, first_mdm_id};
 use mdm_raft::StoreId;
@@ -39,6 +39,10 @@ pub struct Directory {
     pub sds_ids: BTreeMap<SdsId, NodeId>,
     /// Clients by id.
     pub sdc_ids: BTreeMap<SdcId, NodeId>,
+    /// NVMe targets by id.
+    pub sdt_ids: BTreeMap<SdtId, NodeId>,
+    /// It is among the clients too.
+    pub nvme_host: Option<NodeId>,
     /// Where servers can be called at present.
     pub addresses: BTreeMap<String, NodeId>,
     /// Volumes by their place in the plan.
@@ -54,6 +58,10 @@ pub struct Directory {
 }
 
 impl Directory {
+    pub fn sdt_nodes(&self) -> Vec<NodeId> {
+        self.sdt_ids.values().copied().collect()
+    }
+
     /// The host that has one of these addresses.
     pub fn called(&self, addresses: &[String]) -> Option<NodeId> {
         addresses.iter().find_map(|address| self.addresses.get(address).copied())
@@ -152,6 +160,9 @@ pub fn build(world: &mut World) -> Result<(), String> {
             let sdc = clients[(first + client) % clients.len()];
             map(world, id, place as u8, sdc)?;
         }
+    }
+    if plan.faults.contains(&crate::plan::Fault::NvmeHost) {
+        world.add_nvme_host()?;
     }
     for node in world.core.directory.sdc_nodes.clone() {
         world.start(node);
@@ -301,7 +312,7 @@ pub fn add_device(world: &mut World, place: usize, slot: usize) -> Result<Device
     Ok(id)
 }
 
-fn map(world: &mut World, volume: VolumeId, place: u8, sdc: SdcId) -> Result<(), String> {
+pub(crate) fn map(world: &mut World, volume: VolumeId, place: u8, sdc: SdcId) -> Result<(), String> {
     command(world, map_command(volume, sdc))?;
     world.core.directory.mappings.push((volume, sdc));
     let node = world.core.directory.sdc_ids[&sdc];

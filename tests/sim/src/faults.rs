@@ -28,6 +28,7 @@ pub(crate) mod hardware;
 mod limits;
 mod majority;
 mod members;
+pub(crate) mod nvme;
 mod old_pages;
 mod passing_errors;
 mod sequences;
@@ -71,6 +72,8 @@ enum Undo {
     Map(VolumeId, SdcId),
     Lift(VolumeId),
     Crash(NodeId),
+    Restart(NodeId),
+    TargetMaintenance(NodeId),
     Cut(Vec<(NodeId, NodeId)>, Time),
     Unmap,
     Copies,
@@ -233,6 +236,14 @@ impl World {
                     (condition.slowness, condition.apply_slowness, condition.read_errors_ppm) = (1, 1, 0);
                 }
             }
+            Undo::Restart(node) => {
+                self.crash(node, false);
+                self.start(node);
+            }
+            Undo::TargetMaintenance(node) => {
+                let end = self.change_target(node, mdm_api::nvme::TargetChange::EndMaintenance);
+                self.operator().command(end);
+            }
             Undo::Stall => self.unstall(),
             Undo::Errors(disks) => self.end_errors(&disks),
             Undo::ClearErrors => self.clear_errors_early(),
@@ -323,7 +334,7 @@ impl World {
 
     fn everybody(&self) -> Vec<NodeId> {
         let directory = &self.core.directory;
-        [&directory.mdm_nodes[..], &directory.sds_nodes, &directory.sdc_nodes].concat()
+        [&directory.mdm_nodes[..], &directory.sds_nodes, &directory.sdc_nodes, &directory.sdt_nodes()].concat()
     }
 
     /// False if it makes no sense now.
@@ -496,6 +507,7 @@ impl World {
             }
             Fault::BadHealth => self.report_bad_health(),
             Fault::BadDiscards => self.spoil_discards(),
+            Fault::NvmeHost => self.disturb_nvme_path(),
             Fault::GrowDisk => self.grow_disk(),
             Fault::ShareFaultSet => self.join_fault_set(),
             Fault::Flap => {

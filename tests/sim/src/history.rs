@@ -128,6 +128,18 @@ impl History {
         }
     }
 
+    /// Its sender has given it up. It may take effect until [`History::fence_op`], even if its session seemed fenced.
+    pub fn abandon(&mut self, op: usize) {
+        (self.ops[op].end, self.ops[op].outcome) = (u64::MAX, Outcome::Pending);
+    }
+
+    /// It takes no effect from now on.
+    pub fn fence_op(&mut self, op: usize) {
+        if self.ops[op].outcome == Outcome::Pending {
+            (self.ops[op].end, self.ops[op].outcome) = (self.tick(), Outcome::Fenced);
+        }
+    }
+
     /// How many requests are not answered and could be.
     pub fn pending(&self) -> usize {
         self.ops.iter().filter(|op| op.outcome == Outcome::Pending).count()

@@ -34,6 +34,8 @@ pub enum Port {
     Control,
     /// A data server's port.
     Data,
+    /// The port of an NVMe target.
+    Nvme,
 }
 
 /// Bytes on their way, as they would stand on the wire.

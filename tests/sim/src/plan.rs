@@ -91,15 +91,17 @@ pub enum Fault {
     GrowDisk,
     /// Two data servers share a fault set for a while.
     ShareFaultSet,
+    /// The system has an NVMe host with two targets, and one of its paths is disturbed.
+    NvmeHost,
 }
 
 impl Fault {
     /// Kinds that are drawn by [`Plan::draw`] itself; the others come on top, so that what was drawn before stays as it was.
     const DRAWN: usize = 38;
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
-    pub const ON_REQUEST: [Self; 1] = [Self::Freeze];
+    pub const ON_REQUEST: [Self; 2] = [Self::Freeze, Self::NvmeHost];
     /// All kinds.
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 66] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -165,6 +167,7 @@ impl Fault {
         Self::BadDiscards,
         Self::GrowDisk,
         Self::ShareFaultSet,
+        Self::NvmeHost,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -540,6 +543,10 @@ impl Plan {
 
     /// Hosts: members, servers, clients, and the people.
     pub fn nodes(&self) -> usize {
-        self.mdms + self.sds + self.sdcs + 1
+        self.mdms
+            + self.sds
+            + self.sdcs
+            + 1
+            + if self.faults.contains(&Fault::NvmeHost) { crate::faults::nvme::NODES } else { 0 }
     }
 }

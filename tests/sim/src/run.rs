@@ -134,6 +134,7 @@ impl World {
         self.wait(ANSWERED_WITHIN, "a member is not replaced", World::members_are_whole)?;
         self.replace_wiped_member()?;
         self.map_again()?;
+        self.end_target_maintenance()?;
         self.await_steady_servers()?;
         if self.core.plan.follows_remedies {
             self.play_incident(outcome)?;

@@ -71,6 +71,11 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         // Only a planned removal of a copy comes sooner than the end of its read grants.
         Mutant::CommitDuringReadGrant => vec![Fault::Copies],
         Mutant::HealWithoutSpace => vec![Fault::FillPool],
+        Mutant::TakeOverWithoutFence
+        | Mutant::TakeOverWithoutProof
+        | Mutant::ProofBeforeFence
+        | Mutant::SameOpenerAgain
+        | Mutant::ReopenSession => vec![Fault::NvmeHost],
         _ => Vec::new(),
     }
 }

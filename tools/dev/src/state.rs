@@ -23,6 +23,8 @@ pub enum Role {
     Sds,
     /// Data client.
     Sdc,
+    /// NVMe target.
+    Sdt,
 }
 
 impl Role {
@@ -32,6 +34,7 @@ impl Role {
             Self::Mdm => "mdm",
             Self::Sds => "sds",
             Self::Sdc => "sdc",
+            Self::Sdt => "sdt",
         }
     }
 }

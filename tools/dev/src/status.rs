@@ -7,6 +7,7 @@ use comfy_table::presets::NOTHING;
 use daemon::printing::{print, printable};
 use mdm_api::command::{Alert, SystemView};
 use mdm_api::model::Sds;
+use mdm_api::nvme::TargetState;
 use sdc_api::{LocalAnswer, LocalRequest, LocalStatus, client};
 use serde_json::{Value, json};
 
@@ -66,6 +67,9 @@ impl SystemStatus {
                 view.sds.iter().any(|s| s.name == node.name && is_counted_on(s))
             }
             Role::Sdc => self.clients.iter().any(|(name, status)| *name == node.name && status.is_ok()),
+            Role::Sdt => view.nvme.targets.iter().any(|shown| {
+                shown.target.name == node.name && matches!(shown.state, TargetState::Normal | TargetState::Maintenance)
+            }),
         };
         if fine { "healthy" } else { "joining" }
     }

@@ -1,7 +1,7 @@
 //! `dev up` and `dev down`.
 
 use std::io::{IsTerminal, Write};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::invite::Invited;
 use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
 use mdm_api::model::{AccessMode, Limits};
+use mdm_api::nvme::{DISCOVERY_PORT, IpRole, NVME_PORT, NvmeCommand, TargetState, TargetView};
 
 use crate::admin::Admin;
 use crate::progress::Progress;
@@ -34,6 +35,9 @@ pub struct UpArguments {
     /// Data clients; the volumes are mapped to the first.
     #[arg(long, default_value_t = 1)]
     sdc: usize,
+    /// NVMe/TCP targets; two if no number is given.
+    #[arg(long, value_name = "COUNT", default_value_t = 0, num_args = 0..=1, default_missing_value = "2", value_parser = clap::value_parser!(u8).range(..=8))]
+    nvme: u8,
     /// Size of each device; devices are sparse files, and only their journals take space at once.
     #[arg(long, default_value = "4GiB", value_parser = size)]
     device_size: u64,
@@ -178,10 +182,11 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
     let mut saved = Saved { sockets: sockets.clone(), nodes: vec![], volumes: vec![], ready: false, network };
     let roles = std::iter::repeat_n(Role::Mdm, arguments.mdm)
         .chain(std::iter::repeat_n(Role::Sds, arguments.sds))
-        .chain(std::iter::repeat_n(Role::Sdc, arguments.sdc));
+        .chain(std::iter::repeat_n(Role::Sdc, arguments.sdc))
+        .chain(std::iter::repeat_n(Role::Sdt, arguments.nvme.into()));
     let why_no_device = why_no_device(arguments);
     let mut ports = Ports { held: vec![] };
-    let mut counts = [0; 3];
+    let mut counts = [0; 4];
     let mut texts = Vec::new();
     for (index, role) in roles.enumerate() {
         counts[role as usize] += 1;
@@ -212,6 +217,7 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
                 let (data, metrics) = (address(7072)?, address(9612)?);
                 (data.clone(), format!("listen = {data:?}\nmetrics_listen = {metrics:?}\n"))
             }
+            Role::Sdt => (address(NVME_PORT)?, format!("metrics_listen = {:?}\n", address(9614)?)),
             Role::Sdc => {
                 let metrics = address(9613)?;
                 let control = sockets.join(format!("{name}.sock"));
@@ -246,8 +252,12 @@ struct Up {
 }
 
 fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
-    let steps =
-        arguments.mdm + arguments.sds * (1 + arguments.devices) + arguments.sdc + 2 + 2 * arguments.volume.len();
+    let steps = arguments.mdm
+        + arguments.sds * (1 + arguments.devices)
+        + arguments.sdc
+        + usize::from(arguments.nvme)
+        + 2
+        + 2 * arguments.volume.len();
     let progress = Progress::new(steps as u64);
     let names = |state: &State, role| -> Vec<String> {
         state.saved.nodes.iter().filter(|n| n.role == role).map(|n| n.name.clone()).collect()
@@ -292,6 +302,10 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
         progress.step(format!("{name} joins"));
         node::join(state.node(&name)?, &admin.join_token(Invited::Sdc(None))?)?;
         node::spawn(state, &name)?;
+    }
+    for name in names(state, Role::Sdt) {
+        progress.step(format!("{name} joins"));
+        add_sdt(state, &admin, &name)?;
     }
     let view = admin.wait_until("the data clients are connected", Duration::from_secs(30), |view| {
         view.sdcs.iter().filter(|c| c.connected).count() == arguments.sdc
@@ -377,6 +391,25 @@ fn add_sds(
         })?;
     }
     Ok(())
+}
+
+fn add_sdt(state: &mut State, admin: &Admin, name: &str) -> anyhow::Result<()> {
+    let node = state.node(name)?;
+    let address: SocketAddr = node.address.parse()?;
+    admin.change(AdminCommand::Nvme(NvmeCommand::AddTarget {
+        name: name.to_owned(),
+        protection_domain: None,
+        ips: vec![(address.ip(), IpRole::default())],
+        nvme_port: address.port(),
+        // Nodes that share an address cannot all have this port. The port for I/O answers discovery too.
+        discovery_port: if node.ip.is_some() { DISCOVERY_PORT } else { 0 },
+    }))?;
+    node::join(node, &admin.join_token(Invited::Sdt(ObjectRef::from(name)))?)?;
+    node::spawn(state, name)?;
+    let is_up = |shown: &TargetView| shown.target.name == name && shown.state == TargetState::Normal;
+    admin
+        .wait_until(&format!("{name} listens"), Duration::from_secs(30), |view| view.nvme.targets.iter().any(is_up))
+        .map(drop)
 }
 
 fn create_device_file(path: PathBuf, size_bytes: u64) -> anyhow::Result<PathBuf> {
@@ -470,6 +503,10 @@ fn report(state: &State, up: &Up) -> anyhow::Result<()> {
     hint(&format!("eval \"$({dev} env)\""), "then: scli volume list; scli --query_all");
     if let Some((_, uri, None)) = up.made.first() {
         hint(&format!("nbdinfo '{uri}'"), "(from libnbd-bin)");
+    }
+    if let Some(target) = state.saved.nodes.iter().find(|node| node.role == Role::Sdt) {
+        let (ip, port) = target.address.rsplit_once(':').unwrap_or_default();
+        hint(&format!("nvme connect-all -t tcp -a {ip} -s {port}"), "after scli nvme-host add; see docs/nvme.md");
     }
     if let Some(address) = console(state)? {
         let password = state.password_file();

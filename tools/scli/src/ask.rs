@@ -12,6 +12,7 @@ use mdm_api::invite::TokenOrder;
 use mdm_api::job::JobOrder;
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::{LIMIT_AS_IT_IS, Limits};
+use mdm_api::nvme::NvmeCommand;
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::outside_project;
 use mdm_api::verbs::{AccountChange, Argument, Call, Values, Verb};
@@ -20,7 +21,7 @@ use mdm_view::rows::{self, Row};
 use serde_json::Value;
 
 use crate::session::{FORMAT_TIMEOUT, QUERY_TIMEOUT, Session, TIMEOUT, read_password};
-use crate::{answer, host, maintenance, managers, receivers, report, sync};
+use crate::{answer, host, maintenance, managers, nvme, receivers, report, sync};
 
 /// The answer to a verb.
 pub enum Outcome {
@@ -68,8 +69,22 @@ pub enum Outcome {
 /// Carries a verb out.
 pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow::Result<Outcome> {
     match (verb.make)(&with_container_names(session, verb, values).await?)? {
-        Call::Change(command) => change(session, verb, command).await,
+        Call::Change(command) => {
+            if let ("nvme-host", AdminCommand::RenameSdc { sdc, .. } | AdminCommand::RemoveSdc { sdc }) =
+                (verb.noun, &command)
+            {
+                // The managers would take a data client too.
+                find(rows::rows(&view_for(session, verb).await?, verb.noun), verb, sdc)?;
+            }
+            change(session, verb, command).await
+        }
         Call::Account(account) => change(session, verb, with_password(account)?).await,
+        Call::SetHostSecrets { host, file, target_file, force } => {
+            let (of_host, of_targets) =
+                (Some(nvme::read_secret(&file)?), target_file.as_deref().map(nvme::read_secret).transpose()?);
+            change(session, verb, AdminCommand::Nvme(NvmeCommand::SetHostSecrets { host, of_host, of_targets, force }))
+                .await
+        }
         Call::MaintainHost(host, change) => maintenance::run(session, &host, change).await,
         Call::MayStopHost(host) => {
             let question = hosts::find(&view_for(session, verb).await?, &host)?.stop_question();
@@ -287,6 +302,14 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             text: "storage-pool verify: started. `scli status` shows when it is done, and the result.".to_owned(),
             fields: vec![("id", format!("{id:016x}"))],
         },
+        CommandAnswer::Object { id } if verb.noun == "sdt" && ["set", "remove-ip", "remove"].contains(&verb.verb) => {
+            Outcome::Done {
+                text: format!(
+                    "{done} On each of its hosts, run `nvme connect-all` again, and `nvme disconnect` for paths to its old addresses."
+                ),
+                fields: vec![("id", format!("{id:016x}"))],
+            }
+        }
         CommandAnswer::Object { id } if is_queued => Outcome::Done {
             text: "policy run: started. `scli policy list` shows its state.".to_owned(),
             fields: vec![("id", format!("{id:016x}"))],
@@ -312,10 +335,15 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
         },
         CommandAnswer::Mapping { volume, sdc, .. } => {
             let holds = if keeps_some { limits_of(session, volume, sdc).await.unwrap_or(holds) } else { holds };
-            Outcome::Done {
-                text: format!("volume {named} is mapped to client {other}, {holds}."),
-                fields: vec![("volume", volume.to_string()), ("sdc", sdc.to_string())],
-            }
+            let mut fields = vec![("volume", volume.to_string()), ("sdc", sdc.to_string())];
+            let text = match nvme::device_at(session, volume, sdc).await {
+                Some(device) => {
+                    fields.push(("device", device.clone()));
+                    format!("volume {named} is mapped to NVMe host {other}, {holds}.\nOn Linux it is {device}")
+                }
+                None => format!("volume {named} is mapped to client {other}, {holds}."),
+            };
+            Outcome::Done { text, fields }
         }
         CommandAnswer::Unmapping { volume, sdcs, .. } => {
             let clients = if other.is_empty() { clients_in_words(session, &sdcs).await } else { other };
@@ -386,11 +414,12 @@ pub fn means(text: &str, name: &str, id: impl ToString) -> bool {
 /// The row that an id or a name means. Another letter case is understood where no name is written like that.
 fn find(rows: Vec<Row>, verb: &Verb, object: &ObjectRef) -> anyhow::Result<Row> {
     type Means = fn(&str, &str) -> bool;
-    let ways: [(&str, Means); 4] = [
+    let ways: [(&str, Means); 5] = [
         ("id", is_id),
         ("name", |name, text| name == text),
         ("name", str::eq_ignore_ascii_case),
         ("guid", str::eq_ignore_ascii_case),
+        ("nqn", |nqn, text| nqn == text),
     ];
     for (key, means) in ways {
         let matches = |row: &&Row| row.text(key).is_some_and(|known| means(known, &object.0));

@@ -15,6 +15,7 @@ mod host;
 mod jobs;
 mod maintenance;
 mod managers;
+mod nvme;
 mod output;
 mod progress;
 mod protect;

@@ -46,6 +46,8 @@ fn layout(command: &str) -> Option<Layout> {
             &["can_grow_by_bytes", "health", "size_bytes", "used_bytes", "storage_pool", "path", "error"],
         ),
         "sdc list" => named(&["connected", "volumes", "version"], &["ip", "address", "guid", "runs_all_jobs"]),
+        "sdt list" => named(&["state", "addresses"], &["hosts", "volumes", "version", "discovery_port"]),
+        "nvme-host list" => named(&["connected", "paths", "volumes"], &["authentication", "ips", "nqn"]),
         "volume list" => named(
             &["claim", "size_bytes", "state", "mapped_to"],
             &["project", "storage_pool", "own_bytes", "shared_bytes"],

@@ -59,6 +59,8 @@ pub enum Kind {
     Flag,
     /// Hours and minutes in UTC: `02:30`.
     TimeOfDay,
+    /// An IPv4 or IPv6 address, without a port.
+    Ip,
 }
 
 impl Kind {
@@ -76,6 +78,7 @@ impl Kind {
             Self::Choice(words) => words[0],
             Self::Flag => "true",
             Self::TimeOfDay => "02:30",
+            Self::Ip => "10.0.0.1",
         }
     }
 
@@ -114,6 +117,9 @@ impl Kind {
             },
             Self::Guid if value.parse::<Guid>().is_err() => {
                 bad("give a GUID such as 271BAD82-08EE-44F2-A2B1-7E2787C27BE1")
+            }
+            Self::Ip if value.parse::<core::net::IpAddr>().is_err() => {
+                bad("give an IP address without a port, such as 10.0.0.1 or fd00::1")
             }
             Self::Invited => value.parse::<Invited>().map(drop),
             Self::Choice(words) if !words.contains(&value) => bad(&format!("choose one of {}", words.join(", "))),

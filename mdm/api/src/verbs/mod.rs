@@ -8,6 +8,7 @@ mod access;
 mod arguments;
 mod entry;
 mod jobs;
+mod nvme;
 mod projects;
 mod table;
 
@@ -24,10 +25,10 @@ use crate::places::PlacesOf;
 
 /// Every verb.
 pub static VERBS: &[Verb] = &joined::<
-    { table::VERBS.len() + jobs::VERBS.len() + projects::VERBS.len() + access::VERBS.len() },
->([table::VERBS, jobs::VERBS, projects::VERBS, access::VERBS]);
+    { table::VERBS.len() + jobs::VERBS.len() + nvme::VERBS.len() + projects::VERBS.len() + access::VERBS.len() },
+>([table::VERBS, nvme::VERBS, jobs::VERBS, projects::VERBS, access::VERBS]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 4]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 5]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {
@@ -68,6 +69,17 @@ pub enum Call {
     Change(AdminCommand),
     /// A change of an account, whose password the caller still has to ask for and hash.
     Account(AccountChange),
+    /// New secrets for an NVMe host. The caller still has to read them.
+    SetHostSecrets {
+        /// The host.
+        host: ObjectRef,
+        /// The file with the host's secret.
+        file: String,
+        /// The file with the secret that targets show to this host.
+        target_file: Option<String>,
+        /// Also if the host is connected.
+        force: bool,
+    },
     /// The same change of maintenance mode for all data servers of a host.
     MaintainHost(ObjectRef, HostMaintenance),
     /// May a host be stopped?
@@ -168,7 +180,9 @@ fn about_noun(noun: &str) -> &'static str {
         "host" => "Hosts with data servers: all data servers of a host as one server",
         "device" => "Devices: the disks of the data servers",
         "sdc" => "Data clients",
-        "volume" => "Volumes and their mappings to data clients",
+        "sdt" => "NVMe targets (SDT): they serve volumes to NVMe hosts",
+        "nvme-host" => "NVMe hosts: hosts that use volumes over NVMe/TCP, without a data client",
+        "volume" => "Volumes and their mappings to data clients and NVMe hosts",
         "snapshot" => "Snapshots and clones",
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",

@@ -36,7 +36,8 @@ impl Verb {
             ("volume", "where" | "move" | "flatten" | "backup") => false,
             ("volume" | "snapshot" | "status", _)
             | (
-                "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "job" | "policy" | "project",
+                "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "nvme-host" | "job" | "policy"
+                | "project",
                 "list" | "show",
             ) => role.includes(self.role),
             _ => false,

@@ -6,7 +6,7 @@ use mdm_api::advice::Plan;
 use mdm_api::command::ObjectRef;
 use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId};
+use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId, SdtId};
 
 use crate::assessment::hosts::Hosts;
 use crate::state::State;
@@ -19,6 +19,7 @@ pub(super) struct Parts {
     pub(super) devices: BTreeSet<DeviceId>,
     pub(super) managers: BTreeSet<MdmId>,
     pub(super) clients: BTreeSet<SdcId>,
+    pub(super) targets: BTreeSet<SdtId>,
 }
 
 /// By what a server, manager or client may be called.
@@ -49,7 +50,7 @@ impl Parts {
             Some(device) => Ok(Self { devices: BTreeSet::from([device?.id]), ..found }),
             None => Err(CommandError::new(
                 ErrorCode::NotFound,
-                format!("There is no data server, manager, client, host or fault set '{text}'"),
+                format!("There is no data server, manager, client, NVMe target, host or fault set '{text}'"),
                 "`scli sds list`, `scli mdm list` and `scli sdc list` show all",
             )),
         }
@@ -58,10 +59,12 @@ impl Parts {
     /// These, and all other daemons on their hosts.
     pub(super) fn with_hosts(&self, state: &State, hosts: &Hosts<'_>) -> Self {
         let clients: Vec<&str> = self.clients.iter().filter_map(|id| Some(state.sdcs().get(id)?.host())).collect();
+        let targets = || self.targets.iter().filter_map(|id| state.targets().get(id));
         let own = hosts.all.iter().filter(|host| {
             host.servers.iter().any(|sds| self.servers.contains(sds))
                 || host.managers.iter().any(|mdm| self.managers.contains(mdm))
                 || host.addresses.iter().any(|address| clients.contains(address))
+                || targets().any(|sdt| host.runs(sdt))
         });
         let mut all = self.clone();
         for host in own {
@@ -71,6 +74,7 @@ impl Parts {
                 sdc.name.as_deref() == Some(host.name) || host.addresses.iter().any(|address| sdc.is_at(address))
             });
             all.clients.extend(there.map(|sdc| sdc.id));
+            all.targets.extend(state.targets().values().filter(|sdt| host.runs(sdt)).map(|sdt| sdt.id));
         }
         all
     }
@@ -78,11 +82,12 @@ impl Parts {
     pub(super) fn daemons(&self) -> impl Iterator<Item = PeerRole> {
         let servers = self.servers.iter().copied().map(PeerRole::Sds);
         let managers = self.managers.iter().copied().map(PeerRole::Mdm);
-        servers.chain(managers).chain(self.clients.iter().copied().map(PeerRole::Sdc))
+        let targets = self.targets.iter().copied().map(PeerRole::Sdt);
+        servers.chain(managers).chain(targets).chain(self.clients.iter().copied().map(PeerRole::Sdc))
     }
 
     /// Servers, managers and clients that are meant.
-    fn with<'a>(state: &'a State, mut is_meant: impl FnMut(Part<'a>) -> bool) -> Self {
+    fn with(state: &State, mut is_meant: impl FnMut(Part<'_>) -> bool) -> Self {
         let servers = state.sds().values().filter(|sds| {
             let addresses = sds.addresses.iter().map(String::as_str).collect();
             is_meant(Part { id: sds.id.to_string(), name: &sds.name, addresses })
@@ -98,7 +103,16 @@ impl Parts {
             is_meant(Part { id: sdc.id.to_string(), name, addresses: vec![sdc.host()] })
         });
         let clients = clients.map(|sdc| sdc.id).collect();
-        Self { servers, managers, clients, devices: BTreeSet::new() }
+        let targets = state.targets().values().filter(|sdt| {
+            let addresses: Vec<String> = sdt.addresses().map(|address| address.to_string()).collect();
+            is_meant(Part {
+                id: sdt.id.to_string(),
+                name: &sdt.name,
+                addresses: addresses.iter().map(String::as_str).collect(),
+            })
+        });
+        let targets = targets.map(|sdt| sdt.id).collect();
+        Self { servers, managers, clients, targets, devices: BTreeSet::new() }
     }
 
     pub(super) fn extend(&mut self, other: Self) {
@@ -106,6 +120,7 @@ impl Parts {
         self.devices.extend(other.devices);
         self.managers.extend(other.managers);
         self.clients.extend(other.clients);
+        self.targets.extend(other.targets);
     }
 
     pub(super) fn all_devices(&self, state: &State) -> BTreeSet<DeviceId> {

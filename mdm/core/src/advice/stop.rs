@@ -26,6 +26,9 @@ impl Asked<'_> {
         if let Err(error) = self.check_majority() {
             return refused(format!("Do not stop {names}. The metadata managers would lose their majority."), &error);
         }
+        if let Err(error) = self.check_paths() {
+            return refused(format!("Do not stop {names}. Volumes of NVMe hosts would become unavailable."), &error);
+        }
         let mut findings: Vec<Finding> = self.neighbours().into_iter().collect();
         if !self.devices.is_empty() {
             let thinned = self.thinned();
@@ -79,6 +82,11 @@ impl Asked<'_> {
         Err(CommandError::new(ErrorCode::WrongState, message, remedy))
     }
 
+    /// Each NVMe host must keep a path.
+    pub(super) fn check_paths(&self) -> Result<(), CommandError> {
+        self.facts.paths().check_stop(&self.parts.targets)
+    }
+
     /// More than half of the managers must stay.
     pub(super) fn check_majority(&self) -> Result<(), CommandError> {
         let left = self.facts.majority_without(|mdm| self.parts.managers.contains(mdm));
@@ -124,7 +132,8 @@ impl Asked<'_> {
         let whole = Asked::new(self.facts, self.parts.with_hosts(state, &self.facts.hosts), "the host".to_owned());
         let others = whole.parts.daemons().filter(|daemon| self.parts.daemons().all(|own| own != *daemon));
         let others = Some(named(others.map(|other| Daemon::of(state, other).title()))).filter(|all| !all.is_empty())?;
-        let verdict = match whole.check_copies(&whole.stopped_groups()).and_then(|()| whole.check_majority()) {
+        let checked = whole.check_copies(&whole.stopped_groups()).and_then(|()| whole.check_majority());
+        let verdict = match checked.and_then(|()| whole.check_paths()) {
             Ok(()) => "You can stop the whole host".to_owned(),
             Err(error) => format!("Do not stop the whole host. {}", error.message),
         };

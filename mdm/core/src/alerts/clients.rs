@@ -17,23 +17,23 @@ use crate::waits::{HANG_MS, Hang};
 /// A client opens a volume that was mapped to it within this time.
 const MAPPING_MS: u64 = 30_000;
 
-/// One alert for each client.
+/// One alert for each data client or NVMe target.
 pub(super) fn hanging(facts: &Facts<'_>) -> Vec<Problem> {
-    let mut by_client: BTreeMap<SdcId, Vec<&Hang>> = BTreeMap::new();
-    facts.hangs.iter().for_each(|hang| by_client.entry(hang.sdc).or_default().push(hang));
-    by_client.into_iter().map(|(sdc, hangs)| hanging_at(facts, sdc, &hangs)).collect()
+    let mut by_client: BTreeMap<PeerRole, Vec<&Hang>> = BTreeMap::new();
+    facts.hangs.iter().for_each(|hang| by_client.entry(hang.requester).or_default().push(hang));
+    by_client.into_iter().map(|(client, hangs)| hanging_at(facts, client, &hangs)).collect()
 }
 
 /// The leader, if only followers hear the client. It then gets no new tickets, so servers may refuse it.
-fn unreachable_leader(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Option<PeerRole> {
-    let view = facts.view;
+fn unreachable_leader(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Option<PeerRole> {
+    let (view, PeerRole::Sdc(sdc)) = (facts.view, client) else { return None };
     let silent_ms = *view.clients.silent_ms.get(&sdc)?;
     let is_relayed = hangs.iter().any(|hang| silent_ms >= view.now.ms_since(hang.reported_at) + REPORT_MS);
     is_relayed.then_some(PeerRole::Mdm(view.cluster.answered_by))
 }
 
-fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
-    let (state, client, leader) = (facts.state, PeerRole::Sdc(sdc), unreachable_leader(facts, sdc, hangs));
+fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
+    let (state, leader) = (facts.state, unreachable_leader(facts, client, hangs));
     let link_to = |to| Remedy::FixLink { from: client, to };
     let object = Daemon::of(state, client).title();
     let volumes: Vec<&Volume> = hangs.iter().filter_map(|hang| state.volumes().get(&hang.volume)).collect();
@@ -60,7 +60,9 @@ fn hanging_at(facts: &Facts<'_>, sdc: SdcId, hangs: &[&Hang]) -> Problem {
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);
     let remedies = if remedies.is_empty() { flapping_servers(facts, &volumes) } else { remedies };
     if remedies.is_empty() {
-        let remedy = format!("check the load with `scli top`, and the log of {object} (`journalctl -u ashlar-sdc`)");
+        let program = Daemon::of(state, client).program;
+        let remedy =
+            format!("check the load with `scli top`, and the log of {object} (`journalctl -u ashlar-{program}`)");
         return alert(Severity::Critical, "requests_hang", object, message, remedy).into();
     }
     Problem::new(state, Severity::Critical, "requests_hang", object, message, best(&remedies))
@@ -82,7 +84,8 @@ pub(super) fn unusable(facts: &Facts<'_>) -> Vec<Problem> {
     // Most clients have no trouble.
     let silent = view.clients.silent_ms.iter().filter(|(_, ms)| **ms >= MAPPING_MS).map(|(sdc, _)| *sdc);
     let complaining = view.clients.unserved.keys().map(|(sdc, _)| *sdc);
-    let troubled: BTreeSet<SdcId> = silent.chain(complaining).chain(view.observed.clients_with_unopened()).collect();
+    let troubled = silent.chain(complaining).chain(view.observed.clients_with_unopened());
+    let troubled: BTreeSet<SdcId> = troubled.filter(|sdc| !state.is_nvme_host(*sdc)).collect();
     for mapping in state.mappings().values().filter(|mapping| !mapping.revoked && troubled.contains(&mapping.sdc)) {
         mappings.entry(mapping.sdc).or_default().push(mapping);
     }

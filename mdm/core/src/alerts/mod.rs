@@ -13,6 +13,7 @@ mod groups;
 mod health;
 mod jobs;
 mod layout;
+mod nvme;
 mod paths;
 pub(crate) mod remedies;
 mod slow;
@@ -137,6 +138,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let (state, view) = (facts.state, facts.view);
     let mut all: Vec<Problem> = facts.pools.iter().flat_map(|pool| groups::check(facts, pool)).collect();
     all.extend(clients::hanging(facts));
+    all.extend(nvme::outages(facts));
     let space = facts.pools.iter().flat_map(|pool| space::check(facts, pool));
     let (urgent, later): (Vec<_>, Vec<_>) = space.partition(|problem| problem.alert.severity == Severity::Critical);
     all.extend(urgent);
@@ -144,6 +146,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(daemons::outages(facts));
     all.extend(devices::check(facts));
     all.extend(clients::unusable(facts));
+    all.extend(nvme::warnings(facts));
     all.extend(slow::check(facts));
     all.extend(health::check(facts));
     all.extend(later);

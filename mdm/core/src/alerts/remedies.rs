@@ -6,11 +6,15 @@ use mdm_api::address::{AddressRole, host_of};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{DeviceState, Sdc};
+use mdm_api::nvme::Target;
 use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::text::{capitalized, size};
 
 use super::{NAMED_MAX, named};
 use crate::state::State;
+
+/// It runs no program of ours.
+const NVME_HOST: &str = "NVMe host";
 
 /// The best of several remedies. Daemons are started together.
 pub(crate) fn best(remedies: &BTreeSet<Remedy>) -> Vec<Remedy> {
@@ -63,6 +67,19 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
                 "{title} was reset and must join again: create a token with `scli system join-token --for {program}:{name}`. \
                  On its host, stop ashlar-{program}, run `{program} join` with the token, and start it"
             )
+        }
+        Remedy::FixLink { from: from @ PeerRole::Sdc(_), to: PeerRole::Sdt(sdt) } => {
+            let (host, target) = (Daemon::of(state, from).title(), state.targets().get(&sdt)?);
+            let (name, address) = (&target.name, target.addresses().next()?);
+            format!(
+                "if {host} is running, check its network to SDT {name}, then run `nvme connect-all -t tcp -a {} -s {} \
+                 --ctrl-loss-tmo=-1` on it",
+                address.ip(),
+                address.port()
+            )
+        }
+        Remedy::EndTargetMaintenance { sdt } => {
+            format!("end its maintenance: `scli sdt maintenance {} --end`", state.targets().get(&sdt)?.name)
         }
         // It needs all of them, because any may lead next.
         Remedy::FixLink { from, to: PeerRole::Mdm(_) } => {
@@ -196,7 +213,13 @@ impl Daemon {
             }
             PeerRole::Sdc(id) => {
                 let sdc = state.sdcs().get(&id);
-                ("sdc", sdc.map(|sdc| (client_name(sdc), sdc.host().to_owned(), sdc.host().to_owned())))
+                let program = if state.is_nvme_host(id) { NVME_HOST } else { "sdc" };
+                (program, sdc.map(|sdc| (client_name(sdc), sdc.host().to_owned(), sdc.host().to_owned())))
+            }
+            PeerRole::Sdt(id) => {
+                let first =
+                    |sdt: &Target| sdt.addresses().next().map(|address| address.to_string()).unwrap_or_default();
+                ("sdt", state.targets().get(&id).map(|sdt| listening(&sdt.name, &first(sdt))))
             }
             PeerRole::Tool | PeerRole::Joiner => ("", None),
         };
@@ -206,7 +229,11 @@ impl Daemon {
 
     /// The same, with the address of a data server that the other daemon uses.
     pub(super) fn as_seen_by(state: &State, daemon: PeerRole, other: PeerRole) -> Self {
-        let callers = if matches!(other, PeerRole::Sdc(_)) { AddressRole::Clients } else { AddressRole::Servers };
+        let callers = if matches!(other, PeerRole::Sdc(_) | PeerRole::Sdt(_)) {
+            AddressRole::Clients
+        } else {
+            AddressRole::Servers
+        };
         let used = match daemon {
             PeerRole::Sds(id) => state.sds().get(&id).and_then(|sds| sds.addresses_for(callers).next()),
             _ => None,
@@ -217,7 +244,8 @@ impl Daemon {
 
     /// `SDS sds2`.
     pub(crate) fn title(&self) -> String {
-        format!("{} {}", self.program.to_uppercase(), self.name)
+        let kind = if self.program == NVME_HOST { NVME_HOST.to_owned() } else { self.program.to_uppercase() };
+        format!("{kind} {}", self.name)
     }
 }
 

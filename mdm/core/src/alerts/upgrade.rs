@@ -7,6 +7,7 @@ use mdm_api::control::PeerRole;
 
 use super::remedies::client_name;
 use super::{LeaderView, alert, named};
+use crate::nvme::paths::Paths;
 use crate::state::State;
 
 /// Upgrades wait for a system without alerts after each daemon, so one that makes progress must not raise this one.
@@ -23,8 +24,10 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Option<Alert> {
     let servers = servers.map(|sds| (PeerRole::Sds(sds.id), format!("SDS {}", sds.name)));
     let clients = state.sdcs().values().filter(|sdc| view.clients.is_connected(sdc.id));
     let clients = clients.map(|sdc| (PeerRole::Sdc(sdc.id), format!("SDC {}", client_name(sdc))));
+    let targets = Paths::of(state, view.observed, view.now).serving();
+    let targets = targets.map(|sdt| (PeerRole::Sdt(sdt.id), format!("SDT {}", sdt.name)));
     let mut by_version: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (daemon, name) in managers.chain(servers).chain(clients) {
+    for (daemon, name) in managers.chain(servers).chain(clients).chain(targets) {
         if let Some(version) = versions.of(daemon) {
             by_version.entry(version).or_default().push(name);
         }

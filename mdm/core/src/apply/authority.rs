@@ -65,6 +65,7 @@ impl State {
         self.mdms.keys().any(|mdm| is(mdm.0))
             || self.sds.keys().any(|sds| is(sds.0))
             || self.sdcs.keys().any(|sdc| is(sdc.0))
+            || self.targets().keys().any(|sdt| is(sdt.0))
     }
 
     /// Another authority signs from here on. The one before stays trusted until every daemon has a new certificate.

@@ -84,6 +84,10 @@ impl State {
                 "remove them first",
             );
         }
+        if let Some(target) = self.targets().values().find(|target| target.protection_domain == id) {
+            let message = format!("Protection domain '{}' has the NVMe target '{}'", domain.name, target.name);
+            return refuse(ErrorCode::ProtectionDomainNotEmpty, message, "remove it first");
+        }
         self.domains.remove(&id);
         self.add_tombstone(MapKey::ProtectionDomain(id));
         let keys: Vec<KeyId> = self.keys.values().filter(|key| key.protection_domain == id).map(|key| key.id).collect();

@@ -25,6 +25,7 @@ impl State {
         access: AccessMode,
         limits: Limits,
         allow_multiple: bool,
+        at_s: u64,
     ) -> CommandResult {
         let volume = self.find_calm_volume(volume)?;
         // Mapped as usual, it is read.
@@ -63,6 +64,9 @@ impl State {
                 "unmap the volume from another SDC first",
             );
         }
+        if self.is_nvme_host(sdc) {
+            self.add_namespace(volume, at_s)?;
+        }
         let (revision, generation) = (self.next_revision(), self.next_generation());
         let mapping = Mapping {
             volume,
@@ -86,7 +90,7 @@ impl State {
     }
 
     /// Revokes one mapping of the volume, or all.
-    pub(super) fn unmap_volume(&mut self, volume: &ObjectRef, sdc: Option<&ObjectRef>) -> CommandResult {
+    pub(super) fn unmap_volume(&mut self, volume: &ObjectRef, sdc: Option<&ObjectRef>, at_s: u64) -> CommandResult {
         let volume = self.find_volume(volume)?.id;
         let only = sdc.map(|sdc| self.find_sdc(sdc).map(|sdc| sdc.id)).transpose()?;
         let sdcs: Vec<SdcId> = self
@@ -100,6 +104,7 @@ impl State {
         let mut fence_revision = Revision(0);
         for sdc in &sdcs {
             fence_revision = fence_revision.max(self.revoke(volume, *sdc));
+            self.leave_namespace(volume, *sdc, at_s);
         }
         Ok(CommandAnswer::Unmapping { volume, sdcs, fence_revision })
     }

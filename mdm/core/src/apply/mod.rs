@@ -23,6 +23,7 @@ mod mapping;
 mod mdm;
 mod moving;
 mod name;
+mod nvme;
 mod pg;
 mod policy;
 mod pool;
@@ -171,6 +172,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         projects::check_quota(state, project, command)?;
     }
     state.check_job_locks(command)?;
+    state.check_nvme_use(command)?;
     match command {
         A::RenameSystem { name } => state.rename_system(name),
         A::AddMdm { name, role, address, peer_address, store_id } => {
@@ -249,9 +251,9 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::ResizeVolume { volume, size_bytes } => state.resize_volume(volume, *size_bytes),
         A::RemoveVolume { volume, .. } => state.remove_volume(volume, context.at_s),
         A::MapVolume { volume, sdc, access, limits, allow_multiple } => {
-            state.map_volume(volume, sdc, *access, *limits, *allow_multiple)
+            state.map_volume(volume, sdc, *access, *limits, *allow_multiple, context.at_s)
         }
-        A::UnmapVolume { volume, sdc } => state.unmap_volume(volume, sdc.as_ref()),
+        A::UnmapVolume { volume, sdc } => state.unmap_volume(volume, sdc.as_ref(), context.at_s),
         A::SetMappingLimits { volume, sdc, limits } => state.set_mapping_limits(volume, sdc, *limits),
         A::AddUser { name, role, password_hash } => state.add_user(name, *role, password_hash),
         A::RemoveUser { user } => state.remove_user(user, context),
@@ -295,6 +297,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_project_user(name, *role, password_hash, project)
         }
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
+        A::Nvme(command) => state.nvme_command(command),
     }
 }
 
@@ -319,6 +322,7 @@ fn daemon(state: &mut State, command: &DaemonCommand, context: &mut Context<'_>)
         D::OpenMapping { volume, sdc, opener } => state.open_mapping(*volume, *sdc, *opener),
         D::MoveVolumes { sdc, moves } => state.move_volumes(*sdc, moves),
         D::ReportTask { sdc, task, event } => state.report_task(*sdc, *task, event, context.at_s),
+        D::Target { sdt, command } => state.target_command(*sdt, command),
     }
 }
 

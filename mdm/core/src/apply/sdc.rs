@@ -7,7 +7,7 @@ use mdm_api::map::MapKey;
 use mdm_api::model::Sdc;
 
 use super::name::{check_name, check_text, in_use};
-use super::{object, refuse};
+use super::{id_ref, object, refuse};
 use crate::limits::{FIRST_SDCS_MAX, SDCS_MAX};
 use crate::state::State;
 
@@ -15,7 +15,7 @@ impl State {
     /// Adds a client, or finds the one that this host already is.
     pub(super) fn add_sdc(&mut self, guid: Guid, name: Option<&str>) -> CommandResult {
         if let Some(sdc) = self.sdc_by_guid(guid) {
-            let id = sdc.id;
+            let id = self.find_data_client(&id_ref(sdc.id))?.id;
             self.name_sdc(id, name)?;
             return object(id.0);
         }
@@ -48,7 +48,7 @@ impl State {
         Ok(CommandAnswer::SdcRegistered { id })
     }
 
-    fn new_sdc(&mut self, guid: Guid, name: Option<&str>, address: String) -> Result<SdcId, CommandError> {
+    pub(super) fn new_sdc(&mut self, guid: Guid, name: Option<&str>, address: String) -> Result<SdcId, CommandError> {
         if guid == Guid::default() {
             return refuse(
                 ErrorCode::InvalidArgument,
@@ -59,7 +59,7 @@ impl State {
         self.check_sdc_name(None, name)?;
         self.check_count("SDCs", self.sdcs.len(), FIRST_SDCS_MAX, SDCS_MAX)?;
         let id = SdcId(self.ids.allocate());
-        self.sdcs.insert(id, Sdc { id, guid, name: name.map(str::to_owned), address, ip: None });
+        self.sdcs.insert(id, Sdc { id, guid, name: name.map(str::to_owned), address, ip: None, nvme: None });
         self.touch(MapKey::Sdc(id));
         Ok(id)
     }
@@ -102,15 +102,17 @@ impl State {
         let mapped = self.mappings.keys().filter(|(_, mapped)| *mapped == id).count();
         if mapped > 0 {
             let name = sdc.name.clone().unwrap_or_else(|| id.to_string());
+            let kind = if sdc.nvme.is_some() { "NVMe host" } else { "SDC" };
             return refuse(
                 ErrorCode::SdcHasMappings,
-                format!("SDC '{name}' has {mapped} mapped volumes"),
+                format!("{kind} '{name}' has {mapped} mapped volumes"),
                 "unmap them first with `scli volume unmap`",
             );
         }
         self.sdcs.remove(&id);
         self.join_status.remove(&id.0);
         self.job_runners.remove(&id);
+        self.forget_host_secrets(id);
         self.forget_certificates(id.0);
         self.add_tombstone(MapKey::Sdc(id));
         object(id.0)

@@ -143,7 +143,7 @@ impl State {
         if let Some(mapping) = self.mappings.values().find(|mapping| mapping.volume == volume.id) {
             return refuse(
                 ErrorCode::VolumeMapped,
-                format!("Volume is mapped: '{}' to SDC {}", volume.name, mapping.sdc),
+                format!("Volume is mapped: '{}' to {}", volume.name, self.client_title(mapping.sdc)),
                 "unmount it there, then `scli volume unmap`: the host's cache would corrupt the restored data",
             );
         }

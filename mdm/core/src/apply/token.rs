@@ -7,7 +7,7 @@
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::control::JoinRole;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{MdmId, SdcId, SdsId};
+use mdm_api::ids::{MdmId, SdcId, SdsId, SdtId};
 use mdm_api::invite::{Invited, TokenView};
 use mdm_api::model::MdmRole;
 use mdm_api::ticket::equal;
@@ -25,6 +25,8 @@ enum Joiner {
     Sdc(Option<SdcId>),
     /// A member, if it was recorded by an attempt whose answer was lost.
     Mdm(Option<MdmId>),
+    /// An NVMe target that was added.
+    Sdt(SdtId),
 }
 
 impl State {
@@ -60,6 +62,7 @@ impl State {
                 }
             },
             JoinRole::Sdc { guid, .. } => Joiner::Sdc(self.sdc_by_guid(*guid).map(|sdc| sdc.id)),
+            JoinRole::Sdt { name } => Joiner::Sdt(self.find_target(&name.as_str().into())?.id),
             JoinRole::Mdm { store_id, .. } => {
                 Joiner::Mdm(self.mdms.values().find(|mdm| mdm.store_id == *store_id).map(|mdm| mdm.id))
             }
@@ -75,6 +78,9 @@ impl State {
             (Invited::Sds(named), Joiner::Sds(sds)) if self.find_sds(named).is_ok_and(|named| named.id == *sds) => {
                 return Ok(true);
             }
+            (Invited::Sdt(named), Joiner::Sdt(sdt)) if self.find_target(named).is_ok_and(|named| named.id == *sdt) => {
+                return Ok(true);
+            }
             (Invited::Sdc(Some(named)), Joiner::Sdc(Some(sdc)))
                 if self.find_sdc(named).is_ok_and(|named| named.id == *sdc) =>
             {
@@ -86,6 +92,10 @@ impl State {
             Joiner::Sds(sds) => {
                 let name = self.sds.get(sds).map(|sds| sds.name.as_str()).unwrap_or_default();
                 (format!("SDS '{name}'"), format!("sds:{name}"))
+            }
+            Joiner::Sdt(sdt) => {
+                let name = self.targets().get(sdt).map(|sdt| sdt.name.as_str()).unwrap_or_default();
+                (format!("SDT '{name}'"), format!("sdt:{name}"))
             }
             Joiner::Sdc(_) => ("this data client".to_owned(), "sdc".to_owned()),
             Joiner::Mdm(_) => ("a metadata manager".to_owned(), "mdm".to_owned()),
@@ -102,6 +112,7 @@ impl State {
         let joined_by_it = |id: u64| self.join_status.get(&id) == Some(&JoinStatus::Joined(token.id()));
         match joiner {
             Joiner::Sds(sds) => joined_by_it(sds.0),
+            Joiner::Sdt(sdt) => joined_by_it(sdt.0),
             Joiner::Sdc(sdc) => sdc.is_some_and(|sdc| joined_by_it(sdc.0)),
             Joiner::Mdm(mdm) => {
                 mdm.is_some_and(|mdm| token.used_by.contains(&mdm.0) && self.mdms.get(&mdm).is_some_and(|m| !m.voter))
@@ -130,6 +141,8 @@ impl State {
                 }
                 _ => return Ok(()),
             },
+            // Its token always names it.
+            Joiner::Sdt(_) => return Ok(()),
             Joiner::Mdm(id) => match id.and_then(|id| self.mdms.get(&id)) {
                 Some(mdm) if mdm.voter => (
                     format!("MDM '{}'", mdm.name),
@@ -146,6 +159,7 @@ impl State {
         self.check_join(digest, role, context.at_s)?;
         let answer = match role {
             JoinRole::Sds { name } => object(self.find_sds(&ObjectRef::from(name.as_str()))?.id.0)?,
+            JoinRole::Sdt { name } => object(self.find_target(&name.as_str().into())?.id.0)?,
             JoinRole::Sdc { guid, name } => self.add_sdc(*guid, name.as_deref())?,
             JoinRole::Mdm { name, tie_breaker, address, peer_address, store_id } => {
                 let role = if *tie_breaker { MdmRole::TieBreaker } else { MdmRole::Manager };
@@ -179,7 +193,7 @@ impl State {
     }
 
     pub(super) fn reset_sdc(&mut self, sdc: &ObjectRef) -> CommandResult {
-        let id = self.find_sdc(sdc)?.id.0;
+        let id = self.find_data_client(sdc)?.id.0;
         self.join_status.insert(id, JoinStatus::Reset);
         self.void_certificates(id);
         object(id)
@@ -226,7 +240,9 @@ impl State {
         let sds_name = |sds: &mdm_api::model::Sds| format!("sds:{}", sds.name);
         let sdc_name =
             |sdc: &mdm_api::model::Sdc| format!("sdc:{}", sdc.name.clone().unwrap_or_else(|| sdc.id.to_string()));
+        let sdt_name = |sdt: &mdm_api::nvme::Target| format!("sdt:{}", sdt.name);
         let invited = match &made.invited {
+            Invited::Sdt(sdt) => self.find_target(sdt).map(sdt_name).ok(),
             Invited::Sds(sds) => self.find_sds(sds).map(sds_name).ok(),
             Invited::Sdc(Some(sdc)) => self.find_sdc(sdc).map(sdc_name).ok(),
             _ => None,
@@ -235,7 +251,8 @@ impl State {
             let sds = self.sds.get(&SdsId(*id)).map(sds_name);
             let sdc = || self.sdcs.get(&SdcId(*id)).map(sdc_name);
             let mdm = || self.mdms.get(&MdmId(*id)).map(|mdm| format!("mdm:{}", mdm.name));
-            sds.or_else(sdc).or_else(mdm).unwrap_or_else(|| format!("{id:016x}, removed"))
+            let sdt = || self.targets().get(&SdtId(*id)).map(sdt_name);
+            sds.or_else(sdc).or_else(sdt).or_else(mdm).unwrap_or_else(|| format!("{id:016x}, removed"))
         };
         TokenView {
             id: token.id(),

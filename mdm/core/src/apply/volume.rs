@@ -133,7 +133,7 @@ impl State {
             if !mapping.revoked {
                 return refuse(
                     ErrorCode::VolumeMapped,
-                    format!("Volume is mapped: '{name}' to SDC {}", mapping.sdc),
+                    format!("Volume is mapped: '{name}' to {}", self.client_title(mapping.sdc)),
                     "unmap it first with `scli volume unmap`",
                 );
             }

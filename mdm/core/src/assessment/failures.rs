@@ -46,7 +46,7 @@ impl<'a> Facts<'a> {
     fn cut_from_client(&self, device: DeviceId) -> Option<Remedy> {
         let sds = self.hangs.first().and_then(|_| self.state.sds_of(device))?.id;
         let hang = self.hangs.iter().find(|hang| hang.unreachable.contains(&sds))?;
-        Some(Remedy::FixLink { from: PeerRole::Sdc(hang.sdc), to: PeerRole::Sds(sds) })
+        Some(Remedy::FixLink { from: hang.requester, to: PeerRole::Sds(sds) })
     }
 
     /// Why an in-sync member cannot be relied on to carry its group.
@@ -117,9 +117,17 @@ impl<'a> Facts<'a> {
         };
         let needs_witnesses = self.groups_of_unheard().next().is_some();
         let is_witness = |host: &Host<'_>| needs_witnesses && host.servers.iter().any(|sds| state.sds()[sds].connected);
+        let has_last_path = |host: &Host<'_>| {
+            let own: BTreeSet<_> = state.targets().values().filter(|sdt| host.runs(sdt)).map(|sdt| sdt.id).collect();
+            !own.is_empty() && self.paths().check_stop(&own).is_err()
+        };
         let by_layout = self.hosts.all.iter();
-        let by_layout = by_layout
-            .filter(|host| is_witness(host) || ends_failover(host) || self.doubled_on(host).any(|r| stops(host, r)));
+        let by_layout = by_layout.filter(|host| {
+            is_witness(host)
+                || ends_failover(host)
+                || has_last_path(host)
+                || self.doubled_on(host).any(|r| stops(host, r))
+        });
         let mut found: BTreeSet<&str> = by_layout.map(Host::label).take(CRITICAL_HOSTS_MAX).collect();
         let strict = state.storage_pools().values().filter(|pool| pool.min_isr >= pool.copies);
         let groups = self.troubled.iter().copied().chain(strict.flat_map(|pool| state.pgs_of(pool.id)));

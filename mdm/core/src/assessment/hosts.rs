@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::address::{host_of, is_localhost};
 use mdm_api::ids::{MdmId, SdsId};
+use mdm_api::nvme::Target;
 
 use crate::state::State;
 
@@ -23,6 +24,12 @@ impl<'a> Host<'a> {
     /// A word for the whole host: its address, if its name would mean only one of its data servers.
     pub(crate) fn label(&self) -> &'a str {
         self.addresses.first().filter(|_| self.servers.len() > 1).unwrap_or(&self.name)
+    }
+
+    /// True if the NVMe target has this host's name or one of its addresses.
+    pub(crate) fn runs(&self, target: &Target) -> bool {
+        let is_own = |ip: String| self.addresses.iter().any(|address| address.trim_matches(['[', ']']) == ip);
+        target.name == self.name || target.ips.iter().any(|(ip, _)| is_own(ip.to_string()))
     }
 }
 

@@ -6,6 +6,7 @@
 mod causes;
 mod failures;
 pub(crate) mod hosts;
+mod nvme;
 mod pools;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::assessment::{Assessment, Impact, Safety};
 use mdm_api::command::Alert;
 use mdm_api::control::DeviceReport;
-use mdm_api::ids::{DeviceId, VolumeId};
+use mdm_api::ids::{DeviceId, SdcId, SdtId, VolumeId};
 use mdm_api::model::Volume;
 
 use crate::affected::volumes_in;
@@ -58,6 +59,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) volumes: BTreeMap<VolumeId, Impact>,
     /// Requests that hang at clients, for a reason that the pools do not show.
     pub(crate) hangs: Vec<Hang>,
+    /// NVMe hosts without a working target, each with a target that it has used, and its volumes.
+    pub(crate) pathless: BTreeMap<SdcId, (SdtId, Vec<VolumeId>)>,
     /// Devices with blocks that no copy has, how many, and the volumes that show them.
     pub(crate) lost_blocks: BTreeMap<DeviceId, (u64, Vec<&'a Volume>)>,
     /// All other groups have their copies in sync, on devices without any trouble.
@@ -90,6 +93,7 @@ impl<'a> Facts<'a> {
             pools: Vec::new(),
             volumes: BTreeMap::new(),
             hangs,
+            pathless: BTreeMap::new(),
             lost_blocks: BTreeMap::new(),
             troubled: state.busy_pgs_or_naming(unsound.map(|row| row.id)),
         };
@@ -115,6 +119,7 @@ impl<'a> Facts<'a> {
         for hang in &self.hangs {
             self.volumes.entry(hang.volume).or_insert(Impact::HangsAtClient);
         }
+        self.find_pathless();
         for row in self.survey.all().iter().filter(|row| row.is_fit && row.copies > 0) {
             let Some(report) = row.report.filter(|report| report.lost_blocks > 0) else { continue };
             let volumes = state.volumes().values().filter(|volume| volume.pool == row.device.pool && !volume.removing);

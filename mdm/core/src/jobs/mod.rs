@@ -245,7 +245,9 @@ impl State {
 
     /// The clients to which users have mapped the volume.
     pub(crate) fn users_of(&self, volume: VolumeId) -> impl Iterator<Item = SdcId> {
-        self.mappings_of(volume).filter(|mapping| mapping.job.is_none() && !mapping.revoked).map(|mapping| mapping.sdc)
+        let users = self.mappings_of(volume).filter(|mapping| mapping.job.is_none() && !mapping.revoked);
+        // NVMe hosts run no jobs.
+        users.map(|mapping| mapping.sdc).filter(|sdc| !self.is_nvme_host(*sdc))
     }
 
     /// What `scli` 0.2.0 has created for moves, each with the volume that was to be moved.

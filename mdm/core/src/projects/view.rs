@@ -5,6 +5,7 @@ use mdm_api::command::SystemView;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::Volume;
+use mdm_api::nvme::NvmeView;
 use mdm_api::policy::PolicyView;
 
 use crate::State;
@@ -49,6 +50,7 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
         assessment: view.assessment.map(|assessment| restrict_assessment(assessment, is_own)),
         projects: kept(view.projects, |one| one.name == project),
         scope: Some(project.to_owned()),
+        nvme: NvmeView { namespaces: kept(view.nvme.namespaces, |one| is_own(&one.volume)), ..view.nvme },
         fault_sets: Vec::new(),
         sds: Vec::new(),
         devices: Vec::new(),

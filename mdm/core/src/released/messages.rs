@@ -158,6 +158,7 @@ fn system() -> Box<SystemView> {
         policies: vec![],
         projects: Vec::new(),
         scope: None,
+        nvme: Default::default(),
     })
 }
 

@@ -10,6 +10,7 @@ mod commands;
 mod hardware;
 mod jobs;
 mod messages;
+mod nvme;
 mod projects;
 mod records;
 mod state;

@@ -122,7 +122,14 @@ pub(super) fn device() -> Device {
 }
 
 pub(super) fn sdc() -> Sdc {
-    Sdc { id: SdcId(9), guid: Guid([9; 16]), name: Some(text("host1")), address: text("10.0.0.9:0"), ip: None }
+    Sdc {
+        id: SdcId(9),
+        guid: Guid([9; 16]),
+        name: Some(text("host1")),
+        address: text("10.0.0.9:0"),
+        ip: None,
+        nvme: None,
+    }
 }
 
 pub(super) fn volume() -> Volume {

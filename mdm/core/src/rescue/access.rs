@@ -12,7 +12,8 @@ impl Rescue {
         }
         let sds = state.sds.values().map(|sds| (sds.id.0, sds.incarnation.is_some()));
         let sdcs = state.sdcs.values().map(|sdc| (sdc.id.0, !sdc.address.is_empty()));
-        let daemons: Vec<(u64, bool)> = sds.chain(sdcs).chain([(self.mdm.0, true)]).collect();
+        let sdts = state.targets().values().map(|sdt| (sdt.id.0, sdt.has_joined));
+        let daemons: Vec<(u64, bool)> = sds.chain(sdcs).chain(sdts).chain([(self.mdm.0, true)]).collect();
         (state.trust.certificates, state.trust.accepted_from) = Default::default();
         for (daemon, has_run) in daemons {
             let (known, revoked_before) = (self.log.end.trust.certificates.get(&daemon), self.revoked_before(daemon));
@@ -42,7 +43,9 @@ impl Rescue {
     /// The authority is new. The servers that were heard have certificates without numbers; all other daemons must join again.
     fn let_all_join(&self, state: &mut State) {
         let servers = state.sds.keys().filter(|sds| !self.told.contains_key(sds)).map(|sds| sds.0);
-        state.join_status.extend(servers.chain(state.sdcs.keys().map(|sdc| sdc.0)).map(|id| (id, JoinStatus::Reset)));
+        let clients = state.sdcs.values().filter(|sdc| sdc.nvme.is_none()).map(|sdc| sdc.id.0);
+        let targets = state.nvme.targets.keys().map(|sdt| sdt.0);
+        state.join_status.extend(servers.chain(clients).chain(targets).map(|id| (id, JoinStatus::Reset)));
         if let Some(notes) = state.system.as_mut().and_then(|record| record.system.rescue_notes.as_mut()) {
             notes.revoked_before.clear();
         }

@@ -36,6 +36,8 @@ impl State {
         state.sdcs.clear();
         state.volumes = Volumes::default();
         state.mappings.clear();
+        state.nvme.targets.clear();
+        state.nvme.namespaces.clear();
         state.pgs = Groups::default();
         for object in map.objects().cloned() {
             match object {
@@ -59,8 +61,10 @@ impl State {
                     let known = self.pgs.get(&config.pg).filter(|known| known.config == config).cloned();
                     state.pgs.put(known.unwrap_or_else(|| record_of(config)));
                 }
-                // Each server knows those of its own domain alone.
-                MapObject::DomainKey(_) => {}
+                MapObject::Sdt(target) => drop(state.nvme.targets.insert(target.id, target)),
+                MapObject::Namespace(namespace) => drop(state.nvme.namespaces.insert(namespace.volume, namespace)),
+                // Each server knows only the keys of its own domain, and no secrets of hosts.
+                MapObject::DomainKey(_) | MapObject::HostSecrets(_) => {}
             }
         }
         let State { sds, .. } = &state;
@@ -101,6 +105,7 @@ impl State {
     /// Only tasks remain whose pools and devices are there.
     fn forget_tasks(&mut self) {
         self.job_runners.retain(|sdc| self.sdcs.contains_key(sdc));
+        self.nvme.secrets.retain(|host, _| self.sdcs.contains_key(host));
         let Self { pools, devices, growing, replaced, disks, comparisons, .. } = self;
         growing.retain(|pool, _| pools.contains_key(pool));
         comparisons.retain(|pool, _| pools.contains_key(pool));
@@ -149,6 +154,7 @@ impl Rescue {
         self.renew_access(&mut state);
         self.adopt_layers(&mut state, at_s);
         state.add_lost_projects();
+        state.nvme.skip_lost_nsids();
         state.fail_jobs("the metadata managers were rescued while it ran", at_s);
         if let Some(record) = &mut state.system {
             record.system.rescue_notes.get_or_insert_default().rescued_at = state.revision;
@@ -189,6 +195,7 @@ impl Rescue {
         let told = self.told.values().map(|told| told.incarnation.unwrap_or_default().0);
         let keys = self.keys.values().flat_map(|(_, keys)| keys).map(|key| key.id.0);
         let rest = state.sdcs.keys().map(|id| id.0).chain(state.mdms.keys().map(|id| id.0));
+        let rest = rest.chain(state.targets().keys().map(|id| id.0));
         let trees = self.reported_layers().map(|layer| layer.vtree.0);
         let all = sds.chain(trees).chain(devices).chain(volumes).chain(told).chain(keys).chain(rest);
         all.max_by_key(|id| id.rotate_right(32)).unwrap_or_default()
@@ -276,6 +283,7 @@ fn map_keys(state: &State) -> Vec<MapKey> {
     keys.extend(state.mappings.keys().map(|(volume, sdc)| MapKey::Mapping(*volume, *sdc)));
     keys.extend(state.pgs.keys().map(|id| MapKey::Pg(*id)));
     keys.extend(state.keys.keys().map(|id| MapKey::DomainKey(*id)));
+    keys.extend(state.nvme.keys());
     keys
 }
 

@@ -1,9 +1,9 @@
 //! The map as followers see it, and the deltas between its revisions.
 //!
 //! A data server sees everything but the keys of other protection domains. A client sees no keys, and of clients, mappings and volumes
-//! only its own. So most of a delta is the same for all followers, and is built only once.
+//! only its own; an NVMe target sees those of all NVMe hosts. So most of a delta is the same for all followers, and is built only once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mdm_api::epoch::Revision;
@@ -71,6 +71,8 @@ struct Since {
     mappings: Vec<(SdcId, VolumeId)>,
     /// Keys of protection domains.
     keys: Vec<MapKey>,
+    /// What NVMe targets get besides, once one has asked.
+    targets: Option<MapDelta>,
 }
 
 /// Builds the deltas of a state for many followers, and keeps what they share.
@@ -111,6 +113,7 @@ impl Deltas {
             }
             MapView::Sdc(sdc) if is_whole => rest.changed.extend(state.objects_of(sdc, &since.mappings)),
             MapView::Sdc(sdc) => since.own.get(&sdc).into_iter().for_each(|own| append(&mut rest, own)),
+            MapView::Sdt(_) => append(&mut rest, since.targets.get_or_insert_with(|| state.of_targets(from))),
         }
         (parts.clone(), rest)
     }
@@ -118,7 +121,12 @@ impl Deltas {
 
 /// True if every follower sees the object.
 fn is_public(key: &MapKey) -> bool {
-    !matches!(key, MapKey::Sdc(_) | MapKey::Volume(_) | MapKey::Mapping(..) | MapKey::DomainKey(_))
+    !matches!(key, MapKey::Sdc(_) | MapKey::Volume(_) | MapKey::Mapping(..) | MapKey::Sdt(_) | MapKey::Namespace(_))
+        && !is_secret(key)
+}
+
+fn is_secret(key: &MapKey) -> bool {
+    matches!(key, MapKey::DomainKey(_) | MapKey::HostSecrets(_))
 }
 
 fn sent(shared: Shared) -> (Parts, MapDelta) {
@@ -148,6 +156,7 @@ impl State {
             own: self.of_clients(&changed, &removed),
             mappings: Vec::new(),
             keys,
+            targets: None,
         }
     }
 
@@ -171,6 +180,7 @@ impl State {
             own: BTreeMap::new(),
             mappings,
             keys: self.keys.keys().copied().map(MapKey::DomainKey).collect(),
+            targets: None,
         }
     }
 
@@ -184,7 +194,7 @@ impl State {
     fn common(&self, changed: &[MapKey], removed: &[MapKey], unshared_max: usize) -> Common {
         let shared = |is_for_all: bool| {
             let is_meant = |key: &MapKey| is_public(key) == is_for_all;
-            let changed = changed.iter().copied().filter(|key| is_meant(key) && !matches!(key, MapKey::DomainKey(_)));
+            let changed = changed.iter().copied().filter(|key| is_meant(key) && !is_secret(key));
             let changed = changed.filter_map(|key| self.object(key)).collect();
             let removed = removed.iter().copied().filter(is_meant).collect();
             Shared::of(MapDelta { changed, removed, ..MapDelta::default() }, unshared_max)
@@ -214,6 +224,24 @@ impl State {
         all
     }
 
+    /// What NVMe targets see of the changes after a revision, apart from public objects. A volume comes with its namespace.
+    fn of_targets(&self, from: Revision) -> MapDelta {
+        let own = |key: MapKey| match key {
+            MapKey::Sdt(_) | MapKey::HostSecrets(_) => [Some(key), None],
+            MapKey::Namespace(volume) => [Some(key), Some(MapKey::Volume(volume))],
+            MapKey::Volume(volume) => [self.nvme.namespaces.contains_key(&volume).then_some(key), None],
+            MapKey::Sdc(sdc) | MapKey::Mapping(_, sdc) => [self.is_nvme_host(sdc).then_some(key), None],
+            _ => [None, None],
+        };
+        let changed: BTreeSet<MapKey> = self.changes.changed_since(from).flat_map(own).flatten().collect();
+        let is_meant = |key: &MapKey| from != Revision(0) && !is_public(key) && !matches!(key, MapKey::DomainKey(_));
+        MapDelta {
+            changed: changed.into_iter().filter_map(|key| self.object(key)).collect(),
+            removed: self.changes.removed_since(from).filter(is_meant).collect(),
+            ..MapDelta::default()
+        }
+    }
+
     /// All that a client sees, apart from public objects.
     fn objects_of(&self, sdc: SdcId, mappings: &[(SdcId, VolumeId)]) -> impl Iterator<Item = MapObject> {
         let own =
@@ -236,6 +264,7 @@ impl State {
             MapKey::Mapping(volume, sdc) => MapObject::Mapping(self.mappings.get(&(volume, sdc))?.clone()),
             MapKey::Pg(id) => MapObject::Pg(self.pgs.get(&id)?.config.clone()),
             MapKey::DomainKey(id) => MapObject::DomainKey(self.keys.get(&id)?.clone()),
+            MapKey::Sdt(_) | MapKey::Namespace(_) | MapKey::HostSecrets(_) => self.nvme.object(key)?,
         })
     }
 }

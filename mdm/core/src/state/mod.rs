@@ -25,6 +25,7 @@ use crate::audit::Audit;
 use crate::command::{NewToken, TaskSession, is_first};
 use crate::events::Events;
 use crate::jobs::Job;
+use crate::nvme::NvmeState;
 use crate::policies::PolicyRecord;
 use crate::projects::Project;
 
@@ -183,6 +184,8 @@ pub struct State {
     /// By name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) projects: BTreeMap<String, Project>,
+    #[serde(default, skip_serializing_if = "NvmeState::is_unset")]
+    pub(crate) nvme: NvmeState,
 }
 
 fn is_unset(time_s: &u64) -> bool {

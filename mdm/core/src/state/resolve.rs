@@ -142,7 +142,7 @@ impl State {
         is_sdc,
         SdcNotFound,
         "Could not find the SDC",
-        "`scli sdc list` shows all",
+        "`scli sdc list` shows all, and `scli nvme-host list` the NVMe hosts",
         "SDC"
     );
 
@@ -211,5 +211,5 @@ pub(crate) fn is_at(address: &str, text: &str) -> bool {
 fn is_sdc(sdc: &Sdc, text: &str) -> bool {
     sdc.name.as_deref() == Some(text)
         || text.parse::<Guid>().is_ok_and(|guid| guid == sdc.guid)
-        || is_at(&sdc.address, text)
+        || sdc.nvme.as_ref().map_or_else(|| is_at(&sdc.address, text), |host| host.nqn == text)
 }

@@ -122,6 +122,7 @@ impl State {
         let sds = sds.map(|sds| format!("SDS '{}'", sds.name));
         let sdcs = self.sdcs.values().filter(|sdc| lacks(sdc.id.0, !sdc.address.is_empty()));
         let sdcs = sdcs.map(|sdc| format!("SDC '{}'", sdc.name.clone().unwrap_or_else(|| sdc.id.to_string())));
-        Some(mdms.chain(sds).chain(sdcs).collect())
+        let sdts = self.targets().values().filter(|sdt| lacks(sdt.id.0, sdt.has_joined));
+        Some(mdms.chain(sds).chain(sdcs).chain(sdts.map(|sdt| format!("SDT '{}'", sdt.name))).collect())
     }
 }

@@ -141,6 +141,7 @@ fn use_up(site: &mut Site, secret: &str, invited: &Invited) {
         Invited::Sds(_) | Invited::Hosts => sds("sds1"),
         Invited::Sdc(_) => sdc(7),
         Invited::Mdm => mdm(3),
+        Invited::Sdt(name) => JoinRole::Sdt { name: name.0.clone() },
     };
     let role = site.join(secret, by).unwrap();
     if !matches!(role, PeerRole::Mdm(_)) {

@@ -5,10 +5,11 @@ use std::path::Path;
 use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, Query};
 use mdm_api::control::{JoinRole, PeerRole, Request, RequestError, Response};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{Guid, SdcId, SdsId, VolumeId};
+use mdm_api::ids::{Guid, SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::io::IoReport;
 use mdm_api::model::UserRole;
+use mdm_api::nvme::{IpRole, NvmeCommand, TargetCommand};
 use mdm_api::verbs::VERBS;
 
 use crate::rights::{Accounts, ROLES};
@@ -24,6 +25,7 @@ enum Caller {
     Stranger,
     Joiner,
     Sdc,
+    Sdt,
     Sds,
     Mdm,
     Person(UserRole),
@@ -31,7 +33,7 @@ enum Caller {
 
 impl Caller {
     fn all() -> Vec<Self> {
-        let daemons = [Self::Stranger, Self::Joiner, Self::Sdc, Self::Sds, Self::Mdm];
+        let daemons = [Self::Stranger, Self::Joiner, Self::Sdc, Self::Sdt, Self::Sds, Self::Mdm];
         daemons.into_iter().chain(ROLES.map(Self::Person)).collect()
     }
 
@@ -40,6 +42,7 @@ impl Caller {
             Self::Stranger => "not logged in".to_owned(),
             Self::Joiner => "join token".to_owned(),
             Self::Sdc => "SDC".to_owned(),
+            Self::Sdt => "SDT".to_owned(),
             Self::Sds => "SDS".to_owned(),
             Self::Mdm => "MDM".to_owned(),
             Self::Person(role) => format!("{role:?}"),
@@ -52,6 +55,7 @@ struct Site {
     accounts: Accounts,
     sds: SdsId,
     sdc: SdcId,
+    sdt: SdtId,
     /// The secret of a token for a new client.
     secret: String,
 }
@@ -71,9 +75,17 @@ impl Site {
         let (name, addresses) = ("sds1".to_owned(), vec!["h1:7072".to_owned()]);
         let sds = SdsId(made(AdminCommand::AddSds { name, protection_domain: None, fault_set: None, addresses }));
         let sdc = SdcId(made(AdminCommand::AddSdc { guid: GUID, name: None }));
+        let (name, ips) = ("sdt1".to_owned(), vec![([10, 0, 9, 9].into(), IpRole::default())]);
+        let sdt = SdtId(made(AdminCommand::Nvme(NvmeCommand::AddTarget {
+            name,
+            protection_domain: None,
+            ips,
+            nvme_port: 4420,
+            discovery_port: 0,
+        })));
         let leader = accounts.leader;
         let secret = accounts.world.token(leader, TokenOrder { invited: Invited::Hosts, ..TokenOrder::default() });
-        Self { accounts, sds, sdc, secret }
+        Self { accounts, sds, sdc, sdt, secret }
     }
 
     /// One of each: all that `scli` asks, and what only programs say.
@@ -109,6 +121,8 @@ impl Site {
             Request::Query(Query::Scope),
             daemon(901, register_sds),
             daemon(902, register_sdc),
+            daemon(905, DaemonCommand::Target { sdt: self.sdt, command: TargetCommand::Register }),
+            Request::Target(Default::default()),
             Request::Present,
             Request::Tasks(Default::default()),
             Request::Io(IoReport { span_ms: 5000, ..IoReport::default() }),
@@ -130,6 +144,7 @@ impl Site {
             Caller::Person(_) | Caller::Stranger => PeerRole::Tool,
             Caller::Joiner => PeerRole::Joiner,
             Caller::Sdc => PeerRole::Sdc(self.sdc),
+            Caller::Sdt => PeerRole::Sdt(self.sdt),
             Caller::Sds => PeerRole::Sds(self.sds),
             Caller::Mdm => PeerRole::Mdm(leader),
         };
@@ -166,8 +181,9 @@ fn name(request: &Request) -> String {
             ..
         }
         | Request::Present
-        | Request::Io(_)
-        | Request::Credential { .. } => "use its own mappings",
+        | Request::Io(_) => "use its own mappings",
+        Request::Credential { .. } => "get tickets for what it has opened",
+        Request::Daemon { command: DaemonCommand::Target { .. }, .. } | Request::Target(_) => "use the mappings of NVMe hosts",
         Request::Daemon { command: DaemonCommand::ReportTask { .. }, .. } | Request::Tasks(_) => "run its own jobs",
         Request::Daemon { .. } => "report of its own devices and groups",
         Request::Join { .. } => "join",

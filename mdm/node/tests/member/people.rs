@@ -6,6 +6,7 @@ use mdm_api::control::{PeerRole, Request, RequestError, Response};
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::MdmId;
 use mdm_api::model::UserRole;
+use mdm_api::nvme::NvmeCommand;
 use mdm_api::verbs::{Call, VERBS, Values};
 use mdm_node::{ConnectionId, SESSION_IDLE_S, SESSION_S};
 
@@ -73,13 +74,18 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
         let what = format!("{} {}", verb.noun, verb.verb);
         let mut values = Values::default();
         for argument in verb.arguments {
-            values.set(argument.name, argument.kind.sample().to_owned());
+            let prefix = if argument.name == "nqn" { "nqn." } else { "" };
+            values.set(argument.name, format!("{prefix}{}", argument.kind.sample()));
         }
         let password_hash = password_hash.clone();
         let request = match (verb.make)(&values).unwrap() {
             Call::Change(command) => admin(request_id, command),
             Call::Account(change) => admin(request_id, change.command(password_hash)),
             Call::MaintainHost(sds, _) => admin(request_id, AdminCommand::EndMaintenance { sds }),
+            Call::SetHostSecrets { host, force, .. } => admin(
+                request_id,
+                AdminCommand::Nvme(NvmeCommand::SetHostSecrets { host, of_host: None, of_targets: None, force }),
+            ),
             Call::JoinToken(_) => Request::JoinToken,
             Call::List
             | Call::Show(_)

@@ -17,7 +17,7 @@ use crate::rights::{hash, request};
 use crate::system::System;
 
 /// Everything of the other project has this in its name.
-const SECRET: &str = "secret";
+const SECRET: &str = "classified";
 const NO_VOLUME: VolumeId = VolumeId(0x7777_7777_7777_7777);
 
 /// The projects `web` and `secret`, each with an account and a volume of its name. The latter is mapped, and has a locked snapshot.
@@ -127,7 +127,7 @@ fn no_verb_reveals_or_changes_anything_of_another_project() {
     let ids = site.others.map(|id| id.to_string());
     let objects = [
         (SECRET, "nothing"),
-        ("secret-1", "nothing"),
+        ("classified-1", "nothing"),
         (&ids[0], &NO_VOLUME.to_string()),
         (&ids[1], &NO_VOLUME.to_string()),
     ];
@@ -163,7 +163,7 @@ fn a_cached_list_follows_the_volumes_that_enter_and_leave_the_project() {
     site.system.admin(add_volume("unrelated"));
     let (next, from, changed, removed) = site.since(start);
     assert_eq!((from, changed, removed), (start, vec![], vec![site.own]));
-    site.system.admin(Admin::SetVolumeProject { volume: "secret-1".into(), project: Some("web".into()) });
+    site.system.admin(Admin::SetVolumeProject { volume: "classified-1".into(), project: Some("web".into()) });
     let (_, _, mut changed, removed) = site.since(next);
     changed.sort();
     site.others.sort();

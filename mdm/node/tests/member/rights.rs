@@ -6,6 +6,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::MdmId;
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::model::UserRole::{self, Administrator, Configure, Monitor, Security, SuperUser};
+use mdm_api::nvme::NvmeCommand;
 use mdm_api::verbs::{Call, VERBS, Values, Verb};
 use mdm_node::ConnectionId;
 
@@ -77,6 +78,10 @@ pub fn request(verb: &Verb, values: &Values, request_id: u128) -> Request {
         Call::List if verb.noun == "user" => Request::Query(Query::Users),
         Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
         Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status => Request::Query(Query::System),
+        Call::SetHostSecrets { host, force, .. } => admin(
+            request_id,
+            AdminCommand::Nvme(NvmeCommand::SetHostSecrets { host, of_host: None, of_targets: None, force }),
+        ),
         Call::TestReceivers => Request::TestReceivers,
         Call::JoinToken(order) => Request::NewJoinToken(order),
         Call::Events { filter, .. } => Request::Query(Query::Events(filter)),

@@ -80,6 +80,7 @@ async fn changed(mut maps: watch::Receiver<Arc<ClusterMap>>) -> watch::Receiver<
 pub(super) enum Command {
     Open {
         volume: VolumeId,
+        sdc: SdcId,
         opening: Opening,
         policy: Policy,
         answer: oneshot::Sender<Result<(u16, watch::Receiver<VolumeState>), IoError>>,
@@ -100,6 +101,10 @@ pub(super) enum Command {
         answer: oneshot::Sender<Stats>,
     },
     Waiting(oneshot::Sender<Vec<Waiting>>),
+    SessionWaiting {
+        session_index: u16,
+        answer: oneshot::Sender<Option<Waiting>>,
+    },
     TakeTimes(oneshot::Sender<Vec<(VolumeId, ReadWrite<ClientTimes>)>>),
     Close {
         session_index: u16,
@@ -353,8 +358,8 @@ impl EventLoop {
 
     fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Open { volume, opening, policy, answer } => {
-                let opened = self.add_session(volume, opening, policy);
+            Command::Open { volume, sdc, opening, policy, answer } => {
+                let opened = self.add_session((volume, sdc), opening, policy);
                 if let Err(Ok((session_index, _))) = answer.send(opened) {
                     self.close(session_index); // nobody waits for it any more
                 }
@@ -377,6 +382,11 @@ impl EventLoop {
                     // A caller that has gone away does not want it.
                     let _ = answer.send(entry.lending.added_to(entry.session.stats()));
                 }
+            }
+            Command::SessionWaiting { session_index, answer } => {
+                // A caller that has gone away does not want it.
+                let _ =
+                    answer.send(self.sessions.get(&session_index).and_then(|entry| entry.session.waiting(self.now)));
             }
             Command::Waiting(answer) => {
                 // A guest gives back the reads that hang.
@@ -404,7 +414,7 @@ impl EventLoop {
 
     fn add_session(
         &mut self,
-        volume: VolumeId,
+        (volume, sdc): (VolumeId, SdcId),
         opening: Opening,
         policy: Policy,
     ) -> Result<(u16, watch::Receiver<VolumeState>), IoError> {
@@ -413,7 +423,7 @@ impl EventLoop {
             .find(|session_index| !self.sessions.contains_key(session_index))
             .ok_or(IoError::Busy)?;
         let generation = opening.generation;
-        let identity = Identity { volume, sdc: self.sdc, generation, session_index, first_tag: self.tag_floor };
+        let identity = Identity { volume, sdc, generation, session_index, first_tag: self.tag_floor };
         let session = Session::new(identity, policy, &self.map)?;
         let pool = session.pool();
         let state = VolumeState { size_bytes: session.size_bytes(), access: session.access(), failed: None };

@@ -116,11 +116,21 @@ impl Client {
 
     /// Opens a volume that is mapped to this client: a new session, which fences older ones of this client.
     pub async fn open(&self, volume: VolumeId, policy: Policy) -> Result<Volume, OpenError> {
-        let opening = self.cluster.open(volume).await?;
+        self.open_for(self.sdc, volume, self.cluster.open(volume).await?, policy).await
+    }
+
+    /// Starts the session of a mapping that the caller has opened. The ticket names this client as its bearer.
+    pub async fn open_for(
+        &self,
+        sdc: SdcId,
+        volume: VolumeId,
+        opening: Opening,
+        policy: Policy,
+    ) -> Result<Volume, OpenError> {
         let mut map = self.cluster.map();
         let shown = map.wait_for(|map| {
             map.volume(volume).is_some()
-                && map.mapping(volume, self.sdc).is_some_and(|mapping| mapping.generation >= opening.generation)
+                && map.mapping(volume, sdc).is_some_and(|mapping| mapping.generation >= opening.generation)
         });
         tokio::time::timeout(MAP_TIMEOUT, shown)
             .await
@@ -128,7 +138,7 @@ impl Client {
             .map_err(|_| OpenError::Io(IoError::Closed))?;
         let (answer, answered) = oneshot::channel();
         let generation = opening.generation;
-        let command = Command::Open { volume, opening, policy, answer };
+        let command = Command::Open { volume, sdc, opening, policy, answer };
         self.commands.send(command).await.map_err(|_| IoError::Closed)?;
         let (session_index, state) = answered.await.map_err(|_| IoError::Closed)??;
         let give_up = policy.give_up_ms.map(Duration::from_millis);

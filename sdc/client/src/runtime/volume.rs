@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mdm_api::epoch::AttachGeneration;
 use mdm_api::ids::VolumeId;
+use mdm_api::io::Waiting;
 use mdm_api::model::AccessMode;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -190,6 +191,11 @@ impl Volume {
         self.submit(IoRequest::Zero { offset, length }).await.map(drop)
     }
 
+    /// See [`IoRequest::CompareWrite`].
+    pub async fn compare_write(&self, offset: u64, expected: Bytes, data: Bytes) -> Result<(), IoError> {
+        self.submit(IoRequest::CompareWrite { offset, expected, data }).await.map(drop)
+    }
+
     /// For each 4 KiB block that the range touches: does it hold data? At most [`crate::limits::STATUS_BYTES_MAX`].
     pub async fn status(&self, offset: u64, length: u64) -> Result<Vec<bool>, IoError> {
         self.ask_status(IoRequest::Status { offset, length, since: None }).await
@@ -217,6 +223,14 @@ impl Volume {
     pub async fn stats(&self) -> Result<Stats, IoError> {
         let (answer, answered) = oneshot::channel();
         let command = Command::Stats { session_index: self.inner.session_index, answer };
+        self.inner.commands.send(command).await.map_err(|_| IoError::Closed)?;
+        answered.await.map_err(|_| IoError::Closed)
+    }
+
+    /// What hangs, if anything.
+    pub async fn waiting(&self) -> Result<Option<Waiting>, IoError> {
+        let (answer, answered) = oneshot::channel();
+        let command = Command::SessionWaiting { session_index: self.inner.session_index, answer };
         self.inner.commands.send(command).await.map_err(|_| IoError::Closed)?;
         answered.await.map_err(|_| IoError::Closed)
     }

@@ -20,7 +20,10 @@ const DISCARDS_MAX: usize = CONNECTION_REQUESTS_MAX / 4;
 type Change = (u16, u32, RequestNumber);
 
 fn change_of(request: &ClientRequest) -> Option<Change> {
-    let (ClientOperation::Write { identity, .. } | ClientOperation::Zero { identity, .. }) = &request.operation else {
+    let (ClientOperation::Write { identity, .. }
+    | ClientOperation::Zero { identity, .. }
+    | ClientOperation::CompareWrite { identity, .. }) = &request.operation
+    else {
         return None;
     };
     Some((Session::index_of(request.tag), request.pg.index, identity.request))

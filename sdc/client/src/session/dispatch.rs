@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use mdm_api::epoch::{Nanos, SnapSeq};
 use mdm_api::ids::{PgId, SdsId};
 use sds_api::block::ChunkId;
+use sds_api::checksum::crc32c;
 use sds_api::client::ClientRequest;
 use sds_api::client_codec::piece_checksums;
 use sds_api::open::OpenRefusal;
@@ -33,6 +35,10 @@ impl Session {
                     let start = (operation.next - offset) as usize;
                     let data = data.slice(start..start + part.length as usize);
                     Work::Write { checksums: piece_checksums(part.offset, [&data]), data }
+                }
+                IoRequest::CompareWrite { expected, data, .. } => {
+                    let both = Bytes::from([&expected[..], data].concat());
+                    Work::CompareWrite { checksum: crc32c(&both), both }
                 }
                 IoRequest::Flush => return,
             };

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::operation::{NoSpacePolicy, Outcome};
+use super::operation::{NoSpacePolicy, Operation, Outcome};
 use super::piece::{Slot, State};
 use super::{Ready, Session, Step};
 use crate::io::{IoError, IoId};
@@ -44,7 +44,7 @@ impl Session {
 
     /// The discards that wait for a write.
     fn discards_behind(&self, write: IoId) -> impl Iterator<Item = Range<u64>> {
-        let is_write = self.operations.get(write).is_some_and(|operation| operation.discard().is_none());
+        let is_write = self.operations.get(write).is_some_and(Operation::may_be_passed);
         let behind = self.order.dependents(write).iter().filter(move |_| is_write);
         behind.filter_map(|id| self.operations.get(*id)?.discard())
     }
@@ -58,9 +58,8 @@ impl Session {
         }
         let numbered = self.pieces.iter().filter(|(_, piece)| piece.number.is_some());
         let under_way: BTreeSet<IoId> = numbered.map(|(_, piece)| piece.io).collect();
-        let is_passed = |id: IoId| {
-            !under_way.contains(&id) && self.operations.get(id).is_some_and(|operation| operation.discard().is_none())
-        };
+        let is_passed =
+            |id: IoId| !under_way.contains(&id) && self.operations.get(id).is_some_and(Operation::may_be_passed);
         let mut passed = BTreeSet::new();
         for (write, discard) in self.order.reverse(is_passed, |id| discards.contains(&id)) {
             passed.insert(write);

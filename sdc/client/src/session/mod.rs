@@ -38,6 +38,7 @@ use mdm_api::ids::{SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
+use sds_api::block::BLOCK_BYTES;
 
 use crate::io::{IoError, IoId, IoRequest};
 use crate::limits::{
@@ -326,6 +327,8 @@ impl Session {
         }
         let length_max = match request {
             IoRequest::Read { .. } | IoRequest::Write { .. } => IO_BYTES_MAX as u64,
+            IoRequest::CompareWrite { expected, .. } if expected.len() as u64 != length => 0,
+            IoRequest::CompareWrite { .. } => BLOCK_BYTES as u64 - offset % BLOCK_BYTES as u64,
             IoRequest::Status { .. } => STATUS_BYTES_MAX,
             IoRequest::Zero { .. } | IoRequest::Flush => u64::MAX,
         };
@@ -528,7 +531,7 @@ impl Session {
         match request {
             _ if !good => stats.errors += 1,
             IoRequest::Read { .. } => (stats.reads, stats.bytes_read) = (stats.reads + 1, stats.bytes_read + length),
-            IoRequest::Write { .. } => {
+            IoRequest::Write { .. } | IoRequest::CompareWrite { .. } => {
                 (stats.writes, stats.bytes_written) = (stats.writes + 1, stats.bytes_written + length);
             }
             IoRequest::Zero { .. } => stats.zeros += 1,

@@ -77,6 +77,11 @@ impl Operation {
         is_whole_blocks(offset, length).then_some(offset..offset + length)
     }
 
+    /// True if a later discard may go first. A compare-and-write must see the content before it.
+    pub fn may_be_passed(&self) -> bool {
+        self.discard().is_none() && !matches!(self.request, IoRequest::CompareWrite { .. })
+    }
+
     /// A later discard of these bytes is done.
     pub fn note_discarded(&mut self, bytes: Range<u64>) {
         let contains = |outer: &Range<u64>, inner: &Range<u64>| outer.start <= inner.start && inner.end <= outer.end;
@@ -118,7 +123,9 @@ impl Operation {
         Ok(match self.request {
             IoRequest::Read { .. } => IoOutput::Data(data),
             IoRequest::Status { .. } => IoOutput::Status(status),
-            IoRequest::Write { .. } | IoRequest::Zero { .. } | IoRequest::Flush => IoOutput::Done,
+            IoRequest::Write { .. } | IoRequest::Zero { .. } | IoRequest::CompareWrite { .. } | IoRequest::Flush => {
+                IoOutput::Done
+            }
         })
     }
 }

@@ -32,6 +32,7 @@ pub(super) type Slot = usize;
 pub(super) enum Work {
     Read,
     Write { data: Bytes, checksums: Checksums },
+    CompareWrite { both: Bytes, checksum: u32 },
     Zero,
     Status { since: Option<VolumeId> },
 }
@@ -94,7 +95,7 @@ pub(super) struct Piece {
 impl Piece {
     /// True if it changes the volume.
     pub fn changes(&self) -> bool {
-        matches!(self.work, Work::Write { .. } | Work::Zero)
+        matches!(self.work, Work::Write { .. } | Work::Zero | Work::CompareWrite { .. })
     }
 
     /// Its bytes in the volume.
@@ -132,6 +133,9 @@ impl Piece {
             Work::Read => ClientOperation::Read { offset, length },
             Work::Status { since } => ClientOperation::Status { offset, length, since: *since },
             Work::Zero => ClientOperation::Zero { identity: identity(), offset, length },
+            Work::CompareWrite { both, checksum } => {
+                ClientOperation::CompareWrite { identity: identity(), offset, checksum: *checksum, both: both.clone() }
+            }
             Work::Write { data, checksums } => ClientOperation::Write {
                 identity: identity(),
                 offset,

@@ -70,6 +70,11 @@ impl Session {
             ClientError::Damaged => self.damaged(step, slot),
             ClientError::NoSpace => self.no_space(step, slot),
             ClientError::Medium => self.complete_piece(step, slot, Err(IoError::Medium)),
+            // A server does not remember a refusal, so a copy that is still on its way could match later.
+            ClientError::Miscompare => {
+                let is_in_doubt = self.pieces.get(slot).is_some_and(|piece| piece.has_lost_send);
+                self.complete_piece(step, slot, Err(if is_in_doubt { IoError::TimedOut } else { IoError::Miscompare }));
+            }
             // F24: only late copies are below the watermark, and their tags are not waited for. Of a request that is
             // waited for this says that the server lost count: nobody can tell whether it took effect.
             ClientError::Forgotten => {
@@ -197,7 +202,7 @@ fn accept(piece: &Piece, answer: ClientAnswer) -> Result<Outcome, Misfit> {
             }
             Ok(Outcome::Data(data))
         }
-        (Work::Write { .. } | Work::Zero, ClientAnswer::Done) => Ok(Outcome::Nothing),
+        (Work::Write { .. } | Work::Zero | Work::CompareWrite { .. }, ClientAnswer::Done) => Ok(Outcome::Nothing),
         (Work::Status { .. }, ClientAnswer::Status(blocks)) => {
             let expected = BlockRange::touching(piece.offset, piece.length).map(|range| usize::from(range.count()));
             if expected == Some(blocks.len()) { Ok(Outcome::Status(blocks)) } else { Err(Misfit::Protocol) }

@@ -1,9 +1,11 @@
 //! Hosts: the shell around each production core, in place of the daemons.
 
 pub mod control;
+pub mod initiator;
 pub mod links;
 pub mod mdm;
 pub mod operator;
+pub mod queue;
 pub mod sdc;
 pub mod sds;
 pub mod stored_map;
@@ -17,7 +19,7 @@ pub enum Host {
     Mdm(Box<mdm::MdmHost>),
     /// A data server.
     Sds(Box<sds::SdsHost>),
-    /// A data client with its workload.
+    /// A data client or an NVMe host with its workload, or an NVMe target.
     Sdc(Box<sdc::SdcHost>),
     /// The people.
     Operator(Box<operator::Operator>),
@@ -52,7 +54,7 @@ impl Host {
                 if power_lost { host.files.power_lost(&mut core.rng) } else { host.files.process_ended(&mut core.rng) }
             }
             Self::Sds(host) => host.ended(power_lost),
-            Self::Sdc(host) => host.ended(),
+            Self::Sdc(host) => host.ended(core),
             Self::Operator(_) => {}
         }
     }

@@ -1,29 +1,35 @@
 //! A data client's host: sessions are the production core; around them credentials, connections and workers.
+//!
+//! An NVMe target has the sessions without the workers, and an NVMe host has the workers without the sessions.
 
 mod runner;
+mod target;
 pub mod task;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use mdm_api::command::{CommandAnswer, DaemonCommand};
 use mdm_api::control::{PeerRole, Request, Response};
-use mdm_api::epoch::Nanos;
+use mdm_api::epoch::{AttachGeneration, Nanos};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
-use mdm_api::ids::{Guid, SdcId, SdsId, SystemId};
+use mdm_api::ids::{Guid, SdcId, SdsId, SdtId, SystemId, VolumeId};
 use mdm_api::io::{IoReport, REPORT_MS};
 use mdm_api::map::{ClusterMap, MapView};
 use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
 use sdc_client::limits::SILENCE_MS;
 use sdc_client::session::{Action, Event, Identity, Policy, Session, WaitingReports};
+use sdc_nvme::target::Event as TargetEvent;
 use sds_api::client::{ClientReply, ClientRequest};
 use sds_api::open::{OPEN_VERSION, OpenMessage, OpenRefusal};
 use sds_api::seal::SealKeys;
 
 use self::runner::{JobRunner, KEY_TASKS};
+use self::target::{KEY_TARGET, TargetProcess};
 use crate::core::{Core, Input};
 use crate::host::control::{Control, Received};
+use crate::host::initiator::Initiator;
 use crate::host::links::opening;
 use crate::host::volume::{Stage, Volume};
 use crate::net::{ConnId, Frame, NodeId, Port, Signal};
@@ -68,6 +74,10 @@ pub struct SdcHost {
     pub local_server: Option<NodeId>,
     /// Its process asks the leader for tasks.
     pub runs_jobs: bool,
+    /// It is this NVMe target.
+    pub sdt: Option<SdtId>,
+    target: Option<TargetProcess>,
+    initiator: Option<Initiator>,
     runner: Option<JobRunner>,
     map: ClusterMap,
     control: Option<Control>,
@@ -95,6 +105,9 @@ impl SdcHost {
             volumes: Vec::new(),
             local_server: None,
             runs_jobs: false,
+            sdt: None,
+            target: None,
+            initiator: None,
             runner: None,
             map: ClusterMap::default(),
             control: None,
@@ -113,8 +126,27 @@ impl SdcHost {
         &self.map
     }
 
+    /// The size of a volume, as far as it is known here.
+    pub fn size_of(&self, volume: VolumeId) -> Option<u64> {
+        let of_map = || self.map.volume(volume).map(|record| record.size_bytes);
+        self.initiator.as_ref().and_then(|initiator| initiator.size_of(volume)).or_else(of_map)
+    }
+
+    /// An NVMe host gives its controller at a target up.
+    pub fn reset_controller(&mut self, core: &mut Core, target: NodeId) {
+        if let Some(initiator) = &mut self.initiator {
+            initiator.reset(core, &mut self.volumes, target);
+        }
+    }
+
     /// The process has ended.
-    pub fn ended(&mut self) {
+    pub fn ended(&mut self, core: &mut Core) {
+        if self.initiator.take().is_some() {
+            self.volumes.iter_mut().for_each(|volume| volume.abandon_all(&mut core.history));
+        }
+        if self.target.take().is_some() {
+            self.volumes.clear();
+        }
         self.control = None;
         self.links.clear();
         self.map = ClusterMap::default();
@@ -137,6 +169,13 @@ impl SdcHost {
 
     fn start(&mut self, core: &mut Core) {
         let Some(id) = self.id else { return };
+        if let Some(sdt) = self.sdt {
+            return self.start_target(core, sdt);
+        }
+        if core.directory.nvme_host == Some(self.node) {
+            self.initiator = Some(Initiator::new(self.node, id, &core.directory.sdt_nodes(), self.rng.fork()));
+            return;
+        }
         let turn = self.rng.index(8);
         let mut control = Control::new(self.node, PeerRole::Sdc(id), Some(MapView::Sdc(id)), false, turn);
         let command =
@@ -152,6 +191,9 @@ impl SdcHost {
 
     /// Tells the leader that this client runs, and which of its volumes hang.
     fn report(&mut self, core: &mut Core, now: Nanos) {
+        if self.target.is_some() {
+            return self.report_as_target(core, now);
+        }
         let Some(control) = &mut self.control else { return };
         if self.next_present <= now {
             self.next_present = Nanos::NEVER;
@@ -192,6 +234,10 @@ impl SdcHost {
 
     /// Opens what is closed, submits what is due, and asks to be woken.
     fn work(&mut self, core: &mut Core) {
+        if let Some(initiator) = &mut self.initiator {
+            let deadline = initiator.work(core, &mut self.volumes);
+            core.arm(self.node, deadline);
+        }
         if self.control.is_none() {
             return;
         }
@@ -206,6 +252,7 @@ impl SdcHost {
             }
         }
         self.report(core, now);
+        let tasks = tasks.min(self.run_target(core, now));
         let opening = |link: &Link| link.openings.values().map(|(_, at)| at.plus_ms(OPENING_MS + 1)).min();
         let openings = self.links.values().filter_map(opening).min().unwrap_or(Nanos::NEVER);
         let volumes =
@@ -246,6 +293,8 @@ impl SdcHost {
                     (1..=self.volumes.len() as u16)
                         .for_each(|session_index| self.step(core, session_index, Event::Map));
                     self.follow_transport(core);
+                    self.tell_target(TargetEvent::Map);
+                    self.start_sessions(core);
                 }
                 Received::Answer(KEY_PRESENT, _) => self.next_present = core.local(self.node).plus_ms(PRESENT_PAUSE_MS),
                 Received::Answer(KEY_REPORT, None) => {
@@ -257,6 +306,7 @@ impl SdcHost {
                 | Received::Probe(_)
                 | Received::Connected
                 | Received::Lost => {}
+                Received::Answer(key, answer) if key >= KEY_TARGET => self.target_answered(core, key, answer),
                 Received::Answer(key, answer) if key >= KEY_TASKS => self.runner_answered(core, key, answer),
                 Received::Answer(key, answer) if key > KEY_CREDENTIAL => {
                     self.credential(core, (key - KEY_CREDENTIAL) as u16, answer);
@@ -306,18 +356,23 @@ impl SdcHost {
             _ => return,
         }
         if let (&Stage::Waiting(generation), Some(sdc)) = (&volume.stage, self.id) {
-            let identity = Identity { volume: volume.id, sdc, generation, session_index, first_tag: self.tag_floor };
-            match Session::new(identity, Policy::default(), &self.map) {
-                Ok(session) => {
-                    // I17: nothing of an earlier session takes effect any more.
-                    core.watch.session_opened(&mut core.history, volume.id, sdc);
-                    volume.session = core.watch.session_of(volume.id, sdc);
-                    volume.generation = Some(generation);
-                    volume.stage = Stage::Open(Box::new(session));
-                }
-                Err(_) => self.close_volume(session_index, now.plus_ms(100)),
-            }
+            self.start_session(core, session_index, sdc, generation);
         }
+    }
+
+    fn start_session(&mut self, core: &mut Core, session_index: u16, sdc: SdcId, generation: AttachGeneration) {
+        let volume = &mut self.volumes[usize::from(session_index) - 1];
+        let identity = Identity { volume: volume.id, sdc, generation, session_index, first_tag: self.tag_floor };
+        let Ok(session) = Session::new(identity, Policy::default(), &self.map) else {
+            return self.close_volume(session_index, core.local(self.node).plus_ms(100));
+        };
+        (volume.generation, volume.stage) = (Some(generation), Stage::Open(Box::new(session)));
+        if let Some(target) = &mut self.target {
+            return target.events.push_back(TargetEvent::Opened(volume.opener, generation));
+        }
+        // I17: nothing of an earlier session takes effect any more.
+        core.watch.session_opened(&mut core.history, volume.id, sdc);
+        volume.session = core.watch.session_of(volume.id, sdc);
     }
 
     /// Answers to openings of the session are nobody's from now on.
@@ -326,7 +381,11 @@ impl SdcHost {
             link.wanted.retain(|wanted| *wanted != session_index);
             link.openings.retain(|_, (of, _)| *of != session_index);
         }
-        self.volumes[usize::from(session_index) - 1].close(again);
+        let volume = &mut self.volumes[usize::from(session_index) - 1];
+        volume.close(again);
+        if let Some(target) = self.target.as_mut().filter(|target| target.host_of(volume.opener).is_some()) {
+            target.events.push_back(TargetEvent::Ended(volume.opener, None));
+        }
     }
 
     fn step(&mut self, core: &mut Core, session_index: u16, event: Event) {
@@ -343,7 +402,11 @@ impl SdcHost {
                     Action::Open(sds) => events.extend(self.open_path(core, now, session_index, sds)),
                     Action::Send(sds, request) => self.send(core, sds, &request),
                     Action::Complete(id, result) => {
-                        self.volumes[usize::from(session_index) - 1].complete(core, now, id, result)
+                        let volume = &mut self.volumes[usize::from(session_index) - 1];
+                        match volume.submitted.remove(&id) {
+                            Some(command) => self.tell_target(TargetEvent::Done(command, result)),
+                            None => volume.complete(core, now, id, result),
+                        }
                     }
                     Action::Released(_) => {}
                     Action::Suspect(sds) => {
@@ -372,7 +435,7 @@ impl SdcHost {
         let called = self.map.sds(sds).and_then(|server| core.directory.called(&server.addresses));
         let Some(node) = called else { return Some(Event::Down(sds)) };
         if !self.links.contains_key(&sds) {
-            let conn = core.dial(self.node, node, Port::Data, PeerRole::Sdc(id));
+            let conn = core.dial(self.node, node, Port::Data, self.sdt.map_or(PeerRole::Sdc(id), PeerRole::Sdt));
             let link = Link {
                 conn,
                 transport: self.map.transport(sds).unwrap_or_default(),
@@ -420,6 +483,10 @@ impl SdcHost {
     }
 
     fn signal(&mut self, core: &mut Core, conn: ConnId, signal: Signal) {
+        if let Some(initiator) = &mut self.initiator {
+            return initiator.signal(core, &mut self.volumes, conn, signal);
+        }
+        let Some(signal) = self.target_signal(core, conn, signal) else { return };
         if self.control.as_ref().is_some_and(|control| control.owns(conn)) {
             self.with_control(core, |control, core, received| control.signal(core, conn, signal, received));
             return;

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use mdm_api::epoch::{AttachGeneration, Nanos};
 use mdm_api::ids::VolumeId;
 use mdm_api::ticket::Credential;
-use sdc_client::io::{IoError, IoId, IoOutput};
+use sdc_client::io::{IoError, IoId, IoOutput, IoRequest};
 use sdc_client::session::Session;
 
 use crate::clock::SECOND;
 use crate::core::Core;
-use crate::history::{Cell, Kind, seen};
+use crate::history::{Cell, History, Kind, seen};
 use crate::plan::Fault;
 use crate::rng::Rng;
-use crate::workload::{Drawn, draw, everything, read_chunk, write_chunk, zero_chunks};
+use crate::workload::{Drawn, draw, everything, read_chunk, write, write_chunk, zero_chunks};
 
 /// Chunks that are given back at once.
 const GIVEN_BACK: u64 = 4;
@@ -28,6 +28,8 @@ pub enum Stage {
     Waiting(AttachGeneration),
     /// In use.
     Open(Box<Session>),
+    /// In use by an NVMe host. The session is at a target.
+    Remote,
 }
 
 /// What its workers ask for.
@@ -44,6 +46,8 @@ pub enum Load {
 /// A request under way.
 struct Running {
     op: Option<usize>,
+    /// Writes that an NVMe host has given up and sent again as `op`.
+    given_up: Vec<usize>,
     worker: usize,
     offset: u64,
     reads: usize,
@@ -101,6 +105,10 @@ pub struct Volume {
     pub is_retired: bool,
     /// What a task does in the open session.
     pub task: TaskUse,
+    /// At a target: the command of each request.
+    pub submitted: BTreeMap<IoId, IoId>,
+    /// Writes that an NVMe host has given up for good, and since when.
+    abandoned: Vec<(usize, u64)>,
     rng: Rng,
 }
 
@@ -126,6 +134,8 @@ impl Volume {
             of_task: None,
             is_retired: false,
             task: TaskUse::default(),
+            submitted: BTreeMap::new(),
+            abandoned: Vec::new(),
             rng,
         }
     }
@@ -161,9 +171,9 @@ impl Volume {
     }
 
     /// Requests whose time has come, in order.
-    pub fn due(&mut self, core: &mut Core, now: Nanos) -> Vec<(IoId, sdc_client::io::IoRequest)> {
+    pub fn due(&mut self, core: &mut Core, now: Nanos) -> Vec<(IoId, IoRequest)> {
         let mut list = Vec::new();
-        if !matches!(self.stage, Stage::Open(_)) || self.task.is_paused {
+        if !matches!(self.stage, Stage::Open(_) | Stage::Remote) || self.task.is_paused {
             return list;
         }
         for worker in 0..self.workers.len() {
@@ -178,8 +188,7 @@ impl Volume {
                 continue;
             };
             self.workers[worker].busy = true;
-            self.last_io += 1;
-            let id = IoId(self.last_io);
+            let id = self.next_id();
             let op = if !drawn.writes.is_empty() {
                 Some(core.history.begin(self.session, Kind::Write, drawn.writes))
             } else if drawn.reads > 0 && self.seen.is_none() {
@@ -189,7 +198,10 @@ impl Volume {
             };
             let place = self.place;
             core.trace.line(core.now, || format!("volume {place}: {id:?} {:?} op {op:?}", drawn.request));
-            self.running.insert(id, Running { op, worker, offset: drawn.offset, reads: drawn.reads, is_last });
+            self.running.insert(
+                id,
+                Running { op, given_up: Vec::new(), worker, offset: drawn.offset, reads: drawn.reads, is_last },
+            );
             if let Some(changes) = self.task.changes.as_mut().filter(|_| drawn.request.changes()) {
                 changes.push(drawn.request.range());
             }
@@ -218,10 +230,56 @@ impl Volume {
         }
     }
 
+    pub fn next_id(&mut self) -> IoId {
+        self.last_io += 1;
+        IoId(self.last_io)
+    }
+
     /// The id of a task's next request.
     pub fn begin_task_request(&mut self) -> IoId {
-        self.last_io += 1;
-        *self.task.request.insert(IoId(self.last_io))
+        let id = self.next_id();
+        *self.task.request.insert(id)
+    }
+
+    /// An NVMe host sends a request again. Both attempts of a write may take effect, so each has a value of its own.
+    pub fn repeat(&mut self, core: &mut Core, id: IoId, request: &mut IoRequest) {
+        let Some(running) = self.running.get_mut(&id).filter(|_| request.changes()) else { return };
+        let Some(before) = running.op else { return };
+        let mut cells = core.history.ops[before].cells.clone();
+        if let IoRequest::Write { offset, data } = request {
+            let again = write(&mut core.history, self.place, *offset, data.len());
+            (*request, cells) = (again.request, again.writes);
+        }
+        core.history.abandon(before);
+        running.given_up.push(before);
+        running.op = Some(core.history.begin(self.session, Kind::Write, cells));
+    }
+
+    /// An NVMe host has crashed.
+    pub fn abandon_all(&mut self, history: &mut History) {
+        for running in std::mem::take(&mut self.running).into_values() {
+            self.abandon(history, running.given_up.into_iter().chain(running.op));
+        }
+    }
+
+    fn abandon(&mut self, history: &mut History, ops: impl Iterator<Item = usize>) {
+        for op in ops {
+            history.abandon(op);
+            self.abandoned.push((op, history.moment()));
+        }
+    }
+
+    /// I30: a write that was given up takes no effect after its repetition has succeeded. If the host has crashed, it takes none
+    /// after a later request has succeeded.
+    fn settle_given_up(&mut self, history: &mut History, running: &mut Running, has_succeeded: bool) {
+        let given_up = std::mem::take(&mut running.given_up).into_iter();
+        let Some(op) = running.op.filter(|_| has_succeeded) else {
+            let own = running.op.filter(|_| matches!(self.stage, Stage::Remote));
+            return self.abandon(history, given_up.chain(own));
+        };
+        let start = history.ops[op].start;
+        let earlier = self.abandoned.extract_if(.., |(_, since)| *since < start).map(|(op, _)| op);
+        given_up.chain(earlier).for_each(|op| history.fence_op(op));
     }
 
     /// True if no request of a worker is in progress.
@@ -235,7 +293,8 @@ impl Volume {
             self.task.result = Some(result);
             return;
         }
-        let Some(running) = self.running.remove(&id) else { return };
+        let Some(mut running) = self.running.remove(&id) else { return };
+        self.settle_given_up(&mut core.history, &mut running, result.is_ok());
         let workers = (core.directory.mappings.len() * self.workers.len()).max(1) as u64;
         let think = match self.load {
             Load::Fill(_) if running.worker == 0 => 2 * SECOND + self.rng.around(2 * SECOND),
@@ -315,7 +374,7 @@ impl Volume {
             Stage::Closed(_) => "closed",
             Stage::Opening => "opening",
             Stage::Waiting(_) => "waiting for its credential",
-            Stage::Open(_) => "open",
+            Stage::Open(_) | Stage::Remote => "open",
         };
         let ids: Vec<u64> = self.running.keys().map(|id| id.0).collect();
         format!("volume {} is {stage}, waits for I/Os {ids:?}, {} reads to go", self.place, self.last_reads.len())
@@ -323,14 +382,15 @@ impl Volume {
 
     /// When a worker wants its next request.
     pub fn deadline(&self, has_load: bool) -> Nanos {
+        let next_request = || {
+            let wants = !self.task.is_paused && (has_load && self.load != Load::None || !self.last_reads.is_empty());
+            let idle = self.workers.iter().filter(|worker| !worker.busy && wants);
+            idle.map(|worker| worker.next).min().unwrap_or(Nanos::NEVER)
+        };
         match self.stage {
             Stage::Closed(again) => again,
-            Stage::Open(ref session) => {
-                let wants =
-                    !self.task.is_paused && (has_load && self.load != Load::None || !self.last_reads.is_empty());
-                let idle = self.workers.iter().filter(|worker| !worker.busy && wants).map(|worker| worker.next).min();
-                idle.unwrap_or(Nanos::NEVER).min(session.next_deadline())
-            }
+            Stage::Open(ref session) => next_request().min(session.next_deadline()),
+            Stage::Remote => next_request(),
             Stage::Opening | Stage::Waiting(_) => Nanos::NEVER,
         }
     }

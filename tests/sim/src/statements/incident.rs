@@ -2,6 +2,7 @@
 
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::model::RebuildSpeed;
+use mdm_api::nvme::TargetChange;
 
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
@@ -83,7 +84,10 @@ impl World {
         for _ in 0..self.core.rng.between(1, 3) {
             let kind = *self.core.rng.pick(&KINDS);
             self.core.trace.line(self.core.now, || format!("incident: {kind:?}"));
-            self.begin_lasting(kind);
+            match self.core.directory.nvme_host {
+                Some(host) if self.core.rng.one_in(2) => self.break_nvme_path(host),
+                _ => self.begin_lasting(kind),
+            }
             // The next fault comes at once, after writes, or after the rebuild has begun.
             match self.core.rng.below(16) {
                 0 => drop(self.watch_until(65 * SECOND, |_| false)?),
@@ -190,6 +194,19 @@ impl World {
         }
     }
 
+    fn break_nvme_path(&mut self, host: NodeId) {
+        let (directory, rng) = (self.core.directory.clone(), &mut self.core.rng);
+        let (target, server, is_hard) =
+            (*rng.pick(&directory.sdt_nodes()), *rng.pick(&directory.sds_nodes), rng.one_in(2));
+        match rng.below(6) {
+            0 | 1 => self.crash(target, is_hard),
+            2 => drop(self.attempt(self.change_target(target, TargetChange::StartMaintenance { force: is_hard }))),
+            3 => self.cut_both_ways(target, &[host]),
+            4 => self.cut_both_ways(target, &[server]),
+            _ => self.cut_both_ways(target, &directory.mdm_nodes),
+        }
+    }
+
     fn cut_both_ways(&mut self, one: NodeId, others: &[NodeId]) {
         self.core.trace.line(self.core.now, || format!("cut {one} from {others:?}"));
         for (from, to) in others.iter().flat_map(|other| [(one, *other), (*other, one)]) {
@@ -217,6 +234,7 @@ impl World {
         self.repair_managers();
         (0..self.hosts.len()).for_each(|node| self.power_on(node));
         self.await_steady_servers()?;
+        self.end_target_maintenance()?;
         let pool = self.state().and_then(|state| state.storage_pools().values().next());
         if pool.is_some_and(|pool| pool.min_isr == pool.copies) {
             command(self, set_pool(self.core.plan.min_isr, None))?;

@@ -34,6 +34,7 @@ pub(crate) const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_f
 // The remedies of these alerts are only texts.
 const POOL_SLOW: &str = "pool_slow";
 const MTU_MISMATCH: &str = "mtu_mismatch";
+const NOT_SERVED: &str = "volume_not_served";
 const PATH_DOWN: &str = "sds_path_down";
 
 /// What the checks remember.
@@ -84,6 +85,7 @@ impl World {
             PeerRole::Mdm(id) => directory.mdm_ids.get(&id).copied(),
             PeerRole::Sds(id) => directory.sds_ids.get(&id).copied(),
             PeerRole::Sdc(id) => directory.sdc_ids.get(&id).copied(),
+            PeerRole::Sdt(id) => directory.sdt_ids.get(&id).copied(),
             PeerRole::Tool | PeerRole::Joiner => None,
         }
     }
@@ -213,6 +215,9 @@ impl World {
                 }
                 MTU_MISMATCH => self.names_any(&alert.object, &self.core.net.paths.bad_ports),
                 PATH_DOWN => self.names_any(&alert.object, &self.core.net.paths.dead_addresses),
+                NOT_SERVED => {
+                    self.link_named_by(&alert.message).is_some_and(|(target, server)| self.is_cut(target, server))
+                }
                 "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
             };
@@ -221,6 +226,16 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// The target and the server in "SDT sdt0 cannot reach SDS sds1".
+    fn link_named_by(&self, message: &str) -> Option<(NodeId, NodeId)> {
+        let (target, server) = message.rsplit_once("SDT sdt")?.1.split_once(" cannot reach SDS sds")?;
+        let directory = &self.core.directory;
+        Some((
+            *directory.sdt_nodes().get(target.parse::<usize>().ok()?)?,
+            *directory.sds_nodes.get(server.parse::<usize>().ok()?)?,
+        ))
     }
 
     /// True if the object of an alert names one of these data servers.
@@ -240,6 +255,11 @@ impl World {
             Remedy::Start { daemon } | Remedy::Rejoin { daemon } => {
                 let node = self.node_of(daemon)?;
                 !runs(node) || self.is_cut(node, self.leader()?.0)
+            }
+            // The system cannot tell an NVMe host that is switched off from one that is cut off, and the text says both.
+            Remedy::FixLink { from: from @ PeerRole::Sdc(_), to: to @ PeerRole::Sdt(_) } => {
+                let (from, to) = (self.node_of(from)?, self.node_of(to)?);
+                !runs(from) || self.is_cut(from, to)
             }
             Remedy::FixLink { from, to } => {
                 let (from, to) = (self.node_of(from)?, self.node_of(to)?);

@@ -8,7 +8,7 @@ use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
 
-use super::{LAG, MTU_MISMATCH, PATH_DOWN, POOL_SLOW, SET_UP};
+use super::{LAG, MTU_MISMATCH, NOT_SERVED, PATH_DOWN, POOL_SLOW, SET_UP};
 use crate::clock::{SECOND, Time};
 use crate::cluster::{add_device, command};
 use crate::disk::Condition;
@@ -85,7 +85,8 @@ impl World {
         let is_done = |world: &Self| {
             let directory = &world.core.directory;
             let clients = directory.mappings.iter().map(|(_, sdc)| &directory.sdc_ids[sdc]);
-            let mut nodes = directory.mdm_nodes.iter().chain(&directory.sds_nodes).chain(clients);
+            let mut nodes =
+                directory.mdm_nodes.iter().chain(&directory.sds_nodes).chain(directory.sdt_ids.values()).chain(clients);
             nodes.all(|node| world.core.reach[*node].running) && world.disks().all(|slot| !world.is_dead(slot))
         };
         if is_done(self) {
@@ -117,6 +118,7 @@ impl World {
             Remedy::FixLink { from, to } => {
                 let ends = (node_of(from)?, node_of(to)?);
                 self.heal_links(|from, to| (from, to) == ends);
+                self.power_on(ends.0);
             }
             Remedy::FixFlapping { sds } => {
                 let node = node_of(PeerRole::Sds(sds))?;
@@ -165,6 +167,10 @@ impl World {
             POOL_SLOW => self.end_slowness(),
             MTU_MISMATCH => self.core.net.paths.bad_ports.retain(|node| !named.contains(node)),
             PATH_DOWN => self.core.net.paths.dead_addresses.retain(|node| !named.contains(node)),
+            NOT_SERVED => {
+                let link = self.link_named_by(&alert.message).ok_or("it names no link")?;
+                self.heal_links(|from, to| (from, to) == link);
+            }
             _ => return Err("it has no command".to_owned()),
         }
         Ok(())

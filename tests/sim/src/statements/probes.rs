@@ -30,7 +30,7 @@ impl World {
     pub(super) fn probe(&mut self) -> BTreeSet<VolumeId> {
         for (id, sdc) in self.core.directory.mappings.clone() {
             let Host::Sdc(host) = &mut self.hosts[self.core.directory.sdc_ids[&sdc]] else { continue };
-            let size_bytes = host.map().volume(id).map_or(self.core.plan.chunks * CHUNK_BYTES, |one| one.size_bytes);
+            let size_bytes = host.size_of(id).unwrap_or(self.core.plan.chunks * CHUNK_BYTES);
             let Some(volume) = host.volumes.iter_mut().find(|volume| volume.id == id && volume.is_quiet()) else {
                 continue;
             };
@@ -79,7 +79,26 @@ impl World {
             _ => &[],
         };
         let can_open = move || self.leader().is_none_or(|(leader, _)| !self.is_cut(node, leader));
-        volumes.iter().filter(move |volume| matches!(volume.stage, Stage::Open(_)) || can_open())
+        volumes.iter().filter(move |volume| match volume.stage {
+            _ if self.core.directory.nvme_host == Some(node) => self.is_nvme_host_seen(node),
+            Stage::Open(_) => true,
+            _ => can_open(),
+        })
+    }
+
+    /// The system knows of an NVMe host only through targets. One that is cut off from a target that runs may count as switched off, and
+    /// a target that is cut off from the leader counts as stopped (docs/nvme.md).
+    fn is_nvme_host_seen(&self, host: NodeId) -> bool {
+        let mut running = self.core.directory.sdt_nodes();
+        running.retain(|target| self.core.reach[*target].running);
+        let serves = |target: &&NodeId| {
+            let mut targets = self.state().into_iter().flat_map(|state| state.targets().values());
+            targets.any(|record| self.core.directory.sdt_ids[&record.id] == **target && !record.is_in_maintenance)
+        };
+        let is_reported = |target: &NodeId| self.leader().is_none_or(|(leader, _)| !self.is_cut(*target, leader));
+        let serving: Vec<&NodeId> = running.iter().filter(serves).collect();
+        running.iter().all(is_reported)
+            && (serving.is_empty() || serving.iter().any(|target| !self.is_cut(host, **target)))
     }
 
     /// The volumes that have unanswered requests at clients that run.

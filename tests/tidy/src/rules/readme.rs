@@ -26,6 +26,7 @@ const PROGRAMS: &[(&str, &str, usize)] = &[
     ("mdm", "mdm/src/", 1),
     ("sds", "sds/src/", 1),
     ("sdc", "sdc/src/", 1),
+    ("sdt", "sdc/sdt/", 1),
 ];
 
 /// The table that verbs of the command line come from.

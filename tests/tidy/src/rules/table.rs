@@ -51,6 +51,7 @@ pub const PLACES: &[Place] = &[
     place("sds-replica", "sds/replica", Kind::Pure(&[]), &["mdm-api", "sds-api"]),
     place("sds-store", "sds/store", Kind::Pure(&[]), &["mdm-api", "sds-api"]),
     place("sdc-client", "sdc/client", Kind::Pure(&["runtime"]), &["mdm-api", "mdm-net", "mdm-client", "sds-api"]),
+    place("sdc-nvme", "sdc/nvme", Kind::Pure(&[]), &["mdm-api", "sdc-client"]),
     // Compositions: what a daemon and the simulator both run.
     place("mdm-gateway", "mdm/gateway", Kind::Pure(&[]), &["mdm-api", "mdm-core"]),
     place("mdm-node", "mdm/node", Kind::Pure(&[]), &["mdm-api", "mdm-core", "mdm-raft"]),
@@ -121,6 +122,12 @@ pub const PLACES: &[Place] = &[
         ],
     ),
     place(
+        "sdt",
+        "sdc/sdt",
+        Kind::Shell,
+        &["mdm-api", "mdm-net", "mdm-client", "sdc-client", "sdc-nvme", "sdc-volume", "daemon"],
+    ),
+    place(
         "plugin",
         "plugin",
         Kind::Shell,
@@ -137,25 +144,26 @@ pub const PLACES: &[Place] = &[
         "scli",
         "tools/scli",
         Kind::Shell,
-        &["mdm-api", "mdm-net", "mdm-client", "mdm-view", "sdc-api", "daemon", "backup", "docker-engine"],
+        &["mdm-api", "mdm-net", "mdm-client", "mdm-view", "sdc-api", "sdc-nvme", "daemon", "backup", "docker-engine"],
     ),
     // They see everything and are seen by nobody.
     place("dev", "tools/dev", Kind::Outside, &[]),
     place("installer", "tools/installer", Kind::Outside, &[]),
     place("inspect", "tools/inspect", Kind::Outside, &[]),
-    place("bench", "tools/bench", Kind::Outside, &[]),
+    place("nvme-host", "tests/nvme", Kind::Outside, &[]),
+    place("bench", "tools/bench", Kind::Outside, &["nvme-host"]),
     place("sim", "tests/sim", Kind::Outside, &[]),
-    place("cluster", "tests/cluster", Kind::Outside, &["sim", "bench"]),
+    place("cluster", "tests/cluster", Kind::Outside, &["sim", "bench", "nvme-host"]),
     place("docker", "tests/docker", Kind::Outside, &["cluster"]),
     place("csi-stories", "tests/csi", Kind::Outside, &["cluster", "csi"]),
     place("guest", "tests/guest", Kind::Outside, &["cluster"]),
     place("tidy", "tests/tidy", Kind::Outside, &[]),
-    place("fuzz", "tests/fuzz", Kind::Outside, &[]),
+    place("fuzz", "tests/fuzz", Kind::Outside, &["nvme-host"]),
     place("model", "tests/model", Kind::Outside, &[]),
 ];
 
 /// Front ends and daemons, which no other crate of the product may use as a library, and others only if it is said above.
-const TOPS: &[&str] = &["mdm", "sds", "sdc", "plugin", "csi", "kubernetes", "scli"];
+const TOPS: &[&str] = &["mdm", "sds", "sdc", "sdt", "plugin", "csi", "kubernetes", "scli"];
 
 /// Third-party crates whose types stop at these crates of ours.
 pub const BORDERS: &[(&str, &[&str])] = &[

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use super::disks::Disks;
 use super::job::Reach;
 use super::library::Library;
+use super::nvme::NvmeHost;
 use super::processes::Process;
 use super::program::answer;
 use super::target::{Sender, Target, Workers};
@@ -36,6 +37,7 @@ struct Status {
 struct Node {
     name: String,
     role: String,
+    address: String,
     pid: Option<u32>,
 }
 
@@ -73,8 +75,9 @@ pub fn start(
     disks: &mut Disks,
     size: u64,
     data_threads: Option<u8>,
-) -> anyhow::Result<[Target; 2]> {
-    let paths = disks.create_three("ashlar", size)?;
+    with_nvme: bool,
+) -> anyhow::Result<Vec<Target>> {
+    let paths = disks.create_three("ashlar", if with_nvme { size * 3 / 2 } else { size })?;
     let mut system = System { dev, folder: scratch.join("ashlar"), daemons: vec![] };
     let (client, other) = LIBRARY;
     let volumes = [format!("bench:{size}B"), format!("{other}:{size}B")];
@@ -88,7 +91,9 @@ pub fn start(
     let mut up = vec!["up", "--mdm", "3", "--sds", "3", "--devices", "1", "--sdc", "2", "--no-attach", "--detach"];
     up.extend(["--volume", &volumes[0], "--volume", &volumes[1]]);
     up.extend(devices.iter().map(String::as_str));
+    up.extend(with_nvme.then_some("--nvme=1"));
     system.ask(&up)?;
+    let nvme_host = with_nvme.then(|| system.add_nvme_host(size)).transpose()?;
     system.scli(&["volume", "unmap", other])?;
     system.scli(&["volume", "map", other, "--sdc", client])?;
     system.ask(&["kill", client])?;
@@ -103,7 +108,9 @@ pub fn start(
     };
     let nodes = system.status()?.nodes.into_iter().filter(|node| node.name != client);
     system.daemons = nodes.map(daemon).collect::<anyhow::Result<_>>()?;
-    let servers = system.daemons.iter().filter(|daemon| daemon.program != "sdc").cloned().collect();
+    let without_client: Vec<Process> =
+        system.daemons.iter().filter(|daemon| daemon.program != "sdc").cloned().collect();
+    let servers = without_client.iter().filter(|daemon| daemon.program != "sdt").cloned().collect();
     let library = Library::open(&system.folder.join(client), other)?;
     let target = Target {
         name: "ashlar".to_owned(),
@@ -117,7 +124,13 @@ pub fn start(
         sender: Sender::Library(library),
         workers: Workers::Shared(servers),
     };
-    Ok([target, library])
+    let nvme = nvme_host.map(|host| Target {
+        name: "nvme".to_owned(),
+        about: "the same system through 1 NVMe/TCP target; the host is within the measuring process, whose CPU stands under fio's".to_owned(),
+        sender: Sender::Nvme(host),
+        workers: Workers::Shared(without_client),
+    });
+    Ok([target, library].into_iter().chain(nvme).collect())
 }
 
 impl System {
@@ -131,6 +144,15 @@ impl System {
     fn status(&self) -> anyhow::Result<Status> {
         let output = self.ask(&["status", "--output", "json"])?;
         serde_json::from_str(&output).context("'dev status' gives no JSON that is known here")
+    }
+
+    fn add_nvme_host(&self, size: u64) -> anyhow::Result<NvmeHost> {
+        let host = nvme_host::Host::named("bench");
+        self.scli(&["nvme-host", "add", "--name", "bench", "--nqn", &host.nqn])?;
+        self.scli(&["volume", "add", "--name", "nvme", "--size", &format!("{size}B")])?;
+        self.scli(&["volume", "map", "nvme", "--sdc", "bench"])?;
+        let node = self.status()?.nodes.into_iter().find(|node| node.role == "sdt").context("there is no target")?;
+        Ok(NvmeHost { host, target: node.address.parse()? })
     }
 
     /// Restarts the client that serves NBD with that setting.

@@ -14,6 +14,7 @@ mod interrupt;
 mod job;
 mod kernel;
 mod library;
+mod nvme;
 mod processes;
 mod program;
 mod raw;
@@ -80,6 +81,9 @@ pub struct Arguments {
     /// The setting data_threads of Ashlar's client daemon; its own default if not given.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=4))]
     data_threads: Option<u8>,
+    /// Also measure the same system through an NVMe/TCP target.
+    #[arg(long)]
+    nvme: bool,
     /// Count system calls by strace, in runs of their own.
     #[arg(long)]
     calls: bool,
@@ -118,7 +122,7 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     // Two copies of the system's volumes, a file for each of the others; journals and logs.
     let peers = arguments.peer.len() as u64;
     let volumes = match arguments.medium {
-        Medium::Files => 6 + peers,
+        Medium::Files => 6 + 2 * u64::from(arguments.nvme) + peers,
         Medium::WriteThrough => 8 + 6 * peers,
         Medium::Memory => 0,
     };
@@ -179,8 +183,9 @@ fn start(
     if is_wanted("qemu-nbd") {
         targets.extend(served::qemu(scratch, disks, size)?);
     }
-    let needs_ashlar = is_wanted("ashlar") || is_wanted("library");
-    let own = needs_ashlar.then(|| ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads));
+    let needs_ashlar = is_wanted("ashlar") || is_wanted("library") || arguments.nvme;
+    let own = needs_ashlar
+        .then(|| ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads, arguments.nvme));
     for target in own.transpose()?.into_iter().flatten() {
         if is_wanted(&target.name) {
             targets.push(target.written_through(size, scratch)?);

@@ -13,6 +13,7 @@ use super::interrupt;
 use super::job::{Extent, Outcome, Reach, arguments, outcome};
 use super::kernel::steal_seconds;
 use super::library::Library;
+use super::nvme::NvmeHost;
 use super::processes::{Process, UsageSnapshot, tree};
 use super::program::Program;
 use super::turn::Turn;
@@ -42,6 +43,8 @@ pub enum Sender {
     Fio(Reach),
     /// This process.
     Library(Library),
+    /// This process too, over NVMe/TCP.
+    Nvme(NvmeHost),
     /// `pgbench`.
     Database(Box<Database>),
 }
@@ -102,6 +105,7 @@ impl Target {
         let reach = match &self.sender {
             Sender::Fio(reach) => reach,
             Sender::Library(library) => return library.run(cell, size, extent).with_context(context),
+            Sender::Nvme(host) => return host.run(cell, size, extent).with_context(context),
             Sender::Database(database) => return database.run(cell, seconds, folder).with_context(context),
         };
         let mut command = Command::new("fio");

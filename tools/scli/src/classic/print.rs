@@ -156,9 +156,10 @@ pub fn query_all_sds(view: &SystemView) -> String {
 
 /// `--query_all_sdc`
 pub fn query_all_sdc(view: &SystemView) -> String {
+    let clients = || view.sdcs.iter().filter(|client| client.sdc.nvme.is_none());
     let mut text =
-        format!("MDM restricted SDC mode: Disabled\nQuery all SDC returned {} SDC nodes.\n", view.sdcs.len());
-    for client in &view.sdcs {
+        format!("MDM restricted SDC mode: Disabled\nQuery all SDC returned {} SDC nodes.\n", clients().count());
+    for client in clients() {
         let state = if client.connected { "Connected" } else { "Disconnected" };
         let _ = writeln!(
             text,

@@ -86,7 +86,7 @@ impl State {
     fn map_to_runner(&mut self, job: &Job, volume: VolumeId, access: AccessMode) {
         let Some(Runner { sdc, .. }) = job.runner else { return };
         // If a user's command came first, the leader plans again.
-        if self.map_volume(&id_ref(volume), &id_ref(sdc), access, Limits::default(), false).is_ok()
+        if self.map_volume(&id_ref(volume), &id_ref(sdc), access, Limits::default(), false, job.created_s).is_ok()
             && let Some(mapping) = self.mappings.get_mut(&(volume, sdc))
         {
             mapping.job = Some(job.id);
@@ -350,7 +350,7 @@ impl State {
     }
 
     pub(super) fn allow_jobs(&mut self, sdc: &ObjectRef, is_allowed: bool) -> CommandResult {
-        let id = self.find_sdc(sdc)?.id;
+        let id = self.find_data_client(sdc)?.id;
         if is_allowed {
             self.job_runners.insert(id);
         } else {

@@ -38,7 +38,7 @@ impl State {
         sdc: Option<&ObjectRef>,
         context: &Context<'_>,
     ) -> CommandResult {
-        let sdc = sdc.map(|sdc| self.find_sdc(sdc).map(|sdc| sdc.id)).transpose()?;
+        let sdc = sdc.map(|sdc| self.find_data_client(sdc).map(|sdc| sdc.id)).transpose()?;
         let start = Start { requester: context.account.to_owned(), policy: None, sdc, at_s: context.at_s };
         let id = match self.running_job_with(order) {
             Some(id) => {
@@ -244,6 +244,9 @@ impl State {
     }
 
     fn check_parts(&self, volume: &Volume, parts: &[Part], start: &Start) -> Result<(), CommandError> {
+        // Only a data client can switch an open volume over.
+        let mut moved = parts.iter().filter_map(|part| self.volumes.get(&part.volume));
+        moved.try_for_each(|part| self.check_no_nvme_host(part))?;
         let users: BTreeSet<SdcId> = parts.iter().flat_map(|part| self.users_of(part.volume)).collect();
         if users.len() > 1 {
             let names = named(users.iter().filter_map(|sdc| self.sdcs.get(sdc)).map(client_name));

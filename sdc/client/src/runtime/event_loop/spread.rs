@@ -205,7 +205,7 @@ impl EventLoop {
             Some(index) => index,
             None => {
                 let policy = Policy { give_up_ms: Some(GUEST_GIVES_UP_MS), ..Policy::default() };
-                let (index, _) = self.add_session(volume, opening, policy)?;
+                let (index, _) = self.add_session((volume, self.sdc), opening, policy)?;
                 self.threads.guests.insert(home, index);
                 index
             }

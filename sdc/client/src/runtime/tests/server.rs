@@ -235,6 +235,7 @@ impl Peer {
         let start = (request.chunk.index << 20) as usize + offset as usize;
         let range = start..start + length as usize;
         match &request.operation {
+            ClientOperation::CompareWrite { .. } => unreachable!("these tests send no compare-and-write"),
             ClientOperation::Read { .. } => {
                 let data = Bytes::copy_from_slice(&disk.content[range]);
                 Ok(ClientAnswer::Data { checksums: piece_checksums(offset, [&data]), data: vec![data] })

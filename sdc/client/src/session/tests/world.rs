@@ -512,6 +512,7 @@ impl World {
         let start = request.chunk.index * CHUNK + u64::from(offset);
         let cells = (start / CELL) as usize..((start + u64::from(length)) / CELL) as usize;
         match &request.operation {
+            ClientOperation::CompareWrite { .. } => unreachable!("this world's workload has no compare-and-write"),
             ClientOperation::Read { .. } => {
                 let bytes: Vec<u8> = self.content[cells].iter().flat_map(|v| v.to_le_bytes().repeat(64)).collect();
                 let mut data = Bytes::from(bytes);

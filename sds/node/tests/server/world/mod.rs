@@ -531,6 +531,7 @@ impl World {
             DaemonCommand::RegisterSdc { .. }
             | DaemonCommand::OpenMapping { .. }
             | DaemonCommand::MoveVolumes { .. }
+            | DaemonCommand::Target { .. }
             | DaemonCommand::ReportTask { .. } => panic!("not a server's"),
         }
     }

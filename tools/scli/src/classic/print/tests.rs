@@ -117,6 +117,7 @@ fn view() -> SystemView {
         grow_to: None,
     };
     let sdc = Sdc {
+        nvme: None,
         id: SdcId(0x6a0d_2f05_0000_0000),
         guid: "271BAD82-08EE-44F2-A2B1-7E2787C27BE1".parse().unwrap(),
         name: None,
@@ -182,6 +183,7 @@ fn view() -> SystemView {
         policies: vec![],
         projects: Vec::new(),
         scope: None,
+        nvme: Default::default(),
         io: vec![recent(0x6a0d_2f05_0000_0000, 0x5a2c_67b9_0000_0000)],
     }
 }

@@ -1,0 +1,64 @@
+//! Requests of NVMe targets to the leader: reports, and tickets for the volumes of hosts.
+
+use mdm_api::control::{PeerRole, Response};
+use mdm_api::epoch::Nanos;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{SdtId, VolumeId};
+use mdm_api::io::IoReport;
+use mdm_api::nvme::{HostReport, TargetReport};
+
+use crate::action::Action;
+use crate::deferred::Until;
+use crate::event::RequestKey;
+use crate::node::Node;
+
+impl Node {
+    pub(crate) fn target_report(
+        &mut self,
+        now: Nanos,
+        key: RequestKey,
+        sdt: SdtId,
+        mut report: TargetReport,
+        out: &mut Vec<Action>,
+    ) {
+        for HostReport { host, mut io } in std::mem::take(&mut report.hosts) {
+            if self.state.is_nvme_host(host) {
+                let unserved = std::mem::take(&mut io.unserved);
+                if !unserved.is_empty() {
+                    report
+                        .hosts
+                        .push(HostReport { host, io: IoReport { unserved: unserved.clone(), ..IoReport::default() } });
+                }
+                self.unserved.note(&self.state, host, unserved, now);
+                self.observed.waits.note_from(
+                    &self.state,
+                    PeerRole::Sdt(sdt),
+                    host,
+                    std::mem::take(&mut io.waiting),
+                    now,
+                );
+                self.observed.latencies.note_client(&self.state, host, &io.times, now);
+                self.recent_io.note(&self.state, host, io, now);
+            }
+        }
+        self.observed.targets.note(&self.state, sdt, report, now);
+        self.answer_ok(key, Response::Noted, out);
+    }
+
+    /// Answered once the opening's fence holds. A deposed leader may answer too: data servers refuse a fenced ticket.
+    pub(crate) fn target_credential(
+        &mut self,
+        now: Nanos,
+        key: RequestKey,
+        sdt: SdtId,
+        (volume, opener): (VolumeId, u64),
+        out: &mut Vec<Action>,
+    ) {
+        let stale = || CommandError::new(ErrorCode::Stale, "The volume was unmapped, or opened by another path", "");
+        let sdc = self.state.host_of_opening(sdt, volume, opener).ok_or_else(stale);
+        match sdc.and_then(|sdc| self.deferred.wait(key, Until::Usable { volume, sdc, opener }, None, now)) {
+            Ok(()) => self.has_applied = true,
+            Err(error) => self.answer(key, Err(error), out),
+        }
+    }
+}

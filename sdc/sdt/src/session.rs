@@ -1,0 +1,141 @@
+//! A host's volume, open at this target.
+
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use mdm_api::nvme::Opening;
+use sdc_client::cipher::is_header;
+use sdc_client::io::{IoError, IoOutput, IoRequest};
+use sdc_client::runtime::{Cluster, OpenError};
+use sdc_nvme::limits::{REPORT_MS, SECTOR_BYTES};
+use sdc_nvme::target::{Event, Work};
+use sdc_volume::content::{Content, UnlockError};
+use sdc_volume::link::IoReports;
+use sdc_volume::metrics::Metrics;
+use sdc_volume::volume::{OpenVolume, policy};
+
+use crate::server::Server;
+
+enum Failure {
+    /// The core tries again if the host still asks.
+    Passing(OpenError),
+    Lasting(anyhow::Error),
+}
+
+impl<E: Into<OpenError>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::Passing(error.into())
+    }
+}
+
+/// Opens the volume, and returns when the session has failed.
+pub(crate) async fn run(server: Arc<Server>, opening: Opening) -> Event {
+    let ended = match open(&server, opening).await {
+        Ok(volume) => follow(&server, opening, Arc::new(volume)).await.into(),
+        Err(failure) => failure,
+    };
+    match ended {
+        Failure::Passing(error) => {
+            tracing::debug!(volume = %opening.volume, %error, "a session has ended");
+            Event::Ended(opening.opener, None)
+        }
+        Failure::Lasting(error) => Event::Ended(opening.opener, Some(format!("{error:#}"))),
+    }
+}
+
+async fn open(server: &Server, opening: Opening) -> Result<OpenVolume, Failure> {
+    let map = server.lock().map.clone();
+    let record = map.volume(opening.volume).ok_or(IoError::VolumeGone)?;
+    let limits = map.mapping(opening.volume, opening.host).ok_or(IoError::Revoked)?.limits;
+    // A target without the key must not take the volume from one that has it.
+    let cipher = server.encryption.cipher(record).await.map_err(Failure::Lasting)?;
+    let opened = server.managers.open(opening).await?;
+    let stored = server.client.open_for(opening.host, opening.volume, opened, policy(record)).await?;
+    let content = match cipher {
+        Some(cipher) => Content::encrypted(stored, cipher).await.map_err(|error| match error {
+            UnlockError::Io(error) => error.into(),
+            error => Failure::Lasting(error.into()),
+        })?,
+        None if has_header(&stored).await => {
+            return Err(Failure::Lasting(anyhow!(
+                "a data client has encrypted the volume, but its label 'encryption-key' names no key"
+            )));
+        }
+        None => Content::plain(stored),
+    };
+    let metrics = match server.lock().hosts.entry(opening.host) {
+        Entry::Occupied(known) => known.get().metrics().of_volume(opening.volume),
+        Entry::Vacant(new) => {
+            new.insert(IoReports::new(Metrics::new().map_err(Failure::Lasting)?)).metrics().of_volume(opening.volume)
+        }
+    };
+    Ok(OpenVolume::new(content, record, limits, metrics))
+}
+
+/// A first block that cannot be read must not block the rest of the volume.
+async fn has_header(volume: &sdc_client::runtime::Volume) -> bool {
+    let first = tokio::time::timeout(Duration::from_millis(REPORT_MS), volume.read(0, SECTOR_BYTES)).await;
+    matches!(first, Ok(Ok(first)) if is_header(&first.concat()))
+}
+
+async fn follow(server: &Arc<Server>, opening: Opening, volume: Arc<OpenVolume>) -> IoError {
+    let (mut maps, mut state) = (server.managers.link.map(), volume.stored().watch());
+    server.lock().volumes.insert(opening.opener, volume.clone());
+    server.handle(Event::Opened(opening.opener, volume.stored().generation()));
+    let mut reports = tokio::time::interval(Duration::from_millis(REPORT_MS));
+    loop {
+        let map = maps.borrow_and_update().clone();
+        match map.mapping(opening.volume, opening.host).zip(map.volume(opening.volume)) {
+            Some((mapping, record)) if policy(record) == volume.policy() => volume.set_limits(mapping.limits),
+            _ => return IoError::Closed,
+        }
+        if let Some(error) = state.borrow_and_update().failed.clone() {
+            return error;
+        }
+        tokio::select! {
+            Ok(()) = maps.changed() => {}
+            Ok(()) = state.changed() => {}
+            _ = reports.tick() => match volume.stored().waiting().await {
+                Ok(waiting) => server.handle(Event::Waiting(opening.opener, waiting)),
+                Err(error) => return error,
+            },
+        }
+    }
+}
+
+pub(crate) async fn execute(volume: Option<Arc<OpenVolume>>, work: Work) -> Result<IoOutput, IoError> {
+    let volume = volume.ok_or(IoError::Closed)?;
+    let request = match work {
+        Work::Io(request) => request,
+        Work::Discard(ranges) => {
+            for (offset, length) in ranges {
+                wait_for_size(&volume, offset + length).await?;
+                volume.trim(offset, length).await?;
+            }
+            return Ok(IoOutput::Done);
+        }
+    };
+    let (offset, length) = request.range();
+    wait_for_size(&volume, offset + length).await?;
+    match request {
+        IoRequest::Read { offset, length } => return volume.read(offset, length).await.map(IoOutput::Data),
+        IoRequest::Write { offset, data } => volume.write(offset, data).await?,
+        IoRequest::Zero { offset, length } => volume.zero(offset, length).await?,
+        IoRequest::CompareWrite { offset, expected, data } => volume.compare_write(offset, expected, data).await?,
+        _ => return Err(IoError::Protocol("NVMe has no such request")),
+    }
+    Ok(IoOutput::Done)
+}
+
+/// The core has checked the range, but it may have learnt a new size before the session.
+async fn wait_for_size(volume: &OpenVolume, end: u64) -> Result<(), IoError> {
+    if end > volume.size_bytes() {
+        let mut state = volume.stored().watch();
+        while end > volume.size_bytes() {
+            state.changed().await.map_err(|_| IoError::Closed)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,272 @@
+//! The core of a target, one event at a time.
+
+use std::net::Ipv4Addr;
+
+use bytes::Bytes;
+use mdm_api::epoch::{AttachGeneration, Nanos};
+use mdm_api::map::ClusterMap;
+use nvme_host::sample::{self, HOST_NQN, HOST_WITH_SECRET_NQN, SDT};
+use sdc_client::io::{IoError, IoId, IoOutput};
+use sdc_nvme::command::{AnaState, Status};
+use sdc_nvme::host::{self, Identity, NEW_CONTROLLER, Request};
+use sdc_nvme::limits::{COMMAND_MS, DATA_MS, FUSED_MS, PATH_BYTES_MAX, STUCK_MS};
+use sdc_nvme::target::{Action, ConnectionId, Event, SessionId, Target};
+use sdc_nvme::wire::Pdu;
+
+const ADMIN: ConnectionId = ConnectionId(1);
+const IO: ConnectionId = ConnectionId(2);
+const OTHER: ConnectionId = ConnectionId(3);
+
+struct Rig {
+    target: Target,
+    map: ClusterMap,
+    now: Nanos,
+    /// All actions so far.
+    actions: Vec<Action>,
+    last_id: u16,
+}
+
+impl Rig {
+    /// A host is connected, and has asked for no event yet.
+    fn new() -> Self {
+        let mut rig = Self {
+            target: Target::new(SDT, &[1; 32]),
+            map: sample::map(),
+            now: Nanos(0),
+            actions: Vec::new(),
+            last_id: 0,
+        };
+        let identity = sample::identity(HOST_NQN);
+        let (_, controller) = rig.connect(ADMIN, 1, host::connect(&identity, NEW_CONTROLLER, 0));
+        host::set_up().into_iter().for_each(|request| _ = rig.send(ADMIN, &request));
+        assert_eq!(rig.connect(IO, 1, host::connect(&identity, controller, 1)).0, Status::SUCCESS);
+        rig
+    }
+
+    /// The same with a session that serves.
+    fn serving() -> Self {
+        let mut rig = Self::new();
+        rig.react();
+        rig.send(IO, &host::read(1, 0, 512));
+        rig.react();
+        rig.step(Event::Opened(rig.openers()[0], AttachGeneration(1)));
+        rig.react();
+        rig.step(Event::Done(rig.submitted()[0], Ok(IoOutput::Data(vec![data(512)]))));
+        rig.step(Event::Flushed(IO));
+        rig.actions.clear();
+        rig
+    }
+
+    fn step(&mut self, event: Event) {
+        self.target.step(self.now, &self.map, event, &mut self.actions);
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.now = self.now.plus_ms(ms);
+        self.step(Event::Tick);
+    }
+
+    fn connect(&mut self, connection: ConnectionId, machine: u8, request: Request) -> (Status, u16) {
+        self.step(Event::Accepted {
+            connection,
+            from: Ipv4Addr::new(10, 0, 0, machine).into(),
+            to: (Ipv4Addr::LOCALHOST, 4420).into(),
+        });
+        let id = self.send(connection, &request);
+        self.answer(id).map(|(status, result)| (status, result as u16)).expect("Connect is answered at once")
+    }
+
+    fn send(&mut self, connection: ConnectionId, request: &Request) -> u16 {
+        self.last_id += 1;
+        self.step(Event::Received(connection, request.capsule(self.last_id)));
+        self.last_id
+    }
+
+    /// What a host does after an event.
+    fn react(&mut self) {
+        self.send(ADMIN, &host::get_ana_log());
+        self.send(ADMIN, &host::event_request());
+    }
+
+    fn find<T>(&self, of: impl Fn(&Action) -> Option<T>) -> Vec<T> {
+        self.actions.iter().filter_map(of).collect()
+    }
+
+    fn answer(&self, id: u16) -> Option<(Status, u64)> {
+        let answers = self.find(|action| match action {
+            Action::Send(_, Pdu::Response(done)) if done.id == id => Some((done.status, done.result)),
+            _ => None,
+        });
+        assert!(answers.len() <= 1, "{answers:?}");
+        answers.first().copied()
+    }
+
+    fn status(&self, id: u16) -> Option<Status> {
+        self.answer(id).map(|(status, _)| status)
+    }
+
+    fn openers(&self) -> Vec<SessionId> {
+        self.find(|action| if let Action::Open(opening) = action { Some(opening.opener) } else { None })
+    }
+
+    fn submitted(&self) -> Vec<IoId> {
+        self.find(|action| if let Action::Submit(_, id, _) = action { Some(*id) } else { None })
+    }
+
+    fn closed(&self) -> Vec<ConnectionId> {
+        self.find(|action| if let Action::Close(id) = action { Some(*id) } else { None })
+    }
+
+    fn tag(&self) -> u16 {
+        self.find(
+            |action| if let Action::Send(_, Pdu::ReadyToTransfer { tag, .. }) = action { Some(*tag) } else { None },
+        )[0]
+    }
+
+    fn state(&mut self) -> AnaState {
+        self.send(ADMIN, &host::get_ana_log());
+        let mut logs = self.find(|action| {
+            if let Action::Send(ADMIN, Pdu::TargetData { data, .. }) = action { Some(data.concat()) } else { None }
+        });
+        host::ana_states(&logs.pop().expect("a log")).map(|(_, state)| state).last().expect("one namespace")
+    }
+}
+
+fn data(bytes: usize) -> Bytes {
+    vec![1; bytes].into()
+}
+
+#[test]
+fn a_path_opens_after_one_proof_and_works_after_another_that_follows_the_fence() {
+    let mut rig = Rig::new();
+    rig.react();
+    rig.send(IO, &host::write(1, 0, data(512)));
+    assert_eq!(rig.openers(), []);
+    rig.react();
+    rig.step(Event::Opened(rig.openers()[0], AttachGeneration(1)));
+    rig.send(ADMIN, &host::keep_alive());
+    rig.send(ADMIN, &host::keep_alive());
+    assert_eq!(rig.submitted(), []);
+    rig.react();
+    assert_eq!(rig.submitted().len(), 1);
+}
+
+#[test]
+fn a_host_that_asks_for_no_events_proves_itself_by_two_keep_alives() {
+    let mut rig = Rig::new();
+    rig.send(IO, &host::write(1, 0, data(512)));
+    rig.send(ADMIN, &host::keep_alive());
+    assert_eq!(rig.openers(), []);
+    rig.send(ADMIN, &host::keep_alive());
+    assert_eq!(rig.openers().len(), 1);
+}
+
+#[test]
+fn a_fenced_session_answers_with_path_errors_and_never_repeats_a_command() {
+    let mut rig = Rig::serving();
+    let ids = [0, 512].map(|offset| rig.send(IO, &host::write(1, offset, data(512))));
+    rig.step(Event::Done(rig.submitted()[0], Err(IoError::Revoked)));
+    rig.pass(3000);
+    rig.react();
+    assert_eq!(ids.map(|id| rig.status(id)), [Some(Status::PATH_ERROR); 2]);
+    assert_eq!((rig.submitted().len(), rig.openers().len()), (2, 0));
+}
+
+#[test]
+fn a_command_that_waits_for_a_data_server_ends_before_linux_resets_the_controller() {
+    let mut rig = Rig::serving();
+    let id = rig.send(IO, &host::write(1, 0, data(512)));
+    rig.pass(COMMAND_MS - 1);
+    assert_eq!(rig.status(id), None);
+    rig.pass(1);
+    assert_eq!((rig.status(id), rig.closed()), (Some(Status::PATH_ERROR), Vec::new()));
+    assert!(rig.actions.iter().any(|action| matches!(action, Action::Cancel(..))));
+    // Its repetition has hung since the first time.
+    rig.send(IO, &host::write(1, 0, data(512)));
+    rig.pass(1000);
+    assert_eq!(rig.target.report(rig.now, &rig.map).hosts[0].io.waiting[0].write_ms, COMMAND_MS + 1000);
+}
+
+#[test]
+fn a_target_that_is_cut_off_sends_its_host_to_other_paths() {
+    let mut rig = Rig::serving();
+    rig.step(Event::Contact(false));
+    let id = rig.send(IO, &host::read(1, 0, 512));
+    rig.pass(STUCK_MS);
+    assert_eq!((rig.status(id), rig.state()), (Some(Status::INACCESSIBLE), AnaState::Inaccessible));
+    rig.pass(STUCK_MS);
+    assert_eq!(rig.state(), AnaState::NonOptimized);
+}
+
+#[test]
+fn data_that_was_not_asked_for_or_never_comes_ends_only_its_connection() {
+    for (tag_error, offset, length) in [(1, 0, 512), (0, 512, 512), (0, 0, 65_536), (0, 0, 0)] {
+        let mut rig = Rig::serving();
+        let id = rig.send(IO, &host::write(1, 0, data(32_768)));
+        let pdu = Pdu::HostData { id, tag: rig.tag() + tag_error, offset, data: data(length), is_damaged: false };
+        if length == 0 {
+            rig.pass(DATA_MS)
+        } else {
+            rig.step(Event::Received(IO, pdu))
+        }
+        assert_eq!((rig.closed(), rig.submitted(), rig.target.load()), (vec![IO], Vec::new(), (0, 0)));
+    }
+}
+
+#[test]
+fn half_of_a_fused_pair_fails_and_the_queue_goes_on() {
+    let mut rig = Rig::serving();
+    let [first, second] = host::compare_and_write(1, 0, data(512), data(512));
+    let mut ids = vec![rig.send(IO, &second), rig.send(IO, &first)];
+    rig.send(IO, &host::read(1, 0, 512));
+    ids.push(rig.send(IO, &first));
+    rig.pass(FUSED_MS);
+    assert!(ids.iter().all(|id| rig.status(*id) == Some(Status::FUSED_MISSING)));
+    assert_eq!((rig.submitted().len(), rig.closed()), (1, Vec::new()));
+}
+
+#[test]
+fn a_host_that_does_not_read_its_answers_holds_bounded_memory() {
+    let mut rig = Rig::serving();
+    (0..100).for_each(|_| _ = rig.send(IO, &host::read(1, 0, 1 << 20)));
+    let answer = data(1 << 20);
+    rig.submitted().into_iter().for_each(|id| rig.step(Event::Done(id, Ok(IoOutput::Data(vec![answer.clone()])))));
+    assert_eq!((rig.submitted().len() << 20, rig.target.load().1), (PATH_BYTES_MAX, PATH_BYTES_MAX));
+    rig.step(Event::Flushed(IO));
+    assert_eq!(rig.submitted().len(), 100);
+}
+
+#[test]
+fn a_second_machine_with_the_same_nqn_is_refused_and_reported() {
+    let mut rig = Rig::serving();
+    let twin = Identity { host_id: [2; 16], ..sample::identity(HOST_NQN) };
+    assert_eq!(rig.connect(OTHER, 2, host::connect(&twin, NEW_CONTROLLER, 0)).0, Status::BUSY);
+    assert_eq!((rig.closed(), rig.target.report(rig.now, &rig.map).twins.len()), (vec![OTHER], 1));
+}
+
+#[test]
+fn a_host_gets_nothing_before_it_has_authenticated_and_no_queue_of_another_host() {
+    let (mut rig, identity) = (Rig::serving(), sample::identity(HOST_WITH_SECRET_NQN));
+    rig.connect(OTHER, 2, host::connect(&identity, NEW_CONTROLLER, 0));
+    let ids = [host::enable(), host::identify(1, 0)].map(|request| rig.send(OTHER, &request));
+    assert_eq!(ids.map(|id| rig.status(id)), [Some(Status::AUTHENTICATION_REQUIRED); 2]);
+    let guessed = rig.target.report(rig.now, &rig.map).paths[0].controller;
+    assert_ne!(rig.connect(ConnectionId(4), 2, host::connect(&identity, guessed, 2)).0, Status::SUCCESS);
+    assert!(!rig.actions.iter().any(|action| matches!(action, Action::Admit(_))));
+}
+
+#[test]
+fn a_silent_host_loses_its_controller_and_its_session() {
+    let mut rig = Rig::serving();
+    rig.pass(61_000);
+    assert_eq!((rig.closed(), rig.target.controller_count()), (vec![ADMIN, IO], 0));
+    assert!(rig.actions.iter().any(|action| matches!(action, Action::EndSession(_))));
+}
+
+#[test]
+fn a_stopping_target_is_drained_once_its_host_has_read_the_new_state() {
+    let mut rig = Rig::serving();
+    rig.step(Event::Stop);
+    assert!(!rig.target.is_drained());
+    assert_eq!((rig.state(), rig.target.is_drained()), (AnaState::Inaccessible, true));
+}

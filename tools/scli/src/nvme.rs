@@ -1,0 +1,40 @@
+//! What the verbs for NVMe hosts need beside a request.
+
+use std::io::Read;
+
+use anyhow::Context;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{SdcId, VolumeId};
+use mdm_api::nvme::Secret;
+use mdm_view::nvme::{device_path, hosts};
+
+use crate::ask::system_view;
+use crate::session::Session;
+
+/// A secret has about 100 characters.
+const SECRET_FILE_BYTES_MAX: u64 = 4096;
+
+pub fn read_secret(path: &str) -> anyhow::Result<Secret> {
+    if path.starts_with("DHHC-") {
+        let remedy = "write it to a file, and specify the file";
+        return Err(
+            CommandError::new(ErrorCode::InvalidArgument, "A secret cannot be on the command line", remedy).into()
+        );
+    }
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(SECRET_FILE_BYTES_MAX).read_to_end(&mut bytes));
+    read.with_context(|| format!("cannot read {path}"))?;
+    // A secret is ASCII, so this also reads UTF-16.
+    let text: String = bytes.into_iter().filter(|byte| matches!(byte, 1..128)).map(char::from).collect();
+    sdc_nvme::auth::parse_secret(&text).map_err(|problem| {
+        let message = format!("{path} does not hold a secret: {problem}");
+        CommandError::new(ErrorCode::InvalidArgument, message, "create one with `nvme gen-dhchap-key`").into()
+    })
+}
+
+/// The volume's device, if the client is an NVMe host and the managers answer.
+pub async fn device_at(session: &Session, volume: VolumeId, client: SdcId) -> Option<String> {
+    let view = system_view(session).await.ok()?;
+    let is_nvme_host = hosts(&view).any(|(host, _)| host.sdc.id == client);
+    is_nvme_host.then(|| device_path(&view, volume))
+}
