@@ -68,6 +68,7 @@ impl Host {
             (self.node.manager.is_some(), "ashlar-scli"),
             (self.node.server.is_some(), "ashlar-sds"),
             (self.node.is_client, "ashlar-sdc"),
+            (self.node.is_target, "ashlar-sdt"),
         ];
         wanted.into_iter().filter(|(is_wanted, _)| *is_wanted).map(|(_, package)| package).collect()
     }
@@ -157,6 +158,7 @@ impl Install<'_> {
         let servers = self.add_servers()?;
         self.join_others(&servers)?;
         self.add_devices(&servers)?;
+        self.join_targets()?;
         self.wait_complete()
     }
 
@@ -190,9 +192,12 @@ impl Install<'_> {
 
     /// One host after the other, managers first, clients last, each when all copies are there: volumes stay in use.
     fn upgrade(&self) -> anyhow::Result<()> {
-        for package in ["ashlar-mdm", "ashlar-scli", "ashlar-sds", "ashlar-sdc"] {
+        for package in ["ashlar-mdm", "ashlar-scli", "ashlar-sds", "ashlar-sdt", "ashlar-sdc"] {
             for host in self.hosts.iter().filter(|host| host.facts.is_member && self.missing(host).contains(&package)) {
                 self.wait_complete()?;
+                if package == "ashlar-sdt" && host.facts.packages.contains_key(package) {
+                    self.wait_for_other_paths(host);
+                }
                 self.put(host, &[package])?;
             }
         }
@@ -250,7 +255,14 @@ impl Install<'_> {
     }
 
     /// Has a daemon of a host join, unless it has.
-    fn join(&self, host: &Host, daemon: &Daemon, config: &str, token_for: &str, options: &str) -> anyhow::Result<()> {
+    pub(crate) fn join(
+        &self,
+        host: &Host,
+        daemon: &Daemon,
+        config: &str,
+        token_for: &str,
+        options: &str,
+    ) -> anyhow::Result<()> {
         say(host, &format!("joining the system ({})", daemon.files));
         self.join_silently(host, daemon, config, token_for, options)
     }

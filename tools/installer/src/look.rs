@@ -50,11 +50,11 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
             echo processors $(nproc)
             [ ! -e /proc/net/if_inet6 ] || echo ipv6
             echo room $(df -Pk /var/lib | awk 'NR == 2 {{ print $4 }}')
-            for package in mdm sds sdc scli; do
+            for package in mdm sds sdc sdt scli; do
                 version=$(dpkg-query -W -f '${{Version}}' ashlar-$package 2>/dev/null) && echo package ashlar-$package $version
             done
             member=
-            for daemon in mdm sds sdc; do
+            for daemon in mdm sds sdc sdt; do
                 [ -z \"$({})\" ] || {{ member=yes; echo member; break; }}
             done
             [ -z \"$({})\" ] || echo manager

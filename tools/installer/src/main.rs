@@ -9,6 +9,7 @@ mod plan;
 mod servers;
 mod ssh;
 mod support;
+mod targets;
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ use ssh::Ssh;
 #[derive(Parser)]
 #[command(name = "ashlar-install", version, max_term_width = 100)]
 struct Arguments {
-    /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Protection Domain, Fault Set, Storage Pool.
+    /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Is SDT, Protection Domain,
+    /// Fault Set, Storage Pool.
     #[arg(required_unless_present = "browser")]
     plan: Option<PathBuf>,
     /// Directory with the .deb packages, as built by tools/packages/build.

@@ -26,10 +26,11 @@ enum Column {
     FaultSet,
     Pool,
     Client,
+    Target,
 }
 
 /// What columns are called, without blanks, signs and capitals.
-const COLUMNS: [(&str, Column); 26] = [
+const COLUMNS: [(&str, Column); 28] = [
     ("ips", Column::Address),
     ("ip", Column::Address),
     ("address", Column::Address),
@@ -56,6 +57,8 @@ const COLUMNS: [(&str, Column); 26] = [
     ("pool", Column::Pool),
     ("issdc", Column::Client),
     ("sdc", Column::Client),
+    ("issdt", Column::Target),
+    ("sdt", Column::Target),
 ];
 
 /// A member of the metadata manager.
@@ -100,6 +103,8 @@ pub struct Node {
     pub server: Option<Server>,
     /// Whether it uses volumes.
     pub is_client: bool,
+    /// Whether it serves volumes to NVMe hosts.
+    pub is_target: bool,
 }
 
 impl Node {
@@ -123,6 +128,7 @@ impl Node {
         self.manager.is_some() && other.manager.is_some()
             || self.server.is_some() && other.server.is_some()
             || self.is_client && other.is_client
+            || self.is_target && other.is_target
     }
 }
 
@@ -322,6 +328,7 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
         manager,
         server: is_server.then_some(server),
         is_client: is_yes(&text(Column::Client).unwrap_or_default())?,
+        is_target: is_yes(&text(Column::Target).unwrap_or_default())?,
     })
 }
 
