@@ -220,7 +220,16 @@ pub fn for_disk(kernel: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// The guest that has no disk: `programs` go to `/sbin`, with what they are linked to.
 pub fn build(kernel: &Path, programs: &[PathBuf]) -> anyhow::Result<Vec<u8>> {
-    let mut archive = begin(kernel, INIT, &MODULES)?;
+    with_programs(begin(kernel, INIT, &MODULES)?, programs)
+}
+
+/// The same with the initiator of NVMe/TCP and `nvme`, and of our programs only that of these tests.
+pub fn for_nvme(kernel: &Path, own: &Path) -> anyhow::Result<Vec<u8>> {
+    let modules = [&MODULES[..], &["drivers/nvme/host/nvme-fabrics", "drivers/nvme/host/nvme-tcp"]].concat();
+    with_programs(begin(kernel, INIT, &modules)?, &[find("nvme")?, own.to_owned()])
+}
+
+fn with_programs(mut archive: Archive, programs: &[PathBuf]) -> anyhow::Result<Vec<u8>> {
     // busybox has a cmp too, which takes bytes one by one: emulated, that is minutes.
     let tools = ["mke2fs", "e2fsck", "resize2fs", "mkfs.xfs", "xfs_repair", "xfs_growfs", "fio", "nbd-client"];
     let tools = tools.into_iter().chain(["blkdiscard", "cmp"]);

@@ -114,7 +114,7 @@ impl Machine {
             command.args(["-netdev", "user,id=shells", "-device", "virtio-net-pci,netdev=shells,romfile="]);
         }
         command.arg("-netdev").arg(format!("tap,id=n0,ifname={},script=no,downscript=no", tap.name));
-        command.args(["-device", "virtio-net-pci,netdev=n0,romfile="]);
+        command.arg("-device").arg(format!("virtio-net-pci,netdev=n0,romfile=,mac={}", tap.mac));
         let log = std::fs::File::create(folder.join("qemu.log")).context("cannot make a log")?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let qemu = command.spawn().context("cannot run qemu-system-x86_64: see tests/guest/needs")?;

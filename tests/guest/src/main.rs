@@ -18,6 +18,7 @@
 //! | [`initrd`] | the guest's file system, as a cpio archive |
 //! | [`machine`] | QEMU, and commands typed into the guest |
 //! | [`network`] | its place in the system's network |
+//! | [`nvme`] | a guest without a data client, which uses NVMe targets |
 //! | [`world`] | the system, the guest and the data client in it |
 //! | [`steps`] | what is tested, one promise each |
 //! | [`work`] | the same program inside the guest: file activity, stamped blocks, `fio` |
@@ -26,6 +27,7 @@ mod hosts;
 mod initrd;
 mod machine;
 mod network;
+mod nvme;
 mod steps;
 mod work;
 mod world;
@@ -93,6 +95,22 @@ enum Command {
         #[arg(long, default_value = "", hide_default_value = true)]
         only: String,
     },
+    /// Boot a guest that connects to two NVMe targets.
+    Nvme {
+        /// A kernel package of Debian, unpacked; only the last one is used, unless --every-kernel is given.
+        #[arg(long, required = true)]
+        kernel: Vec<PathBuf>,
+        /// Use all kernels, side by side.
+        #[arg(long)]
+        every_kernel: bool,
+        #[command(flatten)]
+        extent: nvme::Extent,
+    },
+    /// In the guest: read the first block of each device, all at once.
+    ReadAll {
+        /// The block devices.
+        devices: Vec<PathBuf>,
+    },
     /// In the guest: heavy file activity in a directory until a file appears.
     Churn {
         /// Where.
@@ -145,6 +163,12 @@ fn main() -> ExitCode {
         Command::Pods { kernel, disk, only } => {
             steps::side_by_side(&kernel, |_, kernel| hosts::pods::run(kernel, &disk, &only))
         }
+        Command::Nvme { kernel, every_kernel, extent } => {
+            steps::side_by_side(&kernel[if every_kernel { 0 } else { kernel.len() - 1 }..], |_, kernel| {
+                nvme::run(kernel, extent)
+            })
+        }
+        Command::ReadAll { devices } => work::read_all(&devices),
         Command::Ask { request } => work::ask(&request),
         Command::Churn { directory, until, threads } => work::churn::run(&directory, &until, threads),
         Command::Check { directory } => work::churn::check(&directory),

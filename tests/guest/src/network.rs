@@ -12,11 +12,17 @@ pub struct Tap {
     pub own: String,
     /// This machine's address on the bridge.
     pub machine: String,
+    pub mac: String,
 }
 
 impl Tap {
     /// Makes one beside the nodes of a system that has a network of its own.
     pub fn create(system: &System) -> anyhow::Result<Self> {
+        Self::numbered(system, 0)
+    }
+
+    /// The same for one of several guests.
+    pub fn numbered(system: &System, number: u8) -> anyhow::Result<Self> {
         let managers = system.variable("ASHLAR_MDM")?;
         let manager = managers.split(',').next().unwrap_or_default();
         let (prefix, _) = manager.rsplit_once('.').context("an address of four parts")?;
@@ -24,9 +30,14 @@ impl Tap {
         // 7: ashbr123    inet 10.64.0.254/24 ...
         let found = shell::succeed("ip", &["-o", "-4", "addr", "show", "to", &machine])?;
         let bridge = found.split_whitespace().nth(1).context("the system has no bridge")?.to_owned();
-        let name = bridge.replace("br", "tap");
+        let name = bridge.replace("br", &format!("t{number}p"));
         shell::succeed("ip", &["tuntap", "add", "dev", &name, "mode", "tap", "vnet_hdr"])?;
-        let tap = Self { name, own: format!("{prefix}.253"), machine };
+        let tap = Self {
+            name,
+            own: format!("{prefix}.{}", 253 - number),
+            machine,
+            mac: format!("52:54:00:12:34:{:02x}", 0x60 + number),
+        };
         shell::succeed("ip", &["link", "set", &tap.name, "master", &bridge, "up"])?;
         Ok(tap)
     }

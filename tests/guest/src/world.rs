@@ -35,7 +35,7 @@ impl<'a> World<'a> {
         let archive = folder.join("initrd");
         std::fs::write(&archive, initrd::build(kernel, &programs)?).context("cannot write the archive")?;
         let machine = Machine::boot(kernel, &archive, folder, Tap::create(system)?, None)?;
-        let mut world = Self { system, machine, restarts: 0 };
+        let mut world = Self::of(system, machine);
         let token = system.scli(&["system", "join-token"])?;
         let token = token.lines().last().context("no token")?.trim();
         let join = format!(
@@ -46,6 +46,11 @@ impl<'a> World<'a> {
             return Err(error);
         }
         Ok(world)
+    }
+
+    /// A guest that has no data client.
+    pub fn of(system: &'a System, machine: Machine) -> Self {
+        Self { system, machine, restarts: 0 }
     }
 
     /// Runs a line in the guest and demands success.

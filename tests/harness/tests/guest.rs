@@ -31,3 +31,15 @@ fn nvme_disks_show_their_health_and_survive_their_removal() {
 fn a_data_client_in_a_pod_keeps_volumes_through_its_restarts_and_a_reboot() {
     run("tests/guest/run", &["pods"]);
 }
+
+#[test]
+fn linux_uses_volumes_over_nvme_and_fails_over_between_targets() {
+    run("tests/guest/run", &["nvme"]);
+}
+
+#[test]
+#[ignore = "long: has both targets down for a quarter of an hour"]
+fn nvme_hosts_outlast_many_failovers_and_a_long_outage_on_every_kernel() {
+    let sizes = ["--kills=20", "--ghosts=20", "--load-seconds=600", "--outage-seconds=900", "--volumes=1000"];
+    run("tests/guest/run", &[&["nvme", "--every-kernel", "--second-guest"], &sizes[..]].concat());
+}
