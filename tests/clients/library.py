@@ -95,8 +95,6 @@ class System(Case):
             client.replication_consistency_group,
             client.replication_pair,
             client.acceleration_pool,
-            client.host,
-            client.sdt,
         ):
             self.assertEqual(absent.get(), [])
         self.assertEqual(client.utility.get_statistics_for_all_snapshot_policies(), {})
@@ -232,6 +230,39 @@ class Servers(Case):
         self.assertEqual(devices.query_selected_statistics(["capacityInUseInKb"])[made["id"]]["capacityInUseInKb"], 0)
         devices.delete(made["id"])
         self.assertNotIn("disk2", system.names("device"))
+
+
+class Nvme(Case):
+    """NVMe targets and hosts."""
+
+    def test_a_target_is_recorded_changed_and_removed(self):
+        targets, domain = self.client.sdt, self.domain("for-targets")["id"]
+        made = targets.create([{"ip": "127.0.9.1", "role": "HostOnly"}], "target", domain, 12200, 4421, 8010)["id"]
+        targets.rename(made, "renamed")
+        targets.add_ip(made, "127.0.9.2", "StorageOnly")
+        targets.set_ip_role(made, "127.0.9.2", "StorageAndHost")
+        targets.remove_ip(made, "127.0.9.1")
+        targets.set_nvme_port(made, 4422)
+        targets.set_discovery_port(made, 8011)
+        self.refused("always 12200", targets.set_storage_port, made, 12201)
+        targets.enter_maintenance_mode(made)
+        found = self.one(targets, "renamed")
+        self.assertEqual(found["ipList"], [{"ip": "127.0.9.2", "role": "StorageAndHost"}])
+        self.assertEqual((found["nvmePort"], found["discoveryPort"], found["maintenanceState"]), (4422, 8011, "InMaintenance"))
+        targets.exit_maintenance_mode(made)
+        targets.delete(made)
+        self.assertEqual(targets.get(), [])
+
+    def test_a_host_is_recorded_limited_and_removed(self):
+        made = self.client.host.create("nqn.2026-01.example:web", "web", 4, 10)["id"]
+        self.client.host.modify_max_num_paths(made, "2")
+        self.client.host.modify_max_num_sys_ports(made, "6")
+        found = self.one(self.client.sdc, "web")
+        self.assertEqual((found["hostType"], found["nqn"]), ("NVMeHost", "nqn.2026-01.example:web"))
+        self.assertEqual((found["maxNumPaths"], found["maxNumSysPorts"]), (2, 6))
+        self.assertEqual(self.client.host.get_related(made, "NvmeController"), [])
+        self.client.sdc.delete(made)
+        self.assertEqual(self.client.host.get(), [])
 
 
 class Volumes(Case):
