@@ -44,10 +44,11 @@ const STEPS: [Step; 9] = [
     ("killed targets cause a pause and no error", kills),
     ("a write that was stuck at a paused target never lands", ghosts),
     ("requests wait while all targets are down", outage),
-    ("many volumes fail over together", many_volumes),
     ("the kernel has seen no I/O error", no_errors),
     ("a second guest takes a volume by a reservation", reservation),
     ("a wrong secret is refused, in both directions", secrets),
+    // It comes last, because an emulated Linux takes minutes to remove so many devices.
+    ("many volumes fail over together", many_volumes),
 ];
 
 struct Guest<'a> {
@@ -263,6 +264,7 @@ fn many_volumes(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String>
     let count_line = "ls /dev/nvme*n* | wc -l";
     let count = guest.world.run(count_line)?.parse::<u32>()? + extent.volumes;
     guest.world.run("nvme disconnect-all")?;
+    guest.scli(&format!("nvme-host remove-secret {}", guest.name))?;
     for number in 0..extent.volumes {
         guest.scli(&format!("volume add --name many{number} --size 1MiB"))?;
         guest.scli(&format!("volume map many{number} --sdc {}", guest.name))?;
