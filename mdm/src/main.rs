@@ -3,28 +3,19 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{CommandFactory, Parser};
-use daemon::cli::wrong_line;
+use clap::CommandFactory;
 use daemon::printing::print;
 use mdm::args::{Arguments, Command, Output};
 use mdm::{check, create, join, rescue, run, set_password};
 use tracing::level_filters::LevelFilter;
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => return wrong_line("mdm", &error),
-    };
-    // `mdm rescue` is interactive: keep informational logs out of its output.
-    let level = if matches!(arguments.command, Command::Rescue(_)) { LevelFilter::WARN } else { LevelFilter::INFO };
-    daemon::log::start_at(arguments.log_format, level);
-    match dispatch(arguments.command) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("mdm: {}", format!("{error:#}").replace('\n', " "));
-            ExitCode::FAILURE
-        }
-    }
+    daemon::cli::main("mdm", |arguments: Arguments| {
+        // `mdm rescue` is interactive: keep informational logs out of its output.
+        let level = if matches!(arguments.command, Command::Rescue(_)) { LevelFilter::WARN } else { LevelFilter::INFO };
+        daemon::log::start_at(arguments.log_format, level);
+        dispatch(arguments.command)
+    })
 }
 
 fn dispatch(command: Command) -> anyhow::Result<()> {

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-use daemon::cli::wrong_line;
 use daemon::log::LogFormat;
 use daemon::printing::print;
 use daemon::token::TokenArguments;
@@ -65,17 +64,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => return wrong_line("sdc", &error),
-    };
-    match dispatch(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("sdc: {}", format!("{error:#}").replace('\n', " "));
-            ExitCode::FAILURE
-        }
-    }
+    daemon::cli::main("sdc", dispatch)
 }
 
 fn dispatch(arguments: Arguments) -> anyhow::Result<()> {

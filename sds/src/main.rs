@@ -2,8 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
-use daemon::cli::wrong_line;
+use clap::CommandFactory;
 use daemon::printing::print;
 use sds::allocator::Allocator;
 use sds::args::{Arguments, Command};
@@ -14,18 +13,10 @@ use sds::{blank_disks, erase, health, identity, run};
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => return wrong_line("sds", &error),
-    };
-    daemon::log::start(arguments.log_format);
-    match dispatch(arguments.command) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("sds: {}", format!("{error:#}").replace('\n', " "));
-            ExitCode::FAILURE
-        }
-    }
+    daemon::cli::main("sds", |arguments: Arguments| {
+        daemon::log::start(arguments.log_format);
+        dispatch(arguments.command)
+    })
 }
 
 fn dispatch(command: Command) -> anyhow::Result<()> {

@@ -1,7 +1,8 @@
-//! The answer to a command line that is wrong.
+//! How a program reports a wrong command line or a failure.
 
 use std::process::ExitCode;
 
+use clap::Parser;
 use clap::error::ErrorKind;
 
 use crate::printing::printed;
@@ -22,4 +23,16 @@ pub fn wrong_line(program: &str, error: &clap::Error) -> ExitCode {
     let what = first.join(" ");
     eprintln!("{program}: {}: see '{program} --help'", what.trim_start_matches("error: "));
     ExitCode::from(2)
+}
+
+/// The whole `main` of a program. A failure gets one line.
+pub fn main<A: Parser>(program: &str, run: impl FnOnce(A) -> anyhow::Result<()>) -> ExitCode {
+    match A::try_parse().map(run) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(error)) => {
+            eprintln!("{program}: {}", format!("{error:#}").replace('\n', " "));
+            ExitCode::FAILURE
+        }
+        Err(error) => wrong_line(program, &error),
+    }
 }

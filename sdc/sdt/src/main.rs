@@ -25,7 +25,6 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use daemon::cli::wrong_line;
 use daemon::log::LogFormat;
 use daemon::printing::print;
 use daemon::token::TokenArguments;
@@ -76,17 +75,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
-        Err(error) => return wrong_line("sdt", &error),
-    };
-    match dispatch(arguments.command) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("sdt: {}", format!("{error:#}").replace('\n', " "));
-            ExitCode::FAILURE
-        }
-    }
+    daemon::cli::main("sdt", |arguments: Arguments| dispatch(arguments.command))
 }
 
 fn dispatch(command: Command) -> anyhow::Result<()> {
