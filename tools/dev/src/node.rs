@@ -166,6 +166,9 @@ pub fn signal(state: &State, name: &str, signal: &str) -> anyhow::Result<()> {
     if number == Signal::KILL {
         // The signal is certain; that the process is gone, and its ports and locks with it, takes a moment.
         wait_dead(&nodes, Duration::from_secs(10))?;
+    } else if number == Signal::STOP {
+        // Until one thread has taken the signal, the others still serve requests.
+        wait_for(&nodes, Duration::from_secs(10), |life| life != Life::Running)?;
     }
     Ok(())
 }
@@ -180,9 +183,13 @@ fn send(process: Process, signal: Signal) -> anyhow::Result<()> {
 
 /// Waits until all of them are gone.
 pub fn wait_dead(nodes: &[&Node], timeout: Duration) -> anyhow::Result<()> {
+    wait_for(nodes, timeout, |life| life == Life::Dead)
+}
+
+fn wait_for(nodes: &[&Node], timeout: Duration, has_stopped: fn(Life) -> bool) -> anyhow::Result<()> {
     let deadline = Instant::now() + timeout;
     for node in nodes {
-        while life(node) != Life::Dead {
+        while !has_stopped(life(node)) {
             if Instant::now() > deadline {
                 bail!("{} does not stop", node.name);
             }
