@@ -333,10 +333,10 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             text: format!("device {}: done, id {id}.", verb.verb),
             fields: vec![("id", id.to_string())],
         },
-        CommandAnswer::Mapping { volume, sdc, .. } => {
+        CommandAnswer::Mapping { volume, sdc, fence_revision, .. } => {
             let holds = if keeps_some { limits_of(session, volume, sdc).await.unwrap_or(holds) } else { holds };
             let mut fields = vec![("volume", volume.to_string()), ("sdc", sdc.to_string())];
-            let text = match nvme::device_at(session, volume, sdc).await {
+            let text = match nvme::device_at(session, volume, sdc, fence_revision).await {
                 Some(device) => {
                     fields.push(("device", device.clone()));
                     format!("volume {named} is mapped to NVMe host {other}, {holds}.\nOn Linux it is {device}")

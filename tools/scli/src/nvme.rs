@@ -3,12 +3,14 @@
 use std::io::Read;
 
 use anyhow::Context;
+use mdm_api::command::{Query, QueryAnswer};
+use mdm_api::epoch::Revision;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::nvme::Secret;
 use mdm_view::nvme::{device_path, hosts};
 
-use crate::ask::system_view;
+use crate::ask::query;
 use crate::session::Session;
 
 /// A secret has about 100 characters.
@@ -33,8 +35,11 @@ pub fn read_secret(path: &str) -> anyhow::Result<Secret> {
 }
 
 /// The volume's device, if the client is an NVMe host and the managers answer.
-pub async fn device_at(session: &Session, volume: VolumeId, client: SdcId) -> Option<String> {
-    let view = system_view(session).await.ok()?;
+pub async fn device_at(session: &Session, volume: VolumeId, client: SdcId, mapped: Revision) -> Option<String> {
+    // This answer leaves out the volumes, of which a system may have very many.
+    let Ok(QueryAnswer::SystemSince { view, .. }) = query(session, Query::SystemSince(mapped)).await else {
+        return None;
+    };
     let is_nvme_host = hosts(&view).any(|(host, _)| host.sdc.id == client);
     is_nvme_host.then(|| device_path(&view, volume))
 }
