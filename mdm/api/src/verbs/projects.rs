@@ -92,7 +92,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "volume",
         "set-project",
-        "Move a volume into a project; its snapshots and clones move with it",
+        "Move a volume into a project, with all volumes and snapshots that share its data",
         &[target("volume", "The volume"), NEW_PROJECT],
         ADMINISTRATOR,
         &[E::VolumeNotFound, E::NotFound],

@@ -39,12 +39,15 @@ pub(crate) struct Project {
 
 impl State {
     /// The read-only snapshots of policies and backups are the administrator's choice, and temporary volumes the system's.
+    /// Those of a removed volume never expire, so they count.
     fn counts_for_quota(&self, volume: &Volume) -> bool {
         let is_automatic = || {
             volume.labels.contains_key(POLICY_SNAPSHOT_LABEL)
                 || volume.has_own_label(BACKUP_STORE_LABEL, |id| self.volumes.get(&id))
         };
-        !volume.removing && volume.job.is_none() && !(volume.is_read_only() && is_automatic())
+        let has_source =
+            || volume.origin.and_then(|origin| self.volumes.get(&origin.volume)).is_some_and(|source| !source.removing);
+        !volume.removing && volume.job.is_none() && !(volume.is_read_only() && is_automatic() && has_source())
     }
 
     /// After a rescue, volumes may name projects whose records were lost. These return without a quota.

@@ -87,6 +87,18 @@ fn the_snapshot_of_a_policy_counts_only_if_it_is_made_writable() {
 }
 
 #[test]
+fn the_snapshot_of_a_policy_counts_once_its_volume_is_removed() {
+    let mut site = site(GIB, 0);
+    site.snapshot(site.volume, &[(POLICY_SNAPSHOT_LABEL, "0000000000000001/1")]).unwrap();
+    ask(&mut site, Admin::UnmapVolume { volume: "db".into(), sdc: None }).unwrap();
+    ask(&mut site, Admin::RemoveVolume { volume: "db".into(), only_snapshot: false }).unwrap();
+    assert_eq!(used(&site), (1, 1));
+    assert_eq!(code(ask(&mut site, add("new", GIB))), ErrorCode::VolumeTooLarge);
+    ask(&mut site, Admin::RemoveVolume { volume: "db-1".into(), only_snapshot: false }).unwrap();
+    ask(&mut site, add("new", GIB)).unwrap();
+}
+
+#[test]
 fn a_project_gets_no_second_volume_with_a_name_in_docker() {
     let mut site = site(0, 0);
     site.admin(add("other", GIB)).unwrap();
