@@ -50,18 +50,18 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
             own.relief(facts, own.more_space()),
         )
     };
-    let full = own.full_devices.len();
-    if full > 0 {
-        let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
-        return Some(problem(
-            Severity::Critical,
-            "pool_full",
-            format!("{devices} full: writes hang until space is free"),
-        ));
-    }
     // Full of many small layers rather than of data. The last report of a disconnected server is outdated.
     let reports = facts.survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report);
     let places = reports.map(|report| report.places_percent).max().unwrap_or_default();
+    let full = own.full_devices.len();
+    if full > 0 {
+        let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
+        let mut message = format!("{devices} full: writes hang until space is free");
+        if places >= FILLING_PERCENT {
+            message += &format!(". A device has used {places} % of its chunk table");
+        }
+        return Some(problem(Severity::Critical, "pool_full", message));
+    }
     if places >= FILLING_PERCENT {
         let severity = if places >= NEARLY_FULL_PERCENT { Severity::Critical } else { Severity::Warning };
         let message = format!("A device has used {places} % of its chunk table: at 100 % writes hang");

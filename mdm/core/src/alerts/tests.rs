@@ -238,6 +238,8 @@ fn a_pool_says_how_full_it_is_before_and_when_writes_wait() {
     assert!(alerts[0].code == "pool_nearly_full" && alerts[0].remedy.contains("snapshot remove"), "{alerts:?}");
     watch.report(|report| report.full = true);
     assert_eq!(watch.codes(), ["pool_full"]);
+    watch.report(|report| (report.full, report.places_percent) = (true, 94));
+    assert!(watch.alerts()[0].message.ends_with("is free. A device has used 94 % of its chunk table"));
 }
 
 #[test]
