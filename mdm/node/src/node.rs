@@ -421,6 +421,7 @@ impl Node {
             PeerRole::Sdc(sdc) => {
                 self.clients_seen.insert(sdc, clock.now);
             }
+            PeerRole::Sdt(sdt) => self.observed.targets.note_disconnected(sdt),
             _ => {}
         }
         if self.clients_seen.len() > self.state.sdcs().len() {

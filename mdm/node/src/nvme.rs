@@ -25,11 +25,8 @@ impl Node {
             if self.state.is_nvme_host(host) {
                 let unserved = std::mem::take(&mut io.unserved);
                 if !unserved.is_empty() {
-                    report
-                        .hosts
-                        .push(HostReport { host, io: IoReport { unserved: unserved.clone(), ..IoReport::default() } });
+                    report.hosts.push(HostReport { host, io: IoReport { unserved, ..IoReport::default() } });
                 }
-                self.unserved.note(&self.state, host, unserved, now);
                 self.observed.waits.note_from(
                     &self.state,
                     PeerRole::Sdt(sdt),

@@ -45,7 +45,9 @@ pub const FIRST_CHOICE_MS: u64 = 5000;
 pub const STUCK_MS: u64 = 8000;
 /// ...for this time.
 pub const AVOID_MS: u64 = 5000;
-/// A data server that could not be reached is probed this often.
+/// A data server has so long to answer a probe, and then gets the next one.
 pub const PROBE_MS: u64 = 2000;
+/// A data server that has answered is probed again after this time.
+pub const PROBE_IDLE_MS: u64 = 5000;
 /// After a volume could not be decrypted, it is inaccessible here for this time.
 pub const LOCKED_MS: u64 = 30_000;

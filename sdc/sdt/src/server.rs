@@ -57,7 +57,7 @@ impl Server {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)?;
         let state = State {
-            core: Target::new(managers.sdt, &seed),
+            core: Target::new(managers.sdt, &seed).with_keys(encryption.all_key_names().cloned().collect()),
             map: Arc::default(),
             outputs: BTreeMap::new(),
             volumes: BTreeMap::new(),
@@ -126,7 +126,7 @@ impl Server {
 
 impl State {
     pub(crate) fn handle(&mut self, server: &Arc<Server>, event: Event) {
-        if let Event::Done(id, _) | Event::Reserved(id, _) = &event {
+        if let Event::Done(id, _) = &event {
             self.commands.remove(id);
         }
         let mut actions = std::mem::take(&mut self.actions);

@@ -1,16 +1,17 @@
 //! A host's volume, open at this target.
 
 use std::collections::btree_map::Entry;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use mdm_api::nvme::Opening;
-use sdc_client::cipher::is_header;
+use sdc_client::cipher::{VolumeCipher, is_header};
 use sdc_client::io::{IoError, IoOutput, IoRequest};
-use sdc_client::runtime::{Cluster, OpenError};
+use sdc_client::runtime::{Cluster, OpenError, Volume};
 use sdc_nvme::limits::{REPORT_MS, SECTOR_BYTES};
-use sdc_nvme::target::{Event, Work};
+use sdc_nvme::target::{Event, SessionId, Work};
 use sdc_volume::content::{Content, UnlockError};
 use sdc_volume::link::IoReports;
 use sdc_volume::metrics::Metrics;
@@ -45,7 +46,7 @@ pub(crate) async fn run(server: Arc<Server>, opening: Opening) -> Event {
     }
 }
 
-async fn open(server: &Server, opening: Opening) -> Result<OpenVolume, Failure> {
+async fn open(server: &Arc<Server>, opening: Opening) -> Result<OpenVolume, Failure> {
     let map = server.lock().map.clone();
     let record = map.volume(opening.volume).ok_or(IoError::VolumeGone)?;
     let limits = map.mapping(opening.volume, opening.host).ok_or(IoError::Revoked)?.limits;
@@ -53,17 +54,9 @@ async fn open(server: &Server, opening: Opening) -> Result<OpenVolume, Failure> 
     let cipher = server.encryption.cipher(record).await.map_err(Failure::Lasting)?;
     let opened = server.managers.open(opening).await?;
     let stored = server.client.open_for(opening.host, opening.volume, opened, policy(record)).await?;
-    let content = match cipher {
-        Some(cipher) => Content::encrypted(stored, cipher).await.map_err(|error| match error {
-            UnlockError::Io(error) => error.into(),
-            error => Failure::Lasting(error.into()),
-        })?,
-        None if has_header(&stored).await => {
-            return Err(Failure::Lasting(anyhow!(
-                "a data client has encrypted the volume, but its label 'encryption-key' names no key"
-            )));
-        }
-        None => Content::plain(stored),
+    let content = tokio::select! {
+        content = unlock(stored.clone(), cipher) => content?,
+        error = report_waiting(server, opening.opener, &stored) => return Err(error.into()),
     };
     let metrics = match server.lock().hosts.entry(opening.host) {
         Entry::Occupied(known) => known.get().metrics().of_volume(opening.volume),
@@ -74,17 +67,40 @@ async fn open(server: &Server, opening: Opening) -> Result<OpenVolume, Failure> 
     Ok(OpenVolume::new(content, record, limits, metrics))
 }
 
-/// A first block that cannot be read must not block the rest of the volume.
-async fn has_header(volume: &sdc_client::runtime::Volume) -> bool {
-    let first = tokio::time::timeout(Duration::from_millis(REPORT_MS), volume.read(0, SECTOR_BYTES)).await;
-    matches!(first, Ok(Ok(first)) if is_header(&first.concat()))
+/// Only the first block shows whether a volume without a label is encrypted, so this waits for it.
+async fn unlock(stored: Volume, cipher: Option<VolumeCipher>) -> Result<Content, Failure> {
+    if let Some(cipher) = cipher {
+        return Content::encrypted(stored, cipher).await.map_err(|error| match error {
+            UnlockError::Io(error) => error.into(),
+            error => Failure::Lasting(error.into()),
+        });
+    }
+    match stored.read(0, SECTOR_BYTES).await {
+        Ok(first) if is_header(&first.concat()) => Err(Failure::Lasting(anyhow!(
+            "a data client has encrypted the volume, but its label 'encryption-key' names no key"
+        ))),
+        // A block without a good copy must not lock the host out of the other blocks.
+        Ok(_) | Err(IoError::Medium) => Ok(Content::plain(stored)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Tells the core every second what hangs in a session.
+async fn report_waiting(server: &Arc<Server>, session: SessionId, stored: &Volume) -> IoError {
+    loop {
+        tokio::time::sleep(Duration::from_millis(REPORT_MS)).await;
+        match stored.waiting().await {
+            Ok(waiting) => server.handle(Event::Waiting(session, waiting)),
+            Err(error) => return error,
+        }
+    }
 }
 
 async fn follow(server: &Arc<Server>, opening: Opening, volume: Arc<OpenVolume>) -> IoError {
     let (mut maps, mut state) = (server.managers.link.map(), volume.stored().watch());
     server.lock().volumes.insert(opening.opener, volume.clone());
     server.handle(Event::Opened(opening.opener, volume.stored().generation()));
-    let mut reports = tokio::time::interval(Duration::from_millis(REPORT_MS));
+    let mut reports = pin!(report_waiting(server, opening.opener, volume.stored()));
     loop {
         let map = maps.borrow_and_update().clone();
         match map.mapping(opening.volume, opening.host).zip(map.volume(opening.volume)) {
@@ -97,10 +113,7 @@ async fn follow(server: &Arc<Server>, opening: Opening, volume: Arc<OpenVolume>)
         tokio::select! {
             Ok(()) = maps.changed() => {}
             Ok(()) = state.changed() => {}
-            _ = reports.tick() => match volume.stored().waiting().await {
-                Ok(waiting) => server.handle(Event::Waiting(opening.opener, waiting)),
-                Err(error) => return error,
-            },
+            error = &mut reports => return error,
         }
     }
 }

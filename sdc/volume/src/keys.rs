@@ -84,6 +84,10 @@ impl Encryption {
         self.default.is_none() && self.volumes.is_empty()
     }
 
+    pub fn all_key_names(&self) -> impl Iterator<Item = &String> {
+        self.keys.keys()
+    }
+
     /// The names of its keys, as many as a report to the leader can hold.
     pub fn key_names(&self) -> Vec<String> {
         let fitting = self.keys.keys().scan(KEY_BYTES_MAX, |room, name| {

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use cluster::figures::metric;
 use cluster::hostile::{self, Silent};
 use cluster::nbd;
+use cluster::runs::memory::resident;
 use cluster::shell::wait_until;
 use cluster::system::{Options, System, with_system};
 use mdm_api::ids::VolumeId;
@@ -214,6 +215,18 @@ fn status_and_can_know_the_last_path_and_maintenance_moves_the_host() -> anyhow:
 }
 
 #[test]
+fn a_target_that_has_just_ended_does_not_count_as_a_path() -> anyhow::Result<()> {
+    with_site(|site| {
+        let host = site.add_host("web")?;
+        let _paths = (site.connect(&host, "sdt1")?, site.connect(&host, "sdt2")?);
+        site.wait_for_text("nvme-host list", "sdt1, sdt2")?;
+        site.system.kill("sdt1")?;
+        assert!(site.refusal("sdt maintenance sdt2")?.contains("no path"));
+        Ok(())
+    })
+}
+
+#[test]
 fn a_target_that_cannot_reach_the_data_servers_does_not_count_as_a_path() -> anyhow::Result<()> {
     if harness::skip_without_root() {
         return Ok(());
@@ -225,10 +238,11 @@ fn a_target_that_cannot_reach_the_data_servers_does_not_count_as_a_path() -> any
         for server in ["sds1", "sds2"] {
             site.system.dev(&["cut", "sdt1", server])?;
         }
+        // No request has met the cut yet.
+        site.wait_for_text("-o json alert list", "cannot reach the data servers sds1, sds2")?;
+        assert!(site.refusal("can stop sdt2")?.contains("web"));
         assert_eq!(status(first.io.call(read(NSID, 0, 4096))), Some(Status::INACCESSIBLE));
         assert_eq!(get(&mut second)?, 1);
-        site.wait_for_text("-o json alert list", "SDT sdt1 cannot reach SDS")?;
-        assert!(site.refusal("can stop sdt2")?.contains("web"));
         site.system.dev(&["heal"])?;
         site.wait_for_text("can stop sdt2", "YES")?;
         wait_until("its latency is explained", TIMEOUT, || {
@@ -343,9 +357,71 @@ fn an_encrypted_volume_reads_the_same_at_a_data_client_and_not_at_all_without_th
         let (mut with_key, mut without) = (site.connect(&host, "sdt1")?, site.connect(&host, "sdt2")?);
         with_key.call(&write(NSID, 512, vec![5; 1024].into()))?;
         assert_eq!(site.read_at_data_client(0, 2048)?, [[0; 512], [5; 512], [5; 512], [0; 512]].concat());
-        site.wait_for_state(&without, AnaState::NonOptimized)?;
+        // The host has not tried that path yet.
+        site.wait_for_text("-o json alert list", "have one path fewer. At SDT sdt2, the key 'main' is not in")?;
+        assert!(site.refusal("can stop sdt1")?.contains("web"));
         assert_eq!(status(without.io.call(read(NSID, 0, 4096))), Some(Status::INACCESSIBLE));
-        site.wait_for_text("-o json alert list", "at SDT sdt2, the volume is encrypted with the key 'main'")
+        site.scli("sdt maintenance sdt1 --force")?;
+        site.wait_for_text("-o json alert list", "Its volumes data hang")?;
+        site.wait_for_text("status", "UNAVAILABLE")
+    })
+}
+
+#[test]
+fn an_encrypted_volume_without_a_label_is_not_served_however_late_its_header_comes() -> anyhow::Result<()> {
+    if harness::skip_without_root() {
+        return Ok(());
+    }
+    with_network(true, |site| {
+        site.scli("volume label data --key encryption-key --value main")?;
+        site.give_key("sdc1")?;
+        site.scli("volume map data --sdc sdc1")?;
+        wait_until("the data client has encrypted it", TIMEOUT, || Ok(site.system.nbd("data").is_ok()))?;
+        site.scli("volume unmap data")?;
+        site.scli("volume label data --key encryption-key")?;
+        let mut path = site.connect(&site.add_host("web")?, "sdt1")?;
+        wait_until("the path can be used", TIMEOUT, || {
+            Ok(path.namespace(site.volume).is_some_and(|own| own.state != AnaState::Inaccessible))
+        })?;
+        for server in ["sds1", "sds2"] {
+            site.system.dev(&["cut", "sdt1", server])?;
+        }
+        assert_eq!(status(path.io.call(read(NSID, 0, 4096))), Some(Status::INACCESSIBLE));
+        site.system.dev(&["heal"])?;
+        site.wait_for_text("-o json alert list", "names no key")?;
+        site.wait_for_text("status", "UNAVAILABLE")?;
+        assert_eq!(metric(&site.system.metrics("sdt1")?, "ashlar_sdt_take_overs_total")?, 0.0);
+        Ok(())
+    })
+}
+
+#[test]
+fn ten_thousand_connections_leave_no_memory_behind() -> anyhow::Result<()> {
+    with_site(|site| {
+        let (host, address) = (site.add_host("web")?, site.address("sdt1")?);
+        put(&mut site.connect(&host, "sdt1")?, 1)?;
+        let (_, pid) = site.system.processes()?.into_iter().find(|(name, _)| name == "sdt1").context("no target")?;
+        // Each round has 200 silent connections, and 25 controllers with two queues each.
+        let resident_after = |rounds| {
+            for _ in 0..rounds {
+                drop(Silent::connect(address, 200)?);
+                (0..25).try_for_each(|_| host.connect(address).map(drop))?;
+            }
+            wait_until("all controllers have ended", TIMEOUT, || {
+                Ok(metric(&site.system.metrics("sdt1")?, "ashlar_sdt_controllers")? == 0.0)
+            })?;
+            resident(pid)
+        };
+        // The allocator keeps what the busiest moment has needed. A leak would add to that every time.
+        let mut sizes = vec![resident_after(8)?];
+        for _ in 0..4 {
+            let (before, after) = (sizes[sizes.len() - 1], resident_after(40)?);
+            if after < before + (256 << 10) {
+                return Ok(());
+            }
+            sizes.push(after);
+        }
+        anyhow::bail!("the target grows with every 10,000 connections: {sizes:?} bytes")
     })
 }
 

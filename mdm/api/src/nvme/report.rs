@@ -5,7 +5,7 @@ use core::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{Namespace, Target};
-use crate::ids::{SdcId, SdtId};
+use crate::ids::{SdcId, SdsId, SdtId};
 use crate::io::IoReport;
 
 /// One controller of a host: a path to its volumes.
@@ -55,6 +55,9 @@ pub struct TargetReport {
     pub listen_problem: Option<String>,
     /// It was told to stop, and sends its hosts away.
     pub is_stopping: bool,
+    /// The running data servers that it cannot reach.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<SdsId>,
 }
 
 /// How a target is doing.

@@ -24,7 +24,7 @@ fn volume_names(facts: &Facts<'_>, volumes: &[VolumeId]) -> String {
     named(volumes.iter().filter_map(|volume| facts.state.volumes().get(volume)).map(|volume| &volume.name))
 }
 
-/// Hosts whose volumes hang because their targets are down.
+/// Hosts whose volumes hang because their targets are down, or cannot decrypt them.
 pub(super) fn outages(facts: &Facts<'_>) -> Vec<Problem> {
     let problem = |(host, (sdt, volumes)): (&SdcId, &(SdtId, Vec<VolumeId>))| {
         let message =
@@ -32,7 +32,7 @@ pub(super) fn outages(facts: &Facts<'_>) -> Vec<Problem> {
         let remedies = facts.target_comeback(*sdt).into_iter().collect();
         Problem::new(facts.state, Severity::Critical, "nvme_no_path", host_title(facts, *host), message, remedies)
     };
-    facts.pathless.iter().map(problem).collect()
+    facts.pathless.iter().map(problem).chain(unserved(facts, Severity::Critical)).collect()
 }
 
 pub(super) fn warnings(facts: &Facts<'_>) -> Vec<Problem> {
@@ -41,7 +41,8 @@ pub(super) fn warnings(facts: &Facts<'_>) -> Vec<Problem> {
     }
     let mut found: Vec<Problem> = facts.state.targets().values().filter_map(|one| of_target(facts, one)).collect();
     found.extend(missing_paths(facts));
-    found.extend(unserved(facts));
+    found.extend(facts.paths().serving().filter_map(|target| broken_links(facts, target.id)));
+    found.extend(unserved(facts, Severity::Warning));
     found.extend(twins(facts));
     found
 }
@@ -68,10 +69,7 @@ fn missing_paths(facts: &Facts<'_>) -> Vec<Problem> {
     let (state, paths) = (facts.state, facts.paths());
     let (usable, none) = (paths.usable(), BTreeSet::new());
     let mut in_use: BTreeMap<SdcId, Vec<VolumeId>> = BTreeMap::new();
-    let mappings = state.nvme.namespaces.keys().flat_map(|volume| state.mappings_of(*volume));
-    mappings
-        .filter(|mapping| !mapping.revoked)
-        .for_each(|mapping| in_use.entry(mapping.sdc).or_default().push(mapping.volume));
+    state.nvme_mappings().for_each(|mapping| in_use.entry(mapping.sdc).or_default().push(mapping.volume));
     let problem = |(host, volumes): (SdcId, Vec<VolumeId>)| {
         let (own, record) = (usable.get(&host).unwrap_or(&none), state.sdcs().get(&host)?.nvme.as_ref()?);
         let wanted = if record.targets_max == 1 || record.addresses_max == 1 { 1 } else { 2 };
@@ -92,14 +90,32 @@ fn missing_paths(facts: &Facts<'_>) -> Vec<Problem> {
     in_use.into_iter().filter(|(host, _)| !facts.pathless.contains_key(host)).filter_map(problem).collect()
 }
 
-fn unserved(facts: &Facts<'_>) -> impl Iterator<Item = Problem> {
-    let of_hosts = facts.view.clients.unserved.iter().filter(|((host, _), _)| facts.state.is_nvme_host(*host));
-    of_hosts.map(|((host, volume), reason)| {
-        let (object, name) = (host_title(facts, *host), volume_names(facts, &[*volume]));
-        let message = format!("volume {name} is mapped to it and cannot be used over one of its paths: {reason}");
-        let remedy = "repair the network of that target, or correct its configuration and restart it";
-        alert(Severity::Warning, "volume_not_served", object, message, remedy).into()
-    })
+fn broken_links(facts: &Facts<'_>, sdt: SdtId) -> Option<Problem> {
+    let (from, servers) = (PeerRole::Sdt(sdt), Vec::from_iter(facts.paths().unreachable(sdt)));
+    let link = Remedy::FixLink { from, to: PeerRole::Sds(servers.first()?.id) };
+    let names = named(servers.iter().map(|sds| &sds.name));
+    let message = format!("It cannot reach the data servers {names}: its hosts have one path fewer");
+    let object = Daemon::of(facts.state, from).title();
+    Some(Problem::new(facts.state, Severity::Warning, "link_down", object, message, vec![link]))
+}
+
+/// One alert for each host and target. It is critical for the volumes that no other target serves.
+fn unserved(facts: &Facts<'_>, severity: Severity) -> Vec<Problem> {
+    let is_critical = severity == Severity::Critical;
+    let mut found: BTreeMap<(SdcId, &str), (&str, Vec<VolumeId>)> = BTreeMap::new();
+    for target in facts.paths().serving() {
+        let own = facts.paths().unserved(target.id).filter(|(key, _)| facts.locked.contains(key) == is_critical);
+        for ((host, volume), reason) in own {
+            found.entry((*host, &target.name)).or_insert((reason, Vec::new())).1.push(*volume);
+        }
+    }
+    let remedy = "if the target lacks the key, add it to sdt.toml and restart the target. If the label 'encryption-key' is wrong or missing, unmap the volume, set the label, and map it again";
+    let problem = |((host, target), (reason, volumes)): ((SdcId, &str), (&str, Vec<VolumeId>))| {
+        let effect = if is_critical { "hang" } else { "have one path fewer" };
+        let message = format!("Its volumes {} {effect}. At SDT {target}, {reason}", volume_names(facts, &volumes));
+        alert(severity, "volume_not_served", host_title(facts, host), message, remedy).into()
+    };
+    found.into_iter().map(problem).collect()
 }
 
 fn twins(facts: &Facts<'_>) -> Vec<Problem> {

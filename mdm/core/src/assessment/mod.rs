@@ -61,6 +61,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) hangs: Vec<Hang>,
     /// NVMe hosts without a working target, each with a target that it has used, and its volumes.
     pub(crate) pathless: BTreeMap<SdcId, (SdtId, Vec<VolumeId>)>,
+    /// The volumes of NVMe hosts that none of their targets can decrypt.
+    pub(crate) locked: BTreeSet<(SdcId, VolumeId)>,
     /// Devices with blocks that no copy has, how many, and the volumes that show them.
     pub(crate) lost_blocks: BTreeMap<DeviceId, (u64, Vec<&'a Volume>)>,
     /// All other groups have their copies in sync, on devices without any trouble.
@@ -94,6 +96,7 @@ impl<'a> Facts<'a> {
             volumes: BTreeMap::new(),
             hangs,
             pathless: BTreeMap::new(),
+            locked: BTreeSet::new(),
             lost_blocks: BTreeMap::new(),
             troubled: state.busy_pgs_or_naming(unsound.map(|row| row.id)),
         };

@@ -1,4 +1,4 @@
-//! Facts about NVMe hosts: which of them have lost all their targets.
+//! Facts about NVMe hosts: which of their volumes no target serves.
 
 use std::collections::BTreeSet;
 
@@ -32,13 +32,17 @@ impl<'a> Facts<'a> {
         }
         let (usable, serving) = (paths.usable(), paths.serving().map(|target| target.id).collect::<BTreeSet<_>>());
         let state = self.state;
-        let mappings = state.nvme.namespaces.keys().flat_map(|volume| state.mappings_of(*volume));
-        let of_hosts = mappings.filter(|mapping| !mapping.revoked && state.is_nvme_host(mapping.sdc));
         let any = state.targets().values().max_by_key(|target| target.has_joined).map(|target| target.id);
-        for mapping in of_hosts.filter(|mapping| !usable.contains_key(&mapping.sdc)) {
+        for mapping in state.nvme_mappings().filter(|mapping| !usable.contains_key(&mapping.sdc)) {
             let last = state.holder(mapping.volume, mapping.sdc).or(any.filter(|_| serving.is_empty()));
             if let Some(down) = last.filter(|last| !serving.contains(last)) {
                 self.pathless.entry(mapping.sdc).or_insert((down, Vec::new())).1.push(mapping.volume);
+                self.volumes.entry(mapping.volume).or_insert(Impact::HangsAtClient);
+            }
+        }
+        for mapping in state.nvme_mappings() {
+            if usable.get(&mapping.sdc).is_some_and(|targets| targets.iter().all(|sdt| paths.refuses(*sdt, mapping))) {
+                self.locked.insert((mapping.sdc, mapping.volume));
                 self.volumes.entry(mapping.volume).or_insert(Impact::HangsAtClient);
             }
         }

@@ -100,6 +100,12 @@ impl State {
         self.mappings_of(volume).filter_map(|mapping| self.sdcs.get(&mapping.sdc)).filter(|sdc| sdc.nvme.is_some())
     }
 
+    /// The mappings of NVMe hosts that are not being taken away.
+    pub(crate) fn nvme_mappings(&self) -> impl Iterator<Item = &Mapping> {
+        let all = self.nvme.namespaces.keys().flat_map(|volume| self.mappings_of(*volume));
+        all.filter(|mapping| !mapping.revoked && self.is_nvme_host(mapping.sdc))
+    }
+
     /// The mappings that hosts have used, each with its holder.
     pub(crate) fn held_mappings(&self) -> impl Iterator<Item = (VolumeId, SdcId, SdtId)> {
         let all = self.nvme.namespaces.values();

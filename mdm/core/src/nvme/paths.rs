@@ -6,8 +6,12 @@ use mdm_api::command::AdminCommand;
 use mdm_api::control::PeerRole;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{SdcId, SdtId};
-use mdm_api::nvme::{HostPath, NvmeCommand, NvmeView, Target, TargetChange, TargetReport, TargetState, TargetView};
+use mdm_api::ids::{SdcId, SdtId, VolumeId};
+use mdm_api::io::Unserved;
+use mdm_api::model::{Mapping, Sds};
+use mdm_api::nvme::{
+    HostPath, HostReport, NvmeCommand, NvmeView, Target, TargetChange, TargetReport, TargetState, TargetView,
+};
 
 use crate::alerts::named;
 use crate::alerts::remedies::client_name;
@@ -24,6 +28,10 @@ struct Heard {
     report: TargetReport,
     /// When each host last had a path there.
     hosts: BTreeMap<SdcId, Nanos>,
+    /// The volumes of hosts that it cannot decrypt, each with the reason.
+    unserved: BTreeMap<(SdcId, VolumeId), String>,
+    /// One of its connections has ended since the report, so it may have stopped.
+    is_doubted: bool,
 }
 
 /// The last report of each target.
@@ -40,7 +48,17 @@ impl Targets {
         }
         hosts.retain(|host, _| state.is_nvme_host(*host));
         hosts.extend(report.paths.iter().map(|path| (path.host, now)));
-        self.0.insert(sdt, Heard { at: now, since, report, hosts });
+        let unserved = std::mem::take(&mut report.hosts).into_iter().flat_map(|HostReport { host, io }| {
+            io.unserved.into_iter().map(move |Unserved { volume, reason }| ((host, volume), reason))
+        });
+        let unserved =
+            unserved.filter(|((host, volume), _)| state.mappings().contains_key(&(*volume, *host))).collect();
+        self.0.insert(sdt, Heard { at: now, since, report, hosts, unserved, is_doubted: false });
+    }
+
+    /// A connection of the target has ended.
+    pub fn note_disconnected(&mut self, sdt: SdtId) {
+        self.0.entry(sdt).and_modify(|heard| heard.is_doubted = true);
     }
 }
 
@@ -100,15 +118,44 @@ impl<'a> Paths<'a> {
         usable
     }
 
-    /// The same without the targets that report a volume of the host which they cannot serve.
-    fn working(self) -> BTreeMap<SdcId, BTreeSet<SdtId>> {
-        let mut working = self.usable();
-        for (host, targets) in &mut working {
-            targets
-                .retain(|sdt| self.report(*sdt).is_some_and(|report| report.hosts.iter().all(|own| own.host != *host)));
+    /// The volumes of hosts that a target cannot decrypt, each with the reason.
+    pub(crate) fn unserved(self, sdt: SdtId) -> impl Iterator<Item = (&'a (SdcId, VolumeId), &'a String)> {
+        self.heard(sdt).into_iter().flat_map(|heard| &heard.unserved)
+    }
+
+    pub(crate) fn refuses(self, sdt: SdtId, mapping: &Mapping) -> bool {
+        self.heard(sdt).is_some_and(|heard| heard.unserved.contains_key(&(mapping.sdc, mapping.volume)))
+    }
+
+    /// The running data servers that a target cannot reach.
+    pub(crate) fn unreachable(self, sdt: SdtId) -> impl Iterator<Item = &'a Sds> {
+        let reported = self.report(sdt).into_iter().flat_map(|report| &report.unreachable);
+        reported.filter_map(move |sds| self.state.sds().get(sds)).filter(|sds| sds.connected)
+    }
+
+    /// False if there is any sign that the target could not take the mapping over.
+    fn can_serve(self, sdt: SdtId, mapping: &Mapping) -> bool {
+        let is_needed = |sds: &Sds| {
+            let pool = self
+                .state
+                .volumes()
+                .get(&mapping.volume)
+                .and_then(|volume| self.state.storage_pools().get(&volume.pool));
+            pool.is_some_and(|pool| pool.protection_domain == sds.protection_domain)
+        };
+        self.heard(sdt).is_some_and(|heard| !heard.is_doubted)
+            && !self.refuses(sdt, mapping)
+            && !self.unreachable(sdt).any(is_needed)
+    }
+
+    /// The targets that can serve all volumes of each host.
+    fn working(self) -> Vec<(SdcId, Vec<SdtId>)> {
+        let mut usable = self.usable();
+        for mapping in self.state.nvme_mappings() {
+            usable.entry(mapping.sdc).and_modify(|targets| targets.retain(|sdt| self.can_serve(*sdt, mapping)));
         }
-        working.retain(|_, targets| !targets.is_empty());
-        working
+        let working = usable.into_iter().filter(|(_, targets)| !targets.is_empty());
+        working.map(|(host, targets)| (host, Vec::from_iter(targets))).collect()
     }
 
     /// For how long a running target has had no path of a host, in milliseconds.
@@ -116,17 +163,25 @@ impl<'a> Paths<'a> {
         self.heard(sdt).map_or(0, |heard| heard.at.ms_since(heard.hosts.get(&host).copied().unwrap_or(heard.since)))
     }
 
-    /// The hosts with volumes that would have no path without these targets. A new leader goes by the holders.
+    /// The hosts with a volume that would have no path without these targets. A new leader goes by the holders.
     pub(crate) fn cut_off_without(self, leaving: &BTreeSet<SdtId>) -> BTreeSet<SdcId> {
-        let (connected, mut usable) = (self.usable(), self.working());
+        let mut held: BTreeMap<SdcId, BTreeSet<SdtId>> = BTreeMap::new();
         for (_, host, holder) in self.state.held_mappings().filter(|_| !self.is_known()) {
-            usable.entry(host).or_default().insert(holder);
+            held.entry(host).or_default().insert(holder);
         }
-        // A host without a working path may still use some of its volumes.
-        let is_cut_off =
-            |host: &SdcId| usable.get(host).or(connected.get(host)).is_some_and(|targets| targets.is_subset(leaving));
-        let mapped = self.state.mappings().values().filter(|mapping| !mapping.revoked && !leaving.is_empty());
-        mapped.map(|mapping| mapping.sdc).filter(is_cut_off).collect()
+        let usable = self.usable();
+        let is_cut_off = |mapping: &&Mapping| {
+            let connected = || usable.get(&mapping.sdc).into_iter().flatten();
+            let able = connected().filter(|sdt| self.can_serve(**sdt, mapping));
+            let mut targets: Vec<&SdtId> = able.chain(held.get(&mapping.sdc).into_iter().flatten()).collect();
+            // A path with a fault may still carry some of the volume's requests.
+            if targets.is_empty() {
+                let doubted = |sdt: &&SdtId| self.heard(**sdt).is_some_and(|heard| heard.is_doubted);
+                targets.extend(connected().filter(|sdt| !doubted(sdt) || leaving.contains(sdt)));
+            }
+            !targets.is_empty() && targets.iter().all(|sdt| leaving.contains(sdt))
+        };
+        self.state.nvme_mappings().filter(is_cut_off).map(|mapping| mapping.sdc).collect()
     }
 
     /// Refuses to take the last path of a host.
@@ -139,7 +194,7 @@ impl<'a> Paths<'a> {
         Err(CommandError::new(
             ErrorCode::WrongState,
             format!("The NVMe hosts {names} would have no path to their volumes"),
-            "first connect them to another working target with `nvme connect-all`; see `scli nvme-host list` and `scli alert list`",
+            "they need another working target: `scli alert list` shows those that are down or cannot serve, and `scli nvme-host list` those that each host is connected to",
         ))
     }
 
@@ -174,10 +229,7 @@ pub fn admit(
             sdt,
             change: TargetChange::StartMaintenance { force: false } | TargetChange::Remove { force: false },
         } => paths.check_stop(&state.find_target(sdt).map(|target| target.id).into_iter().collect())?,
-        NvmeCommand::Balance { .. } => {
-            let paths = paths.working().into_iter().map(|(host, targets)| (host, Vec::from_iter(targets))).collect();
-            return Ok(AdminCommand::Nvme(NvmeCommand::Balance { paths }));
-        }
+        NvmeCommand::Balance { .. } => return Ok(AdminCommand::Nvme(NvmeCommand::Balance { paths: paths.working() })),
         NvmeCommand::SetHostSecrets { host, force: false, .. }
             if state.find_nvme_host(host).is_ok_and(|host| paths.all().any(|path| path.host == host.id)) =>
         {

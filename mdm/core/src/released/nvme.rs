@@ -148,8 +148,11 @@ fn nvme_records_and_reports_are_read_and_written_as_they_were_released() {
         hosts,
         listen_problem: Some(text("in use")),
         is_stopping: true,
+        unreachable: Vec::new(),
     };
     golden.check("Report", &Request::Target(report));
+    let report = TargetReport { unreachable: vec![mdm_api::ids::SdsId(6)], ..TargetReport::default() };
+    golden.check("Report.Unreachable", &Request::Target(report));
     let targets =
         vec![TargetView { target: target.clone(), state: TargetState::Maintenance, version: Some(text("0.3.0")) }];
     golden

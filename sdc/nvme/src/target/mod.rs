@@ -17,6 +17,7 @@ mod controller;
 mod events;
 mod execute;
 mod interface;
+mod links;
 mod pages;
 mod paths;
 mod report;
@@ -29,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::{SdsId, SdtId};
+use mdm_api::ids::SdtId;
 use mdm_api::map::ClusterMap;
 use sdc_client::io::IoId;
 
@@ -38,6 +39,7 @@ use self::connect::Queue;
 use self::controller::Controller;
 use self::execute::Confirmations;
 pub use self::interface::{Action, ConnectionId, Counters, Event, SessionId, Work};
+use self::links::Links;
 use self::paths::{Path, PathKey};
 use self::report::Troubles;
 use crate::command::{Completion, Status};
@@ -89,8 +91,9 @@ pub struct Target {
     starved: BTreeSet<PathKey>,
     confirmations: Confirmations,
     troubles: Troubles,
-    /// Running servers for which hosts were sent away, each with when it is probed next.
-    unreachable: BTreeMap<SdsId, Nanos>,
+    links: Links,
+    /// The names of its encryption keys.
+    keys: BTreeSet<String>,
     has_contact: bool,
     is_stopping: bool,
     counters: Counters,
@@ -113,11 +116,17 @@ impl Target {
             starved: BTreeSet::new(),
             confirmations: Confirmations::default(),
             troubles: Troubles::default(),
-            unreachable: BTreeMap::new(),
+            links: Links::default(),
+            keys: BTreeSet::new(),
             has_contact: true,
             is_stopping: false,
             counters: Counters::default(),
         }
+    }
+
+    /// The same with encryption keys of these names.
+    pub fn with_keys(self, keys: BTreeSet<String>) -> Self {
+        Self { keys, ..self }
     }
 
     /// Takes one event. `map` changes only with [`Event::Map`].
@@ -146,7 +155,7 @@ impl Target {
             Event::Reserved(id, result) => self.reserved(step, id, result),
             Event::Synced(revision) => self.synced(step, revision),
             Event::Contact(has_contact) => self.has_contact = has_contact,
-            Event::Reached(sds) => _ = self.unreachable.remove(&sds),
+            Event::Reached(sds) => self.links.note_reached(now, sds),
             Event::Stop => {
                 self.is_stopping = true;
                 self.update_all_paths(step);

@@ -1,6 +1,6 @@
 //! The paths of controllers to volumes: which exist by the map, and what hosts are told about each.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{SdcId, VolumeId};
@@ -32,6 +32,8 @@ pub(super) struct Facts {
     pub(super) size_bytes: u64,
     pub(super) is_read_only: bool,
     pub(super) is_encrypted: bool,
+    /// Its label names a key that this target does not have.
+    pub(super) lacks_key: bool,
 }
 
 pub(super) struct Path {
@@ -75,13 +77,14 @@ impl Path {
 }
 
 /// The volumes of each host, by namespace id.
-fn volumes_of_hosts(step: &Step<'_>) -> BTreeMap<SdcId, BTreeMap<u32, Facts>> {
+fn volumes_of_hosts(step: &Step<'_>, keys: &BTreeSet<String>) -> BTreeMap<SdcId, BTreeMap<u32, Facts>> {
     let facts = |mapping: &Mapping| {
         let volume = step.map.volume(mapping.volume).filter(|volume| !volume.removing && !mapping.revoked)?;
-        let is_encrypted = volume.labels.contains_key(KEY_LABEL);
+        let key = volume.labels.get(KEY_LABEL);
+        let (is_encrypted, lacks_key) = (key.is_some(), key.is_some_and(|key| !keys.contains(key)));
         let size_bytes = volume.size_bytes.saturating_sub(if is_encrypted { HEADER_BYTES } else { 0 });
         let is_read_only = mapping.access == AccessMode::ReadOnly;
-        let facts = Facts { host: mapping.sdc, volume: volume.id, size_bytes, is_read_only, is_encrypted };
+        let facts = Facts { host: mapping.sdc, volume: volume.id, size_bytes, is_read_only, is_encrypted, lacks_key };
         Some((step.map.namespace(volume.id)?.nsid, facts))
     };
     let mut all: BTreeMap<SdcId, BTreeMap<u32, Facts>> = BTreeMap::new();
@@ -102,7 +105,7 @@ impl Target {
 
     /// The host will read them without an event.
     pub(super) fn add_first_paths(&mut self, step: &mut Step<'_>, id: u16) {
-        let own = self.controllers[&id].host.and_then(|host| volumes_of_hosts(step).remove(&host));
+        let own = self.controllers[&id].host.and_then(|host| volumes_of_hosts(step, &self.keys).remove(&host));
         for (nsid, facts) in own.unwrap_or_default() {
             let (key, path) = (PathKey { controller: id, nsid }, Path::new(facts));
             self.paths.insert(key, Path { ana: self.ana_state(step, key, &path), ..path });
@@ -110,7 +113,9 @@ impl Target {
     }
 
     pub(super) fn follow_map(&mut self, step: &mut Step<'_>) {
-        let (volumes, none) = (volumes_of_hosts(step), BTreeMap::new());
+        let (volumes, none) = (volumes_of_hosts(step, &self.keys), BTreeMap::new());
+        let mapped = volumes.values().flat_map(BTreeMap::values).filter_map(|facts| step.map.volume(facts.volume));
+        self.links.follow(step, &mapped.map(|volume| volume.pool).collect());
         for id in self.controllers.keys().copied().collect::<Vec<_>>() {
             let Some(controller) = self.controllers.get_mut(&id) else { continue };
             let (admin, host) = (controller.admin, controller.host.filter(|host| step.map.sdc(*host).is_some()));
@@ -180,7 +185,7 @@ impl Target {
     fn ana_state(&self, step: &Step<'_>, key: PathKey, path: &Path) -> AnaState {
         let Facts { host, volume, .. } = path.facts;
         let is_in_service = step.map.target(self.id).is_some_and(|own| !own.is_in_maintenance) && !self.is_stopping;
-        if !is_in_service || step.now < path.avoided_until {
+        if !is_in_service || path.facts.lacks_key || step.now < path.avoided_until {
             return AnaState::Inaccessible;
         }
         let preferred = step.map.namespace(volume).and_then(|namespace| namespace.preferred.get(&host).copied());

@@ -9,7 +9,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::io::{IoReport, Unserved, Waiting};
 use mdm_api::map::ClusterMap;
-use mdm_api::model::Limits;
+use mdm_api::model::{KEY_LABEL, Limits};
 use mdm_api::nvme::{HostPath, HostReport, TargetReport};
 
 use super::Target;
@@ -81,25 +81,12 @@ impl Target {
         for ((host, _), waiting) in self.waiting(now, map) {
             hosts.entry(host).or_default().waiting.push(waiting);
         }
-        let name = map.target(self.id).map_or("", |target| &target.name);
-        for (facts, problem) in self.paths.values().filter_map(|path| Some((path.facts, path.problem.as_ref()?))) {
-            let unserved = Unserved { volume: facts.volume, reason: format!("at SDT {name}, {problem}") };
-            hosts.entry(facts.host).or_default().unserved.push(unserved);
-        }
-        for server in self.unreachable.keys().filter_map(|sds| map.sds(*sds)) {
-            let needs_it = |facts: &Facts| {
-                let pool = map.volume(facts.volume).and_then(|volume| map.storage_pool(volume.pool));
-                pool.is_some_and(|pool| pool.protection_domain == server.protection_domain)
-            };
-            // One volume of each host stands for all.
-            for facts in self.paths.values().map(|path| path.facts).filter(needs_it) {
-                let unserved = &mut hosts.entry(facts.host).or_default().unserved;
-                if unserved.is_empty() {
-                    unserved.push(Unserved {
-                        volume: facts.volume,
-                        reason: format!("SDT {name} cannot reach SDS {}", server.name),
-                    });
-                }
+        for path in self.paths.values() {
+            let Facts { host, volume, lacks_key, .. } = path.facts;
+            let missing_key = map.volume(volume).filter(|_| lacks_key).and_then(|volume| volume.labels.get(KEY_LABEL));
+            let missing_key = missing_key.map(|key| format!("the key '{key}' is not in the target's sdt.toml"));
+            if let Some(reason) = missing_key.or_else(|| path.problem.clone()) {
+                hosts.entry(host).or_default().unserved.push(Unserved { volume, reason });
             }
         }
         let connected = self.io_controllers().filter(|(_, controller)| !controller.queues.is_empty());
@@ -109,6 +96,7 @@ impl Target {
             hosts: hosts.into_iter().map(|(host, io)| HostReport { host, io }).collect(),
             listen_problem: None,
             is_stopping: self.is_stopping,
+            unreachable: self.links.unreachable(),
         }
     }
 

@@ -8,7 +8,7 @@ use super::paths::{Path, PathKey};
 use super::take_over::Stage;
 use super::{Action, ConnectionId, Step, Target};
 use crate::command::Status;
-use crate::limits::{AVOID_MS, COMMAND_MS, DATA_MS, FUSED_MS, IDLE_MS, KEEP_ALIVE_GRACE_MS, PROBE_MS, STUCK_MS};
+use crate::limits::{AVOID_MS, COMMAND_MS, DATA_MS, FUSED_MS, IDLE_MS, KEEP_ALIVE_GRACE_MS, STUCK_MS};
 use crate::wire::Fatal;
 
 impl Target {
@@ -16,7 +16,7 @@ impl Target {
         self.close_silent_controllers(step);
         self.time_commands_out(step);
         self.retry_confirmations(step);
-        self.probe_servers(step);
+        self.links.probe(step);
         self.troubles.expire(step.now);
         self.update_all_paths(step);
     }
@@ -54,19 +54,10 @@ impl Target {
         stuck.retain(|key| self.paths.get(key).is_some_and(|path| self.may_be_cut_off(step, path)));
         for key in stuck {
             let servers = self.paths[&key].waiting.iter().flat_map(|waiting| &waiting.unreachable);
-            self.unreachable.extend(servers.map(|sds| (*sds, step.now)));
+            servers.for_each(|sds| self.links.note_unreachable(*sds));
             self.paths
                 .entry(key)
                 .and_modify(|path| (path.avoided_until, path.is_doubted) = (step.now.plus_ms(AVOID_MS), true));
-        }
-    }
-
-    /// Once its hosts have left, no request would show that a link works again.
-    fn probe_servers(&mut self, step: &mut Step<'_>) {
-        self.unreachable.retain(|sds, _| step.map.sds(*sds).is_some_and(|sds| sds.connected));
-        for (sds, due) in self.unreachable.iter_mut().filter(|(_, due)| **due <= step.now) {
-            *due = step.now.plus_ms(PROBE_MS);
-            step.out.push(Action::Probe(*sds));
         }
     }
 

@@ -34,7 +34,6 @@ pub(crate) const SET_UP: [&str; 3] = ["mdm_too_few", "clocks_apart", "pool_too_f
 // The remedies of these alerts are only texts.
 const POOL_SLOW: &str = "pool_slow";
 const MTU_MISMATCH: &str = "mtu_mismatch";
-const NOT_SERVED: &str = "volume_not_served";
 const PATH_DOWN: &str = "sds_path_down";
 
 /// What the checks remember.
@@ -215,9 +214,6 @@ impl World {
                 }
                 MTU_MISMATCH => self.names_any(&alert.object, &self.core.net.paths.bad_ports),
                 PATH_DOWN => self.names_any(&alert.object, &self.core.net.paths.dead_addresses),
-                NOT_SERVED => {
-                    self.link_named_by(&alert.message).is_some_and(|(target, server)| self.is_cut(target, server))
-                }
                 "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
             };
@@ -226,16 +222,6 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// The target and the server in "SDT sdt0 cannot reach SDS sds1".
-    fn link_named_by(&self, message: &str) -> Option<(NodeId, NodeId)> {
-        let (target, server) = message.rsplit_once("SDT sdt")?.1.split_once(" cannot reach SDS sds")?;
-        let directory = &self.core.directory;
-        Some((
-            *directory.sdt_nodes().get(target.parse::<usize>().ok()?)?,
-            *directory.sds_nodes.get(server.parse::<usize>().ok()?)?,
-        ))
     }
 
     /// True if the object of an alert names one of these data servers.

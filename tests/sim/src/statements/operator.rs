@@ -8,7 +8,7 @@ use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
 
-use super::{LAG, MTU_MISMATCH, NOT_SERVED, PATH_DOWN, POOL_SLOW, SET_UP};
+use super::{LAG, MTU_MISMATCH, PATH_DOWN, POOL_SLOW, SET_UP};
 use crate::clock::{SECOND, Time};
 use crate::cluster::{add_device, command};
 use crate::disk::Condition;
@@ -167,10 +167,6 @@ impl World {
             POOL_SLOW => self.end_slowness(),
             MTU_MISMATCH => self.core.net.paths.bad_ports.retain(|node| !named.contains(node)),
             PATH_DOWN => self.core.net.paths.dead_addresses.retain(|node| !named.contains(node)),
-            NOT_SERVED => {
-                let link = self.link_named_by(&alert.message).ok_or("it names no link")?;
-                self.heal_links(|from, to| (from, to) == link);
-            }
             _ => return Err("it has no command".to_owned()),
         }
         Ok(())
