@@ -326,6 +326,13 @@ impl Net {
         self.push(now, id, side, Item::Frame(frame), out);
     }
 
+    /// What this end sends from now on does not arrive before that time, as when a packet is lost several times.
+    pub fn delay(&mut self, id: ConnId, from: NodeId, until: Time) {
+        let Some(conn) = self.conn(id) else { return };
+        let pipe = &mut conn.pipes[usize::from(conn.ends[1] == from)];
+        pipe.last_ready = pipe.last_ready.max(until);
+    }
+
     /// Ends a connection in good order.
     pub fn close(&mut self, now: Time, id: ConnId, from: NodeId, out: &mut Effects) {
         let Some(conn) = self.conn(id) else { return };

@@ -5,6 +5,7 @@ pub mod copies;
 pub mod linear;
 pub mod protocol;
 pub mod snapshots;
+mod take_overs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +68,7 @@ pub struct Watch {
     /// Generations of mappings as they were last seen, and those below which all are fenced.
     generations: BTreeMap<(VolumeId, SdcId), AttachGeneration>,
     fenced: BTreeMap<(VolumeId, SdcId), AttachGeneration>,
+    take_overs: take_overs::TakeOvers,
     next_session: u32,
     /// Volumes that are limited to reading, and from which moment of the history on.
     pub read_only: BTreeMap<VolumeId, u64>,

@@ -3,13 +3,14 @@
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::ids::{SdcId, SdtId};
 use mdm_api::nvme::{IpRole, NVME_PORT, NvmeCommand, TargetChange};
+use mdm_core::State;
 
 use super::Undo;
 use crate::clock::{MS, SECOND};
 use crate::cluster::{SYSTEM, command, map, object};
 use crate::core::Input;
 use crate::host::Host;
-use crate::host::initiator::HOST_NQN;
+use crate::host::initiator::{Ghost, HOST_NQN};
 use crate::host::queue::ip_of;
 use crate::host::sdc::SdcHost;
 use crate::net::NodeId;
@@ -66,7 +67,7 @@ impl World {
         // Longer than the host's timeouts, so that it fails over while commands are stuck.
         let long = self.faults.rng.between(2, 14) * SECOND;
         let both_ways = |other: NodeId| vec![(target, other), (other, target)];
-        match self.faults.rng.below(10) {
+        match self.faults.rng.below(16) {
             0 => return self.crash_node(target),
             1 | 2 if self.core.reach[target].running && !self.core.reach[target].paused => {
                 self.pause(target);
@@ -90,15 +91,54 @@ impl World {
                 self.core.later(target, 0, Input::EndOfTurn);
                 self.undo_after(300 * MS, Undo::Restart(target));
             }
+            9..=13 => self.leave_ghost(host, target),
             _ if self.core.reach[host].paused => return false,
-            _ => {
+            kind => {
+                // Without any path, the host may return to the target that it used last.
+                let targets = if kind == 14 { self.core.directory.sdt_nodes() } else { vec![target] };
                 if let Host::Sdc(process) = &mut self.hosts[host] {
-                    process.reset_controller(&mut self.core, target);
+                    targets.into_iter().for_each(|target| process.reset_controller(&mut self.core, target));
                 }
                 self.wake_clients();
             }
         }
         true
+    }
+
+    /// The host gives a path up with a write on it. The trouble ends before the target misses the host's Keep Alive.
+    fn leave_ghost(&mut self, host: NodeId, mut target: NodeId) {
+        let kind = self.faults.rng.below(4);
+        let holder = |state: &State| state.mappings().keys().find_map(|(volume, host)| state.holder(*volume, *host));
+        // The last two kinds need a target with a session.
+        if let Some(holder) = self.state().and_then(holder).filter(|_| kind >= 2) {
+            target = self.core.directory.sdt_ids[&holder];
+        }
+        let (directory, trouble) = (&self.core.directory, self.faults.rng.between(500, 2500) * MS);
+        let mut ghost = Ghost { target, delay: trouble, waits_for_event: false };
+        let cut_off = match kind {
+            0 => Vec::new(),
+            1 => {
+                ghost.waits_for_event = true;
+                Vec::new()
+            }
+            // The write hangs in the target's session.
+            2 => {
+                ghost.delay = 0;
+                vec![target]
+            }
+            // The write reaches data servers that have not heard of the take-over.
+            _ => {
+                ghost.delay = trouble / 4;
+                [&[target], &directory.sds_nodes[..]].concat()
+            }
+        };
+        let others = [&directory.mdm_nodes[..], &directory.sds_nodes, &directory.sdt_nodes()].concat();
+        let others = others.into_iter().filter(|other| !cut_off.contains(other));
+        let links = others.flat_map(|other| cut_off.iter().flat_map(move |node| [(*node, other), (other, *node)]));
+        self.cut_for(links.collect(), trouble);
+        if let Host::Sdc(process) = &mut self.hosts[host] {
+            process.leave_ghost(ghost);
+        }
     }
 
     /// The start of a maintenance may have waited for a leader, and come after its end.

@@ -29,7 +29,7 @@ use self::runner::{JobRunner, KEY_TASKS};
 use self::target::{KEY_TARGET, TargetProcess};
 use crate::core::{Core, Input};
 use crate::host::control::{Control, Received};
-use crate::host::initiator::Initiator;
+use crate::host::initiator::{Ghost, Initiator};
 use crate::host::links::opening;
 use crate::host::volume::{Stage, Volume};
 use crate::net::{ConnId, Frame, NodeId, Port, Signal};
@@ -136,6 +136,13 @@ impl SdcHost {
     pub fn reset_controller(&mut self, core: &mut Core, target: NodeId) {
         if let Some(initiator) = &mut self.initiator {
             initiator.reset(core, &mut self.volumes, target);
+        }
+    }
+
+    /// An NVMe host leaves its next write behind on a path.
+    pub fn leave_ghost(&mut self, ghost: Ghost) {
+        if let Some(initiator) = &mut self.initiator {
+            initiator.ghost = Some(ghost);
         }
     }
 
@@ -368,6 +375,7 @@ impl SdcHost {
         };
         (volume.generation, volume.stage) = (Some(generation), Stage::Open(Box::new(session)));
         if let Some(target) = &mut self.target {
+            core.watch.target_opened(core.now, (volume.id, sdc), generation, volume.opener);
             return target.events.push_back(TargetEvent::Opened(volume.opener, generation));
         }
         // I17: nothing of an earlier session takes effect any more.

@@ -11,6 +11,7 @@ use sdc_nvme::host::{self, Identity, NEW_CONTROLLER, Request};
 use sdc_nvme::wire::{Decoder, Digests, Pdu};
 
 use super::IoKey;
+use crate::clock::Time;
 use crate::core::Core;
 use crate::host::queue::Queue;
 use crate::net::{ConnId, NodeId, Port, Signal};
@@ -66,6 +67,8 @@ pub(super) struct Controller {
     /// When it is reset if it is still connecting; once it is live, when it sends Keep Alive.
     due: Nanos,
     pub(super) is_live: bool,
+    /// At the next event, the host's packets are delayed for this time, and it gives the controller up.
+    pub(super) stall_at_event: Option<Time>,
     /// `None` until the first ANA log has come.
     pub(super) namespaces: Option<BTreeMap<u32, Namespace>>,
 }
@@ -83,6 +86,7 @@ impl Controller {
             last_command: 0,
             due,
             is_live: false,
+            stall_at_event: None,
             namespaces: None,
         };
         controller.dial(core);
@@ -96,6 +100,11 @@ impl Controller {
 
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnId> {
         self.queues.iter().map(|queue| queue.conn)
+    }
+
+    /// Delays all that the host sends from now on.
+    pub(super) fn stall(&self, core: &mut Core, delay: Time) {
+        self.connections().for_each(|conn| core.net.delay(conn, self.node, core.now + delay));
     }
 
     /// The I/O commands without an answer.
@@ -226,6 +235,11 @@ impl Controller {
                 (self.is_live, self.due) = (true, core.local(self.node));
                 self.ask(core, Purpose::Event, host::event_request());
                 self.ask(core, Purpose::Ana, host::get_ana_log());
+            }
+            Purpose::Event if self.stall_at_event.is_some() => {
+                self.stall(core, self.stall_at_event.unwrap_or_default());
+                self.ask(core, Purpose::Event, host::event_request());
+                return Err(Broken);
             }
             Purpose::Event => {
                 self.ask(core, Purpose::Event, host::event_request());

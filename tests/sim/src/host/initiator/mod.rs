@@ -13,6 +13,7 @@ use sdc_nvme::command::{AnaState, Status, opcode};
 use sdc_nvme::host::{self, Identity, Request};
 
 use self::controller::{Answered, Broken, Controller, KEEP_ALIVE_MS};
+use crate::clock::Time;
 use crate::cluster::SYSTEM;
 use crate::core::Core;
 use crate::host::volume::{Stage, Volume};
@@ -26,6 +27,16 @@ const IO_TIMEOUT_MS: u64 = 30_000;
 
 /// The place of a volume in the host's list, and its request.
 type IoKey = (usize, IoId);
+
+/// A fault: the host sends its next write to this target, and gives that path up without the target's knowledge.
+#[derive(Clone, Copy, Debug)]
+pub struct Ghost {
+    pub target: NodeId,
+    /// How late the host's last packets arrive.
+    pub delay: Time,
+    /// The write arrives in time, and the delay begins when the target asks for a proof.
+    pub waits_for_event: bool,
+}
 
 enum Path {
     /// It connects again at that time.
@@ -42,6 +53,7 @@ pub struct Initiator {
     queued: VecDeque<IoKey>,
     /// While there is load. Administrators shorten it for quicker failovers.
     io_timeout_ms: u64,
+    pub ghost: Option<Ghost>,
     rng: Rng,
 }
 
@@ -61,7 +73,7 @@ impl Initiator {
     pub fn new(node: NodeId, host: SdcId, targets: &[NodeId], mut rng: Rng) -> Self {
         let paths = targets.iter().map(|target| (*target, Path::Down(Nanos(0)))).collect();
         let io_timeout_ms = *rng.pick(&[1000, 3000, IO_TIMEOUT_MS]);
-        Self { node, host, paths, requests: BTreeMap::new(), queued: VecDeque::new(), io_timeout_ms, rng }
+        Self { node, host, paths, requests: BTreeMap::new(), queued: VecDeque::new(), io_timeout_ms, ghost: None, rng }
     }
 
     fn controllers(&self) -> impl Iterator<Item = (NodeId, &Controller)> {
@@ -78,10 +90,15 @@ impl Initiator {
 
     /// Gives a controller up. Sometimes the target does not learn of it, as when the packets that say so are lost.
     pub fn reset(&mut self, core: &mut Core, volumes: &mut [Volume], target: NodeId) {
+        let is_silent = self.rng.one_in(2);
+        self.give_up(core, volumes, target, is_silent);
+    }
+
+    fn give_up(&mut self, core: &mut Core, volumes: &mut [Volume], target: NodeId, is_silent: bool) {
         let down = Path::Down(core.local(self.node).plus_ms(RECONNECT_MS));
         let Some(Path::Up(controller)) = self.paths.insert(target, down) else { return };
         core.trace.line(core.now, || format!("host@{}: resets its controller at {target}", self.node));
-        if self.rng.one_in(2) {
+        if !is_silent && controller.stall_at_event.is_none() {
             controller.connections().for_each(|conn| core.close(conn, self.node));
         }
         controller.unanswered().for_each(|key| self.send_again(core, volumes, key));
@@ -89,6 +106,7 @@ impl Initiator {
 
     fn send_again(&mut self, core: &mut Core, volumes: &mut [Volume], key: IoKey) {
         if let Some(request) = self.requests.get_mut(&key) {
+            core.watch.host_gave_up(core.now, volumes[key.0].id, request);
             volumes[key.0].repeat(core, key.1, request);
             self.queued.push_back(key);
         }
@@ -148,6 +166,7 @@ impl Initiator {
                 self.queued.push_back((place, id));
             }
         }
+        self.send_ghost(core, volumes);
         for key in std::mem::take(&mut self.queued) {
             self.submit(core, volumes[key.0].id, key);
         }
@@ -177,6 +196,35 @@ impl Initiator {
             self.queued.retain(|key| key.0 != place);
         } else if matches!(volume.stage, Stage::Closed(_)) {
             volume.stage = Stage::Closed(Nanos::NEVER);
+        }
+    }
+
+    fn send_ghost(&mut self, core: &mut Core, volumes: &mut [Volume]) {
+        if !core.directory.load {
+            self.ghost = None;
+            for path in self.paths.values_mut() {
+                if let Path::Up(controller) = path {
+                    controller.stall_at_event = None;
+                }
+            }
+        }
+        let Some(ghost) = self.ghost else { return };
+        let Some(Path::Up(controller)) = self.paths.get_mut(&ghost.target) else { return };
+        let is_write = |key: &IoKey| matches!(self.requests[key], IoRequest::Write { .. });
+        let Some(place) = self.queued.iter().position(is_write) else { return };
+        let key = self.queued[place];
+        let Some((nsid, _)) = controller.find(volumes[key.0].id).filter(|_| controller.is_live) else { return };
+        core.trace.line(core.now, || format!("host@{}: sends {key:?} as {ghost:?}", self.node));
+        self.queued.remove(place);
+        self.ghost = None;
+        if ghost.waits_for_event {
+            controller.stall_at_event = Some(ghost.delay);
+        } else {
+            controller.stall(core, ghost.delay);
+        }
+        controller.submit(core, key, command(nsid, &self.requests[&key]), self.io_timeout_ms);
+        if !ghost.waits_for_event {
+            self.give_up(core, volumes, ghost.target, true);
         }
     }
 

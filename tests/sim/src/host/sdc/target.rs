@@ -247,6 +247,7 @@ impl SdcHost {
     /// A session wants ids that grow, and commands do not start in the order of theirs.
     fn submit_for_target(&mut self, core: &mut Core, index: u16, command: IoId, request: IoRequest) {
         let volume = &mut self.volumes[usize::from(index) - 1];
+        core.watch.target_submits(core.now, volume.id, volume.opener, &request);
         let id = volume.next_id();
         volume.submitted.insert(id, command);
         self.step(core, index, session::Event::Submit(id, request));
