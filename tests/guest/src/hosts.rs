@@ -9,6 +9,7 @@ use cluster::shell;
 use cluster::system::{Options, System, with_system};
 
 pub mod disks;
+pub mod initiator;
 pub mod pods;
 mod whole;
 
@@ -57,6 +58,17 @@ impl Host<'_> {
     /// Runs a line on the host and demands success.
     fn run(&mut self, line: &str) -> anyhow::Result<String> {
         self.machine.run(line, TIMEOUT)
+    }
+
+    /// Gives the host its address, now and at each boot.
+    fn start_network(&mut self) -> anyhow::Result<()> {
+        // The test's shell is there before the folders that systemd makes at a boot.
+        let line = "set -e
+        systemctl start sysinit.target
+        own=$(sed -n \"s/.*own=\\([^ ]*\\).*/\\1/p\" /proc/cmdline)
+        printf \"auto eth1\\niface eth1 inet static\\n    address $own/24\\n\" >>/etc/network/interfaces
+        ifup eth1";
+        self.run(line).map(drop)
     }
 
     /// Demands that the kernel has not said what a pattern finds.
@@ -165,13 +177,9 @@ fn on_kernel(
 fn join(host: &mut Host<'_>) -> anyhow::Result<String> {
     let token = host.system.scli(&["system", "join-token"])?;
     let token = token.lines().last().context("no token")?.trim();
-    // The test's shell is there before the folders that systemd makes at a boot.
+    host.start_network()?;
     host.run(&format!(
         "set -e
-        systemctl start sysinit.target
-        own=$(sed -n \"s/.*own=\\([^ ]*\\).*/\\1/p\" /proc/cmdline)
-        printf \"auto eth1\\niface eth1 inet static\\n    address $own/24\\n\" >>/etc/network/interfaces
-        ifup eth1
         printf \"name = \\\"guest\\\"\\ndata_directory = \\\"/var/lib/ashlar/sdc\\\"\\n\" >/etc/ashlar/sdc.toml
         sdc join --token {token}
         systemctl enable --now ashlar-sdc"

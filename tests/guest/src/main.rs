@@ -95,6 +95,15 @@ enum Command {
         #[arg(long, default_value = "", hide_default_value = true)]
         only: String,
     },
+    /// Boot a host with systemd that mounts a volume over NVMe.
+    Initiator {
+        /// A kernel package of Debian, unpacked; several run side by side.
+        #[arg(long, required = true)]
+        kernel: Vec<PathBuf>,
+        /// The disk that `tests/guest/image` has made.
+        #[arg(long)]
+        disk: PathBuf,
+    },
     /// Boot a guest that connects to two NVMe targets.
     Nvme {
         /// A kernel package of Debian, unpacked; only the last one is used, unless --every-kernel is given.
@@ -163,9 +172,12 @@ fn main() -> ExitCode {
         Command::Pods { kernel, disk, only } => {
             steps::side_by_side(&kernel, |_, kernel| hosts::pods::run(kernel, &disk, &only))
         }
+        Command::Initiator { kernel, disk } => {
+            steps::side_by_side(&kernel, |_, kernel| hosts::initiator::run(kernel, &disk))
+        }
         Command::Nvme { kernel, every_kernel, extent } => {
             steps::side_by_side(&kernel[if every_kernel { 0 } else { kernel.len() - 1 }..], |_, kernel| {
-                nvme::run(kernel, extent)
+                nvme::run(kernel, &extent)
             })
         }
         Command::ReadAll { devices } => work::read_all(&devices),

@@ -1,5 +1,8 @@
 //! Linux's own NVMe/TCP initiator, in a guest that has nothing of Ashlar, against two targets.
 
+mod ghosts;
+
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,13 +17,13 @@ use crate::network::Tap;
 use crate::world::{TIMEOUT, World};
 
 /// How much is done.
-#[derive(Clone, Copy, clap::Args)]
+#[derive(clap::Args)]
 pub struct Extent {
     /// SIGKILLs of the target in use, under load.
     #[arg(long, default_value_t = 1)]
     kills: u32,
-    /// Times that a paused target wakes up with an old write.
-    #[arg(long, default_value_t = 1)]
+    /// Times that a paused target wakes up with an old write: with and without the volume's session, in turn.
+    #[arg(long, default_value_t = 2)]
     ghosts: u32,
     /// Seconds for which fio writes and verifies, at least.
     #[arg(long, default_value_t = 0)]
@@ -34,15 +37,18 @@ pub struct Extent {
     /// Boot a second guest, which takes a volume from the first by a reservation.
     #[arg(long)]
     second_guest: bool,
+    /// Run only the steps whose names contain this, after the first.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    only: String,
 }
 
-type Step = (&'static str, fn(&mut Guest<'_>, Extent) -> anyhow::Result<String>);
+type Step = (&'static str, fn(&mut Guest<'_>, &Extent) -> anyhow::Result<String>);
 
 const STEPS: [Step; 9] = [
     ("discovery finds both targets, and only for a known host", connect),
     ("file systems outlive maintenance and grow", file_systems),
     ("killed targets cause a pause and no error", kills),
-    ("a write that was stuck at a paused target never lands", ghosts),
+    ("a write that was stuck at a paused target never lands", ghosts::run),
     ("requests wait while all targets are down", outage),
     ("the kernel has seen no I/O error", no_errors),
     ("a second guest takes a volume by a reservation", reservation),
@@ -58,7 +64,7 @@ struct Guest<'a> {
     _folder: tempfile::TempDir,
 }
 
-pub fn run(kernel: &Path, extent: Extent) -> anyhow::Result<()> {
+pub fn run(kernel: &Path, extent: &Extent) -> anyhow::Result<()> {
     let options = Options {
         mdm: 1,
         sds: 2,
@@ -72,7 +78,7 @@ pub fn run(kernel: &Path, extent: Extent) -> anyhow::Result<()> {
     let release = initrd::release(kernel)?;
     with_system(&options, |system| {
         let mut guest = Guest::boot(system, kernel, 0)?;
-        for (name, step) in STEPS {
+        for (name, step) in STEPS.into_iter().filter(|step| step.0 == STEPS[0].0 || step.0.contains(&extent.only)) {
             let started = Instant::now();
             let figures =
                 step(&mut guest, extent).inspect_err(|_| eprintln!("---- guest ----\n{}", guest.kernel_log()));
@@ -116,13 +122,13 @@ impl<'a> Guest<'a> {
 
     /// The options of `nvme` for the first target.
     fn first_target(&self) -> anyhow::Result<String> {
-        let (address, _) = self.world.system.addresses("sdt1")?;
-        Ok(format!("--transport tcp --traddr {}", address.split(':').next().context("no address")?))
+        Ok(format!("--transport tcp --traddr {}", ip_of(self.world.system, "sdt1")?))
     }
 
     /// As the manual has it, with a shorter pause before a lost path is tried again.
-    fn connect_all(&mut self) -> anyhow::Result<()> {
-        let line = format!("nvme connect-all {} --ctrl-loss-tmo -1 --reconnect-delay 1", self.first_target()?);
+    fn connect_all(&mut self, options: &str) -> anyhow::Result<()> {
+        let line =
+            format!("nvme connect-all {} --ctrl-loss-tmo -1 --reconnect-delay 1 {options}", self.first_target()?);
         self.world.wait("it is connected", TIMEOUT, &format!("{line}; [ $(ls /sys/class/nvme | wc -l) = 2 ]"))?;
         self.wait_for_paths()
     }
@@ -166,6 +172,10 @@ impl<'a> Guest<'a> {
     }
 }
 
+pub fn ip_of(system: &System, target: &str) -> anyhow::Result<IpAddr> {
+    Ok(system.addresses(target)?.0.parse::<SocketAddr>()?.ip())
+}
+
 fn write_block(device: &str, text: &str) -> String {
     format!("echo {text} | dd of={device} bs=4096 count=1 conv=sync oflag=direct 2>/dev/null")
 }
@@ -174,15 +184,15 @@ fn read_block(device: &str) -> String {
     format!("dd if={device} bs=4096 count=1 iflag=direct 2>/dev/null | head -n 1")
 }
 
-fn connect(guest: &mut Guest<'_>, _: Extent) -> anyhow::Result<String> {
+fn connect(guest: &mut Guest<'_>, _: &Extent) -> anyhow::Result<String> {
     let shown = guest.world.try_run(&format!("nvme discover {}", guest.first_target()?))?;
     ensure!(shown.status == 0 && !shown.text.contains("traddr"), "an unknown host gets: {}", shown.text);
     guest.add_host()?;
-    guest.connect_all()?;
+    guest.connect_all("")?;
     guest.world.run("nvme version | head -n 1")
 }
 
-fn file_systems(guest: &mut Guest<'_>, _: Extent) -> anyhow::Result<String> {
+fn file_systems(guest: &mut Guest<'_>, _: &Extent) -> anyhow::Result<String> {
     let (ext4, xfs) = (guest.add_volume("ext4", "64MiB")?, guest.add_volume("xfs", "320MiB")?);
     guest.world.run(&format!("mkdir /mnt/a /mnt/b; /sbin/mke2fs -q -t ext4 {ext4} && mkfs.xfs -q {xfs} && mount {ext4} /mnt/a && mount {xfs} /mnt/b"))?;
     let target = guest.target_of("ext4")?;
@@ -203,7 +213,7 @@ fn file_systems(guest: &mut Guest<'_>, _: Extent) -> anyhow::Result<String> {
     Ok("ext4 and xfs".to_owned())
 }
 
-fn kills(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
+fn kills(guest: &mut Guest<'_>, extent: &Extent) -> anyhow::Result<String> {
     let (stamped, verified) = (guest.add_volume("stamped", "16MiB")?, guest.add_volume("verified", "8MiB")?);
     guest.world.begin("fio", &format!("guest fio {verified}"))?;
     let (started, mut pauses) = (Instant::now(), Vec::new());
@@ -227,27 +237,7 @@ fn kills(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
     ))
 }
 
-fn ghosts(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
-    let device = guest.add_volume("haunted", "8MiB")?;
-    for round in 0..extent.ghosts {
-        guest.world.run(&write_block(&device, "first"))?;
-        let target = guest.target_of("haunted")?;
-        guest.world.system.dev(&["pause", &target])?;
-        // This write stays in the paused target's socket, and ends when Linux has sent it again on the other path.
-        guest.world.run(&write_block(&device, "ghost"))?;
-        guest.world.run(&format!(
-            "yes last{round} | head -c 4096 >/tmp/block; fio --name=again --filename={device} --direct=1 --rw=write --bs=4k --size=4k --loops=100 >/dev/null &&
-            dd if=/tmp/block of={device} bs=4096 oflag=direct"
-        ))?;
-        guest.world.system.dev(&["resume", &target])?;
-        guest.wait_for_paths()?;
-        let found = guest.world.run(&read_block(&device))?;
-        ensure!(found == format!("last{round}"), "the block has '{found}' in round {round}");
-    }
-    Ok(format!("{} rounds", extent.ghosts))
-}
-
-fn outage(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
+fn outage(guest: &mut Guest<'_>, extent: &Extent) -> anyhow::Result<String> {
     let device = guest.add_volume("waiting", "8MiB")?;
     guest.world.begin("stamp", &format!("guest stamp {device} --threads 2"))?;
     ["sdt1", "sdt2"].into_iter().try_for_each(|target| guest.world.system.kill(target))?;
@@ -257,12 +247,12 @@ fn outage(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
     Ok(format!("a pause of {} ms", World::figure(&guest.world.end("stamp", TIMEOUT)?, "longest-pause-ms")?))
 }
 
-fn many_volumes(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
+fn many_volumes(guest: &mut Guest<'_>, extent: &Extent) -> anyhow::Result<String> {
     if extent.volumes == 0 {
         return Ok("not asked for".to_owned());
     }
-    let count_line = "ls /dev/nvme*n* | wc -l";
-    let count = guest.world.run(count_line)?.parse::<u32>()? + extent.volumes;
+    let count_line = "grep -c nvme /proc/partitions";
+    let count = guest.world.try_run(count_line)?.text.trim().parse::<u32>()? + extent.volumes;
     guest.world.run("nvme disconnect-all")?;
     guest.scli(&format!("nvme-host remove-secret {}", guest.name))?;
     for number in 0..extent.volumes {
@@ -270,7 +260,7 @@ fn many_volumes(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String>
         guest.scli(&format!("volume map many{number} --sdc {}", guest.name))?;
     }
     let started = Instant::now();
-    guest.connect_all()?;
+    guest.connect_all("")?;
     guest.world.wait("all devices are there", 10 * TIMEOUT, &format!("[ $({count_line}) = {count} ]"))?;
     let connected = started.elapsed();
     let touch_all =
@@ -286,19 +276,19 @@ fn many_volumes(guest: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String>
     ))
 }
 
-fn no_errors(guest: &mut Guest<'_>, _: Extent) -> anyhow::Result<String> {
+fn no_errors(guest: &mut Guest<'_>, _: &Extent) -> anyhow::Result<String> {
     let found = guest.world.try_run("dmesg | grep -E 'I/O error|failing I/O|WARNING|BUG'")?.text;
     ensure!(found.is_empty(), "{found}");
     Ok("none".to_owned())
 }
 
-fn reservation(first: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> {
+fn reservation(first: &mut Guest<'_>, extent: &Extent) -> anyhow::Result<String> {
     if !extent.second_guest {
         return Ok("not asked for".to_owned());
     }
     let mut second = Guest::boot(first.world.system, &first.kernel, 1)?;
     second.add_host()?;
-    second.connect_all()?;
+    second.connect_all("")?;
     let (own, other) = (first.add_volume("shared", "8MiB")?, second.map("shared")?);
     first.world.run(&format!("nvme resv-register {own} --nrkey 1 && nvme resv-acquire {own} --crkey 1 --rtype 1"))?;
     let write = write_block(&own, "first");
@@ -319,7 +309,7 @@ fn reservation(first: &mut Guest<'_>, extent: Extent) -> anyhow::Result<String> 
     Ok("no later write of the first has landed".to_owned())
 }
 
-fn secrets(guest: &mut Guest<'_>, _: Extent) -> anyhow::Result<String> {
+fn secrets(guest: &mut Guest<'_>, _: &Extent) -> anyhow::Result<String> {
     let config =
         std::fs::read_to_string(guest.kernel.join(format!("boot/config-{}", initrd::release(&guest.kernel)?)))?;
     if !config.contains("\nCONFIG_NVME_AUTH=") {

@@ -33,6 +33,12 @@ fn a_data_client_in_a_pod_keeps_volumes_through_its_restarts_and_a_reboot() {
 }
 
 #[test]
+#[ignore = "long: boots a host with systemd twice on each kernel"]
+fn an_nvme_host_mounts_its_volume_again_after_a_reboot() {
+    run("tests/guest/run", &["initiator"]);
+}
+
+#[test]
 fn linux_uses_volumes_over_nvme_and_fails_over_between_targets() {
     run("tests/guest/run", &["nvme"]);
 }

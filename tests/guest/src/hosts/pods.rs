@@ -34,12 +34,9 @@ fn add_volume(host: &mut Host<'_>, name: &str, size: &str) -> anyhow::Result<()>
 fn join(host: &mut Host<'_>) -> anyhow::Result<String> {
     let token = host.system.scli(&["system", "join-token"])?;
     let token = token.lines().last().context("no token")?.trim();
+    host.start_network()?;
     host.run(&format!(
         "set -e
-        systemctl start sysinit.target
-        own=$(sed -n \"s/.*own=\\([^ ]*\\).*/\\1/p\" /proc/cmdline)
-        printf \"auto eth1\\niface eth1 inet static\\n    address $own/24\\n\" >>/etc/network/interfaces
-        ifup eth1
         mkdir -p /var/lib/pods/join /srv/data
         echo {token} >/var/lib/pods/join/token
         pod start client"

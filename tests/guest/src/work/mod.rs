@@ -4,9 +4,10 @@ pub mod churn;
 pub mod fio;
 pub mod stamp;
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -20,18 +21,26 @@ pub fn ask(request: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads the first block of each device past the page cache, each in a thread, and prints how long that took.
+/// Reads the first block of each device past the page cache, each in a thread. Prints the time from the first read to the end of the last.
 pub fn read_all(devices: &[PathBuf]) -> anyhow::Result<()> {
-    let read = |path: &PathBuf| {
-        let file =
-            OpenOptions::new().read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed()).open(path)?;
-        file.read_exact_at(&mut AlignedBuf::zeroed(4096), 0)
+    let open =
+        |path| OpenOptions::new().read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed()).open(path);
+    let files = devices.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    // An emulated kernel takes seconds to start and end so many threads.
+    let barrier = Barrier::new(files.len());
+    let read = |file: &File| {
+        let mut block = AlignedBuf::zeroed(4096);
+        barrier.wait();
+        let (started, result) = (Instant::now(), file.read_exact_at(&mut block, 0));
+        let ended = Instant::now();
+        barrier.wait();
+        result.map(|()| [started, ended])
     };
-    let started = Instant::now();
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = devices.iter().map(|path| scope.spawn(move || read(path))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
+    let times = std::thread::scope(|scope| {
+        let threads: Vec<_> = files.iter().map(|file| scope.spawn(move || read(file))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("it does not panic")).collect::<Result<Vec<_>, _>>()
     })?;
-    println!("took-ms {}", started.elapsed().as_millis());
+    let (first, last) = times.iter().flatten().min().zip(times.iter().flatten().max()).context("no devices")?;
+    println!("took-ms {}", (*last - *first).as_millis());
     Ok(())
 }
