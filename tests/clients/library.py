@@ -5,6 +5,7 @@ import socket
 import time
 import unittest
 
+import requests
 import system
 from PyPowerFlex import PowerFlexClient
 from PyPowerFlex.exceptions import PowerFlexClientException
@@ -263,6 +264,40 @@ class Nvme(Case):
         self.assertEqual(self.client.host.get_related(made, "NvmeController"), [])
         self.client.sdc.delete(made)
         self.assertEqual(self.client.host.get(), [])
+
+    def test_a_volume_is_published_and_unpublished_as_csi_powerflex_does_it(self):
+        login = f"https://{system.HOST}:{system.PORT}/api/login"
+        token = requests.get(login, auth=(system.USER, system.PASSWORD), verify=system.AUTHORITY, timeout=60).json()
+
+        def call(path, body=None):
+            url = f"https://{system.HOST}:{system.PORT}/api/{path}"
+            answer = requests.request("GET" if body is None else "POST", url, json=body, auth=("", token), verify=system.AUTHORITY, timeout=60)
+            self.assertEqual(answer.status_code, 200, answer.text)
+            return answer.json()
+
+        domain = self.one(self.client.protection_domain, "domain1")["id"]
+        target = self.client.sdt.create([{"ip": "127.0.9.3", "role": "StorageAndHost"}], "portal", domain)["id"]
+        self.assertEqual([found["ipList"][0]["ip"] for found in call("types/Sdt/instances")], ["127.0.9.3"])
+        name, nqn = "0123456789abcdef0123456789abcde", "nqn.2014-08.org.nvmexpress:uuid:00000000-0000-4000-8000-000000000001"
+        host = call("types/Host/instances", {"name": name, "nqn": nqn})["id"]
+        own = self.client.system.get()[0]["id"]
+        hosts = [found for found in call(f"instances/System::{own}/relationships/Sdc") if found["hostType"] == "NVMeHost"]
+        self.assertEqual([(found["id"], found["name"], found["nqn"]) for found in hosts], [(host, name, nqn)])
+
+        pool = self.one(self.client.storage_pool, "pool1")["id"]
+        volume = self.client.volume.create(pool, 1, name="published", volume_type="ThinProvisioned")["id"]
+        call(f"instances/Volume::{volume}/action/addMappedHost", {"hostId": host, "allowMultipleMappings": "FALSE"})
+        call(f"instances/Volume::{volume}/action/setMappedSdcLimits", {"sdcId": host, "iopsLimit": "100"})
+        (mapping,) = call(f"instances/Volume::{volume}")["mappedSdcInfo"]
+        self.assertEqual([mapping[key] for key in ("sdcId", "sdcName", "hostType", "limitIops")], [host, name, "NVMeHost", 100])
+        # The driver computes the NGUID, and looks for its link.
+        (namespace,) = system.scli("nvme-host", "show", name)["namespaces"]
+        self.assertEqual(namespace["device"], f"/dev/disk/by-id/nvme-eui.{volume}64b94e{own[-10:]}")
+        call(f"instances/Volume::{volume}/action/removeMappedHost", {"hostId": host})
+        self.assertFalse(call(f"instances/Volume::{volume}").get("mappedSdcInfo"))
+        self.client.volume.delete(volume, "ONLY_ME")
+        self.client.sdc.delete(host)
+        self.client.sdt.delete(target)
 
 
 class Volumes(Case):
