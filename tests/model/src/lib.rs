@@ -21,6 +21,7 @@
 //! | [`Step::Release`], [`Step::ReceiveRelease`], [`Step::HandOver`] | `sds-replica`: `fence`; decision 0016 |
 //! | [`Step::Recover`] | `mdm-core`: `rescue` |
 
+pub mod eras;
 mod local_reads;
 mod state;
 mod steps;
