@@ -25,6 +25,8 @@ pub struct Job {
     pub bytes_per_s: f64,
     /// The longest request.
     pub longest: Duration,
+    /// The 99th percentile, of reads or of writes, whichever is higher.
+    pub p99: Duration,
 }
 
 /// Runs a job file, written as text, in a folder of its own; it must succeed within `limit`.
@@ -102,7 +104,10 @@ fn job(report: &Value) -> anyhow::Result<Job> {
         |way: &str| report[way]["total_ios"].as_u64().with_context(|| format!("job {name}: no count of {way}s"));
     let both = |what: &str| ["read", "write"].iter().filter_map(|way| report[*way][what].as_f64()).sum::<f64>();
     let longest = ["read", "write"].iter().filter_map(|way| report[*way]["clat_ns"]["max"].as_u64()).max();
+    let p99 =
+        ["read", "write"].iter().filter_map(|way| report[*way]["clat_ns"]["percentile"]["99.000000"].as_u64()).max();
     Ok(Job {
+        p99: Duration::from_nanos(p99.unwrap_or_default()),
         reads: count("read")?,
         writes: count("write")?,
         bytes_per_s: both("bw_bytes"),

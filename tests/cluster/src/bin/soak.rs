@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use cluster::runs::{
     blackout, chaos, connections, events, interop, kills, many, memory, pause, rebuild, restarts, shares, show,
+    snapshots,
 };
 use cluster::{programs, shell};
 
@@ -36,6 +37,7 @@ const ALL: &[Run] = &[
     run("restarts", "The data client ends and starts under a device of the fallback", restart_runs),
     run("connections", "Many connections to one volume", connections_run),
     run("shares", "A hundred volumes written at once", share_run),
+    run("snapshots", "Writes and reads under frequent snapshots", || Ok((snapshots::run()?, Ok(())))),
     run("pauses", "How long a client waits, event by event", pauses),
     run("chaos", "Random kills, pauses and cuts under load", chaos_run),
     run("rebuild", "What comes back after an absence and after a loss", rebuild_runs),

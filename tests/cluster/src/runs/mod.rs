@@ -13,6 +13,7 @@ pub mod pause;
 pub mod rebuild;
 pub mod restarts;
 pub mod shares;
+pub mod snapshots;
 
 use std::time::Duration;
 
