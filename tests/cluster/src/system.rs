@@ -264,6 +264,12 @@ impl System {
         Ok(found)
     }
 
+    /// The process id of a running node.
+    pub fn pid(&self, node: &str) -> anyhow::Result<u32> {
+        let found = self.processes()?.into_iter().find(|(name, _)| name == node);
+        Ok(found.with_context(|| format!("{node} does not run"))?.1)
+    }
+
     /// The metadata manager that leads.
     pub fn leader(&self) -> anyhow::Result<String> {
         let mut leader = String::new();

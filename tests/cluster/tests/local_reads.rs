@@ -31,11 +31,11 @@ impl Drop for Daemon {
 
 /// Starts `sdc1` again, in the network namespace of `sds1`.
 fn move_client(system: &System) -> anyhow::Result<Daemon> {
-    let server = system.processes()?.into_iter().find(|(name, _)| name == SERVERS[0]).context("sds1 does not run")?;
+    let server = system.pid(SERVERS[0])?;
     system.stop("sdc1")?;
     let log = std::fs::File::create(system.directory().join("sdc1-on-sds1.log"))?;
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net=/proc/{}/ns/net", server.1)).arg("--").arg(programs::path("sdc")?);
+    command.arg(format!("--net=/proc/{server}/ns/net")).arg("--").arg(programs::path("sdc")?);
     command.args(["run", "--config"]).arg(system.directory().join("sdc1.toml"));
     Ok(Daemon(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?))
 }

@@ -400,7 +400,7 @@ fn ten_thousand_connections_leave_no_memory_behind() -> anyhow::Result<()> {
     with_site(|site| {
         let (host, address) = (site.add_host("web")?, site.address("sdt1")?);
         put(&mut site.connect(&host, "sdt1")?, 1)?;
-        let (_, pid) = site.system.processes()?.into_iter().find(|(name, _)| name == "sdt1").context("no target")?;
+        let pid = site.system.pid("sdt1")?;
         // Each round has 200 silent connections, and 25 controllers with two queues each.
         let resident_after = |rounds| {
             for _ in 0..rounds {

@@ -136,8 +136,7 @@ fn measure(system: &System, other: &Address, requests: usize) -> anyhow::Result<
     client.close()?;
     writes.sort();
     reads.sort();
-    let processes = system.processes()?;
-    let pid = processes.iter().find(|(name, _)| name == "sdc1").context("no data client runs")?.1;
+    let pid = system.pid("sdc1")?;
     let measured = Measured { write: writes[1], read: reads[1], resident_bytes: resident(pid)? };
     println!(
         "p99 of writes {}, of reads {}, {} MiB",

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
 use crate::nbd::{Address, Client};
 use crate::runs::memory::resident;
@@ -106,7 +106,5 @@ fn check(client: &mut Client, index: usize) -> anyhow::Result<()> {
 }
 
 fn memory(system: &System) -> anyhow::Result<u64> {
-    let processes = system.processes()?;
-    let pid = processes.iter().find(|(name, _)| name == "sdc1").context("no data client runs")?.1;
-    resident(pid)
+    resident(system.pid("sdc1")?)
 }

@@ -40,7 +40,7 @@ fn run_round(guest: &mut Guest<'_>, device: &str, round: u32) -> anyhow::Result<
     system.dev(&["pause", &target])?;
     let ghost = write_block(device, "ghost");
     guest.world.run(&format!("rm -f /run/written; setsid sh -c '{ghost} && touch /run/written' >/dev/null 2>&1 &"))?;
-    let (_, pid) = system.processes()?.into_iter().find(|(name, _)| *name == target).context("no such target")?;
+    let pid = system.pid(&target)?;
     wait_until("the write is in the target's socket", TIMEOUT, || Ok(most_unread_bytes(pid)? > 4096))?;
     // The timeout of a read makes Linux give the path up, and send the write again on the other one.
     guest.world.run(&format!(
