@@ -152,6 +152,7 @@ impl EventLoop {
                     self.metrics.set_alerts(&self.node.alert_counts());
                     self.metrics.set_status(self.node.safety());
                     self.metrics.set_room(&self.node.pool_counts());
+                    self.metrics.set_replication(&self.node.replication_groups(now));
                 }
                 let newest = self.node.newest_entry();
                 self.newest.send_if_modified(|known| std::mem::replace(known, newest) != newest);
@@ -438,13 +439,15 @@ fn sign(order: SignOrder) -> anyhow::Result<Response> {
         cross_pem: order.authority_cross_pem,
     };
     let terms = Terms { serial: order.serial, until_s: order.until_s };
-    let certificate_pem = authority.sign(order.joined.system, order.role, terms, &order.csr_pem).map_err(|error| {
-        CommandError::new(
-            ErrorCode::InvalidArgument,
-            format!("The certificate request is not valid: {error}"),
-            "try again, so that the daemon creates a new request",
-        )
-    })?;
+    let sign = if order.is_replicator { Authority::sign_replicator } else { Authority::sign };
+    let certificate_pem =
+        sign(&authority, order.joined.system, order.role, terms, &order.csr_pem).map_err(|error| {
+            CommandError::new(
+                ErrorCode::InvalidArgument,
+                format!("The certificate request is not valid: {error}"),
+                "try again, so that the daemon creates a new request",
+            )
+        })?;
     Ok(Response::Joined(mdm_api::control::Joined { certificate_pem, ..order.joined }))
 }
 

@@ -10,7 +10,7 @@ use anyhow::{anyhow, bail};
 use mdm_api::control::{CONTROL_VERSION, CONTROL_VERSION_MIN, ControlMessage, MdmAddress, PeerRole};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, SystemId};
-use mdm_api::limits::CONTROL_FRAME_BYTES_MAX;
+use mdm_api::limits::{CONTROL_FRAME_BYTES_MAX, SDS_FRAME_BYTES_MAX};
 use mdm_api::release;
 use mdm_client::pki::{self, Facts};
 use mdm_client::{FramedReader, FramedWriter, serve_here};
@@ -91,6 +91,8 @@ impl Handshake {
         let stream = acceptor.accept(stream).await?;
         let certified =
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|leaf| pki::certified(leaf));
+        let is_replicator =
+            stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).is_some_and(pki::is_replicator);
         let (reader, writer) = tokio::io::split(stream);
         let (mut reader, mut writer) = (FramedReader::new(reader), FramedWriter::new(writer));
         let hello = reader.next().await?.ok_or_else(|| anyhow!("the peer disconnected before the handshake"))?;
@@ -112,7 +114,13 @@ impl Handshake {
                 };
                 let (version, certificate) = (release::reported(release.as_deref()), certificate_of(certified));
                 let sends_map = self.is_rescue && matches!(role, PeerRole::Sds(_));
-                let bytes_max = if sends_map { CONTROL_FRAME_BYTES_MAX } else { role.message_bytes_max() };
+                let bytes_max = if sends_map {
+                    CONTROL_FRAME_BYTES_MAX
+                } else if is_replicator {
+                    SDS_FRAME_BYTES_MAX
+                } else {
+                    role.message_bytes_max()
+                };
                 Ok(Caller { role, log_rules, peer_address, version, speaks, bytes_max, certificate, reader, writer })
             }
             Err(error) => {

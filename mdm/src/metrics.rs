@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use mdm_api::assessment::Safety;
+use mdm_api::replication::GroupView;
 use mdm_core::alerts::Counts;
 use mdm_core::view::PoolCount;
 use mdm_node::{LoginCounts, Stats};
@@ -22,6 +23,8 @@ pub struct Metrics {
     status: IntGaugeVec,
     pool_capacity: IntGaugeVec,
     pool_free: IntGaugeVec,
+    recovery_age: IntGaugeVec,
+    recovery_objective: IntGaugeVec,
     dropped_messages: IntCounter,
     leader_changes: IntCounter,
     logins: IntCounterVec,
@@ -75,6 +78,13 @@ impl Metrics {
             "pool_free_bytes",
             "Bytes of data that can still be written to a storage pool, as the leader sees it",
         )?;
+        let of_groups = |name, about| IntGaugeVec::new(Opts::new(name, about), &["group", "role"]);
+        let recovery_age =
+            of_groups("replication_age_seconds", "Age of the data that a failover would give, as the leader sees it")?;
+        let recovery_objective =
+            of_groups("replication_rpo_seconds", "The age at which the alert `rpo_missed` begins")?;
+        registry.register(Box::new(recovery_age.clone()))?;
+        registry.register(Box::new(recovery_objective.clone()))?;
         let about = "Raft messages from other MDMs dropped as invalid or unexpected";
         let dropped_messages = IntCounter::new("raft_dropped_messages_total", about)?;
         let leader_changes = IntCounter::new("leader_changes_total", "Leader changes seen by this MDM")?;
@@ -106,6 +116,8 @@ impl Metrics {
             status,
             pool_capacity,
             pool_free,
+            recovery_age,
+            recovery_objective,
             dropped_messages,
             leader_changes,
             logins,
@@ -154,6 +166,20 @@ impl Metrics {
             let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
             self.pool_capacity.with_label_values(&labels).set(bytes(pool.room.capacity_bytes));
             self.pool_free.with_label_values(&labels).set(bytes(pool.room.free_bytes));
+        }
+    }
+
+    /// Takes the replication groups. One without a recovery point has no age.
+    pub(crate) fn set_replication(&self, groups: &[GroupView]) {
+        self.recovery_age.reset();
+        self.recovery_objective.reset();
+        for GroupView { group, age_s, .. } in groups {
+            let labels = [group.name.as_str(), mdm_view::replication::role(group)];
+            let seconds = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
+            self.recovery_objective.with_label_values(&labels).set(seconds(group.settings.rpo_s));
+            if let Some(age_s) = age_s {
+                self.recovery_age.with_label_values(&labels).set(seconds(*age_s));
+            }
         }
     }
 

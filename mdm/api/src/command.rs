@@ -20,8 +20,8 @@ use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
 use crate::health::{DiskHealth, Media};
 use crate::ids::{
-    DeviceId, DeviceIncarnation, Guid, JobId, MdmId, ProcessIncarnation, SdcId, SdsId, SdtId, StoragePoolId, SystemId,
-    VolumeId,
+    DeviceId, DeviceIncarnation, GroupId, Guid, JobId, MdmId, ProcessIncarnation, SdcId, SdsId, SdtId, StoragePoolId,
+    SystemId, VolumeId,
 };
 use crate::invite::TokenView;
 use crate::io::{MinuteIo, RecentDeviceIo, RecentIo};
@@ -37,6 +37,7 @@ use crate::places::{Place, PlacesOf};
 use crate::policy::{PolicyChange, PolicySettings, PolicyView};
 use crate::project::{Amount, ProjectView};
 use crate::release::DaemonVersion;
+use crate::replication::{Goal, ReplicationCommand, ReplicationView, ReplicatorCommand};
 use crate::task::{TaskEvent, TaskId};
 
 /// How people name an object: 16 hex digits are tried as an id first, then as a name.
@@ -450,6 +451,8 @@ pub enum AdminCommand {
     },
     /// About NVMe targets and hosts.
     Nvme(NvmeCommand),
+    /// About replication groups and peers.
+    Replication(ReplicationCommand),
 }
 
 /// A snapshot to be taken.
@@ -556,6 +559,8 @@ pub enum DaemonCommand {
     ReportTask { sdc: SdcId, task: TaskId, event: TaskEvent },
     /// From an NVMe target.
     Target { sdt: SdtId, command: TargetCommand },
+    /// From a replicator.
+    Replicator { sdc: SdcId, command: ReplicatorCommand },
 }
 
 /// A volume that goes on in the place of its copy.
@@ -597,6 +602,8 @@ pub enum CommandAnswer {
     Snapshots { taken: Revision, volumes: Vec<VolumeId> },
     /// The map of this revision has all effects of the command.
     Applied { revision: Revision },
+    /// A replication group is changing; complete once it has reached the goal.
+    Replication { group: GroupId, goal: Goal },
 }
 
 /// A question. Answered from the leader's applied state, confirmed by a read index.
@@ -730,6 +737,9 @@ pub struct SystemView {
     /// NVMe targets, paths and namespaces.
     #[serde(default, skip_serializing_if = "NvmeView::is_empty")]
     pub nvme: NvmeView,
+    /// Replication groups and peers.
+    #[serde(default, skip_serializing_if = "ReplicationView::is_empty")]
+    pub replication: ReplicationView,
 }
 
 impl SystemView {

@@ -38,6 +38,7 @@ use crate::model::UserRole;
 use crate::msgpack;
 use crate::nvme::TargetReport;
 use crate::recollection::Recollection;
+use crate::replication::{Briefing, ReplicatorReport};
 use crate::slow::DiskLoad;
 use crate::task::{Assignments, RunnerReport};
 use crate::ticket::Credential;
@@ -238,15 +239,27 @@ pub enum Request {
     Tasks(RunnerReport),
     /// An NVMe target tells the leader which hosts it serves. Answered with `Noted`.
     Target(TargetReport),
+    /// A replicator asks for its work. Answered with `Briefing`.
+    Replicator(ReplicatorReport),
 }
 
 impl Request {
+    /// True if only replicators send it. Their messages may be as long as those of data servers.
+    pub fn is_of_replicator(&self) -> bool {
+        matches!(self, Self::Replicator(_) | Self::Daemon { command: DaemonCommand::Replicator { .. }, .. })
+    }
+
     /// Since which version of the conversation metadata managers understand it: an older one closes the connection on what it
     /// does not know.
     pub fn since(&self) -> u16 {
         match self {
             Self::Admin { command, .. } if command.is_about_projects() => 9,
             Self::Query(Query::Scope) => 9,
+            Self::Admin { command: AdminCommand::Replication(_), .. }
+            | Self::Daemon { command: DaemonCommand::Replicator { .. }, .. }
+            | Self::NewJoinToken(TokenOrder { invited: Invited::Replicator, .. })
+            | Self::Join { role: JoinRole::Replicator { .. }, .. }
+            | Self::Replicator(_) => 9,
             Self::Admin { command: AdminCommand::Nvme(_), .. }
             | Self::Daemon { command: DaemonCommand::Target { .. }, .. }
             | Self::NewJoinToken(TokenOrder { invited: Invited::Sdt(_), .. })
@@ -317,6 +330,8 @@ pub enum JoinRole {
     Sdc { guid: crate::ids::Guid, name: Option<String> },
     /// An NVMe target that was added under this name.
     Sdt { name: String },
+    /// A data client that only replicates.
+    Replicator { guid: crate::ids::Guid, name: Option<String> },
 }
 
 /// An answer.
@@ -347,6 +362,8 @@ pub enum Response {
     ReceiversTested(TestReport),
     /// To `Tasks`.
     Tasks(Assignments),
+    /// To `Replicator`.
+    Briefing(Briefing),
 }
 
 /// What a daemon gets when it joins, and when its certificate is renewed.

@@ -82,6 +82,10 @@ id!(/// A policy for snapshots or backups.
     PolicyId);
 id!(/// A project: a set of volumes with a quota.
     ProjectId);
+id!(/// Another system, as this one knows it.
+    PeerId);
+id!(/// A replication group. Its first source draws the id at random, and both systems use it.
+    GroupId);
 
 /// A placement group: the unit of replication and of write order. The index counts from 0 within the pool.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]

@@ -29,6 +29,8 @@ pub enum Invited {
     Mdm,
     /// The named NVMe target, even if it has joined before. It can open the volumes of all NVMe hosts.
     Sdt(ObjectRef),
+    /// A replicator. It can read the cuts of all replication groups, and peers trust it.
+    Replicator,
 }
 
 impl Invited {
@@ -47,6 +49,7 @@ impl fmt::Display for Invited {
             Self::Sds(sds) => write!(f, "sds:{}", sds.0),
             Self::Sdt(sdt) => write!(f, "sdt:{}", sdt.0),
             Self::Mdm => f.write_str("mdm"),
+            Self::Replicator => f.write_str("replicator"),
         }
     }
 }
@@ -62,11 +65,12 @@ impl FromStr for Invited {
             ("sds", Some(name)) => Ok(Self::Sds(ObjectRef::from(name))),
             ("sdt", Some(name)) => Ok(Self::Sdt(ObjectRef::from(name))),
             ("mdm", None) => Ok(Self::Mdm),
+            ("replicator", None) => Ok(Self::Replicator),
             _ => Err(CommandError::new(
                 ErrorCode::InvalidArgument,
                 format!("--for {text}"),
                 "write sds:NAME for a data server, sdc or sdc:NAME for a data client, sdt:NAME for an NVMe target, mdm \
-                 for a metadata manager, or hosts for any data servers and clients",
+                 for a metadata manager, replicator, or hosts for any data servers and clients",
             )),
         }
     }

@@ -47,6 +47,7 @@ pub mod recollection;
 pub mod release;
 pub mod remedy;
 pub mod removal;
+pub mod replication;
 pub mod rights;
 pub mod slow;
 pub mod space;

@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 use crate::config::PgConfig;
 use crate::epoch::Revision;
 use crate::ids::{
-    DeviceId, FaultSetId, KeyId, MdmId, PgId, ProtectionDomainId, SdcId, SdsId, SdtId, StoragePoolId, SystemId,
-    VolumeId,
+    DeviceId, FaultSetId, GroupId, KeyId, MdmId, PeerId, PgId, ProtectionDomainId, SdcId, SdsId, SdtId, StoragePoolId,
+    SystemId, VolumeId,
 };
 use crate::model::{
     Device, DomainKey, FaultSet, Mapping, Mdm, ProtectionDomain, Sdc, Sds, StoragePool, System, Transport, Volume,
 };
 use crate::nvme::{HostSecrets, Namespace, Target};
+use crate::replication::{Group, Peer};
 
 /// Names an object of the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,6 +54,10 @@ pub enum MapKey {
     Namespace(VolumeId),
     /// The secrets of an NVMe host. Only targets are told.
     HostSecrets(SdcId),
+    /// Another system. Only data servers are told.
+    Peer(PeerId),
+    /// A replication group. Only data servers are told.
+    Group(GroupId),
 }
 
 /// An object of the map.
@@ -74,6 +79,8 @@ pub enum MapObject {
     Sdt(Target),
     Namespace(Namespace),
     HostSecrets(HostSecrets),
+    Peer(Box<Peer>),
+    Group(Box<Group>),
 }
 
 impl MapObject {
@@ -95,6 +102,8 @@ impl MapObject {
             Self::Sdt(o) => MapKey::Sdt(o.id),
             Self::Namespace(o) => MapKey::Namespace(o.volume),
             Self::HostSecrets(o) => MapKey::HostSecrets(o.host),
+            Self::Peer(o) => MapKey::Peer(o.id),
+            Self::Group(o) => MapKey::Group(o.id),
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::ids::{
 };
 use crate::nvme::NvmeHost;
 use crate::recollection::RescueNotes;
+use crate::replication::{Part, Replica};
 use crate::slow::SlowMark;
 
 /// The system itself.
@@ -366,6 +367,9 @@ pub struct Sdc {
     /// Set if it is an NVMe host. It then runs no daemon, and targets open its volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nvme: Option<NvmeHost>,
+    /// It is a replicator. Only replication groups map volumes to it.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_replicator: bool,
 }
 
 impl Sdc {
@@ -376,6 +380,10 @@ impl Sdc {
 
     /// True if it is there: an IP address or a host's name.
     pub fn is_at(&self, host: &str) -> bool {
+        // A host may run a replicator beside its data client.
+        if self.is_replicator {
+            return false;
+        }
         self.ip.as_deref() == Some(host) || self.host_name() == host
     }
 
@@ -429,6 +437,12 @@ pub struct Volume {
     /// The name of its project. Its snapshots and clones have the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// Set if it belongs to a replication group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<Box<Replica>>,
+    /// Set if its content came from another system: the [`Volume::key_root`] that it has there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_root: Option<VolumeId>,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -453,7 +467,12 @@ impl Volume {
 
     /// The volume from whose id the keys of its content are derived.
     pub fn key_root(&self) -> VolumeId {
-        self.origin.map_or(self.id, |origin| origin.root)
+        self.content_root.or(self.origin.map(|origin| origin.root)).unwrap_or(self.id)
+    }
+
+    /// True if it is this part of a replication group.
+    pub fn is_replica(&self, part: Part) -> bool {
+        self.replica.as_ref().is_some_and(|replica| replica.part == part)
     }
 
     /// True if nobody may write to it.

@@ -89,11 +89,29 @@ pub enum Mutant {
     SameOpenerAgain,
     /// I35: a target whose session was fenced opens it again, and repeats its commands.
     ReopenSession,
+    /// I36: a receiver does not wait for its writes.
+    WholeBeforeDurable,
+    /// I36: a target applies differences from a cut that it does not have.
+    LandWithoutBase,
+    /// I38: a source removes the common cut when it has taken the next.
+    DropCommonCut,
+    /// I39: a failover leaves the mappings of the receiver in force.
+    FailoverWithoutFence,
+    /// I37: a source takes no notice of a higher era.
+    IgnoreEra,
+    /// I41: a switchover takes its last cut while hosts can still write.
+    SwitchoverWithoutFence,
+    /// I36: a target keeps what it has received of a cut that was given up.
+    LandWithoutRestore,
+    /// I39: the end of an earlier transfer completes the present one.
+    AcceptOldTransfer,
+    /// I42: a loss of data makes no cut doubtful.
+    IgnoreLoss,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 50] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -135,6 +153,15 @@ impl Mutant {
         Self::ProofBeforeFence,
         Self::SameOpenerAgain,
         Self::ReopenSession,
+        Self::WholeBeforeDurable,
+        Self::LandWithoutBase,
+        Self::DropCommonCut,
+        Self::FailoverWithoutFence,
+        Self::IgnoreEra,
+        Self::SwitchoverWithoutFence,
+        Self::LandWithoutRestore,
+        Self::AcceptOldTransfer,
+        Self::IgnoreLoss,
     ];
 }
 

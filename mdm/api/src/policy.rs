@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::ObjectRef;
 use crate::ids::{PolicyId, VolumeId};
 use crate::model::Volume;
+use crate::replication::Part;
 
 /// The labels in which the Docker plugin and the CSI driver keep their option `policy`: names of policies, with commas between them.
 pub const CONTAINER_POLICY_LABELS: [&str; 2] = ["docker.policy", "csi.policy"];
@@ -105,6 +106,8 @@ impl Policy {
         let is_selected = || self.settings.label.as_ref().is_some_and(has) || self.is_named_by(volume);
         !volume.removing
             && volume.job.is_none()
+            && !volume.is_replica(Part::Landing)
+            && !volume.is_replica(Part::Cut)
             && (self.attached.contains(&volume.id) || volume.snapshot_origin().is_none() && is_selected())
     }
 

@@ -127,6 +127,7 @@ impl AdminCommand {
             Self::RemoveProject { .. } => ("remove_project", Administrator),
             Self::SetVolumeProject { .. } => ("set_volume_project", Administrator),
             Self::Nvme(command) => (command.name(), Administrator),
+            Self::Replication(command) => (command.name(), Administrator),
         }
     }
 }
@@ -146,6 +147,7 @@ impl DaemonCommand {
             Self::OpenMapping { .. } => "open_mapping",
             Self::MoveVolumes { .. } => "move_volumes",
             Self::ReportTask { .. } => "report_task",
+            Self::Replicator { .. } => "report_replication",
             Self::Target { command: TargetCommand::Register, .. } => "register_sdt",
             Self::Target { command: TargetCommand::Open(_), .. } => "open_for_hosts",
             Self::Target { command: TargetCommand::Reserve { .. }, .. } => "reserve",
@@ -204,7 +206,7 @@ mod tests {
     fn a_verb_needs_the_role_that_its_help_says() {
         for verb in VERBS {
             let mut values = Values::default();
-            for argument in verb.arguments {
+            for argument in verb.compatible_arguments() {
                 values.set(argument.name, argument.kind.sample().to_owned());
             }
             let (request_id, password_hash) = (1, String::new());
@@ -218,7 +220,10 @@ mod tests {
                 }
                 Call::List | Call::Show(ObjectRef(_)) if verb.noun == "user" => Request::Query(Query::Users),
                 Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
-                Call::List | Call::Show(_) | Call::Status => Request::Query(Query::System),
+                Call::List | Call::Show(_) | Call::Status | Call::PrintAuthority => Request::Query(Query::System),
+                Call::WithAuthority { command, .. } => {
+                    Request::Admin { request_id, command: AdminCommand::Replication(command) }
+                }
                 Call::Audit(filter) => Request::Query(Query::Audit(filter)),
                 Call::Events { filter, .. } => Request::Query(Query::Events(filter)),
                 Call::TestReceivers => Request::TestReceivers,

@@ -12,6 +12,7 @@ use mdm_api::control::{self, ControlMessage, MdmAddress, Request, RequestError, 
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::MdmId;
+use mdm_api::limits::SDS_FRAME_BYTES_MAX;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
@@ -276,7 +277,12 @@ impl RequestTask {
                     continue;
                 }
                 let message = ControlMessage::Request { id: next_id, request: Box::new(job.request.clone()) };
-                let (message, most) = (control::encode(&message), self.connector.role().message_bytes_max());
+                let most = if job.request.is_of_replicator() {
+                    SDS_FRAME_BYTES_MAX
+                } else {
+                    self.connector.role().message_bytes_max()
+                };
+                let message = control::encode(&message);
                 // Sending an oversized request would close the connection at every retry, and fail the other requests on it too.
                 if message.len() > most {
                     let _ = job.answer.send(Err(ClientError::Refused(too_long(message.len(), most))));

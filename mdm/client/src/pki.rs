@@ -15,8 +15,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
@@ -119,6 +121,28 @@ impl Authority {
 
     /// Signs a request for a role. Gives the certificate, and after it what leads from there to the former authority.
     pub fn sign(&self, system: SystemId, role: PeerRole, terms: Terms, request_pem: &str) -> Result<String, PkiError> {
+        self.sign_as(system, role, &[role_dns(role)], terms, request_pem)
+    }
+
+    /// The same for a data client that is a replicator. Peers accept no other certificate.
+    pub fn sign_replicator(
+        &self,
+        system: SystemId,
+        role: PeerRole,
+        terms: Terms,
+        request_pem: &str,
+    ) -> Result<String, PkiError> {
+        self.sign_as(system, role, &[role_dns(role), REPLICATOR_DNS], terms, request_pem)
+    }
+
+    fn sign_as(
+        &self,
+        system: SystemId,
+        role: PeerRole,
+        names: &[&str],
+        terms: Terms,
+        request_pem: &str,
+    ) -> Result<String, PkiError> {
         let mut request = CertificateSigningRequestParams::from_pem(request_pem)?;
         let mut params = CertificateParams::default();
         params.serial_number = Some(terms.serial).filter(|serial| *serial != 0).map(Into::into);
@@ -126,10 +150,10 @@ impl Authority {
         let until = i64::try_from(terms.until_s).ok().and_then(|until| OffsetDateTime::from_unix_timestamp(until).ok());
         params.not_after = until.unwrap_or(params.not_after);
         params.distinguished_name.push(DnType::CommonName, role_uri(system, role));
-        params.subject_alt_names = vec![
-            SanType::DnsName(role_dns(role).try_into()?),
-            SanType::URI(role_uri(system, role).as_str().try_into()?),
-        ];
+        for name in names {
+            params.subject_alt_names.push(SanType::DnsName((*name).try_into()?));
+        }
+        params.subject_alt_names.push(SanType::URI(role_uri(system, role).as_str().try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
@@ -162,6 +186,51 @@ pub fn web_config(chain_pem: &str, key_pem: &str) -> Result<Arc<ServerConfig>, P
             .with_no_client_auth()
             .with_single_cert(certificates(chain_pem)?, key)?,
     ))
+}
+
+/// The second DNS name in the certificate of a replicator.
+pub const REPLICATOR_DNS: &str = "replicator.ashlar";
+
+/// True if a verified certificate is that of a replicator. A gateway's certificate may have any name, but has no role.
+pub fn is_replicator(certificate: &CertificateDer<'_>) -> bool {
+    let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(REPLICATOR_DNS))
+    else {
+        return false;
+    };
+    certified(certificate).is_some() && verify_server_name(&parsed, &name).is_ok()
+}
+
+/// True if TLS can use the certificates of this text as authorities.
+pub fn are_roots(pem: &str) -> bool {
+    roots(pem).is_ok_and(|roots| !roots.is_empty())
+}
+
+/// True if this authority has issued a replicator's certificate, and it has not expired.
+pub fn is_replicator_of(authority_pem: &str, chain: &[CertificateDer<'_>]) -> bool {
+    let verifier = roots(authority_pem).and_then(|roots| verify::of_managers(roots, provider(), None));
+    let (Ok(verifier), Ok(name), Some((leaf, rest))) =
+        (verifier, ServerName::try_from(REPLICATOR_DNS), chain.split_first())
+    else {
+        return false;
+    };
+    is_replicator(leaf) && verifier.verify_server_cert(leaf, rest, &name, &[], UnixTime::now()).is_ok()
+}
+
+/// The certificates in a file, as PEM. The file may have any encoding that Windows or a mail program gives it.
+pub fn authority_in(file: &[u8]) -> Result<String, PkiError> {
+    // UTF-16 has a zero beside each ASCII character.
+    let text =
+        String::from_iter(file.iter().filter(|byte| **byte != 0 && byte.is_ascii()).map(|byte| char::from(*byte)));
+    let mut found = certificates(&Vec::from_iter(text.lines().map(str::trim)).join("\n"))?;
+    if found.is_empty() {
+        found.push(CertificateDer::from(file.to_vec()));
+    }
+    let is_authority =
+        |der: &CertificateDer<'_>| x509_parser::parse_x509_certificate(der).is_ok_and(|(_, parsed)| parsed.is_ca());
+    if !found.iter().all(is_authority) {
+        return Err(PkiError::Pem("it is not the certificate of an authority".to_owned()));
+    }
+    Ok(found.iter().map(|der| certificate_pem(der)).collect())
 }
 
 /// The DNS name in a role's certificates.

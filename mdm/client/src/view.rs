@@ -143,6 +143,8 @@ mod tests {
             job: None,
             project: None,
             labels: std::collections::BTreeMap::new(),
+            content_root: None,
+            replica: None,
         }
     }
 

@@ -26,6 +26,7 @@ mod object;
 mod overview;
 mod page;
 mod remedies;
+mod replication;
 mod search;
 mod seen;
 mod settings;

@@ -52,6 +52,8 @@ pub fn names<'a>(view: &'a SystemView, noun: &str) -> Box<dyn Iterator<Item = (u
         "fault-set" => Box::new(view.fault_sets.iter().map(|one| (one.id.0, one.name.as_str()))),
         "mdm" => Box::new(view.cluster.members.iter().map(|one| (one.mdm.id.0, one.mdm.name.as_str()))),
         "policy" => Box::new(view.policies.iter().map(|one| (one.policy.id.0, one.policy.name.as_str()))),
+        "replication" => Box::new(view.replication.groups.iter().map(|one| (one.group.id.0, one.group.name.as_str()))),
+        "peer" => Box::new(view.replication.peers.iter().map(|one| (one.peer.id.0, one.peer.name.as_str()))),
         "project" => Box::new(view.projects.iter().map(|one| (one.id.0, one.name.as_str()))),
         "job" => Box::new(view.jobs.iter().map(|one| (one.id.0, one.kind.word()))),
         _ => Box::new(std::iter::empty()),
@@ -116,6 +118,7 @@ fn objects<'a>(
             "pool" | "storage-pool" => "storage-pool",
             "volume" | "snapshot" => "volume",
             "policy" => "policy",
+            "group" => "replication",
             "job" if word.len() >= 16 => "job",
             _ => return (word, None),
         };

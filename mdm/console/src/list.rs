@@ -106,6 +106,8 @@ fn usual(noun: &str) -> Usual {
             &[],
             &[],
         ),
+        "replication" => usual(&["name", "state", "age_s", "role", "peer", "rpo_s", "volumes"], "name", &[], &[]),
+        "peer" => usual(&["name", "connected", "addresses", "groups", "problem"], "name", &[], &[]),
         "user" => usual(&["name", "role", "project"], "name", &[], &[]),
         "project" => usual(&["name", "size_bytes", "max_size_bytes", "volumes", "max_volumes"], "name", &[], &[]),
         _ => usual(&[], "name", &[], &[]),
@@ -236,8 +238,10 @@ pub fn value(view: &SystemView, key: &str, value: &Value) -> Markup {
         "sds" | "storage_pool" | "protection_domain" | "fault_set" => key.replace('_', "-"),
         "mapped_to" | "runner" => "sdc".to_owned(),
         "policies" => "policy".to_owned(),
+        "peer" | "replication" => key.to_owned(),
+        "groups" => "replication".to_owned(),
         "temporary_for_job" => "job".to_owned(),
-        "taken_of" | "volume" | "volumes" => "volume".to_owned(),
+        "taken_of" | "volume" | "volumes" | "test_clones" => "volume".to_owned(),
         _ => String::new(),
     };
     match (key, value) {
@@ -298,7 +302,10 @@ pub fn content(seen: &Seen<'_>, listing: &Listing) -> Content {
     } else {
         creation(seen, noun, "add", &[], "main")
     };
-    let parts = vec![filters(seen, listing, &usual, &all, &columns), table, pages];
+    let mut parts = vec![filters(seen, listing, &usual, &all, &columns), table, pages];
+    if noun == "peer" {
+        parts.push(html! { p.quiet { "A peer needs a certificate file, so add and change it with " code { "scli peer" } "." } });
+    }
     Content { tools, ..Content::new(words::several(noun), parts) }
 }
 

@@ -12,7 +12,7 @@ use crate::list::value;
 use crate::page::is_action;
 use crate::seen::Seen;
 use crate::widgets::{actions, fact, plain_panel, problems, tag};
-use crate::{hardware, host, jobs, links, volume, words};
+use crate::{hardware, host, jobs, links, replication, volume, words};
 
 /// What a kind of object has of its own.
 #[derive(Default)]
@@ -45,6 +45,9 @@ fn sheet(seen: &Seen<'_>, noun: &str, id: u64) -> Option<Sheet> {
         }
         "sdc" | "nvme-host" => view.sdcs.iter().find(|one| one.sdc.id.0 == id).map(|one| hardware::client(seen, one)),
         "job" => view.jobs.iter().find(|one| one.id.0 == id).map(|one| jobs::job(seen, one)),
+        "replication" => {
+            view.replication.groups.iter().find(|one| one.group.id.0 == id).map(|one| replication::sheet(seen, one))
+        }
         "policy" => view.policies.iter().find(|one| one.policy.id.0 == id).map(|one| jobs::policy(seen, one)),
         "mdm" => {
             let member = view.cluster.members.iter().find(|one| one.mdm.id.0 == id)?;
@@ -75,8 +78,11 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
     };
     let own = own.unwrap_or_default();
     let verbs = VERBS.iter().filter(|verb| verb.noun == noun && is_action(verb) && seen.allows(verb));
-    let verbs = verbs
-        .filter(|verb| verb.arguments.iter().any(|argument| argument.positional) && !own.offered.contains(&verb.verb));
+    let verbs = verbs.filter(|verb| {
+        verb.arguments.iter().any(|argument| argument.positional)
+            && (verb.noun, verb.verb) != ("replication", "add")
+            && !own.offered.contains(&verb.verb)
+    });
     let verbs: Vec<_> = verbs.map(|verb| (verb, links::form_for(verb, id))).collect();
     let actions = html! { @if !verbs.is_empty() { (plain_panel("Other actions", &actions(verbs))) } };
     let host = if noun == "host" { hosts::of(seen.view, SdsId(number)) } else { None };

@@ -45,7 +45,11 @@ pub enum Page {
 
 /// True for the verbs that have a form. The others are lists, or read files.
 pub fn is_action(verb: &Verb) -> bool {
-    !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes" | "test" | "set-secret")
+    match verb.noun {
+        "peer" => verb.verb == "remove",
+        "replication" => !matches!(verb.verb, "list" | "show"),
+        _ => !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes" | "test" | "set-secret"),
+    }
 }
 
 impl Page {

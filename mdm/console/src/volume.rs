@@ -63,6 +63,7 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
                 }))
             }
             (jobs::facts_of_volume(view, volume))
+            (crate::replication::facts_of_volume(view, volume))
         }
     };
     let mapped = || view.mappings.iter().filter(|mapping| mapping.volume == id);

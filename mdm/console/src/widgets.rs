@@ -7,6 +7,7 @@ use mdm_api::verbs::Verb;
 use mdm_view::rows::date;
 
 use crate::links::{self, linked};
+use crate::page::is_action;
 use crate::seen::Seen;
 use crate::words::{self, capital, sentence};
 
@@ -82,7 +83,7 @@ pub fn action(seen: &Seen<'_>, noun: &str, verb: &str, id: impl ToString, class:
 pub fn creation(seen: &Seen<'_>, noun: &str, verb: &str, given: &[(&str, String)], class: &str) -> Markup {
     let query = links::query(given.iter().map(|(name, value)| (name, value)));
     let address = |verb| if given.is_empty() { links::form(verb) } else { format!("{}?{query}", links::form(verb)) };
-    html! { @if let Some(verb) = seen.may(noun, verb) { (button(verb, &address(verb), class)) } }
+    html! { @if let Some(verb) = seen.may(noun, verb).filter(|verb| is_action(verb)) { (button(verb, &address(verb), class)) } }
 }
 
 pub fn button(verb: &Verb, address: &str, class: &str) -> Markup {

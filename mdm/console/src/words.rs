@@ -5,11 +5,13 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 20] = [
+const NOUNS: [(&str, &str, &str); 22] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
     ("job", "job", "Jobs"),
+    ("replication", "replication group", "Replication groups"),
+    ("peer", "peer", "Peers"),
     ("sdc", "client", "Clients"),
     ("nvme-host", "NVMe host", "NVMe hosts"),
     ("sdt", "NVMe target", "NVMe targets"),
@@ -72,8 +74,10 @@ pub fn field(key: &str) -> String {
         "for" => "For",
         "volume_count" => "Volumes",
         "at" => "Time of day",
+        "rpo_s" => "RPO",
+        "yes" => "Confirm (--yes)",
         "objects" => "Objects",
-        key @ ("id" | "ip" | "guid" | "nqn") => return key.to_uppercase(),
+        key @ ("id" | "ip" | "guid" | "nqn" | "rpo") => return key.to_uppercase(),
         key => return capital(&heading(key).to_lowercase()),
     }
     .to_owned()
@@ -89,10 +93,13 @@ pub fn button(verb: &Verb) -> String {
         ("volume", "set-access-limit") => "Read-only or writable",
         ("volume", "backup") => "Back up",
         ("job", "cancel") => "Cancel job",
+        ("replication", "failover") => "Fail over",
+        ("replication", "switchover") => "Switch over",
+        ("replication", "sync") => "Take a cut now",
         ("policy", "attach") => "Add volume",
         ("policy", "detach") => "Remove volume",
         ("policy", "run") => "Run now",
-        ("storage-pool" | "policy", "set") => "Change",
+        ("storage-pool" | "policy" | "replication", "set") => "Change",
         ("sdt", "add-ip") => "Add address",
         ("sdt", "remove-ip") => "Remove address",
         ("sdt", "set") => "Change ports",
@@ -131,7 +138,15 @@ pub fn takes_away(verb: &Verb) -> bool {
     verb.noun != "can"
         && matches!(
             verb.verb,
-            "remove" | "unmap" | "reset" | "restore" | "accept-loss" | "recopy" | "drop-former-authority"
+            "remove"
+                | "unmap"
+                | "reset"
+                | "restore"
+                | "accept-loss"
+                | "recopy"
+                | "failover"
+                | "follow"
+                | "drop-former-authority"
         )
 }
 
@@ -149,6 +164,7 @@ pub fn done(verb: &Verb) -> String {
             "The job has started. It continues if you leave this page.".to_owned()
         }
         ("job", "cancel") => "The job was cancelled.".to_owned(),
+        ("replication", "sync") => "The target has the cut.".to_owned(),
         ("policy", "run") => "The run has started.".to_owned(),
         ("volume", "map") => "The volume is mapped.".to_owned(),
         ("volume", "unmap") => "The volume is unmapped.".to_owned(),

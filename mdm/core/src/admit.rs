@@ -219,8 +219,11 @@ pub fn joining(role: &JoinRole) -> Result<(), CommandError> {
             check_text("address", address)?;
             check_text("address", peer_address)
         }
-        JoinRole::Sds { name } | JoinRole::Sdt { name } | JoinRole::Sdc { name: Some(name), .. } => check_name(name),
-        JoinRole::Sdc { name: None, .. } => Ok(()),
+        JoinRole::Sds { name }
+        | JoinRole::Sdt { name }
+        | JoinRole::Sdc { name: Some(name), .. }
+        | JoinRole::Replicator { name: Some(name), .. } => check_name(name),
+        JoinRole::Sdc { name: None, .. } | JoinRole::Replicator { name: None, .. } => Ok(()),
     }
 }
 

@@ -16,6 +16,7 @@ use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL};
 use mdm_api::nvme::{NvmeCommand, TargetChange};
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::NO_PROJECT;
+use mdm_api::replication::{GroupChange, ReplicationCommand};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, LeaderCommand, LogEntry, NewToken};
@@ -159,6 +160,8 @@ impl Subject<'_> {
         volume, find_volume, "volume", |found| found.name.clone();
         user, find_user, "user", |found| found.name.clone();
         policy, find_policy, "policy", |found| found.name.clone();
+        peer, find_peer, "peer", |found| found.name.clone();
+        group, find_group, "replication", |found| found.name.clone();
     }
 
     /// What a command is about, and what else is worth knowing of it. Every new command has to say it here.
@@ -343,6 +346,7 @@ impl Subject<'_> {
             }
             Admin::SetUserProject { user, project } => (vec![self.user(user)], self.new_project(project.as_ref())),
             Admin::Nvme(command) => self.nvme(command),
+            Admin::Replication(command) => self.replication(command),
         };
         (objects, detail)
     }
@@ -411,10 +415,46 @@ impl Subject<'_> {
         object("join-token", JoinToken::id_of(&made.digest), &invited)
     }
 
+    fn replication(&self, command: &ReplicationCommand) -> (Vec<AuditObject>, String) {
+        let with = |first: AuditObject, volumes: &[ObjectRef]| {
+            [first].into_iter().chain(volumes.iter().map(|own| self.volume(own))).collect()
+        };
+        match command {
+            ReplicationCommand::AddPeer { name, addresses, .. } => {
+                (vec![object("peer", 0, name)], addresses.join(", "))
+            }
+            ReplicationCommand::SetPeer { peer, addresses, authority_pem, .. } => {
+                let changes =
+                    addresses.iter().map(String::as_str).chain(authority_pem.as_ref().map(|_| "new authority"));
+                (vec![self.peer(peer)], Vec::from_iter(changes).join(", "))
+            }
+            ReplicationCommand::RemovePeer { peer } => (vec![self.peer(peer)], String::new()),
+            ReplicationCommand::AddGroup { name, volumes, .. } => {
+                (with(object("replication", 0, name), volumes), String::new())
+            }
+            ReplicationCommand::ChangeGroup { group, change } => {
+                let (volumes, detail) = match change {
+                    GroupChange::AddVolumes(volumes) => (&volumes[..], String::new()),
+                    GroupChange::RemoveVolume(volume) => (std::slice::from_ref(volume), String::new()),
+                    GroupChange::Rename(name) => (&[][..], format!("new name {name}")),
+                    GroupChange::Pause { drops_cuts: true } => (&[][..], "cuts dropped".to_owned()),
+                    GroupChange::Failover { cut: Some(cut), .. } | GroupChange::Test { cut: Some(cut), .. } => {
+                        (&[][..], format!("cut {cut}"))
+                    }
+                    GroupChange::Switchover { force }
+                    | GroupChange::Follow { force, .. }
+                    | GroupChange::GiveBack { force, .. } => (&[][..], forced(*force)),
+                    _ => (&[][..], String::new()),
+                };
+                (with(self.group(group), volumes), detail)
+            }
+        }
+    }
+
     fn joiner(&self, role: &JoinRole) -> AuditObject {
         match role {
             JoinRole::Sds { name } => self.sds(&ObjectRef(name.clone())),
-            JoinRole::Sdc { guid, name } => match self.state.sdc_by_guid(*guid) {
+            JoinRole::Sdc { guid, name } | JoinRole::Replicator { guid, name } => match self.state.sdc_by_guid(*guid) {
                 Some(sdc) => self.sdc(&ObjectRef(sdc.id.to_string())),
                 None => object("sdc", 0, &name.clone().unwrap_or_else(|| guid.to_string())),
             },

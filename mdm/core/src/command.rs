@@ -6,16 +6,18 @@ use mdm_api::comparison::Comparison;
 use mdm_api::control::JoinRole;
 use mdm_api::epoch::{AttachGeneration, Epoch, Revision};
 use mdm_api::ids::{
-    DeviceId, JobId, KeyId, MdmId, PgId, PolicyId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId, VolumeId,
-    VtreeId,
+    DeviceId, GroupId, JobId, KeyId, MdmId, PgId, PolicyId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, SystemId,
+    VolumeId, VtreeId,
 };
 use mdm_api::invite::Invited;
+use mdm_api::replication::CutId;
 use mdm_api::slow::{SlowMark, SlowStage};
 use serde::{Deserialize, Serialize};
 
 use crate::events::{AlertKey, Receiver};
 use crate::jobs::JobAction;
 use crate::policies::PolicyAction;
+use crate::replication::Step;
 
 /// One entry of the replicated log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,6 +266,14 @@ pub enum LeaderCommand {
     CleanUpAfterJobs { mappings: Vec<(VolumeId, SdcId, AttachGeneration)>, volumes: Vec<(VolumeId, JobId)> },
     /// The next step of a policy, if it still has this version.
     StepPolicy { policy: PolicyId, version: u64, action: PolicyAction },
+    /// A step of a replication group, if it is still the next. `ahead_s`: how far the managers' time is ahead of the leader's clock.
+    StepReplication { group: GroupId, step: Step, ahead_s: u64 },
+    /// Another replicator, with its process, carries a group's data, if the group still has this generation.
+    AssignReplicator { group: GroupId, generation: u64, runner: (SdcId, u64) },
+    /// A source needs the space of the cut that it offers.
+    GiveUpCut { group: GroupId, cut: CutId },
+    /// All managers were down, so the groups with a guard close their volumes.
+    GuardGroups,
 }
 
 impl LeaderCommand {
@@ -307,6 +317,10 @@ impl LeaderCommand {
             Self::StepJob { .. } => "step_job",
             Self::CleanUpAfterJobs { .. } => "clean_up_after_jobs",
             Self::StepPolicy { .. } => "step_policy",
+            Self::StepReplication { .. } => "step_replication",
+            Self::AssignReplicator { .. } => "assign_replicator",
+            Self::GiveUpCut { .. } => "give_up_cut",
+            Self::GuardGroups => "guard_groups",
         }
     }
 }

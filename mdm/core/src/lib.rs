@@ -42,6 +42,7 @@ pub mod reconcile;
 #[cfg(test)]
 mod released;
 pub mod renewals;
+pub mod replication;
 pub mod rescue;
 mod room;
 pub mod rules;

@@ -23,6 +23,7 @@ use crate::latencies::Latencies;
 use crate::limits::{CUT_OFF_KEPT_MS, FULL_KEPT_MS};
 use crate::pace::Paces;
 use crate::renewals::Renewals;
+use crate::replication::Replicators;
 use crate::slowness::Slowness;
 use crate::state::{PgRecord, State};
 use crate::versions::Versions;
@@ -96,6 +97,8 @@ pub struct Observed {
     pub renewals: Renewals,
     /// Data clients that run jobs.
     pub runners: Runners,
+    /// Replicators, and the lines to peers.
+    pub replicators: Replicators,
     /// NVMe targets and their hosts.
     pub targets: crate::nvme::Targets,
     pub(crate) blank_disks: BlankDisks,
@@ -148,6 +151,7 @@ impl Observed {
         (self.looked_at, self.looked_before) = (now, now);
         self.others_through = None;
         self.runners = Runners::new(now);
+        self.replicators = Replicators::new(now);
     }
 
     /// This member was stopped for a while and goes on: silence counts from now on.

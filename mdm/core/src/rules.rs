@@ -5,8 +5,10 @@
 //! new counts only from the entry on that brings its number in force ([`State::log_rules`](crate::State::log_rules)).
 
 use mdm_api::command::{AdminCommand, DaemonCommand};
+use mdm_api::control::JoinRole;
+use mdm_api::invite::Invited;
 
-use crate::command::{Command, LeaderCommand, PgUpdate, PgUpdateKind};
+use crate::command::{Command, LeaderCommand, NewToken, PgUpdate, PgUpdateKind};
 use crate::events::Receiver;
 
 /// Devices return that failed for what passes; a server says where it found a device; a client's address is recorded.
@@ -107,6 +109,8 @@ pub const JOBS: u16 = RELEASE_0_3;
 pub const PROJECTS: u16 = RELEASE_0_3;
 /// There are NVMe targets and hosts.
 pub const NVME: u16 = RELEASE_0_3;
+/// Volumes are replicated to other systems.
+pub const REPLICATION: u16 = RELEASE_0_3;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -122,6 +126,16 @@ impl Command {
                 updates.iter().map(since).max().unwrap_or_default()
             }
             Self::Leader(LeaderCommand::RaiseLogRules { rules }) => *rules,
+            Self::Admin(AdminCommand::Replication(_))
+            | Self::Daemon(DaemonCommand::Replicator { .. })
+            | Self::Leader(
+                LeaderCommand::StepReplication { .. }
+                | LeaderCommand::AssignReplicator { .. }
+                | LeaderCommand::GiveUpCut { .. }
+                | LeaderCommand::GuardGroups
+                | LeaderCommand::AddJoinToken(NewToken { invited: Invited::Replicator, .. })
+                | LeaderCommand::Join { role: JoinRole::Replicator { .. }, .. },
+            ) => REPLICATION,
             Self::Leader(LeaderCommand::EndSession { .. }) => AUDIT,
             Self::Leader(LeaderCommand::KeepTaskSession { .. }) => TASK_SESSIONS,
             Self::Leader(LeaderCommand::AddJoinToken(_) | LeaderCommand::Join { .. })

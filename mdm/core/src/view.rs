@@ -198,6 +198,7 @@ pub fn assessed_view(
         projects: state.project_views(),
         scope: None,
         nvme,
+        replication: crate::replication::view::view(state, &observed.replicators, view.now, view.time_s),
     })
 }
 

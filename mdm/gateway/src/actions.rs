@@ -15,12 +15,14 @@ use crate::fields::Fields;
 use crate::fixed;
 use crate::kept::{self, RMCACHE_LABEL};
 use crate::kind::Kind::{
-    self, Device, FaultSet, Host, ProtectionDomain, Sdc, Sds, Sdt, SnapshotPolicy, StoragePool, System, User, Volume,
+    self, Device, FaultSet, Host, PeerMdm, ProtectionDomain, ReplicationConsistencyGroup, Sdc, Sds, Sdt,
+    SnapshotPolicy, StoragePool, System, User, Volume,
 };
 use crate::nvme;
 use crate::objects::hex;
 use crate::policies;
 use crate::refusal::Refusal;
+use crate::replication;
 
 /// ScaleIO's policies for copies, and the speed that each comes down to. The first one with a speed is the name of it.
 pub(crate) const POLICIES: [(&str, RebuildSpeed); 4] = [
@@ -89,6 +91,13 @@ const fn act(
     Action { kind, name, noun, verb, object, arguments }
 }
 
+const fn on_group(name: &'static str, verb: &'static str, arguments: &'static [(&'static str, From)]) -> Action {
+    act(ReplicationConsistencyGroup, name, ("replication", verb, "group"), arguments)
+}
+
+const CONFIRMED: (&str, From) = ("yes", From::Is("true"));
+const RPO: (&str, From) = ("rpo", From::All(&[replication::RPO], replication::rpo));
+const PERIOD: (&str, From) = ("period", From::All(&[replication::RPO], replication::period));
 const NAME: (&str, From) = ("name", From::Text(&["name"]));
 const NEW_NAME: (&str, From) = ("new-name", From::Text(&["newName", "name", "sdcName"]));
 const CLIENT: (&str, From) = ("sdc", From::Text(&["sdcId", "guid", "sdcGuid", "hostId"]));
@@ -311,6 +320,31 @@ const ACTIONS: &[Action] = &[
             ("project", From::Text(&["ashlarProject"])),
         ],
     ),
+    act(PeerMdm, "removePeerMdm", ("peer", "remove", "peer"), &[]),
+    make(
+        ReplicationConsistencyGroup,
+        "replication",
+        &[
+            NAME,
+            RPO,
+            PERIOD,
+            ("peer", From::Text(&["peerMdmId", "destinationSystemId"])),
+            ("volume", From::All(&[replication::VOLUMES], replication::volumes)),
+        ],
+    ),
+    on_group("ModifyReplicationConsistencyGroupRpo", "set", &[RPO, PERIOD]),
+    on_group("renameReplicationConsistencyGroup", "rename", &[NEW_NAME]),
+    on_group("pauseReplicationConsistencyGroup", "pause", &[]),
+    on_group("resumeReplicationConsistencyGroup", "resume", &[]),
+    on_group("freezeApplyReplicationConsistencyGroup", "freeze", &[]),
+    on_group("unfreezeApplyReplicationConsistencyGroup", "unfreeze", &[]),
+    on_group("syncNowReplicationConsistencyGroup", "sync", &[]),
+    on_group("createReplicationConsistencyGroupSnapshots", "test", &[]),
+    on_group("failoverReplicationConsistencyGroup", "failover", &[CONFIRMED]),
+    on_group("restoreReplicationConsistencyGroup", "failover", &[CONFIRMED, ("back", From::Is("true"))]),
+    on_group("reverseReplicationConsistencyGroup", "follow", &[CONFIRMED]),
+    on_group("switchoverReplicationConsistencyGroup", "switchover", &[]),
+    on_group("removeReplicationConsistencyGroup", "remove", &[]),
     act(User, "removeUser", ("user", "remove", "user"), &[]),
     act(User, "setPassword", ("user", "set-password", "user"), &[]),
     act(System, "setSystemName", ("system", "rename", ""), &[NEW_NAME]),
@@ -475,6 +509,7 @@ const ONLY: &[(Kind, &str, &str, &[&str], &str)] = &[
     (Volume, "", "compressionMethod", &["None"], "Volumes are not compressed"),
     (Volume, "migrateVTree", "volTypeConversion", &["NoConversion", "ThickToThin"], "Every volume is thin"),
     (Volume, "migrateVTree", "compressionMethod", &["None"], "Volumes are not compressed"),
+    (ReplicationConsistencyGroup, "", "activityMode", &["Active"], "A new group is active"),
     (StoragePool, "", "dataLayout", &["MediumGranularity"], "Only one data layout is supported"),
     (StoragePool, "", "compressionMethod", &["None"], "Volumes are not compressed"),
 ];
@@ -519,6 +554,13 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
         (System, "snapshotVolumes", _) => return snapshots(fields),
         // A device has the kind that its disk reports, or that of its pool.
         (Device, "setMediaType", _) => return media(fields).map(|_| Plan::Nothing),
+        (PeerMdm, "", _) => {
+            return Err(Refusal::unsupported("A peer needs the other system's certificate: use `scli peer add`"));
+        }
+        (Kind::ReplicationPair, ..) => {
+            let text = "The target creates its own volumes: use `scli replication add-volume` and `remove-volume`";
+            return Err(Refusal::unsupported(text));
+        }
         (System, "removeConsistencyGroupSnapshots", _) => {
             let group = fields.text("snapGroupId").and_then(|id| u64::from_str_radix(&id, 16).ok());
             let group = group.ok_or_else(|| {

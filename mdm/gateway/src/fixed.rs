@@ -5,7 +5,10 @@
 use serde_json::{Map, Value};
 
 use crate::fields::Fields;
-use crate::kind::Kind::{self, Device, FaultSet, ProtectionDomain, Sdc, Sds, Sdt, StoragePool, System, VTree, Volume};
+use crate::kind::Kind::{
+    self, Device, FaultSet, ProtectionDomain, ReplicationConsistencyGroup as Group, Sdc, Sds, Sdt, StoragePool, System,
+    VTree, Volume,
+};
 use crate::refusal::Refusal;
 
 /// A value that never changes.
@@ -291,6 +294,29 @@ const ALL: &[Fixed] = &[
     fixed(VTree, "dataLayout", Is::Text("MediumGranularity")),
     fixed(VTree, "compressionMethod", Is::Text("None")),
     fixed(VTree, "inDeletion", Is::No),
+    // Replication groups. A test gives clones of the target's volumes.
+    settable(
+        Group,
+        "targetVolumeAccessMode",
+        Is::Text("NoAccess"),
+        &[Set::To("modifyReplicationConsistencyGroupTargetVolumeAccessMode", "targetVolumeAccessMode")],
+    ),
+    settable(
+        Group,
+        "currConsistMode",
+        Is::Text("Consistent"),
+        &[
+            Set::Same("setReplicationConsistencyGroupConsistent"),
+            Set::Other("setReplicationConsistencyGroupInconsistent"),
+        ],
+    ),
+    settable(
+        Group,
+        "localActivityState",
+        Is::Text("Active"),
+        &[Set::Same("activateReplicationConsistencyGroup"), Set::Other("terminateReplicationConsistencyGroup")],
+    ),
+    fixed(Group, "remoteActivityState", Is::Text("Active")),
     // Volumes.
     fixed(Volume, "volumeClass", Is::Text("defaultclass")),
     fixed(Volume, "mappingToAllSdcsEnabled", Is::No),

@@ -19,12 +19,16 @@ pub enum Kind {
     /// An NVMe host. It is an [`Kind::Sdc`] too.
     Host,
     NvmeController,
+    PeerMdm,
+    ReplicationConsistencyGroup,
+    /// A volume of a replication group, by the id that it has in this system.
+    ReplicationPair,
     /// Something that other systems have: clients ask for it, and there is none.
     Absent(&'static str),
 }
 
 /// Kinds of which there are objects.
-const PRESENT: [(Kind, &str); 15] = [
+const PRESENT: [(Kind, &str); 18] = [
     (Kind::System, "System"),
     (Kind::ProtectionDomain, "ProtectionDomain"),
     (Kind::FaultSet, "FaultSet"),
@@ -40,6 +44,9 @@ const PRESENT: [(Kind, &str); 15] = [
     (Kind::Sdt, "Sdt"),
     (Kind::Host, "Host"),
     (Kind::NvmeController, "NvmeController"),
+    (Kind::PeerMdm, "PeerMdm"),
+    (Kind::ReplicationConsistencyGroup, "ReplicationConsistencyGroup"),
+    (Kind::ReplicationPair, "ReplicationPair"),
 ];
 
 /// Older names.
@@ -47,8 +54,7 @@ const ALIASES: [(Kind, &str); 4] =
     [(Kind::ProtectionDomain, "Domain"), (Kind::StoragePool, "Pool"), (Kind::Sdc, "Client"), (Kind::Host, "NvmeHost")];
 
 /// Kinds of which there are none.
-const ABSENT: [&str; 6] =
-    ["AccelerationPool", "PeerMdm", "ReplicationConsistencyGroup", "ReplicationPair", "RfcacheDevice", "Sdr"];
+const ABSENT: [&str; 3] = ["AccelerationPool", "RfcacheDevice", "Sdr"];
 
 impl Kind {
     /// The kind of that name, in any letter case.

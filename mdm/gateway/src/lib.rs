@@ -22,6 +22,7 @@ mod objects;
 mod openapi;
 mod policies;
 mod refusal;
+mod replication;
 mod route;
 mod show;
 mod statistics;

@@ -9,6 +9,7 @@ use mdm_api::job::JobState;
 use mdm_api::model::{FaultSet, Mapping, ProtectionDomain, Sds, User, Volume};
 use mdm_api::nvme::{HostPath, TargetView};
 use mdm_api::policy::Policy;
+use mdm_api::replication::{GroupView, Member, PeerView};
 use serde_json::{Value, json};
 
 use crate::cluster::host;
@@ -51,6 +52,9 @@ pub(crate) enum Object<'a> {
     Policy(&'a Policy),
     Sdt(&'a TargetView),
     Controller(&'a HostPath),
+    Peer(&'a PeerView),
+    Group(&'a GroupView),
+    Pair(&'a GroupView, &'a Member),
 }
 
 impl<'a> Object<'a> {
@@ -68,6 +72,9 @@ impl<'a> Object<'a> {
             Self::User(user) => user.id.0,
             Self::Policy(policy) => policy.id.0,
             Self::Sdt(view) => view.target.id.0,
+            Self::Peer(view) => view.peer.id.0,
+            Self::Group(view) => view.group.id.0,
+            Self::Pair(_, member) => member.volume.0,
             Self::Controller(path) => path.host.0.rotate_left(16) ^ u64::from(path.controller),
             Self::Alert(alert) => digest(&[&alert.code, &alert.object]),
         }
@@ -86,6 +93,9 @@ impl<'a> Object<'a> {
             Self::User(user) => &user.name,
             Self::Policy(policy) => &policy.name,
             Self::Sdt(view) => &view.target.name,
+            Self::Peer(view) => &view.peer.name,
+            Self::Group(view) => &view.group.name,
+            Self::Pair(_, member) => &member.info.name,
             Self::Controller(_) => "",
             Self::Alert(alert) => &alert.code,
         }
@@ -186,7 +196,7 @@ impl<'a> Site<'a> {
             Kind::StoragePool => view.storage_pools.iter().map(Object::Pool).collect(),
             Kind::Sds => view.sds.iter().map(Object::Sds).collect(),
             Kind::Device => view.devices.iter().map(Object::Device).collect(),
-            Kind::Sdc => view.sdcs.iter().map(Object::Sdc).collect(),
+            Kind::Sdc => view.sdcs.iter().filter(|client| !client.sdc.is_replicator).map(Object::Sdc).collect(),
             Kind::Volume => volumes().map(Object::Volume).collect(),
             Kind::VTree => {
                 // By its first volume that is still there.
@@ -199,6 +209,12 @@ impl<'a> Site<'a> {
             Kind::Sdt => view.nvme.targets.iter().map(Object::Sdt).collect(),
             Kind::Host => view.sdcs.iter().filter(|client| client.sdc.nvme.is_some()).map(Object::Sdc).collect(),
             Kind::NvmeController => view.nvme.paths.iter().map(Object::Controller).collect(),
+            Kind::PeerMdm => view.replication.peers.iter().map(Object::Peer).collect(),
+            Kind::ReplicationConsistencyGroup => view.replication.groups.iter().map(Object::Group).collect(),
+            Kind::ReplicationPair => {
+                let pairs = |own: &'a GroupView| own.group.members.iter().map(move |member| Object::Pair(own, member));
+                view.replication.groups.iter().flat_map(pairs).collect()
+            }
             Kind::Absent(_) => Vec::new(),
         }
     }
@@ -225,6 +241,8 @@ impl<'a> Site<'a> {
             }
             (Object::Device(view), Object::Domain(domain)) => self.domain_of(view.device.pool) == Some(domain.id),
             (Object::Sdt(view), Object::Domain(domain)) => view.target.protection_domain == domain.id,
+            (Object::Pair(own, _), Object::Group(view)) => own.group.id == view.group.id,
+            (Object::Group(own), Object::Peer(view)) => own.group.peer == view.peer.id,
             (Object::Controller(path), Object::Sdc(client)) => path.host == client.sdc.id,
             (Object::Controller(path), Object::Sdt(view)) => path.target == view.target.id,
             (Object::Sds(sds), Object::FaultSet(set)) => sds.fault_set == Some(set.id),
@@ -401,9 +419,15 @@ fn missing(kind: Kind) -> Refusal {
         Kind::StoragePool => (ErrorCode::StoragePoolNotFound, "Could not find Storage Pool"),
         Kind::FaultSet => (ErrorCode::FaultSetNotFound, "Could not find the Fault Set"),
         Kind::User => (ErrorCode::UserNotFound, "Could not find the user"),
-        Kind::System | Kind::Alert | Kind::SnapshotPolicy | Kind::Sdt | Kind::NvmeController | Kind::Absent(_) => {
-            (ErrorCode::NotFound, "Not found")
-        }
+        Kind::System
+        | Kind::Alert
+        | Kind::SnapshotPolicy
+        | Kind::Sdt
+        | Kind::NvmeController
+        | Kind::PeerMdm
+        | Kind::ReplicationConsistencyGroup
+        | Kind::ReplicationPair
+        | Kind::Absent(_) => (ErrorCode::NotFound, "Not found"),
     };
     CommandError::new(code, message, "").into()
 }

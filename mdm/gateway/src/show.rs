@@ -15,7 +15,7 @@ use crate::fixed;
 use crate::kept::{self, RMCACHE_LABEL};
 use crate::kind::Kind;
 use crate::objects::{Object, Site, hex};
-use crate::{nvme, policies};
+use crate::{nvme, policies, replication};
 
 /// An object with all its fields.
 pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
@@ -48,6 +48,9 @@ pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
         Object::Sdt(view) => (Kind::Sdt, nvme::of_target(site, view)),
         Object::Controller(path) => (Kind::NvmeController, nvme::of_controller(site, path)),
         Object::Alert(alert) => (Kind::Alert, of_alert(alert)),
+        Object::Peer(view) => (Kind::PeerMdm, replication::of_peer(site, view)),
+        Object::Group(view) => (Kind::ReplicationConsistencyGroup, replication::of_group(site, view)),
+        Object::Pair(view, member) => (Kind::ReplicationPair, replication::of_pair(view, member)),
     };
     let mut shown = fixed::fields(kind);
     if let Value::Object(own) = own {
@@ -55,6 +58,9 @@ pub(crate) fn object(site: &Site<'_>, object: Object<'_>) -> Value {
     }
     if let Object::Sdc(SdcView { sdc: Sdc { nvme: Some(host), .. }, .. }) = object {
         shown.extend(nvme::of_host(host));
+    }
+    if let Object::Volume(volume) = object {
+        shown.extend(replication::of_volume(volume));
     }
     if let Object::Volume(Volume { project: Some(project), .. }) | Object::User(User { project: Some(project), .. }) =
         object
@@ -103,8 +109,11 @@ fn role(role: UserRole) -> &'static str {
 }
 
 /// What can be asked of an object, and the fields that name what it belongs to. Clients find their way by these alone.
-pub(crate) const LINKS: [(Kind, &[&str], &[(&str, &str)]); 13] = [
-    (Kind::System, &["Statistics", "ProtectionDomain", "Sdc", "Sdt", "User", "SnapshotPolicy"], &[]),
+pub(crate) const LINKS: [(Kind, &[&str], &[(&str, &str)]); 16] = [
+    (Kind::System, &["Statistics", "ProtectionDomain", "Sdc", "Sdt", "User", "SnapshotPolicy", "PeerMdm"], &[]),
+    (Kind::PeerMdm, &["ReplicationConsistencyGroup"], &[("systemId", "System")]),
+    (Kind::ReplicationConsistencyGroup, &["Statistics", "ReplicationPair"], &[("peerMdmId", "PeerMdm")]),
+    (Kind::ReplicationPair, &[], &[("replicationConsistencyGroupId", "ReplicationConsistencyGroup")]),
     (Kind::SnapshotPolicy, &["Statistics", "SourceVolume", "AutoSnapshotVolume"], &[("systemId", "System")]),
     (Kind::ProtectionDomain, &["Statistics", "StoragePool", "Sds", "FaultSet"], &[("systemId", "System")]),
     (Kind::FaultSet, &["Statistics", "Sds"], &[("protectionDomainId", "ProtectionDomain")]),

@@ -193,7 +193,14 @@ pub(crate) fn of(site: &Site<'_>, object: Object<'_>) -> Map<String, Value> {
         }
         Object::Tree(volume) => put(of_tree(site, volume)),
         Object::Policy(policy) => put(policies::statistics(site, policy)),
-        Object::Sdc(_) | Object::Sdt(_) | Object::Controller(_) | Object::User(_) | Object::Alert(_) => {}
+        Object::Group(view) => put(crate::replication::statistics(view)),
+        Object::Peer(_)
+        | Object::Pair(..)
+        | Object::Sdc(_)
+        | Object::Sdt(_)
+        | Object::Controller(_)
+        | Object::User(_)
+        | Object::Alert(_) => {}
     }
     if matches!(
         object,
@@ -210,6 +217,9 @@ pub(crate) fn of(site: &Site<'_>, object: Object<'_>) -> Map<String, Value> {
             | Object::User(_)
             | Object::Alert(_)
             | Object::Policy(_)
+            | Object::Peer(_)
+            | Object::Group(_)
+            | Object::Pair(..)
     ) {
         return figures;
     }
@@ -240,6 +250,9 @@ fn of_disks(site: &Site<'_>, object: Object<'_>) -> Value {
             | Object::User(_)
             | Object::Alert(_)
             | Object::Policy(_)
+            | Object::Peer(_)
+            | Object::Group(_)
+            | Object::Pair(..)
             | Object::Sdt(_)
             | Object::Controller(_)
     ) {

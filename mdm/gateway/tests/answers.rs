@@ -8,8 +8,8 @@ use mdm_api::command::{
 use mdm_api::disk::DiskLabel;
 use mdm_api::epoch::{AttachGeneration, Revision, SnapSeq};
 use mdm_api::ids::{
-    DeviceId, DeviceIncarnation, FaultSetId, Guid, MdmId, PolicyId, ProtectionDomainId, SdcId, SdsId, SdtId,
-    StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
+    DeviceId, DeviceIncarnation, FaultSetId, GroupId, Guid, MdmId, PeerId, PolicyId, ProtectionDomainId, SdcId, SdsId,
+    SdtId, StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
 };
 use mdm_api::io::{DeviceIo, IoCount, RecentDeviceIo, RecentIo, VolumeIo};
 use mdm_api::job::{JobState, JobView};
@@ -19,6 +19,9 @@ use mdm_api::model::{
 };
 use mdm_api::nvme::{HostPath, IpRole, NvmeHost, Target, TargetState, TargetView};
 use mdm_api::policy::PolicyView;
+use mdm_api::replication::{
+    Content, Group, GroupState, GroupView, Member, MemberInfo, MemberKey, Part, Pause, PeerView, Replica,
+};
 use mdm_gateway::{Family, Fields, Kind, Method, Route, Site, look};
 use serde_json::{Value, json};
 
@@ -53,6 +56,8 @@ fn volume(id: VolumeId, name: &str) -> Volume {
         job: None,
         project: None,
         labels: Default::default(),
+        content_root: None,
+        replica: None,
     }
 }
 
@@ -126,6 +131,7 @@ fn view() -> SystemView {
         address: name("web1"),
         ip: Some(name("10.0.0.9")),
         nvme: None,
+        is_replicator: false,
     };
     let mapping = Mapping {
         volume: MAPPED,
@@ -203,6 +209,7 @@ fn view() -> SystemView {
             span_ms: 5000,
             io: DeviceIo { reads, writes: IoCount::default() },
         }],
+        replication: Default::default(),
     }
 }
 
@@ -250,10 +257,36 @@ fn get(path: &str) -> Value {
     ask(Method::Get, path, Value::Null).unwrap_or_else(|code| panic!("{path}: {code}"))
 }
 
+/// The same with a peer, and a paused group that has the first volume.
+fn view_with_replication() -> SystemView {
+    let (mut view, mut peer, mut own) = (view_with_nvme(), PeerView::default(), GroupView::default());
+    let (id, volume) = (GroupId(51), view.volumes[0].id);
+    (peer.peer.id, peer.peer.addresses) = (PeerId(50), vec!["10.1.0.7:11088".to_owned()]);
+    let info = MemberInfo { key: MemberKey(52), name: "db".to_owned(), size_bytes: 1 << 30, key_root: volume };
+    let members = vec![Member { info, volume, content: Content::Unsaved }];
+    own.group = Group { id, peer: peer.peer.id, members, pause: Some(Pause::Command), ..Group::default() };
+    own.state = GroupState::Paused;
+    view.volumes[0].replica =
+        Some(Box::new(Replica { group: id, part: Part::Member, labels: Default::default(), project: None }));
+    (view.replication.peers, view.replication.groups) = (vec![peer], vec![own]);
+    view
+}
+
+#[test]
+fn a_replication_group_has_the_fields_of_powerflex() {
+    let get = |path: &str| ask_of(view_with_replication(), Method::Get, path, Value::Null).unwrap();
+    let group = get("/api/instances/ReplicationConsistencyGroup::33");
+    let fields = ["replicationDirection", "pauseMode", "failoverType", "abstractState"].map(|name| group[name].clone());
+    assert_eq!(fields, ["LocalToRemote", "OnlyTrackChanges", "None", "StoppedByUser"]);
+    let pair = &get("/api/instances/ReplicationConsistencyGroup::33/relationships/ReplicationPair")[0];
+    let volume = get(&format!("/api/instances/Volume::{}", pair["localVolumeId"].as_str().unwrap()));
+    assert_eq!((&volume["pairIds"][0], &pair["initialCopyState"]), (&pair["id"], &json!("InProgress")));
+}
+
 #[test]
 fn every_link_of_every_object_leads_somewhere() {
     let get = |path: &str| {
-        ask_of(view_with_nvme(), Method::Get, path, Value::Null).unwrap_or_else(|code| panic!("{path}: {code}"))
+        ask_of(view_with_replication(), Method::Get, path, Value::Null).unwrap_or_else(|code| panic!("{path}: {code}"))
     };
     let mut links = 0;
     for kind in Kind::all() {

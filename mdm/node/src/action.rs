@@ -34,6 +34,8 @@ pub struct SignOrder {
     pub until_s: u64,
     /// The answer; the certificate is left empty for the signer.
     pub joined: mdm_api::control::Joined,
+    /// The certificate also says that its holder is a replicator.
+    pub is_replicator: bool,
 }
 
 impl std::fmt::Debug for SignOrder {

@@ -162,6 +162,7 @@ fn name_of(request: &Request) -> &'static str {
         Request::RenewCertificate { .. } => "renew_certificate",
         Request::Io(_) => "io",
         Request::Tasks(_) => "tasks",
+        Request::Replicator(_) => "replicator_report",
         Request::Target(_) => "target_report",
         Request::Usage { .. } => "usage",
         Request::OnBehalf { .. } => "on_behalf",

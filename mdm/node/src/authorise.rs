@@ -87,7 +87,8 @@ pub(crate) fn demand_own(state: &State, peer: PeerRole, command: &DaemonCommand)
             PeerRole::Sdc(peer),
             DaemonCommand::OpenMapping { sdc, .. }
             | DaemonCommand::MoveVolumes { sdc, .. }
-            | DaemonCommand::ReportTask { sdc, .. },
+            | DaemonCommand::ReportTask { sdc, .. }
+            | DaemonCommand::Replicator { sdc, .. },
         ) => peer == *sdc,
         (PeerRole::Sdt(peer), DaemonCommand::Target { sdt, .. }) => peer == *sdt,
         _ => false,

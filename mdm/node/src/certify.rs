@@ -223,6 +223,7 @@ impl Node {
             authority_key_pem: record.authority_key_pem.clone(),
             authority_cross_pem: self.state.authority_cross_pem().to_owned(),
             csr_pem,
+            is_replicator: matches!(role, PeerRole::Sdc(sdc) if self.state.is_replicator(sdc)),
             role,
             serial,
             until_s: clock.wall_s.saturating_add(CERTIFICATE_S),

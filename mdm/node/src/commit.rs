@@ -220,6 +220,7 @@ impl Node {
 
     fn leader_changed(&mut self, clock: Clock, leader: Option<MdmId>, term: u64, is_self: bool, out: &mut Vec<Action>) {
         (self.leader, self.term) = (leader, term);
+        self.is_first_leader &= is_self || leader.is_none();
         out.push(Action::Notice(Notice::LeaderChanged { leader, term, is_self }));
         for key in self.held.take_all() {
             self.redirect(key, out);

@@ -7,13 +7,15 @@ use mdm_api::command::CommandAnswer;
 use mdm_api::control::Response;
 use mdm_api::epoch::{AttachGeneration, Nanos, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{DeviceId, SdcId, SdsId, SdtId, VolumeId};
+use mdm_api::ids::{DeviceId, GroupId, SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{DeviceState, Mapping};
 use mdm_api::mutants::{self, Mutant};
+use mdm_api::replication::Goal;
 use mdm_api::ticket::Ticket;
 use mdm_core::reconcile::fence::waiting_for;
 use mdm_core::reconcile::trust::signing_key;
+use mdm_core::replication::outcome;
 use mdm_core::{Observed, State};
 
 use crate::event::RequestKey;
@@ -28,6 +30,9 @@ const FENCE_TIMEOUT_MS: u64 = 30_000;
 const MAINTENANCE_TIMEOUT_MS: u64 = 30_000;
 /// A removed volume's space is given back by itself: there is no need to wait for all of it.
 const REMOVAL_TIMEOUT_MS: u64 = 10_000;
+/// A cut takes as long as its data needs on the line. The group goes on by itself.
+const REPLICATION_TIMEOUT_MS: u64 = 100_000;
+
 /// How long a ticket opens.
 const TICKET_S: u64 = 3600;
 /// Clocks of hosts may differ by this much: a ticket begins to be valid that much earlier.
@@ -57,6 +62,8 @@ pub(crate) enum Until {
     MayStop { sds: SdsId },
     /// The mapping's older generations are fenced, so that this opener may use it.
     Usable { volume: VolumeId, sdc: SdcId, opener: u64 },
+    /// The replication group has reached the goal.
+    Replication { group: GroupId, goal: Goal },
 }
 
 /// One that waits.
@@ -85,6 +92,7 @@ pub(crate) fn waits_for(answer: &CommandAnswer) -> Option<Until> {
         CommandAnswer::Unmapping { volume, sdcs, fence_revision } => {
             Some(Until::Unmapped { volume: *volume, sdcs: sdcs.clone(), fence_revision: *fence_revision })
         }
+        CommandAnswer::Replication { group, goal } => Some(Until::Replication { group: *group, goal: *goal }),
         CommandAnswer::InMaintenance { sds, .. } => Some(Until::MayStop { sds: *sds }),
         CommandAnswer::Snapshots { taken, volumes } => {
             Some(Until::Snapshots { taken: *taken, volumes: volumes.clone() })
@@ -110,6 +118,7 @@ impl Deferred {
             Until::DeviceGrown { .. } => GROWTH_TIMEOUT_MS,
             Until::Unmapped { .. } | Until::Usable { .. } | Until::Snapshots { .. } => FENCE_TIMEOUT_MS,
             Until::Removed { .. } => REMOVAL_TIMEOUT_MS,
+            Until::Replication { .. } => REPLICATION_TIMEOUT_MS,
             Until::MayStop { .. } => MAINTENANCE_TIMEOUT_MS,
         };
         self.waiting.push(Waiting { key, until, deadline: now.plus_ms(timeout_ms), answer });
@@ -132,6 +141,7 @@ impl Deferred {
             Until::DeviceReady { .. }
             | Until::DeviceBack { .. }
             | Until::DeviceGrown { .. }
+            | Until::Replication { .. }
             | Until::MayStop { .. } => None,
             Until::Unmapped { fence_revision, .. } => Some(*fence_revision),
             Until::Snapshots { taken, .. } => Some(*taken),
@@ -224,6 +234,7 @@ fn decide(
             let is_complete = volumes.iter().all(|id| cut(id) != Some(Some(*taken)));
             is_complete.then(|| Ok(command_answer(waiting)))
         }
+        Until::Replication { group, goal } => Some(outcome(state, *group, *goal)?.map(|()| command_answer(waiting))),
         Until::MayStop { sds } => (state.groups_that_need(*sds) == 0).then(|| Ok(command_answer(waiting))),
         Until::Usable { volume, sdc, opener } => {
             let ticket = |mapping: &Mapping| ticket(state, observed, mapping, wall_s);
@@ -328,6 +339,11 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
         )),
         // It is out of everybody's reach already; its space comes back by itself.
         Until::Removed { .. } => Ok(command_answer(waiting)),
+        Until::Replication { .. } => Err(CommandError::new(
+            ErrorCode::TimedOut,
+            "The command has not finished yet",
+            "it continues by itself; `scli replication list` shows how far it is",
+        )),
         Until::MayStop { sds } => Err(CommandError::new(
             ErrorCode::TimedOut,
             format!("Do not stop this SDS yet: {} placement groups still need it", state.groups_that_need(*sds)),

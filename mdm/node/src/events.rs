@@ -6,6 +6,7 @@ use mdm_api::assessment::Safety;
 use mdm_api::audit::clip;
 use mdm_api::command::Alert;
 use mdm_api::epoch::Nanos;
+use mdm_api::replication::GroupView;
 use mdm_core::alerts::{self, Counts};
 use mdm_core::assessment::{Report, Summary, assess};
 use mdm_core::events::{AlertKey, Entry, Receiver, key};
@@ -108,6 +109,14 @@ impl Node {
     /// How much data each storage pool can hold and still take, as this leader sees it; nothing from a member that does not lead.
     pub fn pool_counts(&self) -> Vec<PoolCount> {
         if self.leads_current() { pool_counts(&self.state, &self.observed) } else { Vec::new() }
+    }
+
+    /// The replication groups, as this leader sees them; nothing from a member that does not lead.
+    pub fn replication_groups(&self, now: Nanos) -> Vec<GroupView> {
+        if !self.leads_current() || self.state.groups().is_empty() {
+            return Vec::new();
+        }
+        self.with_view(now, |seen| mdm_core::replication::groups(&self.state, seen))
     }
 
     fn note_alerts(&mut self, clock: Clock, current: &[Alert]) {

@@ -31,10 +31,12 @@ impl Node {
                 Some(sds) => self.demand_absent(clock.now, PeerRole::Sds(sds)),
                 None => Ok(()),
             },
-            JoinRole::Sdc { guid, .. } => match self.state.sdc_by_guid(*guid).map(|sdc| sdc.id) {
-                Some(sdc) => self.demand_other_place(clock.now, key, PeerRole::Sdc(sdc)),
-                None => Ok(()),
-            },
+            JoinRole::Sdc { guid, .. } | JoinRole::Replicator { guid, .. } => {
+                match self.state.sdc_by_guid(*guid).map(|sdc| sdc.id) {
+                    Some(sdc) => self.demand_other_place(clock.now, key, PeerRole::Sdc(sdc)),
+                    None => Ok(()),
+                }
+            }
             JoinRole::Mdm { .. } | JoinRole::Sdt { .. } => Ok(()),
         });
         let kind = JoinKind::of(&role);

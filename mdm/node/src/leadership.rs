@@ -15,6 +15,7 @@ use mdm_core::events::Receiver;
 use mdm_core::mutes::mark_summaries;
 use mdm_core::reconcile::jobs::JobReconciler;
 use mdm_core::reconcile::{Reconcilers, comparison, maintenance, pause, trust};
+use mdm_core::replication::Replicators;
 use mdm_core::{Command, detector, view};
 use mdm_raft::Event as RaftEvent;
 
@@ -136,16 +137,20 @@ impl Node {
     fn reconcile(&mut self, clock: Clock) {
         self.release_commands(clock);
         let table_part = self.next_table_part(clock);
+        let time = (clock.wall_s, self.time_ahead_s(clock));
         let Some(leadership) = &mut self.leadership else { return };
         let mut commands = leadership.reconcilers.propose(&self.state, &mut self.observed, &self.timing, clock.now);
         commands.extend(trust::propose(&self.state, clock.wall_s));
         commands.extend(maintenance::over(&self.state, clock.wall_s));
         commands.extend(pause::over(&self.state, clock.wall_s));
-        if std::mem::replace(&mut leadership.comparisons_checked_s, clock.wall_s) != clock.wall_s {
+        let is_new_second = std::mem::replace(&mut leadership.comparisons_checked_s, clock.wall_s) != clock.wall_s;
+        if is_new_second {
             commands.extend(comparison::begin(&self.state, clock.wall_s));
         }
         commands.extend(comparison::end(&self.state, &self.observed, clock.now));
         commands.extend(leadership.jobs.propose(&self.state, &mut self.observed, clock.now, clock.wall_s));
+
+        commands.extend(Replicators::propose(&self.state, &self.observed, clock.now, time, is_new_second));
         commands.extend(table_part);
         leadership.reconciling = commands.len();
         for command in commands {

@@ -78,6 +78,8 @@ pub struct Node {
     pub(crate) saved_bytes: usize,
     /// When that was last looked at for its own sake.
     pub(crate) measured_at: Nanos,
+    /// It has known no other leader since it started. If it leads now, all managers were down or without a majority.
+    pub(crate) is_first_leader: bool,
     pub(crate) observed: Observed,
     pub(crate) leader: Option<MdmId>,
     pub(crate) term: u64,
@@ -222,6 +224,7 @@ impl Node {
             sources: Sources::default(),
             saved_bytes: 0,
             measured_at: Nanos(0),
+            is_first_leader: true,
             observed: Observed::default(),
             leader: None,
             term: 0,

@@ -47,7 +47,7 @@ impl JoinKind {
         match role {
             JoinRole::Mdm { .. } => Self::Mdm,
             JoinRole::Sds { .. } => Self::Sds,
-            JoinRole::Sdc { .. } => Self::Sdc,
+            JoinRole::Sdc { .. } | JoinRole::Replicator { .. } => Self::Sdc,
             JoinRole::Sdt { .. } => Self::Sdt,
         }
     }

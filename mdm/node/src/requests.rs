@@ -14,6 +14,7 @@ use mdm_core::command::LeaderCommand;
 use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
+use mdm_core::replication::{self, Replicators};
 use mdm_core::view::volumes_since;
 use mdm_core::{Command, LogEntry, admit, jobs, mutes, nvme, projects};
 use mdm_raft::DropReason;
@@ -132,6 +133,10 @@ impl Node {
             },
             Request::Credential { .. } | Request::Target(_) if matches!(connection.peer, PeerRole::Sdt(_)) => Ok(()),
             Request::Target(_) => Err(not_yours("only an NVMe target may send this request")),
+            Request::Replicator(_) => match connection.peer {
+                PeerRole::Sdc(sdc) if self.state.is_replicator(sdc) => Ok(()),
+                _ => Err(not_yours("only a replicator may send this request")),
+            },
             Request::Credential { .. } | Request::Present | Request::Io(_) | Request::Tasks(_) => match connection.peer
             {
                 PeerRole::Sdc(_) => Ok(()),
@@ -206,6 +211,13 @@ impl Node {
                 let saved_bytes = self.state_bytes(clock.now);
                 let connected = self.connected_members(clock.now);
                 let admitted = self.demand_scope(key, request_id, &command);
+                let admitted = admitted.and_then(|()| {
+                    if self.state.remembers(request_id) {
+                        Ok(())
+                    } else {
+                        replication::admit(&self.state, &self.observed, clock.now, &command)
+                    }
+                });
                 let admitted =
                     admitted.and_then(|()| admit::person(&self.state, &connected, clock.wall_s, command.clone()));
                 let admitted = admitted.and_then(|command| admit::growth(&self.state, saved_bytes, command));
@@ -229,6 +241,7 @@ impl Node {
                     DaemonCommand::RegisterSdc { .. }
                     | DaemonCommand::OpenMapping { .. }
                     | DaemonCommand::MoveVolumes { .. }
+                    | DaemonCommand::Replicator { .. }
                     | DaemonCommand::ReportTask { .. } => self.demand_one_client(clock.now, key, peer),
                     _ => Ok(()),
                 });
@@ -300,6 +313,16 @@ impl Node {
                     self.answer_ok(key, Response::Tasks(tasks), out);
                 }
                 (_, Ok(())) => self.answer(key, Err(not_yours("only a data client may run jobs")), out),
+                (_, Err(error)) => self.answer(key, Err(error), out),
+            },
+            Request::Replicator(report) => match (peer, self.demand_one_client(clock.now, key, peer)) {
+                (PeerRole::Sdc(sdc), Ok(())) => {
+                    let runner = (sdc, report.process);
+                    self.observed.replicators.note(&self.state, sdc, report, clock.now);
+                    let briefing = Replicators::briefing(&self.state, &self.observed, runner, clock.wall_s);
+                    self.answer_ok(key, Response::Briefing(briefing), out);
+                }
+                (_, Ok(())) => self.answer(key, Err(not_yours("only a replicator may send this request")), out),
                 (_, Err(error)) => self.answer(key, Err(error), out),
             },
             Request::Usage { console_port } => match peer {
@@ -374,6 +397,12 @@ impl Node {
             Some(Read::Current) => {
                 if let Some(leadership) = &mut self.leadership {
                     leadership.is_current = true;
+                }
+                // This comes before any host can open a volume.
+                if std::mem::take(&mut self.is_first_leader)
+                    && self.state.groups().values().any(|group| group.settings.has_guard)
+                {
+                    self.propose(clock, 0, Command::Leader(LeaderCommand::GuardGroups), Purpose::Unasked);
                 }
             }
             Some(Read::Query(key, query)) => {

@@ -138,6 +138,12 @@ impl Node {
         }
     }
 
+    /// How far the time is ahead of this member's clock, as far as that can be without a wrong clock.
+    pub(crate) fn time_ahead_s(&self, clock: Clock) -> u64 {
+        let own_s = self.time.clocks.get(&self.id).map_or(clock.wall_s, |own| own.at(clock.now));
+        clock.wall_s.saturating_sub(own_s).min(2 * SLACK_S)
+    }
+
     /// Seconds between the members' clocks and the time.
     pub(crate) fn clocks_apart_s(&self, now: Nanos) -> BTreeMap<MdmId, u64> {
         let Some(time_s) = self.time.at(now) else { return BTreeMap::new() };

@@ -33,12 +33,15 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::Number(number) if key.ends_with("_bytes_per_s") => {
             format!("{}/s", size(number.as_u64().unwrap_or_default()))
         }
+        Value::Number(number) if key == "peer_clock_ahead_s" => format!("{number} s"),
         Value::Number(number) if key == "done_percent" => format!("{number} %"),
         Value::Number(number) if key.ends_with("_us") => milliseconds(number.as_u64().unwrap_or_default()),
-        Value::Number(number) if matches!(key, "rebuild_remaining_s" | "full_in_s") => {
+        Value::Number(number)
+            if matches!(key, "rebuild_remaining_s" | "full_in_s" | "age_s" | "rpo_s" | "period_s") =>
+        {
             span(number.as_u64().unwrap_or_default())
         }
-        Value::Number(number) if matches!(key, "at_s" | "since_s" | "muted_until_s") => {
+        Value::Number(number) if matches!(key, "at_s" | "since_s" | "muted_until_s" | "recovery_point_s") => {
             moment(number.as_u64().unwrap_or_default())
         }
         Value::Number(number)
@@ -49,6 +52,7 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::String(text) => printable(text).into_owned(),
         Value::Array(items) if items.is_empty() => "-".to_owned(),
         Value::Array(items) => items.iter().map(|item| cell(key, item)).collect::<Vec<_>>().join(", "),
+        Value::Object(_) if key == "cuts" => crate::replication::cut_text(value),
         Value::Object(labels) if matches!(key, "labels" | "address_roles") => {
             let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", cell("", value))).collect();
             if labels.is_empty() { "-".to_owned() } else { printable(&labels.join(", ")).into_owned() }
@@ -91,7 +95,7 @@ fn is_occasional(key: &str) -> bool {
             .contains(&key)
         || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "can_grow_by_bytes", "notes"]
             .contains(&key)
-        || ["policies", "temporary_for_job", "project"].contains(&key)
+        || ["policies", "temporary_for_job", "project", "replication", "kind"].contains(&key)
 }
 
 fn is_nothing(value: &Value) -> bool {

@@ -7,6 +7,7 @@ pub mod latency;
 pub mod managers;
 pub mod nvme;
 pub mod remedy;
+pub mod replication;
 pub mod rows;
 pub mod status;
 pub mod unfinished;

@@ -15,11 +15,13 @@ use mdm_api::io::{IoRate, RATE_S};
 use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, Sds, StoragePool, User, Volume};
 use mdm_api::places::Place;
 use mdm_api::project::ProjectView;
+use mdm_api::replication::Part;
 pub use mdm_api::text::{size, span};
 use serde_json::{Value, json};
 
 use crate::hosts::hosts;
 use crate::jobs::policies_of;
+use crate::replication::group_of;
 
 /// An object's fields, in the order of the table's columns.
 #[derive(Clone, Debug)]
@@ -75,6 +77,8 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "nvme-host" => crate::nvme::host_rows(view),
         "volume" => volumes(view, |_| true),
         "snapshot" => volumes(view, |volume| volume.snapshot_origin().is_some()),
+        "replication" => crate::replication::group_rows(view),
+        "peer" => crate::replication::peer_rows(view),
         "job" => crate::jobs::jobs(view),
         "policy" => crate::jobs::policies(view),
         "project" => view.projects.iter().map(project).collect(),
@@ -417,6 +421,7 @@ fn clients(view: &SystemView) -> Vec<Row> {
         row.0.extend(rates(IoRate::of(view.io.iter().filter(|recent| recent.sdc == c.sdc.id))));
         row.0.push(version(view, PeerRole::Sdc(c.sdc.id)));
         row.0.push(("runs_all_jobs", json!(view.job_runners.contains(&c.sdc.id))));
+        row.0.push(("kind", json!(c.sdc.is_replicator.then_some("replicator"))));
         row
     });
     rows.collect()
@@ -454,6 +459,8 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
             (true, _) => "removing",
             (false, true) => "being taken",
             (false, false) if unavailable.contains(&volume.id) => "unavailable",
+            (false, false) if volume.is_replica(Part::Landing) => "replica",
+            (false, false) if volume.is_replica(Part::Cut) => "cut",
             (false, false) => "normal",
         };
         let mut row = Row(vec![
@@ -475,6 +482,7 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.push(("policies", policies_of(view, volume).map(|own| json!(own.policy.name)).collect()));
         row.0.push(("temporary_for_job", json!(volume.job.map(|job| job.to_string()))));
         row.0.push(("project", json!(volume.project)));
+        row.0.push(("replication", json!(group_of(view, volume).map(|own| &own.group.name))));
         row
     });
     rows.collect()

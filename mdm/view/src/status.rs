@@ -53,6 +53,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Status {
             ("Managers", managers(view)),
             ("Rebuild", rebuild(view)),
             ("Jobs", jobs(view)),
+            ("Replicas", crate::replication::status(view)),
             ("Problem", problem),
             ("What to do", remedy),
         ]

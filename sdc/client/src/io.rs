@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use mdm_api::ids::VolumeId;
+use mdm_api::placement::CHUNK_BYTES;
+use sds_api::blockmap::BlockMap;
 
 /// Identifies an I/O of a session. The submitter chooses increasing ids, so they also give the order of submission.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -56,6 +58,14 @@ pub enum IoRequest {
         /// As many bytes, at least 1.
         data: Bytes,
     },
+    /// As `Status`, for many chunks at once; its time depends on the changes, not on the size. It does not wait for writes, so it is
+    /// meant for snapshots. Data servers before release 0.3.0 do not know it.
+    Changed {
+        /// The first chunk.
+        chunk: u64,
+        /// What it is compared with.
+        since: Option<VolumeId>,
+    },
 }
 
 impl IoRequest {
@@ -66,6 +76,7 @@ impl IoRequest {
                 (*offset, *length)
             }
             Self::Write { offset, data } | Self::CompareWrite { offset, data, .. } => (*offset, data.len() as u64),
+            Self::Changed { chunk, .. } => (chunk.saturating_mul(CHUNK_BYTES), CHUNK_BYTES),
             Self::Flush => (0, 0),
         }
     }
@@ -80,7 +91,7 @@ impl IoRequest {
         match self {
             Self::Read { length, .. } => *length as usize,
             Self::Write { data, .. } | Self::CompareWrite { data, .. } => data.len(),
-            Self::Zero { .. } | Self::Status { .. } | Self::Flush => 0,
+            Self::Zero { .. } | Self::Status { .. } | Self::Changed { .. } | Self::Flush => 0,
         }
     }
 }
@@ -93,6 +104,7 @@ impl fmt::Debug for IoRequest {
             Self::Zero { .. } => "Zero",
             Self::Status { .. } => "Status",
             Self::Flush => "Flush",
+            Self::Changed { .. } => "Changed",
             Self::CompareWrite { .. } => "CompareWrite",
         };
         let (offset, length) = self.range();
@@ -109,6 +121,13 @@ pub enum IoOutput {
     Done,
     /// For each block that the range touches, in order: true if it holds data (or may differ).
     Status(Vec<bool>),
+    /// The answer to [`IoRequest::Changed`].
+    Changed {
+        /// The chunks that have such blocks, in order.
+        chunks: Vec<(u64, BlockMap)>,
+        /// The first chunk that it does not cover.
+        end: u64,
+    },
 }
 
 /// Why an I/O failed: definitive, all that can be waited for was waited for.

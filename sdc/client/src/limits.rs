@@ -9,6 +9,9 @@ pub const BYTES_MAX: usize = 2 * IO_BYTES_MAX;
 pub const IO_BYTES_MAX: usize = 32 << 20;
 /// The largest range that one status request covers: 64 Ki blocks, 64 KiB of answer.
 pub const STATUS_BYTES_MAX: u64 = 256 << 20;
+/// The chunks that one request for changes covers, unless the pool has more groups: 10 MiB of answer at most.
+pub const CHANGED_WINDOW_CHUNKS: u64 = 1 << 18;
+
 /// Pieces of one I/O that are under way at once: a zero request may name the whole volume.
 pub const PIECES_PER_OPERATION_MAX: u32 = 64;
 /// Changing requests between the oldest unanswered one and the newest of a placement group: the servers' table of answered

@@ -88,12 +88,16 @@ pub fn guid(directory: &Path) -> anyhow::Result<Guid> {
 
 /// Joins a system. A host that joined before under the same GUID gets a new certificate for the same client.
 pub async fn join(directory: &Path, name: Option<String>, token: &str) -> anyhow::Result<Membership> {
-    prepare(directory)?;
-    let token = JoinToken::parse(token)?;
-    let guid = guid(directory)?;
     let name =
         name.or_else(|| Some(daemon::host_name::shortened(&rustix::system::uname().nodename().to_string_lossy())));
-    let role = JoinRole::Sdc { guid, name };
+    join_as(directory, |guid| JoinRole::Sdc { guid, name }, token).await
+}
+
+/// The same for any role that has a GUID.
+pub async fn join_as(directory: &Path, role: impl FnOnce(Guid) -> JoinRole, token: &str) -> anyhow::Result<Membership> {
+    prepare(directory)?;
+    let token = JoinToken::parse(token)?;
+    let role = role(guid(directory)?);
     membership::Membership::join(&token, role, |id| DaemonId::Sdc(SdcId(id))).await?.save(&FILE.path(directory))?;
     Membership::load(directory)
 }

@@ -194,6 +194,8 @@ mod tests {
             job: None,
             project: None,
             labels: label.into_iter().map(|label| (KEY_LABEL.to_owned(), label.to_owned())).collect(),
+            content_root: None,
+            replica: None,
         }
     }
 

@@ -19,6 +19,7 @@ use mdm_api::task::{Assignments, RunnerReport, TaskEvent, TaskId, TaskProgress};
 use mdm_api::ticket::Credential;
 use mdm_api::usage::Latency;
 use mdm_client::outage::OnceAMinute;
+use mdm_client::pki::Identity;
 use mdm_client::tunnel::Tunnels;
 use mdm_client::{ClientError, Connector, MdmClient, Members, broadcast, follow};
 use sdc_client::runtime::{Answer, Client, Cluster, Opening};
@@ -241,6 +242,11 @@ impl SystemLink {
     fn daemon_request(&self, command: DaemonCommand, about: u64) -> Request {
         let request_id = u128::from(self.start) << 64 | u128::from(about);
         Request::Daemon { request_id, command }
+    }
+
+    /// The certificate and key that this client holds now.
+    pub fn identity(&self) -> Option<Identity> {
+        self.connector.identity()
     }
 
     /// Asks the leader once, and does not wait long.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use mdm_api::ids::VtreeId;
 use mdm_api::model::{AccessMode, Limits, MOVE_LABEL, Volume as VolumeRecord, WHEN_FULL_FAIL, WHEN_FULL_LABEL};
+use mdm_api::replication::Part;
 use sdc_client::io::IoError;
 use sdc_client::limits::{IO_BYTES_MAX, STATUS_BYTES_MAX};
 use sdc_client::runtime::Volume;
@@ -187,8 +188,10 @@ pub fn is_copy(record: &VolumeRecord) -> bool {
 
 /// How a volume is opened, as its labels say.
 pub fn policy(record: &VolumeRecord) -> Policy {
-    // A job must not take the space that its users' writes wait for.
-    let fails = record.job.is_some() || record.labels.get(WHEN_FULL_LABEL).is_some_and(|value| value == WHEN_FULL_FAIL);
+    // A job or a replicator must not take the space that its users' writes wait for.
+    let fails = record.job.is_some()
+        || record.is_replica(Part::Landing)
+        || record.labels.get(WHEN_FULL_LABEL).is_some_and(|value| value == WHEN_FULL_FAIL);
     Policy { no_space: if fails { NoSpacePolicy::Fail } else { NoSpacePolicy::Hold }, ..Policy::default() }
 }
 

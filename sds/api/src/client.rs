@@ -16,6 +16,10 @@ use mdm_api::ids::{PgId, VolumeId};
 use smallvec::SmallVec;
 
 use crate::block::{BLOCK_BYTES, ChunkId};
+use crate::blockmap::BlockMap;
+
+/// The most chunks in the answer to [`ClientOperation::Changed`].
+pub const CHANGED_CHUNKS_MAX: u64 = 256;
 
 /// A server stops reading a connection while its unanswered requests have this many bytes ([`ClientOperation::held_bytes`]).
 pub const CONNECTION_BYTES_MAX: usize = 32 << 20;
@@ -101,6 +105,14 @@ pub enum ClientOperation {
         /// The expected bytes, then as many new ones.
         both: Bytes,
     },
+    /// Which blocks of this group's chunks hold data, or may differ from another volume? It covers the request's chunk and later ones.
+    /// Data servers before release 0.3.0 do not know it.
+    Changed {
+        /// The first chunk that it does not cover. The group has at most [`CHANGED_CHUNKS_MAX`] before it.
+        end: u64,
+        /// As in `Status`.
+        since: Option<VolumeId>,
+    },
 }
 
 impl ClientOperation {
@@ -146,6 +158,8 @@ pub enum ClientAnswer {
     /// For each block that the range touches, in order: true if it holds data (or may differ), false if it reads as zeros (or is
     /// the same).
     Status(Vec<bool>),
+    /// The chunks that have such blocks, in order.
+    Changed(Vec<(u64, BlockMap)>),
 }
 
 /// Why not, by what the client can do about it.

@@ -12,16 +12,18 @@ use mdm_api::frame::FrameBounds;
 use mdm_api::ids::{DeviceId, ProcessIncarnation, VolumeId, VtreeId};
 
 use crate::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, CHUNK_BYTES, ChunkId};
+use crate::blockmap::{BLOCK_MAP_BYTES, BlockMap};
 use crate::checksum::crc32c_append;
 use crate::client::{
-    Checksums, ClientAnswer, ClientError, ClientOperation, ClientReply, ClientRequest, RequestIdentity,
+    CHANGED_CHUNKS_MAX, Checksums, ClientAnswer, ClientError, ClientOperation, ClientReply, ClientRequest,
+    RequestIdentity,
 };
 use crate::entry::{EntryDecodeError, get_pg, get_u8, get_u16, get_u32, get_u64, put_pg};
 
 /// Version of the encoding.
 pub const CLIENT_VERSION: u8 = 2;
-/// The longest header: that of a whole chunk, which has one checksum for each block.
-pub const CLIENT_HEADER_BYTES_MAX: usize = 128 + 4 * CHUNK_BLOCKS as usize;
+/// The longest header: that of a list of changed chunks.
+pub const CLIENT_HEADER_BYTES_MAX: usize = 128 + (8 + BLOCK_MAP_BYTES) * CHANGED_CHUNKS_MAX as usize;
 /// What readers of client frames accept.
 pub const CLIENT_BOUNDS: FrameBounds =
     FrameBounds { header_bytes_max: CLIENT_HEADER_BYTES_MAX, payload_bytes_max: CHUNK_BYTES };
@@ -72,12 +74,14 @@ mod operation {
     pub(super) const STATUS: u8 = 4;
     pub(super) const DIFFERENCES: u8 = 5;
     pub(super) const COMPARE_WRITE: u8 = 6;
+    pub(super) const CHANGED: u8 = 7;
 }
 
 mod answer {
     pub(super) const DATA: u8 = 1;
     pub(super) const DONE: u8 = 2;
     pub(super) const STATUS: u8 = 3;
+    pub(super) const CHANGED: u8 = 4;
     pub(super) const WRONG_PRIMARY: u8 = 16;
     pub(super) const RETRY: u8 = 17;
     pub(super) const STALE_SNAP: u8 = 18;
@@ -101,6 +105,7 @@ impl ClientOperation {
             }
             Self::Write { offset, data, .. } => (*offset, data.len() as u32),
             Self::CompareWrite { offset, both, .. } => (*offset, both.len() as u32 / 2),
+            Self::Changed { .. } => (0, BLOCK_BYTES as u32),
         }
     }
 }
@@ -128,6 +133,7 @@ impl ClientRequest {
             ClientOperation::Status { since: None, .. } => operation::STATUS,
             ClientOperation::Status { since: Some(_), .. } => operation::DIFFERENCES,
             ClientOperation::CompareWrite { .. } => operation::COMPARE_WRITE,
+            ClientOperation::Changed { .. } => operation::CHANGED,
         });
         out.put_u64_le(self.tag);
         out.put_u32_le(self.handle);
@@ -142,6 +148,11 @@ impl ClientRequest {
         match &self.operation {
             ClientOperation::Read { .. } | ClientOperation::Status { since: None, .. } => {}
             ClientOperation::Status { since: Some(since), .. } => out.put_u64_le(since.0),
+            ClientOperation::Changed { end, since } => {
+                out.put_u64_le(*end);
+                out.put_u8(u8::from(since.is_some()));
+                since.iter().for_each(|since| out.put_u64_le(since.0));
+            }
             ClientOperation::Zero { identity, .. } => put_identity(out, *identity),
             ClientOperation::CompareWrite { identity, checksum, .. } => {
                 put_identity(out, *identity);
@@ -184,6 +195,13 @@ impl ClientRequest {
             operation::DIFFERENCES => {
                 ClientOperation::Status { offset, length, since: Some(VolumeId(get_u64(input)?)) }
             }
+            operation::CHANGED if (offset, length) != (0, BLOCK_BYTES as u32) => {
+                return Err(ClientDecodeError::BadRange);
+            }
+            operation::CHANGED => ClientOperation::Changed {
+                end: get_u64(input)?,
+                since: if get_flag(input)? { Some(VolumeId(get_u64(input)?)) } else { None },
+            },
             operation::ZERO => ClientOperation::Zero { identity: get_identity(input)?, offset, length },
             operation::COMPARE_WRITE => ClientOperation::CompareWrite {
                 identity: get_identity(input)?,
@@ -234,6 +252,14 @@ impl ClientReply {
                 out.put_u16_le(blocks.len() as u16);
                 blocks.iter().for_each(|holds| out.put_u8(u8::from(*holds)));
             }
+            Ok(ClientAnswer::Changed(chunks)) => {
+                assert!(chunks.len() as u64 <= CHANGED_CHUNKS_MAX, "the server bounds the range");
+                out.put_u16_le(chunks.len() as u16);
+                for (chunk, blocks) in chunks {
+                    out.put_u64_le(*chunk);
+                    out.put_slice(&blocks.to_bytes());
+                }
+            }
             Err(ClientError::WrongPrimary(config)) => {
                 out.put_u8(u8::from(config.is_some()));
                 if let Some(config) = config {
@@ -258,6 +284,7 @@ impl ClientReply {
             answer::DATA => Ok(get_data(input, payload)?),
             answer::DONE => Ok(ClientAnswer::Done),
             answer::STATUS => Ok(ClientAnswer::Status(get_status(input)?)),
+            answer::CHANGED => Ok(ClientAnswer::Changed(get_changed(input)?)),
             answer::WRONG_PRIMARY => {
                 let config = if get_flag(input)? { Some(Box::new(get_config(input)?)) } else { None };
                 Err(ClientError::WrongPrimary(config))
@@ -308,6 +335,7 @@ fn answer_number(result: &Result<ClientAnswer, ClientError>) -> u8 {
         Ok(ClientAnswer::Data { .. }) => answer::DATA,
         Ok(ClientAnswer::Done) => answer::DONE,
         Ok(ClientAnswer::Status(_)) => answer::STATUS,
+        Ok(ClientAnswer::Changed(_)) => answer::CHANGED,
         Err(ClientError::WrongPrimary(_)) => answer::WRONG_PRIMARY,
         Err(ClientError::Retry) => answer::RETRY,
         Err(ClientError::StaleSnap(_)) => answer::STALE_SNAP,
@@ -402,6 +430,20 @@ fn get_status(input: &mut &[u8]) -> Result<Vec<bool>, ClientDecodeError> {
         return Err(ClientDecodeError::BadCount);
     }
     (0..count).map(|_| get_flag(input)).collect()
+}
+
+fn get_changed(input: &mut &[u8]) -> Result<Vec<(u64, BlockMap)>, ClientDecodeError> {
+    let count = get_u16(input)?;
+    if u64::from(count) > CHANGED_CHUNKS_MAX {
+        return Err(ClientDecodeError::BadCount);
+    }
+    let one = |_| {
+        let chunk = get_u64(input)?;
+        let (blocks, rest) = input.split_first_chunk().ok_or(ClientDecodeError::Short)?;
+        *input = rest;
+        Ok((chunk, BlockMap::from_bytes(*blocks)))
+    };
+    (0..count).map(one).collect()
 }
 
 fn get_device(input: &mut &[u8]) -> Result<Option<DeviceId>, ClientDecodeError> {

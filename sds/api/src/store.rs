@@ -71,6 +71,17 @@ pub enum Request {
         /// The snapshot sequence that they are compared with.
         since: Option<SnapSeq>,
     },
+    /// As `Status`, for all chunks of a tree in one group, from the layer's chunk on. Answer: [`Answer::Changed`].
+    Changed {
+        /// The group.
+        pg: PgId,
+        /// The first chunk, and the snapshot sequence.
+        layer: LayerKey,
+        /// The first chunk that it does not cover.
+        end: u64,
+        /// The snapshot sequence that they are compared with.
+        since: Option<SnapSeq>,
+    },
     /// What one layer has, not read through. Answer: [`Answer::Maps`].
     Maps {
         /// The layer.

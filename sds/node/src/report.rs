@@ -67,7 +67,7 @@ impl OperationKind {
             ClientOperation::Read { .. } => Self::Read,
             ClientOperation::Write { .. } | ClientOperation::CompareWrite { .. } => Self::Write,
             ClientOperation::Zero { .. } => Self::Zero,
-            ClientOperation::Status { .. } => Self::Status,
+            ClientOperation::Status { .. } | ClientOperation::Changed { .. } => Self::Status,
         }
     }
 }

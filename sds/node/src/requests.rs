@@ -6,7 +6,7 @@ use mdm_api::ids::{DeviceId, PgId, VolumeId};
 use mdm_api::model::Volume;
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use sds_api::block::LayerKey;
-use sds_api::client::{ClientError, ClientOperation, ClientReply, ClientRequest};
+use sds_api::client::{CHANGED_CHUNKS_MAX, ClientError, ClientOperation, ClientReply, ClientRequest};
 use sds_api::entry::WriteIdentity;
 use sds_replica::{ClientRef, Event as ReplicaEvent, Role};
 
@@ -31,7 +31,7 @@ impl Handle {
                 request: identity.request,
                 oldest_unacked: identity.oldest_unacked,
             }),
-            ClientOperation::Read { .. } | ClientOperation::Status { .. } => None,
+            ClientOperation::Read { .. } | ClientOperation::Status { .. } | ClientOperation::Changed { .. } => None,
         }
     }
 }
@@ -117,6 +117,13 @@ impl Node {
         if !is_within || request.chunk.vtree != rights.vtree || request.pg != group {
             return Err(ClientError::OutOfRange);
         }
+        // Each round of `pg_count` chunks has one in this group.
+        let groups = u64::from(rights.pg_count);
+        if let ClientOperation::Changed { end, .. } = request.operation
+            && end > (request.chunk.index / groups + CHANGED_CHUNKS_MAX) * groups
+        {
+            return Err(ClientError::OutOfRange);
+        }
         if request.snap_seq > rights.snap_seq {
             return Err(ClientError::Retry); // the map is behind the client's
         }
@@ -131,7 +138,11 @@ impl Node {
 
     /// The layer that a volume is compared with: of another one that shares layers with it, for as long as that is there.
     fn compared_with(&self, request: &ClientRequest) -> Result<Option<SnapSeq>, ClientError> {
-        let ClientOperation::Status { since: Some(since), .. } = request.operation else { return Ok(None) };
+        let (ClientOperation::Status { since: Some(since), .. } | ClientOperation::Changed { since: Some(since), .. }) =
+            request.operation
+        else {
+            return Ok(None);
+        };
         let is_relative = |other: &&Volume| !other.removing && other.vtree == request.chunk.vtree;
         let other = self.map.volume(since).filter(is_relative).ok_or(ClientError::OutOfRange)?;
         Ok(Some(other.snap_seq))

@@ -431,7 +431,7 @@ impl OpenStore {
                 return self.step(now, Event::Request { token, request }, out);
             }
             Request::Read { .. } => Purpose::Read { pg, token },
-            Request::Status { .. } => Purpose::Status { pg, token },
+            Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
             Request::Maps { .. } => Purpose::Maps { pg, token },
             Request::ListChunks { .. } => Purpose::List { pg, token },
             Request::Digest { .. } => Purpose::Digest { pg, token },
@@ -557,6 +557,7 @@ impl OpenStore {
             }
             (Purpose::Read { pg, token }, Answer::Read(pieces)) => done(pg, token, translate::read_done(pieces)),
             (Purpose::Status { pg, token }, Answer::Status(map)) => done(pg, token, StoreDone::Status(map)),
+            (Purpose::Status { pg, token }, Answer::Changed(chunks)) => done(pg, token, StoreDone::Changed(chunks)),
             (Purpose::List { pg, token }, Answer::Chunks(chunks)) => done(pg, token, StoreDone::Chunks(chunks)),
             (Purpose::Digest { pg, token }, Answer::Digest(found)) => done(pg, token, StoreDone::Digest(found)),
             (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed }) => {
@@ -685,6 +686,7 @@ fn is_journaled(request: &Request) -> bool {
         Request::Commit { .. }
         | Request::Read { .. }
         | Request::Status { .. }
+        | Request::Changed { .. }
         | Request::ListChunks { .. }
         | Request::Maps { .. }
         | Request::Digest { .. }

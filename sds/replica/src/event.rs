@@ -101,6 +101,8 @@ pub enum StoreDone {
     },
     /// `Status`: blocks of the range that hold data, or may differ.
     Status(BlockMap),
+    /// `Changed`: the chunks that have such blocks, in order.
+    Changed(Vec<(u64, BlockMap)>),
     /// `Digest`.
     Digest(LayerDigest),
     /// `ListChunks`: in order of key; versions of the committed content.

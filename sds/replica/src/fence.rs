@@ -42,7 +42,7 @@ impl Replica {
                 let identity = &change.identity;
                 identity.volume == volume && identity.sdc == sdc && identity.session < below
             }
-            Work::Read | Work::Status { .. } => false,
+            Work::Read | Work::Status { .. } | Work::Changed { .. } => false,
         };
         let refused: Vec<u64> =
             leader.requests.iter().filter(|(_, request)| fenced(&request.work)).map(|(id, _)| *id).collect();

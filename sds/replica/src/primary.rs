@@ -35,6 +35,7 @@ use crate::write::Change;
 pub(crate) enum Work {
     Read,
     Status { since: Option<SnapSeq> },
+    Changed { end: u64, since: Option<SnapSeq> },
     Change(Change),
 }
 
@@ -76,7 +77,7 @@ impl Request {
     pub(crate) fn bytes(&self) -> usize {
         match &self.work {
             Work::Change(change) => change.data.len(),
-            Work::Read | Work::Status { .. } => 0,
+            Work::Read | Work::Status { .. } | Work::Changed { .. } => 0,
         }
     }
 }
@@ -110,6 +111,7 @@ impl Replica {
         let (offset, length, work) = match operation {
             ClientOperation::Read { offset, length } => (offset, length, Work::Read),
             ClientOperation::Status { offset, length, .. } => (offset, length, Work::Status { since }),
+            ClientOperation::Changed { end, .. } => (0, BLOCK_BYTES as u32, Work::Changed { end, since }),
             ClientOperation::Write { offset, checksums, data, .. } => {
                 let identity = identity.ok_or(ClientError::Damaged)?;
                 let length = u32::try_from(data.len()).map_err(|_| ClientError::OutOfRange)?;
@@ -127,7 +129,7 @@ impl Replica {
         let blocks = BlockRange::touching(offset, length).ok_or(ClientError::OutOfRange)?;
         let key = match &work {
             Work::Change(change) => Some(request_key(&change.identity)),
-            Work::Read | Work::Status { .. } => None,
+            Work::Read | Work::Status { .. } | Work::Changed { .. } => None,
         };
         // I16: a retry, perhaps over another connection, joins the waiting request and replaces its earlier sender.
         let waiting = key.and_then(|key| leader.by_identity.get(&key)).copied();
@@ -169,11 +171,13 @@ impl Replica {
     }
 
     fn read_store(&mut self, cx: &mut Cx<'_>, id: u64) {
+        let pg = self.me.pg;
         self.lead().waiting.remove(&id);
         let Some(request) = self.lead().requests.get_mut(&id) else { return };
         request.state = RequestState::Store;
         let (layer, blocks) = (request.layer, request.blocks);
         let ask = match request.work {
+            Work::Changed { end, since } => store::Request::Changed { pg, layer, end, since },
             Work::Status { since } => store::Request::Status { layer, blocks, since },
             Work::Read | Work::Change(_) => store::Request::Read { layer, blocks },
         };
@@ -227,6 +231,7 @@ impl Replica {
                 self.blocks_are_good(layer, blocks);
                 cut(&content, skip, length)
             }
+            StoreDone::Changed(chunks) => ClientAnswer::Changed(chunks),
             StoreDone::Status(map) => {
                 ClientAnswer::Status(request.blocks.iter().map(|block| map.contains(block)).collect())
             }
@@ -266,7 +271,7 @@ impl Replica {
         let Some(request) = self.lead().requests.get(&id) else { return };
         match request.work {
             Work::Change(_) => self.read_edges(cx, id),
-            Work::Read | Work::Status { .. } => self.start_request(cx, id),
+            Work::Read | Work::Status { .. } | Work::Changed { .. } => self.start_request(cx, id),
         }
     }
 

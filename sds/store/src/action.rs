@@ -67,6 +67,8 @@ pub enum Answer {
     Captured(LayerContent),
     /// To `ReadEntry`.
     Entry(Entry),
+    /// To `Changed`: the chunks that have such blocks, in order.
+    Changed(Vec<(u64, BlockMap)>),
 }
 
 /// What a store wants done or known.

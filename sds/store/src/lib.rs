@@ -27,6 +27,7 @@ mod alloc;
 mod append;
 mod apply;
 mod apply_queue;
+mod changed;
 mod checkpoint;
 mod checksum_cache;
 mod chunks;

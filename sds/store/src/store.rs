@@ -208,6 +208,9 @@ impl Store {
                 || self.status(layer, blocks),
                 |since| self.differences(layer, LayerKey { snap_seq: since, ..layer }, blocks),
             )))),
+            Request::Changed { pg, layer, end, since } => {
+                Ok(Some(Answer::Changed(self.changed(pg, layer, end, since))))
+            }
             Request::Maps { layer } => Ok(Some(self.maps(layer))),
             Request::ListChunks { pg } => Ok(Some(Answer::Chunks(self.list_chunks(pg)))),
             Request::Digest { layer } => {

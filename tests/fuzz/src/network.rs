@@ -120,6 +120,7 @@ fn requests() -> Vec<ClientRequest> {
         ClientOperation::Zero { identity, offset: 0, length: 1 << 20 },
         ClientOperation::Status { offset: 4096, length: 65_536, since: None },
         ClientOperation::Status { offset: 0, length: 4096, since: Some(VolumeId(5)) },
+        ClientOperation::Changed { end: 1 << 40, since: Some(VolumeId(5)) },
     ];
     let request = |operation| ClientRequest {
         tag: 1 << 48 | 1,
@@ -151,6 +152,7 @@ fn replies() -> Vec<ClientReply> {
         Ok(ClientAnswer::Data { checksums: piece_checksums(0, [&data]), data: vec![data] }),
         Ok(ClientAnswer::Done),
         Ok(ClientAnswer::Status(vec![true, false, true])),
+        Ok(ClientAnswer::Changed(vec![(3, [7, 8].into_iter().collect())])),
         Err(ClientError::WrongPrimary(Some(Box::new(config)))),
         Err(ClientError::WrongPrimary(None)),
         Err(ClientError::StaleSnap(SnapSeq(6))),

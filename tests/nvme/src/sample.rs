@@ -33,7 +33,15 @@ pub fn map() -> ClusterMap {
     let (plain, guarded, volume) = (SdcId(3), SdcId(4), VolumeId(5));
     let host = |id, nqn: &str| {
         let nvme = Some(NvmeHost { nqn: nqn.to_owned(), targets_max: 0, addresses_max: 0 });
-        MapObject::Sdc(Sdc { id, guid: Guid::default(), name: None, address: String::new(), ip: None, nvme })
+        MapObject::Sdc(Sdc {
+            id,
+            guid: Guid::default(),
+            name: None,
+            address: String::new(),
+            ip: None,
+            nvme,
+            is_replicator: false,
+        })
     };
     let changed = vec![
         MapObject::System(System { id: SYSTEM, name: "sample".to_owned(), rescue_notes: None }),

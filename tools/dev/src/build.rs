@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 
 /// What a checkout builds for a system.
-const PROGRAMS: [&str; 7] = ["mdm", "sds", "sdc", "sdt", "drv_cfg", "scli", "inspect"];
+const PROGRAMS: [&str; 8] = ["mdm", "sds", "sdc", "sdt", "replicator", "drv_cfg", "scli", "inspect"];
 /// Without these there is none.
 const NEEDED: [&str; 4] = ["mdm", "sds", "sdc", "scli"];
 

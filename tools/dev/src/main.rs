@@ -11,6 +11,7 @@ mod admin;
 mod build;
 mod network;
 mod node;
+mod peer;
 mod progress;
 mod state;
 mod status;
@@ -81,6 +82,11 @@ enum Command {
     },
     /// Restore all network links that `cut` has blocked.
     Heal,
+    /// Make this system and another one peers for replication, as site-a and site-b; both need `up --replicators`.
+    Peer {
+        /// The directory of the other system.
+        other: PathBuf,
+    },
     /// Print the environment variables that scli needs to reach the system, for `eval`.
     Env,
     /// Unmount and detach the volumes, and stop all nodes.
@@ -122,6 +128,9 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::Resume { name } => node::signal(&State::load(&directory)?, &name, "CONT"),
         Command::Cut { a, b, one_way } => network::cut(&State::load(&directory)?, &a, &b, one_way),
         Command::Heal => network::heal(&State::load(&directory)?),
+        Command::Peer { other } => {
+            peer::pair([&State::load(&directory)?, &State::load(&state::directory(Some(other))?)?])
+        }
         Command::Env => admin::print_environment(&State::load(&directory)?),
         Command::Down { wipe } => up::down(&directory, wipe),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), Some(&directory)),

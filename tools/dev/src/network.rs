@@ -71,7 +71,8 @@ pub fn cut(state: &State, a: &str, b: &str, one_way: bool) -> anyhow::Result<()>
         );
     }
     let from = state.node(a)?;
-    let others: Vec<&Node> = state.nodes(b)?.into_iter().filter(|node| node.name != a).collect();
+    let others: Vec<&Node> =
+        state.nodes(b)?.into_iter().filter(|node| node.name != a && (b != "all" || node.namespace.is_some())).collect();
     if others.is_empty() {
         bail!("'{a}' cannot be cut from itself");
     }

@@ -231,7 +231,7 @@ pub fn start(state: &mut State, name: &str) -> anyhow::Result<()> {
 
 /// Ends all nodes: clients first, so that devices are given back in good order; then what is left, hard.
 pub fn stop_all(state: &State) -> anyhow::Result<()> {
-    for role in [Role::Sdt, Role::Sdc, Role::Sds, Role::Mdm] {
+    for role in [Role::Replicator, Role::Sdt, Role::Sdc, Role::Sds, Role::Mdm] {
         let nodes: Vec<&Node> = state.saved.nodes.iter().filter(|n| n.role == role && life(n) != Life::Dead).collect();
         for node in &nodes {
             if let Some(process) = node.process {

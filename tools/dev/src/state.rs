@@ -25,6 +25,7 @@ pub enum Role {
     Sdc,
     /// NVMe target.
     Sdt,
+    Replicator,
 }
 
 impl Role {
@@ -35,6 +36,7 @@ impl Role {
             Self::Sds => "sds",
             Self::Sdc => "sdc",
             Self::Sdt => "sdt",
+            Self::Replicator => "replicator",
         }
     }
 }

@@ -38,6 +38,9 @@ pub struct UpArguments {
     /// NVMe/TCP targets; two if no number is given.
     #[arg(long, value_name = "COUNT", default_value_t = 0, num_args = 0..=1, default_missing_value = "2", value_parser = clap::value_parser!(u8).range(..=8))]
     nvme: u8,
+    /// Replicators, for `dev peer`; one if no number is given.
+    #[arg(long, value_name = "COUNT", default_value_t = 0, num_args = 0..=1, default_missing_value = "1", value_parser = clap::value_parser!(u8).range(..=4))]
+    replicators: u8,
     /// Size of each device; devices are sparse files, and only their journals take space at once.
     #[arg(long, default_value = "4GiB", value_parser = size)]
     device_size: u64,
@@ -183,17 +186,19 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
     let roles = std::iter::repeat_n(Role::Mdm, arguments.mdm)
         .chain(std::iter::repeat_n(Role::Sds, arguments.sds))
         .chain(std::iter::repeat_n(Role::Sdc, arguments.sdc))
-        .chain(std::iter::repeat_n(Role::Sdt, arguments.nvme.into()));
+        .chain(std::iter::repeat_n(Role::Sdt, arguments.nvme.into()))
+        .chain(std::iter::repeat_n(Role::Replicator, arguments.replicators.into()));
     let why_no_device = why_no_device(arguments);
     let mut ports = Ports { held: vec![] };
-    let mut counts = [0; 4];
+    let mut counts = [0; 5];
     let mut texts = Vec::new();
     for (index, role) in roles.enumerate() {
         counts[role as usize] += 1;
         let name = format!("{}{}", role.program(), counts[role as usize]);
         let home = directory.join(&name);
         std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
-        let (namespace, ip) = match &saved.network {
+        // A replicator stays in this machine's network, which reaches both systems.
+        let (namespace, ip) = match saved.network.as_ref().filter(|_| role != Role::Replicator) {
             Some(network) => {
                 let (namespace, ip) = network::add_node(network, index + 1)?;
                 (Some(namespace), Some(ip))
@@ -216,6 +221,10 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
             Role::Sds => {
                 let (data, metrics) = (address(7072)?, address(9612)?);
                 (data.clone(), format!("listen = {data:?}\nmetrics_listen = {metrics:?}\n"))
+            }
+            Role::Replicator => {
+                let (line, metrics) = (address(11088)?, address(9615)?);
+                (line.clone(), format!("listen = {line:?}\nmetrics_listen = {metrics:?}\n"))
             }
             Role::Sdt => (address(NVME_PORT)?, format!("metrics_listen = {:?}\n", address(9614)?)),
             Role::Sdc => {
@@ -255,7 +264,7 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
     let steps = arguments.mdm
         + arguments.sds * (1 + arguments.devices)
         + arguments.sdc
-        + usize::from(arguments.nvme)
+        + usize::from(arguments.nvme + arguments.replicators)
         + 2
         + 2 * arguments.volume.len();
     let progress = Progress::new(steps as u64);
@@ -307,8 +316,13 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
         progress.step(format!("{name} joins"));
         add_sdt(state, &admin, &name)?;
     }
+    for name in names(state, Role::Replicator) {
+        progress.step(format!("{name} joins"));
+        node::join(state.node(&name)?, &admin.join_token(Invited::Replicator)?)?;
+        node::spawn(state, &name)?;
+    }
     let view = admin.wait_until("the data clients are connected", Duration::from_secs(30), |view| {
-        view.sdcs.iter().filter(|c| c.connected).count() == arguments.sdc
+        view.sdcs.iter().filter(|c| c.connected).count() == arguments.sdc + usize::from(arguments.replicators)
     })?;
     let first =
         view.sdcs.iter().find(|c| c.sdc.name.as_deref() == Some("sdc1")).context("no data client is called sdc1")?;

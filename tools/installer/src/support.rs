@@ -34,7 +34,11 @@ impl Install<'_> {
     /// Takes everything away from the hosts: clients first, whose volumes may be in use.
     pub fn uninstall(&self) -> anyhow::Result<()> {
         let all: Vec<&Host> = self.hosts.iter().collect();
-        for packages in ["ashlar-docker ashlar-sdc ashlar-sdt", "ashlar-sds", "ashlar-mdm ashlar-scli ashlar-inspect"] {
+        for packages in [
+            "ashlar-docker ashlar-sdc ashlar-sdt ashlar-replicator",
+            "ashlar-sds",
+            "ashlar-mdm ashlar-scli ashlar-inspect",
+        ] {
             self.each(&all, |host| {
                 let script = format!(
                     "export DEBIAN_FRONTEND=noninteractive

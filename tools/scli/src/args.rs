@@ -18,6 +18,7 @@ use crate::jobs;
 use crate::output::{self, Format};
 use crate::protect;
 use crate::rehearse;
+use crate::replication;
 use crate::report;
 use crate::rollback;
 use crate::session::{self, Session};
@@ -70,7 +71,7 @@ async fn carry_out(matches: ArgMatches, format: Format) -> anyhow::Result<ExitCo
         return special(&matches, format).await.map(|()| ExitCode::SUCCESS);
     };
     let values = values(verb, given);
-    if jobs::is_cancelled(given) {
+    if jobs::is_started_by(verb) && jobs::is_cancelled(given) {
         let session = Session::open(&matches)?;
         return show(&session, noun, jobs::cancel_move(&session, verb, &values).await?, format).await;
     }
@@ -78,6 +79,7 @@ async fn carry_out(matches: ArgMatches, format: Format) -> anyhow::Result<ExitCo
     let session = Session::open(&matches)?;
     let outcome = match jobs::is_started_by(verb) {
         true => jobs::perform(&session, verb, &values, given).await?,
+        false if replication::wants_objects(given) => replication::objects(&session, verb, &values).await?,
         false => ask::perform(&session, verb, &values).await?,
     };
     show(&session, &format!("{noun} {}", verb.verb), outcome, format).await
@@ -274,7 +276,7 @@ fn verb_command(verb: &'static Verb) -> Command {
         };
         command = command.arg(arg);
     }
-    if jobs::is_started_by(verb) { jobs::with_options(verb, command) } else { command }
+    if jobs::is_started_by(verb) { jobs::with_options(verb, command) } else { replication::with_options(verb, command) }
 }
 
 #[cfg(test)]

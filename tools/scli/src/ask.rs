@@ -21,7 +21,7 @@ use mdm_view::rows::{self, Row};
 use serde_json::Value;
 
 use crate::session::{FORMAT_TIMEOUT, QUERY_TIMEOUT, Session, TIMEOUT, read_password};
-use crate::{answer, host, maintenance, managers, nvme, receivers, report, sync};
+use crate::{answer, host, maintenance, managers, nvme, receivers, replication, report, sync};
 
 /// The answer to a verb.
 pub enum Outcome {
@@ -85,6 +85,10 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             change(session, verb, AdminCommand::Nvme(NvmeCommand::SetHostSecrets { host, of_host, of_targets, force }))
                 .await
         }
+        Call::WithAuthority { command, file } => {
+            change(session, verb, AdminCommand::Replication(replication::with_authority(command, &file)?)).await
+        }
+        Call::PrintAuthority => replication::authority(&view_for(session, verb).await?),
         Call::MaintainHost(host, change) => maintenance::run(session, &host, change).await,
         Call::MayStopHost(host) => {
             let question = hosts::find(&view_for(session, verb).await?, &host)?.stop_question();
@@ -165,7 +169,7 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
 pub async fn with_container_names(session: &Session, verb: &Verb, values: &Values) -> anyhow::Result<Values> {
     let names_volume = |argument: &Argument| match verb.noun {
         "volume" | "snapshot" => ["object", "volume", "snapshot"].contains(&argument.name),
-        _ => ["volume", "job"].contains(&argument.name) && ["policy", "job"].contains(&verb.noun),
+        _ => ["volume", "job"].contains(&argument.name) && ["policy", "job", "replication"].contains(&verb.noun),
     };
     // The plugin gives volumes of such names another one in the system.
     let is_docker =
@@ -230,7 +234,8 @@ pub async fn command(session: &Session, command: AdminCommand) -> anyhow::Result
         AdminCommand::AddDevice { .. }
         | AdminCommand::EraseAndAddDevice { .. }
         | AdminCommand::ReplaceDevice { .. }
-        | AdminCommand::EraseAndReplaceDevice { .. } => FORMAT_TIMEOUT,
+        | AdminCommand::EraseAndReplaceDevice { .. }
+        | AdminCommand::Replication(_) => FORMAT_TIMEOUT,
         _ => TIMEOUT,
     };
     if let AdminCommand::AddSnapshots { snapshots, .. } = &command {
@@ -249,6 +254,9 @@ pub async fn command(session: &Session, command: AdminCommand) -> anyhow::Result
 }
 
 async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow::Result<Outcome> {
+    if let AdminCommand::Replication(asked) = change {
+        return replication::change(session, verb, asked).await;
+    }
     let done = format!("{} {}: done.", verb.noun, verb.verb);
     let holds = match &change {
         AdminCommand::MapVolume { limits, .. } | AdminCommand::SetMappingLimits { limits, .. } => {

@@ -21,6 +21,7 @@ mod progress;
 mod protect;
 mod receivers;
 mod rehearse;
+mod replication;
 mod report;
 mod restore;
 mod rollback;

@@ -45,12 +45,12 @@ fn layout(command: &str) -> Option<Layout> {
             &["sds", "state"],
             &["can_grow_by_bytes", "health", "size_bytes", "used_bytes", "storage_pool", "path", "error"],
         ),
-        "sdc list" => named(&["connected", "volumes", "version"], &["ip", "address", "guid", "runs_all_jobs"]),
+        "sdc list" => named(&["connected", "volumes", "version", "kind"], &["ip", "address", "guid", "runs_all_jobs"]),
         "sdt list" => named(&["state", "addresses"], &["hosts", "volumes", "version", "discovery_port"]),
         "nvme-host list" => named(&["connected", "paths", "volumes"], &["authentication", "ips", "nqn"]),
         "volume list" => named(
             &["claim", "size_bytes", "state", "mapped_to"],
-            &["project", "storage_pool", "own_bytes", "shared_bytes"],
+            &["project", "replication", "storage_pool", "own_bytes", "shared_bytes"],
         ),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
         "job list" => {
@@ -61,6 +61,12 @@ fn layout(command: &str) -> Option<Layout> {
             &["kind", "schedule", "keep", "state"],
             &["volume_count", "store", "next_run_s", "label", "id"],
         ),
+        "replication list" => of(
+            &["name"],
+            &["role", "state", "age_s", "detail"],
+            &["recovery_point_s", "peer", "rpo_s", "volumes", "id"],
+        ),
+        "peer list" => of(&["name"], &["connected", "addresses", "problem"], &["storage_pool", "groups", "id"]),
         "project list" => named(&["size_bytes", "max_size_bytes", "volumes", "max_volumes"], &[]),
         "user list" => named(&["role", "project"], &[]),
         "join-token list" => of(&["id"], &["for", "state", "expires_s"], &["uses", "used_by", "made_by"]),

@@ -21,7 +21,7 @@ pub(super) const JOIN_TOKEN: Verb = verb(
         optional(
             "for",
             Kind::Invited,
-            "Who may join: hosts (default), sds:NAME, sdc, sdc:NAME, sdt:NAME or mdm (SuperUser only)",
+            "Who may join: hosts (default), sds:NAME, sdc, sdc:NAME, sdt:NAME, replicator or mdm (SuperUser only)",
         ),
         optional("minutes", Kind::Number { min: 1, max: TOKEN_S_MAX / 60 }, "Lifetime in minutes; default 60"),
         optional(

@@ -10,6 +10,7 @@ mod entry;
 mod jobs;
 mod nvme;
 mod projects;
+mod replication;
 mod table;
 
 pub use arguments::{Argument, Kind, Values, parse_size, parse_span};
@@ -22,13 +23,22 @@ use crate::event::EventFilter;
 use crate::invite::TokenOrder;
 use crate::model::UserRole;
 use crate::places::PlacesOf;
+use crate::replication::ReplicationCommand;
 
 /// Every verb.
-pub static VERBS: &[Verb] = &joined::<
-    { table::VERBS.len() + jobs::VERBS.len() + nvme::VERBS.len() + projects::VERBS.len() + access::VERBS.len() },
->([table::VERBS, nvme::VERBS, jobs::VERBS, projects::VERBS, access::VERBS]);
+pub static VERBS: &[Verb] =
+    &joined::<
+        {
+            table::VERBS.len()
+                + jobs::VERBS.len()
+                + nvme::VERBS.len()
+                + replication::VERBS.len()
+                + projects::VERBS.len()
+                + access::VERBS.len()
+        },
+    >([table::VERBS, nvme::VERBS, jobs::VERBS, replication::VERBS, projects::VERBS, access::VERBS]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 5]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 6]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {
@@ -109,6 +119,15 @@ pub enum Call {
     },
     /// A test message to every receiver of events.
     TestReceivers,
+    /// A command about a peer. The caller still has to read the peer's certificate.
+    WithAuthority {
+        /// The command, without the certificate.
+        command: ReplicationCommand,
+        /// The file with the certificate.
+        file: String,
+    },
+    /// The certificate that peers need of this system.
+    PrintAuthority,
 }
 
 /// A change of a host's maintenance mode.
@@ -186,6 +205,8 @@ fn about_noun(noun: &str) -> &'static str {
         "snapshot" => "Snapshots and clones",
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",
+        "peer" => "Peers: other systems with which volumes are replicated",
+        "replication" => "Replication groups: volumes with a copy in another system",
         "project" => "Projects: sets of volumes with a quota, to which accounts can be limited",
         "user" => "Accounts",
         "audit" => "Audit log: who changed what",
@@ -230,7 +251,7 @@ mod tests {
     fn every_verb_makes_its_call_from_samples_of_its_arguments() {
         for verb in VERBS {
             let mut values = Values::default();
-            for argument in verb.arguments {
+            for argument in verb.compatible_arguments() {
                 values.set(argument.name, argument.kind.sample().to_owned());
             }
             values.check(verb).unwrap();

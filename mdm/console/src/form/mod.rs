@@ -23,7 +23,7 @@ fn target(verb: &Verb) -> Option<&'static Argument> {
 /// The kind of object that an argument names.
 fn noun_of(verb: &Verb, argument: &Argument) -> &'static str {
     match argument.name {
-        "token" | "objects" => verb.noun,
+        "token" | "objects" | "group" => verb.noun,
         "accept-loss" | "snapshot" => "volume",
         name => name,
     }
@@ -42,7 +42,8 @@ pub fn content(seen: &Seen<'_>, verb: &Verb, given: &Typed, why: Option<&Why>) -
     let asked = verb.arguments.iter().filter(|argument| fixed.is_none_or(|fixed| fixed.name != argument.name));
     let is_usual = |argument: &&Argument| {
         argument.required
-            || argument.name == "name"
+            || ["name", "yes"].contains(&argument.name)
+            || verb.noun == "replication" && argument.name == "volume"
             || verb.noun == "policy" && argument.kind != Kind::Flag
             || verb.arguments.len() <= 3
             || argument.kind == Kind::Object && !argument.repeated

@@ -8,6 +8,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::job::JobOrder;
 use mdm_api::model::Volume;
 use mdm_api::policy::CONTAINER_POLICY_LABELS;
+use mdm_api::replication::{GroupChange, ReplicationCommand};
 use mdm_api::text::size;
 
 use super::refuse;
@@ -69,11 +70,16 @@ pub(super) fn check_move(state: &State, observed: &Observed, command: &Admin) ->
     Ok(())
 }
 
-/// True if the command would be refused because a policy is taking a snapshot of its volume. Users cannot foresee that, so the leader
-/// lets it wait. `is_stepping`: the leader's last steps are not applied yet.
+/// True if the command would be refused because a policy or a replication group is taking a snapshot of its volume. Users cannot foresee
+/// that, so the leader lets it wait. `is_stepping`: the leader's last steps are not applied yet.
 pub fn meets_policy(state: &State, command: &Admin, is_stepping: bool) -> bool {
     let named: Vec<&ObjectRef> = match command {
-        _ if state.policies.is_empty() => return false,
+        _ if state.policies.is_empty() && state.groups().is_empty() => return false,
+        Admin::Replication(ReplicationCommand::ChangeGroup { group, change: GroupChange::Test { .. } }) => {
+            return state
+                .find_group(group)
+                .is_ok_and(|group| is_stepping || crate::replication::plan::is_busy(state, group));
+        }
         Admin::MapVolume { volume, .. }
         | Admin::StartJob {
             order: JobOrder::Move { volume, .. } | JobOrder::Flatten { volume } | JobOrder::Backup { volume, .. },
@@ -84,7 +90,8 @@ pub fn meets_policy(state: &State, command: &Admin, is_stepping: bool) -> bool {
         _ => return false,
     };
     let is_queued = |id| state.policies.values().any(|record| record.queue.iter().any(|queued| queued.volume == id));
-    let is_busy = |volume: &Volume| volume.cut.is_some() || is_stepping && is_queued(volume.id);
+    let is_busy =
+        |volume: &Volume| volume.cut.is_some() || is_stepping && (is_queued(volume.id) || volume.replica.is_some());
     let source = |volume: &Volume| state.volumes.get(&volume.snapshot_origin()?.volume);
     let mut volumes = named.into_iter().filter_map(|volume| state.find_volume(volume).ok());
     volumes.any(|volume| is_busy(volume) || source(volume).is_some_and(is_busy))

@@ -16,6 +16,7 @@ mod layout;
 mod nvme;
 mod paths;
 pub(crate) mod remedies;
+mod replication;
 mod slow;
 mod space;
 #[cfg(test)]
@@ -152,6 +153,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(later);
     let mut manual = paths::check(state, view);
     manual.extend(daemons::upkeep(state, view));
+    manual.extend(replication::check(state, view));
     manual.extend(jobs::check(state, view));
     manual.extend(delivery::check(state, view));
     manual.extend(upgrade::check(state, view));

@@ -64,6 +64,14 @@ impl State {
             LeaderCommand::CleanUpAfterJobs { mappings, volumes } => {
                 self.clean_up_after_jobs(mappings, volumes, context.at_s)
             }
+            LeaderCommand::StepReplication { group, step, ahead_s } => {
+                self.step_replication(*group, *step, *ahead_s, context.at_s)
+            }
+            LeaderCommand::AssignReplicator { group, generation, runner } => {
+                self.assign_replicator(*group, *generation, *runner)
+            }
+            LeaderCommand::GiveUpCut { group, cut } => self.give_up_cut(*group, *cut, context.at_s),
+            LeaderCommand::GuardGroups => self.guard_groups(),
             LeaderCommand::StepPolicy { policy, version, action } => {
                 self.step_policy(*policy, *version, action, context.at_s)
             }

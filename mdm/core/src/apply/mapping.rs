@@ -183,6 +183,7 @@ impl State {
                 "the SDC must choose a random id at each start",
             );
         }
+        self.check_guard(volume, sdc)?;
         let (revision, generation) = (self.next_revision(), self.next_generation());
         if self.volumes.get(&volume).is_none_or(|volume| volume.removing) {
             return refuse(ErrorCode::VolumeNotFound, format!("Could not find the volume {volume}"), "");

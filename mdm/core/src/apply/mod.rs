@@ -31,6 +31,7 @@ mod project;
 mod rebuild;
 mod rehearsal;
 mod replacing;
+mod replication;
 mod rescue_notes;
 mod returning;
 mod sdc;
@@ -173,6 +174,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
     }
     state.check_job_locks(command)?;
     state.check_nvme_use(command)?;
+    state.check_replication_locks(command, context.project)?;
     match command {
         A::RenameSystem { name } => state.rename_system(name),
         A::AddMdm { name, role, address, peer_address, store_id } => {
@@ -234,7 +236,10 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::GrowDevice { device, to } => state.grow_device(device, *to),
         A::KeepDevice { device } => state.keep_device(device),
         A::ClearDeviceError { device } => state.clear_device_error(device),
-        A::RecopyDevice { device } => state.recopy_device(device),
+        A::RecopyDevice { device } => {
+            let pool = state.find_device(device)?.pool;
+            state.recopy_device(device).inspect(|_| state.note_replicated_loss(&[pool].into(), context.at_s))
+        }
         A::AcceptLoss { device } => state.noting_loss(context.at_s, |state| state.accept_loss(device)),
         A::AddSdc { guid, name } => state.add_sdc(*guid, name.as_deref()),
         A::RenameSdc { sdc, name } => state.rename_sdc(sdc, name),
@@ -298,6 +303,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         }
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
         A::Nvme(command) => state.nvme_command(command),
+        A::Replication(command) => state.replication_command(command, context),
     }
 }
 
@@ -323,6 +329,7 @@ fn daemon(state: &mut State, command: &DaemonCommand, context: &mut Context<'_>)
         D::MoveVolumes { sdc, moves } => state.move_volumes(*sdc, moves),
         D::ReportTask { sdc, task, event } => state.report_task(*sdc, *task, event, context.at_s),
         D::Target { sdt, command } => state.target_command(*sdt, command),
+        D::Replicator { sdc, command } => state.replicator_command(*sdc, command, context.at_s),
     }
 }
 

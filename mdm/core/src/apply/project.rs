@@ -8,6 +8,7 @@ use mdm_api::ids::{ProjectId, UserId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{DOCKER_NAME_LABEL, UserRole, Volume};
 use mdm_api::project::{Amount, NO_PROJECT};
+use mdm_api::replication::Part;
 
 use super::name::{check_name, in_use};
 use super::{id_ref, object, refuse};
@@ -64,7 +65,7 @@ impl State {
         let (id, vtree) = self.find_open_volume(volume).map(|volume| (volume.id, volume.vtree))?;
         let project = self.project_name(project)?;
         let moved = self.volumes.values().filter(|other| other.vtree == vtree && other.project != project);
-        let moved = Vec::from_iter(moved);
+        let moved = Vec::from_iter(moved.filter(|other| !other.is_replica(Part::Cut)));
         if project.is_some() {
             self.check_docker_names(&moved, &project)?;
         }

@@ -22,6 +22,14 @@ impl State {
         object(self.new_sdc(guid, name, String::new())?.0)
     }
 
+    pub(super) fn add_replicator(&mut self, guid: Guid, name: Option<&str>) -> CommandResult {
+        let added = self.add_sdc(guid, name)?;
+        if let Some(sdc) = self.sdcs.values_mut().find(|sdc| sdc.guid == guid) {
+            sdc.is_replicator = true;
+        }
+        Ok(added)
+    }
+
     /// A client daemon has started.
     pub(super) fn register_sdc(
         &mut self,
@@ -59,7 +67,10 @@ impl State {
         self.check_sdc_name(None, name)?;
         self.check_count("SDCs", self.sdcs.len(), FIRST_SDCS_MAX, SDCS_MAX)?;
         let id = SdcId(self.ids.allocate());
-        self.sdcs.insert(id, Sdc { id, guid, name: name.map(str::to_owned), address, ip: None, nvme: None });
+        self.sdcs.insert(
+            id,
+            Sdc { id, guid, name: name.map(str::to_owned), address, ip: None, nvme: None, is_replicator: false },
+        );
         self.touch(MapKey::Sdc(id));
         Ok(id)
     }
@@ -109,6 +120,7 @@ impl State {
                 "unmap them first with `scli volume unmap`",
             );
         }
+        self.dismiss_replicator(id);
         self.sdcs.remove(&id);
         self.join_status.remove(&id.0);
         self.job_runners.remove(&id);

@@ -84,9 +84,7 @@ impl State {
                 let message = format!("The volume '{}', or the name '{name}', is given twice", source.name);
                 return refuse(ErrorCode::InvalidArgument, message, "give each once");
             }
-            if source.ancestors.len() >= ANCESTORS_MAX {
-                return too_deep(&source);
-            }
+            check_depth(&source)?;
             asked.push((name, number, labels, source));
         }
         let taken = self.next_revision();
@@ -106,6 +104,7 @@ impl State {
                 is_limited: false,
                 last_snapshot: 0,
                 job: None,
+                replica: None,
                 labels,
                 ..source.clone()
             };
@@ -156,9 +155,7 @@ impl State {
                 "unmap it, or restore from a snapshot of it",
             );
         }
-        if from.ancestors.len() >= ANCESTORS_MAX {
-            return too_deep(&from);
-        }
+        check_depth(&from)?;
         let taken = self.next_revision();
         if let Some(name) = keep {
             let (name, number) = self.name_of_copy(name, &volume, &BTreeSet::new())?;
@@ -175,6 +172,7 @@ impl State {
                 origin,
                 created_s: at_s,
                 last_snapshot: 0,
+                replica: None,
                 job: None,
                 labels: self.labels_of_copy(&volume, &BTreeMap::new()),
                 ..volume.clone()
@@ -183,13 +181,19 @@ impl State {
             self.touch(MapKey::Volume(id));
             self.note_number(volume.id, number);
         }
-        if let Some(volume) = self.volumes.get_mut(&volume.id) {
-            (volume.snap_seq, volume.ancestors) = (new_branch(taken, 0), from.newest_layers().collect());
+        self.restore_layers(volume.id, &from, 0);
+        Ok(CommandAnswer::Volume { id: volume.id, size_bytes: from.size_bytes })
+    }
+
+    /// Gives a volume the layers and the size of a relative. `place` tells the restores of one entry apart.
+    pub(super) fn restore_layers(&mut self, id: VolumeId, from: &Volume, place: usize) {
+        let taken = self.next_revision();
+        if let Some(volume) = self.volumes.get_mut(&id) {
+            (volume.snap_seq, volume.ancestors) = (new_branch(taken, 2 * place), from.newest_layers().collect());
             volume.size_bytes = from.size_bytes;
         }
-        self.touch(MapKey::Volume(volume.id));
-        self.leave_layer(from.id, new_branch(taken, 1), None);
-        Ok(CommandAnswer::Volume { id: volume.id, size_bytes: from.size_bytes })
+        self.touch(MapKey::Volume(id));
+        self.leave_layer(from.id, new_branch(taken, 2 * place + 1), None);
     }
 
     /// The volume writes to a new layer from now on. `branch`: where the old one has no room for another.
@@ -372,7 +376,11 @@ fn numbered(volume: &str, number: u64) -> String {
 /// Labels that copies do not have from their volume.
 const OF_ONE_VOLUME: [&str; 4] = [DOCKER_NAME_LABEL, SERIES_LABEL, SERIES_KEEP_LABEL, LOCK_LABEL];
 
-fn too_deep<T>(volume: &Volume) -> Result<T, CommandError> {
+/// Refuses to build on a volume that has too many ancestors.
+pub(super) fn check_depth(volume: &Volume) -> Result<(), CommandError> {
+    if volume.ancestors.len() < ANCESTORS_MAX {
+        return Ok(());
+    }
     refuse(
         ErrorCode::TooMany,
         format!("'{}' has reached the limit of {ANCESTORS_MAX} nested snapshots and clones", volume.name),

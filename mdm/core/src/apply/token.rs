@@ -25,6 +25,8 @@ enum Joiner {
     Sdc(Option<SdcId>),
     /// A member, if it was recorded by an attempt whose answer was lost.
     Mdm(Option<MdmId>),
+    /// A replicator, if it is known already.
+    Replicator(Option<SdcId>),
     /// An NVMe target that was added.
     Sdt(SdtId),
 }
@@ -61,7 +63,18 @@ impl State {
                     );
                 }
             },
-            JoinRole::Sdc { guid, .. } => Joiner::Sdc(self.sdc_by_guid(*guid).map(|sdc| sdc.id)),
+            JoinRole::Sdc { guid, .. } | JoinRole::Replicator { guid, .. } => {
+                let (known, is_replicator) = (self.sdc_by_guid(*guid), matches!(role, JoinRole::Replicator { .. }));
+                if known.is_some_and(|sdc| sdc.is_replicator != is_replicator) {
+                    let message = "A data client and a replicator cannot have the same GUID";
+                    return refuse(ErrorCode::NameInUse, message, "give each its own data_directory");
+                }
+                if is_replicator {
+                    Joiner::Replicator(known.map(|sdc| sdc.id))
+                } else {
+                    Joiner::Sdc(known.map(|sdc| sdc.id))
+                }
+            }
             JoinRole::Sdt { name } => Joiner::Sdt(self.find_target(&name.as_str().into())?.id),
             JoinRole::Mdm { store_id, .. } => {
                 Joiner::Mdm(self.mdms.values().find(|mdm| mdm.store_id == *store_id).map(|mdm| mdm.id))
@@ -74,6 +87,7 @@ impl State {
         match (invited, joiner) {
             (Invited::Hosts, Joiner::Sds(_) | Joiner::Sdc(_))
             | (Invited::Sdc(None), Joiner::Sdc(_))
+            | (Invited::Replicator, Joiner::Replicator(_))
             | (Invited::Mdm, Joiner::Mdm(_)) => return Ok(false),
             (Invited::Sds(named), Joiner::Sds(sds)) if self.find_sds(named).is_ok_and(|named| named.id == *sds) => {
                 return Ok(true);
@@ -98,6 +112,7 @@ impl State {
                 (format!("SDT '{name}'"), format!("sdt:{name}"))
             }
             Joiner::Sdc(_) => ("this data client".to_owned(), "sdc".to_owned()),
+            Joiner::Replicator(_) => ("a replicator".to_owned(), "replicator".to_owned()),
             Joiner::Mdm(_) => ("a metadata manager".to_owned(), "mdm".to_owned()),
         };
         refuse(
@@ -113,7 +128,7 @@ impl State {
         match joiner {
             Joiner::Sds(sds) => joined_by_it(sds.0),
             Joiner::Sdt(sdt) => joined_by_it(sdt.0),
-            Joiner::Sdc(sdc) => sdc.is_some_and(|sdc| joined_by_it(sdc.0)),
+            Joiner::Sdc(sdc) | Joiner::Replicator(sdc) => sdc.is_some_and(|sdc| joined_by_it(sdc.0)),
             Joiner::Mdm(mdm) => {
                 mdm.is_some_and(|mdm| token.used_by.contains(&mdm.0) && self.mdms.get(&mdm).is_some_and(|m| !m.voter))
             }
@@ -134,7 +149,7 @@ impl State {
                 }
                 _ => return Ok(()),
             },
-            Joiner::Sdc(id) => match id.and_then(|id| self.sdcs.get(&id)) {
+            Joiner::Sdc(id) | Joiner::Replicator(id) => match id.and_then(|id| self.sdcs.get(&id)) {
                 Some(sdc) if has_joined(sdc.id.0, !sdc.address.is_empty()) => {
                     let name = sdc.name.clone().unwrap_or_else(|| sdc.id.to_string());
                     (format!("SDC '{name}'"), format!("`scli sdc reset {name}`"))
@@ -161,6 +176,7 @@ impl State {
             JoinRole::Sds { name } => object(self.find_sds(&ObjectRef::from(name.as_str()))?.id.0)?,
             JoinRole::Sdt { name } => object(self.find_target(&name.as_str().into())?.id.0)?,
             JoinRole::Sdc { guid, name } => self.add_sdc(*guid, name.as_deref())?,
+            JoinRole::Replicator { guid, name } => self.add_replicator(*guid, name.as_deref())?,
             JoinRole::Mdm { name, tie_breaker, address, peer_address, store_id } => {
                 let role = if *tie_breaker { MdmRole::TieBreaker } else { MdmRole::Manager };
                 self.add_mdm(name, role, address, peer_address, *store_id, context)?
@@ -194,6 +210,7 @@ impl State {
 
     pub(super) fn reset_sdc(&mut self, sdc: &ObjectRef) -> CommandResult {
         let id = self.find_data_client(sdc)?.id.0;
+        self.dismiss_replicator(SdcId(id));
         self.join_status.insert(id, JoinStatus::Reset);
         self.void_certificates(id);
         object(id)

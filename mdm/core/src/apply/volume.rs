@@ -59,6 +59,8 @@ impl State {
             job: None,
             project: None,
             labels: labels.clone(),
+            content_root: None,
+            replica: None,
         };
         self.volumes.put(volume);
         self.touch(MapKey::Volume(id));

@@ -51,6 +51,7 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
         projects: kept(view.projects, |one| one.name == project),
         scope: Some(project.to_owned()),
         nvme: NvmeView { namespaces: kept(view.nvme.namespaces, |one| is_own(&one.volume)), ..view.nvme },
+        replication: Default::default(),
         fault_sets: Vec::new(),
         sds: Vec::new(),
         devices: Vec::new(),

@@ -30,7 +30,7 @@ pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
 }
 
 /// Up to which revision all fences hold in all groups of the pool.
-pub(super) fn pool_through(state: &State, observed: &Observed, pool: StoragePoolId) -> Revision {
+pub(crate) fn pool_through(state: &State, observed: &Observed, pool: StoragePoolId) -> Revision {
     let deciding = state.pgs.last_appointed(pool).map(|(record, _)| record).chain(state.pgs.unled_in(pool));
     let mut through = Revision(u64::MAX);
     for record in deciding {

@@ -159,6 +159,7 @@ fn system() -> Box<SystemView> {
         projects: Vec::new(),
         scope: None,
         nvme: Default::default(),
+        replication: Default::default(),
     })
 }
 

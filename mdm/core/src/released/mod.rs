@@ -13,6 +13,7 @@ mod messages;
 mod nvme;
 mod projects;
 mod records;
+mod replication;
 mod state;
 
 use std::collections::BTreeMap;

@@ -129,6 +129,7 @@ pub(super) fn sdc() -> Sdc {
         address: text("10.0.0.9:0"),
         ip: None,
         nvme: None,
+        is_replicator: false,
     }
 }
 
@@ -150,6 +151,8 @@ pub(super) fn volume() -> Volume {
         job: None,
         project: None,
         labels: BTreeMap::from([(text("key"), text("value"))]),
+        content_root: None,
+        replica: None,
     }
 }
 

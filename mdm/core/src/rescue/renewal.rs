@@ -38,6 +38,7 @@ impl State {
         state.mappings.clear();
         state.nvme.targets.clear();
         state.nvme.namespaces.clear();
+        state.replication = Default::default();
         state.pgs = Groups::default();
         for object in map.objects().cloned() {
             match object {
@@ -63,6 +64,8 @@ impl State {
                 }
                 MapObject::Sdt(target) => drop(state.nvme.targets.insert(target.id, target)),
                 MapObject::Namespace(namespace) => drop(state.nvme.namespaces.insert(namespace.volume, namespace)),
+                MapObject::Peer(peer) => drop(state.replication.peers.insert(peer.id, *peer)),
+                MapObject::Group(group) => drop(state.replication.groups.insert(group.id, *group)),
                 // Each server knows only the keys of its own domain, and no secrets of hosts.
                 MapObject::DomainKey(_) | MapObject::HostSecrets(_) => {}
             }
@@ -156,6 +159,7 @@ impl Rescue {
         state.add_lost_projects();
         state.nvme.skip_lost_nsids();
         state.fail_jobs("the metadata managers were rescued while it ran", at_s);
+        state.pause_rescued_groups(at_s);
         if let Some(record) = &mut state.system {
             record.system.rescue_notes.get_or_insert_default().rescued_at = state.revision;
         }
@@ -284,6 +288,7 @@ fn map_keys(state: &State) -> Vec<MapKey> {
     keys.extend(state.pgs.keys().map(|id| MapKey::Pg(*id)));
     keys.extend(state.keys.keys().map(|id| MapKey::DomainKey(*id)));
     keys.extend(state.nvme.keys());
+    keys.extend(state.replication.keys());
     keys
 }
 

@@ -123,6 +123,7 @@ impl Deltas {
 fn is_public(key: &MapKey) -> bool {
     !matches!(key, MapKey::Sdc(_) | MapKey::Volume(_) | MapKey::Mapping(..) | MapKey::Sdt(_) | MapKey::Namespace(_))
         && !is_secret(key)
+        && !matches!(key, MapKey::Peer(_) | MapKey::Group(_))
 }
 
 fn is_secret(key: &MapKey) -> bool {
@@ -234,7 +235,11 @@ impl State {
             _ => [None, None],
         };
         let changed: BTreeSet<MapKey> = self.changes.changed_since(from).flat_map(own).flatten().collect();
-        let is_meant = |key: &MapKey| from != Revision(0) && !is_public(key) && !matches!(key, MapKey::DomainKey(_));
+        let is_meant = |key: &MapKey| {
+            from != Revision(0)
+                && !is_public(key)
+                && !matches!(key, MapKey::DomainKey(_) | MapKey::Peer(_) | MapKey::Group(_))
+        };
         MapDelta {
             changed: changed.into_iter().filter_map(|key| self.object(key)).collect(),
             removed: self.changes.removed_since(from).filter(is_meant).collect(),
@@ -265,6 +270,7 @@ impl State {
             MapKey::Pg(id) => MapObject::Pg(self.pgs.get(&id)?.config.clone()),
             MapKey::DomainKey(id) => MapObject::DomainKey(self.keys.get(&id)?.clone()),
             MapKey::Sdt(_) | MapKey::Namespace(_) | MapKey::HostSecrets(_) => self.nvme.object(key)?,
+            MapKey::Peer(_) | MapKey::Group(_) => self.replication.object(key)?,
         })
     }
 }

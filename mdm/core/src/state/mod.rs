@@ -28,6 +28,7 @@ use crate::jobs::Job;
 use crate::nvme::NvmeState;
 use crate::policies::PolicyRecord;
 use crate::projects::Project;
+use crate::replication::ReplicationState;
 
 mod changes;
 mod delta;
@@ -186,6 +187,8 @@ pub struct State {
     pub(crate) projects: BTreeMap<String, Project>,
     #[serde(default, skip_serializing_if = "NvmeState::is_unset")]
     pub(crate) nvme: NvmeState,
+    #[serde(default, skip_serializing_if = "ReplicationState::is_unset")]
+    pub(crate) replication: ReplicationState,
 }
 
 fn is_unset(time_s: &u64) -> bool {

@@ -132,7 +132,14 @@ fn cells() -> Vec<Cell> {
         (Invited::Mdm, sds("sds1"), false, false),
         (Invited::Mdm, sdc(1), false, false),
         (Invited::Mdm, mdm(2), true, false),
+        (Invited::Hosts, replicator(1), false, false),
+        (Invited::Replicator, replicator(1), true, false),
+        (Invited::Replicator, sdc(1), false, false),
     ]
+}
+
+fn replicator(number: u8) -> JoinRole {
+    JoinRole::Replicator { guid: Guid([100 + number; 16]), name: None }
 }
 
 /// Another daemon that the token is for, or the same one, running since.
@@ -141,6 +148,7 @@ fn use_up(site: &mut Site, secret: &str, invited: &Invited) {
         Invited::Sds(_) | Invited::Hosts => sds("sds1"),
         Invited::Sdc(_) => sdc(7),
         Invited::Mdm => mdm(3),
+        Invited::Replicator => replicator(7),
         Invited::Sdt(name) => JoinRole::Sdt { name: name.0.clone() },
     };
     let role = site.join(secret, by).unwrap();
@@ -159,7 +167,9 @@ fn exactly_who_a_token_is_for_joins_by_it_and_nothing_else_changes() {
             }
             let mut site = Site::new();
             if case == Case::JoinedAlready {
-                let joined = site.join(JOIN_SECRET, role.clone()).unwrap();
+                let order = TokenOrder { invited: Invited::Replicator, ..TokenOrder::default() };
+                let own = matches!(role, JoinRole::Replicator { .. }).then(|| site.world.token(site.leader, order));
+                let joined = site.join(own.as_deref().unwrap_or(JOIN_SECRET), role.clone()).unwrap();
                 site.run_once(joined);
             }
             let order = TokenOrder { invited: invited.clone(), uses: 1, valid_s: 5 };

@@ -5,16 +5,18 @@ use std::path::Path;
 use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, Query};
 use mdm_api::control::{JoinRole, PeerRole, Request, RequestError, Response};
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{Guid, SdcId, SdsId, SdtId, VolumeId};
+use mdm_api::ids::{GroupId, Guid, PeerId, SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::io::IoReport;
 use mdm_api::model::UserRole;
 use mdm_api::nvme::{IpRole, NvmeCommand, TargetCommand};
+use mdm_api::replication::ReplicatorCommand;
 use mdm_api::verbs::VERBS;
 
 use crate::rights::{Accounts, ROLES};
 use crate::{command, daemon};
 
+const REPLICATOR_GUID: Guid = Guid([8; 16]);
 const GUID: Guid = Guid([6; 16]);
 const BEGIN: &str = "<!-- made by mdm/node/tests/member/matrix.rs -->\n";
 const END: &str = "<!-- end -->";
@@ -25,6 +27,7 @@ enum Caller {
     Stranger,
     Joiner,
     Sdc,
+    Replicator,
     Sdt,
     Sds,
     Mdm,
@@ -33,7 +36,7 @@ enum Caller {
 
 impl Caller {
     fn all() -> Vec<Self> {
-        let daemons = [Self::Stranger, Self::Joiner, Self::Sdc, Self::Sdt, Self::Sds, Self::Mdm];
+        let daemons = [Self::Stranger, Self::Joiner, Self::Sdc, Self::Replicator, Self::Sdt, Self::Sds, Self::Mdm];
         daemons.into_iter().chain(ROLES.map(Self::Person)).collect()
     }
 
@@ -42,6 +45,7 @@ impl Caller {
             Self::Stranger => "not logged in".to_owned(),
             Self::Joiner => "join token".to_owned(),
             Self::Sdc => "SDC".to_owned(),
+            Self::Replicator => "replicator".to_owned(),
             Self::Sdt => "SDT".to_owned(),
             Self::Sds => "SDS".to_owned(),
             Self::Mdm => "MDM".to_owned(),
@@ -55,6 +59,7 @@ struct Site {
     accounts: Accounts,
     sds: SdsId,
     sdc: SdcId,
+    replicator: SdcId,
     sdt: SdtId,
     /// The secret of a token for a new client.
     secret: String,
@@ -85,15 +90,24 @@ impl Site {
         })));
         let leader = accounts.leader;
         let secret = accounts.world.token(leader, TokenOrder { invited: Invited::Hosts, ..TokenOrder::default() });
-        Self { accounts, sds, sdc, sdt, secret }
+        let order = TokenOrder { invited: Invited::Replicator, ..TokenOrder::default() };
+        let (role, own) =
+            (JoinRole::Replicator { guid: REPLICATOR_GUID, name: None }, accounts.world.token(leader, order));
+        let joiner = accounts.world.connect(leader, PeerRole::Joiner);
+        accounts.world.call(leader, joiner, Request::Join { role, secret: own, csr_pem: "csr".to_owned() }, 100);
+        let replicator = accounts.world.node(leader).state().sdc_by_guid(REPLICATOR_GUID).unwrap().id;
+        Self { accounts, sds, sdc, replicator, sdt, secret }
     }
 
     /// One of each: all that `scli` asks, and what only programs say.
-    fn requests(&mut self) -> Vec<Request> {
+    fn requests(&mut self, caller: Caller) -> Vec<Request> {
+        let (guid, sdc) =
+            if caller == Caller::Replicator { (REPLICATOR_GUID, self.replicator) } else { (GUID, self.sdc) };
+        let removed = ReplicatorCommand::Removed { peer: PeerId(1), group: GroupId(2) };
         let people = VERBS.iter().map(|verb| self.accounts.request(verb)).collect::<Vec<_>>();
         let register_sds =
             DaemonCommand::RegisterSds { sds: self.sds, nonce: 5, addresses: Vec::new(), devices: Vec::new() };
-        let register_sdc = DaemonCommand::RegisterSdc { guid: GUID, name: None, address: "host".to_owned(), ip: None };
+        let register_sdc = DaemonCommand::RegisterSdc { guid, name: None, address: "host".to_owned(), ip: None };
         let (address, peer_address) = ("h1:6611".to_owned(), "h1:9011".to_owned());
         let new_client = JoinRole::Sdc { guid: Guid([9; 16]), name: None };
         let (leader, tool) = (self.accounts.leader, self.accounts.login(UserRole::SuperUser));
@@ -125,6 +139,8 @@ impl Site {
             Request::Target(Default::default()),
             Request::Present,
             Request::Tasks(Default::default()),
+            daemon(906, DaemonCommand::Replicator { sdc, command: removed }),
+            Request::Replicator(Default::default()),
             Request::Io(IoReport { span_ms: 5000, ..IoReport::default() }),
             Request::Credential { volume: VolumeId(7), opener: 1 },
             Request::MemberMoved { address, peer_address },
@@ -144,6 +160,7 @@ impl Site {
             Caller::Person(_) | Caller::Stranger => PeerRole::Tool,
             Caller::Joiner => PeerRole::Joiner,
             Caller::Sdc => PeerRole::Sdc(self.sdc),
+            Caller::Replicator => PeerRole::Sdc(self.replicator),
             Caller::Sdt => PeerRole::Sdt(self.sdt),
             Caller::Sds => PeerRole::Sds(self.sds),
             Caller::Mdm => PeerRole::Mdm(leader),
@@ -185,7 +202,8 @@ fn name(request: &Request) -> String {
         Request::Credential { .. } => "get tickets for what it has opened",
         Request::Daemon { command: DaemonCommand::Target { .. }, .. } | Request::Target(_) => "use the mappings of NVMe hosts",
         Request::Daemon { command: DaemonCommand::ReportTask { .. }, .. } | Request::Tasks(_) => "run its own jobs",
-        Request::Daemon { .. } => "report of its own devices and groups",
+        Request::Daemon { command: DaemonCommand::Replicator { .. }, .. } | Request::Replicator(_) => "carry cuts and summaries",
+Request::Daemon { .. } => "report of its own devices and groups",
         Request::Join { .. } => "join",
         Request::NewJoinToken(order) if order.invited == Invited::Mdm => "make a join token for a manager",
         Request::JoinToken | Request::NewJoinToken(_) => "make a join token",
@@ -203,7 +221,7 @@ fn every_caller_may_ask_what_the_manual_says_and_nothing_else() {
     let mut rows: Vec<(String, Vec<bool>)> = Vec::new();
     for (place, caller) in callers.iter().copied().enumerate() {
         let mut site = Site::new();
-        for request in site.requests() {
+        for request in site.requests(caller) {
             let name = name(&request);
             let may = site.may(caller, request);
             match rows.iter_mut().find(|(known, _)| *known == name) {

@@ -73,7 +73,7 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
     for (verb, request_id) in VERBS.iter().zip(1..) {
         let what = format!("{} {}", verb.noun, verb.verb);
         let mut values = Values::default();
-        for argument in verb.arguments {
+        for argument in verb.compatible_arguments() {
             let prefix = if argument.name == "nqn" { "nqn." } else { "" };
             values.set(argument.name, format!("{prefix}{}", argument.kind.sample()));
         }
@@ -86,8 +86,10 @@ fn every_verb_that_changes_something_leaves_one_line_with_account_and_object_and
                 request_id,
                 AdminCommand::Nvme(NvmeCommand::SetHostSecrets { host, of_host: None, of_targets: None, force }),
             ),
+            Call::WithAuthority { command, .. } => admin(request_id, AdminCommand::Replication(command)),
             Call::JoinToken(_) => Request::JoinToken,
             Call::List
+            | Call::PrintAuthority
             | Call::Show(_)
             | Call::Audit(_)
             | Call::Events { .. }

@@ -78,7 +78,7 @@ impl Site {
     /// The answer to a verb whose objects are all `object`, apart from those that every account knows.
     fn ask(&mut self, verb: &Verb, object: &str, is_full: bool) -> Result<Response, CommandError> {
         let mut values = Values::default();
-        for argument in verb.arguments.iter().filter(|argument| argument.required || is_full) {
+        for argument in verb.compatible_arguments().filter(|argument| argument.required || is_full) {
             let value = match (argument.name, argument.kind) {
                 ("sdc", _) => self.system.sdc.0.to_string(),
                 ("storage-pool", _) => "p".to_owned(),

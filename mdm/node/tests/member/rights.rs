@@ -61,7 +61,7 @@ impl Accounts {
     /// What `scli` asks for a verb.
     pub fn request(&mut self, verb: &Verb) -> Request {
         let mut values = Values::default();
-        for argument in verb.arguments {
+        for argument in verb.compatible_arguments() {
             values.set(argument.name, argument.kind.sample().to_owned());
         }
         self.requests += 1;
@@ -77,7 +77,10 @@ pub fn request(verb: &Verb, values: &Values, request_id: u128) -> Request {
         Call::MaintainHost(sds, _) => admin(request_id, AdminCommand::EndMaintenance { sds }),
         Call::List if verb.noun == "user" => Request::Query(Query::Users),
         Call::List if verb.noun == "join-token" => Request::Query(Query::JoinTokens),
-        Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status => Request::Query(Query::System),
+        Call::List | Call::Show(_) | Call::MayStopHost(_) | Call::Status | Call::PrintAuthority => {
+            Request::Query(Query::System)
+        }
+        Call::WithAuthority { command, .. } => admin(request_id, AdminCommand::Replication(command)),
         Call::SetHostSecrets { host, force, .. } => admin(
             request_id,
             AdminCommand::Nvme(NvmeCommand::SetHostSecrets { host, of_host: None, of_targets: None, force }),

@@ -108,6 +108,8 @@ fn volume_record(size_bytes: u64) -> Volume_ {
         job: None,
         project: None,
         labels: Default::default(),
+        content_root: None,
+        replica: None,
     }
 }
 

@@ -249,7 +249,8 @@ impl Volume {
         Ok(pause.map(|_pause| ChangedBlocks::begin(&self.inner.changes)))
     }
 
-    async fn submit(&self, request: IoRequest) -> Result<IoOutput, IoError> {
+    /// Carries out any request.
+    pub async fn submit(&self, request: IoRequest) -> Result<IoOutput, IoError> {
         let (offset, length) = request.range();
         let changed = request.changes().then(|| offset..offset.saturating_add(length));
         let change = match &changed {

@@ -30,6 +30,7 @@ impl Session {
             let work = match &operation.request {
                 IoRequest::Read { .. } => Work::Read,
                 IoRequest::Status { since, .. } => Work::Status { since: *since },
+                IoRequest::Changed { since, .. } => Work::Changed { end: operation.window_end, since: *since },
                 IoRequest::Zero { .. } => Work::Zero,
                 IoRequest::Write { offset, data } => {
                     let start = (operation.next - offset) as usize;

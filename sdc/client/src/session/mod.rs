@@ -297,6 +297,9 @@ impl Session {
         }
         self.payload_bytes += request.payload_bytes();
         let mut operation = Operation::new(request, deadline);
+        if matches!(operation.request, IoRequest::Changed { .. }) {
+            operation.cover_all_groups(self.geometry.pg_count, self.geometry.size_bytes);
+        }
         if operation.request.changes() {
             operation.blockers = self.order.enter(id, operation.next, operation.end);
             self.stats.waited_for_order += u64::from(operation.blockers > 0);
@@ -329,7 +332,7 @@ impl Session {
             IoRequest::Read { .. } | IoRequest::Write { .. } => IO_BYTES_MAX as u64,
             IoRequest::CompareWrite { expected, .. } if expected.len() as u64 != length => 0,
             IoRequest::CompareWrite { .. } => BLOCK_BYTES as u64 - offset % BLOCK_BYTES as u64,
-            IoRequest::Status { .. } => STATUS_BYTES_MAX,
+            IoRequest::Status { .. } | IoRequest::Changed { .. } => STATUS_BYTES_MAX,
             IoRequest::Zero { .. } | IoRequest::Flush => u64::MAX,
         };
         if length > length_max {
@@ -535,7 +538,7 @@ impl Session {
                 (stats.writes, stats.bytes_written) = (stats.writes + 1, stats.bytes_written + length);
             }
             IoRequest::Zero { .. } => stats.zeros += 1,
-            IoRequest::Status { .. } => stats.statuses += 1,
+            IoRequest::Status { .. } | IoRequest::Changed { .. } => stats.statuses += 1,
             IoRequest::Flush => stats.flushes += 1,
         }
     }

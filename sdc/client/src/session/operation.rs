@@ -4,11 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use mdm_api::epoch::Nanos;
-use sds_api::client::is_whole_blocks;
+use mdm_api::placement::CHUNK_BYTES;
+use sds_api::blockmap::BlockMap;
+use sds_api::client::{CHANGED_CHUNKS_MAX, is_whole_blocks};
 use smallvec::SmallVec;
 
 use crate::io::{IoError, IoId, IoOutput, IoRequest};
-use crate::limits::{BACKOFF_MS_MAX, BACKOFF_MS_MIN};
+use crate::limits::{BACKOFF_MS_MAX, BACKOFF_MS_MIN, CHANGED_WINDOW_CHUNKS};
 use crate::split::part_count;
 
 /// What a piece brought.
@@ -18,6 +20,7 @@ pub(super) enum Outcome {
     Nothing,
     Data(Vec<Bytes>),
     Status(Vec<bool>),
+    Changed(Vec<(u64, BlockMap)>),
 }
 
 #[derive(Debug)]
@@ -41,6 +44,8 @@ pub(super) struct Operation {
     pub error: Option<IoError>,
     /// Its user was answered, or waits no more: only what was sent is still to be completed.
     pub abandoned: bool,
+    /// The first chunk that a request for changes does not cover.
+    pub window_end: u64,
     /// When it is given up.
     pub deadline: Nanos,
 }
@@ -62,8 +67,19 @@ impl Operation {
             outcomes: std::iter::repeat_with(Outcome::default).take(count).collect(),
             error: None,
             abandoned: false,
+            window_end: 0,
             deadline,
         }
+    }
+
+    /// Makes a request for changes ask every group once: each round of `pg_count` chunks has one chunk in each.
+    pub fn cover_all_groups(&mut self, pg_count: u32, size_bytes: u64) {
+        let (groups, chunks) = (u64::from(pg_count), size_bytes.div_ceil(CHUNK_BYTES));
+        let first = self.next / CHUNK_BYTES / groups * groups;
+        let rounds = (CHANGED_WINDOW_CHUNKS / groups).clamp(1, CHANGED_CHUNKS_MAX);
+        self.window_end = chunks.min(first + rounds * groups);
+        (self.next, self.end) = (first * CHUNK_BYTES, chunks.min(first + groups) * CHUNK_BYTES);
+        self.outcomes.resize_with(part_count(self.next, self.end) as usize, Outcome::default);
     }
 
     /// True if there is more to cut.
@@ -111,18 +127,24 @@ impl Operation {
         if let Some(error) = self.error {
             return Err(error);
         }
-        let (mut data, mut status) = (Vec::new(), Vec::new());
+        let (mut data, mut status, mut chunks) = (Vec::new(), Vec::new(), Vec::new());
         for outcome in self.outcomes {
             match outcome {
                 Outcome::Nothing => {}
                 Outcome::Data(pieces) if data.is_empty() => data = pieces,
                 Outcome::Data(pieces) => data.extend(pieces),
                 Outcome::Status(blocks) => status.extend(blocks),
+                Outcome::Changed(more) => chunks.extend(more),
             }
         }
         Ok(match self.request {
             IoRequest::Read { .. } => IoOutput::Data(data),
             IoRequest::Status { .. } => IoOutput::Status(status),
+            IoRequest::Changed { chunk: first, .. } => {
+                chunks.retain(|(chunk, _)| *chunk >= first);
+                chunks.sort_unstable_by_key(|(chunk, _)| *chunk);
+                IoOutput::Changed { chunks, end: self.window_end }
+            }
             IoRequest::Write { .. } | IoRequest::Zero { .. } | IoRequest::CompareWrite { .. } | IoRequest::Flush => {
                 IoOutput::Done
             }

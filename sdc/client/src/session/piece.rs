@@ -35,6 +35,7 @@ pub(super) enum Work {
     CompareWrite { both: Bytes, checksum: u32 },
     Zero,
     Status { since: Option<VolumeId> },
+    Changed { end: u64, since: Option<VolumeId> },
 }
 
 /// Where a piece stands.
@@ -132,6 +133,7 @@ impl Piece {
         match &self.work {
             Work::Read => ClientOperation::Read { offset, length },
             Work::Status { since } => ClientOperation::Status { offset, length, since: *since },
+            Work::Changed { end, since } => ClientOperation::Changed { end: *end, since: *since },
             Work::Zero => ClientOperation::Zero { identity: identity(), offset, length },
             Work::CompareWrite { both, checksum } => {
                 ClientOperation::CompareWrite { identity: identity(), offset, checksum: *checksum, both: both.clone() }

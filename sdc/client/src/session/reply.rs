@@ -207,6 +207,11 @@ fn accept(piece: &Piece, answer: ClientAnswer) -> Result<Outcome, Misfit> {
             let expected = BlockRange::touching(piece.offset, piece.length).map(|range| usize::from(range.count()));
             if expected == Some(blocks.len()) { Ok(Outcome::Status(blocks)) } else { Err(Misfit::Protocol) }
         }
+        (Work::Changed { end, .. }, ClientAnswer::Changed(chunks))
+            if chunks.iter().all(|(chunk, _)| (piece.chunk..*end).contains(chunk)) =>
+        {
+            Ok(Outcome::Changed(chunks))
+        }
         _ => Err(Misfit::Protocol),
     }
 }

@@ -138,7 +138,7 @@ impl Run {
         assert!(stats.iter().all(|stats| stats.requests == 0), "everything is answered");
         let whole = |answer| match answer {
             ClientAnswer::Data { checksums, data } => (data.concat(), checksums.to_vec()),
-            ClientAnswer::Done | ClientAnswer::Status(_) => Default::default(),
+            ClientAnswer::Done | ClientAnswer::Status(_) | ClientAnswer::Changed(_) => Default::default(),
         };
         let counts = [stats[0].fast_reads + stats[1].fast_reads, stats[0].secondary_reads + stats[1].secondary_reads];
         // The configuration in a refusal is only a hint.

@@ -52,6 +52,12 @@ pub const PLACES: &[Place] = &[
     place("sds-store", "sds/store", Kind::Pure(&[]), &["mdm-api", "sds-api"]),
     place("sdc-client", "sdc/client", Kind::Pure(&["runtime"]), &["mdm-api", "mdm-net", "mdm-client", "sds-api"]),
     place("sdc-nvme", "sdc/nvme", Kind::Pure(&[]), &["mdm-api", "sdc-client"]),
+    place(
+        "replicator-core",
+        "tools/replicator/core",
+        Kind::Pure(&[]),
+        &["mdm-api", "sds-api", "sdc-api", "sdc-client"],
+    ),
     // Compositions: what a daemon and the simulator both run.
     place("mdm-gateway", "mdm/gateway", Kind::Pure(&[]), &["mdm-api", "mdm-core"]),
     place("mdm-node", "mdm/node", Kind::Pure(&[]), &["mdm-api", "mdm-core", "mdm-raft"]),
@@ -146,6 +152,12 @@ pub const PLACES: &[Place] = &[
         Kind::Shell,
         &["mdm-api", "mdm-net", "mdm-client", "mdm-view", "sdc-api", "sdc-nvme", "daemon", "backup", "docker-engine"],
     ),
+    place(
+        "replicator",
+        "tools/replicator",
+        Kind::Shell,
+        &["mdm-api", "mdm-net", "mdm-client", "sdc-client", "sdc-volume", "replicator-core", "daemon"],
+    ),
     // They see everything and are seen by nobody.
     place("dev", "tools/dev", Kind::Outside, &[]),
     place("installer", "tools/installer", Kind::Outside, &[]),
@@ -163,7 +175,7 @@ pub const PLACES: &[Place] = &[
 ];
 
 /// Front ends and daemons, which no other crate of the product may use as a library, and others only if it is said above.
-const TOPS: &[&str] = &["mdm", "sds", "sdc", "sdt", "plugin", "csi", "kubernetes", "scli"];
+const TOPS: &[&str] = &["mdm", "sds", "sdc", "sdt", "plugin", "csi", "kubernetes", "scli", "replicator"];
 
 /// Third-party crates whose types stop at these crates of ours.
 pub const BORDERS: &[(&str, &[&str])] = &[

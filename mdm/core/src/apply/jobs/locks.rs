@@ -44,7 +44,7 @@ impl State {
     }
 
     /// Refuses a temporary volume, and one that is being moved.
-    pub(super) fn check_unlocked_by_jobs(&self, volume: &Volume) -> Result<(), CommandError> {
+    pub(in crate::apply) fn check_unlocked_by_jobs(&self, volume: &Volume) -> Result<(), CommandError> {
         check_not_temporary(volume)?;
         match self.move_of(volume.id) {
             Some((job, _)) => Err(busy(format!("Volume '{}' is being moved", volume.name), job.id)),

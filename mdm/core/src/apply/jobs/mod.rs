@@ -34,7 +34,7 @@ impl State {
         }
     }
 
-    fn change_volume(&mut self, id: VolumeId, change: impl FnOnce(&mut Volume)) {
+    pub(super) fn change_volume(&mut self, id: VolumeId, change: impl FnOnce(&mut Volume)) {
         if let Some(volume) = self.volumes.get_mut(&id) {
             change(volume);
             self.touch(MapKey::Volume(id));

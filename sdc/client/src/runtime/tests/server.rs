@@ -240,6 +240,7 @@ impl Peer {
                 let data = Bytes::copy_from_slice(&disk.content[range]);
                 Ok(ClientAnswer::Data { checksums: piece_checksums(offset, [&data]), data: vec![data] })
             }
+            ClientOperation::Changed { .. } => panic!("only a replicator asks for changes"),
             ClientOperation::Status { .. } => {
                 let whole = range.start / 4096 * 4096..range.end.next_multiple_of(4096);
                 let blocks = disk.content[whole].chunks(4096);

@@ -169,6 +169,8 @@ pub(super) fn volume(size_bytes: u64, snap_seq: SnapSeq) -> MapObject {
         job: None,
         project: None,
         labels: Default::default(),
+        content_root: None,
+        replica: None,
     })
 }
 
@@ -527,6 +529,7 @@ impl World {
                 let rest = data.split_off(cut);
                 Ok(ClientAnswer::Data { checksums, data: vec![data, rest] })
             }
+            ClientOperation::Changed { .. } => panic!("only a replicator asks for changes"),
             ClientOperation::Status { .. } => {
                 let blocks = sds_api::block::BlockRange::touching(offset, length).unwrap();
                 Ok(ClientAnswer::Status(vec![true; usize::from(blocks.count())]))

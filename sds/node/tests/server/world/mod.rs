@@ -177,6 +177,8 @@ impl World {
                 job: None,
                 project: None,
                 labels: Default::default(),
+                content_root: None,
+                replica: None,
             }),
             MapObject::Mapping(mapping(1)),
         ];
@@ -532,7 +534,8 @@ impl World {
             | DaemonCommand::OpenMapping { .. }
             | DaemonCommand::MoveVolumes { .. }
             | DaemonCommand::Target { .. }
-            | DaemonCommand::ReportTask { .. } => panic!("not a server's"),
+            | DaemonCommand::ReportTask { .. }
+            | DaemonCommand::Replicator { .. } => panic!("not a server's"),
         }
     }
 

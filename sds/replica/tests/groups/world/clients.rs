@@ -178,7 +178,7 @@ impl World {
                 Ok(vec![])
             }
             Ok(ClientAnswer::Data { checksums: sums, data }) => Ok(self.take_data(&entry, &sums, &data.concat())),
-            Ok(ClientAnswer::Status(_)) => Ok(vec![]),
+            Ok(ClientAnswer::Status(_) | ClientAnswer::Changed(_)) => Ok(vec![]),
             Err(ClientError::Retry | ClientError::WrongPrimary(_)) => {
                 let delay = self.rng.between(2, 40) * MS;
                 self.at(delay, Happening::ClientAgain { client, op, attempt: entry.attempt });

@@ -212,6 +212,7 @@ impl Store {
                 let is_held = |block: &u16| held.is_some_and(|layer| layer.blocks.contains_key(block));
                 return Some(StoreDone::Status(blocks.iter().filter(is_held).collect()));
             }
+            Request::Changed { .. } => panic!("only a replicator asks for changes"),
             Request::Maps { layer } => {
                 let blocks = self.live.layers.get(&layer).into_iter().flat_map(|layer| layer.blocks.keys());
                 return Some(StoreDone::Maps { present: blocks.copied().collect(), zeroed: BlockMap::EMPTY });

@@ -44,6 +44,8 @@ fn volume(id: u64, name: &str, gib: u64) -> Volume {
         job: None,
         project: None,
         labels: Default::default(),
+        content_root: None,
+        replica: None,
     }
 }
 
@@ -123,6 +125,7 @@ fn view() -> SystemView {
         name: None,
         address: "10.0.0.21:40000".to_owned(),
         ip: None,
+        is_replicator: false,
     };
     let mapping = Mapping {
         volume: VolumeId(0x5a2c_67b9_0000_0000),
@@ -185,6 +188,7 @@ fn view() -> SystemView {
         scope: None,
         nvme: Default::default(),
         io: vec![recent(0x6a0d_2f05_0000_0000, 0x5a2c_67b9_0000_0000)],
+        replication: Default::default(),
     }
 }
 
