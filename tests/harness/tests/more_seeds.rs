@@ -39,6 +39,17 @@ fn nvme_hosts_keep_all_promises_in_2000_seeds() {
 }
 
 #[test]
+fn two_sites_keep_all_promises_whatever_fails_or_is_ordered() {
+    run("tests/sim/run", &["--replication", "--seed", "1", "--seeds", "40"]);
+}
+
+#[test]
+#[ignore = "long: a quarter of an hour"]
+fn two_sites_keep_all_promises_in_2000_seeds() {
+    run("tests/sim/run", &["--replication", "--seed", "1", "--seeds", "2000"]);
+}
+
+#[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
     run("tests/sim/run", &["--jobs", "--seed", "1", "--seeds", "40"]);
 }

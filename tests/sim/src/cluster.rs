@@ -20,7 +20,7 @@ use crate::host::volume::Volume;
 use crate::net::NodeId;
 use crate::world::World;
 
-/// The system's id.
+/// The system's id, unless there are two.
 pub const SYSTEM: SystemId = SystemId(0x0a51_1a2b_3c4d_5e6f);
 
 #[derive(Clone, Debug, Default)]
@@ -81,7 +81,7 @@ pub fn hosts(world: &mut World) {
     for _ in 0..plan.mdms {
         let node = world.hosts.len();
         core.directory.mdm_nodes.push(node);
-        let mut host = MdmHost::new(node, SYSTEM, core.rng.fork());
+        let mut host = MdmHost::new(node, plan.system, core.rng.fork());
         host.doubles_ppm = plan.doubles_ppm;
         world.hosts.push(Host::Mdm(Box::new(host)));
     }
@@ -91,12 +91,12 @@ pub fn hosts(world: &mut World) {
         core.directory.addresses.insert(format!("h{node}:7000"), node);
         let slot = |index: usize, rng| Slot::new(format!("/dev/d{index}"), Disk::new(plan.device_bytes, rng));
         let slots = (0..plan.devices).map(|index| slot(index, core.rng.fork())).collect();
-        world.hosts.push(Host::Sds(Box::new(SdsHost::new(node, SYSTEM, slots, core.rng.fork()))));
+        world.hosts.push(Host::Sds(Box::new(SdsHost::new(node, plan.system, slots, core.rng.fork()))));
     }
     for place in 0..plan.sdcs {
         let node = world.hosts.len();
         core.directory.sdc_nodes.push(node);
-        let mut host = SdcHost::new(node, SYSTEM, core.rng.fork());
+        let mut host = SdcHost::new(node, plan.system, core.rng.fork());
         host.local_server = core.directory.sds_nodes.get(place).copied().filter(|_| plan.local_reads);
         world.hosts.push(Host::Sdc(Box::new(host)));
     }
@@ -175,10 +175,10 @@ fn addresses(node: NodeId) -> (String, String) {
 }
 
 /// The command that creates the system, with its first manager on that host.
-pub fn new_system(mdm_name: &str, node: NodeId, store: u64) -> CreateSystem {
+pub fn new_system(system: SystemId, mdm_name: &str, node: NodeId, store: u64) -> CreateSystem {
     let (mdm_address, mdm_peer_address) = addresses(node);
     CreateSystem {
-        system: SYSTEM,
+        system,
         name: "simulated".to_owned(),
         authority_certificate_pem: "certificate".to_owned(),
         authority_key_pem: "key".to_owned(),
@@ -198,8 +198,8 @@ fn members(world: &mut World) -> Result<(), String> {
         let store = 100 + place as u64;
         let (mdm_address, mdm_peer_address) = addresses(node);
         let (id, birth) = if place == 0 {
-            let create = new_system("mdm0", node, store);
-            (first_mdm_id(SYSTEM), Birth::Create(Box::new(create)))
+            let create = new_system(world.core.plan.system, "mdm0", node, store);
+            (first_mdm_id(create.system), Birth::Create(Box::new(create)))
         } else {
             let add = AdminCommand::AddMdm {
                 name: format!("mdm{place}"),

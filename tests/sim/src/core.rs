@@ -143,7 +143,7 @@ impl Core {
                 let spread = plan.clock_spread_ppm;
                 let rate = if spread == 0 { RATE_TRUE } else { RATE_TRUE - spread + rng.below(2 * spread + 1) };
                 let clock = Clock::new(rng.below(1 << 40), rate);
-                let wall_s = WALL_S - spread_s + walls.below(2 * spread_s + 1);
+                let wall_s = WALL_S.saturating_add_signed(plan.ahead_s) - spread_s + walls.below(2 * spread_s + 1);
                 Host { clock, wall_s, set_ahead_s: 0, life: 0, ended_at: 0, armed: Time::MAX, held: Vec::new() }
             })
             .collect();
@@ -209,7 +209,7 @@ impl Core {
 
     /// What the wall clocks should show.
     pub fn true_s(&self) -> u64 {
-        WALL_S + self.now / SECOND
+        WALL_S.saturating_add_signed(self.plan.ahead_s) + self.now / SECOND
     }
 
     /// Wakes a host's process at that moment of its clock, or before.

@@ -24,6 +24,7 @@ pub mod report;
 pub mod rng;
 pub mod run;
 pub mod shrink;
+pub mod sites;
 pub mod statements;
 pub mod story;
 pub mod trace;

@@ -12,13 +12,18 @@ use mdm_api::text::size;
 use sim::check::seconds;
 use sim::growth::Growth;
 use sim::jobs::Coverage;
+use sim::marks::Marks;
 use sim::plan::Fault;
 use sim::report::Report;
 use sim::run::{Options, run};
 use sim::shrink::{parse_ranges, ranges, shrink};
+use sim::sites::REACHED;
 
 /// So many seeds with jobs must kill a runner and a leader at every stage.
 const COVERING_SEEDS: u64 = 3000;
+
+/// So many seeds with replication must reach every kind of event.
+const REACHING_SEEDS: u64 = 200;
 
 type Skip = BTreeSet<u64>;
 
@@ -60,6 +65,9 @@ struct Args {
     /// Run moves, backups, restores and policies, with faults at their stages.
     #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink"])]
     jobs: bool,
+    /// Run two systems that replicate, with faults in both and on the line.
+    #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs"])]
+    replication: bool,
 }
 
 fn main() -> ExitCode {
@@ -70,6 +78,7 @@ fn main() -> ExitCode {
     let options = Options { skip: args.skip.clone(), with: args.with.clone(), prints: args.trace };
     match (args.seed, args.seeds, args.minutes) {
         _ if args.jobs => jobs(&args),
+        _ if args.replication => replication(&args),
         (Some(seed), None, None) if args.shrink => shrink_one(seed, &options),
         (Some(seed), None, None) => one(seed, &options),
         _ => many(&args),
@@ -197,6 +206,26 @@ fn jobs(args: &Args) -> ExitCode {
     println!("{coverage}\n{count} seeds in {:.0} s", begun.elapsed().as_secs_f64());
     print_failures(&failures, count);
     let is_covered = count < COVERING_SEEDS || coverage.missing().is_empty();
+    if failures.is_empty() && count > 0 && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn replication(args: &Args) -> ExitCode {
+    let (begun, sum): (_, Mutex<(u64, Marks)>) = (Instant::now(), Mutex::default());
+    let failures = for_seeds(args, |seed| {
+        let outcome = sim::sites::run(seed, args.trace);
+        if let Ok(mut sum) = sum.lock() {
+            sum.0 += 1;
+            sum.1.add(&outcome.marks);
+        }
+        let print =
+            |text| println!("seed {seed} FAILS {text}\n  replay: cargo sim --replication --seed {seed} --trace");
+        outcome.failure.map(print).is_none()
+    });
+    let (count, marks) = sum.into_inner().unwrap_or_default();
+    REACHED.iter().for_each(|what| println!("{:>8}  {what}", marks.count(what)));
+    println!("{count} seeds in {:.0} s", begun.elapsed().as_secs_f64());
+    print_failures(&failures, count);
+    let is_covered = count < REACHING_SEEDS || REACHED.iter().all(|what| marks.count(what) > 0);
     if failures.is_empty() && count > 0 && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -1,10 +1,12 @@
 //! What is drawn for a seed: the cluster, the load, the mix of faults. Every seed leaves out some faults altogether, so
 //! that no kind always hides behind another (swarm testing).
 
+use mdm_api::ids::SystemId;
 use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
 use sds_store::layout::Geometry;
 
 use crate::clock::{MS, SECOND, Time};
+use crate::cluster::SYSTEM;
 use crate::rng::Rng;
 use crate::workload::Mix;
 
@@ -191,6 +193,9 @@ impl Fault {
 /// What was drawn.
 #[derive(Clone, Debug)]
 pub struct Plan {
+    pub system: SystemId,
+    /// How far all its clocks are ahead, in seconds.
+    pub ahead_s: i64,
     /// Members of the metadata manager.
     pub mdms: usize,
     /// Data servers.
@@ -278,6 +283,8 @@ impl Plan {
             faults.push(Fault::PowerAll);
         }
         let mut plan = Self {
+            system: SYSTEM,
+            ahead_s: 0,
             mdms: *rng.pick(&[1, 3, 3, 3, 3, 5]),
             sds,
             devices: *rng.pick(&[1, 1, 2]),

@@ -8,12 +8,19 @@ use crate::rng::mix;
 pub struct Trace {
     hash: u64,
     prints: bool,
+    /// Begins each line.
+    prefix: &'static str,
 }
 
 impl Trace {
     /// Prints each line if wanted.
     pub fn new(prints: bool) -> Self {
-        Self { hash: 0, prints }
+        Self::with_prefix(prints, "")
+    }
+
+    /// For one of several worlds.
+    pub fn with_prefix(prints: bool, prefix: &'static str) -> Self {
+        Self { hash: 0, prints, prefix }
     }
 
     /// Everything so far, as a number.
@@ -29,7 +36,7 @@ impl Trace {
     /// A line, made only if somebody reads it.
     pub fn line(&self, now: Time, text: impl FnOnce() -> String) {
         if self.prints {
-            println!("{:>3}.{:06} {}", now / SECOND, now % SECOND / 1000, text());
+            println!("{}{:>3}.{:06} {}", self.prefix, now / SECOND, now % SECOND / 1000, text());
         }
     }
 }

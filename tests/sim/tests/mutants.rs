@@ -1,7 +1,7 @@
 //! The net holds: code that is broken on purpose, in one way at a time, is found by the simulator within so many seeds.
 //!
 //! `tests/run long` runs it, and so does `cargo test --release -p sim --features mutants --test mutants -- --ignored --nocapture`.
-//! `MUTANT=name` runs one,
+//! `MUTANT=name` runs one, `MUTANT=replication` those of replication,
 //! `FIRST_SEED=n` begins elsewhere,
 //! `TRACE=1` prints what happens. The table that it prints stands in `docs/simulation.md`.
 
@@ -80,19 +80,38 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
     }
 }
 
+/// They matter only between two systems.
+const OF_REPLICATION: [Mutant; 9] = [
+    Mutant::WholeBeforeDurable,
+    Mutant::LandWithoutBase,
+    Mutant::DropCommonCut,
+    Mutant::FailoverWithoutFence,
+    Mutant::IgnoreEra,
+    Mutant::SwitchoverWithoutFence,
+    Mutant::LandWithoutRestore,
+    Mutant::AcceptOldTransfer,
+    Mutant::IgnoreLoss,
+];
+
+fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {
+    if OF_REPLICATION.contains(&mutant) {
+        return sim::sites::run(seed, prints).failure;
+    }
+    run(seed, &Options { with: besides(mutant), prints, ..Options::default() }).failure
+}
+
 fn find(mutant: Mutant, first: u64) -> Option<Found> {
-    let options = Options { with: besides(mutant), ..Options::default() };
     let seeds = (first..first + SEEDS_MAX).filter(|seed| may_matter(mutant, &Plan::draw(*seed)));
     seeds.zip(1..).find_map(|(seed, runs)| {
         choose(Some(mutant));
-        let outcome = run(seed, &Options { prints: std::env::var_os("TRACE").is_some(), ..options.clone() });
+        let found = failure(mutant, seed, std::env::var_os("TRACE").is_some());
         choose(None);
-        let failure = outcome.failure?;
+        let found = found?;
         // A seed that fails without the mutant as well has found something else.
-        if run(seed, &options).failure.is_some() {
+        if failure(mutant, seed, false).is_some() {
             return None;
         }
-        let text = failure.lines().next().unwrap_or_default().chars().take(110).collect();
+        let text = found.lines().next().unwrap_or_default().chars().take(110).collect();
         Some(Found { place: seed - first + 1, runs, text })
     })
 }
@@ -102,6 +121,7 @@ fn find(mutant: Mutant, first: u64) -> Option<Found> {
 fn every_mutant_is_found() {
     let wanted = std::env::var("MUTANT").ok();
     let is_wanted = |mutant: &Mutant| match &wanted {
+        Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
         Some(name) => *name == format!("{mutant:?}"),
         None => !LEFT_OUT.contains(mutant),
     };

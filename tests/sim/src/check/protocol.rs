@@ -77,6 +77,13 @@ impl Protocol {
         self.serving.get(&pg).copied().unwrap_or_default()
     }
 
+    /// All copies of a group are given up, so its order begins anew.
+    pub fn forget(&mut self, pg: PgId) {
+        self.order.retain(|(own, _), _| *own != pg);
+        self.requests.retain(|(own, ..), _| *own != pg);
+        self.committed.remove(&pg);
+    }
+
     /// How far a group is committed.
     pub fn committed(&self, pg: PgId) -> Seq {
         self.committed.get(&pg).copied().unwrap_or_default()

@@ -188,9 +188,14 @@ impl World {
         let now = self.core.local(node);
         let (log, before) = self.survivor(node).and_then(|(core, host)| host.as_stored(core))?;
         let rescue = match map.clone() {
-            Some(map) => {
-                Rescue::from_map(now, before.id(), new_system("rescued", node, 1), map, given_up.clone()).ok()?
-            }
+            Some(map) => Rescue::from_map(
+                now,
+                before.id(),
+                new_system(self.core.plan.system, "rescued", node, 1),
+                map,
+                given_up.clone(),
+            )
+            .ok()?,
             None => Rescue::new(now, before.id(), log, given_up.clone()),
         };
         Some(Recovery { before, rescue, map, given_up, stuck_since: self.core.now })

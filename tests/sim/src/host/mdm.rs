@@ -377,6 +377,9 @@ impl MdmHost {
             }
             Signal::Accepted { port: Port::Control, caller } => {
                 self.callers.insert(conn, caller);
+                if matches!(caller, PeerRole::Sds(_)) {
+                    self.step(core, Event::Runs { daemon: caller, version: mdm_api::release::VERSION.to_owned() });
+                }
                 self.step(
                     core,
                     Event::Connected {

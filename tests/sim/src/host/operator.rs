@@ -22,6 +22,10 @@ pub struct Operator {
     control: Control,
     /// The conversation of [`TENANT`], once it has asked something.
     tenant: Option<Control>,
+    /// The conversation of a host that joins.
+    joiner: Option<Control>,
+    /// The secret of the last join token.
+    pub token: String,
     /// The last view that was asked for.
     pub view: Option<Box<SystemView>>,
     next: u64,
@@ -33,7 +37,16 @@ impl Operator {
     /// Nothing was asked yet.
     pub fn new(node: NodeId) -> Self {
         let control = Control::new(node, PeerRole::Tool, None, false, 0);
-        Self { node, control, tenant: None, view: None, next: 0, answers: BTreeMap::new() }
+        Self {
+            node,
+            control,
+            tenant: None,
+            joiner: None,
+            token: String::new(),
+            view: None,
+            next: 0,
+            answers: BTreeMap::new(),
+        }
     }
 
     /// Sends a request as [`TENANT`]; its answer comes under the number.
@@ -43,6 +56,20 @@ impl Operator {
         tenant.user = TENANT;
         tenant.ask(core, self.next, request, give_up_ms);
         core.arm(self.node, tenant.deadline(core.local(self.node)));
+        self.next
+    }
+
+    /// Sends a request that is no command; its answer comes under the number.
+    pub fn ask(&mut self, core: &mut Core, request: Request, give_up_ms: u64) -> u64 {
+        self.next += 1;
+        let control = match request {
+            Request::Join { .. } => {
+                self.joiner.get_or_insert_with(|| Control::new(self.node, PeerRole::Joiner, None, false, 0))
+            }
+            _ => &mut self.control,
+        };
+        control.ask(core, self.next, request, give_up_ms);
+        core.arm(self.node, control.deadline(core.local(self.node)));
         self.next
     }
 
@@ -62,11 +89,15 @@ impl Operator {
         let mut received = Vec::new();
         match input {
             Input::Net(conn, signal) => {
-                let tenant = self.tenant.as_mut().filter(|tenant| tenant.owns(conn));
-                tenant.unwrap_or(&mut self.control).signal(core, conn, signal, &mut received);
+                let other = self.tenant.iter_mut().chain(&mut self.joiner).find(|other| other.owns(conn));
+                other.unwrap_or(&mut self.control).signal(core, conn, signal, &mut received);
             }
             Input::Start | Input::Wake => {
-                self.tenant.iter_mut().chain([&mut self.control]).for_each(|control| control.wake(core, &mut received));
+                self.tenant
+                    .iter_mut()
+                    .chain(&mut self.joiner)
+                    .chain([&mut self.control])
+                    .for_each(|control| control.wake(core, &mut received));
             }
             Input::Disk(..) | Input::DisksChanged | Input::EndOfTurn | Input::Files | Input::Saved(_) => {}
         }
@@ -78,13 +109,17 @@ impl Operator {
                     self.view = Some(view);
                     Ok(CommandAnswer::Done)
                 }
+                Ok(Response::JoinToken { token }) => {
+                    self.token = token;
+                    Ok(CommandAnswer::Done)
+                }
                 Ok(_) => Ok(CommandAnswer::Done),
                 Err(error) => Err(error),
             });
             core.trace.line(core.now, || format!("operator: {answer:?}"));
             self.answers.insert(key, answer);
         }
-        for control in self.tenant.iter().chain([&self.control]) {
+        for control in self.tenant.iter().chain(&self.joiner).chain([&self.control]) {
             core.arm(self.node, control.deadline(core.local(self.node)));
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! An NVMe target has the sessions without the workers, and an NVMe host has the workers without the sessions.
 
+pub mod mailbox;
 mod runner;
 mod target;
 pub mod task;
@@ -18,6 +19,7 @@ use mdm_api::io::{IoReport, REPORT_MS};
 use mdm_api::map::{ClusterMap, MapView};
 use mdm_api::model::Transport;
 use mdm_api::ticket::{Credential, Nonce, bind_proof, bound_proof, client_proof, equal, server_proof};
+use sdc_client::io::IoId;
 use sdc_client::limits::SILENCE_MS;
 use sdc_client::session::{Action, Event, Identity, Policy, Session, WaitingReports};
 use sdc_nvme::target::Event as TargetEvent;
@@ -25,6 +27,7 @@ use sds_api::client::{ClientReply, ClientRequest};
 use sds_api::open::{OPEN_VERSION, OpenMessage, OpenRefusal};
 use sds_api::seal::SealKeys;
 
+use self::mailbox::{KEY_MAILBOX, Mailbox};
 use self::runner::{JobRunner, KEY_TASKS};
 use self::target::{KEY_TARGET, TargetProcess};
 use crate::core::{Core, Input};
@@ -76,6 +79,8 @@ pub struct SdcHost {
     pub runs_jobs: bool,
     /// It is this NVMe target.
     pub sdt: Option<SdtId>,
+    /// What a scenario asks of its process.
+    pub mailbox: Mailbox,
     target: Option<TargetProcess>,
     initiator: Option<Initiator>,
     runner: Option<JobRunner>,
@@ -106,6 +111,7 @@ impl SdcHost {
             local_server: None,
             runs_jobs: false,
             sdt: None,
+            mailbox: Mailbox::default(),
             target: None,
             initiator: None,
             runner: None,
@@ -159,6 +165,7 @@ impl SdcHost {
         self.map = ClusterMap::default();
         self.tag_floor = 0;
         self.runner = None;
+        self.mailbox.fail_all();
         self.volumes.iter_mut().for_each(|volume| volume.is_retired = volume.of_task.is_some());
         self.volumes.iter_mut().for_each(|volume| volume.close(Nanos(0)));
     }
@@ -250,6 +257,7 @@ impl SdcHost {
         }
         let now = core.local(self.node);
         let tasks = self.run_tasks(core, now);
+        self.run_mailbox(core);
         for session_index in 1..=self.volumes.len() as u16 {
             let at = usize::from(session_index) - 1;
             self.open_volume(core, now, session_index);
@@ -275,7 +283,8 @@ impl SdcHost {
             return;
         }
         let mapping = self.map.mapping(volume.id, sdc).filter(|mapping| !mapping.revoked);
-        let is_mapped = mapping.is_some_and(|mapping| mapping.job.map(|_| mapping.mapped) == volume.of_task);
+        let is_mapped = mapping
+            .is_some_and(|mapping| volume.of_task.map_or(mapping.job.is_none(), |mapped| mapped == mapping.mapped));
         if !is_mapped || self.map.volume(volume.id).is_none_or(|volume| volume.removing) {
             volume.stage = Stage::Closed(now.plus_ms(100));
             return;
@@ -314,6 +323,7 @@ impl SdcHost {
                 | Received::Connected
                 | Received::Lost => {}
                 Received::Answer(key, answer) if key >= KEY_TARGET => self.target_answered(core, key, answer),
+                Received::Answer(key, answer) if key >= KEY_MAILBOX => drop(self.mailbox.answers.insert(key, answer)),
                 Received::Answer(key, answer) if key >= KEY_TASKS => self.runner_answered(core, key, answer),
                 Received::Answer(key, answer) if key > KEY_CREDENTIAL => {
                     self.credential(core, (key - KEY_CREDENTIAL) as u16, answer);
@@ -412,6 +422,7 @@ impl SdcHost {
                     Action::Complete(id, result) => {
                         let volume = &mut self.volumes[usize::from(session_index) - 1];
                         match volume.submitted.remove(&id) {
+                            Some(IoId(key)) if self.target.is_none() => self.mailbox.complete(key, result),
                             Some(command) => self.tell_target(TargetEvent::Done(command, result)),
                             None => volume.complete(core, now, id, result),
                         }

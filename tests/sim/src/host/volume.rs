@@ -105,7 +105,7 @@ pub struct Volume {
     pub is_retired: bool,
     /// What a task does in the open session.
     pub task: TaskUse,
-    /// At a target: the command of each request.
+    /// For each request, its command at a target, or its key in the mailbox.
     pub submitted: BTreeMap<IoId, IoId>,
     /// Writes that an NVMe host has given up for good, and since when.
     abandoned: Vec<(usize, u64)>,

@@ -339,7 +339,7 @@ impl SdcHost {
         if volume.generation == Some(handle.generation) { Ok(volume) } else { Err("the session has ended".to_owned()) }
     }
 
-    fn add_task_volume(&mut self, volume: TaskVolume) -> usize {
+    pub(super) fn add_task_volume(&mut self, volume: TaskVolume) -> usize {
         let mut new = Volume::new(volume.id, u8::MAX, 0, self.rng.fork()).with_load(Load::None);
         new.of_task = Some(volume.mapped);
         self.volumes.push(new);
@@ -347,7 +347,7 @@ impl SdcHost {
     }
 
     /// Closes a task's own session, or lets the workers go on.
-    fn release(&mut self, at: usize) {
+    pub(super) fn release(&mut self, at: usize) {
         let volume = &mut self.volumes[at];
         (volume.task, volume.is_retired) = (TaskUse::default(), volume.of_task.is_some());
         if volume.is_retired {
