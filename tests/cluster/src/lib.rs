@@ -25,6 +25,7 @@
 //! | [`hostile`] | listening ports, and bytes that nobody should send |
 //! | [`hosts`], [`document`] | three hosts in namespaces, each with its systemd, and the installation guide that is carried out on them |
 //! | [`machine`] | a host for containers, in namespaces on the system's bridge |
+//! | [`proxy`] | a line between two sites, which counts its bytes and can be cut |
 //! | [`runs`] | the runs |
 //!
 //! Always true: only processes of the run's own system are signalled; whatever a run made is gone when it ends, however
@@ -46,6 +47,7 @@ pub mod interface;
 pub mod machine;
 pub mod nbd;
 pub mod programs;
+pub mod proxy;
 pub mod records;
 pub mod registers;
 pub mod released;

@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 use anyhow::{Context, bail};
 
 /// The programs that a system consists of.
-const PROGRAMS: [&str; 10] =
-    ["mdm", "sds", "sdc", "sdt", "drv_cfg", "scli", "dev", "inspect", "ashlar-docker", "ashlar-csi"];
+const PROGRAMS: [&str; 11] =
+    ["mdm", "sds", "sdc", "sdt", "replicator", "drv_cfg", "scli", "dev", "inspect", "ashlar-docker", "ashlar-csi"];
 
 /// The folder that holds them: `ASHLAR_PROGRAMS` where it is set, else the folder of this program's profile, after cargo has
 /// brought it up to date.

@@ -25,6 +25,7 @@ pub struct Options {
     pub sdc: usize,
     /// NVMe targets.
     pub sdt: usize,
+    pub replicators: usize,
     /// Devices of each data server.
     pub devices: usize,
     /// Size of each device, as `dev` reads it.
@@ -46,6 +47,7 @@ impl Default for Options {
             sds: 3,
             sdc: 1,
             sdt: 0,
+            replicators: 0,
             devices: 2,
             device_size: "1GiB",
             volumes: vec!["demo:256MiB"],
@@ -115,6 +117,7 @@ impl System {
         option("sds", &options.sds.to_string());
         option("sdc", &options.sdc.to_string());
         option("nvme", &options.sdt.to_string());
+        option("replicators", &options.replicators.to_string());
         option("devices", &options.devices.to_string());
         option("device-size", options.device_size);
         for volume in &options.volumes {
@@ -318,12 +321,17 @@ impl System {
         found.context("served")
     }
 
-    /// Where another data client serves a volume; waits until it does.
-    pub fn nbd_at(&self, volume: &str, client: &str) -> anyhow::Result<Address> {
+    /// Where a data client would serve a volume.
+    pub fn nbd_address(&self, volume: &str, client: &str) -> anyhow::Result<Address> {
         let control = Path::new(self.variable("ASHLAR_SDC_SOCKET")?);
         let socket = control.with_file_name(format!("{client}-nbd.sock"));
         let uri = format!("nbd+unix:///{volume}?socket={}", socket.display());
-        let address = Address { uri, socket, export: volume.to_owned() };
+        Ok(Address { uri, socket, export: volume.to_owned() })
+    }
+
+    /// Where another data client serves a volume; waits until it does.
+    pub fn nbd_at(&self, volume: &str, client: &str) -> anyhow::Result<Address> {
+        let address = self.nbd_address(volume, client)?;
         shell::wait_until("the volume is served", Duration::from_secs(30), || {
             Client::connect(&address)?.close()?;
             Ok(true)

@@ -34,6 +34,7 @@ fn check_prints_the_defaults_as_a_valid_file() {
         ("mdm", MDM, ["\naddress = \"127.0.0.1:6611\"", "peer_address = \"127.0.0.1:9011\""]),
         ("sds", SDS, ["disk_engine = \"auto\"", "scrub_period_s = 604800"]),
         ("sdt", SDC, ["name = \"", "[encryption]"]),
+        ("replicator", SDC, ["name = \"replicator-", "listen = \"0.0.0.0:11088\""]),
         ("sdc", SDC, ["nbd_mode = \"0600\"", "run_directory = \"/run/ashlar/nbd.devices\""]),
     ] {
         let (code, out, errors) = check(program, config);
@@ -70,6 +71,7 @@ fn check_refuses_in_one_line_what_would_keep_a_daemon_from_starting() {
         ("sdc", [SDC, &format!("metrics_listen = '[::]:10809'\n{network}")], "both use port 10809"),
         ("sds", [SDS, "lisen = 1"], "line 4: unknown key `lisen`"),
         ("sdt", [SDC, "[encryption.volumes]\ndb = 'none'"], "only encryption.keys"),
+        ("replicator", [SDC, "metrics_listen = '0.0.0.0:11088'"], "both use port 11088"),
         ("sdc", [SDC, "data_threads = 9"], "data_threads"),
         ("sdc", [SDC, "metrics_listen = '9100'"], "ip:port"),
         ("sdc", [SDC, "nbd_group = 'no such group'"], "nbd_group"),

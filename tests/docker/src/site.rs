@@ -20,6 +20,9 @@ pub struct Plan {
     pub sds: usize,
     /// Hosts with an engine.
     pub hosts: usize,
+    /// The number of the first. The hosts of two sites need different names.
+    pub first_host: usize,
+    pub replicators: usize,
     /// More lines of every plugin's configuration.
     pub plugin_config: String,
     /// How long every plugin lets a mount take.
@@ -53,7 +56,8 @@ impl Site {
     fn up(&mut self, plan: &Plan) -> anyhow::Result<()> {
         let (mdm, sds) = (plan.mdm.to_string(), plan.sds.to_string());
         let options = ["--mdm", &mdm, "--sds", &sds, "--devices", "1", "--device-size", "4GiB"];
-        let more = ["--volume", "demo:64MiB", "--no-attach", "--isolate", "--detach"];
+        let replicators = plan.replicators.to_string();
+        let more = ["--replicators", &replicators, "--volume", "demo:64MiB", "--no-attach", "--isolate", "--detach"];
         let pool = harness::pool_options();
         let pool: Vec<&str> = pool.iter().map(String::as_str).collect();
         self.dev(&[&["up"], &options[..], &more[..], &pool].concat())?;
@@ -65,7 +69,7 @@ impl Site {
         // What the system holds of volumes is one of the tests' own.
         self.scli(&["volume", "unmap", "demo"])?;
         let around = self.surroundings(plan)?;
-        for index in 1..=plan.hosts {
+        for index in plan.first_host..plan.first_host + plan.hosts {
             self.hosts.push(Host::create(index, self.folder.path(), &around)?);
         }
         self.around = Some(around);
@@ -90,7 +94,7 @@ impl Site {
         shell::run(add.env("ASHLAR_NEW_PASSWORD", password))?;
         Ok(Surroundings {
             programs: self.programs.clone(),
-            network: Network::of(&self.folder.path().join("system"))?,
+            network: Network::of(&self.directory())?,
             token: self.scli(&["system", "join-token"])?,
             mdm: self.variable("ASHLAR_MDM")?.to_owned(),
             ca: self.variable("ASHLAR_CA")?.to_owned(),
@@ -135,7 +139,12 @@ impl Site {
         let mut command = Command::new(self.programs.join("dev"));
         // Under cargo it would build what has been built.
         command.env_remove("CARGO").env_remove("CARGO_MANIFEST_DIR");
-        shell::run(command.args(arguments).arg("--dir").arg(self.folder.path().join("system")))
+        shell::run(command.args(arguments).arg("--dir").arg(self.directory()))
+    }
+
+    /// The directory of its system.
+    pub fn directory(&self) -> PathBuf {
+        self.folder.path().join("system")
     }
 
     /// A `scli` command on the system.

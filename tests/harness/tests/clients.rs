@@ -16,3 +16,8 @@ fn ansible_works_with_the_gateway() {
 fn the_driver_of_openstack_works_with_the_gateway() {
     run("tests/clients/run", &["openstack"]);
 }
+
+#[test]
+fn ansible_creates_pauses_fails_over_and_reverses_a_replication_group() {
+    run("tests/clients/run", &["replication"]);
+}

@@ -24,3 +24,9 @@ fn long_stories_keep_their_time_limits() {
     let names = ["a_warm_volume", "drivers_that_are_down", "containers_live_through", "a_service_is_moved"];
     run("tests/docker/run", &names);
 }
+
+#[test]
+#[ignore = "speed: two sites, for twenty minutes"]
+fn a_replicated_database_keeps_its_time_limits() {
+    run("tests/docker/run", &["a_database_survives", "a_busy_database"]);
+}

@@ -12,7 +12,7 @@ use crate::shell::{self, wait_until};
 use crate::site::Site;
 
 /// Debian's PostgreSQL.
-const POSTGRES: &str = "/usr/lib/postgresql/15";
+pub(super) const POSTGRES: &str = "/usr/lib/postgresql/15";
 
 /// What runs in the container: the server under pgbench's load of four clients, and a client that notes what was committed.
 /// Lock files of a killed server must go: after a restart of the container, their process id may belong to another process.
@@ -27,7 +27,7 @@ const SERVE: &str = "export PATH=$PATH:/usr/lib/postgresql/15/bin PGDATA=/d/pg P
     n=$(psql -qAtc 'select coalesce(max(n), 0) from t'); \
     while :; do n=$((n+1)); if psql -qc \"insert into t values ($n)\" >/dev/null 2>&1; then echo $n >>/tmp/committed; fi; done";
 /// Every transaction of pgbench adds one amount to an account, a teller and a branch, and notes it: all sums are the same.
-const SUMS: &str = "select (select sum(abalance) from pgbench_accounts), (select sum(tbalance) from pgbench_tellers), \
+pub(super) const SUMS: &str = "select (select sum(abalance) from pgbench_accounts), (select sum(tbalance) from pgbench_tellers), \
     (select sum(bbalance) from pgbench_branches), (select sum(delta) from pgbench_history), \
     (select count(*) from pgbench_history)";
 
@@ -39,7 +39,7 @@ const EXAMINE: &str = "set -e; export PATH=$PATH:/usr/lib/postgresql/15/bin PGDA
 /// Snapshots that are looked at.
 const SNAPSHOTS: usize = 100;
 
-fn image(site: &Site, host: &Host) -> anyhow::Result<()> {
+pub(super) fn image(site: &Site, host: &Host) -> anyhow::Result<()> {
     let folder = host.home().join("pg");
     let script = format!(
         "set -eu\nroot={0}\nmkdir -p $root/bin $root/tmp $root/etc $root/proc $root/sys $root/dev $root/usr/share\n\
@@ -67,7 +67,7 @@ fn committed(host: &Host) -> anyhow::Result<Vec<u64>> {
     lines.collect()
 }
 
-fn sql(host: &Host, query: &str) -> anyhow::Result<String> {
+pub(super) fn sql(host: &Host, query: &str) -> anyhow::Result<String> {
     let psql = format!("/usr/lib/postgresql/15/bin/psql -h /tmp -qAtc '{query}' postgres");
     host.docker(&["exec", "pg", "sh", "-c", &psql])
 }

@@ -16,6 +16,7 @@ mod many;
 mod rollback;
 mod swarm;
 mod tls;
+mod two_sites;
 mod walk;
 
 use std::time::Duration;
@@ -71,6 +72,8 @@ pub const ALL: &[Story] = &[
     long("a_service_waits_for_its_plugin", swarm::a_service_waits_for_its_plugin),
     long("a_database_loses_no_transaction", database::a_database_loses_no_transaction),
     long("snapshots_of_a_database_open", database::every_snapshot_of_a_database_opens),
+    long("a_database_survives_its_site", two_sites::a_database_survives_its_site),
+    long("a_busy_database_keeps_its_objective", two_sites::a_busy_database_keeps_its_objective),
     long("ten_thousand_volumes_are_listed", many::ten_thousand_volumes_are_listed),
     long(
         "operations_that_are_killed_at_random_leave_nothing",
@@ -95,5 +98,5 @@ const SHORT_MOUNT_TIMEOUT: Duration = Duration::from_secs(15);
 pub fn plan(stories: &[&Story]) -> Plan {
     let is_strict = harness::checks_speed() || stories.iter().any(|story| story.is_long);
     let mount_timeout = if is_strict { SHORT_MOUNT_TIMEOUT } else { harness::DEADLINE_MIN };
-    Plan { mdm: 3, sds: 3, hosts: 3, plugin_config: PLUGIN.to_owned(), mount_timeout }
+    Plan { mdm: 3, sds: 3, hosts: 3, first_host: 1, replicators: 0, plugin_config: PLUGIN.to_owned(), mount_timeout }
 }
