@@ -13,7 +13,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{GroupId, PeerId, SdcId, VolumeId};
 use mdm_api::map::{MapKey, MapObject};
 use mdm_api::model::{Mapping, Volume};
-use mdm_api::replication::{Cut, Group, Offer, OfferedVolume, Peer, RecoveryPoint, Summary};
+use mdm_api::replication::{Cut, CutId, Group, Offer, OfferedVolume, Peer, RecoveryPoint, Summary};
 pub use plan::Step;
 pub(crate) use replicators::fullest_percent;
 pub use replicators::{Replicators, admit};
@@ -45,6 +45,11 @@ impl ReplicationState {
             _ => None,
         }
     }
+}
+
+/// True if this system has taken the cut, as the source.
+pub(crate) fn is_own(group: &Group, cut: CutId) -> bool {
+    (cut.era % 2 == 1) == group.has_odd_eras
 }
 
 /// True unless the cut is from before a failover, and so lacks what the source has written since, whatever its time.

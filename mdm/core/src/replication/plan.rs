@@ -172,9 +172,7 @@ fn has_expired(state: &State, group: &Group, cut: &Cut, now_s: u64) -> bool {
         Role::Source if mutants::is_on(Mutant::DropCommonCut) => Some(cut.id) >= group.pending.or(group.common),
         Role::Source | Role::HandingOver { .. } => Some(cut.id) >= group.common,
         // This system took it as the source, and never shipped it. Its data is in the snapshots that were put aside.
-        Role::Target
-            if (cut.id.era % 2 == 1) == group.has_odd_eras && group.common.is_some_and(|common| common < cut.id) =>
-        {
+        Role::Target if super::is_own(group, cut.id) && group.common.is_some_and(|common| common < cut.id) => {
             group.frozen == Some(cut.id) || group.source().is_none_or(|source| source.has(cut.id))
         }
         Role::Target => {

@@ -6,12 +6,13 @@ use mdm_api::error::ErrorCode;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{DOCKER_NAME_LABEL, Volume};
 use mdm_api::replication::{
-    Checkpoint, Content, Group, GroupChange as Change, ReplicationCommand, ReplicatorCommand, Role, SettingsChange,
-    Summary, TransferEvent, TransferId,
+    Checkpoint, Content, Group, GroupChange as Change, RecoveryPoint, ReplicationCommand, ReplicatorCommand, Role,
+    SettingsChange, Summary, TransferEvent, TransferId,
 };
 
 use super::plan::{Step, next_step};
 use super::recovery_point;
+use super::view::group_view;
 use crate::command::{FenceDone, LeaderCommand};
 use crate::testing::{GIB, World, code, id};
 
@@ -284,6 +285,37 @@ fn a_former_source_drops_the_cut_that_it_never_shipped() {
     a.change(Change::Follow { is_confirmed: true, force: false }).unwrap();
     settle(&mut a, &mut b);
     assert_eq!((a.group().cuts.len(), recovery_point(a.group()).map(|point| point.cut)), (1, b.group().first));
+}
+
+#[test]
+fn a_switchover_ends_although_the_target_once_offered_a_higher_era() {
+    let (mut a, mut b) = sites(|_, _| {});
+    for _ in 0..2 {
+        a.change(Change::Switchover { force: false }).unwrap();
+        a.change(Change::CancelSwitchover).unwrap();
+    }
+    b.change(FAILOVER).unwrap();
+    settle(&mut a, &mut b);
+    a.change(Change::Follow { is_confirmed: true, force: false }).unwrap();
+    settle(&mut a, &mut b);
+    b.change(Change::Switchover { force: false }).unwrap();
+    settle(&mut a, &mut b);
+    assert_eq!((a.group().role, b.group().role), (Role::Source, Role::Target));
+}
+
+#[test]
+fn a_source_tells_the_age_of_its_own_cut_of_an_earlier_era_by_its_own_clock() {
+    let (mut a, mut b) = sites(|_, _| {});
+    let cut = a.group().cuts[0].clone();
+    b.change(FAILOVER).unwrap();
+    settle(&mut a, &mut b);
+    let mut group = Group { cuts: Vec::new(), role: Role::Source, era: 2, clock_ahead_s: -3600, ..a.group().clone() };
+    let recovery = Some(RecoveryPoint { cut: cut.id, taken_s: cut.taken_s, is_doubtful: false });
+    group.heard = b.summary().map(|heard| Summary { role: Role::Target, era: 2, recovery, ..heard });
+    assert_eq!(
+        group_view(&a.world.state, &Default::default(), &group, Default::default(), cut.taken_s + 30).age_s,
+        Some(30)
+    );
 }
 
 #[test]

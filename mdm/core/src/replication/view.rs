@@ -7,7 +7,7 @@ use mdm_api::replication::{
     Content, Goal, Group, GroupState, GroupView, Pause, PeerView, RecoveryPoint, ReplicationView, Role,
 };
 
-use super::{Replicators, recovery_point};
+use super::{Replicators, is_own, recovery_point};
 use crate::State;
 use crate::alerts::LeaderView;
 
@@ -42,7 +42,7 @@ pub(crate) fn group_view(
     view.recovery = recovery_point(group).or_else(|| group.follower()?.recovery);
     let local_s = |point: RecoveryPoint| match group.cut(point.cut) {
         Some(cut) => cut.local_s,
-        None if point.cut.era == group.era => point.taken_s,
+        None if is_own(group, point.cut) => point.taken_s,
         None => point.taken_s.saturating_add_signed(-group.clock_ahead_s),
     };
     view.age_s = view.recovery.map(|point| time_s.saturating_sub(local_s(point)));

@@ -363,6 +363,8 @@ impl State {
 
 /// Closes the volumes, and offers the peer an era once the last cut is common.
 pub(super) fn hand_over(group: &mut Group) {
+    // The peer takes no era up to one that it has offered itself.
+    group.void_era = group.void_era.max(group.heard.as_ref().map_or(0, |heard| heard.void_era));
     group.void_era = next_era(group, !group.has_odd_eras);
     group.role = Role::HandingOver { era: group.void_era, last: None, is_cancelled: false };
 }
