@@ -209,6 +209,40 @@ def only_what_a_role_may_do_is_offered(console):
     assert "Password" in console.text()
 
 
+def a_replication_group_is_created_and_fails_over(console):
+    def visit(site):
+        console.root = system.address("mdm1", site)
+        console.login("admin", system.password(site))
+        console.open("/list/replication")
+
+    with system.site("a") as source, system.site("b") as target:
+        system.run("dev", "peer", "--dir", source, target)
+        visit(source)
+        console.press("Add replication group")
+        console.fill(name="shop")
+        console.press("Add volume")
+        console.fill(volume="demo")
+        console.press("Take a cut now")
+        console.fill()
+        console.wait("the group has a recovery point", lambda: "Recovery point" in console.text())
+        console.check("replication")
+        for noun in ["replication", "peer"]:
+            console.open(f"/list/{noun}")
+            assert "site-b" in console.text(), console.text()
+            console.check(f"{noun}-list")
+
+        system.run("dev", "kill", "--dir", source, "all")
+        visit(target)
+        console.press("shop")
+        console.press("Fail over")
+        console.fill()
+        assert "Later writes at site-a would be missing" in console.text(), console.text()
+        console.hand.press(console.field("yes"))
+        console.fill()
+        console.wait("the group has failed over", lambda: "Failed over" in console.text(".head"))
+        console.open()
+
+
 STORY = [
     a_login_is_needed,
     a_volume_is_created_mapped_and_snapshotted,
@@ -223,6 +257,7 @@ STORY = [
     another_manager_continues_with_the_history,
     a_policy_is_created_and_a_job_is_followed,
     only_what_a_role_may_do_is_offered,
+    a_replication_group_is_created_and_fails_over,
 ]
 
 

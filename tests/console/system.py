@@ -1,6 +1,7 @@
 """The system that the console shows, reached with the command-line tools."""
 
 import atexit
+import contextlib
 import json
 import os
 import re
@@ -22,15 +23,27 @@ def row(noun, name):
     return next((row for row in scli(f"{noun} list") if row["name"] == name), None)
 
 
-def address(manager):
+def address(manager, directory=DIRECTORY):
     """Where a manager serves browsers."""
-    with open(f"{DIRECTORY}/{manager}.toml") as file:
+    with open(f"{directory}/{manager}.toml") as file:
         return "https://" + re.search(r'gateway_listen = "(.*)"', file.read())[1]
 
 
-def password():
-    with open(f"{DIRECTORY}/admin-password") as file:
+def password(directory=DIRECTORY):
+    with open(f"{directory}/admin-password") as file:
         return file.read().strip()
+
+
+@contextlib.contextmanager
+def site(name):
+    """The directory of another small system, with a replicator."""
+    directory = f"{os.path.dirname(DIRECTORY)}/{name}"
+    options = "--mdm 1 --sds 2 --devices 1 --placement-groups 16 --replicators --no-attach --detach"
+    run("dev", "up", "--dir", directory, *options.split())
+    try:
+        yield directory
+    finally:
+        run("dev", "down", "--wipe", "--dir", directory)
 
 
 def new_disk(server, name, mib):
