@@ -415,6 +415,41 @@ mod tests {
         assert!(facts.until_s > 60_000_000_000, "the year 4096");
     }
 
+    #[test]
+    fn a_peer_accepts_only_a_valid_certificate_of_a_replicator_from_the_right_authority() {
+        let (authority, other) = (Authority::create(SYSTEM).unwrap(), Authority::create(SYSTEM).unwrap());
+        let (role, request) = (PeerRole::Sdc(SdcId(7)), new_request().unwrap().1);
+        let (valid, expired) = (Terms { until_s: 4_000_000_000, ..TERMS }, Terms { until_s: 1_000_000_000, ..TERMS });
+        let is_accepted = |pem: Result<String, PkiError>| {
+            is_replicator_of(&authority.certificate_pem, &certificates(&pem.unwrap()).unwrap())
+        };
+        assert!(is_accepted(authority.sign_replicator(SYSTEM, role, valid, &request)));
+        assert!(!is_accepted(authority.sign(SYSTEM, role, valid, &request)));
+        assert!(!is_accepted(authority.sign_replicator(SYSTEM, role, expired, &request)));
+        assert!(!is_accepted(other.sign_replicator(SYSTEM, role, valid, &request)));
+        assert!(!is_replicator_of(&authority.certificate_pem, &[]));
+    }
+
+    #[test]
+    fn the_file_of_an_authority_may_have_any_usual_encoding() {
+        let authority = Authority::create(SYSTEM).unwrap();
+        let pem = &authority.certificate_pem;
+        let (der, windows) = (certificate_der(pem).unwrap(), format!("\u{feff}{}", pem.replace('\n', "\r\n")));
+        for file in [
+            windows.clone().into_bytes(),
+            windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            format!("Our certificate:\n\n  {}", pem.replace('\n', "\n  ")).into_bytes(),
+            der.to_vec(),
+        ] {
+            assert_eq!(authority_in(&file).unwrap(), certificate_pem(&der));
+        }
+        let of_server = identity(&authority, PeerRole::Sds(SdsId(7)), pem).certificate_pem;
+        for file in [of_server.as_str(), "", "no certificate"] {
+            assert!(authority_in(file.as_bytes()).is_err(), "{file}");
+        }
+    }
+
     /// Whether OpenSSL, as strict as Python has it since 3.13, trusts a chain.
     fn is_trusted_by_openssl(authority_pem: &str, chain_pem: &str) -> bool {
         let folder = tempfile::tempdir().unwrap();
