@@ -23,6 +23,8 @@ pub struct Metrics {
     status: IntGaugeVec,
     pool_capacity: IntGaugeVec,
     pool_free: IntGaugeVec,
+    pool_saved: IntGaugeVec,
+    pool_thick: IntGaugeVec,
     recovery_age: IntGaugeVec,
     recovery_objective: IntGaugeVec,
     dropped_messages: IntCounter,
@@ -78,6 +80,14 @@ impl Metrics {
             "pool_free_bytes",
             "Bytes of data that can still be written to a storage pool, as the leader sees it",
         )?;
+        let pool_saved = of_pools(
+            "pool_saved_bytes",
+            "Bytes of disk that compression saves in a storage pool, as the leader sees it",
+        )?;
+        let pool_thick =
+            of_pools("pool_thick_bytes", "Sizes of a storage pool's thick volumes, as the leader sees them")?;
+        registry.register(Box::new(pool_saved.clone()))?;
+        registry.register(Box::new(pool_thick.clone()))?;
         let of_groups = |name, about| IntGaugeVec::new(Opts::new(name, about), &["group", "role"]);
         let recovery_age =
             of_groups("replication_age_seconds", "Age of the data that a failover would give, as the leader sees it")?;
@@ -116,6 +126,8 @@ impl Metrics {
             status,
             pool_capacity,
             pool_free,
+            pool_saved,
+            pool_thick,
             recovery_age,
             recovery_objective,
             dropped_messages,
@@ -161,11 +173,15 @@ impl Metrics {
     pub(crate) fn set_room(&self, pools: &[PoolCount]) {
         self.pool_capacity.reset();
         self.pool_free.reset();
+        self.pool_saved.reset();
+        self.pool_thick.reset();
         for pool in pools {
             let labels = [pool.protection_domain.as_str(), pool.name.as_str()];
             let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
             self.pool_capacity.with_label_values(&labels).set(bytes(pool.room.capacity_bytes));
             self.pool_free.with_label_values(&labels).set(bytes(pool.room.free_bytes));
+            self.pool_saved.with_label_values(&labels).set(bytes(pool.capacity.packed.saved_bytes()));
+            self.pool_thick.with_label_values(&labels).set(bytes(pool.capacity.thick_bytes));
         }
     }
 

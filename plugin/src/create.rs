@@ -68,7 +68,7 @@ pub async fn create(
         trial::check(&spec, size_bytes, directory).await.map_err(|failure| failure.text)?;
         let storage_pool = Some(ObjectRef(pool.to_string()));
         let command = AdminCommand::AddVolume { name: names::system_name(name), storage_pool, size_bytes, labels };
-        match system.change(command, left(until)).await {
+        match system.change(command.thick_if(given.is_thick() == Some(true)), left(until)).await {
             Ok(_) => return Ok(()),
             Err(ClientError::Refused(error)) if error.code == ErrorCode::VolumeNameInUse => {}
             Err(ClientError::Refused(error))
@@ -114,8 +114,19 @@ async fn copy(
     let snapshot = NewSnapshot { volume, name: names::system_name(name), labels };
     let command = AdminCommand::AddSnapshots { snapshots: vec![snapshot], is_clone: true, is_read_only: false };
     match context.system.change(command, left(until)).await {
+        Ok(_) if given.is_thick() == Some(true) => make_thick(&context.system, name, until).await.map(|()| true),
         Ok(_) => Ok(true),
         Err(ClientError::Refused(error)) if error.code == ErrorCode::VolumeNameInUse => Ok(false),
+        Err(error) => Err(unfinished(&error, "created")),
+    }
+}
+
+/// Reserves the space of a new clone. One that cannot get it is removed.
+async fn make_thick(system: &System, name: &str, until: Instant) -> Result<(), String> {
+    let volume = ObjectRef(names::system_name(name));
+    match system.change(AdminCommand::SetThick { volume, is_thick: true }, left(until)).await {
+        Ok(_) => Ok(()),
+        Err(ClientError::Refused(error)) => remove(system, name, until).await.and(Err(error.to_string())),
         Err(error) => Err(unfinished(&error, "created")),
     }
 }
@@ -160,6 +171,9 @@ fn compare(view: &SystemView, volume: &Volume, name: &str, given: &Given) -> Res
     if let Some((option, has)) = labels::difference(volume, given) {
         let asked = given.get(option).unwrap_or_default();
         return Err(format!("volume '{name}' exists with {option}={has}, not {option}={asked}"));
+    }
+    if let Some(asked) = given.is_thick().filter(|asked| *asked != volume.is_thick) {
+        return Err(format!("volume '{name}' exists with thick={}, not thick={asked}", volume.is_thick));
     }
     if let Some(bytes) = given.size_bytes()
         && bytes.next_multiple_of(VOLUME_GRANULE_BYTES) != volume.size_bytes

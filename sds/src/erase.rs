@@ -70,6 +70,7 @@ mod tests {
             scrub_page: 0,
             resumed_at: 0,
             checkpoint: CheckpointRoot::default(),
+            has_packs: false,
         };
         let disk = tempfile::NamedTempFile::new().unwrap();
         for at in [0, SIZE - PAGE_BYTES as u64] {

@@ -178,6 +178,15 @@ fn devices(f: &Stats, all: &mut Families) {
     gauge("device_units_free", "Free allocation units", |d| d.store.map(|(s, _)| s.aus_unused() as f64));
     gauge("device_bytes", "Capacity for data, in bytes", |d| d.store.map(|(s, _)| bytes(s.aus_total)));
     gauge("device_free_bytes", "Free space for data, in bytes", |d| d.store.map(|(s, _)| bytes(s.aus_unused())));
+    gauge("device_packed_bytes", "Space that compressed data takes, in bytes", |d| {
+        d.store.map(|(s, _)| bytes(s.aus_packed))
+    });
+    gauge("device_unpacked_bytes", "Space that this data would take uncompressed, in bytes", |d| {
+        d.store.map(|(s, _)| bytes(s.aus_unpacked))
+    });
+    gauge("device_reserved_bytes", "Free space that is reserved for thick volumes, in bytes", |d| {
+        d.store.map(|(s, _)| bytes(s.aus_owed))
+    });
     gauge("journal_bytes", "Size of the journal", |d| d.store.map(|(s, _)| s.journal_total as f64));
     gauge("journal_bytes_free", "Free bytes of the journal", |d| d.store.map(|(s, _)| s.journal_free as f64));
     gauge("device_wear_ratio", "Share of the disk's rated writes that is used", |d| {
@@ -206,6 +215,10 @@ fn devices(f: &Stats, all: &mut Families) {
     });
     counter("device_repaired_blocks_total", "Blocks of the device that were repaired", |c| c.repairs);
     counter("device_discarded_bytes_total", "Bytes of free space that were discarded", |c| c.discarded_bytes);
+    counter("device_pack_attempts_total", "Chunks that were compressed in memory, also for estimates", |c| {
+        c.compressed_layers
+    });
+    counter("device_packs_total", "Chunks that were stored compressed", |c| c.packs);
     counter("checkpoints_total", "Checkpoints", |c| c.checkpoints);
     counter("scrubbed_bytes_total", "Bytes that scrubs have read", |c| c.scrubbed_bytes);
     counter("scrubs_total", "Completed scrubs of the whole device", |c| c.scrubs);

@@ -324,10 +324,13 @@ class Volumes(Case):
         self.assertNotIn("second", system.names("volume"))
         self.refused("Could not find the volume", volumes.get, made["id"])
 
-    def test_a_thick_volume_is_refused(self):
+    def test_a_thick_volume_is_created(self):
         pool = self.one(self.client.storage_pool, "pool1")["id"]
-        self.refused("thin", self.client.volume.create, pool, 1, name="thick", volume_type="ThickProvisioned")
-        self.assertNotIn("thick", system.names("volume"))
+        create = self.client.volume.create
+        self.refused("can reserve only", create, pool, 8192, name="thick", volume_type="ThickProvisioned")
+        made = create(pool, 1, name="thick", volume_type="ThickProvisioned")
+        self.addCleanup(self.client.volume.delete, made["id"], "ONLY_ME")
+        self.assertEqual(made["volumeType"], "ThickProvisioned")
 
     def test_a_volume_is_mapped_limited_and_unmapped(self):
         volumes, client, made = self.client.volume, self.one(self.client.sdc, "sdc1"), self.volume("mapped")

@@ -11,6 +11,7 @@ use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Advice, Healing, Question};
 use crate::assessment::Assessment;
 use crate::audit::{AuditFilter, AuditLine};
+use crate::capacity::{Compress, PoolCapacity, is_default};
 use crate::comparison::Comparison;
 use crate::config::PgChange;
 use crate::control::PeerRole;
@@ -130,7 +131,7 @@ pub enum AdminCommand {
         pg_count: u32,
         media: Media,
     },
-    /// As `SetStoragePool`, with the settings for its disks. `None`: as it is.
+    /// As `SetStoragePool`, with the settings for its disks and for compression. `None`: as it is.
     ConfigureStoragePool {
         storage_pool: ObjectRef,
         copies: u8,
@@ -138,6 +139,14 @@ pub enum AdminCommand {
         rebuild: Option<RebuildSpeed>,
         media: Option<Media>,
         discard: Option<bool>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        compress: Option<Compress>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pack_after_s: Option<u64>,
+    },
+    /// The devices of a pool estimate what compression would save. The result appears in [`PoolCapacity::estimate`].
+    EstimateCompression {
+        storage_pool: ObjectRef,
     },
     /// Compares the copies of a pool with each other now.
     VerifyStoragePool {
@@ -252,6 +261,18 @@ pub enum AdminCommand {
         size_bytes: u64,
         #[serde(default)]
         labels: BTreeMap<String, String>,
+    },
+    /// As `AddVolume`, with its whole size reserved.
+    AddThickVolume {
+        name: String,
+        storage_pool: Option<ObjectRef>,
+        size_bytes: u64,
+        labels: BTreeMap<String, String>,
+    },
+    /// Reserves the whole size of a volume, or ends the reservation.
+    SetThick {
+        volume: ObjectRef,
+        is_thick: bool,
     },
     /// An empty value takes the label away.
     LabelVolume {
@@ -453,6 +474,19 @@ pub enum AdminCommand {
     Nvme(NvmeCommand),
     /// About replication groups and peers.
     Replication(ReplicationCommand),
+}
+
+impl AdminCommand {
+    /// With `is_thick`, turns `AddVolume` into `AddThickVolume`. Other commands stay as they are.
+    #[must_use]
+    pub fn thick_if(self, is_thick: bool) -> Self {
+        match self {
+            Self::AddVolume { name, storage_pool, size_bytes, labels } if is_thick => {
+                Self::AddThickVolume { name, storage_pool, size_bytes, labels }
+            }
+            other => other,
+        }
+    }
 }
 
 /// A snapshot to be taken.
@@ -852,6 +886,9 @@ pub struct StoragePoolView {
     /// What came of the last comparison of its copies, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
+    /// What compression saves, and what thick volumes reserve.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub capacity: PoolCapacity,
 }
 
 /// Bytes of data, each counted once, however many copies there are.

@@ -21,6 +21,7 @@ use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
+use crate::capacity::{DeviceCapacity, is_default};
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
 use crate::comparison::ComparisonReport;
 use crate::disk::{BlankDisk, DeviceGrowth};
@@ -255,6 +256,13 @@ impl Request {
         match self {
             Self::Admin { command, .. } if command.is_about_projects() => 9,
             Self::Query(Query::Scope) => 9,
+            Self::Admin {
+                command:
+                    AdminCommand::AddThickVolume { .. }
+                    | AdminCommand::SetThick { .. }
+                    | AdminCommand::EstimateCompression { .. },
+                ..
+            } => 9,
             Self::Admin { command: AdminCommand::Replication(_), .. }
             | Self::Daemon { command: DaemonCommand::Replicator { .. }, .. }
             | Self::NewJoinToken(TokenOrder { invited: Invited::Replicator, .. })
@@ -546,6 +554,9 @@ pub struct DeviceReport {
     /// How long the reads and writes of clients took that it has led.
     #[serde(default, skip_serializing_if = "Latency::is_none")]
     pub latency: Latency,
+    /// Compressed data and reservations.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub capacity: DeviceCapacity,
     /// What layers take on it, some at a time. Only release 0.1.0 reports this; later ones send [`Heartbeat::layers`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layers: Option<LayerUse>,

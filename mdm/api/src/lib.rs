@@ -12,6 +12,7 @@ pub mod address;
 pub mod advice;
 pub mod assessment;
 pub mod audit;
+pub mod capacity;
 pub mod command;
 pub mod comparison;
 pub mod config;

@@ -8,6 +8,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use crate::address::AddressRole;
+use crate::capacity::{Compression, is_default};
 use crate::epoch::{AttachGeneration, Revision, SnapSeq};
 use crate::health::Media;
 use crate::ids::{
@@ -219,6 +220,9 @@ pub struct StoragePool {
     /// Its disks are not told of freed space.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub discard_off: bool,
+    /// Which data is compressed, and when.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compression: Compression,
 }
 
 impl StoragePool {
@@ -443,6 +447,9 @@ pub struct Volume {
     /// Set if its content came from another system: the [`Volume::key_root`] that it has there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_root: Option<VolumeId>,
+    /// Its pool reserves its whole size for the layer that it writes to. Its snapshots and clones are thin.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_thick: bool,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -473,6 +480,11 @@ impl Volume {
     /// True if it is this part of a replication group.
     pub fn is_replica(&self, part: Part) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.part == part)
+    }
+
+    /// True if its pool reserves space for it now.
+    pub fn reserves_space(&self) -> bool {
+        self.is_thick && !self.removing
     }
 
     /// True if nobody may write to it.

@@ -107,11 +107,14 @@ pub enum Mutant {
     AcceptOldTransfer,
     /// I42: a loss of data makes no cut doubtful.
     IgnoreLoss,
+
+    /// I44: thin volumes may take the space that is reserved for thick ones.
+    IgnoreReservations,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -162,6 +165,7 @@ impl Mutant {
         Self::LandWithoutRestore,
         Self::AcceptOldTransfer,
         Self::IgnoreLoss,
+        Self::IgnoreReservations,
     ];
 }
 

@@ -145,6 +145,7 @@ mod tests {
             labels: std::collections::BTreeMap::new(),
             content_root: None,
             replica: None,
+            is_thick: false,
         }
     }
 

@@ -52,9 +52,12 @@ fn usual(noun: &str) -> Usual {
             &["storage_pool", "sds"],
             &[("device", "remove")],
         ),
-        "storage-pool" => {
-            usual(&["name", "used_percent", "data_free_bytes", "copies", "can_heal", "full_in_s"], "name", &[], &[])
-        }
+        "storage-pool" => usual(
+            &["name", "used_percent", "data_free_bytes", "saved_bytes", "copies", "can_heal", "full_in_s"],
+            "name",
+            &[],
+            &[],
+        ),
         "sds" => usual(
             &["name", "connected", "devices", "addresses", "requests", "maintenance", "version"],
             "name",

@@ -70,6 +70,11 @@ pub fn field(key: &str) -> String {
         "data_free_bytes" => "Free",
         "data_capacity_bytes" => "Space for data",
         "own_bytes" => "Own space",
+        "saved_bytes" => "Saved by compression",
+        "packed_bytes" => "Compressed data",
+        "unpacked_bytes" => "The same uncompressed",
+        "thick_bytes" => "Thick volumes",
+        "reserved_bytes" => "Reserved and not written",
         "at_s" => "Time",
         "for" => "For",
         "volume_count" => "Volumes",
@@ -107,6 +112,8 @@ pub fn button(verb: &Verb) -> String {
         ("project", "set") => "Change quota",
         (_, "set-project") => "Change project",
         ("storage-pool", "verify") => "Compare copies",
+        ("storage-pool", "estimate") => "Estimate compression",
+        ("volume", "set-provisioning") => "Thick or thin",
         ("device", "keep") => "Cancel removal",
         ("system", "join-token") => "Create join token",
         ("system", "rotate-authority") => "Replace authority",
@@ -160,6 +167,9 @@ pub fn done(verb: &Verb) -> String {
         ("snapshot", "restore") => "The volume was restored.".to_owned(),
         ("volume", "resize") => "The volume has its new size. Now grow its file system on the client.".to_owned(),
         ("volume", "clone") => "The clone was created.".to_owned(),
+        ("storage-pool", "estimate") => {
+            "The estimate has started. The pool's details show it when it is complete.".to_owned()
+        }
         ("volume", "move" | "flatten" | "backup") => {
             "The job has started. It continues if you leave this page.".to_owned()
         }

@@ -92,6 +92,7 @@ pub fn growth(state: &State, saved_bytes: usize, command: Admin) -> Result<Admin
         Admin::AddStoragePool { .. }
         | Admin::AddStoragePoolOfMedia { .. }
         | Admin::AddVolume { .. }
+        | Admin::AddThickVolume { .. }
         | Admin::AddSnapshots { .. }
         | Admin::MapVolume { .. }
         | Admin::AddPolicy { .. }
@@ -120,6 +121,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
         let to = state.find_device(&device).ok().map(|found| possible_growth(state, observed, found)).transpose()?;
         return Ok(Admin::GrowDevice { device, to });
     }
+    crate::capacity::check_servers(state, observed, &command)?;
     jobs::check_move(state, observed, &command)?;
     removal::check_room(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
@@ -364,7 +366,7 @@ fn check_texts(command: &Admin) -> Result<(), CommandError> {
             check_text("path", path)
         }
         Admin::AddSdc { name, .. } => name.as_deref().map_or(Ok(()), check_name),
-        Admin::AddVolume { name, labels, .. } => {
+        Admin::AddVolume { name, labels, .. } | Admin::AddThickVolume { name, labels, .. } => {
             check_name(name)?;
             labels.values().try_for_each(|value| check_text("label", value))
         }

@@ -173,7 +173,15 @@ impl<'a> Asked<'a> {
             let command = Command::Admin(admit::by_servers(&trial, self.facts.view.observed, command)?);
             apply(
                 &mut trial,
-                &LogEntry { request_id: 0, at_s: now_s, random: [0; 32], command, by: None, project: None },
+                &LogEntry {
+                    request_id: 0,
+                    at_s: now_s,
+                    random: [0; 32],
+                    command,
+                    by: None,
+                    project: None,
+                    thick_room: Vec::new(),
+                },
             )
             .result
         };

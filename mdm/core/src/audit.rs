@@ -194,17 +194,30 @@ impl Subject<'_> {
                 let said: Vec<String> = said.chain(rebuild.map(|speed| format!("rebuild {}", speed.word()))).collect();
                 (vec![self.pool(storage_pool)], said.join(", "))
             }
-            Admin::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard } => {
+            Admin::ConfigureStoragePool {
+                storage_pool,
+                copies,
+                min_isr,
+                rebuild,
+                media,
+                discard,
+                compress,
+                pack_after_s,
+            } => {
                 let changes = [
                     (*copies > 0).then(|| format!("{copies} copies")),
                     (*min_isr > 0).then(|| format!("{min_isr} in sync")),
                     rebuild.map(|speed| format!("rebuild {}", speed.word())),
                     media.map(|media| format!("media {}", media.word())),
                     discard.map(|is_on| format!("discard {}", if is_on { "on" } else { "off" })),
+                    compress.map(|compress| format!("compress {}", compress.word())),
+                    pack_after_s.map(|seconds| format!("pack after {seconds} s")),
                 ];
                 (vec![self.pool(storage_pool)], changes.into_iter().flatten().collect::<Vec<_>>().join(", "))
             }
-            Admin::VerifyStoragePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
+            Admin::VerifyStoragePool { storage_pool } | Admin::EstimateCompression { storage_pool } => {
+                (vec![self.pool(storage_pool)], String::new())
+            }
             Admin::RemoveStoragePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
             Admin::AddSds { name, .. } | Admin::AddSdsWithRoles { name, .. } => {
                 (vec![object("sds", 0, name)], String::new())
@@ -245,6 +258,12 @@ impl Subject<'_> {
             }
             Admin::RenameSdc { sdc, name } => (vec![self.sdc(sdc)], to(name)),
             Admin::RemoveSdc { sdc } => (vec![self.sdc(sdc)], String::new()),
+            Admin::AddThickVolume { name, size_bytes, .. } => {
+                (vec![object("volume", 0, name)], format!("{size_bytes} bytes, thick"))
+            }
+            Admin::SetThick { volume, is_thick } => {
+                (vec![self.volume(volume)], if *is_thick { "thick" } else { "thin" }.to_owned())
+            }
             Admin::AddVolume { name, size_bytes, .. } => {
                 (vec![object("volume", 0, name)], format!("{size_bytes} bytes"))
             }
@@ -565,7 +584,15 @@ mod tests {
             let volume = ObjectRef(format!("{number}-{}", "x".repeat(if number == 9 { 100_000 } else { 20 })));
             let by = Some(By { account: "administrator".to_owned(), address: "10.0.0.9".to_owned() });
             let command = Command::Admin(Admin::RemoveVolume { volume, only_snapshot: false });
-            let entry = LogEntry { request_id: 0, at_s: 1_700_000_000, random: [0; 32], command, by, project: None };
+            let entry = LogEntry {
+                request_id: 0,
+                at_s: 1_700_000_000,
+                random: [0; 32],
+                command,
+                by,
+                project: None,
+                thick_room: Vec::new(),
+            };
             crate::apply(&mut world.state, &entry).result.unwrap_err();
         }
         assert_eq!(lines(&world, None, None, None).len(), AUDIT_LINES_MAX);

@@ -14,6 +14,7 @@ use mdm_api::replication::CutId;
 use mdm_api::slow::{SlowMark, SlowStage};
 use serde::{Deserialize, Serialize};
 
+use crate::capacity::ThickRoom;
 use crate::events::{AlertKey, Receiver};
 use crate::jobs::JobAction;
 use crate::policies::PolicyAction;
@@ -35,6 +36,9 @@ pub struct LogEntry {
     /// The project that this account was limited to when it asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// The space for thick volumes, if the command may reserve some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub thick_room: Vec<ThickRoom>,
 }
 
 impl std::fmt::Debug for LogEntry {

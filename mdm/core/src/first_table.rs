@@ -28,6 +28,7 @@ pub struct FirstTable {
 pub fn awaited_by(state: &State, command: &AdminCommand) -> Option<StoragePoolId> {
     let storage_pool = match command {
         AdminCommand::AddVolume { storage_pool, .. }
+        | AdminCommand::AddThickVolume { storage_pool, .. }
         | AdminCommand::StartJob { order: JobOrder::Restore { storage_pool, .. }, .. } => storage_pool.as_ref(),
         AdminCommand::StartJob { order: JobOrder::Move { storage_pool, .. }, .. } => Some(storage_pool),
         _ => return None,

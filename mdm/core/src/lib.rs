@@ -19,6 +19,7 @@ pub mod apply;
 pub mod assessment;
 pub mod audit;
 mod blank_disks;
+pub mod capacity;
 pub mod command;
 pub mod detector;
 pub mod events;

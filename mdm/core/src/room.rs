@@ -82,6 +82,18 @@ fn usable_bytes(devices: &[Slot], pool: &StoragePool, limit: Limit) -> impl Iter
 
 /// What a pool can hold at present, and what it can still take.
 pub(crate) fn room(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
+    room_with(survey, pool, used_bytes)
+}
+
+/// The same if there were no thick volumes.
+pub(crate) fn room_beside_thin(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
+    room_with(survey, pool, |row| {
+        let capacity = open_report(row)?.capacity;
+        Some(used_bytes(row)?.saturating_sub(capacity.thick_bytes + capacity.reserved_bytes))
+    })
+}
+
+fn room_with(survey: &Survey<'_>, pool: &StoragePool, used_bytes: fn(&Row<'_>) -> Option<u64>) -> PoolRoom {
     let holding = survey.in_pool(pool.id).filter(|row| row.copies > 0);
     let devices = holding.clone().count() as u64;
     // An unavailable device that holds no copies has been replaced, and does not count.
@@ -105,15 +117,21 @@ pub(crate) fn room(survey: &Survey<'_>, pool: &StoragePool) -> PoolRoom {
         .filter(|row| row.is_fit)
         .filter_map(|row| Some(of_all(row, usable(row).saturating_sub(used_bytes(row)?))))
         .min();
-    let free_bytes = capacity_bytes.saturating_sub(data_bytes(survey, pool)).min(free.unwrap_or(capacity_bytes));
+    let free_bytes =
+        capacity_bytes.saturating_sub(counted_once(survey, pool, used_bytes)).min(free.unwrap_or(capacity_bytes));
     PoolRoom { capacity_bytes, free_bytes }
 }
 
-/// Bytes of data in the pool, each counted once.
+/// Bytes of data and of reservations in the pool, each counted once.
 pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    counted_once(survey, pool, used_bytes)
+}
+
+/// A figure that each device reports of its copies, for one copy of all groups.
+pub(crate) fn counted_once(survey: &Survey<'_>, pool: &StoragePool, bytes: fn(&Row<'_>) -> Option<u64>) -> u64 {
     let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
         let holding = survey.in_pool(pool.id).filter(|row| row.copies > row.new_copies && is_meant(row));
-        let known = holding.filter_map(|row| Some((row.copies - row.new_copies, used_bytes(row)?)));
+        let known = holding.filter_map(|row| Some((row.copies - row.new_copies, bytes(row)?)));
         let (copies, bytes) =
             known.fold((0_u64, 0_u128), |(copies, bytes), (own, used)| (copies + own, bytes + u128::from(used)));
         (bytes * u128::from(pool.pg_count)).checked_div(copies.into())
@@ -125,13 +143,15 @@ pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     u64::try_from(bytes.unwrap_or_default()).unwrap_or(u64::MAX)
 }
 
-/// Bytes of a device that hold data.
+/// Bytes of a device that hold data, or are reserved for thick volumes.
 fn used_bytes(row: &Row<'_>) -> Option<u64> {
-    open_report(row).map(|report| report.used_bytes.saturating_sub(report.freed_bytes))
+    open_report(row).map(|report| {
+        report.used_bytes.saturating_sub(report.freed_bytes).saturating_add(report.capacity.reserved_bytes)
+    })
 }
 
 /// A device that is not open has nothing to say of its room.
-fn open_report<'a>(row: &Row<'a>) -> Option<&'a DeviceReport> {
+pub(crate) fn open_report<'a>(row: &Row<'a>) -> Option<&'a DeviceReport> {
     row.report.filter(|report| report.used_bytes + report.free_bytes > 0)
 }
 

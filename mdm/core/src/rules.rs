@@ -111,6 +111,8 @@ pub const PROJECTS: u16 = RELEASE_0_3;
 pub const NVME: u16 = RELEASE_0_3;
 /// Volumes are replicated to other systems.
 pub const REPLICATION: u16 = RELEASE_0_3;
+/// Pools compress data, and volumes can be thick.
+pub const CAPACITY: u16 = RELEASE_0_3;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -174,6 +176,11 @@ impl Command {
             }
             Self::Admin(AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. })
             | Self::Daemon(DaemonCommand::DeviceGrown { .. }) => HARDWARE,
+            Self::Admin(
+                AdminCommand::AddThickVolume { .. }
+                | AdminCommand::SetThick { .. }
+                | AdminCommand::EstimateCompression { .. },
+            ) => CAPACITY,
             Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
             Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
             Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,

@@ -248,7 +248,15 @@ impl World {
         let request_id = self.next_request;
         self.next_request += 1;
         let at_s = self.skipped_s.wrapping_add(1_700_000_000 + self.log.len() as u64);
-        let entry = LogEntry { request_id, at_s, random: [self.log.len() as u8; 32], command, by, project };
+        let entry = LogEntry {
+            request_id,
+            at_s,
+            random: [self.log.len() as u8; 32],
+            command,
+            by,
+            project,
+            thick_room: Vec::new(),
+        };
         self.log.push(entry.clone());
         let before = self.state.clone();
         let applied = crate::apply(&mut self.state, &entry);

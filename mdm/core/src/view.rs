@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::Assessment;
+use mdm_api::capacity::PoolCapacity;
 use mdm_api::command::{
     Alert, ClusterView, DeviceView, Hardware, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView,
 };
@@ -15,6 +16,7 @@ use mdm_api::placement::CHUNK_BYTES;
 
 use crate::alerts::LeaderView;
 use crate::assessment::{Facts, Summary};
+use crate::capacity::reserved_bytes;
 use crate::healing::{healable_bytes, healing};
 use crate::nvme::paths::Paths;
 use crate::observed::Observed;
@@ -224,6 +226,7 @@ pub struct PoolCount {
     pub protection_domain: String,
     pub name: String,
     pub room: PoolRoom,
+    pub capacity: PoolCapacity,
 }
 
 /// The room of all storage pools.
@@ -232,7 +235,8 @@ pub fn pool_counts(state: &State, observed: &Observed) -> Vec<PoolCount> {
     let one = |pool: &StoragePool| {
         let domain = state.protection_domains().get(&pool.protection_domain);
         let protection_domain = domain.map_or_else(String::new, |domain| domain.name.clone());
-        PoolCount { protection_domain, name: pool.name.clone(), room: room(&survey, pool) }
+        let capacity = crate::capacity::of_pool(state, &survey, pool);
+        PoolCount { protection_domain, name: pool.name.clone(), room: room(&survey, pool), capacity }
     };
     state.storage_pools().values().map(one).collect()
 }
@@ -284,6 +288,7 @@ fn pool_view(
         healing: healing(survey, pool),
         healable_bytes: healable_bytes(survey, pool),
         comparison: state.comparison(pool.id).cloned(),
+        capacity: crate::capacity::of_pool(state, survey, pool),
     }
 }
 
@@ -348,7 +353,7 @@ fn missing(
         let too_few = |device: &DeviceId| u64::try_from(table.deficit(*device)).unwrap_or(0) / ONE;
         to_make += table.slots.keys().map(too_few).sum::<u64>();
     }
-    let chunks = data_bytes(survey, pool) / CHUNK_BYTES;
+    let chunks = data_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool)) / CHUNK_BYTES;
     let of_groups = |groups: u64| groups.saturating_mul(chunks).div_ceil(u64::from(pool.pg_count.max(1)));
     found.to_make += of_groups(to_make);
     found.awaited += of_groups(awaited);

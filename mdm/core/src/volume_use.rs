@@ -11,6 +11,7 @@ use mdm_api::command::VolumeUse;
 use mdm_api::control::LayerUse;
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::{DeviceId, SdsId, VtreeId};
+use mdm_api::model::Volume;
 
 use crate::observed::Observed;
 use crate::state::State;
@@ -82,6 +83,19 @@ fn subtract(totals: &mut BTreeMap<Layer, u128>, (layer, bytes): (Layer, u64)) {
     }
 }
 
+/// The other servers count the data of a disconnected one, unless it has the last copies.
+fn counted_totals<'a>(state: &State, observed: &'a Observed) -> Cow<'a, BTreeMap<Layer, u128>> {
+    let is_in_sync = |device: &DeviceId| state.pgs.holdings().get(device).is_some_and(|held| held.in_sync() > 0);
+    let away = state.sds().values().filter(|sds| !sds.connected && !state.devices_of(sds.id).iter().any(is_in_sync));
+    observed.layers().totals_without(away.map(|sds| sds.id))
+}
+
+/// What the layer that a volume writes to takes, with all copies and uncompressed.
+pub(crate) fn head_bytes(state: &State, observed: &Observed, volume: &Volume) -> u64 {
+    let bytes = counted_totals(state, observed).get(&(volume.vtree, volume.snap_seq)).copied();
+    u64::try_from(bytes.unwrap_or(0)).unwrap_or(u64::MAX)
+}
+
 /// What all volumes take that take something.
 pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
     // Of each branch, up to which layer volumes show it, the farthest last.
@@ -93,10 +107,7 @@ pub(crate) fn volume_use(state: &State, observed: &Observed) -> Vec<VolumeUse> {
         copies.push(u64::from(state.storage_pools().get(&volume.pool).map_or(1, |pool| pool.copies)).max(1));
     }
     shown.sort();
-    // The other servers count the data of a disconnected one, unless it has the last copies.
-    let is_in_sync = |device: &DeviceId| state.pgs.holdings().get(device).is_some_and(|held| held.in_sync() > 0);
-    let away = state.sds().values().filter(|sds| !sds.connected && !state.devices_of(sds.id).iter().any(is_in_sync));
-    let totals = observed.layers().totals_without(away.map(|sds| sds.id));
+    let totals = counted_totals(state, observed);
     let mut layers = totals.iter().peekable();
     for tree in shown.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
         let mut tree_bytes = 0;

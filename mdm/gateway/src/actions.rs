@@ -236,7 +236,20 @@ const ACTIONS: &[Action] = &[
             NAME,
             ("storage-pool", From::Text(&["storagePoolId"])),
             ("size", From::All(&["volumeSizeInGb", "volumeSizeInKb"], new_size)),
+            ("thick", From::All(&["volumeType"], thick)),
         ],
+    ),
+    act(
+        Volume,
+        "setVolumeType",
+        ("volume", "set-provisioning", "volume"),
+        &[("provisioning", From::All(&["volumeType"], provisioning))],
+    ),
+    act(
+        StoragePool,
+        "modifyCompressionMethod",
+        ("storage-pool", "set", "storage-pool"),
+        &[("compress", From::All(&["compressionMethod"], compress))],
     ),
     act(Volume, "setVolumeName", ("volume", "rename", "volume"), &[NEW_NAME]),
     act(Volume, "setVolumeSize", ("volume", "resize", "volume"), &[("size", From::All(&["sizeInGB"], larger_size))]),
@@ -448,6 +461,18 @@ fn retention(fields: &Fields) -> Result<Option<String>, Refusal> {
     Ok(minutes.map(|minutes| format!("+{}", minutes.min(LOCK_S_MAX) * 60)))
 }
 
+fn thick(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    word(fields, "volumeType", &[("ThinProvisioned", "false"), ("ThickProvisioned", "true")])
+}
+
+fn provisioning(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    required_word(fields, "volumeType", &[("ThinProvisioned", "thin"), ("ThickProvisioned", "thick")])
+}
+
+fn compress(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    required_word(fields, "compressionMethod", &[("None", "off"), ("Normal", "cold")])
+}
+
 /// Copies are made, or not for a while.
 fn rebuild(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let speed = if fields.flag("rebuildEnabled") { RebuildSpeed::Gentle } else { RebuildSpeed::Paused };
@@ -493,6 +518,12 @@ pub(crate) fn word(fields: &Fields, name: &str, words: &[(&str, &str)]) -> Resul
     known.map(|(_, ours)| vec![(*ours).to_owned()]).ok_or_else(unknown)
 }
 
+fn required_word(fields: &Fields, name: &str, words: &[(&str, &str)]) -> Result<Vec<String>, Refusal> {
+    Some(word(fields, name, words)?)
+        .filter(|found| !found.is_empty())
+        .ok_or_else(|| Refusal::malformed(format!("{name} is missing")))
+}
+
 /// A client, or nothing where all of them are meant.
 fn one_or_all(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let one = ["sdcId", "guid", "sdcGuid", "hostId"].iter().find_map(|name| fields.text(name));
@@ -505,13 +536,12 @@ fn one_or_all(fields: &Fields) -> Result<Vec<String>, Refusal> {
 
 /// Wishes that other systems grant, and this one does not: a field with any other value than these is refused.
 const ONLY: &[(Kind, &str, &str, &[&str], &str)] = &[
-    (Volume, "", "volumeType", &["ThinProvisioned"], "Every volume is thin"),
-    (Volume, "", "compressionMethod", &["None"], "Volumes are not compressed"),
-    (Volume, "migrateVTree", "volTypeConversion", &["NoConversion", "ThickToThin"], "Every volume is thin"),
-    (Volume, "migrateVTree", "compressionMethod", &["None"], "Volumes are not compressed"),
+    (Volume, "", "compressionMethod", &["None"], "Compression is a setting of the storage pool"),
+    (Volume, "migrateVTree", "volTypeConversion", &["NoConversion", "ThickToThin"], "Use setVolumeType"),
+    (Volume, "migrateVTree", "compressionMethod", &["None"], "Compression is a setting of the storage pool"),
     (ReplicationConsistencyGroup, "", "activityMode", &["Active"], "A new group is active"),
     (StoragePool, "", "dataLayout", &["MediumGranularity"], "Only one data layout is supported"),
-    (StoragePool, "", "compressionMethod", &["None"], "Volumes are not compressed"),
+    (StoragePool, "", "compressionMethod", &["None"], "Use modifyCompressionMethod once the pool exists"),
 ];
 
 /// A change that is to be made.
@@ -606,9 +636,14 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
     values.check(verb)?;
     let is_new = action.verb == "add";
     let change = match (verb.make)(&values)? {
-        Call::Change(AdminCommand::AddVolume { name, storage_pool, size_bytes, mut labels }) => {
+        Call::Change(
+            AdminCommand::AddVolume { name, storage_pool, size_bytes, mut labels }
+            | AdminCommand::AddThickVolume { name, storage_pool, size_bytes, mut labels },
+        ) => {
             labels.extend(rmcache(fields)?.into_iter().map(|value| (RMCACHE_LABEL.to_owned(), value)));
-            Change::Command(AdminCommand::AddVolume { name, storage_pool, size_bytes, labels })
+            Change::Command(
+                AdminCommand::AddVolume { name, storage_pool, size_bytes, labels }.thick_if(values.flag("thick")),
+            )
         }
         Call::Change(AdminCommand::AddSds { name, protection_domain, fault_set, addresses }) => {
             let roles = address_roles(fields)?;
@@ -638,6 +673,11 @@ pub fn plan(kind: Kind, id: Option<u64>, name: &str, fields: &Fields) -> Result<
 
 /// A note for the client about fields that it sent and that are ignored.
 pub fn note(action: &str, fields: &Fields) -> Option<String> {
+    if action == "migrateVTree"
+        && fields.text("volTypeConversion").is_some_and(|kind| kind.eq_ignore_ascii_case("ThickToThin"))
+    {
+        return Some("Ignored: volTypeConversion. A thick volume stays thick; use setVolumeType".to_owned());
+    }
     if !action.ends_with("IoPriorityPolicy") {
         return None;
     }
@@ -970,10 +1010,28 @@ mod tests {
     }
 
     #[test]
+    fn volumes_are_thick_and_pools_compress_by_the_words_of_powerflex() {
+        let add = |kind: &str| {
+            ask(Volume, None, "", &format!(r#"{{"name": "v", "volumeSizeInGb": "1", "volumeType": "{kind}"}}"#))
+        };
+        assert!(matches!(command(add("thickprovisioned")), AdminCommand::AddThickVolume { .. }));
+        assert!(matches!(command(add("ThinProvisioned")), AdminCommand::AddVolume { .. }));
+        assert!(add("Snapshot").is_err());
+        assert_eq!(ask(Volume, Some(7), "setVolumeType", "{}").unwrap_err().message, "volumeType is missing");
+        let set = command(ask(Volume, Some(7), "setVolumeType", r#"{"volumeType": "ThickProvisioned"}"#));
+        assert!(matches!(set, AdminCommand::SetThick { is_thick: true, .. }));
+        let set = command(ask(StoragePool, Some(7), "modifyCompressionMethod", r#"{"compressionMethod": "Normal"}"#));
+        assert!(matches!(
+            set,
+            AdminCommand::ConfigureStoragePool { compress: Some(mdm_api::capacity::Compress::Cold), .. }
+        ));
+    }
+
+    #[test]
     fn what_is_not_there_is_refused_in_words() {
-        let thick = r#"{"name": "v", "volumeSizeInGb": "1", "volumeType": "ThickProvisioned"}"#;
-        let refused = ask(Volume, None, "", thick).unwrap_err();
-        assert_eq!(refused.message, "Every volume is thin: volumeType cannot be ThickProvisioned");
+        let packed = r#"{"name": "v", "volumeSizeInGb": "1", "compressionMethod": "Normal"}"#;
+        let refused = ask(Volume, None, "", packed).unwrap_err();
+        assert_eq!(refused.message, "Compression is a setting of the storage pool: compressionMethod cannot be Normal");
         assert_eq!(
             ask(Volume, Some(7), "lockAutoSnapshot", "").unwrap_err().message,
             "Volume does not support lockAutoSnapshot here"

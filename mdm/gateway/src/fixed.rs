@@ -187,12 +187,6 @@ const ALL: &[Fixed] = &[
         Is::Yes,
         &[Set::Same("enableFragmentation"), Set::Other("disableFragmentation")],
     ),
-    settable(
-        StoragePool,
-        "compressionMethod",
-        Is::Text("None"),
-        &[Set::To("modifyCompressionMethod", "compressionMethod")],
-    ),
     settable(StoragePool, "sparePercentage", Is::Number(0), &[Set::To("setSparePercentage", "sparePercentage")]),
     settable(StoragePool, "rebalanceEnabled", Is::Yes, &[Set::To("setRebalanceEnabled", "rebalanceEnabled")]),
     settable(

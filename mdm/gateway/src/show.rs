@@ -1,5 +1,6 @@
 //! Objects as JSON, with the fields and links that ScaleIO's clients read.
 
+use mdm_api::capacity::Compress;
 use mdm_api::command::{Alert, DeviceView, SdcView, Severity, StoragePoolView, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::event::Event;
@@ -198,6 +199,7 @@ fn of_pool(view: &StoragePoolView) -> Value {
         "protectionDomainId": view.pool.protection_domain.to_string(),
         "mediaType": view.pool.media.word().to_uppercase(),
         "numOfCopies": view.pool.copies,
+        "compressionMethod": if view.pool.compression.compress == Compress::Cold { "Normal" } else { "None" },
         "capacityUsageState": usage,
     })
 }
@@ -292,7 +294,7 @@ fn of_volume(site: &Site<'_>, volume: &Volume) -> Value {
     let is_policy = |id: &PolicyId| site.snapshot_policies().any(|policy| policy.id == *id);
     json!({
         "name": volume.name,
-        "volumeType": if taken.is_some() { "Snapshot" } else { "ThinProvisioned" },
+        "volumeType": if taken.is_some() { "Snapshot" } else if volume.is_thick { "ThickProvisioned" } else { "ThinProvisioned" },
         "ancestorVolumeId": taken.map(|origin| origin.volume.to_string()),
         "consistencyGroupId": group_of(volume).map(hex),
         "accessModeLimit": if volume.is_read_only() { "ReadOnly" } else { "ReadWrite" },

@@ -31,6 +31,12 @@ struct Capacity {
     degraded: u64,
     failed: u64,
     to_rebuild: u64,
+    /// Raw: what thick volumes have reserved, and the part of it that is not written.
+    thick: u64,
+    reserved: u64,
+    /// Raw: compressed data, and what it would take uncompressed.
+    packed: u64,
+    unpacked: u64,
 }
 
 impl Capacity {
@@ -40,6 +46,11 @@ impl Capacity {
         let (room, promised) = (view.data_room(), promised / 1024);
         let capacity = room.capacity_bytes / 1024;
         let volumes = site.view.volumes.iter().filter(|volume| volume.pool == view.pool.id);
+        let raw = |bytes: u64| bytes / 1024 * u64::from(view.pool.copies);
+        self.thick += raw(view.capacity.thick_bytes);
+        self.reserved += raw(view.capacity.reserved_bytes);
+        self.packed += view.capacity.packed.bytes / 1024;
+        self.unpacked += view.capacity.packed.unpacked_bytes / 1024;
         self.total += total;
         self.used += used;
         self.net_free += room.free_bytes / 1024;
@@ -55,12 +66,20 @@ impl Capacity {
     }
 
     fn fields(&self) -> Value {
+        // ScaleIO counts a thick volume as used from the start.
+        let used = self.used + self.reserved;
+        let ratio = |plain: u64, stored: u64| (plain.max(1) as f64 / stored.max(1) as f64 * 100.0).round() / 100.0;
         json!({
             "maxCapacityInKb": self.total,
             "capacityLimitInKb": self.total,
-            "capacityInUseInKb": self.used,
-            "thinCapacityInUseInKb": self.used,
-            "unusedCapacityInKb": self.total.saturating_sub(self.used),
+            "capacityInUseInKb": used,
+            "thinCapacityInUseInKb": used.saturating_sub(self.thick),
+            "thickCapacityInUseInKb": self.thick,
+            "unusedCapacityInKb": self.total.saturating_sub(used),
+            "fglCompressedDataSizeInKb": self.packed,
+            "fglUncompressedDataSizeInKb": self.unpacked,
+            "compressedDataCompressionRatio": ratio(self.unpacked, self.packed),
+            "compressionRatio": ratio((self.used + self.unpacked).saturating_sub(self.packed), self.used),
             "capacityAvailableForVolumeAllocationInKb": self.net_free,
             "thinCapacityAllocatedInKb": self.promised * SCALEIO_COPIES,
             "thinCapacityAllocatedInKm": self.promised * SCALEIO_COPIES, // older clients ask for it by this name

@@ -58,6 +58,7 @@ fn volume(id: VolumeId, name: &str) -> Volume {
         labels: Default::default(),
         content_root: None,
         replica: None,
+        is_thick: false,
     }
 }
 
@@ -123,6 +124,7 @@ fn view() -> SystemView {
         comparing: None,
         media: Default::default(),
         discard_off: false,
+        compression: Default::default(),
     };
     let sdc = Sdc {
         id: SdcId(9),
@@ -181,6 +183,7 @@ fn view() -> SystemView {
             healing: None,
             healable_bytes: None,
             comparison: None,
+            capacity: Default::default(),
         }],
         sds: vec![sds],
         devices: vec![DeviceView { device, used_bytes: 20 << 30, problem: None, disk: None, hardware: None }],

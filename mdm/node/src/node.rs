@@ -142,6 +142,7 @@ impl Node {
             command: Command::CreateSystem(Box::new(create.clone())),
             by: None,
             project: None,
+            thick_room: Vec::new(),
         };
         mdm_core::apply(&mut state, &entry).result?;
         if create.join_token_hash != [0; 32] && state.log_rules() > 0 {

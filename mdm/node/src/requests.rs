@@ -379,7 +379,8 @@ impl Node {
         let random = blake3::derive_key("ashlar 2026 mdm entry random", &clock.seed);
         let by = purpose.key().and_then(|key| self.by(key.connection));
         let project = purpose.key().and_then(|key| self.scope(key)).map(str::to_owned);
-        let entry = LogEntry { request_id, at_s: clock.wall_s, random, command, by, project };
+        let thick_room = mdm_core::capacity::thick_room(&self.state, &self.observed, &command);
+        let entry = LogEntry { request_id, at_s: clock.wall_s, random, command, by, project, thick_room };
         let token = self.proposals.asked(purpose);
         self.raft_event(clock, mdm_raft::Event::Propose { token, command: encode(&entry) });
     }

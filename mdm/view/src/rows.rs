@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::advice::Healing;
 use mdm_api::audit::AuditLine;
+use mdm_api::capacity::Compress;
 use mdm_api::command::{DeviceView, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::disk::DiskLabel;
@@ -258,9 +259,25 @@ fn storage_pools(view: &SystemView) -> Vec<Row> {
             ("discard", json!(!p.pool.discard_off)),
             ("compared_s", p.comparison.as_ref().map_or(Value::Null, |last| json!(last.ended_s))),
             ("differences", p.comparison.as_ref().map_or(Value::Null, |last| json!(last.differences.len()))),
+            ("compress", json!(p.pool.compression.compress.word())),
+            ("pack_after", json!(mdm_api::text::span(p.pool.compression.pack_after_s))),
+            (
+                "saved_bytes",
+                unless_zero(p.capacity.packed.saved_bytes(), p.pool.compression.compress == Compress::Cold),
+            ),
+            ("packed_bytes", unless_zero(p.capacity.packed.bytes, false)),
+            ("unpacked_bytes", unless_zero(p.capacity.packed.unpacked_bytes, false)),
+            ("estimated_saving_bytes", json!(p.capacity.estimate.map(|estimate| estimate.saving_bytes))),
+            ("thick_bytes", unless_zero(p.capacity.thick_bytes, false)),
+            ("reserved_bytes", unless_zero(p.capacity.reserved_bytes, p.capacity.thick_bytes > 0)),
         ])
     });
     rows.collect()
+}
+
+/// A figure of a feature that is not in use stays out of the tables.
+fn unless_zero(bytes: u64, is_in_use: bool) -> Value {
+    json!((bytes > 0 || is_in_use).then_some(bytes))
 }
 
 /// How fast a pool makes copies, as `storage-pool list` has it: `paused until 2026-03-01 14:05 UTC`.
@@ -482,6 +499,7 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.push(("policies", policies_of(view, volume).map(|own| json!(own.policy.name)).collect()));
         row.0.push(("temporary_for_job", json!(volume.job.map(|job| job.to_string()))));
         row.0.push(("project", json!(volume.project)));
+        row.0.push(("provisioning", json!(if volume.is_thick { "thick" } else { "thin" })));
         row.0.push(("replication", json!(group_of(view, volume).map(|own| &own.group.name))));
         row
     });

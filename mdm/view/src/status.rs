@@ -180,9 +180,18 @@ fn space(view: &SystemView) -> String {
     let soonest = view.storage_pools.iter().filter_map(|pool| Some((pool.full_in_s?, &pool.pool.name))).min();
     let soonest =
         soonest.map(|(seconds, name)| format!(" At the present rate, pool {name} is full in {}.", span(seconds)));
+    let sum =
+        |bytes: fn(&StoragePoolView) -> u64| Some(view.storage_pools.iter().map(bytes).sum()).filter(|sum| *sum > 0);
+    let reserved = sum(|pool| pool.capacity.reserved_bytes)
+        .map(|bytes| format!(" Of that, {} are reserved for thick volumes.", size(bytes)));
+    let saved = sum(|pool| pool.capacity.packed.saved_bytes() / u64::from(pool.pool.copies))
+        .map(|bytes| format!(" Compression has made space for {}.", size(bytes)));
     match all {
         0 => "There are no devices yet.".to_owned(),
-        all => format!("{} of {} are used.{}", size(used), size(all), soonest.unwrap_or_default()),
+        all => {
+            let more = String::from_iter([reserved, saved, soonest].into_iter().flatten());
+            format!("{} of {} are used.{more}", size(used), size(all))
+        }
     }
 }
 

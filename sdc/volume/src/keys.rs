@@ -196,6 +196,7 @@ mod tests {
             labels: label.into_iter().map(|label| (KEY_LABEL.to_owned(), label.to_owned())).collect(),
             content_root: None,
             replica: None,
+            is_thick: false,
         }
     }
 

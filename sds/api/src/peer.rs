@@ -106,6 +106,8 @@ pub struct TermStart {
 pub struct CreditGrant {
     /// Allocation units.
     pub aus: u64,
+    /// Allocation units for writes to thick volumes, instead of `aus`.
+    pub thick_aus: u64,
     /// Bytes of journal.
     pub journal_bytes: u64,
 }

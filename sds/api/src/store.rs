@@ -173,6 +173,8 @@ pub struct LayerContent {
     pub checksums: Vec<u32>,
     /// The present blocks, ascending, cut into pieces of whole blocks anyhow; of lost ones [`crate::lost::MARK`].
     pub data: Vec<Bytes>,
+    /// The layer is compressed where it was captured, so a store that installs it compresses it too.
+    pub is_packed: bool,
 }
 
 impl LayerContent {

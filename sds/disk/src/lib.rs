@@ -36,6 +36,7 @@ mod inflight;
 mod operations;
 mod space_queue;
 mod transfer;
+mod turn;
 mod uring;
 mod watchdog;
 
@@ -52,6 +53,7 @@ pub use driven::drive;
 pub use geometry::Geometry;
 pub use inflight::{Health, Statistics};
 pub use open::{InspectedDevice, OpenError, create_file, create_sparse_file, inspect};
+pub use turn::TurnBudget;
 
 /// Where completions go: called from the device's threads, at times from two at once, with at least one completion. It
 /// must be short, must not block and must not call back into the device: push into the event loop's queue and wake it.

@@ -9,6 +9,7 @@ use sds_api::client::ClientReply;
 use sds_api::open::OpenRefusal;
 use sds_api::peer::{PeerBatch, PeerFrame};
 use sds_store::io::DiskRequest;
+use sds_store::pack::PackTask;
 
 use crate::event::KnownDevice;
 
@@ -55,6 +56,8 @@ pub enum Action {
         /// Not empty.
         requests: Vec<DiskRequest>,
     },
+    /// Run this beside the event loop; answer with [`crate::Event::Packed`].
+    Pack { device: DeviceId, task: Box<PackTask> },
     /// Keep this list for the next [`crate::Event::Boot`], in place of the one before. A list that is lost is found again in
     /// the map.
     SaveDeviceList(Vec<KnownDevice>),

@@ -70,6 +70,8 @@ pub(crate) struct Open {
     /// Of the clients' reads and writes that were led here.
     pub(crate) latency: Latency,
     pub(crate) fast_reads: FastReads,
+    /// The estimate of compression that it has begun last.
+    pub(crate) estimate: Option<mdm_api::capacity::Estimate>,
 }
 
 pub(crate) enum Stage {
@@ -447,7 +449,7 @@ impl Node {
         }
     }
 
-    fn release_held_requests(&mut self, device: DeviceId) {
+    pub(crate) fn release_held_requests(&mut self, device: DeviceId) {
         if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage)
             && open.store.is_holding()
         {
@@ -544,7 +546,8 @@ impl Node {
         let mut store = *store;
         store.follow_branches(branches);
         let (latency, fast_reads) = (Latency::default(), FastReads::default());
-        slot.stage = Stage::Open(Box::new(Open { store, facts, recovered, doubts, latency, fast_reads }));
+        slot.stage =
+            Stage::Open(Box::new(Open { store, facts, recovered, doubts, latency, fast_reads, estimate: None }));
         let text = format!("device {device} at {}: open, {}", slot.path, describe(verdict));
         let severity = if verdict == Verdict::Clean { Severity::Information } else { Severity::Warning };
         out.push(Action::notice(severity, text));
@@ -617,7 +620,7 @@ impl Node {
                     open.store.release_held(self.now, &mut self.outcomes);
                     works = true;
                 }
-                works |= !self.outcomes.is_empty();
+                works |= !self.outcomes.is_empty() || open.store.inner().is_sweeping();
                 self.queue_outcomes(device);
             }
         }

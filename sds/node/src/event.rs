@@ -14,6 +14,7 @@ use mdm_api::timing::Timing;
 use sds_api::client::ClientRequest;
 use sds_api::peer::{PeerBatch, PeerDecodeError, PeerFrame};
 use sds_store::io::{DiskDone, DiskError};
+use sds_store::pack::PackDone;
 
 use crate::action::CommandId;
 
@@ -95,6 +96,8 @@ pub enum Event {
         /// Which operations, and how.
         done: Vec<DiskDone>,
     },
+    /// The answer to [`crate::Action::Pack`].
+    Packed { device: DeviceId, done: Box<PackDone> },
     /// The device was found at another path than it was asked for at: comes before [`Event::DeviceOpened`].
     DeviceMoved { device: DeviceId, path: String },
     /// What is printed on the disk: comes before [`Event::DeviceOpened`].

@@ -25,6 +25,7 @@
 pub mod limits;
 
 mod action;
+mod capacity;
 mod clients;
 mod commands;
 mod comparisons;

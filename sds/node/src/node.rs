@@ -14,6 +14,7 @@ use sds_api::peer::PeerFrame;
 use sds_replica::{Context, Credits, FastWrites, Leases, RetainedBudget};
 
 use crate::action::Action;
+use crate::capacity::ThickVolumes;
 use crate::clients::Clients;
 use crate::commands::Commands;
 use crate::comparisons::Comparisons;
@@ -94,6 +95,7 @@ pub struct Node {
     last_event: Nanos,
     pub(crate) throttles: Throttles,
     pub(crate) shares: Shares,
+    pub(crate) thick: ThickVolumes,
     /// What the map last said of rehearsed failures.
     pub(crate) rehearsal: Option<u64>,
     pub(crate) has_fast_reads: bool,
@@ -139,6 +141,7 @@ impl Node {
             last_event: Nanos(0),
             throttles: Throttles::default(),
             shares: Shares::default(),
+            thick: ThickVolumes::default(),
             rehearsal: None,
             has_fast_reads: true,
             fast_writes: FastWrites::On,
@@ -176,6 +179,7 @@ impl Node {
             Event::Boot { devices } => self.boot(devices, out),
             Event::DeviceOpened { device, result } => self.device_opened(device, result, out),
             Event::Disk { device, done } => self.device_disk(device, done, out),
+            Event::Packed { device, done } => self.device_packed(device, done, out),
             Event::DeviceMoved { device, path } => self.device_moved(device, path, out),
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
             Event::DeviceIsRotational { device } => self.device_is_rotational(device),
@@ -274,6 +278,7 @@ impl Node {
         self.grow_devices(out);
         self.follow_media();
         self.follow_discard_settings(out);
+        self.follow_compression();
         self.register_when_ready(out);
         self.renew_shares();
         self.watch_room(out);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::LayerSet;
+use sds_api::open::CAPACITY_VERSION;
 use sds_api::peer::PeerMessage;
 use sds_api::store::{Request, Token};
 use sds_replica::{Event as ReplicaEvent, Replica};
@@ -111,8 +112,11 @@ impl Node {
     }
 
     /// To the replica on another device: of this server at once, else through its server.
-    fn send(&mut self, message: PeerMessage, is_commit: bool) {
+    fn send(&mut self, mut message: PeerMessage, is_commit: bool) {
         let Some(server) = self.map.device(message.to).map(|device| device.sds) else { return };
+        if message.body.is_extended() && self.peers.version(server).is_some_and(|version| version < CAPACITY_VERSION) {
+            message.body.drop_extension();
+        }
         if server == self.settings.sds {
             let (pg, device) = (message.pg, message.to);
             self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::Peer(message) });
@@ -146,6 +150,7 @@ impl Node {
                     self.touched.insert(device);
                 }
             }
+            Outcome::Pack(task) => out.push(Action::Pack { device, task }),
             Outcome::Replica { pg, token, result } => {
                 self.step_replica(pg, device, ReplicaEvent::Store { token, result }, out);
             }

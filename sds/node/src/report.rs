@@ -308,6 +308,7 @@ impl Node {
                 discard_problem: slot.discard_error.map(crate::discards::describe),
                 health: self.health_of(slot).map(Box::new),
                 latency: slot.open().map(|open| open.latency).unwrap_or_default(),
+                capacity: slot.open().map(crate::capacity::report).unwrap_or_default(),
                 layers: None,
             }
         };

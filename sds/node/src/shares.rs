@@ -6,6 +6,8 @@
 //! them; once free space is down to the reserve, new shares are empty. A share is a bound on what is under way, not an
 //! amount to be used up: what an acknowledgement sets free may be used again at once, so each must carry a share that
 //! knows of what it acknowledges.
+//!
+//! Space that thick volumes have reserved does not count as free. Their writes have a share of their own (I44).
 
 use std::collections::BTreeMap;
 
@@ -49,6 +51,7 @@ impl Node {
     /// Recomputes the shares from the free space and the current primaries.
     pub(crate) fn renew_shares(&mut self) {
         if !self.shares.is_current {
+            self.renew_reservations();
             self.find_primaries();
         }
         let devices: Vec<DeviceId> = self.shares.primaries.keys().copied().collect();
@@ -193,6 +196,7 @@ impl Fullness {
 
 /// True if a device is beyond the limit, even when its freed units are usable again.
 pub(crate) fn is_beyond(limit: Limit, space: &Space, primaries: u64) -> bool {
+    let space = space.without_reservations();
     space.aus_unused() + space.aus_quarantined < limit.free_units(space.aus_total, primaries)
         || space.records_free < limit.free_units(space.records_total, primaries)
 }
@@ -200,7 +204,7 @@ pub(crate) fn is_beyond(limit: Limit, space: &Space, primaries: u64) -> bool {
 /// True if a device may take one more chunk of a new copy now.
 pub(crate) fn takes_copies(space: &Space, primaries: u64) -> bool {
     !is_beyond(Limit::Copies, space, primaries)
-        && space.aus_free >= Limit::IncompleteCopies.free_units(space.aus_total, primaries)
+        && space.without_reservations().aus_free >= Limit::IncompleteCopies.free_units(space.aus_total, primaries)
 }
 
 /// True if the old share may have been too small for a write, and the new one is much larger. A primary that waits sends nothing that
@@ -209,15 +213,29 @@ fn ends_shortage(before: CreditGrant, now: CreditGrant) -> bool {
     let has_grown = |before: u64, now: u64, enough: u64| before < enough && (now >= enough || now > 2 * before);
     has_grown(before.journal_bytes, now.journal_bytes, SHARE_JOURNAL_MIN)
         || has_grown(before.aus, now.aus, SHARE_AUS_MIN)
+        || has_grown(before.thick_aus, now.thick_aus, SHARE_AUS_MIN)
 }
 
 /// What each of `primaries` may have under way.
 fn share(space: &Space, primaries: u64) -> CreditGrant {
-    // A unit may be the first of its chunk, and then takes a record too: as many units as there are records to be had.
-    let units = part(space.aus_total, space.aus_free, primaries, SHARE_AUS_MIN);
-    let records = part(space.records_total, space.records_free, primaries, SHARE_AUS_MIN);
+    let aus = units(&space.without_reservations(), primaries);
+    let thick_aus = if space.aus_thick + space.aus_owed == 0 {
+        aus
+    } else if space.covers_reservations() {
+        // Never empty. Freed units may be unusable until a checkpoint, and only a little is under way meanwhile.
+        (space.aus_free / primaries)
+            .clamp(SHARE_AUS_MIN, space::largest_share(space.aus_total, primaries, SHARE_AUS_MIN))
+    } else {
+        units(space, primaries)
+    };
     let journal_bytes = part(space.journal_total, space.journal_free, primaries, SHARE_JOURNAL_MIN);
-    CreditGrant { aus: units.min(records), journal_bytes }
+    CreditGrant { aus, thick_aus, journal_bytes }
+}
+
+/// A unit may be the first of its chunk, and then takes a record too: as many units as there are records to be had.
+fn units(space: &Space, primaries: u64) -> u64 {
+    let records = part(space.records_total, space.records_free, primaries, SHARE_AUS_MIN);
+    part(space.aus_total, space.aus_free, primaries, SHARE_AUS_MIN).min(records)
 }
 
 /// What the saved state of each of `groups` may take, so that there is always room for all of them. A store takes none that is longer

@@ -23,6 +23,7 @@ use sds_store::event::Event;
 use sds_store::io::{DiskDone, DiskError, DiskRequest, OpId};
 use sds_store::layout::Geometry;
 use sds_store::limits::REMOVE_LAYERS_MAX;
+use sds_store::pack::{PackDone, PackTask};
 use sds_store::store::Store;
 
 use crate::limits::CAPTURES_MAX;
@@ -33,6 +34,8 @@ use crate::translate;
 pub(crate) enum Outcome {
     /// To be carried out by the device.
     Disk(DiskRequest),
+    /// To be run beside the event loop.
+    Pack(Box<PackTask>),
     /// For a replica.
     Replica { pg: PgId, token: Token, result: Result<StoreDone, sds_replica::StoreError> },
     /// The store wants the replica's state.
@@ -176,6 +179,15 @@ impl OpenStore {
         self.store.space()
     }
 
+    /// For settings and figures, which leave nothing to keep track of here.
+    pub(crate) fn inner(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn inner_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
     /// For [`crate::fast_reads`], which leave nothing to keep track of here.
     pub(crate) fn for_fast_reads(&mut self) -> Option<&mut Store> {
         (!self.failed).then_some(&mut self.store)
@@ -222,6 +234,10 @@ impl OpenStore {
 
     pub(crate) fn disk(&mut self, now: Nanos, done: DiskDone, out: &mut Vec<Outcome>) {
         self.step(now, Event::Disk(done), out);
+    }
+
+    pub(crate) fn packed(&mut self, now: Nanos, done: Box<PackDone>, out: &mut Vec<Outcome>) {
+        self.step(now, Event::Packed(done), out);
     }
 
     pub(crate) fn tick(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
@@ -501,6 +517,7 @@ impl OpenStore {
         for output in outputs.drain(..) {
             match output {
                 Action::Disk(request) => out.push(Outcome::Disk(request)),
+                Action::Pack(task) => out.push(Outcome::Pack(task)),
                 // One that waits for room is answer enough.
                 Action::WantState { pg } if self.holds_state(pg) => {}
                 Action::WantState { pg } => out.push(Outcome::WantState(pg)),
@@ -598,7 +615,7 @@ impl OpenStore {
             // Nothing happened: it waits, in its place, until there is room.
             (
                 Purpose::Durable { pg, token, kept: Some(request), .. },
-                StoreError::NoJournalSpace | StoreError::NoSpace,
+                StoreError::NoJournalSpace | StoreError::NoSpace | StoreError::Compressing,
             ) => {
                 self.held.entry(pg).or_default().push_front((token, request));
             }

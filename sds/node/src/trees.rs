@@ -58,6 +58,7 @@ struct Known {
     head: SnapSeq,
     /// It has to do with snapshots.
     has_layers: bool,
+    is_thick: bool,
 }
 
 impl Known {
@@ -65,6 +66,7 @@ impl Known {
         Self {
             vtree: volume.vtree,
             head: volume.snap_seq,
+            is_thick: volume.is_thick,
             has_layers: volume.snap_seq != SnapSeq(0) || !volume.ancestors.is_empty(),
         }
     }
@@ -81,6 +83,7 @@ impl Node {
             let keys = delta.changed.iter().map(MapObject::key).chain(delta.removed.iter().copied());
             keys.filter_map(|key| if let MapKey::Volume(id) = key { Some(id) } else { None }).collect()
         };
+        self.follow_thick_volumes(&changed);
         let (mut left, mut has_lost, mut has_layers, mut is_held) = (Vec::new(), is_new, is_new, false);
         let mut trees = BTreeSet::new();
         for id in changed {
@@ -101,6 +104,8 @@ impl Node {
             is_held |= volume.cut.is_some();
             let is_moved = |before: &Known| before.vtree != now.vtree;
             has_lost |= before.as_ref().is_some_and(is_moved);
+            // The older layers of a thick volume are merged into its newest one.
+            has_lost |= now.is_thick && now.has_layers && before.is_some_and(|before| !before.is_thick);
             // Of one that was moved nothing is under way.
             if let Some(before) = before.filter(|before| before.head != now.head && !is_moved(before)) {
                 has_lost |= !volume.shows(before.head);

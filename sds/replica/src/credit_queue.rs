@@ -77,6 +77,7 @@ impl Replica {
         let Some(leader) = self.leader.as_ref().filter(|leader| leader.credit_wait.is_some()) else { return false };
         let Some(request) = leader.ready.front().and_then(|id| leader.requests.get(id)) else { return false };
         let Work::Change(change) = &request.work else { return false };
-        self.check_credit(context, change.credit_needed(request.blocks), self.ticket()) == CreditCheck::Enough
+        let needed = context.credits.charge(request.layer, change.credit_needed(request.blocks));
+        self.check_credit(context, needed, self.ticket()) == CreditCheck::Enough
     }
 }

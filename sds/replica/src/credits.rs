@@ -5,14 +5,17 @@
 //! at most free minus reserve) and sets them here; replicas carry them to primaries with every acknowledgement, and
 //! primaries keep account of what is under way, over all groups of a pair of devices.
 //!
+//! Writes to thick volumes use a share of their own, which lasts when the share for the others is used up (I44).
+//!
 //! Writes that find too little wait in the account's queue, oldest first (`credit_queue`).
 //!
 //! Always true: `under_way` of a pair is the sum of what the replicas of its primary device reserved and did not return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::ids::{DeviceId, PgId};
-use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange};
+use mdm_api::epoch::SnapSeq;
+use mdm_api::ids::{DeviceId, PgId, VtreeId};
+use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::CreditGrant;
 
@@ -31,7 +34,7 @@ pub(crate) fn write_cost(blocks: Option<BlockRange>) -> CreditGrant {
     let touched = |range: BlockRange| u64::from((range.end() - 1) / AU_BLOCKS - range.first() / AU_BLOCKS + 1);
     let payload = blocks.map_or(0, BlockRange::bytes);
     // Headers are shorter than a block (const-checked in `limits`), and payloads whole blocks; one more for the frame.
-    CreditGrant { aus: blocks.map_or(0, touched), journal_bytes: (2 * BLOCK_BYTES + payload) as u64 }
+    CreditGrant { aus: blocks.map_or(0, touched), thick_aus: 0, journal_bytes: (2 * BLOCK_BYTES + payload) as u64 }
 }
 
 /// The credit that must be free before a client's change is ordered. A unit of each share is left to merges of layers, which make
@@ -91,17 +94,25 @@ struct Account {
 }
 
 fn sum(one: CreditGrant, other: CreditGrant) -> CreditGrant {
-    CreditGrant { aus: one.aus + other.aus, journal_bytes: one.journal_bytes + other.journal_bytes }
+    CreditGrant {
+        aus: one.aus + other.aus,
+        thick_aus: one.thick_aus + other.thick_aus,
+        journal_bytes: one.journal_bytes + other.journal_bytes,
+    }
 }
 
 impl Account {
     fn covers(&self, amount: CreditGrant) -> bool {
-        amount.aus <= self.granted.aus && amount.journal_bytes <= self.granted.journal_bytes
+        amount.aus <= self.granted.aus
+            && amount.thick_aus <= self.granted.thick_aus
+            && amount.journal_bytes <= self.granted.journal_bytes
     }
 
     /// `taken` is what is under way, and what older writes need.
     fn check(&self, taken: CreditGrant, needed: CreditGrant) -> CreditCheck {
-        if needed.aus > self.granted.aus && self.under_way.aus == 0 {
+        if needed.aus > self.granted.aus && self.under_way.aus == 0
+            || needed.thick_aus > self.granted.thick_aus && self.under_way.thick_aus == 0
+        {
             CreditCheck::NoSpace
         } else if self.covers(sum(taken, needed)) {
             CreditCheck::Enough
@@ -139,11 +150,27 @@ pub struct Credits {
     states: BTreeMap<DeviceId, usize>,
     /// Accounts that have waiters, and may have more room than when those looked.
     changed: BTreeSet<(DeviceId, DeviceId)>,
+    /// The layers that thick volumes write to.
+    thick: BTreeSet<(VtreeId, SnapSeq)>,
     /// For metrics.
     pub waits: CreditWaits,
 }
 
 impl Credits {
+    /// Set by the server, from its map.
+    pub fn set_thick(&mut self, layers: BTreeSet<(VtreeId, SnapSeq)>) {
+        self.thick = layers;
+    }
+
+    pub(crate) fn is_thick(&self, layer: LayerKey) -> bool {
+        self.thick.contains(&(layer.chunk.vtree, layer.snap_seq))
+    }
+
+    /// The cost of a write to this layer, in the share that pays for it.
+    pub(crate) fn charge(&self, layer: LayerKey, cost: CreditGrant) -> CreditGrant {
+        if self.is_thick(layer) { CreditGrant { aus: 0, thick_aus: cost.aus, ..cost } } else { cost }
+    }
+
     /// Set by the server: what `granter`, a device of this server, lets `primary` have under way. Also for primaries of
     /// this server, the granter itself included.
     pub fn set_share(&mut self, granter: DeviceId, primary: DeviceId, share: CreditGrant) {
@@ -244,9 +271,12 @@ impl Credits {
     /// Counts it as under way no more.
     pub fn release(&mut self, primary: DeviceId, member: DeviceId, cost: CreditGrant) {
         self.change(primary, member, |Account { under_way, .. }| {
-            let is_reserved = under_way.aus >= cost.aus && under_way.journal_bytes >= cost.journal_bytes;
+            let is_reserved = under_way.aus >= cost.aus
+                && under_way.thick_aus >= cost.thick_aus
+                && under_way.journal_bytes >= cost.journal_bytes;
             assert!(is_reserved, "I24: more returned than was reserved");
             under_way.aus -= cost.aus;
+            under_way.thick_aus -= cost.thick_aus;
             under_way.journal_bytes -= cost.journal_bytes;
         });
     }
@@ -265,23 +295,26 @@ mod tests {
     fn what_is_under_way_never_exceeds_the_grant() {
         let (primary, member) = (DeviceId(1), DeviceId(2));
         let mut credits = Credits::default();
-        let one = CreditGrant { aus: 1, journal_bytes: 100 };
+        let one = CreditGrant { aus: 1, journal_bytes: 100, thick_aus: 0 };
         assert_eq!(credits.check(primary, member, one), CreditCheck::NoSpace);
-        credits.granted(primary, member, CreditGrant { aus: 1, journal_bytes: 150 });
+        credits.granted(primary, member, CreditGrant { aus: 1, journal_bytes: 150, thick_aus: 0 });
         assert_eq!(credits.check(primary, member, one), CreditCheck::Enough);
         credits.reserve(primary, member, one);
         assert_eq!(credits.check(primary, member, one), CreditCheck::Wait);
-        assert_eq!(credits.check(primary, member, CreditGrant { aus: 0, journal_bytes: 51 }), CreditCheck::Wait);
+        assert_eq!(
+            credits.check(primary, member, CreditGrant { aus: 0, journal_bytes: 51, thick_aus: 0 }),
+            CreditCheck::Wait
+        );
         credits.release(primary, member, one);
         assert_eq!(credits.under_way(primary, member), CreditGrant::default());
-        credits.granted(primary, member, CreditGrant { aus: 0, journal_bytes: 150 });
+        credits.granted(primary, member, CreditGrant { aus: 0, journal_bytes: 150, thick_aus: 0 });
         assert_eq!(credits.check(primary, member, one), CreditCheck::NoSpace);
     }
 
     const PRIMARY: DeviceId = DeviceId(1);
 
     fn bytes(journal_bytes: u64) -> CreditGrant {
-        CreditGrant { aus: 0, journal_bytes }
+        CreditGrant { aus: 0, journal_bytes, thick_aus: 0 }
     }
 
     /// An account with a grant of 100, of which 90 are under way, and a queue with these needs.

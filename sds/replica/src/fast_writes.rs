@@ -119,7 +119,8 @@ impl Replica {
             return None;
         }
         let status = self.sessions.check(&identity, cx.context.credits.state_bytes(self.me.device));
-        let credit = self.check_credit(cx.context, credit_needed(Some(blocks)), Ticket::LAST);
+        let needed = cx.context.credits.charge(layer, credit_needed(Some(blocks)));
+        let credit = self.check_credit(cx.context, needed, Ticket::LAST);
         let is_fast = path.requires(Condition::MayOrder, self.may_order())
             && path.requires(Condition::New, status == RequestStatus::New)
             && path.requires(Condition::HasCredit, credit == CreditCheck::Enough)

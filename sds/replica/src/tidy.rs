@@ -233,8 +233,14 @@ impl Replica {
         let (StoreDone::Maps { present, zeroed }, Some(merge)) = (done, self.merge_under(lock)) else { return };
         merge.maps[at] = Some((*present, *zeroed));
         let [Some(older), Some(newer)] = merge.maps else { return };
-        let up =
-            if merge.is_fold { Some(false) } else { direction(older, newer, merge.is_head && merge.layers.len() == 2) };
+        let up = if merge.is_fold {
+            Some(false)
+        } else if cx.context.credits.is_thick(merge.layers[1]) {
+            // The space in the newer layer is reserved anyway, so each unit of the older one is a gain.
+            Some(true)
+        } else {
+            direction(older, newer, merge.is_head && merge.layers.len() == 2)
+        };
         let Some(up) = up else {
             merge.layers.truncate(1);
             return self.end_merge(cx, false);
@@ -298,11 +304,9 @@ impl Replica {
             };
             let is_write = matches!(entry, EntryBody::Write { .. });
             let cost = write_cost(changed.map(|(_, blocks)| blocks).filter(|_| is_write));
-            let credit = if changed.is_some() {
-                self.check_credit(cx.context, cost, Ticket::FIRST)
-            } else {
-                CreditCheck::Enough
-            };
+            let credit = changed.map_or(CreditCheck::Enough, |(layer, _)| {
+                self.check_credit(cx.context, cx.context.credits.charge(layer, cost), Ticket::FIRST)
+            });
             if credit == CreditCheck::NoSpace {
                 // Where a full device has room for one more unit, each makes room for the next.
                 match (by_unit(&entry), self.merge()) {

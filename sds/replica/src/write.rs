@@ -227,7 +227,8 @@ impl Replica {
                 continue;
             };
             let Work::Change(change) = &request.work else { break };
-            let (identity, needed) = (change.identity, change.credit_needed(request.blocks));
+            let (identity, needed) =
+                (change.identity, cx.context.credits.charge(request.layer, change.credit_needed(request.blocks)));
             let (chunk, blocks, miscompares) =
                 (request.layer.chunk, request.blocks, change.miscompares(request.offset));
             if !self.is_new(cx, id, &identity) {
@@ -285,9 +286,9 @@ impl Replica {
         if let Some(identity) = &entry.identity {
             self.sessions.record(identity, seq);
         }
-        if matches!(entry.body, EntryBody::Write { .. } | EntryBody::Zero { .. }) {
+        if let EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } = entry.body {
             // Others live off the share of the journal that is kept for them.
-            let (own, cost) = (self.me.device, cost(&entry));
+            let (own, cost) = (self.me.device, cx.context.credits.charge(layer, cost(&entry)));
             for member in self.required_others() {
                 cx.context.credits.reserve(own, member, cost);
                 if let Some(member) = self.lead().members.get_mut(&member) {

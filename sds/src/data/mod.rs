@@ -5,6 +5,7 @@ mod alarm;
 mod client;
 mod handshake;
 mod links;
+mod packing;
 mod paths;
 mod places;
 mod protect;
@@ -25,6 +26,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::recollection::Recollection;
 use sds_api::open::{OpenMessage, PeerLink};
 use sds_api::peer::EncodedPeer;
+use sds_disk::TurnBudget;
 use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, Node, Severity, Stats};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -154,7 +156,7 @@ impl EventLoop {
         stop: &mut oneshot::Receiver<()>,
         drain_until: &mut Option<Nanos>,
     ) -> anyhow::Result<()> {
-        let mut is_idle = self.shared.is_empty() && self.inbox.is_empty();
+        let mut is_idle = self.shared.is_empty() && self.inbox.is_empty() && self.completions.is_empty();
         if is_idle {
             let deadline = self.shared.node.borrow().next_deadline().min(self.next_heartbeat).min(self.next_stats);
             // An alarm that is overdue rings without a look at sockets and disks. A server short of CPU time would only run timers.
@@ -200,18 +202,26 @@ impl EventLoop {
         Ok(())
     }
 
-    fn run_once(&mut self) {
-        let mut completions = std::mem::take(&mut self.completions);
-        self.inbox.take(&mut completions);
-        for completions in completions.drain(..) {
-            if let Some((event, gone)) = self.disks.completed(completions) {
-                self.step(event);
-                if let Some(event) = gone {
-                    self.step(event);
-                }
-            }
+    /// What is beyond the budget of a turn stays for the next one, in its order.
+    fn take_completions(&mut self) {
+        let (mut all, mut budget) = (std::mem::take(&mut self.completions), TurnBudget::default());
+        if all.is_empty() {
+            self.inbox.take(&mut all);
         }
-        self.completions = completions;
+        all.retain_mut(|batch| {
+            let later = budget.split_off(&mut batch.done);
+            let done = std::mem::replace(&mut batch.done, later);
+            let taken = Some(Completions { done, ..*batch }).filter(|taken| !taken.done.is_empty());
+            if let Some((event, gone)) = taken.and_then(|taken| self.disks.completed(taken)) {
+                [event].into_iter().chain(gone).for_each(|event| self.step(event));
+            }
+            !batch.done.is_empty()
+        });
+        self.completions = all;
+    }
+
+    fn run_once(&mut self) {
+        self.take_completions();
         let mut events = std::mem::take(&mut self.events);
         self.shared.take(&mut events);
         for event in events.drain(..) {
@@ -275,6 +285,7 @@ impl EventLoop {
             Action::OpenDevice { device, path } => self.disks.open(device, path, shared.node.borrow().new_disk(device)),
             Action::CloseDevice { device } => self.disks.close(device),
             Action::Disk { device, requests } => self.disks.queue(device, requests),
+            Action::Pack { device, task } => drop(tokio::task::spawn_local(packing::run(shared.clone(), device, task))),
             Action::SaveDeviceList(list) => {
                 self.wiring.devices.send_replace(list);
             }

@@ -9,7 +9,7 @@ use mdm_api::epoch::Revision;
 use mdm_api::ids::{SdsId, SystemId};
 use mdm_api::model::Transport;
 use sds_node::{Event, Node};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::client::Client;
 use super::links::Links;
@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     /// The revision of the map that connections were last compared with, and what it wants of them.
     pub(crate) transport: Cell<(Revision, Option<Transport>)>,
     pub(crate) tls: Tls,
+    /// Limits the compression tasks that run at once.
+    pub(crate) packing: Semaphore,
 }
 
 impl Shared {
@@ -59,6 +61,7 @@ impl Shared {
             places,
             transport: Cell::default(),
             tls,
+            packing: Semaphore::new(super::packing::THREADS),
         })
     }
 

@@ -11,6 +11,7 @@ use sds_api::store::{LayerContent, Token};
 
 use crate::error::{BlockError, StoreError};
 use crate::io::{DiskError, DiskRequest};
+use crate::pack::PackTask;
 
 /// A run of blocks of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +77,8 @@ pub enum Answer {
 pub enum Action {
     /// Carry this out and report with [`crate::event::Event::Disk`].
     Disk(DiskRequest),
+    /// Run this, on any thread, and report with [`crate::event::Event::Packed`].
+    Pack(Box<PackTask>),
     /// A request is answered.
     Done {
         token: Token,
@@ -101,7 +104,7 @@ pub enum Action {
     },
 }
 
-/// What a scrub found damaged, apart from data.
+/// What was found damaged, apart from data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// A copy of the super block: all are written again.
@@ -113,4 +116,7 @@ pub enum Damage {
     /// A frame of the journal that is still needed: what it holds is applied or written again.
     #[error("the journal is damaged: rewriting its contents")]
     Journal,
+    /// Data that was compressed did not decompress to the original. It stays as it is.
+    #[error("compressed data failed its check and was not stored: test the memory of this host")]
+    Codec,
 }

@@ -14,7 +14,7 @@ use crate::frames::Item;
 use crate::journal::record::{COMMIT_BYTES, Record, encode_entry};
 use crate::journal::{Journal, Purpose};
 use crate::layer::{Pending, units_of};
-use crate::limits::{COMMIT_MARK_DELAY_MS, STATE_BYTES_MAX, STATES_SHARE};
+use crate::limits::{COMMIT_MARK_DELAY_MS, COPIES_KEEP, STATE_BYTES_MAX, STATES_SHARE};
 use crate::pg::{LogEntry, Pg};
 use crate::store::Store;
 use sds_api::store::Token;
@@ -102,6 +102,9 @@ impl Store {
         }
         let layer = self.layers.get_mut(&key).expect("it was just there");
         let wanted = if needs_room && !is_direct { layer.units_wanted(blocks) } else { 0 };
+        if needs_room {
+            self.reservations.count(layer, layer.thick_units | units_of(blocks));
+        }
         let active = layer.active_mut();
         active.pending.push_back(Pending { seq: entry.version.seq, blocks, is_zero: !needs_room });
         active.reserved |= wanted;
@@ -181,7 +184,10 @@ impl Store {
         // them, which may free some (I24).
         let waiting = if may_wait { self.layers.free_waiting() } else { 0 };
         let records = self.layers.free_slots() + waiting;
-        if new_layers.len() as u64 > records || (units > 0 && units > self.units.available()) {
+        // A large write needs fresh units even where it overwrites. It leaves the reserved ones to writes that need them (I44).
+        let is_sparing = may_be_direct && !self.reservations.is_empty();
+        let kept = if is_sparing { self.reservations.owed_units() + self.units.total() / COPIES_KEEP } else { 0 };
+        if new_layers.len() as u64 > records || (units > 0 && units + kept > self.units.available()) {
             return Err(StoreError::NoSpace);
         }
         Ok(())

@@ -20,6 +20,7 @@ use crate::action::Action;
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::journal::record::NO_AU;
+use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
@@ -263,7 +264,11 @@ impl Store {
             "nothing newer is written to what is taken"
         );
         let is_pinned = |au: usize| aus[au] != NO_AU && pins & 1 << au != 0;
-        let moved = (0..CHUNK_AUS).filter(|au| needed & 1 << au != 0 && is_pinned(*au)).count() as u64;
+        // Nobody has reserved a unit for the repair of a cold block.
+        let promised = layer.active().filter(|_| layer.pack().is_some()).map_or(u16::MAX, |active| active.reserved);
+        let is_unpacked = |au: usize| aus[au] == NO_AU && promised & 1 << au == 0;
+        let moved =
+            (0..CHUNK_AUS).filter(|au| needed & 1 << au != 0 && (is_pinned(*au) || is_unpacked(*au))).count() as u64;
         if moved > self.units.available() {
             return false; // The units that are left are promised to entries (I24).
         }
@@ -286,7 +291,7 @@ impl Store {
 
     /// What stays of a unit that must not be overwritten moves with what is written.
     fn move_remaining(&self, job: &mut Job, au: usize, unit: u32) {
-        let present = self.layers.at(job.slot).map_or(BlockMap::EMPTY, |layer| layer.present);
+        let present = self.layers.at(job.slot).map_or(BlockMap::EMPTY, Layer::plain);
         let (Some(checksums), lost) = (self.checksum_cache.get(job.slot), self.checksum_cache.lost(job.slot)) else {
             return;
         };
@@ -385,8 +390,10 @@ impl Store {
         // Once the tail reaches this position, a replay sees no record of these units; it cannot get there while the job's
         // entries are needed. Records in flight, including second copies of the entries, lie before the bound.
         let (head, until) = (self.journal.head(), self.journal.bound());
-        self.change_units(&job, until);
-        self.change_blocks(&job, until);
+        self.count_packs(job.slot, |store| {
+            store.change_units(&job, until);
+            store.change_blocks(&job, until);
+        });
         let layer = self.layers.at_mut(job.slot).expect("a busy layer stays");
         layer.changes = layer.changes.wrapping_add(1);
         if let Some(version) = job.version {
@@ -463,9 +470,15 @@ impl Store {
                 }
             }
         }
-        layer.set_zeroed(zeroed);
+        let mut pack = layer.take_pack();
+        if let Some(pack) = &mut pack {
+            job.targets.iter().for_each(|target| pack.cold.remove(target.block));
+            pack.release_unneeded(|unit| self.units.quarantine(unit, until));
+        }
+        layer.set_extras(zeroed, pack);
+        let plain = layer.plain();
         for au in 0..CHUNK_AUS {
-            if layer.aus[au] != NO_AU && !layer.present.touches_au(au) {
+            if layer.aus[au] != NO_AU && !plain.touches_au(au) {
                 self.units.quarantine(layer.aus[au], until);
                 layer.aus[au] = NO_AU;
                 layer.active_mut().unpin(au);

@@ -86,6 +86,7 @@ impl Store {
             || passes
             || self.scrub.rewrites
             || self.has_pages_ahead
+            || self.super_block.has_packs && !self.packer.is_format_durable
             || self.growth.is_some()
             || self.meta.dirty_pages() >= DIRTY_PAGES_MAX
             || !self.verdict_changes.is_empty()
@@ -208,6 +209,7 @@ impl Store {
         let checkpoint = self.checkpoint.take().expect("it has just ended");
         self.counters.checkpoints += 1;
         self.has_pages_ahead = false;
+        self.packer.is_format_durable = checkpoint.super_block.has_packs;
         if let Some(grown) = self.growth.take_if(|grown| *grown == checkpoint.super_block.geometry) {
             self.super_block.geometry = grown;
             self.units.grow(grown.au_count);

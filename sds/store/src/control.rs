@@ -95,6 +95,8 @@ impl Store {
 
     /// Promises to a layer exactly the units that its pending writes still need.
     pub(crate) fn refresh_reservation(&mut self, key: LayerKey) {
+        let Some(layer) = self.layers.get_mut(&key) else { return };
+        self.reservations.recount(layer);
         let Some(layer) = self.layers.get(&key) else { return };
         if layer.active().is_none() || self.pgs.get(&layer.pg()).is_none() {
             return;
@@ -127,6 +129,7 @@ impl Store {
         self.admit_replacement()?;
         self.admit_control(pg, bytes, Purpose::Control)?;
         let through = self.pgs.get(&pg).map_or(Seq(0), |pg| pg.committed);
+        layers.iter().for_each(|layer| self.packer.cancel(*layer));
         let record = Record::RemoveLayers { pg, through, layers: layers.clone() };
         self.add_control(Bytes::new(), bytes, &record, Control::Remove { token, pg, through, layers });
         Ok(None)
@@ -230,7 +233,7 @@ impl Store {
             for au in layer.units() {
                 self.units.quarantine(au, lsn + 1);
             }
-            layer.clear();
+            self.count_packs(slot, |store| store.layers.at_mut(slot).into_iter().for_each(Layer::clear));
             self.checksum_cache.clear(slot);
             self.touch(slot);
         }
@@ -363,6 +366,6 @@ impl Store {
         let quarantined = self.units.quarantined();
         let available = self.units.available();
         let is_much = available < self.units.total() / 8 || quarantined > available / 2;
-        quarantined > 0 && (is_much || self.is_idle() || self.is_draining())
+        quarantined > 0 && (is_much || self.is_idle() && !self.packer.has_job() || self.is_draining())
     }
 }

@@ -13,6 +13,16 @@ pub struct Space {
     pub aus_discarding: u64,
     /// Units promised to entries in the journal that are not applied yet.
     pub aus_reserved: u64,
+    /// Units that hold packs.
+    pub aus_packed: u64,
+    /// Units that the data in them would take uncompressed.
+    pub aus_unpacked: u64,
+    /// Units that thick volumes have written of their reservations.
+    pub aus_thick: u64,
+    /// The rest of their reservations. These units are among the free ones.
+    pub aus_owed: u64,
+    /// The same for records.
+    pub records_owed: u64,
     /// Chunk records (one for each layer of each chunk).
     pub records_total: u64,
     /// Records without a layer.
@@ -27,6 +37,25 @@ impl Space {
     /// Units that hold nothing, as users count them.
     pub fn aus_unused(&self) -> u64 {
         self.aus_free + self.aus_discarding
+    }
+
+    /// True if thick volumes can write all that they have reserved (I44).
+    pub fn covers_reservations(&self) -> bool {
+        self.aus_unused() + self.aus_quarantined >= self.aus_owed && self.records_free >= self.records_owed
+    }
+
+    /// What is left for thin volumes and for copies.
+    #[must_use]
+    pub fn without_reservations(&self) -> Self {
+        let beyond_free = self.aus_owed.saturating_sub(self.aus_free);
+        Self {
+            aus_free: self.aus_free.saturating_sub(self.aus_owed),
+            aus_quarantined: self.aus_quarantined.saturating_sub(beyond_free),
+            records_free: self.records_free.saturating_sub(self.records_owed),
+            aus_owed: 0,
+            records_owed: 0,
+            ..*self
+        }
     }
 }
 
@@ -68,6 +97,10 @@ pub struct Counters {
     pub bad_blocks: u64,
     /// Blocks repaired.
     pub repairs: u64,
+    /// Layers that were compressed in memory, whatever came of it.
+    pub compressed_layers: u64,
+    /// Packs that were installed.
+    pub packs: u64,
     /// Bytes of free space that were discarded.
     pub discarded_bytes: u64,
     /// Bytes that scrubs have read.

@@ -17,6 +17,9 @@ pub enum StoreError {
     /// No allocation units or chunk records are left for it; nothing happened.
     #[error("the device is full")]
     NoSpace,
+    /// `Install`: the copy is being compressed; nothing happened. The same request succeeds later.
+    #[error("the copy is being compressed")]
+    Compressing,
     /// An entry does not come after the last of its placement group, or not in the journal's terms; nothing happened.
     #[error("an entry is out of order")]
     OutOfOrder,

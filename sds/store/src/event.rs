@@ -7,6 +7,7 @@
 use sds_api::store::{Request, Token};
 
 use crate::io::DiskDone;
+use crate::pack::PackDone;
 
 /// What a store is told.
 #[derive(Clone, Debug)]
@@ -19,6 +20,8 @@ pub enum Event {
     },
     /// A disk operation ended.
     Disk(DiskDone),
+    /// A task of [`crate::action::Action::Pack`] ended.
+    Packed(Box<PackDone>),
     /// Time has passed. Wanted every 10 to 100 ms while the store is open: pacing and idle work hang on it.
     Tick,
 }

@@ -39,7 +39,8 @@ impl Store {
             self.layers.through(from).find(|layer| is_seen(layer.key.snap_seq))?
         };
         let lost = self.checksum_cache.lost(layer.slot);
-        let is_in_place = blocks.iter().all(|block| layer.present.contains(block) && !lost.contains(block))
+        let plain = layer.plain();
+        let is_in_place = blocks.iter().all(|block| plain.contains(block) && !lost.contains(block))
             && layer.repairs().is_empty()
             && !layer.pending().any(|pending| pending.blocks.overlaps(blocks))
             && !self.pgs.get(&layer.pg())?.has_dropped(layer.key);

@@ -31,6 +31,7 @@ pub(crate) enum Waiter {
 impl Store {
     /// The record in this slot has changed, come or gone.
     pub(crate) fn touch(&mut self, slot: u32) {
+        self.packer.schedule.changed(slot);
         self.touch_page(slot / PER_PAGE);
     }
 

@@ -190,5 +190,6 @@ fn first_super_block(parameters: &FormatParameters, geometry: Geometry) -> Super
         scrub_page: 0,
         resumed_at: 0,
         checkpoint: CheckpointRoot::default(),
+        has_packs: false,
     }
 }

@@ -2,10 +2,13 @@
 //!
 //! Until the record is durable nothing refers to the units; a crash leaves the old layer. From the request on nothing is
 //! applied to the layer: entries beyond the copy's version go on top of it, never under it.
+//!
+//! A pack replaces its layer in the same way. Without the record, a checkpoint that is already running would free the old units while
+//! the durable page still names them (I19).
 
 use bytes::Bytes;
 use mdm_api::ids::PgId;
-use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, LayerKey};
+use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, LayerKey};
 use sds_api::buf::aligned;
 
 use crate::action::{Action, Answer};
@@ -16,17 +19,21 @@ use crate::io::{DiskOp, IoClass};
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::{Journal, Purpose};
 use crate::limits::COPIES_KEEP;
+use crate::mutants::StoreMutant;
 use crate::operations::Operation;
+use crate::pack::codec::Image;
+use crate::pack::record::{CONTAINERS_MAX, Pack, plain_blocks};
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Token};
 
 /// Bytes of the longest record of a copy.
-const RECORD_BYTES_MAX: usize = 256 + 4 * CHUNK_BLOCKS as usize;
+const RECORD_BYTES_MAX: usize = 384 + 4 * CHUNK_BLOCKS as usize;
 
 /// A copy on its way in.
 pub(crate) struct Install {
-    pub(crate) token: Token,
+    /// `None` for the store's own pack.
+    pub(crate) token: Option<Token>,
     pub(crate) pg: PgId,
     /// Its group is being forgotten: it comes to nothing.
     pub(crate) cancelled: bool,
@@ -52,9 +59,28 @@ impl Store {
         if self.layers.get(&key).is_some_and(|layer| layer.version.seq > content.version.seq) {
             return Err(StoreError::Committed);
         }
+        let packed = content.is_packed.then(|| content.clone());
+        let image = if content.is_packed { self.image_of_copy(&content, out)? } else { None };
+        self.begin_install(Some(token), (pg, key), content, image, out)?;
+        self.packer.cancel(key);
+        packed.inspect(|content| self.packer.copies.remove(content));
+        Ok(None)
+    }
+
+    /// Writes the blocks that are not in the image to plain units, and the image to containers.
+    pub(crate) fn begin_install(
+        &mut self,
+        token: Option<Token>,
+        (pg, key): (PgId, LayerKey),
+        content: LayerContent,
+        image: Option<Image>,
+        out: &mut Vec<Action>,
+    ) -> Result<(), StoreError> {
         self.admit_replacement()?;
-        let copied = (0..CHUNK_AUS).filter(|au| content.present.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
-        if !self.has_units_for_copy(key, copied) || !self.has_record_for_copy(key) {
+        let plain = image.as_ref().map_or(content.present, |image| content.present.difference(image.cold));
+        let copied = (0..CHUNK_AUS).filter(|au| plain.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
+        let containers = image.as_ref().map_or(0, |image| image.bytes.len().div_ceil(AU_BYTES));
+        if !self.has_units_for_copy(key, copied, containers as u64) || !self.has_record_for_copy(key) {
             return Err(StoreError::NoSpace);
         }
         // The room for the claim is kept from here on: a copy that was begun does not fail for want of it.
@@ -63,14 +89,19 @@ impl Store {
             return Err(StoreError::NoJournalSpace);
         }
         // After all that a copy may have to wait for: it is tried again and again, and this is what costs.
-        if !content.verify() {
+        if image.is_none() && !content.verify() {
             self.journal.unreserve(cost);
             return Err(StoreError::Malformed);
         }
         let mut aus = [NO_AU; CHUNK_AUS];
-        for (au, unit) in aus.iter_mut().enumerate().filter(|(au, _)| content.present.touches_au(*au)) {
+        for (au, unit) in aus.iter_mut().enumerate().filter(|(au, _)| plain.touches_au(*au)) {
             *unit = self.units.allocate().unwrap_or_else(|| unreachable!("unit {au} was counted"));
         }
+        let pack = image.as_ref().map(|image| {
+            let mut pack = Pack { cold: image.cold, sizes: image.sizes, containers: [NO_AU; CONTAINERS_MAX] };
+            pack.containers[..containers].fill_with(|| self.units.allocate().expect("the containers were counted"));
+            Box::new(pack)
+        });
         let active = self.layer_or_new(pg, key).expect("a slot was seen to be free").active_mut();
         active.holds += 1;
         active.leaving |= !copied;
@@ -84,8 +115,9 @@ impl Store {
             zeroed: content.zeroed,
             aus,
             checksums: content.checksums,
+            pack,
         };
-        let writes = self.data_writes(&record, content.data);
+        let writes = self.data_writes(&record, content.data, image.map(|image| image.bytes));
         let id = self.operations.fresh_id();
         let writes_left = writes.len();
         self.installs.insert(id, Install { token, pg, cancelled: false, record, writes_left });
@@ -96,20 +128,22 @@ impl Store {
         if writes_left == 0 {
             self.claim(id, out);
         }
-        Ok(None)
+        Ok(())
     }
 
     /// True if there are units for a copy that has these, and for what is written to those of the layer that it lacks.
-    fn has_units_for_copy(&self, key: LayerKey, copied: u16) -> bool {
+    fn has_units_for_copy(&self, key: LayerKey, copied: u16, containers: u64) -> bool {
         let layer = self.layers.get(&key);
         let replaced = layer.map_or(0, |layer| layer.units().count() as u64);
         let left_bare = layer.map_or(0, |layer| self.units_written(layer) & layer.units_kept() & !copied);
-        let wanted = u64::from(copied.count_ones());
+        let wanted = u64::from(copied.count_ones()) + containers;
         let mut kept = self.units.total() / COPIES_KEEP;
         if wanted <= replaced {
             // It gives back as many when the tail has passed, and a full device must get back in sync. Half of what is free
             // and of what waits for the tail stays: copies one behind the other would leave writers nothing.
             kept = kept.min(self.units.quarantined());
+        } else if !self.reservations.covers(key) {
+            kept += self.reservations.owed_units(); // I44
         }
         let wanted = wanted + u64::from(left_bare.count_ones());
         wanted == 0 || self.units.available() >= wanted + kept
@@ -120,19 +154,27 @@ impl Store {
         has_record || self.layers.free_slots() > self.layers.slot_count() / COPIES_KEEP
     }
 
-    /// Runs of present blocks that lie together on the device, with their data.
-    fn data_writes(&self, record: &InstallRecord, data: Vec<Bytes>) -> Vec<(u64, Vec<Bytes>)> {
+    /// Runs of plain blocks and of the pack's pages that lie together on the device, with their data.
+    fn data_writes(&self, record: &InstallRecord, data: Vec<Bytes>, pages: Option<Bytes>) -> Vec<(u64, Vec<Bytes>)> {
         let geometry = &self.super_block.geometry;
+        let plain = plain_blocks(record.present, record.pack.as_deref());
+        let of_blocks = plain.iter().map(|block| (record.aus[usize::from(block / AU_BLOCKS)], block % AU_BLOCKS));
+        let of_pages = record
+            .pack
+            .iter()
+            .flat_map(|pack| pack.units())
+            .flat_map(|unit| (0..AU_BLOCKS).map(move |page| (unit, page)));
+        let page_count = pages.as_ref().map_or(0, |pages| pages.len() / BLOCK_BYTES);
         let mut runs: Vec<(u64, u64)> = Vec::new();
-        for block in record.present.iter() {
-            let unit = record.aus[usize::from(block / AU_BLOCKS)];
-            let offset = geometry.au_block(unit, block % AU_BLOCKS);
+        for offset in of_blocks.chain(of_pages.take(page_count)).map(|(unit, block)| geometry.au_block(unit, block)) {
             match runs.last_mut() {
                 Some((start, length)) if *start + *length == offset => *length += BLOCK_BYTES as u64,
                 _ => runs.push((offset, BLOCK_BYTES as u64)),
             }
         }
-        let mut rest: Vec<Bytes> = data.into_iter().map(aligned).collect();
+        let data = if pages.is_some() { only_blocks(record.present, &data, plain) } else { data };
+        let mut rest: Vec<Bytes> =
+            data.into_iter().chain(pages.filter(|pages| !pages.is_empty())).map(aligned).collect();
         let mut writes = Vec::with_capacity(runs.len());
         for (offset, length) in runs {
             let (now, later) = split_buffers(rest, length);
@@ -155,16 +197,25 @@ impl Store {
         let install = &self.installs[&id];
         let (key, token) = (install.record.layer, install.token);
         self.journal.unreserve(Journal::<Item>::cost(RECORD_BYTES_MAX, 0));
-        if install.cancelled {
+        if install.cancelled || token.is_none() && self.pack_target().is_none() {
             let result = Err(StoreError::NotFound);
             let install = self.installs.remove(&id).expect("it was just there");
-            install.record.aus.iter().filter(|au| **au != NO_AU).for_each(|au| self.units.give_back(*au));
+            install.record.units().for_each(|au| self.units.give_back(au));
             self.release_hold(key);
-            out.push(Action::Done { token, result });
-            return;
+            return self.end_install(token, result, out);
+        }
+        if token.is_none() && self.options.has(StoreMutant::PackWithoutRecord) {
+            return self.install_durable(id, self.journal.head() - 1, out);
         }
         let record = Record::Install(install.record.clone());
         self.add_install(record, RECORD_BYTES_MAX, id, key);
+    }
+
+    fn end_install(&mut self, token: Option<Token>, result: Result<Answer, StoreError>, out: &mut Vec<Action>) {
+        match token {
+            Some(token) => out.push(Action::Done { token, result }),
+            None => self.packer.end(self.now),
+        }
     }
 
     fn release_hold(&mut self, key: LayerKey) {
@@ -196,19 +247,27 @@ impl Store {
             self.mark_applied(install.pg, seq);
         }
         self.release_hold(key);
-        out.push(Action::Done { token: install.token, result: Ok(Answer::Done) });
+        self.counters.packs += u64::from(install.record.pack.is_some());
+        self.end_install(install.token, Ok(Answer::Done), out);
     }
 
     /// Puts a copied record in the place of the layer's, whose units are free once the tail has passed `lsn`.
     pub(crate) fn replace_record(&mut self, install: &InstallRecord, lsn: u64) {
-        let layer = self.layers.get_mut(&install.layer).expect("the layer was made for the copy");
+        let slot = self.layers.get(&install.layer).expect("the layer was made for the copy").slot;
+        self.count_packs(slot, |store| store.replace_in_slot(slot, install, lsn));
+        if install.pack.is_some() {
+            self.packer.schedule.tried(slot);
+        }
+    }
+
+    fn replace_in_slot(&mut self, slot: u32, install: &InstallRecord, lsn: u64) {
+        let layer = self.layers.at_mut(slot).expect("it was just there");
         layer.units().for_each(|au| self.units.quarantine(au, lsn + 1));
-        let slot = layer.slot;
         layer.clear();
         // One past: a record that was made just before the claim, with the head there, is older than the claim.
         (layer.base, layer.recorded) = (lsn + 1, true);
         (layer.version, layer.present, layer.aus) = (install.version, install.present, install.aus);
-        layer.set_zeroed(install.zeroed);
+        layer.set_extras(install.zeroed, install.pack.clone());
         let active = layer.active_mut();
         active.pinned.clear();
         let repairs = std::mem::take(&mut active.repairs);
@@ -220,4 +279,10 @@ impl Store {
         self.touch(slot);
         self.checksum_cache.set(slot, checksums, BlockMap::EMPTY);
     }
+}
+
+/// The data of the `wanted` blocks among the `present` ones.
+fn only_blocks(present: BlockMap, data: &[Bytes], wanted: BlockMap) -> Vec<Bytes> {
+    let blocks = data.iter().flat_map(|piece| piece.chunks_exact(BLOCK_BYTES).map(|block| piece.slice_ref(block)));
+    present.iter().zip(blocks).filter(|(block, _)| wanted.contains(*block)).map(|(_, bytes)| bytes).collect()
 }

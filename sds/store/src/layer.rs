@@ -12,6 +12,7 @@ use sds_api::block::{AU_BLOCKS, BlockRange, CHUNK_AUS, LayerKey};
 
 use crate::journal::record::NO_AU;
 use crate::meta::page::ChunkRecord;
+use crate::pack::record::{Pack, plain_blocks};
 use sds_api::blockmap::BlockMap;
 
 /// A good copy of a block whose place is bad.
@@ -87,6 +88,14 @@ impl Active {
     }
 }
 
+/// What only some layers have.
+#[derive(Default)]
+struct Extras {
+    /// Blocks that read as zeros and hide older layers.
+    zeroed: BlockMap,
+    pack: Option<Box<Pack>>,
+}
+
 /// One layer of a chunk.
 pub(crate) struct Layer {
     pub(crate) key: LayerKey,
@@ -101,9 +110,8 @@ pub(crate) struct Layer {
     pub(crate) base: u64,
     /// Blocks with data in the data area.
     pub(crate) present: BlockMap,
-    /// Blocks that read as zeros and hide older layers; seldom any.
-    zeroed: Option<Box<BlockMap>>,
-    /// Its units, [`NO_AU`] where there is none.
+    extras: Option<Box<Extras>>,
+    /// Its plain units, [`NO_AU`] where there is none.
     pub(crate) aus: [u32; CHUNK_AUS],
     /// The next older layer of the chunk; for the table of layers.
     pub(crate) older: u32,
@@ -113,6 +121,8 @@ pub(crate) struct Layer {
     pub(crate) changes: u32,
     /// True if there is anything in the data area: only then it goes into a page.
     pub(crate) recorded: bool,
+    /// The units that count as written of a reservation, one bit each; for [`crate::reservations`].
+    pub(crate) thick_units: u16,
     active: Option<Box<Active>>,
 }
 
@@ -127,7 +137,8 @@ impl Layer {
             version: Version::default(),
             base: 0,
             present: BlockMap::EMPTY,
-            zeroed: None,
+            extras: None,
+            thick_units: 0,
             aus: [NO_AU; CHUNK_AUS],
             older: 0,
             member: 0,
@@ -142,7 +153,7 @@ impl Layer {
         let mut layer = Self::new(record.pg, record.layer);
         (layer.version, layer.base, layer.present, layer.aus) =
             (record.version, record.base, record.present, record.aus);
-        layer.set_zeroed(record.zeroed);
+        layer.set_extras(record.zeroed, record.pack.clone());
         layer.recorded = true;
         layer
     }
@@ -159,11 +170,38 @@ impl Layer {
 
     /// Blocks that read as zeros and hide older layers.
     pub(crate) fn zeroed(&self) -> BlockMap {
-        self.zeroed.as_deref().copied().unwrap_or(BlockMap::EMPTY)
+        self.extras.as_ref().map_or(BlockMap::EMPTY, |extras| extras.zeroed)
     }
 
-    pub(crate) fn set_zeroed(&mut self, zeroed: BlockMap) {
-        self.zeroed = (!zeroed.is_empty()).then(|| Box::new(zeroed));
+    pub(crate) fn pack(&self) -> Option<&Pack> {
+        self.extras.as_ref()?.pack.as_deref()
+    }
+
+    pub(crate) fn take_pack(&mut self) -> Option<Box<Pack>> {
+        self.extras.as_mut()?.pack.take()
+    }
+
+    /// A pack without cold blocks is left out.
+    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, pack: Option<Box<Pack>>) {
+        let pack = pack.filter(|pack| !pack.cold.is_empty());
+        self.extras = (!zeroed.is_empty() || pack.is_some()).then(|| Box::new(Extras { zeroed, pack }));
+    }
+
+    /// Blocks with data in plain units.
+    pub(crate) fn plain(&self) -> BlockMap {
+        plain_blocks(self.present, self.pack())
+    }
+
+    /// The units that it would take without a pack. All its copies have the same number.
+    pub(crate) fn unpacked_units(&self) -> u64 {
+        (0..CHUNK_AUS).filter(|au| self.present.touches_au(*au)).count() as u64
+    }
+
+    /// Its containers, and the segments that have no plain unit because they are in the pack.
+    pub(crate) fn pack_figures(&self) -> (u64, u64) {
+        let Some(pack) = self.pack() else { return (0, 0) };
+        let cold = (0..CHUNK_AUS).filter(|au| self.aus[*au] == NO_AU && pack.cold.touches_au(*au));
+        (pack.units().count() as u64, cold.count() as u64)
     }
 
     /// What goes on, if anything does.
@@ -208,13 +246,13 @@ impl Layer {
     /// What was in the data area is gone.
     pub(crate) fn clear(&mut self) {
         (self.version, self.base, self.present) = (Version::default(), 0, BlockMap::EMPTY);
-        (self.zeroed, self.aus, self.recorded) = (None, [NO_AU; CHUNK_AUS], false);
+        (self.extras, self.aus, self.recorded) = (None, [NO_AU; CHUNK_AUS], false);
         self.changes = self.changes.wrapping_add(1);
     }
 
-    /// The units that it has.
+    /// The units that it has, with its containers.
     pub(crate) fn units(&self) -> impl Iterator<Item = u32> + '_ {
-        self.aus.iter().copied().filter(|au| *au != NO_AU)
+        self.aus.iter().copied().filter(|au| *au != NO_AU).chain(self.pack().into_iter().flat_map(Pack::units))
     }
 
     /// The units that writing these blocks needs and that the layer neither has nor was promised.

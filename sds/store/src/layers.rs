@@ -73,6 +73,11 @@ impl Layers {
         u64::from(self.recorded.end)
     }
 
+    /// No record lies in a slot from this one on.
+    pub(crate) fn used_slots(&self) -> u32 {
+        self.recorded.next
+    }
+
     /// Records that nobody has or waits for.
     pub(crate) fn free_slots(&self) -> u64 {
         self.recorded.left().saturating_sub(self.waiting.taken())

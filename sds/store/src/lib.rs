@@ -17,6 +17,8 @@
 //!
 //! The life of a large write: its data goes to fresh units, durable, then one record in the journal links them.
 //!
+//! A layer that has not changed for long is compressed: [`pack`].
+//!
 //! All of it is read again from time to time, slowly: `scrub`.
 //!
 //! Memory: about 220 bytes for each chunk layer with data, a cache of their checksums, 48 bytes for each frame in the ring,
@@ -31,6 +33,7 @@ mod changed;
 mod checkpoint;
 mod checksum_cache;
 mod chunks;
+mod cold_read;
 mod compaction;
 pub mod content;
 mod control;
@@ -55,6 +58,8 @@ pub mod meta;
 pub mod mutants;
 pub mod open;
 mod operations;
+pub mod pack;
+mod packing;
 mod parts;
 mod pg;
 mod read;
@@ -62,6 +67,7 @@ mod read_retry;
 pub mod recovered;
 mod repair;
 mod replay;
+mod reservations;
 mod scrub;
 pub mod store;
 pub mod superblock;

@@ -21,9 +21,11 @@ pub enum StoreMutant {
     EarlyLink,
     /// Units of large writes that the log still speaks of are overwritten in place.
     IgnorePins,
+    /// A pack replaces its layer without a journal record.
+    PackWithoutRecord,
 }
 
-pub const ALL: [StoreMutant; 8] = [
+pub const ALL: [StoreMutant; 9] = [
     StoreMutant::SkipFlush,
     StoreMutant::SwapCheckpoint,
     StoreMutant::IgnoreChain,
@@ -32,4 +34,5 @@ pub const ALL: [StoreMutant; 8] = [
     StoreMutant::EarlyAnswer,
     StoreMutant::EarlyLink,
     StoreMutant::IgnorePins,
+    StoreMutant::PackWithoutRecord,
 ];

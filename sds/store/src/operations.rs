@@ -15,6 +15,8 @@ pub(crate) enum Operation {
     Frame(u64),
     /// A read for a request; which of its parts.
     Read(u64, usize),
+    /// A read of a pack for a request; which of its segments, and which extent of that.
+    PackRead(u64, (usize, usize)),
     /// A read of journal payload for an apply job; which of its parts.
     JobRead(u64, usize),
     /// A write in place of an apply job.

@@ -12,6 +12,7 @@ use crate::action::{Piece, PieceContent};
 use crate::error::BlockError;
 use crate::io::DiskError;
 use crate::layer::Repair;
+use crate::pack::cache::SegmentKey;
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
 
@@ -26,6 +27,8 @@ pub(crate) enum Source {
     Log { layer: LayerKey, pg: PgId, seq: Seq, index: usize, offset: u64 },
     /// In the data area.
     DataArea { layer: LayerKey, slot: u32, offset: u64 },
+    /// In a pack.
+    Packed { layer: LayerKey, segment: SegmentKey },
     /// In a good copy over a bad one, of an entry or in the data area.
     Repaired { layer: LayerKey, slot: u32, over: Option<Seq> },
 }
@@ -35,7 +38,20 @@ impl Source {
     pub(crate) fn data_layer(self) -> Option<LayerKey> {
         match self {
             Self::Absent | Self::Zero(_) => None,
-            Self::Log { layer, .. } | Self::DataArea { layer, .. } | Self::Repaired { layer, .. } => Some(layer),
+            Self::Log { layer, .. }
+            | Self::DataArea { layer, .. }
+            | Self::Packed { layer, .. }
+            | Self::Repaired { layer, .. } => Some(layer),
+        }
+    }
+
+    /// The layer and its slot, if the block's checksum is in that layer's record.
+    pub(crate) fn record(self) -> Option<(LayerKey, u32)> {
+        match self {
+            Self::DataArea { layer, slot, .. } | Self::Packed { layer, segment: SegmentKey { slot, .. } } => {
+                Some((layer, slot))
+            }
+            Self::Absent | Self::Zero(_) | Self::Log { .. } | Self::Repaired { .. } => None,
         }
     }
 }
@@ -78,7 +94,7 @@ impl Part {
 impl Store {
     /// Blocks that came back wrong and whose good copies came meanwhile, or could not be compared with the checksums before.
     pub(crate) fn fill_from_repairs(&self, part: &mut Part) {
-        let (Source::DataArea { layer, .. }, Some(checksums)) = (part.first, &mut part.checksums) else { return };
+        let (Some((layer, _)), Some(checksums)) = (part.first.record(), &mut part.checksums) else { return };
         let Some(layer) = self.layers.get(&layer).filter(|layer| !layer.repairs().is_empty()) else { return };
         if part.is_right && part.lost.is_empty() || layer.changes != part.changes {
             return;
@@ -119,6 +135,7 @@ pub(crate) fn follows(first: Source, next: Source, distance: usize) -> bool {
         (Source::DataArea { slot, offset, .. }, Source::DataArea { slot: s, offset: o, .. }) => {
             (slot, beyond(offset)) == (s, o)
         }
+        (Source::Packed { .. }, Source::Packed { .. }) => first == next,
         _ => false,
     }
 }
@@ -146,6 +163,7 @@ pub(crate) fn verified(part: Part) -> Vec<Piece> {
     };
     let layer = match part.first {
         Source::DataArea { layer, .. }
+        | Source::Packed { layer, .. }
         | Source::Repaired { layer, .. }
         | Source::Log { layer, .. }
         | Source::Zero(layer) => layer,

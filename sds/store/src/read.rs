@@ -14,6 +14,7 @@ use sds_api::entry::EntryBody;
 
 use crate::action::{Action, Answer, Piece, PieceContent};
 use crate::append::Accepted;
+use crate::cold_read::{self, SegmentRead, take_cached};
 use crate::digest::digest;
 use crate::error::{BlockError, StoreError};
 use crate::fetch::Waiter;
@@ -22,6 +23,7 @@ use crate::journal::record::NO_AU;
 use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::operations::Operation;
+use crate::pack::cache::SegmentKey;
 use crate::parts::{Found, Part, Source, follows, verified};
 use crate::pg::LogEntry;
 use crate::store::Store;
@@ -32,6 +34,9 @@ use sds_api::store::{LayerContent, Token};
 #[derive(Clone)]
 enum Purpose {
     Read,
+    /// The cold blocks of a segment, for the scrub.
+    Scrub,
+    /// Without a token: for packing.
     Capture {
         version: Version,
         zeroed: BlockMap,
@@ -57,10 +62,15 @@ pub(crate) struct ReadJob {
     layer: LayerKey,
     blocks: BlockRange,
     parts: Vec<Part>,
+    segments: Vec<SegmentRead>,
     left: usize,
 }
 
 impl ReadJob {
+    fn new(token: Option<Token>, purpose: Purpose, layer: LayerKey, blocks: BlockRange) -> Self {
+        Self { token, purpose, layer, blocks, parts: Vec::new(), segments: Vec::new(), left: 0 }
+    }
+
     pub(crate) fn token(&self) -> Option<Token> {
         self.token
     }
@@ -85,6 +95,17 @@ impl Store {
             }
             None => geometry.ring_pieces(log.payload_lsn + (index * BLOCK_BYTES) as u64, 0)[0].0,
         }
+    }
+
+    /// Where a present block is in the data area.
+    fn stored_at(&self, layer: &Layer, block: u16) -> Source {
+        let (slot, segment) = (layer.slot, usize::from(block / AU_BLOCKS));
+        if layer.pack().is_some_and(|pack| pack.cold.contains(block)) {
+            return Source::Packed { layer: layer.key, segment: SegmentKey { slot, base: layer.base, segment } };
+        }
+        assert!(layer.aus[segment] != NO_AU, "a plain block has a unit");
+        let offset = self.super_block.geometry.au_block(layer.aus[segment], block % AU_BLOCKS);
+        Source::DataArea { layer: layer.key, slot, offset }
     }
 
     /// Decides those blocks that this layer has something for and that are undecided.
@@ -126,13 +147,9 @@ impl Store {
         let zeroed = layer.zeroed();
         for block in blocks.iter() {
             let decided = if layer.present.contains(block) {
-                let au = layer.aus[usize::from(block / AU_BLOCKS)];
-                assert!(au != NO_AU, "a present block has a unit");
-                let offset = self.super_block.geometry.au_block(au, block % AU_BLOCKS);
-                let slot = layer.slot;
-                let is_repaired = has_repairs && self.repaired(slot, block, None).is_some();
-                let in_place = Source::DataArea { layer: key, slot, offset };
-                decide(block, if is_repaired { Source::Repaired { layer: key, slot, over: None } } else { in_place })
+                let is_repaired = has_repairs && self.repaired(layer.slot, block, None).is_some();
+                let repaired = Source::Repaired { layer: key, slot: layer.slot, over: None };
+                decide(block, if is_repaired { repaired } else { self.stored_at(layer, block) })
             } else if zeroed.contains(block) {
                 decide(block, Source::Zero(key))
             } else {
@@ -186,7 +203,7 @@ impl Store {
         let mut part = Part { blocks, first, checksums, lost, found, is_right: false, changes: 0 };
         match first {
             Source::Absent | Source::Zero(_) => {}
-            Source::DataArea { slot, .. } => {
+            Source::DataArea { slot, .. } | Source::Packed { segment: SegmentKey { slot, .. }, .. } => {
                 part.found = Found::Waiting;
                 part.changes = self.layers.at(slot).map_or(0, |layer| layer.changes);
                 self.fill_in(&mut part);
@@ -214,7 +231,7 @@ impl Store {
 
     /// Notes what blocks in the data area must be, if that is in memory.
     fn fill_in(&self, part: &mut Part) {
-        let (None, Source::DataArea { slot, .. }) = (&part.checksums, part.first) else { return };
+        let (None, Some((_, slot))) = (&part.checksums, part.first.record()) else { return };
         if let Some(checksums) = self.checksum_cache.get(slot) {
             part.checksums = Some(checksums[usize::from(part.blocks.first())..usize::from(part.blocks.end())].to_vec());
             part.lost = self.checksum_cache.lost(slot);
@@ -222,26 +239,31 @@ impl Store {
     }
 
     pub(crate) fn read(&mut self, token: Token, layer: LayerKey, blocks: BlockRange, out: &mut Vec<Action>) {
-        let job = ReadJob { token: Some(token), purpose: Purpose::Read, layer, blocks, parts: Vec::new(), left: 0 };
-        self.start_read(job, out);
+        self.start_read(ReadJob::new(Some(token), Purpose::Read, layer, blocks), out);
     }
 
-    pub(crate) fn capture(&mut self, token: Token, layer: LayerKey, salvages: bool, out: &mut Vec<Action>) {
+    /// Checks the cold blocks among these, and reports the bad ones.
+    pub(crate) fn read_cold_for_scrub(&mut self, layer: LayerKey, blocks: BlockRange, out: &mut Vec<Action>) {
+        self.start_read(ReadJob::new(None, Purpose::Scrub, layer, blocks), out);
+    }
+
+    pub(crate) fn capture(&mut self, token: Option<Token>, layer: LayerKey, salvages: bool, out: &mut Vec<Action>) {
         let purpose = Purpose::Capture { version: Version::default(), zeroed: BlockMap::EMPTY, salvages };
-        let job = ReadJob { token: Some(token), purpose, layer, blocks: BlockRange::WHOLE, parts: Vec::new(), left: 0 };
-        self.start_read(job, out);
+        self.start_read(ReadJob::new(token, purpose, layer, BlockRange::WHOLE), out);
     }
 
     pub(crate) fn read_digest(&mut self, token: Token, layer: LayerKey, out: &mut Vec<Action>) {
         let purpose = Purpose::Digest { version: Version::default(), zeroed: BlockMap::EMPTY };
-        let job = ReadJob { token: Some(token), purpose, layer, blocks: BlockRange::WHOLE, parts: Vec::new(), left: 0 };
-        self.start_read(job, out);
+        self.start_read(ReadJob::new(Some(token), purpose, layer, BlockRange::WHOLE), out);
     }
 
     /// Plans a read, sends what it needs to the disk, or finishes it at once.
     fn start_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
         let through = matches!(job.purpose, Purpose::Read);
         job.parts = self.plan(job.layer, job.blocks, through);
+        if matches!(job.purpose, Purpose::Scrub) {
+            job.parts.retain(|part| matches!(part.first, Source::Packed { .. }));
+        }
         if let Purpose::Capture { version, zeroed, .. } | Purpose::Digest { version, zeroed } = &mut job.purpose {
             *version = self.visible_version(job.layer);
             let sources = self.resolve(job.layer, BlockRange::WHOLE, false);
@@ -253,31 +275,60 @@ impl Store {
 
     fn send_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
         let class = if matches!(job.purpose, Purpose::Read) { IoClass::Foreground } else { IoClass::Background };
-        let (mut reads, mut pages) = (Vec::new(), Vec::new());
-        for (index, part) in job.parts.iter().enumerate().filter(|(_, part)| matches!(part.found, Found::Waiting)) {
-            let (Source::DataArea { offset, .. } | Source::Log { offset, .. }) = part.first else { continue };
-            if let (None, Source::DataArea { slot, .. }) = (&part.checksums, part.first) {
+        let (id, mut reads, mut pages) = (self.operations.fresh_id(), Vec::new(), Vec::new());
+        let pack_at = |slot| self.layers.at(slot).and_then(Layer::pack).expect("it was just found there");
+        for (index, part) in job.parts.iter_mut().enumerate().filter(|(_, part)| matches!(part.found, Found::Waiting)) {
+            if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
                 pages.push(slot / RECORDS_PER_PAGE as u32);
             }
-            if !matches!(job.purpose, Purpose::Digest { .. }) {
-                reads.push((index, offset, part.blocks.bytes() as u32));
+            match part.first {
+                _ if matches!(job.purpose, Purpose::Digest { .. }) => {}
+                Source::DataArea { offset, .. } | Source::Log { offset, .. } => {
+                    reads.push((Operation::Read(id, index), offset, part.blocks.bytes() as u32))
+                }
+                Source::Packed { segment, .. } => {
+                    let is_cached = class == IoClass::Foreground && take_cached(&self.packer.cache, segment, part);
+                    if !is_cached {
+                        cold_read::include(&mut job.segments, segment, pack_at(segment.slot), part);
+                    }
+                }
+                Source::Absent | Source::Zero(_) | Source::Repaired { .. } => {}
             }
+        }
+        for (index, read) in job.segments.iter_mut().enumerate() {
+            let extents = read.begin(pack_at(read.slot()), &self.super_block.geometry).into_iter().enumerate();
+            reads.extend(
+                extents.map(|(extent, (offset, length))| (Operation::PackRead(id, (index, extent)), offset, length)),
+            );
         }
         pages.sort_unstable();
         pages.dedup();
         job.left = reads.len() + pages.len();
-        if job.left == 0 {
-            self.finish_read(job, out);
-            return;
+        if job.left == 0 && job.segments.is_empty() {
+            return self.finish_read(job, out);
         }
-        let id = self.operations.fresh_id();
+        if job.left == 0 {
+            return self.check_read(job, out);
+        }
         self.reads.insert(id, job);
         for page in pages {
             self.fetch_page(page, Waiter::Read(id), class, out);
         }
-        for (index, offset, length) in reads {
-            self.operations.submit(Operation::Read(id, index), class, DiskOp::Read { offset, length }, out);
+        for (operation, offset, length) in reads {
+            self.operations.submit(operation, class, DiskOp::Read { offset, length }, out);
         }
+    }
+
+    pub(crate) fn extent_done(
+        &mut self,
+        id: u64,
+        (segment, extent): (usize, usize),
+        result: Result<Bytes, DiskError>,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(job) = self.reads.get_mut(&id) else { return };
+        job.segments[segment].extents[extent] = result;
+        self.read_proceeds(id, out);
     }
 
     pub(crate) fn read_done(&mut self, id: u64, part: usize, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
@@ -290,7 +341,7 @@ impl Store {
     pub(crate) fn read_page_here(&mut self, id: u64, out: &mut Vec<Action>) {
         let Some(mut job) = self.reads.remove(&id) else { return };
         for part in &mut job.parts {
-            let Source::DataArea { slot, .. } = part.first else { continue };
+            let Some((_, slot)) = part.first.record() else { continue };
             // Changed meanwhile, the checksums are those of something else: it will be planned anew.
             if self.layers.at(slot).is_some_and(|layer| layer.changes == part.changes) {
                 self.fill_in(part);
@@ -306,7 +357,15 @@ impl Store {
         if job.left > 0 {
             return;
         }
-        let mut job = self.reads.remove(&id).expect("it was just there");
+        let job = self.reads.remove(&id).expect("it was just there");
+        self.check_read(job, out);
+    }
+
+    /// Everything has come: verifies it, and answers or starts again.
+    fn check_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
+        for segment in std::mem::take(&mut job.segments) {
+            segment.deliver(&mut job.parts, matches!(job.purpose, Purpose::Read).then_some(&mut self.packer.cache));
+        }
         job.parts.iter_mut().for_each(Part::verify);
         job.parts.iter_mut().for_each(|part| self.fill_from_repairs(part));
         if self.has_moved(&job) {
@@ -323,7 +382,7 @@ impl Store {
     fn has_moved(&self, job: &ReadJob) -> bool {
         if matches!(job.purpose, Purpose::Digest { .. }) {
             return job.parts.iter().any(|part| {
-                let Source::DataArea { slot, .. } = part.first else { return false };
+                let Some((_, slot)) = part.first.record() else { return false };
                 part.checksums.is_none() || self.layers.at(slot).is_none_or(|layer| layer.changes != part.changes)
             });
         }
@@ -348,6 +407,13 @@ impl Store {
                     };
                     (changed && (wrong || place != offset)) || (wrong && is_being_written())
                 }
+                Source::Packed { layer, segment } => {
+                    let now = self
+                        .layers
+                        .get(&layer)
+                        .filter(|layer| (layer.slot, layer.base) == (segment.slot, segment.base));
+                    part.checksums.is_none() || now.is_none_or(|layer| layer.changes != part.changes && !part.is_right)
+                }
                 Source::Log { pg, seq, .. } => {
                     let log = self.pgs.get(&pg).and_then(|pg| pg.log.get(&seq));
                     let gone = match job.purpose {
@@ -367,16 +433,28 @@ impl Store {
             let found = LayerDigest { layer: job.layer, version: *version, digest };
             return self.answer_entry(job.token, Ok(Answer::Digest(found)), out);
         }
-        self.counters.reads += 1;
+        // Requests count, and the store's own reads do not.
+        let is_own = job.token.is_none() && !matches!(job.purpose, Purpose::Entry { .. });
+        self.counters.reads += u64::from(!is_own);
+        let is_packed = job.parts.iter().any(|part| matches!(part.first, Source::Packed { .. }));
         let pieces: Vec<Piece> = job.parts.into_iter().flat_map(verified).collect();
         let bad = pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
         let bad: u64 = bad.map(|piece| u64::from(piece.blocks.count())).sum();
         self.counters.bad_blocks += bad;
+        if is_own {
+            self.report_bad_blocks(job.layer, &pieces, out);
+        }
         let result = match job.purpose {
+            Purpose::Scrub => return self.segment_scrubbed(),
+            Purpose::Capture { version, zeroed, .. } if is_own => {
+                return self.pack_captured((bad == 0).then(|| content(version, zeroed, pieces)), out);
+            }
             Purpose::Read => Ok(Answer::Read(pieces)),
             Purpose::Capture { salvages: true, .. } if pieces.iter().any(is_out_of_reach) => Err(StoreError::BadBlock),
             Purpose::Capture { salvages: false, .. } | Purpose::Entry { .. } if bad > 0 => Err(StoreError::BadBlock),
-            Purpose::Capture { version, zeroed, .. } => Ok(Answer::Captured(content(version, zeroed, pieces))),
+            Purpose::Capture { version, zeroed, .. } => {
+                Ok(Answer::Captured(LayerContent { is_packed, ..content(version, zeroed, pieces) }))
+            }
             Purpose::Digest { .. } => unreachable!("answered above"),
             Purpose::Entry { pg, version } => {
                 let log = self.pgs.get(&pg).and_then(|pg| pg.log.get(&version.seq));
@@ -393,6 +471,14 @@ impl Store {
             }
         };
         self.answer_entry(job.token, result, out);
+    }
+
+    /// Asks for the repair of the bad blocks that the store has found by itself.
+    fn report_bad_blocks(&self, layer: LayerKey, pieces: &[Piece], out: &mut Vec<Action>) {
+        let Some(pg) = self.layers.get(&layer).map(Layer::pg) else { return };
+        let bad =
+            pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }) && !is_out_of_reach(piece));
+        out.extend(bad.flat_map(|piece| piece.blocks.iter()).map(|block| Action::BadBlock { pg, layer, block }));
     }
 
     fn answer_entry(&mut self, token: Option<Token>, result: Result<Answer, StoreError>, out: &mut Vec<Action>) {
@@ -465,7 +551,7 @@ impl Store {
         };
         let sources: Vec<Source> = (0..usize::from(blocks.count())).map(source).collect();
         let parts = self.parts(blocks, &sources);
-        let job = ReadJob { token, purpose: Purpose::Entry { pg: pg_id, version }, layer, blocks, parts, left: 0 };
+        let job = ReadJob { parts, ..ReadJob::new(token, Purpose::Entry { pg: pg_id, version }, layer, blocks) };
         self.send_read(job, out);
     }
 }

@@ -49,7 +49,7 @@ impl Place {
     pub(crate) fn of(operation: &Operation, class: IoClass, op: &DiskOp) -> Option<Self> {
         match (operation, op) {
             (
-                Operation::Read(..) | Operation::JobRead(..) | Operation::Checksums(_),
+                Operation::Read(..) | Operation::PackRead(..) | Operation::JobRead(..) | Operation::Checksums(_),
                 DiskOp::Read { offset, length },
             ) => Some(Self { offset: *offset, length: *length, class }),
             _ => None,

@@ -30,6 +30,7 @@ use crate::meta::Meta;
 use crate::meta::page::ChunkRecord;
 use crate::mutants::StoreMutant;
 use crate::operations::Operations;
+use crate::pack::Packer;
 use crate::pg::{DirectUnits, Journaled, LogEntry};
 use crate::recovered::{RecoveredEntry, RecoveredPg};
 use crate::scrub::Scrub;
@@ -55,6 +56,9 @@ impl Store {
         let geometry = super_block.geometry;
         let mut units = Allocator::new(geometry.au_count);
         units.frees_at_once = options.has(StoreMutant::FreeAtOnce);
+        let mut packer = Packer::default();
+        // An opening writes all super blocks.
+        packer.is_format_durable = super_block.has_packs;
         Self {
             super_block,
             options,
@@ -90,6 +94,8 @@ impl Store {
             last_append: Nanos(0),
             last_read: Nanos(0),
             discards: Default::default(),
+            packer,
+            reservations: Default::default(),
             growth: None,
             direct_units: 0,
             compaction: Compaction::new(),
@@ -106,7 +112,7 @@ impl Store {
         }
         let layer = Layer::of_record(&record);
         replay.twice += layer.units().filter(|au| !self.units.claim(*au)).count() as u64;
-        self.layers.load(slot, layer);
+        self.count_packs(slot, |store| store.layers.load(slot, layer));
         self.join_group(record.pg, slot);
         self.checksum_cache.set_if_room(slot, record.checksums, record.lost);
         true
@@ -250,7 +256,7 @@ impl Store {
     }
 
     fn replay_install(&mut self, install: InstallRecord, lsn: u64, replay: &mut Replay) -> bool {
-        let units = install.aus.iter().copied().filter(|au| *au != NO_AU);
+        let units = install.units();
         if self.layers.get(&install.layer).is_some_and(|layer| layer.recorded && layer.base > lsn) {
             replay.claimed.extend(units);
             return true;

@@ -29,6 +29,7 @@ use crate::journal::{Mark, scan};
 use crate::layout::{PAGE, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE, SUPER_COPIES};
 use crate::meta::page::{Kind, LocationRef, is_current};
 use crate::operations::Operation;
+use crate::pack::sizes;
 use crate::store::Store;
 use crate::superblock::{Copy, SuperBlock};
 use sds_api::blockmap::BlockMap;
@@ -51,6 +52,8 @@ enum Place {
     /// The checksums of a page's layers.
     Checksums(u32),
     Unit(u32, usize),
+    /// The same part of the chunk in the layer's pack.
+    Segment(u32, usize),
     /// The first frame from a position on, up to where the journal ended when the pass came to it.
     Frame(u64, u64),
 }
@@ -71,6 +74,7 @@ enum Step {
     /// A super block, to see whether the device responds at all.
     Probe,
     Unit(Unit),
+    Segment,
     Frame {
         mark: Mark,
         end: u64,
@@ -131,7 +135,7 @@ impl Scrub {
         match self.place {
             Place::Super(_) | Place::Root(_) | Place::Directory(..) => self.resumes_at,
             Place::Page(page, _) | Place::Checksums(page) => page,
-            Place::Unit(slot, _) => slot / PER_PAGE,
+            Place::Unit(slot, _) | Place::Segment(slot, _) => slot / PER_PAGE,
             Place::Frame(..) => 0,
         }
     }
@@ -195,9 +199,12 @@ impl Store {
             Place::Page(page, 0) => Place::Page(page, 1),
             Place::Page(page, _) => Place::Checksums(page),
             Place::Checksums(page) => Place::Unit(page * PER_PAGE, 0),
-            Place::Unit(slot, au) if au + 1 < CHUNK_AUS => Place::Unit(slot, au + 1),
-            Place::Unit(slot, _) if (slot + 1) % PER_PAGE != 0 => Place::Unit(slot + 1, 0),
-            Place::Unit(slot, _) => {
+            Place::Unit(slot, au) if self.layers.at(slot).is_some_and(|layer| layer.pack().is_some()) => {
+                Place::Segment(slot, au)
+            }
+            Place::Unit(slot, au) | Place::Segment(slot, au) if au + 1 < CHUNK_AUS => Place::Unit(slot, au + 1),
+            Place::Unit(slot, _) | Place::Segment(slot, _) if (slot + 1) % PER_PAGE != 0 => Place::Unit(slot + 1, 0),
+            Place::Unit(slot, _) | Place::Segment(slot, _) => {
                 self.release_checksums();
                 page_or_end(slot / PER_PAGE + 1, self)
             }
@@ -241,6 +248,7 @@ impl Store {
             }
             Place::Checksums(page) => self.begin_checksums_of(page, out),
             Place::Unit(slot, au) => self.begin_unit(slot, au, 0, out),
+            Place::Segment(slot, au) => self.begin_segment(slot, au, out),
             Place::Frame(lsn, until) => match self.frame_from(lsn, until) {
                 Some((mark, end)) => {
                     let pieces = geometry.ring_pieces(mark.lsn, end - mark.lsn);
@@ -307,12 +315,28 @@ impl Store {
     fn begin_unit(&mut self, slot: u32, au: usize, tries: u8, out: &mut Vec<Action>) -> u64 {
         let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else { return 0 };
         let (unit, first) = (layer.aus[au], au as u16 * AU_BLOCKS);
-        let mut present = (first..first + AU_BLOCKS).filter(|block| layer.present.contains(*block));
+        let plain = layer.plain();
+        let mut present = (first..first + AU_BLOCKS).filter(|block| plain.contains(*block));
         let (Some(from), true) = (present.next(), unit != NO_AU) else { return 0 };
         let to = present.next_back().unwrap_or(from);
         let Some(reading) = BlockRange::new(from, to - from + 1) else { return 0 };
         let (key, changes, left) = (layer.key, layer.changes, VecDeque::new());
         self.read_unit(Unit { key, slot, au, unit, changes, reading, left, tries }, out)
+    }
+
+    fn begin_segment(&mut self, slot: u32, au: usize, out: &mut Vec<Action>) -> u64 {
+        let Some(layer) = self.layers.at(slot) else { return 0 };
+        let pack = layer.pack().filter(|pack| pack.cold.touches_au(au));
+        let (Some(pack), Some(blocks)) = (pack, BlockRange::new(au as u16 * AU_BLOCKS, AU_BLOCKS)) else { return 0 };
+        let (key, bytes) = (layer.key, pack.sizes.pages(sizes::of_segment(au)).len().max(1) as u64 * PAGE);
+        self.scrub.step = Some(Step::Segment);
+        self.read_cold_for_scrub(key, blocks, out);
+        bytes
+    }
+
+    pub(crate) fn segment_scrubbed(&mut self) {
+        self.scrub.step = None;
+        self.next_place();
     }
 
     fn read_unit(&mut self, unit: Unit, out: &mut Vec<Action>) -> u64 {
@@ -323,7 +347,7 @@ impl Store {
 
     pub(crate) fn scrub_read(&mut self, piece: usize, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         match self.scrub.step.take() {
-            None | Some(Step::Checksums | Step::Probe) => {}
+            None | Some(Step::Checksums | Step::Probe | Step::Segment) => {}
             Some(Step::Super(_) | Step::Meta(_) | Step::Unit(_)) if result.is_err() && !self.scrub.is_probed => {
                 return self.probe_for_scrub(out);
             }
@@ -404,7 +428,7 @@ impl Store {
     /// True if more of the unit is being read.
     fn check_unit(&mut self, mut unit: Unit, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) -> bool {
         let Some(layer) = self.layers.at(unit.slot).filter(|layer| layer.key == unit.key) else { return false };
-        let (pg, present) = (layer.pg(), layer.present);
+        let (pg, present) = (layer.pg(), layer.plain());
         // A process before this one may have written in place what this one has yet to apply.
         let mut pending = BlockMap::EMPTY;
         layer.pending().for_each(|entry| pending.insert_range(entry.blocks));

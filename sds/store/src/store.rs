@@ -42,9 +42,11 @@ use crate::limits::{
 use crate::meta::Meta;
 use crate::mutants::StoreMutant;
 use crate::operations::{Operation, Operations, Traffic};
+use crate::pack::Packer;
 use crate::pg::Pg;
 use crate::read::ReadJob;
 use crate::repair::WaitingRepair;
+use crate::reservations::Reservations;
 use crate::scrub::Scrub;
 use crate::superblock::SuperBlock;
 use sds_api::store::{Request, Token};
@@ -146,6 +148,8 @@ pub struct Store {
     pub(crate) growth: Option<Geometry>,
     pub(crate) scrub: Scrub,
     pub(crate) discards: Discards,
+    pub(crate) packer: Packer,
+    pub(crate) reservations: Reservations,
     pub(crate) last_checkpoint: Nanos,
     pub(crate) last_append: Nanos,
     pub(crate) last_read: Nanos,
@@ -180,6 +184,7 @@ impl Store {
                 None => self.request(token, request, out),
             },
             Event::Disk(done) => self.disk(done, out),
+            Event::Packed(done) => self.packed(*done, out),
             Event::Tick => {}
         }
     }
@@ -218,11 +223,11 @@ impl Store {
                 Ok(None)
             }
             Request::Capture { layer } => {
-                self.capture(token, layer, false, out);
+                self.capture(Some(token), layer, false, out);
                 Ok(None)
             }
             Request::Salvage { layer } => {
-                self.capture(token, layer, true, out);
+                self.capture(Some(token), layer, true, out);
                 Ok(None)
             }
             Request::Install { pg, layer, content } => self.install(token, pg, layer, content, out),
@@ -276,6 +281,7 @@ impl Store {
         match (operation, result) {
             (Operation::ReadRetry(id, index), result) => self.block_retried(id, index, result, out),
             (Operation::Read(id, part), result) => self.read_done(id, part, result, out),
+            (Operation::PackRead(id, place), result) => self.extent_done(id, place, result, out),
             (Operation::JobRead(id, part), result) => self.job_read_done(id, part, result, out),
             (Operation::Checksums(page), result) => self.checksums_read(page, result, out),
             (Operation::Scrub(piece), result) => self.scrub_read(piece, result, out),
@@ -303,7 +309,7 @@ impl Store {
         let mut tokens = self.journal.abandon();
         tokens.extend(self.batches.values().map(|batch| batch.token));
         tokens.extend(self.reads.values().filter_map(ReadJob::token));
-        tokens.extend(self.installs.values().map(|install| install.token));
+        tokens.extend(self.installs.values().filter_map(|install| install.token));
         tokens.extend(self.controls.drain(..).filter_map(|(_, control)| control.token()));
         tokens.extend(self.repairs_waiting.drain(..).map(|repair| repair.token));
         tokens.append(&mut self.drains);
@@ -329,6 +335,7 @@ impl Store {
         self.removals_left = 0;
         self.retry_repairs(out);
         self.compact(out);
+        self.advance_packing(out);
         self.write_commit_marks();
         self.write_frames(out);
         self.start_jobs(out);
@@ -352,11 +359,11 @@ impl Store {
         !self.drains.is_empty()
     }
 
-    /// What the layers in some slots have, in bytes; `None` if there are no slots from there on.
+    /// What the layers in some slots have, in bytes and uncompressed; `None` if there are no slots from there on.
     pub fn layer_bytes(&self, slots: Range<u32>) -> Option<impl Iterator<Item = (LayerKey, u64)>> {
         let known = u64::from(slots.start) < self.layers.slot_count();
         let layers = slots.filter_map(|slot| self.layers.at(slot));
-        known.then(|| layers.map(|layer| (layer.key, layer.units().count() as u64 * AU_BYTES as u64)))
+        known.then(|| layers.map(|layer| (layer.key, layer.unpacked_units() * AU_BYTES as u64)))
     }
 
     /// The layers of each group, applied or not, each with the indexes of its chunks.
@@ -377,6 +384,11 @@ impl Store {
             aus_quarantined: self.units.quarantined(),
             aus_discarding: self.discards.units(),
             aus_reserved: self.units.reserved(),
+            aus_packed: self.packer.containers,
+            aus_unpacked: self.packer.cold_units,
+            aus_thick: self.reservations.written_units(),
+            aus_owed: self.reservations.owed_units(),
+            records_owed: self.reservations.owed_records(),
             records_total: self.layers.slot_count(),
             records_free: self.layers.free_slots(),
             journal_total: self.journal.ring_bytes(),

@@ -11,8 +11,10 @@ use sds_api::checksum::crc32c;
 use crate::layout::{Geometry, SUPER_COPIES};
 use crate::limits::PAGE_BYTES;
 
-/// Version of the format of the whole store.
-pub const FORMAT_VERSION: u16 = 1;
+/// The newest version of the format of the whole store. A device gets it with its first pack.
+pub const FORMAT_VERSION: u16 = 2;
+/// The version of all other devices.
+pub const PLAIN_FORMAT_VERSION: u16 = 1;
 /// The first bytes of a super block.
 pub const SUPER_MAGIC: [u8; 8] = *b"ASHLARSB";
 
@@ -58,6 +60,8 @@ pub struct SuperBlock {
     pub suspect: bool,
     /// Since then the saved state of each copy says whether that copy is in doubt. `suspect` stays for releases that do not know this.
     pub doubts_saved: bool,
+    /// The device may have packs, and so has [`FORMAT_VERSION`].
+    pub has_packs: bool,
     /// The page that a scrub had come to; a hint.
     pub scrub_page: u32,
     /// Where the journal went on at the last opening: from here on it holds nothing that was written under an older open
@@ -90,12 +94,17 @@ fn take<const N: usize>(page: &[u8], at: &mut usize) -> [u8; N] {
 }
 
 impl SuperBlock {
+    /// The version of the device's format.
+    pub fn version(&self) -> u16 {
+        if self.has_packs { FORMAT_VERSION } else { PLAIN_FORMAT_VERSION }
+    }
+
     /// The 4 KiB of every copy.
     pub fn encode(&self) -> AlignedBuf {
         let mut page = AlignedBuf::zeroed(PAGE_BYTES);
         let at = &mut 0;
         put(&mut page, at, &SUPER_MAGIC);
-        put(&mut page, at, &FORMAT_VERSION.to_le_bytes());
+        put(&mut page, at, &self.version().to_le_bytes());
         let flags = u16::from(self.tail_uncertain) | u16::from(self.suspect) << 1 | u16::from(self.doubts_saved) << 2;
         put(&mut page, at, &flags.to_le_bytes());
         put(&mut page, at, &[0; 4]);
@@ -150,7 +159,7 @@ impl SuperBlock {
         }
         let at = &mut 8;
         let version = u16::from_le_bytes(take(page, at));
-        if version != FORMAT_VERSION {
+        if !(PLAIN_FORMAT_VERSION..=FORMAT_VERSION).contains(&version) {
             return if version > FORMAT_VERSION { Copy::Newer(version) } else { Copy::Bad };
         }
         let flags = u16::from_le_bytes(take(page, at));
@@ -195,6 +204,7 @@ impl SuperBlock {
             tail_uncertain: flags & 1 != 0,
             suspect: flags & 2 != 0,
             doubts_saved: flags & 4 != 0,
+            has_packs: version > PLAIN_FORMAT_VERSION,
             scrub_page,
             resumed_at,
             checkpoint: CheckpointRoot {
@@ -258,6 +268,7 @@ mod tests {
                 tail_incarnation: 5,
                 durable: 16384,
             },
+            has_packs: false,
         }
     }
 

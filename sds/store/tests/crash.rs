@@ -7,10 +7,20 @@
 
 mod support;
 
-use support::world::{number, options_of, run};
+use sds_store::store::Options;
+use support::world::{number, options_of, run, run_packed};
 
 #[test]
 fn every_admissible_image_opens_to_what_was_acknowledged() {
+    open_images(run);
+}
+
+#[test]
+fn the_same_holds_with_every_layer_packed() {
+    open_images(run_packed);
+}
+
+fn open_images(run: fn(u64, u64, Options) -> u64) {
     let (seeds, first) = (number("STORE_SEEDS", 20), number("STORE_FIRST_SEED", 1));
     let steps = number("STORE_STEPS", 1500);
     let mut images = 0;

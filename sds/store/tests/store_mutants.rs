@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use sds_store::mutants::{ALL, StoreMutant};
 use sds_store::store::Options;
-use support::world::{number, options_of, run};
+use support::world::{number, options_of, run, run_packed};
 use support::{Machine, Random, open};
 
 const SIZE: u64 = 16 << 20;
@@ -20,6 +20,7 @@ fn found_by(mutant: StoreMutant, seeds: u64) -> Option<u64> {
     // Large writes are small here in every seed but the third, so that every way is gone.
     let is_found = |seed: &u64| {
         let options = Options { mutant: Some(mutant), ..options_of(*seed) };
+        let run = if mutant == StoreMutant::PackWithoutRecord { run_packed } else { run };
         catch_unwind(AssertUnwindSafe(|| run(*seed, STEPS, options))).is_err()
     };
     (1..=seeds).find(is_found)

@@ -148,6 +148,7 @@ fn ask(store: &mut Store, pages: &mut Pages, request: Request) -> Option<Answer>
                 | Action::WantState { .. }
                 | Action::BadBlock { .. }
                 | Action::Damaged { .. }
+                | Action::Pack(_)
                 | Action::Failed { .. } => {}
             }
         }

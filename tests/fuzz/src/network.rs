@@ -163,7 +163,7 @@ fn replies() -> Vec<ClientReply> {
 
 fn peers() -> Vec<PeerFrame> {
     let version = Version { term: Term(6), seq: Seq(7) };
-    let grant = CreditGrant { aus: 8, journal_bytes: 9 };
+    let grant = CreditGrant { aus: 8, journal_bytes: 9, thick_aus: 0 };
     let history = vec![TermStart { term: Term(1), first: Seq(1) }, TermStart { term: Term(6), first: Seq(5) }];
     let tail = Tail { last: Seq(7), committed: Seq(6), history, complete: true, suspect: false, grant };
     let data = Bytes::from(vec![3; 2 * BLOCK_BYTES]);
@@ -174,6 +174,7 @@ fn peers() -> Vec<PeerFrame> {
         zeroed: [64].into_iter().collect(),
         checksums: content.checksums.clone(),
         data: content.data.clone(),
+        is_packed: false,
     };
     let (stream, number) = (40, 41);
     let blocks = BlockRange::new(3, 2).expect("within a chunk");

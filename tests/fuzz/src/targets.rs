@@ -74,6 +74,7 @@ fn super_blocks() -> Vec<Vec<u8>> {
         scrub_page: 8,
         resumed_at: 4096,
         checkpoint: CheckpointRoot { generation: 7, tail: 4096, durable: 8192, ..CheckpointRoot::default() },
+        has_packs: false,
     };
     vec![block.encode().to_vec()]
 }
@@ -149,6 +150,7 @@ fn records() -> Vec<Vec<u8>> {
             zeroed: [4].into_iter().collect(),
             aus,
             checksums: vec![1, 2],
+            pack: None,
         }),
         Record::RemoveLayers { pg, through: Seq(12), layers: vec![layer, layer] },
         Record::Repair { layer, block: 255, checksum: 13 },

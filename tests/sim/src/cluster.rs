@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::capacity::Compress;
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::control::LOG_RULES;
 use mdm_api::ids::{DeviceId, MdmId, SdcId, SdsId, SdtId, SystemId, VolumeId};
@@ -11,6 +12,7 @@ use mdm_raft::StoreId;
 
 use crate::clock::{MS, SECOND};
 use crate::disk::Disk;
+use crate::faults::capacity::compress_command;
 use crate::host::Host;
 use crate::host::mdm::{Birth, MdmHost};
 use crate::host::operator::Operator;
@@ -18,6 +20,7 @@ use crate::host::sdc::SdcHost;
 use crate::host::sds::{SdsHost, Slot};
 use crate::host::volume::Volume;
 use crate::net::NodeId;
+use crate::plan::Fault;
 use crate::world::World;
 
 /// The system's id, unless there are two.
@@ -122,6 +125,8 @@ pub fn build(world: &mut World) -> Result<(), String> {
             rebuild: None,
             media,
             discard: None,
+            compress: None,
+            pack_after_s: None,
         };
         command(world, set)?;
     }
@@ -141,6 +146,10 @@ pub fn build(world: &mut World) -> Result<(), String> {
             host.id = Some(id);
         }
     }
+    if plan.faults.contains(&Fault::Pack) {
+        world.core.history.is_compressible = true;
+        command(world, compress_command(Compress::Cold))?;
+    }
     world.core.directory.places = plan.volumes as u8;
     for place in 0..plan.volumes {
         let size_bytes = plan.chunks << 20;
@@ -149,7 +158,8 @@ pub fn build(world: &mut World) -> Result<(), String> {
             storage_pool: None,
             size_bytes,
             labels: Default::default(),
-        };
+        }
+        .thick_if(place == 0 && plan.faults.contains(&Fault::Thick));
         let CommandAnswer::Volume { id, .. } = command(world, add)? else { return Err("no volume".to_owned()) };
         world.core.directory.volumes.push(id);
         // Some volumes are shared.

@@ -42,6 +42,8 @@ pub enum Input {
     Files,
     /// A manager's state was encoded.
     Saved(u64),
+    /// A data server has compressed a layer.
+    Packed(u64),
     /// The event loop of a data server has taken all that was there.
     EndOfTurn,
 }

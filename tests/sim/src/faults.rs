@@ -19,6 +19,7 @@ use crate::plan::Fault;
 use crate::rng::{Rng, mix};
 use crate::world::World;
 
+pub mod capacity;
 mod clocks;
 mod devices;
 mod evacuation;
@@ -439,6 +440,8 @@ impl World {
             Fault::FillPool => self.invite(true),
             Fault::Snapshot => self.snapshot(),
             Fault::Limit => self.limit(),
+            Fault::Pack => self.change_compression(),
+            Fault::Thick => self.change_provisioning(),
             Fault::MoveServer => self.move_server(),
             Fault::Silence | Fault::Full => self.stall(fault),
             Fault::PassingErrors => self.begin_errors(),

@@ -73,6 +73,8 @@ pub struct History {
     pub ops: Vec<Op>,
     clock: u64,
     values: u64,
+    /// Most values give content that compresses.
+    pub is_compressible: bool,
     /// Reads that were answered with "no good copy".
     pub medium_errors: u64,
     /// Requests that ended with another error.
@@ -99,7 +101,7 @@ impl History {
     /// A value that was never written.
     pub fn fresh_value(&mut self) -> u64 {
         self.values += 1;
-        mix(self.values.wrapping_mul(STEP)) | 1
+        mix(self.values.wrapping_mul(STEP)) | if self.is_compressible { 1 } else { 7 }
     }
 
     /// A request begins; for writes with what they write.
@@ -150,11 +152,16 @@ fn salt(cell: Cell, part: u8) -> u64 {
     mix(u64::from(cell.volume) << 48 | u64::from(cell.block) << 8 | u64::from(part) | 1 << 60)
 }
 
+/// The content of a cell repeats itself after so many words.
+fn period(value: u64) -> usize {
+    [4, 16, 32, CELL / 8][(value >> 1 & 3) as usize]
+}
+
 /// Writes the content of a cell.
 pub fn fill(cell: Cell, part: u8, value: u64, out: &mut [u8]) {
     let salt = salt(cell, part);
     for (index, word) in out.chunks_exact_mut(8).enumerate() {
-        let noise = salt.wrapping_add(STEP.wrapping_mul(index as u64));
+        let noise = salt.wrapping_add(STEP.wrapping_mul((index & (period(value) - 1)) as u64));
         word.copy_from_slice(&(value ^ noise).to_le_bytes());
     }
 }
@@ -167,7 +174,9 @@ pub fn value_of(cell: Cell, part: u8, bytes: &[u8]) -> Option<u64> {
     let salt = salt(cell, part);
     let word = |index: usize| u64::from_le_bytes(bytes[8 * index..8 * index + 8].try_into().expect("eight bytes"));
     let value = word(0) ^ salt;
-    let holds = |index: usize| word(index) ^ salt.wrapping_add(STEP.wrapping_mul(index as u64)) == value;
+    let holds = |index: usize| {
+        word(index) ^ salt.wrapping_add(STEP.wrapping_mul((index & (period(value) - 1)) as u64)) == value
+    };
     (1..bytes.len() / 8).all(holds).then_some(value)
 }
 

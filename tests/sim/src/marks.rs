@@ -48,7 +48,7 @@ pub const ROWS: [(&str, &str); 41] = [
 ];
 
 /// Invariants and statements; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 34] = [
+pub const INVARIANTS: [(&str, &str); 36] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -74,6 +74,8 @@ pub const INVARIANTS: [(&str, &str); 34] = [
     ("I23", "copies of a chunk are compared"),
     ("I24", "a write waits for space, or is refused"),
     ("I25", "a secondary holds read grants"),
+    ("I43", "a device has packs"),
+    ("I44", "a device with data of a thick volume is full"),
     ("S1", "all probes end"),
     ("S2", "a probe hangs"),
     ("S3", "a host is stopped after a yes"),
@@ -86,7 +88,8 @@ pub const INVARIANTS: [(&str, &str); 34] = [
 ];
 
 /// What seeds reach seldom or never, and what speaks for it: a story (`tests/sim/stories`), or a test of real processes.
-pub const ELSEWHERE: [(&str, &str); 5] = [
+pub const ELSEWHERE: [(&str, &str); 6] = [
+    ("I44", "story I44-thick-volume"),
     ("F16", "story F16-bad-on-both"),
     ("F20", "story F20-no-space"),
     ("I24", "story F20-no-space"),

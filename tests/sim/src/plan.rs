@@ -95,6 +95,10 @@ pub enum Fault {
     ShareFaultSet,
     /// The system has an NVMe host with two targets, and one of its paths is disturbed.
     NvmeHost,
+    /// The pool compresses data after a second. An operator switches that off for a while, or asks for an estimate.
+    Pack,
+    /// The first volume is thick. An operator makes the last one thick or thin.
+    Thick,
 }
 
 impl Fault {
@@ -103,7 +107,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 2] = [Self::Freeze, Self::NvmeHost];
     /// All kinds.
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 68] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -170,6 +174,8 @@ impl Fault {
         Self::GrowDisk,
         Self::ShareFaultSet,
         Self::NvmeHost,
+        Self::Pack,
+        Self::Thick,
     ];
 
     /// True if it may take what a device holds: only devices of one server get such.
@@ -345,6 +351,7 @@ impl Plan {
         plan.pass_errors(&mut Rng::new(seed ^ 0x4552_5253));
         plan.fail_in_part(&mut Rng::new(seed ^ 0x5041_5254));
         plan.change_hardware(&mut Rng::new(seed ^ 0x4841_5244));
+        plan.use_capacity(&mut Rng::new(seed ^ 0x5041_434b));
         plan.faults.retain(|fault| !Fault::ON_REQUEST.contains(fault));
         plan.with(&[])
     }
@@ -512,9 +519,20 @@ impl Plan {
         }
     }
 
+    /// In some seeds the pool compresses, and in some it has thick volumes.
+    fn use_capacity(&mut self, rng: &mut Rng) {
+        let drawn =
+            [Fault::Pack, Fault::Thick].into_iter().filter(|_| rng.one_in(4) && self.peer_version == OPEN_VERSION);
+        self.faults.extend(drawn);
+    }
+
     /// Adds kinds of faults to those that were drawn.
     pub fn with(mut self, faults: &[Fault]) -> Self {
         self.faults.extend(faults.iter().flat_map(|fault| [*fault; WITH_WEIGHT]));
+        // Managers refuse both while there are earlier data servers.
+        if faults.contains(&Fault::Pack) || faults.contains(&Fault::Thick) {
+            self.peer_version = OPEN_VERSION;
+        }
         // A large pool does not become full in the time of a seed.
         if self.faults.contains(&Fault::FillPool) {
             (self.device_bytes, self.journal_bytes) = (SMALL_DEVICE, 8 << 20);

@@ -56,7 +56,9 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::ReadAfterGrant | Mutant::ReadUnderUncommitted => plan.local_reads,
         Mutant::CommitDuringReadGrant => comes(Fault::StaleHost) && plan.copies == 2 && plan.sds >= 3,
         Mutant::ReadUnderOldMap => comes(Fault::StaleHost) && plan.sdcs > 1,
-        Mutant::IgnoreClients | Mutant::StopBelowMinimum | Mutant::WaitWithoutTarget => plan.follows_remedies,
+        Mutant::IgnoreClients | Mutant::StopBelowMinimum | Mutant::WaitWithoutTarget | Mutant::IgnoreReservations => {
+            plan.follows_remedies
+        }
         Mutant::HealWithoutSpace => !plan.follows_remedies && plan.devices == 1 && plan.sds > plan.copies.into(),
         _ => true,
     }
@@ -71,6 +73,7 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         // Only a planned removal of a copy comes sooner than the end of its read grants.
         Mutant::CommitDuringReadGrant => vec![Fault::Copies],
         Mutant::HealWithoutSpace => vec![Fault::FillPool],
+        Mutant::IgnoreReservations => vec![Fault::FillPool, Fault::Thick],
         Mutant::TakeOverWithoutFence
         | Mutant::TakeOverWithoutProof
         | Mutant::ProofBeforeFence

@@ -301,6 +301,8 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
             rebuild: None,
             media: None,
             discard,
+            compress: None,
+            pack_after_s: None,
         })?;
     }
     let mut given = arguments.device_path.iter();

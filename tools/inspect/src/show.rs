@@ -86,6 +86,7 @@ pub fn superblock(device: &Path, format: Format) -> anyhow::Result<bool> {
             ("tail_uncertain", field(|b| json!(b.tail_uncertain))),
             ("suspect", field(|b| json!(b.suspect))),
             ("doubts_saved", field(|b| json!(b.doubts_saved))),
+            ("format", field(|b| json!(b.version()))),
         ]
     });
     let rows: Vec<_> = rows.collect();
@@ -231,6 +232,7 @@ pub fn chunks(device: &Path, vtree: Option<VtreeId>, chunk: Option<u64>, format:
             let checksums: Vec<String> =
                 content.present.iter().zip(&content.checksums).map(|(b, sum)| format!("{b}:{sum:08x}")).collect();
             row.push(("zeroed", json!(content.zeroed.count())));
+            row.push(("packed", json!(content.is_packed)));
             row.push(("blocks", json!(checksums.join(" "))));
         }
         rows.push(row);

@@ -288,6 +288,7 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
         matches!(&change, AdminCommand::ReplaceDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. });
     let is_queued = matches!(&change, AdminCommand::ChangePolicy { change: PolicyChange::Run, .. });
     let is_compared = matches!(&change, AdminCommand::VerifyStoragePool { .. });
+    let is_estimate = matches!(&change, AdminCommand::EstimateCompression { .. });
     let is_as_it_is = |limits: &Limits| [limits.iops, limits.bandwidth_bytes_per_s].contains(&LIMIT_AS_IT_IS);
     let keeps_some = matches!(&change, AdminCommand::SetMappingLimits { limits, .. } if is_as_it_is(limits));
     Ok(match command(session, change).await? {
@@ -305,6 +306,9 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
                 "{noun} {verb}: started, id {id}. Its data is moved first (`scli status` shows the progress); the removal is complete when `scli {noun} list` no longer shows it."
             );
             Outcome::Done { text, fields: vec![("id", id)] }
+        }
+        CommandAnswer::Object { id } if is_estimate => {
+            crate::estimate::wait(session, mdm_api::ids::StoragePoolId(id)).await?
         }
         CommandAnswer::Object { id } if is_compared => Outcome::Done {
             text: "storage-pool verify: started. `scli status` shows when it is done, and the result.".to_owned(),

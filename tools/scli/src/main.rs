@@ -9,6 +9,7 @@ mod ask;
 mod backup;
 mod classic;
 mod diff;
+mod estimate;
 mod follow;
 mod health;
 mod host;

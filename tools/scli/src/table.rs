@@ -32,8 +32,8 @@ fn layout(command: &str) -> Option<Layout> {
         "protection-domain list" => named(&["storage_pools", "sds", "transport"], &[]),
         "fault-set list" => named(&["protection_domain", "sds"], &[]),
         "storage-pool list" => named(
-            &["data_capacity_bytes", "data_free_bytes", "can_heal"],
-            &["copies", "rebuild", "full_in_s", "protection_domain", "media"],
+            &["data_capacity_bytes", "data_free_bytes", "saved_bytes", "can_heal"],
+            &["thick_bytes", "copies", "rebuild", "full_in_s", "protection_domain", "media"],
         ),
         "sds list" => {
             named(&["connected", "maintenance", "version"], &["addresses", "devices", "fault_set", "protection_domain"])
@@ -50,7 +50,7 @@ fn layout(command: &str) -> Option<Layout> {
         "nvme-host list" => named(&["connected", "paths", "volumes"], &["authentication", "ips", "nqn"]),
         "volume list" => named(
             &["claim", "size_bytes", "state", "mapped_to"],
-            &["project", "replication", "storage_pool", "own_bytes", "shared_bytes"],
+            &["project", "replication", "storage_pool", "own_bytes", "shared_bytes", "provisioning"],
         ),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
         "job list" => {

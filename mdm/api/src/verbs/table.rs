@@ -10,6 +10,7 @@ use super::entry::{
 use super::{Call, HostMaintenance, Verb};
 use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Plan, Question};
+use crate::capacity::Compress;
 use crate::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
 use crate::event::EventFilter;
@@ -365,7 +366,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "storage-pool",
         "set",
-        "Change the number of copies, the rebuild speed or the settings for disks; the pool can stay in use",
+        "Change the copies, the rebuild speed, compression or the settings for disks; the pool can stay in use",
         &[
             target("storage-pool", "The pool"),
             optional("copies", Kind::Number { min: 2, max: 3 }, "Copies of every block: 2 or 3"),
@@ -385,6 +386,16 @@ pub(super) const VERBS: &[Verb] = &[
                 Kind::Choice(&["on", "off"]),
                 "Tell the disks of freed space; off is for disks that stall on it",
             ),
+            optional(
+                "compress",
+                Kind::Choice(Compress::WORDS),
+                "cold: compress data that has not changed for some time; earlier releases then refuse the devices. off: compress no more",
+            ),
+            optional(
+                "pack-after",
+                Kind::Span,
+                "For how long data must not change before it is compressed, such as 12h; default 24h",
+            ),
         ],
         ADMINISTRATOR,
         &[E::StoragePoolNotFound, E::InvalidArgument, E::TooFewFaultUnits, E::WrongState],
@@ -393,19 +404,39 @@ pub(super) const VERBS: &[Verb] = &[
             let rebuild = RebuildSpeed::from_word(&v.text("rebuild"));
             let media = Media::from_word(&v.text("media"));
             let discard = v.text_opt("discard").map(|word| word == "on");
-            if media.is_some() || discard.is_some() {
+            let compress = Compress::from_word(&v.text("compress"));
+            let pack_after_s = v.text_opt("pack-after").map(|text| parse_span(&text)).transpose()?;
+            if media.is_some() || discard.is_some() || compress.is_some() || pack_after_s.is_some() {
                 let storage_pool = v.object("storage-pool");
-                return change(Admin::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard });
+                return change(Admin::ConfigureStoragePool {
+                    storage_pool,
+                    copies,
+                    min_isr,
+                    rebuild,
+                    media,
+                    discard,
+                    compress,
+                    pack_after_s,
+                });
             }
             if copies == 0 && min_isr == 0 && rebuild.is_none() {
                 return Err(CommandError::new(
                     E::InvalidArgument,
                     "Nothing to change",
-                    "give --copies, --min-in-sync, --rebuild, --media or --discard",
+                    "give --copies, --min-in-sync, --rebuild, --media, --discard, --compress or --pack-after",
                 ));
             }
             change(Admin::SetStoragePool { storage_pool: v.object("storage-pool"), copies, min_isr, rebuild })
         },
+    ),
+    verb(
+        "storage-pool",
+        "estimate",
+        "Estimate what compression would save; compresses a sample in memory, and changes no data",
+        &[target("storage-pool", "The pool")],
+        ADMINISTRATOR,
+        &[E::StoragePoolNotFound, E::TimedOut],
+        |v| change(Admin::EstimateCompression { storage_pool: v.object("storage-pool") }),
     ),
     verb(
         "storage-pool",
@@ -731,18 +762,26 @@ pub(super) const VERBS: &[Verb] = &[
         ..verb(
             "volume",
             "add",
-            "Create a volume; space is allocated as data is written",
-            &[NAME, required("size", Kind::Size, "Size, such as 100GiB; rounded up to a multiple of 1 MiB"), POOL],
+            "Create a volume; space is allocated as data is written, unless it is thick",
+            &[
+                NAME,
+                required("size", Kind::Size, "Size, such as 100GiB; rounded up to a multiple of 1 MiB"),
+                POOL,
+                optional("thick", Kind::Flag, "Reserve its whole size now, so that its writes never wait for space"),
+            ],
             CONFIGURE,
             &[E::VolumeNameInUse, E::StoragePoolNotFound, E::SizeIllegal, E::VolumeTooLarge, E::TooFewFaultUnits],
             |v| {
                 let size_bytes = v.size("size")?;
-                change(Admin::AddVolume {
-                    name: v.text("name"),
-                    storage_pool: v.object_opt("storage-pool"),
-                    size_bytes,
-                    labels: BTreeMap::new(),
-                })
+                change(
+                    Admin::AddVolume {
+                        name: v.text("name"),
+                        storage_pool: v.object_opt("storage-pool"),
+                        size_bytes,
+                        labels: BTreeMap::new(),
+                    }
+                    .thick_if(v.flag("thick")),
+                )
             },
         )
     },
@@ -783,6 +822,22 @@ pub(super) const VERBS: &[Verb] = &[
         CONFIGURE,
         &[E::VolumeNotFound, E::SizeCanOnlyGrow, E::VolumeTooLarge],
         |v| change(Admin::ResizeVolume { volume: v.object("volume"), size_bytes: v.size("size")? }),
+    ),
+    verb(
+        "volume",
+        "set-provisioning",
+        "Make a volume thick or thin; it can stay in use",
+        &[
+            target("volume", "The volume"),
+            required(
+                "provisioning",
+                Kind::Choice(&["thick", "thin"]),
+                "thick: reserve its whole size; thin: allocate space as data is written",
+            ),
+        ],
+        CONFIGURE,
+        &[E::VolumeNotFound, E::VolumeTooLarge, E::WrongState],
+        |v| change(Admin::SetThick { volume: v.object("volume"), is_thick: v.text("provisioning") == "thick" }),
     ),
     verb(
         "volume",

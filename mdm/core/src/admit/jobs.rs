@@ -29,7 +29,7 @@ pub(super) fn check_policy_names(state: &State, command: &Admin) -> Result<(), C
     };
     let check_all = |labels: &BTreeMap<String, String>| labels.iter().try_for_each(|(key, value)| check(key, value));
     match command {
-        Admin::AddVolume { labels, .. } => check_all(labels),
+        Admin::AddVolume { labels, .. } | Admin::AddThickVolume { labels, .. } => check_all(labels),
         Admin::AddSnapshots { snapshots, .. } => snapshots.iter().try_for_each(|snapshot| check_all(&snapshot.labels)),
         Admin::LabelVolume { key, value, .. } => check(key, value),
         _ => Ok(()),
@@ -57,15 +57,19 @@ pub(super) fn check_move(state: &State, observed: &Observed, command: &Admin) ->
     let room = room(&Survey::of(state, observed), pool);
     let needed =
         volume_use(state, observed).into_iter().find(|own| own.volume == volume.id).map_or(0, |own| own.tree_bytes);
+    let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree);
+    let reserved: u64 = thick.map(|own| own.size_bytes).sum();
+    let needed = needed + reserved;
     // The log refuses a pool without devices, in better words.
     if room.capacity_bytes > 0 && needed > room.free_bytes {
         let (name, free) = (&pool.name, size(room.free_bytes));
         let message = format!("The move needs {}, but storage pool '{name}' has {free} free", size(needed));
-        return refuse(
-            ErrorCode::VolumeTooLarge,
-            message,
-            "add devices to that pool, or remove snapshots of the volume",
-        );
+        let remedy = if reserved > 0 {
+            "a thick volume needs space for its data and for its size: make it thin for the move, or add devices to that pool"
+        } else {
+            "add devices to that pool, or remove snapshots of the volume"
+        };
+        return refuse(ErrorCode::VolumeTooLarge, message, remedy);
     }
     Ok(())
 }

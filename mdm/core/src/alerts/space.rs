@@ -4,6 +4,7 @@ use mdm_api::advice::Healing;
 use mdm_api::command::Severity;
 use mdm_api::model::Volume;
 use mdm_api::remedy::Remedy;
+use mdm_api::text::size;
 
 use super::Problem;
 use crate::assessment::{Facts, PoolFacts};
@@ -22,7 +23,17 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     let fullness = fullness(facts, own);
     let is_covered =
         fullness.as_ref().is_some_and(|problem| problem.alert.code != OVERPROMISED) || !own.degraded.groups.is_empty();
-    fullness.into_iter().chain(if is_covered { None } else { healing(facts, own) }).collect()
+    let healing = if is_covered { None } else { healing(facts, own) };
+    fullness.into_iter().chain(healing).chain(overcommitment(facts, own)).collect()
+}
+
+/// Commands do not reserve more than there is. A failover, a move or a returning copy can.
+fn overcommitment(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let working = facts.survey.in_pool(own.pool.id).filter(|row| row.is_fit && row.copies > row.new_copies);
+    working.filter_map(|row| row.report).find(|report| report.capacity.is_overcommitted)?;
+    let message = "A device has less free space than its thick volumes reserve: their writes can hang too".to_owned();
+    let (object, remedies) = (format!("storage pool {}", own.pool.name), own.relief(facts, own.more_space()));
+    Some(Problem::new(facts.state, Severity::Critical, "reservation_short", object, message, remedies))
 }
 
 /// After a failure there would be no room for all copies. Where there are only as many servers as copies, that is so by choice.
@@ -54,9 +65,11 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let reports = facts.survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report);
     let places = reports.map(|report| report.places_percent).max().unwrap_or_default();
     let full = own.full_devices.len();
+    let writes =
+        if own.capacity.thick_bytes > 0 && own.overcommitted.is_empty() { "writes to thin volumes" } else { "writes" };
     if full > 0 {
         let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
-        let mut message = format!("{devices} full: writes hang until space is free");
+        let mut message = format!("{devices} full: {writes} hang until space is free");
         if places >= FILLING_PERCENT {
             message += &format!(". A device has used {places} % of its chunk table");
         }
@@ -70,7 +83,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
         );
     }
     let percent = own.room.used_percent();
-    if percent < PROMISES_PERCENT {
+    if percent < PROMISES_PERCENT || !own.has_thin_volumes {
         return None;
     }
     let is_promise = |v: &&Volume| v.pool == pool.id && !v.removing && !v.is_copy(|id| state.volumes().get(&id));
@@ -87,7 +100,12 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     } else {
         String::new()
     };
-    let message = format!("{percent} % full{outgrow}; when it is full, writes hang");
+    let mut message = format!("{percent} % full{outgrow}; when it is full, {writes} hang");
+    let packed = own.capacity.packed;
+    if packed.saved_bytes() > 0 {
+        let [now, plain] = [packed.bytes, packed.unpacked_bytes].map(|bytes| size(bytes / u64::from(pool.copies)));
+        message += &format!(". Its compressed data takes {now}, and {plain} once it is overwritten");
+    }
     if code != OVERPROMISED {
         return Some(problem(severity, code, message));
     }

@@ -243,6 +243,26 @@ fn a_pool_says_how_full_it_is_before_and_when_writes_wait() {
 }
 
 #[test]
+fn a_device_that_cannot_keep_its_reservations_is_critical() {
+    let mut watch = Watch::new(3);
+    watch.report(|report| report.capacity.is_overcommitted = true);
+    assert_eq!(watch.codes(), ["reservation_short"]);
+    watch.report(|report| report.capacity.is_overcommitted = false);
+    assert!(watch.codes().is_empty());
+}
+
+#[test]
+fn a_filling_pool_says_what_its_compressed_data_would_take() {
+    let mut watch = Watch::new(2);
+    watch.report(|report| {
+        (report.used_bytes, report.free_bytes) = (4 * GIB * 85 / 100, 4 * GIB * 15 / 100);
+        report.capacity.packed = mdm_api::capacity::Packed { bytes: GIB, unpacked_bytes: 3 * GIB };
+    });
+    let message = &watch.alerts()[0].message;
+    assert!(message.contains("takes 2 GiB, and 6 GiB once it is overwritten"), "{message}");
+}
+
+#[test]
 fn a_full_pool_that_has_got_new_devices_asks_for_no_more_before_data_moves() {
     let mut watch = Watch::new(2);
     let old: BTreeSet<_> = watch.live.world.state.devices().keys().copied().collect();

@@ -7,6 +7,7 @@
 mod access_limit;
 mod addresses;
 mod authority;
+mod capacity;
 mod comparison;
 pub(crate) mod copies;
 mod device;
@@ -86,7 +87,9 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
     let account = entry.by.as_ref().map_or("", |by| &by.account);
     let project = entry.project.as_deref();
     let mut context = Context { at_s: entry.at_s, account, project, random: &entry.random, effects: Vec::new() };
+    state.thick_room.clone_from(&entry.thick_room);
     let result = dispatch(state, &entry.command, &mut context);
+    state.thick_room.clear();
     state.volumes.update_index();
     if result.is_ok() {
         state.update_rescue_notes(&entry.command);
@@ -194,11 +197,14 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::AddStoragePoolOfMedia { name, protection_domain, copies, min_isr, pg_count, media } => {
             state.add_pool(name, protection_domain.as_ref(), *copies, *min_isr, *pg_count, *media)
         }
-        A::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard } => {
+        A::ConfigureStoragePool { storage_pool, copies, min_isr, rebuild, media, discard, compress, pack_after_s } => {
+            capacity::check_pack_after(*pack_after_s)?;
             state.set_copies(storage_pool, *copies, *min_isr)?;
             state.set_rebuild(storage_pool, *rebuild, context.at_s)?;
+            state.set_compression(storage_pool, *compress, *pack_after_s)?;
             state.set_disk_settings(storage_pool, *media, *discard)
         }
+        A::EstimateCompression { storage_pool } => state.begin_estimate(storage_pool, context.at_s),
         A::RenameStoragePool { storage_pool, name } => state.rename_pool(storage_pool, name),
         A::SetStoragePool { storage_pool, copies, min_isr, rebuild } => {
             let done = state.set_copies(storage_pool, *copies, *min_isr)?;
@@ -244,14 +250,17 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::AddSdc { guid, name } => state.add_sdc(*guid, name.as_deref()),
         A::RenameSdc { sdc, name } => state.rename_sdc(sdc, name),
         A::RemoveSdc { sdc } => state.remove_sdc(sdc),
-        A::AddVolume { name, storage_pool, size_bytes, labels } => {
-            let added = state.add_volume(name, storage_pool.as_ref(), *size_bytes, labels, context.at_s)?;
+        A::AddVolume { name, storage_pool, size_bytes, labels }
+        | A::AddThickVolume { name, storage_pool, size_bytes, labels } => {
+            let is_thick = matches!(command, A::AddThickVolume { .. });
+            let added = state.add_volume(name, storage_pool.as_ref(), (*size_bytes, is_thick), labels, context.at_s)?;
             if let (CommandAnswer::Volume { id, .. }, Some(project)) = (&added, context.project) {
                 state.put_in_project(*id, Some(project.to_owned()));
             }
             Ok(added)
         }
         A::LabelVolume { volume, key, value } => state.label_volume(volume, key, value, context.at_s),
+        A::SetThick { volume, is_thick } => state.set_thick(volume, *is_thick),
         A::RenameVolume { volume, name } => state.rename_volume(volume, name),
         A::ResizeVolume { volume, size_bytes } => state.resize_volume(volume, *size_bytes),
         A::RemoveVolume { volume, .. } => state.remove_volume(volume, context.at_s),

@@ -72,6 +72,7 @@ impl State {
             comparing: None,
             media,
             discard_off: false,
+            compression: Default::default(),
         };
         self.pools.insert(id, pool);
         self.touch(MapKey::StoragePool(id));

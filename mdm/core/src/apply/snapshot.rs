@@ -87,6 +87,7 @@ impl State {
             check_depth(&source)?;
             asked.push((name, number, labels, source));
         }
+        self.check_snapshot_room(&Vec::from_iter(asked.iter().map(|(.., source)| source)))?;
         let taken = self.next_revision();
         let clients = self.mappings.values().filter(|mapping| sources.contains(&mapping.volume)).count();
         let is_held = sources.len() > 1 || clients > 1;
@@ -105,6 +106,7 @@ impl State {
                 last_snapshot: 0,
                 job: None,
                 replica: None,
+                is_thick: false,
                 labels,
                 ..source.clone()
             };
@@ -156,6 +158,14 @@ impl State {
             );
         }
         check_depth(&from)?;
+        let added = if volume.is_thick { from.size_bytes.saturating_sub(volume.size_bytes) } else { 0 };
+        let sources = Vec::from_iter(keep.map(|_| &volume).into_iter().chain([&from]));
+        self.check_reservation(volume.pool, added, &sources).map_err(|mut refusal| {
+            if keep.is_some() && added == 0 {
+                refusal.remedy += "; or restore with `--discard`, which keeps no snapshot of the present content";
+            }
+            refusal
+        })?;
         let taken = self.next_revision();
         if let Some(name) = keep {
             let (name, number) = self.name_of_copy(name, &volume, &BTreeSet::new())?;
@@ -173,6 +183,7 @@ impl State {
                 created_s: at_s,
                 last_snapshot: 0,
                 replica: None,
+                is_thick: false,
                 job: None,
                 labels: self.labels_of_copy(&volume, &BTreeMap::new()),
                 ..volume.clone()

@@ -35,7 +35,15 @@ fn server(world: &World, device: DeviceId) -> SdsId {
 fn nothing_works_before_there_is_a_system_and_there_is_only_one() {
     let mut state = State::default();
     let command = Command::Admin(AdminCommand::AddProtectionDomain { name: "pd".to_owned() });
-    let entry = |command| LogEntry { request_id: 0, at_s: 1, random: [0; 32], command, by: None, project: None };
+    let entry = |command| LogEntry {
+        request_id: 0,
+        at_s: 1,
+        random: [0; 32],
+        command,
+        by: None,
+        project: None,
+        thick_room: Vec::new(),
+    };
     assert_eq!(code(crate::apply(&mut state, &entry(command)).result), ErrorCode::Unavailable);
     assert!(crate::apply(&mut state, &entry(create_system())).result.is_ok());
     assert_eq!(code(crate::apply(&mut state, &entry(create_system())).result), ErrorCode::WrongState);
@@ -627,6 +635,7 @@ fn the_higher_limits_count_once_all_managers_know_them() {
             command: Command::Admin(command),
             by: None,
             project: None,
+            thick_room: Vec::new(),
         };
         super::apply(state, &entry).result
     };

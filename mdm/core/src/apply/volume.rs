@@ -23,7 +23,7 @@ impl State {
         &mut self,
         name: &str,
         pool: Option<&ObjectRef>,
-        size_bytes: u64,
+        (size_bytes, is_thick): (u64, bool),
         labels: &BTreeMap<String, String>,
         at_s: u64,
     ) -> CommandResult {
@@ -38,6 +38,9 @@ impl State {
         let size_bytes = round_up(size_bytes)?;
         // The table first: without devices the words about missing ones are of more use than those about room.
         let table = self.plan_table(pool)?;
+        if is_thick {
+            self.check_reservation(pool, size_bytes, &[])?;
+        }
         self.check_room(pool, None, size_bytes)?;
         self.make_table(pool, &table);
         let id = VolumeId(self.ids.allocate());
@@ -61,6 +64,7 @@ impl State {
             labels: labels.clone(),
             content_root: None,
             replica: None,
+            is_thick,
         };
         self.volumes.put(volume);
         self.touch(MapKey::Volume(id));
@@ -113,6 +117,9 @@ impl State {
             );
         }
         if size_bytes > before {
+            if volume.is_thick {
+                self.check_reservation(pool, size_bytes - before, &[])?;
+            }
             self.check_room(pool, Some(id), size_bytes)?;
             if let Some(volume) = self.volumes.get_mut(&id) {
                 volume.size_bytes = size_bytes;

@@ -109,8 +109,10 @@ impl<'a> Facts<'a> {
     fn find_volumes(&mut self) {
         let state = self.state;
         for pool in &self.pools {
+            let thin = volumes_in(state, &pool.full).filter(|volume| !volume.is_thick);
+            self.volumes.extend(thin.map(|volume| (volume.id, Impact::WritesHang)));
             for (groups, impact) in [
-                (&pool.full, Impact::WritesHang),
+                (&pool.overcommitted, Impact::WritesHang),
                 (&pool.read_only.groups, Impact::WritesHang),
                 (&pool.unserved.groups, Impact::Hangs),
             ] {

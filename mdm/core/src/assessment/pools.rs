@@ -4,11 +4,12 @@ use std::cell::{LazyCell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::{PoolAssessment, Safety};
+use mdm_api::capacity::PoolCapacity;
 use mdm_api::command::PoolRoom;
 use mdm_api::comparison::Difference;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::{DeviceId, PgId, SdsId, VolumeId};
-use mdm_api::model::StoragePool;
+use mdm_api::model::{StoragePool, Volume};
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::remedy::{Condition, Remedy};
 
@@ -44,7 +45,9 @@ impl Affected {
 pub(crate) struct PoolFacts<'a> {
     pub(crate) pool: &'a StoragePool,
     pub(crate) room: PoolRoom,
+    /// With the reservations of thick volumes.
     pub(crate) data_bytes: u64,
+    pub(crate) capacity: PoolCapacity,
     /// The copies that a group needs to be safe. While copies are added, it is the former number.
     pub(crate) demanded: u8,
     /// Groups that nobody serves.
@@ -66,6 +69,10 @@ pub(crate) struct PoolFacts<'a> {
     /// Devices on which writes wait for space, and their groups.
     pub(crate) full_devices: BTreeSet<DeviceId>,
     pub(crate) full: BTreeSet<PgId>,
+    /// Those of these groups in which writes to thick volumes wait too.
+    pub(crate) overcommitted: BTreeSet<PgId>,
+    /// It has a volume, snapshot or clone that is not thick.
+    pub(crate) has_thin_volumes: bool,
     /// Places where copies differ that are both still in sync.
     pub(crate) differences: Vec<&'a Difference>,
     has_progress: bool,
@@ -89,10 +96,15 @@ impl<'a> PoolFacts<'a> {
             isr.contains(&difference.devices.0) && isr.contains(&difference.devices.1)
         };
         let differences = state.comparison(pool.id).into_iter().flat_map(|last| &last.differences);
+        let capacity = crate::capacity::of_pool(state, facts.survey, pool);
+        let is_thin = |volume: &Volume| volume.pool == pool.id && !volume.is_thick && !volume.removing;
         let mut own = Self {
             pool,
             room: room(facts.survey, pool),
             data_bytes: data_bytes(facts.survey, pool),
+            capacity,
+            overcommitted: BTreeSet::new(),
+            has_thin_volumes: capacity.thick_bytes == 0 || state.volumes().values().any(is_thin),
             demanded: state.growing.get(&pool.id).map_or(pool.copies, |growing| growing.from.min(pool.copies)),
             unserved: Affected::default(),
             read_only: Affected::default(),
@@ -131,8 +143,12 @@ impl<'a> PoolFacts<'a> {
         };
         let working: Vec<DeviceId> = config.isr.iter().copied().filter(|id| observed.responds(state, *id)).collect();
         for device in working.iter().filter(|device| says(**device, |report| report.full)) {
-            self.full_devices.insert(*device);
-            self.full.insert(config.pg);
+            let is_overcommitted = says(*device, |report| report.capacity.is_overcommitted);
+            self.overcommitted.extend(is_overcommitted.then_some(config.pg));
+            if self.has_thin_volumes || is_overcommitted {
+                self.full_devices.insert(*device);
+                self.full.insert(config.pg);
+            }
         }
         let copies = state.spread(working.iter().copied());
         let counted = || state.spread(working.iter().copied().filter(|device| state.is_counted(*device)));
@@ -260,9 +276,15 @@ impl<'a> PoolFacts<'a> {
         self.is_rebalancing || self.lacking.groups.is_empty() && balance::has_move(state, self.pool, may_receive)
     }
 
+    /// Uncompressed, and without reservations.
+    fn written_bytes(&self) -> u64 {
+        let saved = self.capacity.packed.saved_bytes() / u64::from(self.pool.copies);
+        self.data_bytes.saturating_sub(self.capacity.reserved_bytes) + saved
+    }
+
     /// The data in so many average groups, each byte counted once.
     pub(crate) fn bytes_in(&self, groups: u64) -> u64 {
-        let bytes = u128::from(self.data_bytes) * u128::from(groups) / u128::from(self.pool.pg_count.max(1));
+        let bytes = u128::from(self.written_bytes()) * u128::from(groups) / u128::from(self.pool.pg_count.max(1));
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
@@ -281,7 +303,7 @@ impl<'a> PoolFacts<'a> {
         let needs = needs.find(|remedy| !matches!(remedy, Remedy::Wait { .. }));
         let mut own = PoolAssessment::default();
         own.pool = self.pool.id;
-        own.data_bytes = self.data_bytes;
+        own.data_bytes = self.written_bytes();
         own.incomplete_groups = (self.unserved.groups.len() + self.degraded.groups.len()) as u64;
         own.incomplete_bytes = self.bytes_in(own.incomplete_groups);
         own.is_copying = self.has_progress && (needs.is_none() || self.lacking.remedies.contains(&COPYING));

@@ -20,7 +20,7 @@ pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<()
     let own = |volume| find_own(state, project, volume).map(drop);
     let check_labels = |labels: &BTreeMap<String, String>| labels.keys().try_for_each(|key| check_label(project, key));
     match command {
-        Admin::AddVolume { labels, .. } => check_labels(labels),
+        Admin::AddVolume { labels, .. } | Admin::AddThickVolume { labels, .. } => check_labels(labels),
         Admin::LabelVolume { volume, key, .. } => match find_own(state, project, volume)? {
             // It would never expire.
             volume if key == LOCK_LABEL && !state.counts_for_quota(volume) => {
@@ -36,6 +36,7 @@ pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<()
         | Admin::UnmapVolume { volume, .. }
         | Admin::SetMappingLimits { volume, .. }
         | Admin::SetMappingAccess { volume, .. }
+        | Admin::SetThick { volume, .. }
         | Admin::SetAccessLimit { volume, .. } => own(volume),
         Admin::AddSnapshots { snapshots, .. } => {
             snapshots.iter().try_for_each(|one| own(&one.volume).and_then(|()| check_labels(&one.labels)))
@@ -114,7 +115,7 @@ fn growth(state: &State, project: &str, command: &Admin) -> Result<Amount, Comma
     let own = |volume| find_own(state, project, volume);
     let rounded = |bytes: u64| bytes.checked_next_multiple_of(VOLUME_GRANULE_BYTES).unwrap_or(bytes);
     let (bytes, volumes) = match command {
-        Admin::AddVolume { size_bytes, .. } => (rounded(*size_bytes), 1),
+        Admin::AddVolume { size_bytes, .. } | Admin::AddThickVolume { size_bytes, .. } => (rounded(*size_bytes), 1),
         Admin::ResizeVolume { volume, size_bytes } => (rounded(*size_bytes).saturating_sub(own(volume)?.size_bytes), 0),
         Admin::AddSnapshots { snapshots, .. } => {
             let sources = snapshots.iter().filter_map(|one| own(&one.volume).ok());

@@ -56,6 +56,7 @@ pub(super) fn entries() -> Vec<LogEntry> {
         command,
         by: None,
         project: None,
+        thick_room: Vec::new(),
     };
     commands.map(entry).collect()
 }
@@ -64,7 +65,15 @@ pub(super) fn entries() -> Vec<LogEntry> {
 pub(super) fn asked() -> LogEntry {
     let command = Command::Admin(Admin::RemoveVolume { volume: name("volume"), only_snapshot: false });
     let by = Some(By { account: text("admin"), address: text("10.0.0.9") });
-    LogEntry { request_id: u128::MAX - 1, at_s: 1_700_000_000, random: [7; 32], command, by, project: None }
+    LogEntry {
+        request_id: u128::MAX - 1,
+        at_s: 1_700_000_000,
+        random: [7; 32],
+        command,
+        by,
+        project: None,
+        thick_room: Vec::new(),
+    }
 }
 
 fn name(name: &str) -> ObjectRef {
@@ -121,6 +130,8 @@ pub(super) fn admin() -> Vec<Admin> {
             rebuild: None,
             media: Some(Media::Ssd),
             discard: Some(false),
+            compress: None,
+            pack_after_s: None,
         },
         Admin::AddSdsWithRoles {
             name: text("sds2"),

@@ -123,6 +123,7 @@ fn system() -> Box<SystemView> {
         healing: None,
         healable_bytes: None,
         comparison: None,
+        capacity: Default::default(),
     };
     Box::new(SystemView {
         system: records::system(),

@@ -6,6 +6,7 @@
 //! `ASHLAR_RECORD=1 cargo test -p mdm-core released`, its bytes; recorded bytes are never changed.
 
 mod alike;
+mod capacity;
 mod commands;
 mod hardware;
 mod jobs;

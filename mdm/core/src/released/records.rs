@@ -69,6 +69,7 @@ pub(super) fn pool() -> StoragePool {
         comparing: None,
         media: Default::default(),
         discard_off: false,
+        compression: Default::default(),
     }
 }
 
@@ -153,6 +154,7 @@ pub(super) fn volume() -> Volume {
         labels: BTreeMap::from([(text("key"), text("value"))]),
         content_root: None,
         replica: None,
+        is_thick: false,
     }
 }
 

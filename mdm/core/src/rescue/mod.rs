@@ -215,7 +215,15 @@ impl Rescue {
         let (mut empty, command) = (State::default(), Command::CreateSystem(Box::new(create)));
         crate::apply(
             &mut empty,
-            &LogEntry { request_id: 0, at_s: 0, random: [0; 32], by: None, project: None, command },
+            &LogEntry {
+                request_id: 0,
+                at_s: 0,
+                random: [0; 32],
+                by: None,
+                project: None,
+                command,
+                thick_room: Vec::new(),
+            },
         )
         .result?;
         empty.mdms = std::mem::take(&mut empty.mdms).into_values().map(|own| (mdm, Mdm { id: mdm, ..own })).collect();

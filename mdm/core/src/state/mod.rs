@@ -189,6 +189,9 @@ pub struct State {
     pub(crate) nvme: NvmeState,
     #[serde(default, skip_serializing_if = "ReplicationState::is_unset")]
     pub(crate) replication: ReplicationState,
+    /// From the entry that is being applied; empty between entries.
+    #[serde(skip)]
+    pub(crate) thick_room: Vec<crate::capacity::ThickRoom>,
 }
 
 fn is_unset(time_s: &u64) -> bool {

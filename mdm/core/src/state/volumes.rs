@@ -1,6 +1,6 @@
 //! All volumes, with indexes that spare frequent steps a pass over them. Policies make tens of thousands of snapshots.
 //!
-//! The indexes are not stored. A volume never changes its origin.
+//! The indexes are not stored. A volume never changes its origin, and becomes thick or thin only through [`Volumes::put`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -16,6 +16,7 @@ pub(crate) struct Volumes {
     records: BTreeMap<VolumeId, Volume>,
     /// Snapshots and clones, after the volumes that they were taken of.
     by_origin: BTreeSet<(VolumeId, VolumeId)>,
+    thick: BTreeSet<VolumeId>,
     /// Correct for all volumes but those in `changed`.
     transient: BTreeSet<VolumeId>,
     /// Those that may have changed since [`Volumes::update_index`] was last called.
@@ -32,12 +33,14 @@ impl Volumes {
         self.remove(&volume.id);
         self.by_origin.extend(volume.origin.map(|origin| (origin.volume, volume.id)));
         self.transient.extend(is_transient(&volume).then_some(volume.id));
+        self.thick.extend(volume.is_thick.then_some(volume.id));
         self.records.insert(volume.id, volume);
     }
 
     pub(crate) fn remove(&mut self, id: &VolumeId) {
         self.transient.remove(id);
         self.changed.remove(id);
+        self.thick.remove(id);
         if let Some(origin) = self.records.remove(id).and_then(|volume| volume.origin) {
             self.by_origin.remove(&(origin.volume, *id));
         }
@@ -63,6 +66,11 @@ impl Volumes {
         self.transient.union(&self.changed).map(|id| &self.records[id]).filter(|volume| is_transient(volume))
     }
 
+    /// Those that reserve space, in order.
+    pub(crate) fn thick(&self) -> impl Iterator<Item = &Volume> {
+        self.thick.iter().map(|id| &self.records[id]).filter(|volume| volume.reserves_space())
+    }
+
     /// Keeps [`Volumes::transient`] quick.
     pub(crate) fn update_index(&mut self) {
         for id in std::mem::take(&mut self.changed) {
@@ -85,7 +93,10 @@ impl Deref for Volumes {
 
 impl PartialEq for Volumes {
     fn eq(&self, other: &Self) -> bool {
-        self.records == other.records && self.by_origin == other.by_origin && self.transient().eq(other.transient())
+        self.records == other.records
+            && self.by_origin == other.by_origin
+            && self.thick == other.thick
+            && self.transient().eq(other.transient())
     }
 }
 
@@ -93,7 +104,8 @@ impl From<BTreeMap<VolumeId, Volume>> for Volumes {
     fn from(records: BTreeMap<VolumeId, Volume>) -> Self {
         let by_origin = records.values().filter_map(|volume| Some((volume.origin?.volume, volume.id))).collect();
         let transient = records.values().filter(|volume| is_transient(volume)).map(|volume| volume.id).collect();
-        Self { records, by_origin, transient, changed: BTreeSet::new() }
+        let thick = records.values().filter(|volume| volume.is_thick).map(|volume| volume.id).collect();
+        Self { records, by_origin, thick, transient, changed: BTreeSet::new() }
     }
 }
 

@@ -104,6 +104,15 @@ fn a_pool_that_makes_copies_otherwise_than_usual_is_named() {
 }
 
 #[test]
+fn reservations_and_compression_are_named_with_the_space() {
+    let mut view = view([1024, 0, 0], [true; 3], Vec::new());
+    let capacity = &mut view.storage_pools[0].capacity;
+    (capacity.reserved_bytes, capacity.packed.bytes, capacity.packed.unpacked_bytes) = (5 << 30, 2 << 30, 8 << 30);
+    let told = "are used. Of that, 5 GiB are reserved for thick volumes. Compression has made space for 3 GiB.";
+    assert!(shown(&status(&view, &[])).contains(told));
+}
+
+#[test]
 fn a_pool_without_room_for_its_copies_says_so() {
     let mut view = view([1024, 0, 0], [true; 3], vec![]);
     for (healing, part) in [

@@ -50,7 +50,13 @@ impl Controller {
         let volume = volume.ok_or_else(|| Status::aborted("the volume is gone: try again"))?;
         let size_bytes = plan.accepts(&view, volume)?;
         if size_bytes > usable(volume) {
-            self.grow_clone(volume.id, size_bytes + overhead(volume), until).await?;
+            let grow =
+                AdminCommand::ResizeVolume { volume: reference(volume.id), size_bytes: size_bytes + overhead(volume) };
+            self.complete_clone(volume.id, grow, until).await?;
+        }
+        if plan.is_thick() && !volume.is_thick {
+            let reserve = AdminCommand::SetThick { volume: reference(volume.id), is_thick: true };
+            self.complete_clone(volume.id, reserve, until).await?;
         }
         let (capacity_bytes, content_source) = (signed(size_bytes), request.volume_content_source);
         let volume = proto::Volume { capacity_bytes, content_source, ..show::volume(volume, topology) };
@@ -59,7 +65,10 @@ impl Controller {
 
     /// Refuses options of `mkfs` and `mount` with which no container could ever use a new volume.
     async fn try_options(&self, plan: &Plan, view: &SystemView) -> Result<(), Status> {
-        if let Ok(AdminCommand::AddVolume { size_bytes, labels, .. }) = plan.command(view, self.defaults)
+        if let Ok(
+            AdminCommand::AddVolume { size_bytes, labels, .. }
+            | AdminCommand::AddThickVolume { size_bytes, labels, .. },
+        ) = plan.command(view, self.defaults)
             && let Some(spec) = plan.spec(&labels)
         {
             let tried = trial::check(&spec, size_bytes, &self.directory).await;
@@ -68,13 +77,13 @@ impl Controller {
         Ok(())
     }
 
-    /// Gives a new clone its size. One that cannot get it is removed, because the caller will not ask for that.
-    async fn grow_clone(&self, id: VolumeId, size_bytes: u64, until: Instant) -> Result<(), Status> {
-        let grown = self.ensure(AdminCommand::ResizeVolume { volume: reference(id), size_bytes }, &[], until).await;
-        if grown.as_ref().is_err_and(|error| error.code() == Code::ResourceExhausted) {
+    /// Gives a new clone its size or its reservation. One that cannot get it is removed, because the caller will not ask for that.
+    async fn complete_clone(&self, id: VolumeId, command: AdminCommand, until: Instant) -> Result<(), Status> {
+        let done = self.ensure(command, &[], until).await;
+        if done.as_ref().is_err_and(|error| error.code() == Code::ResourceExhausted) {
             self.remove(id, false, until).await?;
         }
-        grown
+        done
     }
 
     pub(super) async fn remove(&self, id: VolumeId, only_snapshot: bool, until: Instant) -> Result<(), Status> {

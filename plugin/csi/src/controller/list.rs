@@ -110,7 +110,7 @@ impl Controller {
         let allowed = view.own_project().map_or(u64::MAX, |project| project.free_bytes());
         Ok(GetCapacityResponse {
             available_capacity: signed(allowed.min(rooms.iter().map(|room| room.free_bytes).sum())),
-            // Volumes are thin: one may be larger than the free space, but not larger than its pool.
+            // A thin volume may be larger than the free space, but not larger than its pool.
             maximum_volume_size: Some(signed(
                 rooms.iter().map(|room| room.capacity_bytes).max().unwrap_or_default().min(allowed),
             )),

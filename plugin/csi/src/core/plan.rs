@@ -123,7 +123,13 @@ impl Plan {
         }
         labels.extend(self.claim.clone());
         labels.extend(place_of(&self.given).map(|place| (PLACE_LABEL.to_owned(), place)));
-        Ok(AdminCommand::AddVolume { name, storage_pool: Some(reference(pool)), size_bytes, labels })
+        Ok(AdminCommand::AddVolume { name, storage_pool: Some(reference(pool)), size_bytes, labels }
+            .thick_if(self.is_thick()))
+    }
+
+    /// True if the volume must be thick. A clone becomes so after it was created.
+    pub fn is_thick(&self) -> bool {
+        self.given.is_thick() == Some(true)
     }
 
     /// How a volume with these labels would be formatted and mounted, unless it is a raw one.
@@ -152,6 +158,8 @@ impl Plan {
             Some(format!("has {size_bytes} bytes"))
         } else if source != origin.map(Some) {
             Some("has another content source".to_owned())
+        } else if source.is_none() && volume.is_thick != self.is_thick() {
+            Some(format!("has thick={}", volume.is_thick))
         } else {
             difference(view, volume, &self.given).or_else(|| self.inherited_difference(view, volume))
         };

@@ -34,10 +34,12 @@ enum Kind {
     Flag,
     Key,
     Policies,
+    /// A flag that the system records itself.
+    Provisioning,
 }
 
 const fn known(name: &'static str, kind: Kind, default: Option<&'static str>, help: &'static str) -> Known {
-    let is_kept = !matches!(kind, Kind::Size | Kind::Name | Kind::Copies);
+    let is_kept = !matches!(kind, Kind::Size | Kind::Name | Kind::Copies | Kind::Provisioning);
     Known { name, kind, default, is_kept, help }
 }
 
@@ -48,6 +50,7 @@ const KNOWN: &[Known] = &[
     known("from-volume", Kind::Name, None, "volume to clone, by its name in Docker or in the system"),
     known("from-snapshot", Kind::Name, None, "snapshot to clone"),
     known("copies", Kind::Copies, None, "2 or 3: selects a pool with this many copies"),
+    known("thick", Kind::Provisioning, None, "true: reserve the whole size, so that writes never wait for space"),
     known("fstype", Kind::FileSystem, None, "ext4 or xfs"),
     known("mkfs-opts", Kind::MakeArguments, Some(""), "extra arguments for mkfs, such as '-m 0'"),
     known("mount-opts", Kind::MountOptions, Some(""), "mount options such as noatime,nodiratime"),
@@ -70,11 +73,9 @@ const KNOWN: &[Known] = &[
 /// What `mkfs.xfs` wants at least.
 pub const XFS_BYTES_MIN: u64 = 300 << 20;
 
-/// Options of other systems, and of this one once it can do them.
-const REFUSED: &[(&str, &str)] = &[
-    ("thin", "all volumes are thin provisioned; omit the option"),
-    ("thick", "this system does not reserve space; omit the option"),
-];
+/// Options of other systems.
+const REFUSED: &[(&str, &str)] =
+    &[("thin", "volumes are thin unless they have the option thick=true; omit the option")];
 
 /// Why options were refused, for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -158,7 +159,7 @@ impl Kind {
                 let bits = u32::from_str_radix(value, 8).ok().filter(|bits| *bits <= 0o7777);
                 bits.map(|bits| format!("{bits:04o}"))
             }
-            Self::Flag => match value {
+            Self::Flag | Self::Provisioning => match value {
                 "true" | "1" | "yes" | "" => Some("true".to_owned()),
                 "false" | "0" | "no" => Some("false".to_owned()),
                 _ => None,
@@ -282,6 +283,11 @@ impl Given {
         }
     }
 
+    /// Whether the volume is to be thick, if that is said.
+    pub fn is_thick(&self) -> Option<bool> {
+        self.get("thick").map(|flag| flag == "true")
+    }
+
     /// The number of copies.
     pub fn copies(&self) -> Option<u8> {
         self.get("copies").and_then(|text| text.parse().ok())
@@ -385,10 +391,14 @@ mod tests {
 
     #[test]
     fn what_the_system_cannot_do_is_refused_by_name() {
-        for name in ["thin", "thick"] {
-            let error = given(&[(name, "x")]).unwrap_err().to_string();
-            assert!(error.contains(name) && error.contains("not supported"), "{error}");
-        }
+        let error = given(&[("thin", "x")]).unwrap_err().to_string();
+        assert!(error.contains("'thin' is not supported") && error.contains("thick=true"), "{error}");
+    }
+
+    #[test]
+    fn the_option_thick_is_no_label_because_the_volume_can_change() {
+        let thick = given(&[("thick", "yes")]).unwrap();
+        assert_eq!((thick.is_thick(), thick.kept().count()), (Some(true), 0));
     }
 
     #[test]

@@ -110,6 +110,7 @@ fn volume_record(size_bytes: u64) -> Volume_ {
         labels: Default::default(),
         content_root: None,
         replica: None,
+        is_thick: false,
     }
 }
 
@@ -190,6 +191,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         comparing: None,
         media: Default::default(),
         discard_off: false,
+        compression: Default::default(),
     })];
     objects.extend((0..4).map(|index| {
         MapObject::Pg(PgConfig {

@@ -66,6 +66,9 @@ mod kind {
     /// These two are not sent to servers of earlier releases.
     pub(super) const ASK_DIGESTS: u8 = 20;
     pub(super) const DIGESTS: u8 = 21;
+    /// Added to the kind of a `TAIL` or `DURABLE` whose grant has its own share for thick volumes, and to that of a copy or patch of a
+    /// compressed layer. Not sent to servers of earlier releases.
+    pub(super) const EXTENDED: u8 = 32;
     pub(super) const LEASE_ASK: u8 = 64;
     pub(super) const LEASE_GRANT: u8 = 65;
     /// These two are not sent to servers of earlier releases.
@@ -76,6 +79,24 @@ mod kind {
 }
 
 impl PeerBody {
+    /// Leaves out what servers before [`crate::open::CAPACITY_VERSION`] cannot read.
+    pub fn drop_extension(&mut self) {
+        match self {
+            Self::Tail { tail: Tail { grant, .. }, .. } | Self::Durable { grant, .. } => grant.thick_aus = grant.aus,
+            Self::Copy { copy, .. } | Self::Patch { copy, .. } => copy.is_packed = false,
+            _ => {}
+        }
+    }
+
+    /// True if it has anything that [`Self::drop_extension`] leaves out.
+    pub fn is_extended(&self) -> bool {
+        match self {
+            Self::Tail { tail: Tail { grant, .. }, .. } | Self::Durable { grant, .. } => grant.thick_aus != grant.aus,
+            Self::Copy { copy, .. } | Self::Patch { copy, .. } => copy.is_packed,
+            _ => false,
+        }
+    }
+
     fn kind(&self) -> u8 {
         match self {
             Self::Activate { .. } => kind::ACTIVATE,
@@ -166,7 +187,9 @@ impl PeerBatch {
         for _ in 0..count {
             let left = reader.payload.len();
             let mut message = match reader.u8()? {
-                kind @ (kind::REPLICATE | kind::DURABLE) => decode_message(&mut reader, kind)?,
+                kind if matches!(kind & !kind::EXTENDED, kind::REPLICATE | kind::DURABLE) => {
+                    decode_message(&mut reader, kind)?
+                }
                 other => return Err(PeerDecodeError::UnknownKind(other)),
             };
             if left - reader.payload.len() < payload_bytes {
@@ -202,6 +225,9 @@ fn put_optional_layer(out: &mut Vec<u8>, layer: Option<LayerKey>) {
 fn put_grant(out: &mut Vec<u8>, grant: CreditGrant) {
     out.put_u64_le(grant.aus);
     out.put_u64_le(grant.journal_bytes);
+    if grant.thick_aus != grant.aus {
+        out.put_u64_le(grant.thick_aus);
+    }
 }
 
 fn put_groups<T>(out: &mut Vec<u8>, groups: &[(PgId, T)], number: impl Fn(&T) -> u64) {
@@ -214,7 +240,7 @@ fn put_groups<T>(out: &mut Vec<u8>, groups: &[(PgId, T)], number: impl Fn(&T) ->
 
 fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
     let out = &mut encoded.header;
-    out.put_u8(message.body.kind());
+    out.put_u8(message.body.kind() | if message.body.is_extended() { kind::EXTENDED } else { 0 });
     put_pg(out, message.pg);
     out.put_u64_le(message.term.0);
     out.put_u64_le(message.from.0);
@@ -404,12 +430,14 @@ fn encode_read_grant(message: &ReadGrantMessage, out: &mut Vec<u8>) {
 struct Reader<'a> {
     input: &'a [u8],
     payload: Bytes,
+    /// The kind of the present message has [`kind::EXTENDED`].
+    is_extended: bool,
 }
 
 impl<'a> Reader<'a> {
     /// Checks the version.
     fn new(header: &'a [u8], payload: Bytes) -> Result<Self, PeerDecodeError> {
-        let mut reader = Self { input: header, payload };
+        let mut reader = Self { input: header, payload, is_extended: false };
         match reader.u8()? {
             PEER_VERSION => Ok(reader),
             other => Err(PeerDecodeError::UnknownVersion(other)),
@@ -493,7 +521,8 @@ impl<'a> Reader<'a> {
         if present.intersects(&zeroed) || hides && zeroed.is_empty() {
             return Err(EntryDecodeError::BadRange.into());
         }
-        let mut copy = LayerContent { version, present, zeroed, ..LayerContent::default() };
+        let mut copy =
+            LayerContent { version, present, zeroed, is_packed: self.is_extended, ..LayerContent::default() };
         let blocks = self.blocks(copy.block_count())?;
         (copy.checksums, copy.data) = (blocks.checksums, blocks.data);
         Ok(copy)
@@ -513,7 +542,8 @@ impl<'a> Reader<'a> {
     }
 
     fn grant(&mut self) -> Result<CreditGrant, PeerDecodeError> {
-        Ok(CreditGrant { aus: self.u64()?, journal_bytes: self.u64()? })
+        let (aus, journal_bytes) = (self.u64()?, self.u64()?);
+        Ok(CreditGrant { aus, journal_bytes, thick_aus: if self.is_extended { self.u64()? } else { aus } })
     }
 
     fn groups<T>(&mut self, version: impl Fn(u64) -> T) -> Result<Vec<(PgId, T)>, PeerDecodeError> {
@@ -529,7 +559,14 @@ fn decode_message(reader: &mut Reader<'_>, kind: u8) -> Result<PeerMessage, Peer
     let to = DeviceId(reader.u64()?);
     let incarnation = ProcessIncarnation(reader.u64()?);
     let to_incarnation = ProcessIncarnation(reader.u64()?);
-    let body = decode_body(reader, kind)?;
+    reader.is_extended = kind & kind::EXTENDED != 0;
+    let body = decode_body(reader, kind & !kind::EXTENDED).map_err(|error| match error {
+        PeerDecodeError::UnknownKind(_) => PeerDecodeError::UnknownKind(kind),
+        other => other,
+    })?;
+    if body.is_extended() != reader.is_extended {
+        return Err(PeerDecodeError::UnknownKind(kind));
+    }
     Ok(PeerMessage { pg, term, from, to, incarnation, to_incarnation, body })
 }
 

@@ -82,7 +82,14 @@ fn copy() -> impl Strategy<Value = LayerContent> {
             let present: BlockMap = set.iter().copied().collect();
             let version = Version { term: Term(term), seq: Seq(seq) };
             let zeroed = zeros.iter().copied().collect::<BlockMap>().difference(present);
-            LayerContent { version, present, zeroed, checksums: content.checksums, data: content.data }
+            LayerContent {
+                version,
+                present,
+                zeroed,
+                checksums: content.checksums,
+                data: content.data,
+                is_packed: seq % 2 == 0,
+            }
         })
     })
 }
@@ -95,7 +102,7 @@ fn tail() -> impl Strategy<Value = Tail> {
         history: history.into_iter().map(|(term, first)| TermStart { term: Term(term), first: Seq(first) }).collect(),
         complete,
         suspect,
-        grant: CreditGrant { aus: n[2], journal_bytes: n[3] },
+        grant: CreditGrant { aus: n[2], journal_bytes: n[3], thick_aus: n[2] ^ (n[0] % 2) },
     })
 }
 
@@ -135,7 +142,7 @@ fn body() -> impl Strategy<Value = PeerBody> {
             stream: n[0],
             through: Seq(n[1]),
             operations: n[2],
-            grant: CreditGrant { aus: n[3], journal_bytes: n[0] },
+            grant: CreditGrant { aus: n[3], journal_bytes: n[0], thick_aus: n[3] ^ (n[1] % 2) },
         }),
         (n(), proptest::option::of(layer())).prop_map(|(n, after)| PeerBody::ListChunks { stream: n[0], after }),
         (n(), proptest::option::of(layer()), versions, any::<bool>()).prop_map(|(n, after, versions, last)| {

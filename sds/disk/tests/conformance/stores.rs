@@ -105,7 +105,8 @@ impl Rig {
                     Action::Done { .. }
                     | Action::WantState { .. }
                     | Action::BadBlock { .. }
-                    | Action::Damaged { .. } => {}
+                    | Action::Damaged { .. }
+                    | Action::Pack(_) => {}
                 }
             }
             self.open += batch.len();

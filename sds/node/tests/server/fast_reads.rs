@@ -1,5 +1,6 @@
 //! The short way of a read gives what the general way gives, at primaries and secondaries.
 
+use mdm_api::capacity::Compress;
 use mdm_api::map::MapObject;
 use random::Random;
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation};
@@ -25,6 +26,22 @@ struct Run {
 }
 
 impl Run {
+    /// Every layer is packed a second after its last change, if it is large enough.
+    fn packed(seed: u64, has_fast_reads: bool) -> Self {
+        let mut run = Self::new(seed, has_fast_reads);
+        for chunk in 0..CHUNKS {
+            run.world.write(sds(1), run.handles[0], chunk, 32 * 4096, &[200; 64 * 4096]);
+        }
+        let mut pool = run.world.map.storage_pools().next().unwrap().clone();
+        (pool.compression.compress, pool.compression.pack_after_s) = (Compress::Cold, 1);
+        run.world.change(vec![MapObject::StoragePool(pool)], vec![]);
+        run.world.wait_ms(15_000);
+        for server in run.world.servers.values() {
+            assert_eq!(server.node.stats().devices[0].store.unwrap().1.packs, CHUNKS);
+        }
+        run
+    }
+
     fn new(seed: u64, has_fast_reads: bool) -> Self {
         let mut world = World::new(2);
         if !has_fast_reads {
@@ -150,10 +167,19 @@ impl Run {
 
 #[test]
 fn fast_reads_give_the_answers_of_the_general_way() {
+    compare(Run::new, 20);
+}
+
+#[test]
+fn fast_reads_give_the_same_answers_while_layers_are_packed() {
+    compare(Run::packed, 5);
+}
+
+/// A seed must have so many fast reads, on average.
+fn compare(start: fn(u64, bool) -> Run, fast_reads: u64) {
     let (mut fast, mut at_secondaries) = (0, 0);
     for seed in 0..SEEDS {
-        let ((answers, counts), (expected, [none, _])) =
-            (Run::new(seed, true).finish(), Run::new(seed, false).finish());
+        let ((answers, counts), (expected, [none, _])) = (start(seed, true).finish(), start(seed, false).finish());
         assert_eq!((answers.len(), none), (expected.len(), 0), "seed {seed}");
         for (number, (answer, expected)) in answers.iter().zip(&expected).enumerate() {
             let sums = |answer: &Answer| answer.clone().map(|(_, checksums)| checksums);
@@ -161,7 +187,10 @@ fn fast_reads_give_the_answers_of_the_general_way() {
         }
         (fast, at_secondaries) = (fast + counts[0], at_secondaries + counts[1]);
     }
-    assert!(fast > 20 * SEEDS && at_secondaries > 20 * SEEDS, "{fast} fast reads, {at_secondaries} at secondaries");
+    assert!(
+        fast > fast_reads * SEEDS && at_secondaries > 20 * SEEDS,
+        "{fast} fast reads, {at_secondaries} at secondaries"
+    );
 }
 
 #[test]

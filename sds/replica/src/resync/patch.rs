@@ -63,17 +63,18 @@ fn present(copy: &LayerContent) -> BTreeMap<u16, (u32, Bytes)> {
     copy.present.iter().zip(copy.checksums.iter().copied().zip(data)).collect()
 }
 
-fn copy_of(version: Version, zeroed: BlockMap, blocks: BTreeMap<u16, (u32, Bytes)>) -> LayerContent {
+/// `like`: the copy whose version it has.
+fn copy_of(like: &LayerContent, zeroed: BlockMap, blocks: BTreeMap<u16, (u32, Bytes)>) -> LayerContent {
     let present = blocks.keys().copied().collect();
     let (checksums, data) = blocks.into_values().unzip();
-    LayerContent { version, present, zeroed, checksums, data }
+    LayerContent { version: like.version, present, zeroed, checksums, data, is_packed: like.is_packed }
 }
 
 /// Those blocks of a copy.
 pub(crate) fn cut(copy: &LayerContent, blocks: BlockMap) -> LayerContent {
     let mut wanted = present(copy);
     wanted.retain(|block, _| blocks.contains(*block));
-    copy_of(copy.version, copy.zeroed.intersection(blocks), wanted)
+    copy_of(copy, copy.zeroed.intersection(blocks), wanted)
 }
 
 /// A base with a patch of those blocks on top. Both are verified.
@@ -81,7 +82,7 @@ pub(crate) fn merge(base: &LayerContent, blocks: BlockMap, patch: &LayerContent)
     let mut merged = present(base);
     merged.retain(|block, _| !blocks.contains(*block));
     merged.extend(present(patch));
-    copy_of(patch.version, base.zeroed.difference(blocks).union(patch.zeroed), merged)
+    copy_of(patch, base.zeroed.difference(blocks).union(patch.zeroed), merged)
 }
 
 /// A copy in which some blocks are lost, with those that the layer it replaces still has: their checksums say so.
@@ -97,7 +98,7 @@ pub(crate) fn recover(copy: LayerContent, old: &LayerContent) -> LayerContent {
             blocks.insert(*number, block.clone());
         }
     }
-    copy_of(copy.version, copy.zeroed, blocks)
+    copy_of(&copy, copy.zeroed, blocks)
 }
 
 impl Replica {
@@ -159,7 +160,7 @@ mod tests {
     fn layer_with(seq: u64, blocks: &[(u16, u8)]) -> LayerContent {
         let block = |fill: u8| Bytes::from(vec![fill; BLOCK_BYTES]);
         copy_of(
-            version(seq),
+            &LayerContent { version: version(seq), ..LayerContent::default() },
             BlockMap::EMPTY,
             blocks.iter().map(|(at, fill)| (*at, (crc32c(&block(*fill)), block(*fill)))).collect(),
         )

@@ -675,7 +675,7 @@ fn a_primary_that_was_told_of_too_little_room_hears_of_more() {
     let mut world = pair();
     let (primary, member) = (world.primary().unwrap(), other(&world));
     let set_share = |world: &mut World, journal_bytes| {
-        let share = sds_api::peer::CreditGrant { aus: 64, journal_bytes };
+        let share = sds_api::peer::CreditGrant { aus: 64, journal_bytes, thick_aus: 0 };
         world.nodes[member].context.credits.set_share(device(member), device(primary), share);
     };
     set_share(&mut world, 0);

@@ -10,6 +10,7 @@ use sds_api::entry::{
 };
 
 use crate::limits::{REMOVE_LAYERS_MAX, STATE_BYTES_MAX};
+use crate::pack::record::{HEAD_BYTES, PLACES_BYTES, Pack, plain_blocks};
 use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
 
 /// Stands for "no allocation unit".
@@ -48,7 +49,7 @@ pub enum Record {
         /// The last committed.
         through: Seq,
     },
-    /// A layer was replaced by a copy.
+    /// A layer was replaced by a copy, or by its pack.
     Install(InstallRecord),
     /// Layers were removed, with the entries up to `through`.
     RemoveLayers {
@@ -82,6 +83,8 @@ pub struct InstallRecord {
     pub aus: [u32; CHUNK_AUS],
     /// A CRC32C for each present block, ascending.
     pub checksums: Vec<u32>,
+    /// Where its compressed blocks are.
+    pub pack: Option<Box<Pack>>,
 }
 
 mod tag {
@@ -95,6 +98,7 @@ mod tag {
     pub(super) const REPAIR: u8 = 8;
     pub(super) const FORGET: u8 = 9;
     pub(super) const LINK: u8 = 10;
+    pub(super) const PACK: u8 = 11;
 }
 
 /// Appends an entry record without taking the entry.
@@ -185,7 +189,7 @@ impl Record {
             }
             tag::TRUNCATE => Self::Truncate { pg: get_pg(input)?, after: Seq(get_u64(input)?) },
             tag::COMMIT => Self::Commit { pg: get_pg(input)?, through: Seq(get_u64(input)?) },
-            tag::INSTALL => Self::Install(InstallRecord::decode(input)?),
+            tag @ (tag::INSTALL | tag::PACK) => Self::Install(InstallRecord::decode(input, tag == tag::PACK)?),
             tag::REMOVE => {
                 let (pg, through) = (get_pg(input)?, Seq(get_u64(input)?));
                 let count = get_u32(input)? as usize;
@@ -244,25 +248,36 @@ impl Record {
 }
 
 impl InstallRecord {
+    /// The units that it claims.
+    pub fn units(&self) -> impl Iterator<Item = u32> + '_ {
+        self.aus.iter().copied().filter(|au| *au != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         assert_eq!(self.checksums.len(), usize::from(self.present.count()), "one checksum for each present block");
-        out.put_u8(tag::INSTALL);
+        out.put_u8(if self.pack.is_some() { tag::PACK } else { tag::INSTALL });
         put_pg(out, self.pg);
         put_layer(out, self.layer);
         put_version(out, self.version);
         out.put_slice(&self.present.to_bytes());
         out.put_slice(&self.zeroed.to_bytes());
+        if let Some((head, places)) = self.pack.as_deref().map(Pack::encode) {
+            out.put_slice(&head);
+            out.put_slice(&places);
+        }
         self.aus.iter().for_each(|au| out.put_u32_le(*au));
         self.checksums.iter().for_each(|sum| out.put_u32_le(*sum));
     }
 
-    fn decode(input: &mut &[u8]) -> Result<Self, EntryDecodeError> {
+    fn decode(input: &mut &[u8], is_packed: bool) -> Result<Self, EntryDecodeError> {
         let (pg, layer, version) = (get_pg(input)?, get_layer(input)?, get_version(input)?);
         let (present, zeroed) = (get_map(input)?, get_map(input)?);
+        let pack = is_packed.then(|| get_pack(input, &present)).transpose()?;
+        let plain = plain_blocks(present, pack.as_deref());
         let mut aus = [NO_AU; CHUNK_AUS];
         for (index, au) in aus.iter_mut().enumerate() {
             *au = get_u32(input)?;
-            if present.touches_au(index) != (*au != NO_AU) {
+            if plain.touches_au(index) != (*au != NO_AU) {
                 return Err(EntryDecodeError::BadRange);
             }
         }
@@ -270,8 +285,14 @@ impl InstallRecord {
             return Err(EntryDecodeError::BadRange);
         }
         let checksums = (0..present.count()).map(|_| get_u32(input)).collect::<Result<_, _>>()?;
-        Ok(Self { pg, layer, version, present, zeroed, aus, checksums })
+        Ok(Self { pg, layer, version, present, zeroed, aus, checksums, pack })
     }
+}
+
+fn get_pack(input: &mut &[u8], present: &BlockMap) -> Result<Box<Pack>, EntryDecodeError> {
+    let (head, places) =
+        input.split_off(..HEAD_BYTES + PLACES_BYTES).ok_or(EntryDecodeError::Short)?.split_at(HEAD_BYTES);
+    Pack::decode(head, places, present).map(Box::new).ok_or(EntryDecodeError::BadRange)
 }
 
 fn get_map(input: &mut &[u8]) -> Result<BlockMap, EntryDecodeError> {
@@ -329,6 +350,7 @@ mod tests {
                 zeroed: [4].into_iter().collect(),
                 aus,
                 checksums: vec![1, 2],
+                pack: None,
             }),
             Record::RemoveLayers { pg, through: Seq(12), layers: vec![layer, layer] },
             Record::Repair { layer, block: 255, checksum: 13 },

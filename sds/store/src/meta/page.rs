@@ -17,6 +17,7 @@ use crate::journal::record::NO_AU;
 use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::limits::PAGE_BYTES;
+use crate::pack::record::{PLACES_BYTES, Pack, plain_blocks};
 use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
 
 /// The first bytes of every block of metadata.
@@ -32,6 +33,13 @@ pub const RECORD_BYTES: usize = 1280;
 
 const CRC_AT: usize = 32;
 const CHECKSUMS_AT: usize = 256;
+/// The first byte of a record. 3 is kept for layers in stripes, which need no more space than a pack.
+const PLAIN: u8 = 1;
+const PACKED: u8 = 2;
+
+/// A page has the places of its packs before its records, where other blocks have the zeros of their heads.
+const PLACES_AT: usize = 40;
+const _: () = assert!(PLACES_AT + RECORDS_PER_PAGE as usize * PLACES_BYTES == RECORDS_AT);
 
 const _: () = assert!(RECORDS_AT + RECORDS_PER_PAGE as usize * RECORD_BYTES == PAGE_BYTES);
 const _: () = assert!(CHECKSUMS_AT + 4 * CHUNK_BLOCKS as usize == RECORD_BYTES);
@@ -80,6 +88,8 @@ pub struct ChunkRecord {
     pub checksums: Box<BlockChecksums>,
     /// Present blocks whose CRC is lost, since a page was: they are bad until they are written again.
     pub lost: BlockMap,
+    /// Where its compressed blocks are.
+    pub pack: Option<Box<Pack>>,
 }
 
 impl ChunkRecord {
@@ -95,22 +105,24 @@ impl ChunkRecord {
             aus: [NO_AU; CHUNK_AUS],
             checksums: Box::new([0; CHUNK_BLOCKS as usize]),
             lost: BlockMap::EMPTY,
+            pack: None,
         }
     }
 
-    /// The units that it has.
+    /// The units that it has, with its containers.
     pub fn units(&self) -> impl Iterator<Item = u32> + '_ {
-        self.aus.iter().copied().filter(|au| *au != NO_AU)
+        self.aus.iter().copied().filter(|au| *au != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))
     }
 
-    fn decode(slot: &[u8]) -> Option<Option<Self>> {
+    fn decode(slot: &[u8], places: &[u8]) -> Option<Option<Self>> {
         let (mut head, checksums) = slot.split_at_checked(CHECKSUMS_AT)?;
         let input = &mut head;
-        match input.get_u8() {
+        let is_packed = match input.get_u8() {
             0 => return Some(None),
-            1 => {}
+            PLAIN => false,
+            PACKED => true,
             _ => return None,
-        }
+        };
         let (pg, layer, version) = (get_pg(input).ok()?, get_layer(input).ok()?, get_version(input).ok()?);
         let mut record = Self::new(pg, layer, input.get_u64_le());
         record.version = version;
@@ -121,7 +133,11 @@ impl ChunkRecord {
         for (sum, bytes) in record.checksums.iter_mut().zip(checksums.chunks_exact(4)) {
             *sum = u32::from_le_bytes(bytes.try_into().ok()?);
         }
-        let units_fit = (0..CHUNK_AUS).all(|au| record.present.touches_au(au) == (record.aus[au] != NO_AU));
+        if is_packed {
+            record.pack = Some(Box::new(Pack::decode(input, places, &record.present)?));
+        }
+        let plain = plain_blocks(record.present, record.pack.as_deref());
+        let units_fit = (0..CHUNK_AUS).all(|au| plain.touches_au(au) == (record.aus[au] != NO_AU));
         let maps_fit = !record.present.intersects(&record.zeroed) && record.lost.is_within(&record.present);
         (units_fit && maps_fit).then_some(Some(record))
     }
@@ -135,10 +151,10 @@ pub(crate) struct RecordParts<'a> {
 }
 
 impl RecordParts<'_> {
-    fn encode(&self, slot: &mut [u8]) {
+    fn encode(&self, slot: &mut [u8], places: &mut [u8]) {
         let layer = self.layer;
         let mut head = Vec::with_capacity(CHECKSUMS_AT);
-        head.put_u8(1);
+        head.put_u8(if layer.pack().is_some() { PACKED } else { PLAIN });
         put_pg(&mut head, layer.pg());
         put_layer(&mut head, layer.key);
         put_version(&mut head, layer.version);
@@ -147,6 +163,10 @@ impl RecordParts<'_> {
         head.put_slice(&layer.zeroed().to_bytes());
         layer.aus.iter().for_each(|au| head.put_u32_le(*au));
         head.put_slice(&self.lost.to_bytes());
+        if let Some(encoded) = layer.pack().map(Pack::encode) {
+            head.put_slice(&encoded.0);
+            places.copy_from_slice(&encoded.1);
+        }
         slot[..head.len()].copy_from_slice(&head);
         for (at, sum) in slot[CHECKSUMS_AT..].chunks_exact_mut(4).zip(self.checksums) {
             at.copy_from_slice(&sum.to_le_bytes());
@@ -196,9 +216,12 @@ pub(crate) fn encode_page<'a>(
     records: impl Iterator<Item = Option<RecordParts<'a>>>,
 ) -> (AlignedBuf, u32) {
     let mut page = AlignedBuf::zeroed(PAGE_BYTES);
-    for (slot, record) in page[RECORDS_AT..].chunks_exact_mut(RECORD_BYTES).zip(records) {
+    let (places, slots) = page[PLACES_AT..].split_at_mut(RECORDS_AT - PLACES_AT);
+    for ((slot, places), record) in
+        slots.chunks_exact_mut(RECORD_BYTES).zip(places.chunks_exact_mut(PLACES_BYTES)).zip(records)
+    {
         if let Some(record) = record {
-            record.encode(slot);
+            record.encode(slot, places);
         }
     }
     let crc = seal(&mut page, Kind::Page, salt, index, generation);
@@ -208,7 +231,8 @@ pub(crate) fn encode_page<'a>(
 /// The records of a page that [`is_current`]. `None` if they make no sense.
 pub fn decode_page(page: &[u8]) -> Option<[Option<ChunkRecord>; RECORDS_PER_PAGE as usize]> {
     let mut slots = page.get(RECORDS_AT..)?.chunks_exact(RECORD_BYTES);
-    let mut next = || ChunkRecord::decode(slots.next()?);
+    let mut places = page[PLACES_AT..].chunks_exact(PLACES_BYTES);
+    let mut next = || ChunkRecord::decode(slots.next()?, places.next()?);
     Some([next()?, next()?, next()?])
 }
 

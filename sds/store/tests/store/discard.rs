@@ -5,6 +5,7 @@ use sds_api::store::Request;
 use sds_store::event::Event;
 use sds_store::io::{DiskDone, DiskError, DiskOp};
 
+use crate::growth::has_chunk;
 use crate::support::Machine;
 use crate::support::model::{fill, layer, pg, write, zero};
 
@@ -33,13 +34,16 @@ fn a_trimmed_chunk_is_discarded_once_and_its_neighbours_stay() {
     run_for_s(&mut machine, 5);
     (1..=3).for_each(|seq| write_chunk(&mut machine, seq));
     run_for_s(&mut machine, 20);
-    let before = machine.store.counters().discarded_bytes;
+    let (before, is_packed) = (machine.store.counters().discarded_bytes, machine.store.counters().packs > 0);
     machine.call(Request::Append { entries: vec![zero(pg(0), 1, 4, layer(1, 2, 0), 0, 256)] }).unwrap();
     machine.request(Request::Commit { pg: pg(0), through: Seq(4) });
     machine.call(Request::SaveState { pg: pg(0), through: Seq(4), state: bytes::Bytes::new() }).unwrap();
     run_for_s(&mut machine, 60);
-    assert_eq!([1, 2, 3].map(|value| machine.disk.blocks_with(&fill(value)).len()), [256, 0, 256]);
-    assert_eq!(machine.store.counters().discarded_bytes - before, 1 << 20);
+    // Packs have freed the plain units of all three chunks.
+    let (plain_blocks, freed) = if is_packed { (0, 3 << 20) } else { (256, 1 << 20) };
+    assert_eq!([1, 2, 3].map(|value| machine.disk.blocks_with(&fill(value)).len()), [plain_blocks, 0, plain_blocks]);
+    assert_eq!(machine.store.counters().discarded_bytes - before, freed);
+    assert!(has_chunk(&mut machine, 1) && has_chunk(&mut machine, 3));
 }
 
 #[test]

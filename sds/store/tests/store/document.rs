@@ -78,6 +78,7 @@ fn the_super_block_is_where_the_document_says() {
         scrub_page: 0xc1,
         resumed_at: 0xc2,
         checkpoint,
+        has_packs: true,
     };
     let page = block.encode();
     let rows = table("## 2. Super block");
@@ -85,7 +86,7 @@ fn the_super_block_is_where_the_document_says() {
     for Row { at, bytes, what } in &rows {
         let expected = match what.as_str() {
             "`ASHLARSB`" => SUPER_MAGIC.to_vec(),
-            "version: 1" => FORMAT_VERSION.to_le_bytes().to_vec(),
+            "version: 1 or 2" => FORMAT_VERSION.to_le_bytes().to_vec(),
             what if what.starts_with("flags: 1 tail uncertain, 2 suspect") => vec![7, 0],
             "0" => vec![0; *bytes],
             what if what.starts_with("sequence") => little_endian(&[0xb5]),

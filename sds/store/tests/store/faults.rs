@@ -438,6 +438,7 @@ fn a_copy_replaces_a_layer_and_later_entries_go_on_top() {
         zeroed: [1].into_iter().collect(),
         checksums: block_checksums(&data(&[70, 77])),
         data: vec![data(&[70, 77])],
+        is_packed: false,
     };
     let key = layer(1, 0, 0);
     let token = machine.request(Request::Install { pg: pg(0), layer: key, content: content.clone() });

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::support::model::{data, layer, pg, value_of, write, zero};
-use crate::support::{Disk, Machine, open};
+use crate::support::{Disk, FORCED, Machine, open};
 use bytes::Bytes;
 use mdm_api::epoch::{AttachGeneration, Epoch, RequestNumber, Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{SdcId, VolumeId, VtreeId};
@@ -53,6 +53,7 @@ fn settled() -> Machine {
         zeroed: [7].into_iter().collect(),
         checksums: block_checksums(&data(&[21, 22])),
         data: vec![data(&[21, 22])],
+        is_packed: false,
     };
     let install = Request::Install { pg: pg(2), layer: layer(3, 0, 4), content: copy };
     assert_eq!(machine.call(install), Ok(Answer::Done));
@@ -215,6 +216,46 @@ fn layers_of_snapshots_open_for_ever() {
         assert_eq!(read(&mut machine, layer(1, 0, 2), 0, 4), [Some(11), Some(22), Some(13), None]);
         commit(&mut machine, 0, 5);
         assert_eq!(read(&mut machine, layer(1, 0, 2), 0, 4), [Some(11), Some(12), Some(13), None]);
+    }
+}
+
+/// One pack is in a page and partly overwritten. The other is only in the journal.
+fn packs() -> Machine {
+    let mut machine = Machine::fresh_with(SIZE, JOURNAL, options());
+    machine.store.set_packing(FORCED);
+    for (seq, chunk) in [(1, 0), (3, 1)] {
+        let values = Vec::from_iter((0..64).map(|block| if block < 48 { 100 * seq + block } else { 0 }));
+        append(&mut machine, vec![write(pg(0), 1, seq, layer(1, chunk, 0), 0, &values)]);
+        commit(&mut machine, 0, seq);
+        while machine.store.counters().packs == chunk {
+            if machine.disk.in_flight.is_empty() { machine.tick(50) } else { machine.complete(0) }
+        }
+        if chunk == 0 {
+            append(&mut machine, vec![write(pg(0), 1, 2, layer(1, 0, 0), 17, &[7])]);
+            commit(&mut machine, 0, 2);
+            let state = Request::SaveState { pg: pg(0), through: Seq(2), state: Bytes::new() };
+            assert_eq!((machine.call(state), machine.call(Request::Checkpoint)), (Ok(Answer::Done), Ok(Answer::Done)));
+        }
+    }
+    machine
+}
+
+#[test]
+fn packs_of_version_2_open_for_ever() {
+    let today = packs().disk.without_cache();
+    if let Ok(folder) = std::env::var("GOLDEN_MAKE") {
+        std::fs::write(Path::new(&folder).join("version-2-packs.image"), encode(&today)).unwrap();
+    }
+    for mut disk in [today, decode(include_bytes!("../golden/version-2-packs.image"))] {
+        let (store, recovered) = open(&mut disk, options()).unwrap();
+        let mut machine = Machine::new(disk, store);
+        assert_eq!(
+            (recovered.verdict, machine.store.super_block().version(), machine.store.space().aus_packed),
+            (Verdict::Clean, 2, 2)
+        );
+        assert_eq!(read(&mut machine, layer(1, 0, 0), 15, 4), [Some(115), Some(116), Some(7), Some(118)]);
+        assert_eq!(read(&mut machine, layer(1, 1, 0), 47, 2), [Some(347), Some(0)]);
+        assert_eq!(read(&mut machine, layer(1, 1, 0), 63, 2), [Some(0), None]);
     }
 }
 

@@ -19,7 +19,7 @@ fn write_chunk(machine: &mut Machine, seq: u64) {
     machine.request(Request::Commit { pg: pg(0), through: Seq(seq) });
 }
 
-fn has_chunk(machine: &mut Machine, seq: u64) -> bool {
+pub fn has_chunk(machine: &mut Machine, seq: u64) -> bool {
     let read = machine.call(Request::Read { layer: layer(1, seq, 0), blocks: BlockRange::WHOLE });
     let Ok(Answer::Read(pieces)) = read else { return false };
     pieces.iter().all(|piece| {
@@ -38,8 +38,10 @@ fn a_power_cut_at_any_write_of_a_growth_leaves_the_old_or_the_new_size() {
     assert!(machine.store.grow(LARGE));
     machine.tick(1);
     let (mut random, mut sizes) = (Random(1), std::collections::BTreeSet::new());
+    let checkpoints = machine.store.counters().checkpoints;
     while !machine.disk.in_flight.is_empty() {
-        assert_eq!(machine.store.space().aus_total, before, "new units are used only after the checkpoint");
+        let usable = if machine.store.counters().checkpoints == checkpoints { before } else { after };
+        assert_eq!(machine.store.space().aus_total, usable, "new units are used only after the checkpoint");
         for _ in 0..40 {
             let mut disk = machine.disk.crash(&mut random);
             // A write that is torn within a sector leaves a bad super block.

@@ -19,6 +19,7 @@ use sds_store::event::Event;
 use sds_store::format::{FormatParameters, Formatter};
 use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest, OpId};
 use sds_store::open::{OpenParameters, Opened, Opener};
+use sds_store::pack::{PackTask, Packing};
 use sds_store::recovered::Recovered;
 use sds_store::store::{Options, Store};
 
@@ -277,6 +278,9 @@ pub fn open_as(disk: &mut Disk, parameters: OpenParameters) -> Result<(Store, Re
     }
 }
 
+/// Packs every layer as soon as it can.
+pub const FORCED: Option<Packing> = Some(Packing { after_ms: 0, speed: mdm_api::model::RebuildSpeed::Fast });
+
 /// A store, its disk, and the time.
 pub struct Machine {
     pub disk: Disk,
@@ -286,12 +290,17 @@ pub struct Machine {
     pub actions: VecDeque<Action>,
     /// The next event is not the last of its turn: no upkeep follows it.
     pub defers_upkeep: bool,
+    /// Layers that wait to be compressed.
+    pub tasks: VecDeque<Box<PackTask>>,
     scratch: Vec<Action>,
 }
 
 impl Machine {
-    pub fn new(disk: Disk, store: Store) -> Self {
+    /// With `STORE_PACKED` in the environment, it packs by force.
+    pub fn new(disk: Disk, mut store: Store) -> Self {
+        store.set_packing(std::env::var_os("STORE_PACKED").and(FORCED));
         Self {
+            tasks: VecDeque::new(),
             disk,
             store,
             now: Nanos(1_000_000_000),
@@ -323,6 +332,7 @@ impl Machine {
         for action in out.drain(..) {
             match action {
                 Action::Disk(request) => self.disk.submit(request),
+                Action::Pack(task) => self.tasks.push_back(task),
                 other => self.actions.push_back(other),
             }
         }
@@ -337,8 +347,16 @@ impl Machine {
     }
 
     pub fn tick(&mut self, ms: u64) {
+        self.compress();
         self.now = self.now.plus_ms(ms);
         self.event(Event::Tick);
+    }
+
+    /// Runs one task, if there is one.
+    pub fn compress(&mut self) {
+        if let Some(task) = self.tasks.pop_front() {
+            self.event(Event::Packed(Box::new(task.run())));
+        }
     }
 
     /// Completes one operation, if there is one.

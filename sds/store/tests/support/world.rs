@@ -7,7 +7,7 @@ use super::compare::{
     compare_contents, compare_log, compare_payloads, compare_read, recovered_pg, state_bytes, touched,
 };
 use super::model::{Cell, PgModel, data, layer, pg, write, zero};
-use super::{Disk, Machine, Random, open};
+use super::{Disk, FORCED, Machine, Random, open};
 use mdm_api::epoch::{Epoch, Seq, Term, Version};
 use mdm_api::ids::VtreeId;
 use sds_api::block::{LayerKey, LayerSet};
@@ -48,6 +48,8 @@ struct World {
     /// Of a hundred completed operations, after so many an image is opened.
     image_chance: u64,
     repairs: BTreeSet<Token>,
+    /// Layers are packed by force, and so are some copies.
+    packs: bool,
 }
 
 /// Every other seed has little memory, every third makes a large write of what is hardly one.
@@ -69,8 +71,11 @@ pub fn number(name: &str, default: u64) -> u64 {
 }
 
 impl World {
-    fn new(seed: u64, options: Options) -> Self {
+    fn new(seed: u64, options: Options, packs: bool) -> Self {
         let mut machine = Machine::fresh_with(SIZE, JOURNAL, options);
+        if packs {
+            machine.store.set_packing(FORCED);
+        }
         machine.store.set_discards(!seed.is_multiple_of(5));
         Self {
             machine,
@@ -87,6 +92,7 @@ impl World {
             options,
             image_chance: number("STORE_IMAGE_CHANCE", 15),
             repairs: BTreeSet::new(),
+            packs,
         }
     }
 
@@ -243,6 +249,13 @@ impl World {
             }
             _ => (Change::Forget, Request::ForgetPg { pg: pg(index) }),
         };
+        if matches!(&request, Request::Install { content, .. } if content.is_packed) {
+            let token = self.machine.request(request.clone());
+            assert!(self.refused(token), "a packed copy is compressed first");
+            while !self.machine.tasks.is_empty() {
+                self.machine.compress();
+            }
+        }
         let token = self.machine.request(request);
         if !self.refused(token) {
             self.change = Some((token, index, change));
@@ -267,6 +280,7 @@ impl World {
         content.checksums = block_checksums(&bytes);
         let cut = (self.random.below(values.len() as u64 + 1) * 4096) as usize;
         content.data = vec![bytes.slice(..cut), bytes.slice(cut..)];
+        content.is_packed = self.packs && self.random.chance(50);
         content
     }
 
@@ -318,12 +332,15 @@ impl World {
                 // What this disk loses in a power cut is never what a scrub may complain about.
                 Action::Damaged { damage } => panic!("{damage}"),
                 Action::Failed { cause } => panic!("failed: {cause}"),
-                Action::Disk(_) => unreachable!(),
+                Action::Disk(_) | Action::Pack(_) => unreachable!(),
             }
         }
     }
 
     fn complete_one(&mut self) {
+        if !self.machine.tasks.is_empty() && self.random.chance(50) {
+            self.machine.compress();
+        }
         let count = self.machine.disk.in_flight.len() as u64;
         if count > 0 {
             let index = self.random.below(count) as usize;
@@ -423,6 +440,9 @@ impl World {
         let (store, recovered) = open(&mut disk, self.options).unwrap();
         let (now, token) = (self.machine.now, self.machine.token);
         self.machine = Machine::new(disk, store);
+        if self.packs {
+            self.machine.store.set_packing(FORCED);
+        }
         (self.machine.now, self.machine.token) = (now, token);
         self.change = None;
         self.appends.clear();
@@ -478,12 +498,21 @@ impl World {
 
 /// Runs a seed; how many images were opened. Panics at the first that is not as it must be.
 pub fn run(seed: u64, steps: u64, options: Options) -> u64 {
-    let mut world = World::new(seed, options);
+    run_world(World::new(seed, options, false), steps)
+}
+
+/// The same with packs.
+pub fn run_packed(seed: u64, steps: u64, options: Options) -> u64 {
+    run_world(World::new(seed, options, true), steps)
+}
+
+fn run_world(mut world: World, steps: u64) -> u64 {
     for _ in 0..steps {
         world.step();
     }
     world.finish_requests();
     world.machine.call(Request::Checkpoint).unwrap();
+    assert!(!world.packs || world.machine.store.super_block().has_packs, "nothing was packed");
     let disk = world.machine.disk.clone();
     world.check(&disk, true);
     world.images

@@ -62,11 +62,12 @@ pub fn volumes_grow_and_change_their_limits_while_in_use(site: &Site) -> anyhow:
     site.json(&["policy", "add", "--name", "yearly", "--every", "366d", "--keep", "1"])?;
     for kind in ["xfs", "block"] {
         let request = CreateVolumeRequest {
-            parameters: map(&[("iops", "5000"), ("bandwidth", "200MiB"), ("policy", "yearly")]),
+            parameters: map(&[("iops", "5000"), ("bandwidth", "200MiB"), ("policy", "yearly"), ("thick", "true")]),
             ..claim("grows", kind, 320)
         };
         let volume = site.create(&request)?;
         ensure!(site.json(&["policy", "show", "yearly"])?["volumes"][0] == "grows", "the policy does not cover it");
+        ensure!(site.json(&["volume", "show", "grows"])?["provisioning"] == "thick");
         let pod = site.pod(1, &volume, "pod").start()?;
         pod.write(7)?;
         let before = reported_mib(&pod)?;

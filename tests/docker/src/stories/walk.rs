@@ -57,7 +57,7 @@ pub fn options_are_checked_and_kept(site: &mut Site) -> anyhow::Result<()> {
         (&["size=much"], "size=much"),
         (&["fstype=ntfs"], "ext4 or xfs"),
         (&["from-snapshot=x"], "no volume or snapshot 'x'"),
-        (&["thick=true"], "thick"),
+        (&["thick=true", "size=1TiB"], "can reserve only"),
         (&["policy=hourly"], "no policy 'hourly'"),
         (&["copies=3"], "no storage pool has copies=3"),
         (&["pool=nowhere"], "pool1"),
@@ -72,10 +72,11 @@ pub fn options_are_checked_and_kept(site: &mut Site) -> anyhow::Result<()> {
     let short = shell::output(&mut host.docker_command(&["volume", "create", "-d", "ashlar", "x"]))?;
     ensure!(String::from_utf8_lossy(&short.stderr).contains("too short"), "{short:?}");
     site.scli(&["policy", "add", "--name", "yearly", "--every", "366d", "--keep", "1"])?;
-    let options = ["size=400MiB", "fstype=xfs", "mount-opts=noatime", "copies=2", "policy=yearly"];
+    let options = ["size=400MiB", "fstype=xfs", "mount-opts=noatime", "copies=2", "policy=yearly", "thick=true"];
     ensure!(create("kept", &options)?.status.success());
     ensure!(site.scli(&["policy", "show", "yearly"])?.contains("kept"), "the policy does not cover the volume");
     site.scli(&["policy", "remove", "yearly"])?;
+    ensure!(site.scli(&["volume", "show", "kept"])?.contains("thick"), "the volume is thin");
     let asked = |options| host.request("/VolumeDriver.Create", &json!({"Name": "kept", "Opts": options}).to_string());
     ensure!(asked(json!({"size": "400MiB", "fstype": "xfs"}))?.1["Err"] == "");
     ensure!(asked(json!(null))?.1["Err"] == "");

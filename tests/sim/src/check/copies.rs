@@ -100,7 +100,12 @@ impl<'a> Copy<'a> {
             let whole = captured.map(|captured| {
                 // A chunk has one layer as long as there are no snapshots: what was zeroed in it and what was never written
                 // are the same to everybody.
-                LayerContent { data: vec![captured.data.concat().into()], zeroed: BlockMap::EMPTY, ..captured }
+                LayerContent {
+                    data: vec![captured.data.concat().into()],
+                    zeroed: BlockMap::EMPTY,
+                    is_packed: false,
+                    ..captured
+                }
             });
             content.insert(layer, Held { version, present, content: whole });
         }
@@ -119,7 +124,7 @@ impl<'a> Copy<'a> {
                 };
                 block[0] ^= 1;
                 *sum = crc32c(block);
-                content.data = vec![data.into()];
+                (content.data, content.is_packed) = (vec![data.into()], false);
                 self.ask(Request::Install { pg, layer, content })?;
                 return Ok(layer.chunk.index);
             }
@@ -145,7 +150,11 @@ impl<'a> Copy<'a> {
                     queue.extend(more);
                 }
                 Action::Done { token: Token(1), result } => answer = Some(result.map_err(|error| error.to_string())),
-                Action::Done { .. } | Action::WantState { .. } | Action::BadBlock { .. } | Action::Damaged { .. } => {}
+                Action::Done { .. }
+                | Action::WantState { .. }
+                | Action::BadBlock { .. }
+                | Action::Damaged { .. }
+                | Action::Pack(_) => {}
                 Action::Failed { cause } => return Some(Err(format!("the store failed: {cause}"))),
             }
         }

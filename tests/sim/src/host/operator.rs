@@ -99,7 +99,12 @@ impl Operator {
                     .chain([&mut self.control])
                     .for_each(|control| control.wake(core, &mut received));
             }
-            Input::Disk(..) | Input::DisksChanged | Input::EndOfTurn | Input::Files | Input::Saved(_) => {}
+            Input::Disk(..)
+            | Input::Packed(_)
+            | Input::DisksChanged
+            | Input::EndOfTurn
+            | Input::Files
+            | Input::Saved(_) => {}
         }
         for received in received {
             let Received::Answer(key, answer) = received else { continue };

@@ -176,7 +176,12 @@ impl SdcHost {
             Input::Start => self.start(core),
             Input::Wake => self.wake(core),
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Disk(..) | Input::DisksChanged | Input::EndOfTurn | Input::Files | Input::Saved(_) => {}
+            Input::Disk(..)
+            | Input::Packed(_)
+            | Input::DisksChanged
+            | Input::EndOfTurn
+            | Input::Files
+            | Input::Saved(_) => {}
         }
         self.work(core);
     }

@@ -14,6 +14,7 @@ use sds_api::client::{ClientError, ClientReply};
 use sds_api::open::OpenMessage;
 use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, MapEvent, Node as DataNode, Settings};
 use sds_store::io::{DiskError, DiskOp};
+use sds_store::pack::PackTask;
 
 use crate::check::blocks::Unread;
 use crate::core::{Core, Input};
@@ -156,6 +157,9 @@ pub struct SdsHost {
     next_heartbeat: Nanos,
     /// [`Input::EndOfTurn`] is on its way.
     is_in_turn: bool,
+    /// Layers that are being compressed, and how many there were.
+    pack_tasks: BTreeMap<u64, (DeviceId, Box<PackTask>)>,
+    packs_begun: u64,
     /// What its earlier processes counted.
     seen: Seen,
 }
@@ -193,6 +197,8 @@ impl SdsHost {
             rng,
             next_heartbeat: Nanos(0),
             is_in_turn: false,
+            pack_tasks: BTreeMap::new(),
+            packs_begun: 0,
             seen: Seen::default(),
         }
     }
@@ -241,6 +247,7 @@ impl SdsHost {
         self.control = None;
         self.links = None;
         self.stored_map.ended();
+        self.pack_tasks.clear();
         for slot in &mut self.slots {
             slot.forget();
             if power_lost { slot.disk.power_lost() } else { slot.disk.process_ended() }
@@ -260,6 +267,11 @@ impl SdsHost {
             }
             Input::DisksChanged => self.report_disks(core),
             Input::EndOfTurn => self.finish_turn(core),
+            Input::Packed(number) => {
+                if let Some((device, task)) = self.pack_tasks.remove(&number) {
+                    self.step(core, Event::Packed { device, done: Box::new(task.run()) });
+                }
+            }
             Input::Saved(_) => {}
         }
         self.arm(core);
@@ -319,6 +331,9 @@ impl SdsHost {
             self.next_heartbeat = now.plus_ms(Timing::DEFAULT.heartbeat_ms);
             data_node.count_layers(now);
             let mut heartbeat = data_node.heartbeat(now);
+            core.marks.hit_if("I43", heartbeat.devices.iter().any(|device| device.capacity.packed.bytes > 0));
+            core.marks
+                .hit_if("I44", heartbeat.devices.iter().any(|device| device.full && device.capacity.thick_bytes > 0));
             heartbeat.paths = core.net.paths.report(core.now, self.node, &core.directory);
             control.beat(core, &heartbeat);
         }
@@ -483,6 +498,11 @@ impl SdsHost {
                 }
                 Action::CloseDevice { device } => self.close(device),
                 Action::Disk { device, requests } => self.submit(core, device, requests),
+                Action::Pack { device, task } => {
+                    self.packs_begun += 1;
+                    self.pack_tasks.insert(self.packs_begun, (device, task));
+                    core.later(self.node, crate::clock::MS << self.rng.below(7), Input::Packed(self.packs_begun));
+                }
                 Action::SaveDeviceList(devices) => self.device_list = devices,
                 Action::Command { id, command } => {
                     let request_id = u128::from(self.rng.word()) << 64 | u128::from(self.rng.word()) | 1;

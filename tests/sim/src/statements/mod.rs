@@ -214,6 +214,8 @@ impl World {
                 }
                 MTU_MISMATCH => self.names_any(&alert.object, &self.core.net.paths.bad_ports),
                 PATH_DOWN => self.names_any(&alert.object, &self.core.net.paths.dead_addresses),
+                // I44: nothing that seeds do may take the space of a thick volume.
+                "reservation_short" => false,
                 "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
             };
@@ -277,7 +279,10 @@ impl World {
                 let servers: BTreeSet<SdsId> = devices.map(|device| device.sds).collect();
                 servers.len() < usize::from(view.storage_pools[0].pool.copies)
             }
-            Remedy::AddSpace { .. } => assessment(view).pools[0].data_bytes > self.core.plan.device_bytes / 4,
+            Remedy::AddSpace { .. } => {
+                assessment(view).pools[0].data_bytes + view.storage_pools[0].capacity.reserved_bytes
+                    > self.core.plan.device_bytes / 4
+            }
             // S7: data is given up only if all its copies were on damaged disks.
             _ if remedy.loses_data() => !self.core.watch.exposed.is_empty(),
             // The operator finds out whether these work.

@@ -4,6 +4,10 @@
 //! fill v1                    all chunks of one volume are written; `fill v1 10` writes its first ten
 //! discard v1                 the whole volume
 //! copies 3                   the pool's number of copies; `rebuild paused` and `rebuild fast` set its speed
+//! compress on                or `off`: the pool compresses after a second. `data dense` and `data compressible` choose what is written
+//! thick v0                   `thin v0` ends the reservation
+//! holds                      the pool's data as a multiple of its capacity, and whether it can heal
+//! read-all v1                every chunk is read
 //! alerts                     the codes of the alerts about pools
 //! rollbacks 40               rounds of snapshot and restore, with a write before some of them; then everything is read
 //! ancestors                  whether the first volume has a short list of them
@@ -11,6 +15,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::capacity::Compress;
 use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef};
 use mdm_api::model::RebuildSpeed;
 use sdc_client::io::IoRequest;
@@ -18,9 +23,10 @@ use sdc_client::io::IoRequest;
 use super::{CHUNK, Story};
 use crate::clock::SECOND;
 use crate::cluster::command;
+use crate::faults::capacity::compress_command;
 use crate::history::{BLOCK, written};
 use crate::host::Host;
-use crate::workload::{Drawn, write};
+use crate::workload::{Drawn, read_chunk, write};
 
 /// One in so many rounds of a rollback writes.
 const WRITE_EVERY: u64 = 8;
@@ -46,13 +52,41 @@ impl Story {
             ["copies", count] => Ok(self.operate(set(number(count)? as u8, None))),
             ["rebuild", "paused"] => Ok(self.operate(set(0, Some(RebuildSpeed::Paused)))),
             ["rebuild", "fast"] => Ok(self.operate(set(0, Some(RebuildSpeed::Fast)))),
+            ["compress", word] => {
+                Ok(self.operate(compress_command(if *word == "on" { Compress::Cold } else { Compress::Off })))
+            }
+            ["data", kind] => {
+                self.world.core.history.is_compressible = *kind == "compressible";
+                Ok(Vec::new())
+            }
+            [kind @ ("thick" | "thin"), volume] => {
+                Ok(self.operate(AdminCommand::SetThick { volume: (*volume).into(), is_thick: *kind == "thick" }))
+            }
+            ["holds"] => {
+                let pool = self.world.view().ok_or("nobody leads")?.storage_pools.swap_remove(0);
+                let data = (pool.used_bytes + pool.capacity.packed.saved_bytes()) / u64::from(pool.pool.copies);
+                let times = data as f64 / pool.room.ok_or("no capacity")?.capacity_bytes as f64;
+                let can_heal = pool.healing.map(mdm_view::rows::can_heal).unwrap_or_default();
+                Ok(vec![format!("{times:.1} times its capacity; can heal: {can_heal}")])
+            }
+            ["read-all", volume] => {
+                for chunk in 0..chunks {
+                    let said =
+                        self.ask(number(volume)? as usize, read_chunk(chunk), format!("read of chunk {chunk}"), &[])?;
+                    if said[0].starts_with("no ") {
+                        return Ok(said);
+                    }
+                }
+                Ok(vec!["all chunks are read".to_owned()])
+            }
             ["alerts"] => {
                 let Host::Mdm(host) = &self.world.hosts[self.node("leader")?] else {
                     return Err("no manager".to_owned());
                 };
                 let codes = host.member().ok_or("it does not run")?.alert_counts().into_keys().map(|(_, code)| code);
-                let is_meant =
-                    |code: &String| ["copies_", "groups_", "pool_full"].iter().any(|start| code.starts_with(start));
+                let is_meant = |code: &String| {
+                    ["copies_", "groups_", "pool_full", "reservation_"].iter().any(|start| code.starts_with(start))
+                };
                 Ok(codes.filter(is_meant).collect())
             }
             ["rollbacks", rounds] => self.rollbacks(number(rounds)?),

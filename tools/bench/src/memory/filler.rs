@@ -77,6 +77,7 @@ impl Filler {
         for output in out.drain(..) {
             match output {
                 Action::Disk(request) => self.queue.push_back(request),
+                Action::Pack(_) => anyhow::bail!("the store packs although it was not told to"),
                 Action::Done { result: Err(StoreError::NoJournalSpace | StoreError::NoSpace), .. } => {
                     self.refused = true
                 }

@@ -46,6 +46,9 @@ pub struct Arguments {
     /// Bytes of the journal, in MiB; as for any device of the size if it is not given.
     #[arg(long)]
     journal_mib: Option<u64>,
+    /// Compress that data first. Reads then find cold blocks, until writes have replaced them.
+    #[arg(long)]
+    packed: bool,
     /// Seconds for each side of a cell.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
@@ -179,7 +182,11 @@ fn measure(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     let mut rig = Rig::new(disk, store_bytes, arguments.journal_mib.map(|mib| mib << 20))?;
     let chunks = arguments.data_mib.max(1);
     eprintln!("filling {chunks} MiB of the store");
-    rig.fill(chunks)?;
+    if arguments.packed {
+        rig.fill_packed(chunks)?
+    } else {
+        rig.fill(chunks)?
+    }
     let mut rows = Vec::new();
     for cell in cell::all(arguments.seconds, arguments.sustained_seconds) {
         if !arguments.only.is_empty() && !arguments.only.iter().any(|only| cell.name.contains(only.as_str())) {

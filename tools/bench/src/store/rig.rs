@@ -6,21 +6,25 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use mdm_api::capacity::PACK_AFTER_S;
 use mdm_api::epoch::{AttachGeneration, Nanos, RequestNumber, Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId, SdcId, StoragePoolId, SystemId, VolumeId, VtreeId};
+use mdm_api::model::RebuildSpeed;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, CHUNK_BYTES, ChunkId, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::block_checksums;
 use sds_api::entry::{Entry, EntryBody, WriteIdentity};
 use sds_api::store::{Request, Token};
+use sds_disk::TurnBudget;
 use sds_store::action::{Action, Answer, PieceContent};
 use sds_store::error::StoreError;
 use sds_store::event::Event;
 use sds_store::format::{FormatParameters, Formatter};
-use sds_store::io::DiskRequest;
+use sds_store::io::{DiskDone, DiskRequest};
 use sds_store::open::{OpenParameters, Opened, Opener};
+use sds_store::pack::Packing;
 use sds_store::store::Store;
 
 use super::Disk;
@@ -58,6 +62,8 @@ pub struct Rig {
     next_token: u64,
     waiting: BTreeMap<Token, Waiting>,
     batch: Vec<DiskRequest>,
+    /// Completions for later turns, as in a data server.
+    completed: Vec<DiskDone>,
     outputs: Vec<Action>,
     /// Chunks with data.
     filled: u64,
@@ -114,6 +120,7 @@ impl Rig {
             next_token: 0,
             waiting: BTreeMap::new(),
             batch: Vec::new(),
+            completed: Vec::new(),
             outputs: Vec::new(),
             filled: 0,
             fresh: FRESH_FROM,
@@ -134,6 +141,27 @@ impl Rig {
             self.turn()?;
         }
         self.filled = chunks;
+        self.drain()
+    }
+
+    /// The same with machine code from this program, which is then packed. Packing stays on, for data that is a day old.
+    pub fn fill_packed(&mut self, chunks: u64) -> anyhow::Result<()> {
+        let program = std::fs::read(std::env::current_exe()?)?;
+        let code = program
+            .get(program.len() / 3..)
+            .and_then(|rest| rest.get(..CHUNK_BYTES))
+            .context("this program is too short")?;
+        let data = AlignedBuf::copy_of(code).freeze();
+        self.pieces.insert(CHUNK_BYTES, (data.clone(), block_checksums(&data)));
+        self.fill(chunks)?;
+        self.store.set_packing(Some(Packing { after_ms: 0, speed: RebuildSpeed::Fast }));
+        while self.store.counters().packs < chunks {
+            ensure!(self.store.counters().compressed_layers < 2 * chunks + 100, "the data does not compress");
+            self.turn()?;
+        }
+        self.store.set_packing(Some(Packing { after_ms: PACK_AFTER_S * 1000, speed: RebuildSpeed::Gentle }));
+        let space = self.store.space();
+        eprintln!("packed at a ratio of {:.2}", space.aus_unpacked as f64 / space.aus_packed as f64);
         self.drain()
     }
 
@@ -305,10 +333,14 @@ impl Rig {
     fn turn(&mut self) -> anyhow::Result<()> {
         let batch = std::mem::take(&mut self.batch);
         self.disk.submit(batch)?;
-        let done = self.disk.wait(TICK);
+        let mut done = std::mem::take(&mut self.completed);
+        if done.is_empty() {
+            done = self.disk.wait(TICK);
+        }
         if done.is_empty() {
             self.step(Event::Tick)?;
         }
+        self.completed = TurnBudget::default().split_off(&mut done);
         for done in done {
             self.step(Event::Disk(done))?;
         }
@@ -324,6 +356,7 @@ impl Rig {
                 Action::Disk(request) => self.batch.push(request),
                 Action::Done { token, result } => self.answered(token, result)?,
                 Action::WantState { pg } => self.save_state(pg)?,
+                Action::Pack(task) => self.step(Event::Packed(Box::new(task.run())))?,
                 Action::BadBlock { layer, block, .. } => bail!("block {block} of {layer:?} is bad"),
                 Action::Damaged { damage } => bail!("{damage}"),
                 Action::Failed { cause } => bail!("the store failed: {cause}"),

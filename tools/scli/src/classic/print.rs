@@ -119,10 +119,11 @@ pub fn query_all_volumes(view: &SystemView) -> String {
                 let mapped = if mapped == 0 { "Unmapped".to_owned() } else { format!("Mapped to {mapped} SDC") };
                 let _ = writeln!(
                     text,
-                    " Volume ID: {} Name: {} Size: {} {mapped} Thin-provisioned",
+                    " Volume ID: {} Name: {} Size: {} {mapped} {}-provisioned",
                     volume.id,
                     volume.name,
-                    size(volume.size_bytes)
+                    size(volume.size_bytes),
+                    provisioning(volume)
                 );
             }
             if !any {
@@ -175,10 +176,14 @@ pub fn query_all_sdc(view: &SystemView) -> String {
     text
 }
 
+fn provisioning(volume: &Volume) -> &'static str {
+    if volume.is_thick { "Thick" } else { "Thin" }
+}
+
 /// `--query_volume`
 pub fn query_volume(view: &SystemView, volume: &Volume) -> String {
     let mut text = format!(">> Volume ID: {} Name: {}\n", volume.id, volume.name);
-    let _ = writeln!(text, "   Provisioning: Thin\n   Size: {}", size(volume.size_bytes));
+    let _ = writeln!(text, "   Provisioning: {}\n   Size: {}", provisioning(volume), size(volume.size_bytes));
     if let Some(pool) = view.storage_pools.iter().find(|p| p.pool.id == volume.pool) {
         let domain = pool.pool.protection_domain;
         let _ = writeln!(text, "   Storage Pool {} Name: {}", pool.pool.id, pool.pool.name);
@@ -299,13 +304,18 @@ pub fn query_all(view: &SystemView) -> String {
     let _ = writeln!(text, "        {} SDS nodes have membership state 'Joined'", view.sds.len());
     let _ = writeln!(text, "        {connected} SDS nodes have connection state 'Connected'");
     let _ = writeln!(text, "        {} total capacity\n        {} in use", size(capacity), size(used));
-    let provisioned: u64 = view.volumes.iter().map(|v| v.size_bytes).sum();
-    let _ = writeln!(
-        text,
-        "Volumes summary:\n        {} thin-provisioned volumes. Total size: {}",
-        view.volumes.len(),
-        size(provisioned)
-    );
+    text.push_str("Volumes summary:\n");
+    for (kind, is_thick) in [("thick", true), ("thin", false)] {
+        let sizes = Vec::from_iter(view.volumes.iter().filter(|v| v.is_thick == is_thick).map(|v| v.size_bytes));
+        if !is_thick || !sizes.is_empty() {
+            let _ = writeln!(
+                text,
+                "        {} {kind}-provisioned volumes. Total size: {}",
+                sizes.len(),
+                size(sizes.iter().sum())
+            );
+        }
+    }
     if !view.alerts.is_empty() {
         let _ = writeln!(text, "Alerts summary:\n        {} alerts", view.alerts.len());
         for alert in &view.alerts {

@@ -58,7 +58,7 @@ pub static COMMANDS: &[Classic] = &[
             "size_gb",
             "volume_name",
         ],
-        &["thin_provisioned"],
+        &["thin_provisioned", "thick_provisioned"],
     ),
     classic("remove_volume", &["volume_id", "volume_name"], &["i_am_sure"]),
     classic("rename_volume", &["volume_id", "volume_name", "new_name"], &[]),
@@ -216,6 +216,10 @@ fn pool(
 }
 
 async fn add_volume(session: &Session, view: &SystemView, flags: &Flags) -> Result<String, Failure> {
+    let is_thick = flags.has("thick_provisioned");
+    if is_thick && flags.has("thin_provisioned") {
+        return Err(Failure::Usage("give --thin_provisioned or --thick_provisioned, not both".to_owned()));
+    }
     let (size_bytes, gib, notice) = classic_size(flags)?;
     let command = Admin::AddVolume {
         name: flags.need(&["volume_name"])?.to_owned(),
@@ -223,7 +227,7 @@ async fn add_volume(session: &Session, view: &SystemView, flags: &Flags) -> Resu
         size_bytes,
         labels: Default::default(),
     };
-    match ask::command(session, command).await.map_err(failure)? {
+    match ask::command(session, command.thick_if(is_thick)).await.map_err(failure)? {
         CommandAnswer::Volume { id, .. } => {
             Ok(format!("{notice}Successfully created volume of size {gib} GB. Object ID {id}\n"))
         }
@@ -392,6 +396,7 @@ mod tests {
                 comparing: None,
                 media: Default::default(),
                 discard_off: false,
+                compression: Default::default(),
             },
             capacity_bytes: 0,
             used_bytes: 0,
@@ -406,6 +411,7 @@ mod tests {
             healing: None,
             healable_bytes: None,
             comparison: None,
+            capacity: Default::default(),
         };
         let domains = [domain(1, "pd1"), domain(2, "pd2"), domain(3, "empty")];
         let pools = [own(4, 1, "default"), own(5, 2, "default"), own(6, 2, "fast")];

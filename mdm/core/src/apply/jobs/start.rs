@@ -272,7 +272,7 @@ impl State {
         labels: &BTreeMap<String, String>,
         at_s: u64,
     ) -> Result<VolumeId, CommandError> {
-        match self.add_volume(&self.temporary_name(prefix), pool, size_bytes, labels, at_s)? {
+        match self.add_volume(&self.temporary_name(prefix), pool, (size_bytes, false), labels, at_s)? {
             CommandAnswer::Volume { id, .. } => Ok(id),
             _ => refuse(ErrorCode::Internal, "No volume was created", ""),
         }

@@ -67,7 +67,7 @@ impl State {
         let suffix = if self.check_volume_name(&info.name, None).is_ok() { "" } else { &peer.name };
         let (name, pool) = (self.free_name(&info.name, suffix, &mut BTreeSet::new()), id_ref(peer.pool));
         if let CommandAnswer::Volume { id, .. } =
-            self.add_volume(&name, Some(&pool), info.size_bytes, &Labels::new(), at_s)?
+            self.add_volume(&name, Some(&pool), (info.size_bytes, false), &Labels::new(), at_s)?
         {
             self.change_volume(id, |volume| volume.content_root = Some(info.key_root));
             self.mark(id, group.id, Some(Part::Landing));

@@ -34,7 +34,7 @@ impl State {
         let changeable =
             |volume: &ObjectRef| open(volume).and_then(|()| find(volume).map_or(Ok(()), |own| self.check_no_cut(own)));
         match command {
-            Admin::AddVolume { labels, .. } => {
+            Admin::AddVolume { labels, .. } | Admin::AddThickVolume { labels, .. } => {
                 labels.iter().try_for_each(|(key, value)| self.check_name_label(key, value, project))
             }
             Admin::AddSnapshots { snapshots, .. } => snapshots.iter().try_for_each(|one| {

@@ -171,6 +171,7 @@ pub(super) fn volume(size_bytes: u64, snap_seq: SnapSeq) -> MapObject {
         labels: Default::default(),
         content_root: None,
         replica: None,
+        is_thick: false,
     })
 }
 
@@ -208,6 +209,7 @@ pub(super) fn first_map() -> ClusterMap {
             comparing: None,
             media: Default::default(),
             discard_off: false,
+            compression: Default::default(),
         }),
     ];
     changed.extend((0..PG_COUNT).map(|pg| MapObject::Pg(config(pg, 1, 1))));

@@ -158,6 +158,7 @@ impl World {
                 comparing: None,
                 media: Default::default(),
                 discard_off: false,
+                compression: Default::default(),
             }),
             MapObject::DomainKey(DomainKey { id: KEY, protection_domain: DOMAIN, secret: [9; 32] }),
             MapObject::Volume(Volume {
@@ -179,6 +180,7 @@ impl World {
                 labels: Default::default(),
                 content_root: None,
                 replica: None,
+                is_thick: false,
             }),
             MapObject::Mapping(mapping(1)),
         ];
@@ -411,6 +413,7 @@ impl World {
                 let done = self.disks.get_mut(&device).unwrap().submit(requests);
                 now_event(self, Event::Disk { device, done });
             }
+            Action::Pack { device, task } => now_event(self, Event::Packed { device, done: Box::new(task.run()) }),
             Action::SaveDeviceList(list) => self.servers.get_mut(&id).unwrap().known = list,
             Action::Command { id: command_id, command } => {
                 let result = if self.is_silent { Err(CommandFailure::Unknown) } else { Ok(self.command(command)) };

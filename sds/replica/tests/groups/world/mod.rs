@@ -190,7 +190,11 @@ pub struct World {
 fn context(node: usize, incarnation: ProcessIncarnation, now: Nanos, options: Options) -> Context {
     let mut credits = Credits::default();
     for primary in 0..options.nodes {
-        credits.set_share(device(node), device(primary), CreditGrant { aus: 64, journal_bytes: options.journal_share });
+        credits.set_share(
+            device(node),
+            device(primary),
+            CreditGrant { aus: 64, journal_bytes: options.journal_share, thick_aus: 0 },
+        );
     }
     let mut budget = ResyncBudget::default();
     (budget.slots, budget.is_open) = (2, true);

@@ -299,6 +299,7 @@ impl Store {
                 zeroed: BlockMap::EMPTY,
                 checksums: layer.blocks.iter().map(sum).collect(),
                 data: layer.blocks.iter().map(content).collect(),
+                is_packed: false,
             }
         }))
     }

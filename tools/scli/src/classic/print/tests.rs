@@ -46,6 +46,7 @@ fn volume(id: u64, name: &str, gib: u64) -> Volume {
         labels: Default::default(),
         content_root: None,
         replica: None,
+        is_thick: false,
     }
 }
 
@@ -70,6 +71,7 @@ fn view() -> SystemView {
         comparing: None,
         media: Default::default(),
         discard_off: false,
+        compression: Default::default(),
     };
     let pool = StoragePoolView {
         pool,
@@ -86,6 +88,7 @@ fn view() -> SystemView {
         healing: None,
         healable_bytes: None,
         comparison: None,
+        capacity: Default::default(),
     };
     let sds = Sds {
         id: SdsId(0x4c4d_2f05_0000_0000),
