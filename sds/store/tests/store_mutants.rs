@@ -6,10 +6,14 @@ mod support;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use sds_api::blockmap::BlockMap;
+use sds_api::checksum::block_checksums;
+use sds_api::store::{LayerContent, Request};
 use sds_store::mutants::{ALL, StoreMutant};
 use sds_store::store::Options;
-use support::world::{number, options_of, run, run_packed};
-use support::{Machine, Random, open};
+use support::model::{data, layer, pg};
+use support::world::{number, options_of, run};
+use support::{FORCED, Machine, Random, open};
 
 const SIZE: u64 = 16 << 20;
 const JOURNAL: u64 = 256 << 10;
@@ -20,7 +24,6 @@ fn found_by(mutant: StoreMutant, seeds: u64) -> Option<u64> {
     // Large writes are small here in every seed but the third, so that every way is gone.
     let is_found = |seed: &u64| {
         let options = Options { mutant: Some(mutant), ..options_of(*seed) };
-        let run = if mutant == StoreMutant::PackWithoutRecord { run_packed } else { run };
         catch_unwind(AssertUnwindSafe(|| run(*seed, STEPS, options))).is_err()
     };
     (1..=seeds).find(is_found)
@@ -29,7 +32,9 @@ fn found_by(mutant: StoreMutant, seeds: u64) -> Option<u64> {
 #[test]
 fn every_planted_bug_is_found_by_the_enumeration() {
     let seeds = number("STORE_PLANTED_SEEDS", 150);
-    for mutant in ALL.into_iter().filter(|mutant| *mutant != StoreMutant::TrustLoneSuper) {
+    // These have tests of their own below: a busy device with four super blocks hides them.
+    let apart = [StoreMutant::TrustLoneSuper, StoreMutant::PackWithoutRecord];
+    for mutant in ALL.into_iter().filter(|mutant| !apart.contains(mutant)) {
         let seed = found_by(mutant, seeds);
         println!("{mutant:?}: found by seed {seed:?}");
         assert!(seed.is_some(), "{mutant:?} is not found within {seeds} seeds");
@@ -46,4 +51,40 @@ fn a_lone_super_block_that_is_trusted_is_found() {
         open(&mut disk, Options { mutant, ..Options::default() }).is_ok()
     };
     assert_eq!((opens(None), opens(Some(StoreMutant::TrustLoneSuper))), (false, true));
+}
+
+/// An idle device packs two layers while checkpoints run. True if a unit becomes usable that a power cut would give back to a layer (I19).
+fn frees_units_too_early(seed: u64, mutant: Option<StoreMutant>) -> bool {
+    let (mut machine, mut random) =
+        (Machine::fresh_with(SIZE, 2 << 20, Options { mutant, ..Options::default() }), Random(seed));
+    // Copies leave nothing that the journal must keep, so a checkpoint moves its tail to its head.
+    for chunk in 1..=2 {
+        let bytes = data(&[chunk; 256]);
+        let (present, checksums) = (BlockMap::ALL, block_checksums(&bytes));
+        let content = LayerContent { present, checksums, data: vec![bytes], ..LayerContent::default() };
+        machine.call(Request::Install { pg: pg(0), layer: layer(1, chunk, 0), content }).unwrap();
+    }
+    machine.call(Request::Checkpoint).unwrap();
+    machine.store.set_packing(FORCED);
+    for _ in 0..150 {
+        if random.chance(20) {
+            machine.request(Request::Checkpoint);
+        }
+        match machine.disk.in_flight.len() as u64 {
+            0 => machine.tick(50),
+            count => machine.complete(random.below(count) as usize),
+        }
+        let (opened, _) = open(&mut machine.disk.crash(&mut random), Options::default()).unwrap();
+        if machine.store.space().aus_free > opened.space().aus_free {
+            return true;
+        }
+    }
+    assert_eq!(machine.store.counters().packs, 2, "seed {seed}");
+    false
+}
+
+#[test]
+fn a_pack_without_its_journal_record_is_found() {
+    let is_found = |mutant| (1..=20).any(|seed| frees_units_too_early(seed, mutant));
+    assert_eq!((is_found(None), is_found(Some(StoreMutant::PackWithoutRecord))), (false, true));
 }
