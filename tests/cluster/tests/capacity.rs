@@ -212,7 +212,7 @@ fn the_latest_release_refuses_a_device_with_packs_in_words() {
         copies::kill_all(system, &devices)?;
         let inspect = LATEST.folder()?.join("inspect");
         let refused = shell::output(Command::new(&inspect).arg("verify").arg(&devices[0]))?;
-        ensure!(String::from_utf8_lossy(&refused.stderr).contains("version 2"), "{refused:?}");
+        ensure!(String::from_utf8_lossy(&refused.stderr).contains("store format 2 is newer"), "{refused:?}");
         shell::run(Command::new(&inspect).arg("verify").arg(&devices[1])).map(drop)
     })
     .unwrap();

@@ -17,7 +17,9 @@ const SEEDS_MAX: u64 = 2000;
 const THREADS: usize = 2;
 /// Seeds hardly tell these: a bad place is answered from the other copy again, and a cache rarely has the end of a journal alone. Tests
 /// of the store find them, `repair` and `killed`. The last three matter for a short time around a snapshot: 2000 seeds did not find them.
-const LEFT_OUT: [Mutant; 5] = [
+/// A story finds the one that ignores reservations, much faster than seeds that fill a pool.
+const LEFT_OUT: [Mutant; 6] = [
+    Mutant::IgnoreReservations,
     Mutant::ReadBadPlace,
     Mutant::OpenWithoutFlush,
     Mutant::SnapshotWithoutHold,
@@ -177,4 +179,14 @@ fn play_with(mutant: Mutant, story: &str) -> String {
     let happened = sim::story::play(story, false);
     choose(None);
     happened.expect_err("the story finds the mutant")
+}
+
+#[test]
+#[ignore = "long: needs a build with mutants"]
+fn a_story_finds_reservations_that_are_ignored() {
+    let told = include_str!("../stories/I44-thick-volume.txt");
+    choose(Some(Mutant::IgnoreReservations));
+    let happened = sim::story::play(told, false);
+    choose(None);
+    assert!(happened.expect("the story ends").contains("fill v0\n> a write waits"));
 }
