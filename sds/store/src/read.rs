@@ -11,6 +11,7 @@ use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey}
 use sds_api::buf::AlignedBuf;
 use sds_api::digest::LayerDigest;
 use sds_api::entry::EntryBody;
+use smallvec::SmallVec;
 
 use crate::action::{Action, Answer, Piece, PieceContent};
 use crate::append::Accepted;
@@ -275,7 +276,7 @@ impl Store {
 
     fn send_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
         let class = if matches!(job.purpose, Purpose::Read) { IoClass::Foreground } else { IoClass::Background };
-        let (id, mut reads, mut pages) = (self.operations.fresh_id(), Vec::new(), Vec::new());
+        let (id, mut reads, mut pages) = (self.operations.fresh_id(), SmallVec::<[_; 2]>::new(), Vec::new());
         let pack_at = |slot| self.layers.at(slot).and_then(Layer::pack).expect("it was just found there");
         for (index, part) in job.parts.iter_mut().enumerate().filter(|(_, part)| matches!(part.found, Found::Waiting)) {
             if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
@@ -437,7 +438,10 @@ impl Store {
         let is_own = job.token.is_none() && !matches!(job.purpose, Purpose::Entry { .. });
         self.counters.reads += u64::from(!is_own);
         let is_packed = job.parts.iter().any(|part| matches!(part.first, Source::Packed { .. }));
-        let pieces: Vec<Piece> = job.parts.into_iter().flat_map(verified).collect();
+        let mut of_parts = job.parts.into_iter().map(verified);
+        // Most reads have one part, whose list is then not copied.
+        let mut pieces = of_parts.next().unwrap_or_default();
+        of_parts.for_each(|more| pieces.extend(more));
         let bad = pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
         let bad: u64 = bad.map(|piece| u64::from(piece.blocks.count())).sum();
         self.counters.bad_blocks += bad;
