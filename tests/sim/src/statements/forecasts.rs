@@ -9,7 +9,7 @@ use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
 
-use super::LAG;
+use super::{LAG, lacks_servers};
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
 use crate::host::Host;
@@ -87,12 +87,26 @@ impl World {
         stopped.iter().for_each(|node| self.crash(*node, power_lost));
         self.probe();
         let goes_on = |world: &Self| world.hanging().iter().all(|volume| view.unavailable_volumes.contains(volume));
-        if !self.run_until(RESUMED_WITHIN, goes_on) {
+        if !self.resumes(goes_on) {
             return Err(self.wrong(&format!("S3: probes hang without {name}, after {:?}", advice.message)));
         }
         self.core.marks.hit("S3");
         stopped.into_iter().for_each(|node| self.power_on(node));
         Ok(())
+    }
+
+    /// True if the probes end in time. Where jumbo frames are lost, each path pauses at its first use (docs/networks.md), and a
+    /// failover brings new paths into use. Then each request has that time, and not the whole probe.
+    fn resumes(&mut self, have_ended: impl Fn(&Self) -> bool) -> bool {
+        loop {
+            let before = self.requests_left();
+            if self.run_until(RESUMED_WITHIN, &have_ended) {
+                return true;
+            }
+            if self.core.net.paths.bad_ports.is_empty() || self.requests_left() >= before {
+                return false;
+            }
+        }
     }
 
     /// In a system that is whole: stops or loses a server, or removes a device, if the system says that it can do without.
@@ -163,16 +177,22 @@ impl World {
         let is_gone = |world: &Self| world.state().is_some_and(|state| !state.devices().contains_key(&id));
         match command(self, remove) {
             Err(error) if !is_gone(self) => Err(self.wrong(&format!("S4: `can remove` said yes: {error}"))),
+            // The device had failed before, and with it the last place for its copies.
+            _ if lacks_servers(&view) => self.await_while_probing(is_gone),
             _ => self.await_copies(is_gone),
         }
     }
 
     /// S4: all copies return, and writes go on meanwhile.
     fn await_copies(&mut self, is_gone: impl Fn(&Self) -> bool) -> Result<(), String> {
+        self.await_while_probing(|world| is_gone(world) && world.is_redundant())
+    }
+
+    fn await_while_probing(&mut self, has_ended: impl Fn(&Self) -> bool) -> Result<(), String> {
         let end = self.core.now + COPIED_WITHIN;
         loop {
-            let is_done = self.watch_until(5 * SECOND, |world| is_gone(world) && world.is_redundant())?;
-            if !self.probe().is_empty() && !self.run_until(RESUMED_WITHIN, |world| world.hanging().is_empty()) {
+            let is_done = self.watch_until(5 * SECOND, &has_ended)?;
+            if !self.probe().is_empty() && !self.resumes(|world| world.hanging().is_empty()) {
                 return Err(self.wrong("S4: writes hang while copies are made"));
             }
             if is_done {

@@ -52,6 +52,13 @@ pub(crate) fn status_lines(view: &SystemView) -> Vec<String> {
     [status.safety.word().to_owned()].into_iter().chain(findings).collect()
 }
 
+/// True if fewer servers have a working device than the pool has copies.
+fn lacks_servers(view: &SystemView) -> bool {
+    let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);
+    let servers: BTreeSet<SdsId> = devices.map(|device| device.sds).collect();
+    servers.len() < usize::from(view.storage_pools[0].pool.copies)
+}
+
 impl World {
     /// The manager that answers tools.
     pub(crate) fn leader(&self) -> Option<(NodeId, &Node)> {
@@ -274,11 +281,7 @@ impl World {
                 let node = self.node_of(PeerRole::Sds(sds))?;
                 self.core.directory.sds_nodes.iter().any(|other| self.core.net.is_slow(node, *other))
             }
-            Remedy::AddServer { .. } => {
-                let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);
-                let servers: BTreeSet<SdsId> = devices.map(|device| device.sds).collect();
-                servers.len() < usize::from(view.storage_pools[0].pool.copies)
-            }
+            Remedy::AddServer { .. } => lacks_servers(view),
             Remedy::AddSpace { .. } => {
                 assessment(view).pools[0].data_bytes + view.storage_pools[0].capacity.reserved_bytes
                     > self.core.plan.device_bytes / 4

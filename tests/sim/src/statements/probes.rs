@@ -46,20 +46,21 @@ impl World {
 
     /// With a slow disk, a probe may take long although none of its requests hangs. True if it ends in that way.
     pub(super) fn finish_slow_probe(&mut self) -> bool {
-        let left = |world: &Self| -> usize {
-            let clients = world.core.directory.sdc_nodes.iter();
-            clients.flat_map(|node| world.probed_at(*node)).map(Volume::requests_left).sum()
-        };
         if self.hanging().is_empty() || self.disks().all(|slot| slot.disk.condition.slowness <= 1) {
             return false;
         }
         while !self.hanging().is_empty() {
-            let before = left(self);
-            if !self.run_until(PROBE_WITHIN, |world| left(world) < before) {
+            let before = self.requests_left();
+            if !self.run_until(PROBE_WITHIN, |world| world.requests_left() < before) {
                 return false;
             }
         }
         true
+    }
+
+    /// The requests of probes that have no answer yet.
+    pub(super) fn requests_left(&self) -> usize {
+        self.core.directory.sdc_nodes.iter().flat_map(|node| self.probed_at(*node)).map(Volume::requests_left).sum()
     }
 
     /// A light load: a probe every two seconds.
