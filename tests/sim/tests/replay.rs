@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use sim::plan::Fault;
 use sim::run::{Options, run};
 
 /// Seeds of several kinds of clusters.
@@ -86,4 +87,26 @@ fn the_remedies_heal_a_full_pool_although_a_new_disk_has_to_wait_for_its_server(
 #[test]
 fn the_disks_of_a_server_that_flaps_are_not_marked_as_slow() {
     assert_eq!(run(147_067_582_996_313, &Options::default()).failure, None);
+}
+
+fn failure_with_capacity(seed: u64) -> Option<String> {
+    run(seed, &Options { with: vec![Fault::Pack, Fault::Thick], ..Options::default() }).failure
+}
+
+/// In these seeds a stalled disk is opened again with a torn log. It leads, gets a second copy, and that copy's disk fails.
+#[test]
+fn a_copy_that_was_torn_and_has_led_outlives_the_other_copy() {
+    assert_eq!([3571, 5532].map(failure_with_capacity), [None, None]);
+}
+
+/// In these seeds jumbo frames are lost, and a stop brings two more paths into use.
+#[test]
+fn no_request_hangs_after_a_stop_although_several_paths_lose_jumbo_frames() {
+    assert_eq!([1600, 9235].map(failure_with_capacity), [None, None]);
+}
+
+/// In this seed one of two servers loses its only device just before the question.
+#[test]
+fn a_failed_device_can_be_removed_although_its_copies_have_no_place() {
+    assert_eq!(failure_with_capacity(7975), None);
 }

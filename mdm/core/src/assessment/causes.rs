@@ -195,9 +195,12 @@ fn is_broken(state: &State, view: &LeaderView<'_>, row: &Row<'_>) -> bool {
 }
 
 fn of_broken(state: &State, observed: &Observed, device: &Device, broken: &BTreeSet<DeviceId>) -> Remedy {
-    let mut in_sync =
-        state.pgs.naming(device.id).map(|record| &record.config.isr).filter(|isr| isr.contains(&device.id));
-    let has_last_copy = in_sync.any(|isr| !isr.iter().any(|member| observed.responds(state, *member)));
+    let mut in_sync = state.pgs.naming(device.id).filter(|record| record.config.isr.contains(&device.id));
+    // A member with a torn log leads only after it was compared with this one.
+    let has_last_copy = in_sync.any(|record| {
+        let can_take_over = |member| observed.responds(state, member) && !record.uncertain.contains_key(&member);
+        !record.config.isr.iter().copied().any(can_take_over)
+    });
     // While data is unavailable, any disk may have the best copy that is left.
     if has_last_copy || state.pgs.unled_in(device.pool).next().is_some() || device.state == DeviceState::Adding {
         return Remedy::RepairDisk { device: device.id };

@@ -31,7 +31,7 @@ pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
     let is_stuck = |device: DeviceId| stalled.contains_key(&device) && observed.lost_ms(device, now) >= STALLED_MS;
     let step = |record: &PgRecord| {
         let primary = record.config.primary?;
-        if is_stuck(primary) {
+        if is_stuck(primary) && !is_reopened(state, observed, record, primary) {
             return replace(state, (stalled, &tails), &mut leads, record);
         }
         let is_silent = |device: &DeviceId| is_stuck(*device) && stalled.get(device) == Some(&true);
@@ -41,6 +41,13 @@ pub fn propose(state: &State, observed: &Observed, now: Nanos) -> Vec<Command> {
     let named = state.pgs_naming(&stalled.keys().copied().collect());
     commands.extend(batch(named.iter().map(|pg| &state.pgs()[pg]).filter_map(step).collect()));
     commands
+}
+
+/// True if the device was opened with a torn log after its server's last report. That report is out of date, and as primary the device is
+/// about to end the doubt about its log. If another member led now and failed, the group would have no copy that may lead.
+fn is_reopened(state: &State, observed: &Observed, record: &PgRecord, device: DeviceId) -> bool {
+    let heartbeat = || state.sds_of(device).and_then(|sds| observed.heartbeat_of(sds.id, sds.incarnation?));
+    record.uncertain.get(&device).is_some_and(|since| heartbeat().is_some_and(|last| last.map_revision < *since))
 }
 
 /// Devices to be marked, and marks that are over.
@@ -163,6 +170,22 @@ mod tests {
         assert_eq!(live.world.state.revision(), revision, "nothing comes and goes");
         say(&mut live, &[]);
         assert!(!live.world.state.devices()[&full].stalled);
+    }
+
+    #[test]
+    fn a_primary_is_not_replaced_for_a_stall_from_before_it_was_opened_again() {
+        for (opened_after, is_replaced) in [(0, true), (1, false)] {
+            let mut world = World::new(2, 1, 2, 1);
+            world.add_volume("v", 1 << 30);
+            let mut live = Live::new(world);
+            live.pass(1000);
+            let pg = live.world.pg_ids()[0];
+            let primary = live.world.pg(pg).primary.unwrap();
+            let since = Revision(live.world.state.revision().0 + opened_after);
+            live.world.state.pgs.edit(pg, |record| _ = record.uncertain.insert(primary, since));
+            say(&mut live, &[(primary, false)]);
+            assert_eq!(live.world.pg(pg).primary != Some(primary), is_replaced);
+        }
     }
 
     // Found by simulation: the only good copy stood beside a silent disk, and nobody served the group.
