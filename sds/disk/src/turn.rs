@@ -1,6 +1,7 @@
 //! How many completed reads an event loop handles before it hands out new operations.
 //!
-//! Read data is verified, and perhaps decompressed. If a turn took all of it, the disk would be idle meanwhile.
+//! Decompression takes as long as the disk does. If a turn took all completed reads, the disk would be idle meanwhile. Devices without
+//! compressed data get no budget: it would only raise their tail latency.
 
 use sds_store::io::DiskDone;
 

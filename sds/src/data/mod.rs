@@ -209,7 +209,8 @@ impl EventLoop {
             self.inbox.take(&mut all);
         }
         all.retain_mut(|batch| {
-            let later = budget.split_off(&mut batch.done);
+            let decompresses = self.shared.node.borrow().has_compressed_data(batch.device);
+            let later = if decompresses { budget.split_off(&mut batch.done) } else { Vec::new() };
             let done = std::mem::replace(&mut batch.done, later);
             let taken = Some(Completions { done, ..*batch }).filter(|taken| !taken.done.is_empty());
             if let Some((event, gone)) = taken.and_then(|taken| self.disks.completed(taken)) {

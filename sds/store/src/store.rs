@@ -376,6 +376,11 @@ impl Store {
         })
     }
 
+    /// True if reads may have to decompress.
+    pub fn has_compressed_data(&self) -> bool {
+        self.packer.containers > 0
+    }
+
     /// Room, for credits (I24).
     pub fn space(&self) -> Space {
         Space {

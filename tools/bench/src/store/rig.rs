@@ -340,7 +340,9 @@ impl Rig {
         if done.is_empty() {
             self.step(Event::Tick)?;
         }
-        self.completed = TurnBudget::default().split_off(&mut done);
+        if self.store.has_compressed_data() {
+            self.completed = TurnBudget::default().split_off(&mut done);
+        }
         for done in done {
             self.step(Event::Disk(done))?;
         }
