@@ -139,7 +139,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     }
     if let Admin::ClearDeviceError { device } = &command
         && let Some(sds) = state.find_device(device).ok().and_then(|device| state.sds().get(&device.sds))
-        && matches!(observed.versions.of(PeerRole::Sds(sds.id)), Some("0.1.0" | "0.2.0"))
+        && observed.versions.is_before_0_3(PeerRole::Sds(sds.id))
     {
         let message = format!("SDS '{}' runs a release without `clear-error`", sds.name);
         return refuse(ErrorCode::Unavailable, message, "upgrade it, then try again");

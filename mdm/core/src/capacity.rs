@@ -20,8 +20,8 @@ const UNRESERVED_PART: u64 = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThickRoom {
     pub pool: StoragePoolId,
-    /// The most that the sizes of all thick volumes may add up to.
-    pub max_bytes: u64,
+    /// The most that the sizes of all thick volumes may add up to. `None` while not all data servers have reported.
+    pub max_bytes: Option<u64>,
     /// What they have written since their last snapshots. A new snapshot takes that data out of their reservations.
     pub written_bytes: u64,
 }
@@ -55,7 +55,7 @@ pub fn thick_room(state: &State, observed: &Observed, command: &Command) -> Vec<
         // A new leader knows nothing of a device until its next heartbeat.
         let is_known = survey.in_pool(pool.id).all(|row| !row.is_fit || row.copies == 0 || row.report.is_some());
         if !is_known {
-            return ThickRoom { pool: pool.id, max_bytes: 0, written_bytes: u64::MAX };
+            return ThickRoom { pool: pool.id, max_bytes: None, written_bytes: 0 };
         }
         let room = room_beside_thin(&survey, pool);
         let written_bytes = counted_once(&survey, pool, |row| Some(reported(row)?.thick_bytes));
@@ -65,7 +65,7 @@ pub fn thick_room(state: &State, observed: &Observed, command: &Command) -> Vec<
         let free_bytes =
             room.free_bytes + converted.map_or(0, |volume| plain_bytes(state, observed, &survey, pool, volume));
         let max_bytes = free_bytes.saturating_sub(released + room.capacity_bytes / UNRESERVED_PART);
-        ThickRoom { pool: pool.id, max_bytes, written_bytes }
+        ThickRoom { pool: pool.id, max_bytes: Some(max_bytes), written_bytes }
     };
     state.storage_pools().values().map(measure).collect()
 }
@@ -122,7 +122,7 @@ pub(crate) fn check_servers(state: &State, observed: &Observed, command: &Admin)
         | Admin::EstimateCompression { .. } => "compression",
         _ => return Ok(()),
     };
-    let is_old = |sds| matches!(observed.versions.of(PeerRole::Sds(sds)), Some("0.1.0" | "0.2.0"));
+    let is_old = |sds| observed.versions.is_before_0_3(PeerRole::Sds(sds));
     let old = Vec::from_iter(state.sds().values().filter(|sds| is_old(sds.id)).map(|sds| sds.name.as_str()));
     if old.is_empty() {
         return Ok(());

@@ -45,6 +45,11 @@ impl Versions {
     pub(crate) fn of(&self, daemon: PeerRole) -> Option<&str> {
         self.of.get(&daemon).map(String::as_str)
     }
+
+    /// True if the daemon is known to run a release before 0.3.0.
+    pub(crate) fn is_before_0_3(&self, daemon: PeerRole) -> bool {
+        matches!(self.of(daemon), Some("0.1.0" | "0.2.0"))
+    }
 }
 
 fn is_in(state: &State, daemon: PeerRole) -> bool {

@@ -26,7 +26,11 @@ pub async fn wait(session: &Session, pool: StoragePoolId) -> anyhow::Result<Outc
                 ("saving_bytes", estimate.saving_bytes),
             ];
             fields.extend(figures.map(|(name, figure)| (name, figure.to_string())));
-            return Ok(Outcome::Done { text: describe(&estimate, own.pool.copies), fields });
+            let mut text = describe(&estimate, own.pool.copies);
+            if let saved @ 1.. = own.capacity.packed.saved_bytes() {
+                text += &format!(" That is in addition to the {} that compression saves already.", size(saved));
+            }
+            return Ok(Outcome::Done { text, fields });
         }
         tokio::time::sleep(POLL).await;
     }

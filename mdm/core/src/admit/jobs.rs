@@ -46,7 +46,7 @@ pub(super) fn check_move(state: &State, observed: &Observed, command: &Admin) ->
     let Some(volume) = state.find_volume(volume).ok().filter(|own| state.move_of(own.id).is_none()) else {
         return Ok(());
     };
-    let is_old = |sdc: &_| matches!(observed.versions.of(PeerRole::Sdc(*sdc)), Some("0.1.0" | "0.2.0"));
+    let is_old = |sdc: &_| observed.versions.is_before_0_3(PeerRole::Sdc(*sdc));
     if let Some(sdc) = state.users_of(volume.id).find(is_old).and_then(|sdc| state.sdcs.get(&sdc)) {
         let message = format!("SDC '{}' has the volume, and runs a release without jobs", client_name(sdc));
         return refuse(ErrorCode::WrongState, message, "upgrade it, then try again");

@@ -7,7 +7,7 @@ use mdm_api::remedy::Remedy;
 use mdm_api::text::size;
 
 use super::Problem;
-use crate::assessment::{Facts, PoolFacts};
+use crate::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts};
 use crate::healing;
 use crate::state::FaultUnit;
 
@@ -24,7 +24,16 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     let is_covered =
         fullness.as_ref().is_some_and(|problem| problem.alert.code != OVERPROMISED) || !own.degraded.groups.is_empty();
     let healing = if is_covered { None } else { healing(facts, own) };
-    fullness.into_iter().chain(healing).chain(overcommitment(facts, own)).collect()
+    let problems = fullness.into_iter().chain(healing).chain(overcommitment(facts, own));
+    problems.map(|problem| mention_reservations(own, problem)).collect()
+}
+
+/// The usual advice to discard does not help with thick volumes.
+fn mention_reservations(own: &PoolFacts<'_>, problem: Problem) -> Problem {
+    if own.capacity.thick_bytes == 0 || !problem.remedies.iter().any(|it| matches!(it, Remedy::AddSpace { .. })) {
+        return problem;
+    }
+    problem.note("A thick volume frees its unused space only if it becomes thin (`scli volume set-provisioning`)")
 }
 
 /// Commands do not reserve more than there is. A failover, a move or a returning copy can.
@@ -45,7 +54,8 @@ fn healing(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
         FaultUnit::FaultSet(id) => format!("fault set {}", state.fault_sets().get(&id)?.name),
     };
     let message = format!("If {unit} fails, the other servers do not have enough free space for its copies");
-    let (object, remedy) = (format!("storage pool {}", pool.name), Remedy::AddSpace { pool: pool.id, bytes });
+    let remedy = Remedy::AddSpace { pool: pool.id, bytes: bytes.max(ADVISED_BYTES_MIN) };
+    let object = format!("storage pool {}", pool.name);
     Some(Problem::new(state, Severity::Warning, "pool_cannot_heal", object, message, vec![remedy]))
 }
 

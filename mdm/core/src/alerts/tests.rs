@@ -252,6 +252,16 @@ fn a_device_that_cannot_keep_its_reservations_is_critical() {
 }
 
 #[test]
+fn advice_for_space_says_how_a_thick_volume_frees_it() {
+    let mut watch = Watch::new(3);
+    watch.report(|report| report.capacity.is_overcommitted = true);
+    assert!(!watch.alerts()[0].remedy.contains("set-provisioning"));
+    let volume = id(watch.live.world.state.volumes().keys().next().unwrap().0);
+    watch.live.world.admin(AdminCommand::SetThick { volume, is_thick: true }).unwrap();
+    assert!(watch.alerts()[0].remedy.contains("only if it becomes thin (`scli volume set-provisioning`)"));
+}
+
+#[test]
 fn a_filling_pool_says_what_its_compressed_data_would_take() {
     let mut watch = Watch::new(2);
     watch.report(|report| {
@@ -371,6 +381,25 @@ fn the_alerts_of_failed_devices_advise_what_loses_no_data() {
         assert!(remedy.starts_with("keep the disk") && remedy.contains("scli device clear-error"), "{remedy}");
         assert!(!remedy.contains("--force") && !remedy.contains("device replace"), "{remedy}");
     }
+}
+
+#[test]
+fn a_hanging_disk_is_kept_while_the_other_copy_has_a_torn_log() {
+    let mut watch = Watch::new(2);
+    let config = watch.live.world.pg(watch.live.world.pg_ids()[0]);
+    let [hanging, other] = config.isr.try_into().unwrap();
+    let remedy = |watch: &mut Watch| {
+        watch.report(|report| {
+            report.silent = report.device == hanging;
+            report.problem = report.silent.then(|| "it does not respond".to_owned());
+        });
+        watch.live.observed.observe(&watch.live.world.state, watch.live.now);
+        watch.alerts().into_iter().find(|alert| alert.code == "device_unusable").unwrap().remedy
+    };
+    assert!(remedy(&mut watch).starts_with("reconnect or replace"));
+    let since = watch.live.world.state.revision();
+    watch.live.world.state.pgs.edit(config.pg, |record| _ = record.uncertain.insert(other, since));
+    assert!(remedy(&mut watch).starts_with("keep the disk"));
 }
 
 /// Two servers with two devices each. One device is marked as slow. Returns it, and the other device of its server.

@@ -14,6 +14,7 @@ use mdm_api::model::Volume;
 use mdm_api::text::size;
 
 use super::{object, refuse};
+use crate::alerts::named;
 use crate::state::State;
 
 /// Refuses a time that a pool cannot have.
@@ -61,7 +62,11 @@ impl State {
             return refuse(ErrorCode::WrongState, message, "clone it, and make the clone thick");
         }
         if is_thick {
-            self.check_reservation(volume.pool, volume.size_bytes, &[])?;
+            // Servers count the space of volumes with a delay.
+            self.check_reservation(volume.pool, volume.size_bytes, &[]).map_err(|mut error| {
+                error.remedy += ". If the volume was written just now, try again in a minute";
+                error
+            })?;
         }
         self.volumes.put(Volume { is_thick, ..volume });
         self.touch(MapKey::Volume(id));
@@ -88,33 +93,41 @@ impl State {
     ) -> Result<(), CommandError> {
         let Some(room) = self.thick_room.iter().find(|room| room.pool == pool) else { return Ok(()) };
         let is_counted = |volume: &&Volume| volume.is_thick && volume.pool == pool;
-        let source = sources.iter().copied().find(is_counted);
+        let names = Vec::from_iter(sources.iter().copied().filter(is_counted).map(|volume| volume.name.as_str()));
+        if added == 0 && names.is_empty() {
+            return Ok(());
+        }
+        let Some(max_bytes) = room.max_bytes else {
+            let message = "Not all data servers have reported their free space yet";
+            return refuse(ErrorCode::Busy, message, "try again in a moment");
+        };
         // The measurement may be older than snapshots that are not complete.
         let incomplete = self.volumes.transient().filter(|volume| volume.is_incomplete());
         let earlier = incomplete.filter_map(|snapshot| self.volumes.get(&snapshot.origin?.volume));
         let sizes = sources.iter().copied().chain(earlier).filter(is_counted).map(|volume| volume.size_bytes);
         let needed = added + sizes.sum::<u64>().min(room.written_bytes);
-        let free = room.max_bytes.saturating_sub(self.thick_bytes(pool)) / VOLUME_GRANULE_BYTES * VOLUME_GRANULE_BYTES;
-        if needed <= free || added == 0 && source.is_none() {
+        let free = max_bytes.saturating_sub(self.thick_bytes(pool)) / VOLUME_GRANULE_BYTES * VOLUME_GRANULE_BYTES;
+        if needed <= free {
             return Ok(());
-        }
-        if room.written_bytes == u64::MAX {
-            return refuse(
-                ErrorCode::Busy,
-                "Not all data servers have reported their free space yet",
-                "try again in a moment",
-            );
         }
         let name = self.pools.get(&pool).map_or("", |pool| &pool.name);
         let shortage = format!("but storage pool '{name}' can reserve only {}", size(free));
-        let (message, remedy) = match source {
-            Some(volume) => (
-                format!("A snapshot of thick volume '{}' must reserve {} again, {shortage}", volume.name, size(needed)),
-                "add devices, remove volumes or snapshots, or make the volume thin with `scli volume set-provisioning`",
-            ),
-            None => (
+        let (message, remedy) = match names[..] {
+            [] => (
                 format!("The thick volume needs {} more, {shortage}", size(needed)),
                 "add devices, remove volumes or snapshots, or use a thin volume",
+            ),
+            [name] => (
+                format!("A snapshot of thick volume '{name}' must reserve {} again, {shortage}", size(needed)),
+                "add devices, remove volumes or snapshots, or make the volume thin with `scli volume set-provisioning`",
+            ),
+            _ => (
+                format!(
+                    "Snapshots of the thick volumes {} must reserve {} again, {shortage}",
+                    named(names),
+                    size(needed)
+                ),
+                "add devices, remove volumes or snapshots, or make the volumes thin with `scli volume set-provisioning`",
             ),
         };
         refuse(ErrorCode::VolumeTooLarge, message, remedy)

@@ -25,7 +25,7 @@ use crate::waits::Hang;
 
 pub(crate) use causes::{Causes, fix_link};
 use hosts::Hosts;
-pub(crate) use pools::PoolFacts;
+pub(crate) use pools::{ADVISED_BYTES_MIN, PoolFacts};
 
 /// The result of one assessment.
 pub struct Report {

@@ -23,7 +23,7 @@ use crate::state::{FaultUnit, PgRecord};
 /// Advised space brings a pool down to this level, and adds at least a tenth.
 const ADVISED_PERCENT: u64 = 70;
 /// Less could not be divided into devices for several servers.
-const ADVISED_BYTES_MIN: u64 = 1 << 30;
+pub(crate) const ADVISED_BYTES_MIN: u64 = 1 << 30;
 /// Rebalancing is enough if it brings a pool down to this level.
 const RELIEVED_PERCENT: u64 = 85;
 const COPYING: Remedy = Remedy::Wait { until: Condition::Copied };

@@ -167,3 +167,16 @@ fn a_volume_that_becomes_thick_needs_only_what_it_has_not_written() {
         assert_eq!(result.is_ok(), fits, "{result:?}");
     }
 }
+
+#[test]
+fn a_refused_group_of_snapshots_names_all_its_thick_volumes() {
+    let mut world = world();
+    for name in ["a", "b"] {
+        run(&mut world, [0; 3], add(name, 40)).unwrap();
+    }
+    let new =
+        |volume: &str| NewSnapshot { volume: volume.into(), name: format!("{volume}1"), labels: Default::default() };
+    let snapshots = ["a", "thin", "b"].map(new).to_vec();
+    let refusal = run(&mut world, [0, 80, 0], Admin::AddSnapshots { snapshots, is_clone: false, is_read_only: false });
+    assert!(refusal.unwrap_err().message.starts_with("Snapshots of the thick volumes a, b must reserve 80 GiB"));
+}

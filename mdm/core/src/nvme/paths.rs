@@ -246,7 +246,7 @@ pub fn admit(
 
 /// Earlier data servers can read neither the new objects of the map nor the tickets of targets.
 fn check_servers(state: &State, observed: &Observed) -> Result<(), CommandError> {
-    let is_old = |sds| matches!(observed.versions.of(PeerRole::Sds(sds)), Some("0.1.0" | "0.2.0"));
+    let is_old = |sds| observed.versions.is_before_0_3(PeerRole::Sds(sds));
     let old = named(state.sds().values().filter(|sds| is_old(sds.id)).map(|sds| &sds.name));
     if old.is_empty() {
         return Ok(());

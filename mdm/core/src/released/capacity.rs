@@ -32,7 +32,7 @@ fn compression_and_thick_volumes_are_read_and_written_as_they_were_released() {
         golden.check(&variant(&command), &command);
         assert_eq!(Command::Admin(command).since(), rules::CAPACITY);
     }
-    let thick_room = vec![ThickRoom { pool: StoragePoolId(5), max_bytes: 1 << 40, written_bytes: 1 << 30 }];
+    let thick_room = vec![ThickRoom { pool: StoragePoolId(5), max_bytes: Some(1 << 40), written_bytes: 1 << 30 }];
     golden.check("LogEntry", &LogEntry { thick_room, ..commands::asked() });
     golden.check("Volume", &Volume { is_thick: true, ..records::volume() });
     let compression = Compression { compress: Compress::Cold, pack_after_s: 60, estimate_s: Some(1_700_000_000) };

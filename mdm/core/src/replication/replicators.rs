@@ -240,7 +240,10 @@ fn transfer(state: &State, group: &Group, sdc: SdcId) -> Option<Transfer> {
 pub fn admit(state: &State, observed: &Observed, now: Nanos, command: &AdminCommand) -> Result<(), CommandError> {
     match command {
         AdminCommand::Replication(ReplicationCommand::AddPeer { .. }) => {
-            let is_old = |sds| matches!(observed.versions.of(PeerRole::Sds(sds)), None | Some("0.1.0" | "0.2.0"));
+            let is_old = |sds| {
+                observed.versions.of(PeerRole::Sds(sds)).is_none()
+                    || observed.versions.is_before_0_3(PeerRole::Sds(sds))
+            };
             let old = state.sds().values().filter(|sds| sds.incarnation.is_some() && is_old(sds.id));
             match crate::alerts::named(old.map(|sds| &sds.name)) {
                 names if names.is_empty() => Ok(()),
