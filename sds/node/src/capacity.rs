@@ -90,7 +90,8 @@ impl ThickVolumes {
 impl Node {
     /// True if reads of the device may have to decompress.
     pub fn has_compressed_data(&self, device: DeviceId) -> bool {
-        matches!(self.devices.get(&device).map(|slot| &slot.stage), Some(Stage::Open(open)) if open.store.inner().has_compressed_data())
+        let stage = self.devices.get(&device).map(|slot| &slot.stage);
+        matches!(stage, Some(Stage::Open(open)) if open.store.inner().has_compressed_data())
     }
 
     /// These volumes may have changed in the map.
