@@ -97,7 +97,7 @@ spec:
       containers:
         -
           name: driver
-          image: "ashlar/csi:0.3.0"
+          image: "ashlar/csi:0.4.0"
           command: [ashlar-csi]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           env:
@@ -181,7 +181,7 @@ spec:
       containers:
         -
           name: driver
-          image: "ashlar/csi:0.3.0"
+          image: "ashlar/csi:0.4.0"
           command: [ashlar-csi]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           env:
