@@ -15,5 +15,7 @@ pub mod command;
 pub mod host;
 pub mod limits;
 mod page;
+// Tools that skip build output would skip a folder called `target`.
+#[path = "subsystem/mod.rs"]
 pub mod target;
 pub mod wire;

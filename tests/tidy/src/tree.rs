@@ -1,7 +1,8 @@
 //! The tree that the rules look at: every file with its text, read once, or given in memory.
 //!
-//! Always true: paths are relative to the root and written with `/`; build output (`target`, or any folder that Cargo
-//! tagged as a cache) and `.git` are not part of the tree; a file that is not UTF-8, or holds a NUL, has no text.
+//! Always true: paths are relative to the root and written with `/`; build output (`target` in the root, or a folder
+//! that Cargo tagged as a cache) and `.git` are not part of the tree; a file that is not UTF-8, or holds a NUL, has no
+//! text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -44,7 +45,7 @@ impl Tree {
                 continue; // a folder, or a file in a further work tree of one repository
             }
             if kind.is_dir() {
-                let is_output = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
+                let is_output = path == "target" || entry.path().join("CACHEDIR.TAG").exists();
                 if !is_output {
                     self.read_folder(&entry.path(), &format!("{path}/"))?;
                 }

@@ -209,7 +209,7 @@ impl Target {
         }
     }
 
-    /// Queues a command that needs no more data for now. Of a fused pair, the second half stands for both.
+    /// Queues a command that waits for no data. Of a fused pair, the second half stands for both.
     fn queue_when_whole(&mut self, id: IoId) {
         let Some(io) = self.commands.get_mut(&id) else { return };
         if io.command.fused() == 0 {

@@ -36,7 +36,7 @@ pub enum Event {
     Tick,
     /// All older generations are fenced, and the session takes requests.
     Opened(SessionId, AttachGeneration),
-    /// The session could not be opened, or has failed. `Some`: why trying again is useless for now.
+    /// The session could not be opened, or has failed. `Some`: why another try would fail too.
     Ended(SessionId, Option<String>),
     /// What hangs in a session. Due every second.
     Waiting(SessionId, Option<Waiting>),

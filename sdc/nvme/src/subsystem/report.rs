@@ -37,7 +37,7 @@ struct Unanswered {
 pub(super) struct Troubles {
     unanswered: BTreeMap<(SdcId, VolumeId), Unanswered>,
     twins: BTreeMap<SdcId, (HostPath, Nanos)>,
-    /// Reported as hanging, and not yet as ended.
+    /// Reported as hanging. Their end is still to be reported.
     listed: BTreeSet<(SdcId, VolumeId)>,
 }
 
