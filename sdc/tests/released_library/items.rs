@@ -1,4 +1,4 @@
-//! The public items of release 0.2.0 by name: the data client's crates and those that their signatures use.
+//! The public items of release 0.3.0 by name: the data client's crates and those that their signatures use.
 //!
 //! Generic methods are not listed, because they cannot be named without their types.
 
@@ -19,51 +19,81 @@ macro_rules! methods {
     };
 }
 
+items!(mdm_api::address: AddressChange AddressRole host_of is_localhost);
+methods!(mdm_api::address::AddressRole: from_word word);
 items!(mdm_api::advice: Advice Finding Healing Plan Question);
+items!(mdm_api::assessment: Assessment CRITICAL_HOSTS_MAX Impact PoolAssessment Safety);
+methods!(mdm_api::assessment::Safety: exit_code key word);
 items!(mdm_api::audit: AuditFilter AuditLine AuditObject By clip);
 methods!(mdm_api::audit::AuditFilter: wants);
 methods!(mdm_api::audit::AuditLine: new refused);
-items!(mdm_api::command:
-    AdminCommand Alert ClusterView CommandAnswer CommandResult DaemonCommand DeviceView MdmView NewAuthority NewSnapshot
-    ObjectRef PoolRoom PresentedDevice Query QueryAnswer SdcView Severity StoragePoolView StoreVerdict SystemView
-    VolumeMove VolumeUse
+items!(mdm_api::capacity:
+    Compress Compression DeviceCapacity ESTIMATE_LAYERS ESTIMATE_S Estimate PACK_AFTER_S PACK_AFTER_S_MAX Packed
+    PoolCapacity
 );
+methods!(mdm_api::capacity::Compress: from_word word);
+methods!(mdm_api::capacity::Estimate: ratio);
+methods!(mdm_api::capacity::Packed: saved_bytes);
+items!(mdm_api::command:
+    AdminCommand Alert ClusterView CommandAnswer CommandResult DaemonCommand DeviceView Hardware MdmView NewAuthority
+    NewSnapshot ObjectRef PoolRoom PresentedDevice Query QueryAnswer SdcView Severity StoragePoolView StoreVerdict
+    SystemView VolumeMove VolumeUse
+);
+methods!(mdm_api::command::AdminCommand: is_about_projects name role thick_if);
+methods!(mdm_api::command::DaemonCommand: name);
+methods!(mdm_api::command::DeviceView: health);
 methods!(mdm_api::command::PoolRoom: used_bytes used_percent);
 methods!(mdm_api::command::Severity: word);
 methods!(mdm_api::command::StoragePoolView: data_room free_for_data used_by);
-methods!(mdm_api::command::SystemView: provisioned_bytes version_of);
+methods!(mdm_api::command::SystemView: is_muted muted_until_s own_project provisioned_bytes remedies version_of);
 items!(mdm_api::comparison: Comparison ComparisonReport DIFFERENCES_MAX Difference);
 items!(mdm_api::config: PgChange PgChangeKind PgConfig);
 methods!(mdm_api::config::PgConfig: check names);
 items!(mdm_api::control:
-    CONTROL_VERSION CONTROL_VERSION_MIN ControlMessage DeviceReport Heartbeat JoinRole Joined LOG_RULES LayerUse
-    MdmAddress PACKED_SINCE_VERSION PeerRole Request RequestError Response ResyncReport TailReport TimeReport decode
-    decode_within encode encode_small pack
+    CONTROL_VERSION CONTROL_VERSION_MIN ControlMessage DeviceReport EmptiedBranches Heartbeat JoinRole Joined LOG_RULES
+    LOST_LAYERS_MAX LayerUse MdmAddress PACKED_SINCE_VERSION PathReport PeerRole Request RequestError Response
+    ResyncReport TailReport TimeReport decode decode_within encode encode_small pack
 );
+methods!(mdm_api::control::PathReport: is_empty);
 methods!(mdm_api::control::PeerRole: message_bytes_max);
-methods!(mdm_api::control::Request: since);
+methods!(mdm_api::control::Request: is_for is_of_replicator role since);
 items!(mdm_api::copy_state: CopyState);
 methods!(mdm_api::copy_state::CopyState: from_tail to_tail);
-items!(mdm_api::disk: BLANK_DISKS_MAX BlankDisk DiskLabel);
-methods!(mdm_api::disk::DiskLabel: is_empty new);
+items!(mdm_api::disk: BLANK_DISKS_MAX BlankDisk DeviceGrowth DiskLabel);
+methods!(mdm_api::disk::DiskLabel: is_empty new with_wwn);
 items!(mdm_api::epoch: Nanos Version);
 methods!(mdm_api::epoch::Nanos: ms_since next_of_every plus_ms);
 items!(mdm_api::error: CommandError ErrorCode);
 methods!(mdm_api::error::ErrorCode: number);
-items!(mdm_api::event: Event EventFilter);
+items!(mdm_api::event: Event EventFilter TestReport TestResult);
 methods!(mdm_api::event::Event: state);
 methods!(mdm_api::event::EventFilter: wants);
 items!(mdm_api::frame: FRAME_VERSION FRONT_BYTES FrameBounds FrameError FrameKind Front encode encode_front);
 methods!(mdm_api::frame::Front: check_header decode);
+items!(mdm_api::health: CheckError DiskHealth Media NEW_DEFECTS_MAX Verdict WORN_PERCENT);
+methods!(mdm_api::health::DiskHealth: failure is_worn word);
+methods!(mdm_api::health::Media: from_word is_ssd word);
 items!(mdm_api::ids: Guid ParseIdError PgId);
 items!(mdm_api::invite: Invited TOKEN_S TOKEN_S_MAX TOKEN_USES_MAX TokenOrder TokenView);
 methods!(mdm_api::invite::Invited: uses);
 items!(mdm_api::io:
     DeviceIo IoCount IoRate IoReport MinuteIo RATE_S REASON_BYTES_MAX REPORT_MS REPORT_UNSERVED_MAX REPORT_VOLUMES_MAX
-    RecentDeviceIo RecentIo UNSERVED_MAX Unserved VolumeIo
+    REPORT_WAITING_MAX RecentDeviceIo RecentIo UNREACHABLE_MAX UNSERVED_MAX Unserved VolumeIo WAITING_MS Waiting
 );
 methods!(mdm_api::io::DeviceIo: is_none since);
 methods!(mdm_api::io::IoCount: count since);
+methods!(mdm_api::io::Waiting: ended hangs);
+items!(mdm_api::job:
+    BACKUP_STORE_LABEL BACKUP_UNFINISHED_LABEL JobKind JobOrder JobState JobView OLD_MOVE_LABEL RESTORING_LABEL is_url
+);
+methods!(mdm_api::job::JobKind: word);
+methods!(mdm_api::job::JobState: is_active word);
+methods!(mdm_api::job::JobView: done_percent title);
+items!(mdm_api::latency:
+    Breakdown ClientTimes DiskTimes Explanation LatencyReport Part ReadWrite SERVED_VOLUMES_MAX ServerTimes
+);
+methods!(mdm_api::latency::DiskTimes: mean_us operations percentile_us);
+methods!(mdm_api::latency::Part: key);
 items!(mdm_api::limits:
     CERTIFICATE_S CLASSIC_GRANULE_BYTES COMPARISON_EVERY_S CONTROL_FRAME_BYTES_MAX DATA_HEADER_BYTES_MAX
     DATA_PAYLOAD_BYTES_MAX DEVICE_BYTES_MIN FOLLOW_KEEPALIVE_MS FOLLOW_SILENCE_MS FOLLOW_SILENCE_MS_MAX
@@ -72,8 +102,10 @@ items!(mdm_api::limits:
     SDS_FRAME_BYTES_MAX TEXT_BYTES_MAX UNPACKED_BYTES_MAX VOLUME_BYTES_MAX VOLUME_GRANULE_BYTES
 );
 items!(mdm_api::map: ClusterMap MapDelta MapKey MapObject MapView OutOfStep);
-methods!(mdm_api::map::ClusterMap: apply mapping mappings objects revision system transport);
+methods!(mdm_api::map::ClusterMap: apply mapping mappings object objects rescued_at revision system to_delta transport);
 methods!(mdm_api::map::MapObject: key);
+items!(mdm_api::map_file: MapWrite Unreadable read);
+methods!(mdm_api::map_file::MapWrite: replaces to_bytes);
 items!(mdm_api::map_parts: Joiner Part Parts joined);
 methods!(mdm_api::map_parts::Joiner: add finish);
 methods!(mdm_api::map_parts::Part: message new);
@@ -81,50 +113,103 @@ items!(mdm_api::model:
     AccessMode CSI_CLAIM_LABEL CSI_GROUP_LABEL CSI_IDENTITY_LABELS CSI_NAME_LABEL CSI_SNAPSHOT_LABEL DOCKER_NAME_LABEL
     Device DeviceState DomainKey FaultSet KEY_LABEL LIMIT_AS_IT_IS LOCK_LABEL Limits MOVE_LABEL Maintenance Mapping Mdm
     MdmRole Origin ProtectionDomain RebuildSpeed SERIES_KEEP_LABEL SERIES_LABEL Sdc Sds StoragePool System Transport
-    User UserRole Volume WHEN_FULL_FAIL WHEN_FULL_LABEL
+    User UserRole Volume WHEN_FULL_FAIL WHEN_FULL_LABEL source_label
 );
 methods!(mdm_api::model::Device: is_error_of_a_stall may_return);
 methods!(mdm_api::model::RebuildSpeed: from_word word);
 methods!(mdm_api::model::Sdc: host is_at);
+methods!(mdm_api::model::Sds: addresses_for role_of);
 methods!(mdm_api::model::StoragePool: rebuild_speed);
 methods!(mdm_api::model::Transport: from_word word);
-methods!(mdm_api::model::Volume: is_incomplete is_read_only key_root locked_until newest_layers shows snapshot_origin);
+methods!(mdm_api::model::UserRole: includes manages);
+methods!(mdm_api::model::Volume:
+    is_incomplete is_read_only is_replica key_root locked_until newest_layers reserves_space shows snapshot_origin
+);
 items!(mdm_api::msgpack: Error append from_slice to_vec);
 items!(mdm_api::mutants: Mutant);
+items!(mdm_api::mute: MUTE_S_MAX Mute);
 items!(mdm_api::name: check);
+items!(mdm_api::nvme:
+    ADDRESSES_MAX CONTROLLERS_PER_TARGET DISCOVERY_NQN DISCOVERY_PORT HostPath HostReport HostSecrets IpRole
+    NQN_BYTES_MAX NSID_MAX NVME_PORT Namespace NvmeCommand NvmeHost NvmeView Opening Refusal Registrant Reservation
+    ReservationAction ReservationType Rights Secret TARGETS_MAX Target TargetChange TargetCommand TargetReport
+    TargetState TargetView VOLUMES_PER_HOST_MAX check_nqn nguid rank subsystem_nqn
+);
+methods!(mdm_api::nvme::HostPath: is_twin_of);
+methods!(mdm_api::nvme::NvmeCommand: name);
+methods!(mdm_api::nvme::NvmeView: is_empty target);
+methods!(mdm_api::nvme::Reservation: after is_holder rights unregister);
+methods!(mdm_api::nvme::ReservationType: from_number);
+methods!(mdm_api::nvme::Secret: check);
+methods!(mdm_api::nvme::Target: addresses listeners);
+methods!(mdm_api::nvme::TargetState: word);
 items!(mdm_api::password: BYTES_MAX CHARS_MIN PasswordError check from_file);
 items!(mdm_api::placement: CHUNK_BYTES PLACEMENT_VERSION pg_index);
 items!(mdm_api::places: Place PlacesOf);
-items!(mdm_api::recollection: CopyContent CopyReport Led Recollection);
+items!(mdm_api::policy:
+    CONTAINER_POLICY_LABELS EVERY_S_MAX EVERY_S_MIN KEEP_MAX LEVELS_MAX POLICY_BACKUP_LABEL POLICY_SNAPSHOT_LABEL Policy
+    PolicyChange PolicySettings PolicyView policy_of_snapshot
+);
+methods!(mdm_api::policy::Policy: covers is_named_by);
+items!(mdm_api::project: Amount BACKUP_PROJECT_LABEL NO_PROJECT ProjectView outside_project);
+methods!(mdm_api::project::ProjectView: free_bytes usage_in_words);
+items!(mdm_api::recollection: CopyContent CopyReport LayerReport Led Recollection RescueNotes);
 items!(mdm_api::release: DaemonVersion VERSION reported);
+items!(mdm_api::remedy: Condition Remedy);
+methods!(mdm_api::remedy::Remedy: command loses_data parts shown);
 items!(mdm_api::removal: sort);
-items!(mdm_api::text: size span steers);
+items!(mdm_api::replication:
+    ADDRESSES_MAX AUTHORITY_BYTES_MAX BlockId Briefing Checkpoint Contact Content Cut CutId GROUPS_MAX Goal Group
+    GroupChange GroupState GroupView KEEP_MAX LOST_BLOCKS_MAX Landing MEMBERS_MAX Member MemberInfo MemberKey Method
+    Offer OfferedVolume PEERS_MAX PERIOD_S_MAX PERIOD_S_MIN Part Pause Peer PeerBriefing PeerView Position Progress
+    ReceivedVolume RecoveryPoint Replica ReplicationCommand ReplicationView ReplicatorCommand ReplicatorReport Role
+    SentVolume Settings SettingsChange Summary Transfer TransferEvent TransferId TransferWork VolumePlan
+);
+methods!(mdm_api::replication::Group: cut cut_number failover_cut follower member source);
+methods!(mdm_api::replication::GroupState: word);
+methods!(mdm_api::replication::ReplicationCommand: name);
+methods!(mdm_api::replication::ReplicationView: is_empty peer);
+methods!(mdm_api::replication::Role: is_open is_source is_target);
+methods!(mdm_api::replication::Summary: has);
+methods!(mdm_api::replication::TransferWork: mappings);
+items!(mdm_api::slow: DiskLoad SlowMark SlowStage);
+methods!(mdm_api::slow::DiskLoad: cost_us is_none since);
+methods!(mdm_api::slow::SlowMark: is_clear is_set);
+items!(mdm_api::space: Limit SHARE_UNITS_MIN UNIT_BYTES largest_share reserve);
+methods!(mdm_api::space::Limit: free_units used_bytes);
+items!(mdm_api::task:
+    Assignments BackupTask KEY_BYTES_MAX NOTES_MAX RunnerReport STORES_MAX TEXT_BYTES_MAX Task TaskEvent TaskId
+    TaskProgress TaskVolume VolumeCopy Work
+);
+items!(mdm_api::text: capitalized milliseconds moment printable sentence size span steers);
 items!(mdm_api::ticket:
     Credential Nonce TICKET_BYTES TICKET_VERSION Ticket TicketError bind_proof bound_proof client_proof equal keyed
     peer_proof server_proof
 );
 methods!(mdm_api::ticket::Credential: generation);
-methods!(mdm_api::ticket::Ticket: issue);
+methods!(mdm_api::ticket::Ticket: bearer issue issue_to);
 items!(mdm_api::timing: SNAPSHOT_HELD_MS Timing);
 methods!(mdm_api::timing::Timing: read_grant_ms usable_lease_ms usable_ms);
-items!(mdm_api::usage: BUCKETS IDLE_MS Latency ObjectUsage SYSTEM Totals Usage percentile_us);
+items!(mdm_api::usage: BOUNDS_US BUCKETS IDLE_MS Latency ObjectUsage SYSTEM Totals Usage percentile_us);
 methods!(mdm_api::usage::Latency: bucket count is_none plus since);
 methods!(mdm_api::usage::Totals: of plus since);
 items!(mdm_api::verbs:
     AccountChange Argument Call HostMaintenance Kind VERBS Values Verb find nouns parse_size parse_span
 );
+methods!(mdm_api::verbs::AccountChange: command);
 methods!(mdm_api::verbs::Kind: sample);
 methods!(mdm_api::verbs::Values: check flag guid number object object_opt set size text text_opt texts);
+methods!(mdm_api::verbs::Verb: compatible_arguments is_for);
 
 items!(mdm_client:
     ClientError ConnectError Connection Connector FramedReader FramedWriter LOCK_TIMEOUT MdmClient Members SystemCache
-    follow keep_certificate lock_within serve_here tune
+    admission broadcast clock follow gate keep_certificate local lock_within resolve same_host serve_here socket tune
 );
 methods!(mdm_client::Connection: served_here);
 methods!(mdm_client::Connector: connect identity new of_daemon reached_at role show);
 methods!(mdm_client::MdmClient: request start token);
-methods!(mdm_client::Members: add addresses last_led leader led_by new or_at replace replace_addresses);
-methods!(mdm_client::SystemCache: last);
+methods!(mdm_client::Members: add addresses all_addresses last_led leader led_by new or_at replace replace_addresses);
+methods!(mdm_client::SystemCache: last last_of);
 items!(mdm_client::admission: MustGo Stranger Strangers next_caller);
 methods!(mdm_client::admission::Stranger: must_go stays);
 methods!(mdm_client::admission::Strangers: enter may_log new);
@@ -134,11 +219,14 @@ methods!(mdm_client::gate::Gate: open pass);
 items!(mdm_client::join: JoinError join);
 items!(mdm_client::local: Access ListenError bind);
 items!(mdm_client::managers: read);
+items!(mdm_client::outage: OnceAMinute);
+methods!(mdm_client::outage::OnceAMinute: is_due new);
 items!(mdm_client::pki:
-    Authority Facts Identity PkiError Terms certificate_der certificate_pem certified client_config holds_until_s
-    new_request number request_for role_dns server_config web_config
+    Authority Facts Identity PkiError REPLICATOR_DNS Terms are_roots authority_in certificate_der certificate_pem
+    certified client_config holds_until_s is_replicator is_replicator_of new_request number request_for role_dns
+    server_config web_config
 );
-methods!(mdm_client::pki::Authority: create sign sign_for_names successor);
+methods!(mdm_client::pki::Authority: create sign sign_for_names sign_replicator successor);
 items!(mdm_client::resolve: connect);
 items!(mdm_client::same_host: accept connect listen);
 items!(mdm_client::socket: Reader Writer reunite split);
@@ -167,7 +255,13 @@ methods!(sds_api::branches::Branches: seen_from);
 items!(sds_api::buf: ALIGNMENT AlignedBuf POOL_BYTES_MAX aligned is_aligned trim_pool);
 methods!(sds_api::buf::AlignedBuf: as_mut_ptr capacity copy_of freeze to_fill zeroed);
 items!(sds_api::checksum: block_checksums crc32c crc32c_append first_mismatch);
-items!(sds_api::client: Checksums ClientAnswer ClientError ClientOperation ClientReply ClientRequest RequestIdentity);
+items!(sds_api::client:
+    CHANGED_CHUNKS_MAX CONNECTION_BYTES_MAX CONNECTION_REQUESTS_MAX Checksums ClientAnswer ClientError ClientOperation
+    ClientReply ClientRequest RequestIdentity is_whole_blocks
+);
+methods!(sds_api::client::ClientOperation: held_bytes range);
+methods!(sds_api::client::ClientReply: decode encode_header payload);
+methods!(sds_api::client::ClientRequest: decode encode_header payload);
 items!(sds_api::client_codec: CLIENT_BOUNDS CLIENT_HEADER_BYTES_MAX CLIENT_VERSION ClientDecodeError piece_checksums);
 items!(sds_api::digest: Digest LayerDigest);
 methods!(sds_api::digest::LayerDigest: agrees);
@@ -178,18 +272,21 @@ items!(sds_api::entry:
 methods!(sds_api::entry::Entry: attach decode_header encode_header layer payload payload_bytes);
 items!(sds_api::lost: MARK is_lost is_sound);
 items!(sds_api::open:
-    COMPARISON_VERSION DIFFERENCES_VERSION LOCAL_READS_VERSION OPEN_BOUNDS OPEN_BYTES_MAX OPEN_TICKET_BYTES_MAX
-    OPEN_VERSION OPEN_VERSION_MIN OpenDecodeError OpenMessage OpenRefusal PeerLink TEXT_BYTES_MAX TRANSPORT_VERSION
-    admit common_version
+    BATCH_VERSION CAPACITY_VERSION COMPARISON_VERSION DIFFERENCES_VERSION LOCAL_READS_VERSION OPEN_BOUNDS OPEN_BYTES_MAX
+    OPEN_TICKET_BYTES_MAX OPEN_VERSION OPEN_VERSION_MIN OpenDecodeError OpenMessage OpenRefusal PeerLink TEXT_BYTES_MAX
+    TRANSPORT_VERSION admit common_version
 );
 methods!(sds_api::open::OpenMessage: decode encode);
 items!(sds_api::peer:
-    BlocksData CreditGrant EncodedPeer HISTORY_TERMS_MAX LAYERS_PER_MESSAGE_MAX LEASE_GROUPS_MAX LeaseMessage
-    PEER_HEADER_BYTES_MAX PEER_PAYLOAD_BYTES_MAX PEER_VERSION PeerBody PeerDecodeError PeerFrame PeerMessage
-    REPLICATE_ENTRIES_MAX ReadGrantKind ReadGrantMessage Tail TermStart
+    BATCH_MESSAGES_MAX BlocksData CreditGrant EncodedPeer HISTORY_TERMS_MAX LAYERS_PER_MESSAGE_MAX LEASE_GROUPS_MAX
+    LeaseMessage PEER_HEADER_BYTES_MAX PEER_PAYLOAD_BYTES_MAX PEER_VERSION PeerBatch PeerBody PeerDecodeError PeerFrame
+    PeerMessage REPLICATE_ENTRIES_MAX ReadGrantKind ReadGrantMessage Tail TermStart
 );
 methods!(sds_api::peer::BlocksData: verify);
-methods!(sds_api::peer::PeerFrame: decode encode);
+methods!(sds_api::peer::PeerBatch: decode encode_into has_header);
+methods!(sds_api::peer::PeerBody: drop_extension is_extended);
+methods!(sds_api::peer::PeerFrame: decode encode encode_into link);
+items!(sds_api::pg_table: PgTable);
 items!(sds_api::queue: FrameQueue);
 methods!(sds_api::queue::FrameQueue: bytes is_empty seal);
 items!(sds_api::seal: Broken SEAL_BYTES SealKeys Sealer Unsealer);
@@ -199,8 +296,8 @@ items!(sds_api::store: LayerContent Request Token);
 methods!(sds_api::store::LayerContent: block_count lost verify);
 
 items!(sdc_api:
-    ENCRYPTED LINE_BYTES_MAX LocalAnswer LocalCopy LocalError LocalErrorCode LocalRequest LocalStatus LocalSystem
-    LocalVolume MoveOrder SOCKET_DEFAULT
+    BackupStore ENCRYPTED LINE_BYTES_MAX LocalAnswer LocalCopy LocalError LocalErrorCode LocalRequest LocalStatus
+    LocalSystem LocalVolume MoveOrder SOCKET_DEFAULT
 );
 items!(sdc_api::client: ask ask_here status_here);
 items!(sdc_api::mounts: DeviceNumber Mount file_systems parse);
@@ -208,41 +305,46 @@ items!(sdc_api::uri: nbd_unix parse_nbd_unix);
 
 items!(sdc_client::bucket: BURST_MS Bucket Turn);
 methods!(sdc_client::bucket::Bucket: enter go is_open leave new set wakes_at);
-items!(sdc_client::cipher: HEADER_BYTES HeaderError SOURCE_BYTES_MIN TooShort VolumeCipher);
+items!(sdc_client::cipher: HEADER_BYTES HeaderError SOURCE_BYTES_MIN TooShort VolumeCipher is_header);
 methods!(sdc_client::cipher::VolumeCipher: decrypt encrypt header new recognise);
 items!(sdc_client::io: IoError IoId IoOutput IoRequest);
 methods!(sdc_client::io::IoRequest: changes payload_bytes range);
 items!(sdc_client::limits:
-    BACKOFF_MS_MAX BACKOFF_MS_MIN BYTES_MAX DAMAGED_ANSWERS_MAX IO_BYTES_MAX LOCAL_AGAIN_MS LOCAL_LOAD_BYTES
-    LOCAL_LOAD_MAX LOCAL_SILENCE_MS NO_SPACE_BACKOFF_MS NO_SPACE_CERTAIN_MS OPERATIONS_MAX OUT_OF_RANGE_MS_MAX
-    PIECES_PER_OPERATION_MAX REQUEST_WINDOW RESEND_DOUBLINGS_MAX RESEND_MS SILENCE_CHECK_MS SILENCE_DOUBLINGS_MAX
-    SILENCE_MS STATUS_BYTES_MAX
+    BACKOFF_MS_MAX BACKOFF_MS_MIN BYTES_MAX CHANGED_WINDOW_CHUNKS DAMAGED_ANSWERS_MAX IO_BYTES_MAX LOCAL_AGAIN_MS
+    LOCAL_LOAD_BYTES LOCAL_LOAD_MAX LOCAL_SILENCE_MS NO_SPACE_BACKOFF_MS NO_SPACE_CERTAIN_MS OPERATIONS_MAX
+    OUT_OF_RANGE_MS_MAX PIECES_PER_OPERATION_MAX REQUEST_WINDOW RESEND_DOUBLINGS_MAX RESEND_MS SILENCE_CHECK_MS
+    SILENCE_DOUBLINGS_MAX SILENCE_MS STATUS_BYTES_MAX
 );
 items!(sdc_client::order: Order);
-methods!(sdc_client::order::Order: enter leave oldest);
+methods!(sdc_client::order::Order: dependents enter leave oldest);
 items!(sdc_client::route: Geometry Route access newest route secondaries);
 methods!(sdc_client::route::Geometry: of pg);
-items!(sdc_client::session: Action Event Identity NoSpacePolicy Policy Session);
-methods!(sdc_client::session::Session:
-    access failed identity index_of last_tag new next_deadline open_on operation_count pool size_bytes snap_seq stats
-    step
-);
-items!(sdc_client::split: Part first_part part_count);
-items!(sdc_client::stats: Stats);
+items!(sdc_client::runner: BUSY_REPORT_MS IDLE_REPORT_MS Runner RunnerAction);
+methods!(sdc_client::runner::Runner: assign ended is_busy);
 items!(sdc_client::runtime: Answer ChangedBlocks Client Cluster OpenError Opening Pause Volume VolumeState now);
 methods!(sdc_client::runtime::ChangedBlocks: bytes set_bytes_max take);
-methods!(sdc_client::runtime::Client: open requests start start_on start_together);
+methods!(sdc_client::runtime::Client: open open_for requests start start_on start_together take_times waiting);
 methods!(sdc_client::runtime::Pause: read);
 methods!(sdc_client::runtime::Volume:
-    access differences flush generation id note_changes pause read size_bytes stats status watch write zero
+    access compare_write differences flush generation id note_changes pause read size_bytes stats status submit waiting
+    watch write zero
 );
 items!(sdc_client::runtime::framed: FrameReader FrameWriter Stream);
 methods!(sdc_client::runtime::framed::FrameReader: header poll_frame unseal);
 methods!(sdc_client::runtime::framed::FrameWriter: frames is_empty poll_flush seal);
+items!(sdc_client::session: Action Event Identity NoSpacePolicy Policy Session WaitingReports);
+methods!(sdc_client::session::Session:
+    access failed identity index_of last_tag new next_deadline open_on operation_count pool size_bytes snap_seq stats
+    step take_times waiting
+);
+methods!(sdc_client::session::WaitingReports: reports);
+items!(sdc_client::split: Part first_part part_count);
+items!(sdc_client::stats: Stats);
 
-items!(sdc_nbd::attach: Adopted AttachConfig AttachError Attached Attacher Mechanism Pace VolumeSpec probe);
+items!(sdc_nbd::attach: Adopted AttachConfig AttachError Attached Attacher Mechanism Pace VolumeSpec WriteCache probe);
 methods!(sdc_nbd::attach::Attacher:
-    adopt attach bound detach grow keep_connected list lost mechanism new rename resize take_away with_mechanism
+    adopt attach bound detach grow keep_connected list lost mechanism new rename resize take_away with_cache
+    with_mechanism
 );
 items!(sdc_nbd::attach::links: Links file_name);
 methods!(sdc_nbd::attach::links::Links: create id_path leading_to name_path of_system remove remove_stale);
@@ -270,6 +372,7 @@ methods!(sdc_nbd::listen::Listener: bind path);
 items!(sdc_nbd::negotiate: HandshakeError transmission_flags);
 items!(sdc_nbd::network: NetworkError NetworkListener TlsFiles);
 methods!(sdc_nbd::network::NetworkListener: bind granting local_address);
+methods!(sdc_nbd::network::TlsFiles: check);
 items!(sdc_nbd::serve: ConnectionError ConnectionInfo Ending Server);
 items!(sdc_nbd::survey: Run Survey);
 methods!(sdc_nbd::survey::Survey: ask connect size_bytes);
@@ -290,10 +393,48 @@ methods!(sdc_nbd::wire::option::MetaRequest: decode encode lists sets);
 methods!(sdc_nbd::wire::option::OptionHead: decode encode);
 methods!(sdc_nbd::wire::option::ReplyHead: decode);
 
+items!(sdc_volume::content: Content UnlockError);
+methods!(sdc_volume::content::Content: differences encrypted flush plain read size_bytes status volume write zero);
+items!(sdc_volume::copy: CopyLoop Progress);
+methods!(sdc_volume::copy::Progress: add note notes);
+items!(sdc_volume::data_thread: DataThread DataThreads THREADS_MAX default_count);
+methods!(sdc_volume::data_thread::DataThreads: clients least_used requests start start_with);
+items!(sdc_volume::host: Host);
+methods!(sdc_volume::host::Host: connect new wait_for_volume);
+items!(sdc_volume::identity: Membership guid join join_as prepare);
+methods!(sdc_volume::identity::Membership: keep load save);
+items!(sdc_volume::keys: CommandFailed Encryption read_file);
+methods!(sdc_volume::keys::Encryption: all_key_names check cipher follows_labels key_names unusable_files);
+items!(sdc_volume::limiter: Limiter);
+methods!(sdc_volume::limiter::Limiter: admit new set);
+items!(sdc_volume::link: IoReports Reasons SystemLink);
+methods!(sdc_volume::link::IoReports: metrics new take);
+methods!(sdc_volume::link::SystemLink:
+    ask ask_once connect connect_or_at identity keep_present move_volumes register report_io report_task report_waiting
+    tasks with_view
+);
+items!(sdc_volume::mapping: Frontend MappedVolume OpenFailure Session SessionEnd mapping_of);
+methods!(sdc_volume::mapping::MappedVolume: current ended new open open_stored);
+methods!(sdc_volume::mapping::OpenFailure: is_lasting);
+methods!(sdc_volume::mapping::Session: changed name volume);
+items!(sdc_volume::metrics: IoMetrics IoTimer Metrics);
+methods!(sdc_volume::metrics::IoMetrics: forget read write);
+methods!(sdc_volume::metrics::Metrics: io latencies new of_volume take_limited_us text);
+items!(sdc_volume::moving: MoveError VolumePair copy_and_pause status_ranges);
+methods!(sdc_volume::moving::VolumePair: copy);
+items!(sdc_volume::volume: OpenVolume is_copy policy);
+methods!(sdc_volume::volume::OpenVolume:
+    allocation compare_write differences flush is_copy is_read_only is_related new policy prefetch read runtime
+    set_limits set_tree size_bytes stored trim write write_zeros zero
+);
+
+items!(sdc: content data_thread identity keys limiter link metrics);
 items!(sdc::access: Group mode);
 methods!(sdc::access::Group: number);
 items!(sdc::adopted: Adopted Left);
 methods!(sdc::adopted::Adopted: found strays take);
+items!(sdc::cgroup: is_name join);
+items!(sdc::check: check);
 items!(sdc::config: AttachPolicy Config NbdNetwork);
 methods!(sdc::config::Config: attaches load run_directory);
 methods!(sdc::config::NbdNetwork: is_open_to_the_system);
@@ -305,6 +446,8 @@ items!(sdc::export: VolumeExport is_copy policy);
 methods!(sdc::export::VolumeExport: is_related is_served new policy set_limits set_tree volume);
 items!(sdc::identity: Membership guid join prepare);
 methods!(sdc::identity::Membership: keep load save);
+items!(sdc::jobs: run);
+items!(sdc::jobs::stores: StoreConfig);
 items!(sdc::keys: CommandFailed Encryption);
 methods!(sdc::keys::Encryption: check cipher);
 items!(sdc::limiter: Limiter);

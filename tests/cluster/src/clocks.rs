@@ -33,8 +33,8 @@ fn start_memory_owner(library: &Path) -> anyhow::Result<Child> {
 }
 
 impl<'a> Clocks<'a> {
-    /// Starts all daemons anew with clocks that can be set. At first they are right.
-    pub fn of(system: &'a System) -> anyhow::Result<Self> {
+    /// Clocks for daemons that do not run. Set each before its daemon starts. The name `all` is one clock for all.
+    pub fn of_stopped(system: &'a System) -> anyhow::Result<Self> {
         let mut folders = std::fs::read_dir("/usr/lib").context("cannot read /usr/lib")?.flatten();
         let library = folders.find_map(|folder| {
             let library = folder.path().join("faketime/libfaketimeMT.so.1");
@@ -42,7 +42,12 @@ impl<'a> Clocks<'a> {
         });
         let library = library.context("faketime is not installed")?;
         let folder = tempfile::tempdir().context("cannot make a directory")?;
-        let clocks = Self { system, memory_owner: start_memory_owner(&library)?, library, folder };
+        Ok(Self { system, memory_owner: start_memory_owner(&library)?, library, folder })
+    }
+
+    /// Starts all daemons anew with clocks that can be set. At first they are right.
+    pub fn of(system: &'a System) -> anyhow::Result<Self> {
+        let clocks = Self::of_stopped(system)?;
         let nodes: Vec<String> = system.processes()?.into_iter().map(|(name, _)| name).collect();
         clocks.set(&nodes.iter().map(String::as_str).collect::<Vec<_>>(), 0)?;
         for node in &nodes {

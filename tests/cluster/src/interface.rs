@@ -12,7 +12,8 @@ use crate::shell;
 use crate::system::System;
 
 /// Programs that are called by people and scripts. The first release has no more than the first five.
-const PROGRAMS: [&str; 8] = ["dev", "mdm", "scli", "sdc", "sds", "inspect", "ashlar-docker", "ashlar-install"];
+const PROGRAMS: [&str; 10] =
+    ["dev", "mdm", "scli", "sdc", "sds", "sdt", "replicator", "inspect", "ashlar-docker", "ashlar-install"];
 
 /// Pages of the manual with tables of what can be set, each with the headings of these tables. `tests/tidy` holds the first
 /// against the code.

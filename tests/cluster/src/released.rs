@@ -21,24 +21,48 @@ pub struct Release {
     home: &'static str,
     /// The same folder within the archive.
     inner: &'static str,
+    /// The programs that the stored system consists of.
+    daemons: &'static [&'static str],
 }
 
 /// The first one, by whose formats everything that is stored can be read.
-pub const FIRST: Release =
-    Release { commit: "633ea34b4f", version: "0.1.0", name: "first-release", home: "/tmp/compat", inner: "." };
+pub const FIRST: Release = Release {
+    commit: "633ea34b4f",
+    version: "0.1.0",
+    name: "first-release",
+    home: "/tmp/compat",
+    inner: ".",
+    daemons: &DAEMONS,
+};
 /// The first one with snapshots, backups and the REST API.
-pub const SECOND: Release =
-    Release { commit: "aa08975447", version: "0.1.0", name: "aa08975", home: "/tmp/compat-head", inner: "compat-head" };
-/// The one before this.
-pub const LATEST: Release = Release {
+pub const SECOND: Release = Release {
+    commit: "aa08975447",
+    version: "0.1.0",
+    name: "aa08975",
+    home: "/tmp/compat-head",
+    inner: "compat-head",
+    daemons: &DAEMONS,
+};
+/// The last one without compression.
+pub const THIRD: Release = Release {
     commit: "d5f0eab3fc",
     version: "0.2.0",
     name: "d5f0eab",
     home: "/tmp/stored-d5f0eab3",
     inner: "stored-d5f0eab3",
+    daemons: &DAEMONS,
+};
+/// The one before this. Its system has a peer.
+pub const LATEST: Release = Release {
+    commit: "ce1ce86150",
+    version: "0.3.0",
+    name: "ce1ce86",
+    home: "/tmp/stored-ce1ce861",
+    inner: "stored-ce1ce861",
+    daemons: &["mdm", "sds", "sdc", "sdt", "replicator"],
 };
 
-/// Programs that a running system consists of.
+/// Programs that every system consists of.
 const DAEMONS: [&str; 3] = ["mdm", "sds", "sdc"];
 /// Those that people and scripts call beside them, in every release.
 const TOOLS: [&str; 2] = ["scli", "dev"];
@@ -57,7 +81,7 @@ impl Release {
         let commit =
             commit.with_context(|| format!("this clone has no commit {}: git fetch --unshallow", self.commit))?;
         let later: &[&str] = if self.commit == FIRST.commit { &[] } else { &LATER_TOOLS };
-        commit.build(&[&DAEMONS, TOOLS.as_slice(), later].concat())
+        commit.build(&[self.daemons, TOOLS.as_slice(), later].concat())
     }
 
     /// A page of its manual; an empty one if it had none.
@@ -84,9 +108,9 @@ impl Daemons {
     /// Builds them; `None` where a shallow clone has not got their commit.
     pub fn build(release: &Release) -> anyhow::Result<Option<Self>> {
         let Some(commit) = release.commit()? else { return Ok(None) };
-        let built = commit.build(&DAEMONS)?.canonicalize()?;
+        let built = commit.build(release.daemons)?.canonicalize()?;
         let folder = tempfile::Builder::new().prefix("ashlar-released-").tempdir()?;
-        for name in DAEMONS {
+        for name in release.daemons {
             symlink(built.join(name), folder.path().join(name))?;
         }
         std::fs::copy(programs::path("dev")?, folder.path().join("dev")).context("cannot copy dev")?;
@@ -127,6 +151,11 @@ impl Stored {
     /// Where the system is.
     pub fn directory(&self) -> PathBuf {
         self.home.join("sys")
+    }
+
+    /// Where its peer for replication is, if the release stored one.
+    pub fn peer_directory(&self) -> PathBuf {
+        self.home.join("peer")
     }
 }
 

@@ -80,6 +80,15 @@ pub fn with_stored<T>(
     run(stored.directory(), |system| system.dev_of(dev, &["start", "all"]), body)
 }
 
+/// The same with a stored system and its peer. The body starts them.
+pub fn with_stored_peers<T>(
+    release: &Release,
+    body: impl FnOnce(&System, &System) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let stored = Stored::unpack(release)?;
+    run(stored.directory(), |_| Ok(()), |system| run(stored.peer_directory(), |_| Ok(()), |peer| body(system, peer)))
+}
+
 fn run<T>(
     directory: PathBuf,
     start: impl FnOnce(&System) -> anyhow::Result<()>,

@@ -1,13 +1,15 @@
 //! What earlier releases stored and started goes on under this one.
 
+mod peers;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster::blocks::Writer;
-use cluster::nbd::Client;
-use cluster::released::{Daemons, FIRST, LATEST, Release, SECOND};
+use cluster::nbd::{Address, Client};
+use cluster::released::{Daemons, FIRST, LATEST, Release, SECOND, THIRD};
 use cluster::system::{System, with_stored};
 use cluster::{interface, programs, shell};
 use mdm_api::release::VERSION;
@@ -20,7 +22,7 @@ const KEEP: &str = "eccd18e4cfcf963a5bd46b2df40201557499585bb7a8adec94b9edf8397c
 /// What `scli volume list` shows of a volume that is neither measured nor counted.
 const VOLUME_FIELDS: &[&str] =
     &["created_s", "labels", "mapped_to", "name", "read_only", "size_bytes", "storage_pool", "taken_of"];
-/// The same for each list that the latest release stored with its system. Join tokens are missing because they expire.
+/// The same for each list that the third release stored with its system. Join tokens are missing because they expire.
 const LISTS: [(&str, &[&str]); 9] = [
     ("device", &["name", "path", "sds", "size_bytes", "storage_pool"]),
     ("fault-set", &["name", "protection_domain", "sds"]),
@@ -34,7 +36,11 @@ const LISTS: [(&str, &[&str]); 9] = [
 ];
 
 fn sum(system: &System, volume: &str) -> anyhow::Result<String> {
-    let read = format!("nbdcopy '{}' - | sha256sum", system.nbd(volume)?.uri);
+    sum_at(&system.nbd(volume)?)
+}
+
+fn sum_at(address: &Address) -> anyhow::Result<String> {
+    let read = format!("nbdcopy '{}' - | sha256sum", address.uri);
     let line = shell::succeed_within(TIMEOUT, "bash", &["-o", "pipefail", "-c", &read])?;
     line.split_whitespace().next().map(str::to_owned).context("sha256sum says nothing")
 }
@@ -72,14 +78,17 @@ fn a_volume_that_the_first_release_stored_has_snapshots() {
 
 /// Waits until everything has its copies. `dev` also starts a server that had been removed, which never gets healthy.
 fn wait_whole(system: &System) -> anyhow::Result<()> {
+    wait_until_shown(system, |shown| shown["state"] == "healthy" && shown["sds_connected"] == 3)
+}
+
+/// Logs in, and waits until the output of `system show` meets a condition.
+fn wait_until_shown(system: &System, holds: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
     let password = system.directory().join("admin-password").display().to_string();
     shell::wait_until("the stored system is healthy", TIMEOUT, || {
-        if !system.try_scli(&["login", "--password-file", &password])?.status.success() {
-            return Ok(false);
-        }
-        let shown = system.try_scli(&["--output", "json", "system", "show"])?;
-        let shown: Value = serde_json::from_slice(&shown.stdout).unwrap_or_default();
-        Ok(shown["state"] == "healthy" && shown["sds_connected"] == 3)
+        system.scli(&["login", "--password-file", &password])?;
+        let shown: Value = serde_json::from_slice(&system.try_scli(&["--output", "json", "system", "show"])?.stdout)?;
+        ensure!(holds(&shown), "{shown}");
+        Ok(true)
     })
 }
 
@@ -111,12 +120,21 @@ fn check_contents(system: &System) -> anyhow::Result<()> {
 /// Each object of a stored list still exists, with the same values in these fields.
 fn check_list(system: &System, noun: &str, file: &str, fields: &[&str]) -> anyhow::Result<()> {
     let stored: Vec<Value> = serde_json::from_str(&read(system, file)?)?;
-    let listed: Vec<Value> = serde_json::from_str(&system.scli(&["-o", "json", noun, "list"])?)?;
-    for object in &stored {
+    check_objects(system, noun, &stored, fields)
+}
+
+fn list(system: &System, noun: &str) -> anyhow::Result<Vec<Value>> {
+    Ok(serde_json::from_str(&system.scli(&["-o", "json", noun, "list"])?)?)
+}
+
+fn check_objects(system: &System, noun: &str, stored: &[Value], fields: &[&str]) -> anyhow::Result<()> {
+    let listed = list(system, noun)?;
+    for object in stored {
         let now = listed.iter().find(|now| now["id"] == object["id"]);
         let now = now.with_context(|| format!("{noun} {} is gone", object["name"]))?;
         for field in fields {
-            let (was, is) = (object.get(field).with_context(|| format!("{file} has no {field}"))?, &now[field]);
+            let (was, is) =
+                (object.get(field).with_context(|| format!("a stored {noun} has no {field}"))?, &now[field]);
             ensure!(was == is, "{noun} {}: {field} is {is}, not {was}", now["name"]);
         }
     }
@@ -169,8 +187,8 @@ fn a_system_that_the_second_release_stored_opens_whole() {
 
 /// It also has a rescued manager, a replaced device, and writes that are only in the journals of its data servers.
 #[test]
-fn a_system_that_the_latest_release_stored_opens_whole() {
-    with_stored(&LATEST, &programs::path("dev").unwrap(), |system| {
+fn a_system_that_the_third_release_stored_opens_whole() {
+    with_stored(&THIRD, &programs::path("dev").unwrap(), |system| {
         wait_whole(system)?;
         check_contents(system)?;
         for (noun, fields) in LISTS {
@@ -204,21 +222,25 @@ fn still_offers(release: &Release, wait: impl Fn(&System) -> anyhow::Result<()>)
             std::fs::write(release.record(), offered.into_iter().map(|piece| piece + "\n").collect::<String>())?;
             return Ok(());
         }
-        let mut offered = interface::of(system, &programs::folder()?)?;
-        for (page, headings) in interface::PAGES {
-            let text = std::fs::read_to_string(programs::root().join(page))?;
-            offered.extend(interface::settings(&text, headings));
-        }
-        let recorded = std::fs::read_to_string(release.record())?;
-        let gone: Vec<&str> = recorded.lines().filter(|piece| !offered.contains(*piece)).collect();
-        ensure!(gone.is_empty(), "gone, and scripts rely on it:\n{}", gone.join("\n"));
-        Ok(())
+        check_offered(release, system)
     })
+}
+
+fn check_offered(release: &Release, system: &System) -> anyhow::Result<()> {
+    let mut offered = interface::of(system, &programs::folder()?)?;
+    for (page, headings) in interface::PAGES {
+        let text = std::fs::read_to_string(programs::root().join(page))?;
+        offered.extend(interface::settings(&text, headings));
+    }
+    let recorded = std::fs::read_to_string(release.record())?;
+    let gone: Vec<&str> = recorded.lines().filter(|piece| !offered.contains(*piece)).collect();
+    ensure!(gone.is_empty(), "gone, and scripts rely on it:\n{}", gone.join("\n"));
+    Ok(())
 }
 
 #[test]
 fn what_programs_relied_on_in_the_first_release_is_still_offered() {
-    still_offers(&FIRST, |system| system.wait_healthy(TIMEOUT).map(drop)).unwrap();
+    still_offers(&FIRST, wait_healthy).unwrap();
 }
 
 #[test]
@@ -226,30 +248,48 @@ fn what_programs_relied_on_in_the_second_release_is_still_offered() {
     still_offers(&SECOND, wait_whole).unwrap();
 }
 
+/// Lists show their fields only if they have rows, so the system needs an alert and an event.
+fn raise_alert(system: &System) -> anyhow::Result<()> {
+    system.kill("sdc2")?;
+    let has_alert = |noun| Ok(system.scli(&["-o", "json", noun, "list"])?.contains("sdc_away"));
+    ["alert", "event"].into_iter().try_for_each(|noun| shell::wait_until(noun, TIMEOUT, || has_alert(noun)))
+}
+
+#[test]
+fn what_programs_relied_on_in_the_third_release_is_still_offered() {
+    still_offers(&THIRD, |system| wait_whole(system).and_then(|()| raise_alert(system))).unwrap();
+}
+
 #[test]
 fn what_programs_relied_on_in_the_latest_release_is_still_offered() {
-    // Lists show their fields only if they have rows, so the system needs an alert and an event.
-    let with_alert = |system: &System| {
-        wait_whole(system)?;
-        system.kill("sdc2")?;
-        let has_alert = |noun| Ok(system.scli(&["-o", "json", noun, "list"])?.contains("sdc_away"));
-        ["alert", "event"].into_iter().try_for_each(|noun| shell::wait_until(noun, TIMEOUT, || has_alert(noun)))
-    };
-    still_offers(&LATEST, with_alert).unwrap();
+    still_offers(&LATEST, |system| {
+        peers::wait_whole(system)?;
+        // The stored ones expire.
+        system.scli(&["system", "join-token"])?;
+        raise_alert(system)
+    })
+    .unwrap();
+}
+
+/// The wait for a system in which everything runs.
+type Wait = fn(&System) -> anyhow::Result<()>;
+
+fn wait_healthy(system: &System) -> anyhow::Result<()> {
+    system.wait_healthy(TIMEOUT).map(drop)
 }
 
 /// Ends a daemon in good order and starts the one that is beside a `dev`.
-fn replace(system: &System, name: &str, dev: &Path) -> anyhow::Result<()> {
+fn replace(system: &System, name: &str, dev: &Path, wait: Wait) -> anyhow::Result<()> {
     system.stop(name)?;
     system.dev_of(dev, &["start", name])?;
-    system.wait_healthy(TIMEOUT).with_context(|| format!("after {name} was replaced")).map(drop)
+    wait(system).with_context(|| format!("after {name} was replaced"))
 }
 
 /// Waits until the lists of managers, servers and clients show these versions for all that are connected.
 fn wait_for_versions(system: &System, versions: [&str; 3]) -> anyhow::Result<()> {
     for (noun, version) in ["mdm", "sds", "sdc"].into_iter().zip(versions) {
         shell::wait_until(&format!("every {noun} is listed with version {version}"), TIMEOUT, || {
-            let rows: Vec<Value> = serde_json::from_str(&system.scli(&["-o", "json", noun, "list"])?)?;
+            let rows = list(system, noun)?;
             let shown: Vec<&Value> =
                 rows.iter().filter(|row| row["connected"] == true).map(|row| &row["version"]).collect();
             Ok(!shown.is_empty() && shown.iter().all(|shown| **shown == version))
@@ -259,14 +299,14 @@ fn wait_for_versions(system: &System, versions: [&str; 3]) -> anyhow::Result<()>
 }
 
 /// A volume of the stored system, by its checksum, stays as it is.
-fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
+fn upgrade(release: &Release, stored: (&str, &str), wait: Wait) -> anyhow::Result<()> {
     let Some(first) = Daemons::build(release)? else {
         harness::skip("this clone is shallow and lacks the release");
         return Ok(());
     };
     let (first, today) = (first.dev(), programs::path("dev")?);
     with_stored(release, &first, |system| {
-        system.wait_healthy(TIMEOUT)?;
+        wait(system)?;
         system.scli(&["login", "--password-file", &system.directory().join("admin-password").display().to_string()])?;
         system.scli(&["volume", "add", "--name", "demo", "--size", "64MiB", "--storage-pool", "pool1"])?;
         system.scli(&["volume", "map", "demo", "--sdc", "sdc1"])?;
@@ -274,21 +314,21 @@ fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
         let (managers, servers) = (system.nodes("mdm")?, system.nodes("sds")?);
         let steps = managers.iter().chain(&servers);
         for name in steps.clone() {
-            replace(system, name, &today)?;
+            replace(system, name, &today, wait)?;
         }
         wait_for_versions(system, [VERSION, VERSION, release.version])?;
         // Nothing new was used: there is a way back, in the opposite order.
         for name in steps.clone().rev() {
-            replace(system, name, &first)?;
+            replace(system, name, &first, wait)?;
         }
         for name in steps {
-            replace(system, name, &today)?;
+            replace(system, name, &today, wait)?;
         }
         let written = writer.finish()?;
         ensure!(!written.has_failed() && written.answered() > 64, "{} writes, and then an error", written.answered());
         // The clients last: programs that use their volumes through a socket must connect again.
-        for name in system.nodes("sdc")? {
-            replace(system, &name, &today)?;
+        for name in [system.nodes("sdt")?, system.nodes("replicator")?, system.nodes("sdc")?].concat() {
+            replace(system, &name, &today, wait)?;
         }
         wait_for_versions(system, [VERSION; 3])?;
         written.check(&system.nbd("demo")?)?;
@@ -301,11 +341,26 @@ fn upgrade(release: &Release, stored: (&str, &str)) -> anyhow::Result<()> {
 #[test]
 #[ignore = "long: builds another release"]
 fn a_running_system_of_the_first_release_is_upgraded_daemon_by_daemon_and_back() {
-    upgrade(&FIRST, ("keep", KEEP)).unwrap();
+    upgrade(&FIRST, ("keep", KEEP), wait_healthy).unwrap();
+}
+
+#[test]
+#[ignore = "long: builds another release"]
+fn a_running_system_of_the_third_release_is_upgraded_daemon_by_daemon_and_back() {
+    upgrade(&THIRD, ("grown", "69a64ee3ecd92f8f58a26c4ffdec42a180c2663f72b9bbc1dcc55537eeff8869"), wait_healthy)
+        .unwrap();
 }
 
 #[test]
 #[ignore = "long: builds another release"]
 fn a_running_system_of_the_latest_release_is_upgraded_daemon_by_daemon_and_back() {
-    upgrade(&LATEST, ("grown", "69a64ee3ecd92f8f58a26c4ffdec42a180c2663f72b9bbc1dcc55537eeff8869")).unwrap();
+    // Its NVMe host and its peer are away, so it always has alerts.
+    let wait: Wait = |system| {
+        shell::wait_until("all nodes are healthy", TIMEOUT, || {
+            let status = system.status()?;
+            Ok(status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["state"] == "healthy")))
+        })?;
+        peers::wait_whole(system)
+    };
+    upgrade(&LATEST, ("keep", "b9457cb64ee0f36f125ebace878b1d9f73700b6ba8deaf9d02f9562f75760ff4"), wait).unwrap();
 }
