@@ -1,13 +1,14 @@
 //! The daemons' programs: built in a checkout, found elsewhere.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// What a checkout builds for a system.
-const PROGRAMS: [&str; 8] = ["mdm", "sds", "sdc", "sdt", "replicator", "drv_cfg", "scli", "inspect"];
-/// Without these there is none.
+use crate::state::Role;
+
+/// The programs that every system needs.
 const NEEDED: [&str; 4] = ["mdm", "sds", "sdc", "scli"];
 
 /// The checkout from which cargo runs this program, if it does.
@@ -17,20 +18,39 @@ pub fn checkout() -> Option<PathBuf> {
     Some(manifest.join("..").join(".."))
 }
 
-/// What people type to run this program.
-pub fn called() -> &'static str {
-    if checkout().is_some() { "cargo dev" } else { "dev" }
+/// What people type to run this build of the program.
+pub fn called() -> anyhow::Result<String> {
+    if checkout().is_none() {
+        return Ok("dev".to_owned());
+    }
+    Ok(match profile()?.as_str() {
+        "dev" => "cargo dev".to_owned(),
+        "release" => "cargo run --release --bin dev --".to_owned(),
+        profile => format!("cargo run --profile {profile} --bin dev --"),
+    })
 }
 
-/// Builds the daemons in a checkout; elsewhere they must be there.
-pub fn build() -> anyhow::Result<()> {
-    let (Some(root), Some(cargo)) = (checkout(), std::env::var_os("CARGO")) else { return all_there() };
+/// The line that tells a user that this build is not for measurements, if that is so.
+pub fn speed_notice() -> anyhow::Result<Option<&'static str>> {
+    let notice = "This system is not built for speed. For one that is, use: cargo run --release --bin dev -- up";
+    Ok((profile()? == "dev").then_some(notice))
+}
+
+/// The programs of a system that has nodes of these roles.
+fn programs_for(roles: impl IntoIterator<Item = Role>) -> BTreeSet<&'static str> {
+    roles.into_iter().map(Role::program).chain(NEEDED).collect()
+}
+
+/// In a checkout, builds the programs of a system with these roles. Elsewhere they must be there.
+pub fn build(roles: impl IntoIterator<Item = Role>) -> anyhow::Result<()> {
+    let programs = programs_for(roles);
+    let (Some(root), Some(cargo)) = (checkout(), std::env::var_os("CARGO")) else { return all_there(programs) };
     eprintln!("Building the daemons (the first time takes some minutes):");
     let mut command = Command::new(cargo);
     // From the workspace's own folder and by the names of programs, as the alias `cargo dev` does: libraries are then built
     // with the same features for all of them, once.
     command.args(["build", "--profile", &profile()?]).current_dir(root);
-    for program in PROGRAMS {
+    for program in programs {
         command.args(["--bin", program]);
     }
     // What cargo tells the program that it runs about its package is not for the next cargo: a build script that asks for
@@ -46,6 +66,13 @@ pub fn build() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// In a checkout, builds the programs of these roles if one is missing. Another profile may have created the system.
+pub fn build_missing(roles: &[Role]) -> anyhow::Result<()> {
+    let is_missing = |role: &Role| beside(role.program()).is_none();
+    let must_build = checkout().is_some() && roles.iter().any(is_missing);
+    if must_build { build(roles.iter().copied()) } else { Ok(()) }
+}
+
 /// The profile by which this program was built, so that the daemons are found beside it: the name of its folder.
 fn profile() -> anyhow::Result<String> {
     let own = std::env::current_exe().context("cannot find this program")?;
@@ -56,8 +83,8 @@ fn profile() -> anyhow::Result<String> {
     Ok(if name == "debug" { "dev".to_owned() } else { name.into_owned() })
 }
 
-fn all_there() -> anyhow::Result<()> {
-    let missing: Vec<&str> = NEEDED.into_iter().filter(|name| find(name).is_none()).collect();
+fn all_there(programs: BTreeSet<&str>) -> anyhow::Result<()> {
+    let missing: Vec<&str> = programs.into_iter().filter(|name| find(name).is_none()).collect();
     if missing.is_empty() { Ok(()) } else { bail!(how_to_get(&missing)) }
 }
 
@@ -78,15 +105,24 @@ pub fn program(name: &str) -> anyhow::Result<PathBuf> {
 }
 
 fn find(name: &str) -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|folder| folder.join(name));
-    beside.into_iter().chain(on_path).find(|file| file.is_file())
+    beside(name).into_iter().chain(on_path).find(|file| file.is_file())
+}
+
+fn beside(name: &str) -> Option<PathBuf> {
+    std::env::current_exe().ok().map(|own| own.with_file_name(name)).filter(|file| file.is_file())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn optional_daemons_are_built_only_for_a_system_that_has_them() {
+        assert_eq!(programs_for([Role::Mdm, Role::Sds, Role::Sdc]), NEEDED.into());
+        assert_eq!(programs_for([Role::Sdt, Role::Sdt]), ["mdm", "scli", "sdc", "sds", "sdt"].into());
+    }
 
     #[test]
     fn who_lacks_programs_is_told_which_and_what_to_type() {

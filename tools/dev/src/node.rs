@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use mdm_api::ids::ProcessIncarnation;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::build::program;
+use crate::build::{build_missing, program};
 use crate::state::{Node, Process, Role, State};
 use crate::status;
 
@@ -216,6 +216,8 @@ fn counted_on(state: &State, nodes: &[(String, Life)]) -> BTreeMap<String, Proce
 
 /// Starts what is dead.
 pub fn start(state: &mut State, name: &str) -> anyhow::Result<()> {
+    let roles: Vec<Role> = state.nodes(name)?.iter().map(|node| node.role).collect();
+    build_missing(&roles)?;
     let names: Vec<(String, Life)> = state.nodes(name)?.iter().map(|n| (n.name.clone(), life(n))).collect();
     let counted_on = counted_on(state, &names);
     for (node, life) in names {

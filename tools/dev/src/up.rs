@@ -68,6 +68,17 @@ pub struct UpArguments {
     isolate: bool,
 }
 
+impl UpArguments {
+    /// The role of each node.
+    fn roles(&self) -> impl Iterator<Item = Role> {
+        std::iter::repeat_n(Role::Mdm, self.mdm)
+            .chain(std::iter::repeat_n(Role::Sds, self.sds))
+            .chain(std::iter::repeat_n(Role::Sdc, self.sdc))
+            .chain(std::iter::repeat_n(Role::Sdt, self.nvme.into()))
+            .chain(std::iter::repeat_n(Role::Replicator, self.replicators.into()))
+    }
+}
+
 /// A group of metadata managers needs an odd number of members.
 fn odd(text: &str) -> Result<usize, String> {
     match text {
@@ -112,7 +123,7 @@ pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
     if arguments.isolate && !root {
         bail!("--isolate creates network namespaces, which needs root: run it as root, or leave the option out");
     }
-    build::build()?;
+    build::build(arguments.roles())?;
     State::begin(directory)?;
     let mut state = State::create(directory, plan(directory, arguments)?)?;
     match bring_up(&mut state, arguments) {
@@ -147,7 +158,7 @@ fn follow(directory: &Path) -> anyhow::Result<()> {
         }
         let healthy = status::fetch(&state).healthy(&state);
         if last != Some(healthy) {
-            let not_healthy = format!("not healthy: see '{} status'\n", build::called());
+            let not_healthy = format!("not healthy: see '{} status'\n", build::called()?);
             print(if healthy { "all healthy\n" } else { &not_healthy })?;
             last = Some(healthy);
         }
@@ -183,16 +194,11 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
     std::fs::create_dir_all(&sockets).with_context(|| format!("cannot create {}", sockets.display()))?;
     let network = arguments.isolate.then(network::create).transpose()?;
     let mut saved = Saved { sockets: sockets.clone(), nodes: vec![], volumes: vec![], ready: false, network };
-    let roles = std::iter::repeat_n(Role::Mdm, arguments.mdm)
-        .chain(std::iter::repeat_n(Role::Sds, arguments.sds))
-        .chain(std::iter::repeat_n(Role::Sdc, arguments.sdc))
-        .chain(std::iter::repeat_n(Role::Sdt, arguments.nvme.into()))
-        .chain(std::iter::repeat_n(Role::Replicator, arguments.replicators.into()));
     let why_no_device = why_no_device(arguments);
     let mut ports = Ports { held: vec![] };
     let mut counts = [0; 5];
     let mut texts = Vec::new();
-    for (index, role) in roles.enumerate() {
+    for (index, role) in arguments.roles().enumerate() {
         counts[role as usize] += 1;
         let name = format!("{}{}", role.program(), counts[role as usize]);
         let home = directory.join(&name);
@@ -511,8 +517,9 @@ fn report(state: &State, up: &Up) -> anyhow::Result<()> {
         None => format!("Volume {name} is served at {uri}"),
     }));
     lines.extend(up.why_no_device.as_ref().map(|why| format!("Nothing is attached or mounted: {why}")));
+    lines.extend(build::speed_notice()?.map(str::to_owned));
     lines.push("\nTry next:".to_owned());
-    let dev = build::called();
+    let dev = build::called()?;
     let mut hint = |command: &str, what: &str| lines.push(format!("  {command:<33} {what}"));
     hint(&format!("{dev} status"), "nodes, volumes and health");
     hint(&format!("{dev} kill sds1"), &format!("the volume keeps working; then {dev} start sds1"));
