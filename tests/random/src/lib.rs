@@ -1,5 +1,11 @@
 //! Numbers from a seed (SplitMix64), for tests and measurements: equal seeds give equal sequences everywhere.
 
+/// How many of a random test's `full` cases to run: a tenth in the unoptimised profile `dev`, and all in the others.
+pub const fn cases(full: u64) -> u64 {
+    // Only `dev` gives this crate debug assertions.
+    if cfg!(debug_assertions) { full.div_ceil(10) } else { full }
+}
+
 /// A generator. Its one word of state is the seed.
 #[derive(Clone, Debug)]
 pub struct Random(pub u64);
@@ -48,6 +54,13 @@ pub fn mix(mut x: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_dev_profile_runs_fewer_cases() {
+        let program = std::env::current_exe().unwrap();
+        let is_dev = program.parent().unwrap().ends_with("debug/deps");
+        assert_eq!([cases(1), cases(200)], if is_dev { [1, 20] } else { [1, 200] });
+    }
 
     #[test]
     fn equal_seeds_give_equal_bytes_and_others_do_not() {

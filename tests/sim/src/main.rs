@@ -24,6 +24,8 @@ const COVERING_SEEDS: u64 = 3000;
 
 /// So many seeds with replication must reach every kind of event.
 const REACHING_SEEDS: u64 = 200;
+/// For more seeds than this, an optimised build pays.
+const QUICK_SEEDS_MAX: u64 = 50;
 
 type Skip = BTreeSet<u64>;
 
@@ -72,6 +74,10 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    let is_long = args.grow.is_some() || args.minutes.is_some() || args.shrink || args.seeds > Some(QUICK_SEEDS_MAX);
+    if is_long && std::env::current_exe().is_ok_and(|program| program.ends_with("debug/sim")) {
+        eprintln!("This build is not optimised. `cargo sim-release` is about ten times as fast.");
+    }
     if let Some(devices) = args.grow {
         return grow(args.seed.unwrap_or(1), usize::from(devices), args.trace);
     }

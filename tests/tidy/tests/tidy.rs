@@ -70,6 +70,17 @@ mod tree_keeps_its_rules {
     }
 
     #[test]
+    fn no_library_is_built_again_for_one_crate() {
+        let of_workspace = cargo_tree(&["--workspace"]);
+        let crates = Workspace::of(tree()).crates;
+        // Cargo takes half a second for each.
+        for krate in crates.iter().take(random::cases(crates.len() as u64) as usize) {
+            let of_crate = cargo_tree(&["--package", &krate.name]);
+            none(&features::built_for_one_crate(&krate.manifest(), &of_crate, &of_workspace));
+        }
+    }
+
+    #[test]
     fn members_inherit_from_the_workspace() {
         none(&members::inheritance(&Workspace::of(tree())));
     }
@@ -107,6 +118,11 @@ mod tree_keeps_its_rules {
     #[test]
     fn top_level_holds_the_product_only() {
         none(&layout::top_level(tree()));
+    }
+
+    #[test]
+    fn no_source_folder_is_called_target() {
+        none(&layout::target_folders(tree()));
     }
 
     #[test]
@@ -152,23 +168,16 @@ mod tree_keeps_its_rules {
 
 /// What cargo says of the libraries of this tree: those of these kinds of dependencies.
 fn libraries(kinds: &str) -> String {
+    cargo_tree(&["--workspace", "-e", kinds])
+}
+
+fn cargo_tree(options: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = std::process::Command::new(cargo);
-    command.args([
-        "tree",
-        "--workspace",
-        "--offline",
-        "--no-dedupe",
-        "--prefix",
-        "none",
-        "-e",
-        kinds,
-        "-f",
-        features::FORMAT,
-    ]);
+    command.args(["tree", "--offline", "--prefix", "none", "-f", features::FORMAT]).args(options);
     let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs");
     assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("names and features are text")
+    String::from_utf8(output.stdout).expect("names and features are text").replace(" (*)", "")
 }
 
 mod each_rule_can_fire {
@@ -208,6 +217,13 @@ mod each_rule_can_fire {
         let with_tests = "a v1.0.0 std\nb v1.0.0 \nc v2.0.0 default\n";
         fires(&features::built_twice("a v1.0.0 \nb v1.0.0 \n", with_tests), &[("Cargo.toml", 0)]);
         fires(&features::built_twice("a v1.0.0 std\nb v1.0.0 \n", with_tests), &[]);
+    }
+
+    #[test]
+    fn fewer_features_for_one_crate() {
+        let check = |of_crate| features::built_for_one_crate("a/Cargo.toml", of_crate, "b v1.0.0 std\nc v1.0.0 \n");
+        fires(&check("b v1.0.0 \n"), &[("a/Cargo.toml", 0)]);
+        fires(&check("b v1.0.0 std\n"), &[]);
     }
 
     #[test]
@@ -357,6 +373,12 @@ mod each_rule_can_fire {
     fn stranger_at_the_top_level() {
         let tree = Tree::of(&[("src/lib.rs", ""), ("notes.md", ""), (".ci/run", ""), ("README.md", ""), ("mdm/a", "")]);
         fires(&layout::top_level(&tree), &[("notes.md", 0), ("src", 0)]);
+    }
+
+    #[test]
+    fn source_folder_called_target() {
+        let tree = Tree::of(&[("sdc/src/target/mod.rs", ""), ("sdc/src/target.rs", "")]);
+        fires(&layout::target_folders(&tree), &[("sdc/src/target/mod.rs", 0)]);
     }
 
     #[test]

@@ -16,6 +16,13 @@ pub fn top_level(tree: &Tree) -> Vec<Violation> {
     strangers.map(|name| Violation::new(name, 0, "stands at the top level", remedy.clone())).collect()
 }
 
+/// Files in a folder called `target`. Many tools take it for build output, and skip it.
+pub fn target_folders(tree: &Tree) -> Vec<Violation> {
+    let hidden = tree.files.keys().filter(|path| path.contains("/target/"));
+    let remedy = "rename the folder; `#[path]` keeps the name of a module";
+    hidden.map(|path| Violation::new(path, 0, "is in a folder that tools skip as build output", remedy)).collect()
+}
+
 /// Integration tests that share a name with one of another package: `tests/run` names them without their packages.
 pub fn test_names(tree: &Tree) -> Vec<Violation> {
     let mut first: BTreeMap<&str, &str> = BTreeMap::new();

@@ -45,6 +45,8 @@ pub const PLACES: &[Place] = &[
     place("random", "tests/random", Kind::Pure(&[]), &[]),
     // For tests: skips, and limits on the wall clock.
     place("harness", "tests/harness", Kind::Shell, &[]),
+    // No code: it gives all builds the same features of libraries.
+    place("features", "tests/features", Kind::Shell, &[]),
     // Decisions.
     place("mdm-core", "mdm/core", Kind::Pure(&[]), &["mdm-api"]),
     place("mdm-raft", "mdm/raft", Kind::Pure(&[]), &["mdm-api"]),
@@ -156,7 +158,7 @@ pub const PLACES: &[Place] = &[
         "replicator",
         "tools/replicator",
         Kind::Shell,
-        &["mdm-api", "mdm-net", "mdm-client", "sdc-client", "sdc-volume", "replicator-core", "daemon"],
+        &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "sdc-client", "sdc-volume", "replicator-core", "daemon"],
     ),
     // They see everything and are seen by nobody.
     place("dev", "tools/dev", Kind::Outside, &[]),
@@ -230,6 +232,7 @@ pub fn place_of(name: &str) -> Option<&'static Place> {
 pub fn may_use(user: &Place, used: &str) -> bool {
     match (user.kind, place_of(used)) {
         (Kind::Outside, Some(place)) if place.kind != Kind::Outside && !TOPS.contains(&place.name) => true,
+        _ if used == "features" => TOPS.contains(&user.name),
         _ => user.uses.contains(&used),
     }
 }
