@@ -128,7 +128,10 @@ async fn a_caller_whose_host_is_silent_for_seconds_keeps_its_connection() {
     let mut stalled = TcpStream::connect(&member.gateway_address).expect("connected");
     // Longer than a daemon may be silent.
     stalled.set_read_timeout(Some(Duration::from_secs(6))).unwrap();
-    SockRef::from(&stalled).attach_filter(&DROP_ALL).unwrap();
+    match SockRef::from(&stalled).attach_filter(&DROP_ALL) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return harness::skip("socket filters need root"),
+        attached => attached.unwrap(),
+    }
     assert_eq!(stalled.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
     SockRef::from(&stalled).detach_filter().unwrap();
     stalled.write_all(&[TLS_HANDSHAKE]).unwrap();

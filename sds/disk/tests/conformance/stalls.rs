@@ -61,7 +61,7 @@ impl Small {
         let folder = tempfile::tempdir().unwrap();
         let mut command = Command::new("mount");
         let mounted = command.args(["-t", "tmpfs", "-o", "size=12m", "none"]).arg(folder.path()).status();
-        mounted.is_ok_and(|status| status.success()).then_some(Self(folder))
+        mounted.is_ok_and(|status| status.success()).then(|| Self(folder))
     }
 
     fn path(&self) -> &Path {
