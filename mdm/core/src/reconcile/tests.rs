@@ -418,7 +418,7 @@ fn any_number_of_fences_is_completed_in_commands_that_fit_in_the_log() {
     while !live.world.state.mappings().is_empty() {
         let commands = super::fence::propose(&live.world.state, &live.observed);
         let [Command::Leader(LeaderCommand::FencesDone(done))] = commands.as_slice() else { panic!("{commands:?}") };
-        assert!(rmp_serde::to_vec_named(done).unwrap().len() < 1 << 20);
+        assert!(mdm_api::msgpack::to_vec(done).len() < 1 << 20);
         live.world.state.fences_done(done).unwrap();
     }
 }

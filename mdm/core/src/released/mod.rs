@@ -5,6 +5,7 @@
 //! log on a disk. What is added since is left out of the bytes while it is unset. A new kind gets a sample and, by
 //! `ASHLAR_RECORD=1 cargo test -p mdm-core released`, its bytes; recorded bytes are never changed.
 
+#[cfg(feature = "compare-codecs")]
 mod alike;
 mod capacity;
 mod commands;
@@ -27,6 +28,7 @@ use mdm_api::control::{DeviceReport, TimeReport};
 use mdm_api::disk::DiskLabel;
 use mdm_api::ids::ProcessIncarnation;
 use mdm_api::model::{Device, Mapping, ProtectionDomain, RebuildSpeed, Sds, StoragePool, System, Volume};
+use mdm_api::msgpack;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -49,16 +51,17 @@ impl Golden {
     }
 
     fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, sample: &T) {
-        let bytes = rmp_serde::to_vec_named(sample).unwrap();
+        let bytes = msgpack::to_vec(sample);
         let recorded = match self.recorded.get(name) {
             Some(recorded) => recorded.clone(),
             None if std::env::var_os("ASHLAR_RECORD").is_some() => self.record(name, &bytes),
             None => panic!("{name} has no line in {}: see how to record it above", self.path.display()),
         };
-        let stored = rmp_serde::from_slice::<T>(&unescape(&recorded));
+        let stored = msgpack::from_slice::<T>(&unescape(&recorded));
         let stored = stored.unwrap_or_else(|error| panic!("released bytes of {name} are not read any more: {error}"));
         assert_eq!(&stored, sample, "released bytes of {name} mean something else");
         assert_eq!(escape(&bytes), recorded, "{name} is written otherwise than it was released");
+        #[cfg(feature = "compare-codecs")]
         alike::check(name, sample);
     }
 
@@ -90,7 +93,7 @@ fn unescape(text: &str) -> Vec<u8> {
 
 /// The name that a value's variant is stored by.
 fn variant(value: &impl Serialize) -> String {
-    let bytes = rmp_serde::to_vec_named(value).unwrap();
+    let bytes = msgpack::to_vec(value);
     // A variant that holds something is a map of one entry. Short texts have their length in the low bits before them.
     let text = bytes.strip_prefix(b"\x81").unwrap_or(&bytes);
     let length = usize::from(text[0] & 0x1f);

@@ -163,7 +163,7 @@ fn a_state_has_its_version_before_it() {
     let state = full();
     let bytes = state.to_bytes();
     assert_eq!(bytes[0], 1);
-    assert_eq!(bytes[1..], rmp_serde::to_vec_named(&state).unwrap());
+    assert_eq!(bytes[1..], mdm_api::msgpack::to_vec(&state));
     assert_eq!(State::from_bytes(&bytes).unwrap(), state);
     let bytes = tokens().to_bytes();
     assert_eq!(bytes[0], 2, "the first release would drop the tokens");
