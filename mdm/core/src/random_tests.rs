@@ -315,7 +315,11 @@ fn is_lost(state: &State, pg: PgId) -> bool {
 
 /// A few histories in every run; `PROPTEST_CASES` for a long one.
 fn config() -> ProptestConfig {
-    let cases = if std::env::var_os("PROPTEST_CASES").is_some() { ProptestConfig::default().cases } else { 20 };
+    let cases = if std::env::var_os("PROPTEST_CASES").is_some() {
+        ProptestConfig::default().cases
+    } else {
+        random::cases(20) as u32
+    };
     ProptestConfig { cases, max_shrink_iters: 500, failure_persistence: None, ..ProptestConfig::default() }
 }
 

@@ -55,7 +55,11 @@ fn a_pool_stays_within_15_percent_at_every_size_from_3_to_336_devices() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: random::cases(24) as u32,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     #[ignore = "long: takes minutes"]

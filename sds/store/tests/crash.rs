@@ -21,7 +21,7 @@ fn the_same_holds_with_every_layer_packed() {
 }
 
 fn open_images(run: fn(u64, u64, Options) -> u64) {
-    let (seeds, first) = (number("STORE_SEEDS", 20), number("STORE_FIRST_SEED", 1));
+    let (seeds, first) = (number("STORE_SEEDS", random::cases(20)), number("STORE_FIRST_SEED", 1));
     let steps = number("STORE_STEPS", 1500);
     let mut images = 0;
     for seed in first..first + seeds {

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
 
 use harness::script::run;
+use random::cases;
 
 /// A seed that no run had before. A failure prints how to repeat it.
 fn random_seed() -> String {
@@ -18,18 +19,21 @@ fn seed_of_commit() -> Option<String> {
 }
 
 #[test]
-fn seeds_101_to_200_keep_all_promises() {
-    run("tests/sim/run", &["--seed", "101", "--seeds", "100"]);
+fn seeds_from_101_keep_all_promises() {
+    run("tests/sim/run", &["--seed", "101", "--seeds", &cases(100).to_string()]);
 }
 
 #[test]
 fn fresh_seeds_keep_all_promises() {
-    run("tests/sim/run", &["--seed", &seed_of_commit().unwrap_or_else(random_seed), "--seeds", "200"]);
+    run(
+        "tests/sim/run",
+        &["--seed", &seed_of_commit().unwrap_or_else(random_seed), "--seeds", &cases(200).to_string()],
+    );
 }
 
 #[test]
 fn nvme_hosts_keep_all_promises_through_failovers() {
-    run("tests/sim/run", &["--with", "NvmeHost", "--seed", "1", "--seeds", "30"]);
+    run("tests/sim/run", &["--with", "NvmeHost", "--seed", "1", "--seeds", &cases(30).to_string()]);
 }
 
 #[test]
@@ -40,7 +44,7 @@ fn nvme_hosts_keep_all_promises_in_2000_seeds() {
 
 #[test]
 fn two_sites_keep_all_promises_whatever_fails_or_is_ordered() {
-    run("tests/sim/run", &["--replication", "--seed", "1", "--seeds", "40"]);
+    run("tests/sim/run", &["--replication", "--seed", "1", "--seeds", &cases(40).to_string()]);
 }
 
 #[test]
@@ -51,7 +55,7 @@ fn two_sites_keep_all_promises_in_2000_seeds() {
 
 #[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
-    run("tests/sim/run", &["--jobs", "--seed", "1", "--seeds", "40"]);
+    run("tests/sim/run", &["--jobs", "--seed", "1", "--seeds", &cases(40).to_string()]);
 }
 
 #[test]

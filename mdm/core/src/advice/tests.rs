@@ -137,7 +137,11 @@ fn an_answer_about_a_data_server_mentions_the_manager_on_its_host() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: random::cases(500) as u32,
+        max_shrink_iters: 200,
+        ..ProptestConfig::default()
+    })]
 
     /// Faults of any kind and order: a yes holds, and a no has a reason.
     #[test]

@@ -66,7 +66,11 @@ fn any_units() -> impl Strategy<Value = (Vec<Vec<u64>>, usize)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: random::cases(48) as u32,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn two_copies_are_never_in_one_fault_unit_and_shares_follow_size((units, copies) in any_units()) {

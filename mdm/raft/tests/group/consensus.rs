@@ -73,7 +73,7 @@ fn committed_commands_survive_crashes_power_cuts_and_partitions() {
 }
 
 fn seeds() -> u64 {
-    std::env::var("ASHLAR_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(100)
+    std::env::var("ASHLAR_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(random::cases(100))
 }
 
 #[test]

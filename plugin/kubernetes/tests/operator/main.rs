@@ -95,7 +95,8 @@ impl World {
 #[test]
 fn random_kills_drains_upgrades_and_losses_stop_nothing_after_a_no_and_end_healthy() {
     let (mut restarts, mut drains) = (0, 0);
-    let seeds = std::env::var("ASHLAR_SEEDS").map_or(40, |count| count.parse().expect("ASHLAR_SEEDS is a number"));
+    let seeds = std::env::var("ASHLAR_SEEDS")
+        .map_or(random::cases(40), |count| count.parse().expect("ASHLAR_SEEDS is a number"));
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut world = World::new(seed, 3 + seed as usize % 2);
@@ -136,7 +137,7 @@ fn random_kills_drains_upgrades_and_losses_stop_nothing_after_a_no_and_end_healt
         restarts += world.restarted.len();
     }
     assert!(
-        restarts > 100 && drains > 100,
+        restarts.min(drains) as u64 > random::cases(100),
         "the seeds reach too little: {restarts} restarts, {drains} passes with a drained node"
     );
 }

@@ -260,7 +260,7 @@ async fn work_that_is_killed_at_every_step_again_and_again_loses_nothing_and_lea
 
 #[tokio::test]
 async fn any_order_of_work_that_is_killed_loses_nothing_and_leaves_nothing() {
-    for seed in 1..=6 {
+    for seed in 1..=random::cases(6) {
         let mut world = World::new(seed).await;
         let mut after = String::new();
         for _ in 0..40 {

@@ -8,7 +8,7 @@ use sds_store::io::DiskError;
 
 use crate::world::{VOLUME, World, device, sds};
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 8 } else { 60 };
+const SEEDS: u64 = random::cases(60);
 const STEPS: usize = 120;
 const CHUNKS: u64 = 3;
 /// Blocks of a chunk that are used: more than one allocation unit.

@@ -13,7 +13,7 @@ use sds_replica::{Action, ClientRef, Condition, Event, FastWrites};
 
 use crate::world::{Options, World, device};
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 5;
 /// The clients of the world use another tree.
 const TREE: VtreeId = VtreeId(9);
 const LAYER: LayerKey = LayerKey { chunk: ChunkId { vtree: TREE, index: 0 }, snap_seq: SnapSeq(0) };
@@ -89,8 +89,10 @@ fn steps(seed: u64, fast_writes: FastWrites, expected: &[Step]) -> Vec<Step> {
 
 #[test]
 fn the_short_path_equals_the_general_one_and_differs_without_any_of_its_conditions() {
-    let mut unnoticed = Condition::ALL.to_vec();
-    for seed in (0..=SEEDS).rev() {
+    let seeds = random::cases(SEEDS);
+    // It takes all seeds to show that each condition is needed.
+    let mut unnoticed = if seeds == SEEDS { Condition::ALL.to_vec() } else { Vec::new() };
+    for seed in (SEEDS - seeds..SEEDS).rev() {
         let general = steps(seed, FastWrites::Off, &[]);
         let short = steps(seed, FastWrites::On, &general);
         for (number, (short, general)) in short.iter().zip(&general).enumerate() {

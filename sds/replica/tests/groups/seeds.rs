@@ -33,7 +33,7 @@ fn no_acknowledged_write_is_lost_and_no_read_is_stale() {
         return;
     }
     let first = number("FIRST_SEED").unwrap_or(1);
-    let count = number("SEEDS").unwrap_or(300);
+    let count = number("SEEDS").unwrap_or(random::cases(300));
     let (mut operations, mut commits, mut copies, mut resets) = (0, 0, 0, 0);
     for seed in first..first + count {
         let world = run(seed, false);

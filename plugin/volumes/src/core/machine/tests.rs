@@ -604,7 +604,11 @@ fn chance() -> impl Strategy<Value = Chance> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: random::cases(500) as u32,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
     /// The assertions are in `World`: whatever happens, in whatever order, and wherever the plugin is killed.
     #[test]
     fn nothing_is_made_over_data_and_nothing_is_left_behind(chances in proptest::collection::vec(chance(), 1..120)) {

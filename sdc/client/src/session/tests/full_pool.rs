@@ -1,7 +1,7 @@
 //! Discards in a pool that has no space for writes.
 
 use super::world::{CELL, CHUNK, Faults, SIZE, World};
-use super::{QUIET, quiet, range, seeds};
+use super::{QUIET, quiet, range};
 use crate::io::{IoId, IoOutput, IoRequest};
 use crate::limits::REQUEST_WINDOW;
 use crate::session::{Event, Policy};
@@ -93,7 +93,7 @@ fn waiting_writes_do_not_keep_discards_out_of_the_window_of_their_group() {
 
 #[test]
 fn changes_keep_their_order_through_all_faults_while_the_pool_is_often_full() {
-    for seed in 0..seeds(300) {
+    for seed in 0..random::cases(300) {
         let mut world = World::new(seed, Faults::ALL, Policy::default());
         for _ in 0..100 {
             world.is_full ^= world.rng.chance(10);
