@@ -19,21 +19,18 @@ pub fn checkout() -> Option<PathBuf> {
 }
 
 /// What people type to run this build of the program.
-pub fn called() -> anyhow::Result<String> {
-    if checkout().is_none() {
-        return Ok("dev".to_owned());
+pub fn called() -> String {
+    match (checkout(), profile().as_deref()) {
+        (Some(_), Ok("dev")) => "cargo dev".to_owned(),
+        (Some(_), Ok("release")) => "cargo run --release --bin dev --".to_owned(),
+        (Some(_), Ok(profile)) => format!("cargo run --profile {profile} --bin dev --"),
+        (None, _) | (_, Err(_)) => "dev".to_owned(),
     }
-    Ok(match profile()?.as_str() {
-        "dev" => "cargo dev".to_owned(),
-        "release" => "cargo run --release --bin dev --".to_owned(),
-        profile => format!("cargo run --profile {profile} --bin dev --"),
-    })
 }
 
-/// The line that tells a user that this build is not for measurements, if that is so.
-pub fn speed_notice() -> anyhow::Result<Option<&'static str>> {
-    let notice = "This system is not built for speed. For one that is, use: cargo run --release --bin dev -- up";
-    Ok((profile()? == "dev").then_some(notice))
+/// False if the daemons beside this program were built with cargo's profile `dev`.
+pub fn is_optimised() -> anyhow::Result<bool> {
+    Ok(profile()? != "dev")
 }
 
 /// The programs of a system that has nodes of these roles.

@@ -67,7 +67,8 @@ pub fn remove(state: &State) {
 pub fn cut(state: &State, a: &str, b: &str, one_way: bool) -> anyhow::Result<()> {
     if state.saved.network.is_none() {
         bail!(
-            "cannot cut links, because all nodes share this machine's network: start the system with 'dev up --isolate' (as root)"
+            "cannot cut links, because all nodes share this machine's network: start the system with '{dev} up --isolate' (as root)",
+            dev = crate::build::called()
         );
     }
     let from = state.node(a)?;

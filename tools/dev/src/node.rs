@@ -158,7 +158,12 @@ pub fn signal(state: &State, name: &str, signal: &str) -> anyhow::Result<()> {
         match (life(node), node.process) {
             (Life::Dead, _) | (_, None) if all => {}
             (Life::Dead, _) | (_, None) => {
-                bail!("{} is not running: start it with 'dev start {}'", node.name, node.name)
+                bail!(
+                    "{} is not running: start it with '{dev} start {}'",
+                    node.name,
+                    node.name,
+                    dev = crate::build::called()
+                )
             }
             (_, Some(process)) => send(process, number).with_context(|| format!("cannot signal {}", node.name))?,
         }
@@ -225,7 +230,9 @@ pub fn start(state: &mut State, name: &str) -> anyhow::Result<()> {
             Life::Dead => spawn_after(state, &node, counted_on.get(&node).copied())?,
             _ if name == "all" => {}
             Life::Running => bail!("{node} is already running"),
-            Life::Paused => bail!("{node} is paused: resume it with 'dev resume {node}'"),
+            Life::Paused => {
+                bail!("{node} is paused: resume it with '{dev} resume {node}'", dev = crate::build::called())
+            }
         }
     }
     Ok(())

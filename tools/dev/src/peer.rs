@@ -22,7 +22,8 @@ pub fn pair(states: [&State; 2]) -> anyhow::Result<()> {
         let directory = state.directory.display();
         ensure!(
             !addresses.is_empty(),
-            "the system in {directory} has no replicator: create it with 'dev up --replicators'"
+            "the system in {directory} has no replicator: create it with '{dev} up --replicators'",
+            dev = crate::build::called()
         );
         let admin = Admin::login(state, TIMEOUT).with_context(|| format!("the system in {directory}"))?;
         let replication = admin.view(TIMEOUT)?.replication;

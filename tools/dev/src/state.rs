@@ -187,8 +187,9 @@ impl State {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 bail!(
-                    "there is no system in {}: start one with 'dev up', or name its directory with --dir",
-                    directory.display()
+                    "there is no system in {}: start one with '{dev} up', or name its directory with --dir",
+                    directory.display(),
+                    dev = crate::build::called()
                 )
             }
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),

@@ -51,9 +51,10 @@ pub struct UpArguments {
     /// Do not discard the free space of the devices.
     #[arg(long)]
     no_discards: bool,
-    /// Placement groups of the pool, a power of two; fewer need less CPU time.
-    #[arg(long, default_value_t = PG_COUNT_DEFAULT, value_parser = power_of_two)]
-    placement_groups: u32,
+    /// Placement groups of the pool, a power of two; fewer need less CPU time. The default is 1024. In an unoptimised
+    /// build it is 128, or more for many devices.
+    #[arg(long, value_parser = power_of_two)]
+    placement_groups: Option<u32>,
     /// Volume to create, as name:size; may be repeated.
     #[arg(long, default_value = "demo:1GiB", value_parser = volume::parse)]
     volume: Vec<(String, u64)>,
@@ -89,6 +90,14 @@ fn odd(text: &str) -> Result<usize, String> {
     }
 }
 
+/// On a busy machine, unoptimised data servers with hundreds of groups each miss their heartbeats.
+fn default_pg_count(is_optimised: bool, devices: u32) -> u32 {
+    // This many fill the devices evenly.
+    const GROUPS_PER_DEVICE: u32 = 8;
+    let least = if is_optimised { PG_COUNT_DEFAULT } else { 128 };
+    (devices * GROUPS_PER_DEVICE).next_power_of_two().clamp(least, PG_COUNT_DEFAULT)
+}
+
 fn power_of_two(text: &str) -> Result<u32, String> {
     let count = text.parse().ok().filter(|count: &u32| count.is_power_of_two() && *count <= PG_COUNT_MAX);
     count.ok_or_else(|| format!("choose a power of two up to {PG_COUNT_MAX}"))
@@ -98,6 +107,8 @@ fn size(text: &str) -> Result<u64, String> {
     mdm_api::verbs::parse_size(text).map_err(|error| error.to_string())
 }
 
+const SPEED_NOTICE: &str =
+    "This system is not built for speed. For one that is, use: cargo run --release --bin dev -- up";
 const POOL: &str = "pool1";
 const DOMAIN: &str = "domain1";
 
@@ -105,8 +116,9 @@ const DOMAIN: &str = "domain1";
 pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
     if State::exists(directory) {
         bail!(
-            "there is a system in {} already: inspect it with 'dev status', remove it with 'dev down --wipe', or choose another directory with --dir",
-            directory.display()
+            "there is a system in {} already: inspect it with '{dev} status', remove it with '{dev} down --wipe', or choose another directory with --dir",
+            directory.display(),
+            dev = build::called()
         );
     }
     if arguments.sds == 0 || arguments.devices == 0 || arguments.sds > 60 || arguments.devices > 16 {
@@ -133,7 +145,7 @@ pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
             if let Err(second) = node::stop_all(&state) {
                 eprintln!("dev: {second:#}");
             }
-            return Err(error.context("remove the system with 'dev down --wipe'"));
+            return Err(error.context(format!("remove the system with '{dev} down --wipe'", dev = build::called())));
         }
     }
     // From here on it is only looked at: commands in other terminals may change it.
@@ -158,7 +170,7 @@ fn follow(directory: &Path) -> anyhow::Result<()> {
         }
         let healthy = status::fetch(&state).healthy(&state);
         if last != Some(healthy) {
-            let not_healthy = format!("not healthy: see '{} status'\n", build::called()?);
+            let not_healthy = format!("not healthy: see '{} status'\n", build::called());
             print(if healthy { "all healthy\n" } else { &not_healthy })?;
             last = Some(healthy);
         }
@@ -294,7 +306,8 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
     progress.step("creating a protection domain and a storage pool");
     admin.change(AdminCommand::AddProtectionDomain { name: DOMAIN.to_owned() })?;
     let protection_domain = Some(ObjectRef::from(DOMAIN));
-    let pg_count = arguments.placement_groups;
+    let default_count = default_pg_count(build::is_optimised()?, u32::try_from(arguments.sds * arguments.devices)?);
+    let pg_count = arguments.placement_groups.unwrap_or(default_count);
     let pool =
         AdminCommand::AddStoragePool { name: POOL.to_owned(), protection_domain, copies: 2, min_isr: 0, pg_count };
     admin.change(pool)?;
@@ -517,10 +530,12 @@ fn report(state: &State, up: &Up) -> anyhow::Result<()> {
         None => format!("Volume {name} is served at {uri}"),
     }));
     lines.extend(up.why_no_device.as_ref().map(|why| format!("Nothing is attached or mounted: {why}")));
-    lines.extend(build::speed_notice()?.map(str::to_owned));
+    if !build::is_optimised()? {
+        lines.push(SPEED_NOTICE.to_owned());
+    }
     lines.push("\nTry next:".to_owned());
-    let dev = build::called()?;
-    let mut hint = |command: &str, what: &str| lines.push(format!("  {command:<33} {what}"));
+    let dev = build::called();
+    let mut hint = |command: &str, what: &str| lines.push(format!("  {command:<32}  {what}"));
     hint(&format!("{dev} status"), "nodes, volumes and health");
     hint(&format!("{dev} kill sds1"), &format!("the volume keeps working; then {dev} start sds1"));
     hint(&format!("eval \"$({dev} env)\""), "then: scli volume list; scli --query_all");
@@ -566,8 +581,9 @@ pub fn down(directory: &Path, wipe: bool) -> anyhow::Result<()> {
             }
             state.save()?;
             print(&format!(
-                "Stopped. The data is kept in {}; 'dev start all' starts it again, 'dev down --wipe' deletes it.\n",
-                directory.display()
+                "Stopped. The data is kept in {}; '{dev} start all' starts it again, '{dev} down --wipe' deletes it.\n",
+                directory.display(),
+                dev = build::called()
             ))?;
         }
     } else if !wipe || directory.exists() && !State::was_begun(directory) {
@@ -590,6 +606,12 @@ fn remove(path: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unoptimised_system_gets_few_placement_groups_but_enough_for_its_devices() {
+        assert_eq!([6, 30, 960].map(|devices| default_pg_count(false, devices)), [128, 256, 1024]);
+        assert_eq!([6, 960].map(|devices| default_pg_count(true, devices)), [1024, 1024]);
+    }
 
     #[test]
     fn a_folder_in_which_no_system_was_made_is_not_wiped() {
