@@ -42,6 +42,11 @@ fn a_page_chooses_the_tests_that_read_it() {
 }
 
 #[test]
+fn a_folder_stands_for_its_files_and_paths_may_be_relative_to_the_caller() {
+    check("../../sds/replica", &["sds/replica", "sim"], &["sds/store"]);
+}
+
+#[test]
 fn an_unknown_file_chooses_everything() {
     check("Cargo.lock", &["all"], &[]);
     check("tools/new/script", &["all"], &[]);
