@@ -585,6 +585,10 @@ pub fn down(directory: &Path, wipe: bool) -> anyhow::Result<()> {
                 directory.display(),
                 dev = build::called()
             ))?;
+            for MadeVolume { name, mount } in &state.saved.volumes {
+                let Some(path) = mount else { continue };
+                print(&format!("After a start, mount {name} again: mount /dev/ashlar/{name} '{}'\n", path.display()))?;
+            }
         }
     } else if !wipe || directory.exists() && !State::was_begun(directory) {
         bail!("there is no system in {}", directory.display());
