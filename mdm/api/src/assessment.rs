@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backlog::Backlog;
+use crate::capacity::is_default;
 use crate::command::SystemView;
 use crate::ids::{StoragePoolId, VolumeId};
 use crate::remedy::Remedy;
@@ -68,6 +70,9 @@ pub struct Assessment {
     pub is_single_host: bool,
     /// The remedies of each alert, in the order of [`SystemView::alerts`].
     pub remedies: Vec<Vec<Remedy>>,
+    /// The sum of the backlogs of all connected data servers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backlog: Backlog,
 }
 
 /// Facts about a storage pool.

@@ -864,7 +864,7 @@ pub struct StoragePoolView {
     /// Placement groups that nobody serves.
     #[serde(rename = "dark_pgs")]
     pub unavailable_pgs: u32,
-    /// Chunk copies still to be made.
+    /// The data still to be copied, in whole chunks. Several small layers count as one.
     pub rebuild_chunks_left: u64,
     /// Estimated seconds until they are made, once a rate is known.
     pub rebuild_remaining_s: Option<u64>,
@@ -976,6 +976,12 @@ pub struct Hardware {
     /// Why its free space is not discarded any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discard_problem: Option<String>,
+    /// The used share of its chunk table, from 1 % on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chunk_table_percent: Option<u64>,
+    /// Its server is reading it in, and makes progress.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_opening: bool,
 }
 
 /// A client and whether it is there.

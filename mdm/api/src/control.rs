@@ -21,6 +21,7 @@ use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
+use crate::backlog::Backlog;
 use crate::capacity::{DeviceCapacity, is_default};
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
 use crate::comparison::ComparisonReport;
@@ -35,6 +36,7 @@ use crate::io::{DeviceIo, IoReport};
 use crate::latency::LatencyReport;
 use crate::limits::{CONTROL_FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX, SDS_FRAME_BYTES_MAX, UNPACKED_BYTES_MAX};
 use crate::map::{MapDelta, MapView};
+use crate::memory::MemoryReport;
 use crate::model::UserRole;
 use crate::msgpack;
 use crate::nvme::TargetReport;
@@ -460,6 +462,12 @@ pub struct Heartbeat {
     /// It was told to stop, and is emptying its journals.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopping: bool,
+    /// Its chunk layers that wait to be merged or deleted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backlog: Backlog,
+    /// The memory that it needs and has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub memory: MemoryReport,
 }
 
 /// Addresses of other data servers, as the cluster map has them.
@@ -597,9 +605,9 @@ pub struct TailReport {
 pub struct ResyncReport {
     /// The group.
     pub pg: PgId,
-    /// Chunks to copy, as far as known.
+    /// Chunk layers to copy, as far as known.
     pub chunks_total: u64,
-    /// Chunks copied.
+    /// Chunk layers copied.
     pub chunks_done: u64,
     /// Bytes copied.
     pub bytes_done: u64,

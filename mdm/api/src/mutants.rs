@@ -110,11 +110,13 @@ pub enum Mutant {
 
     /// I44: thin volumes may take the space that is reserved for thick ones.
     IgnoreReservations,
+    /// A store lists all layers of a group in one step.
+    ListWholeGroup,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -166,6 +168,7 @@ impl Mutant {
         Self::AcceptOldTransfer,
         Self::IgnoreLoss,
         Self::IgnoreReservations,
+        Self::ListWholeGroup,
     ];
 }
 

@@ -8,6 +8,14 @@
 /// (P5). The MDM has abandoned those snapshots long before.
 pub const SNAPSHOT_HELD_MS: u64 = 10_000;
 
+/// The highest [`Timing::dead_after_ms`]. I/O pauses this long after a host dies, and guests give up after 30 s.
+pub const DEAD_AFTER_MS_MAX: u64 = 10_000;
+
+/// The setting `dead_after_ms` is out of range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("dead_after_ms must be from {least} to {DEAD_AFTER_MS_MAX}, not {0}", least = Timing::DEFAULT.dead_after_ms)]
+pub struct DeadAfterError(u64);
+
 /// Spans in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
@@ -46,6 +54,19 @@ impl Timing {
         rebuild_grace_ms: 60_000,
     };
 
+    /// The default table, in which a silent server gets more time. A killed process is found as quickly as before.
+    pub fn with_dead_after_ms(ms: u64) -> Result<Self, DeadAfterError> {
+        if !(Self::DEFAULT.dead_after_ms..=DEAD_AFTER_MS_MAX).contains(&ms) {
+            return Err(DeadAfterError(ms));
+        }
+        Ok(Self { dead_after_ms: ms, remove_after_silence_ms: ms, ..Self::DEFAULT })
+    }
+
+    /// The time within which a manager hears every server that runs without a stall. No setting raises it.
+    pub const fn heard_within_ms(&self) -> u64 {
+        8 * self.heartbeat_ms
+    }
+
     /// How much of a lease its holder may use, in milliseconds since it asked.
     pub const fn usable_lease_ms(&self) -> u64 {
         self.usable_ms(self.lease_ms)
@@ -71,6 +92,17 @@ impl Default for Timing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_until_a_server_is_dead_can_be_raised_within_a_range() {
+        assert_eq!(Timing::with_dead_after_ms(1200), Ok(Timing::DEFAULT));
+        let raised = Timing::with_dead_after_ms(DEAD_AFTER_MS_MAX).unwrap();
+        assert_eq!(raised.remove_after_silence_ms, DEAD_AFTER_MS_MAX);
+        assert_eq!(raised.heard_within_ms(), Timing::DEFAULT.dead_after_ms);
+        assert!(Timing::with_dead_after_ms(DEAD_AFTER_MS_MAX + 1).is_err());
+        let refusal = Timing::with_dead_after_ms(5).unwrap_err();
+        assert_eq!(refusal.to_string(), "dead_after_ms must be from 1200 to 10000, not 5");
+    }
 
     #[test]
     fn a_holder_with_a_slow_clock_stops_before_a_granter_with_a_fast_one() {

@@ -300,6 +300,8 @@ impl World {
             latencies: None,
             opening: Vec::new(),
             is_stopping: false,
+            backlog: Default::default(),
+            memory: Default::default(),
             layers: None,
         }
     }

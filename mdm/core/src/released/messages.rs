@@ -205,6 +205,8 @@ pub(super) fn heartbeat() -> Heartbeat {
         latencies: None,
         opening: Vec::new(),
         is_stopping: false,
+        backlog: Default::default(),
+        memory: Default::default(),
     }
 }
 

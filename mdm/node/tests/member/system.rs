@@ -282,6 +282,8 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         latencies: None,
         opening: Vec::new(),
         is_stopping: false,
+        backlog: Default::default(),
+        memory: Default::default(),
         layers: None,
     }
 }

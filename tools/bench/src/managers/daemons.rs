@@ -134,6 +134,8 @@ impl Server {
             latencies: None,
             opening: Vec::new(),
             is_stopping: false,
+            backlog: Default::default(),
+            memory: Default::default(),
             layers,
         }
     }
