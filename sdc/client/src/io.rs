@@ -29,6 +29,7 @@ pub enum IoRequest {
         data: Bytes,
     },
     /// Make bytes read as zeros and give their space back where that is possible: discard and write-zeroes alike.
+    /// Nothing is stored for a chunk in which the range holds no data.
     Zero {
         /// First byte.
         offset: u64,

@@ -66,7 +66,7 @@ pub async fn copy_and_pause(pairs: &[VolumePair], progress: &Arc<Progress>) -> R
     });
     let pauses = pauses.await?;
     for ((pair, changed), pause) in tracked.iter().zip(&pauses) {
-        copy_changes(Source::Pause(pause.clone()), &pair.to, changed.take(), progress).await?;
+        copy_changes(Source::Pause(pause.clone()), &pair.to, changed.drain(), progress).await?;
     }
     Ok(pauses)
 }
@@ -99,7 +99,7 @@ async fn catch_up(tracked: &[(&VolumePair, ChangedBlocks)], progress: &Arc<Progr
         before = left;
         for (pair, changed) in tracked {
             let bytes = changed.bytes();
-            let ranges = changed.take();
+            let ranges = changed.drain();
             changed.set_bytes_max((bytes / 2).max(REST_BYTES / 2));
             copy_changes(Source::Volume(pair.from.clone()), &pair.to, ranges, progress).await?;
         }
@@ -175,14 +175,14 @@ enum Source {
 async fn copy_changes(
     from: Source,
     to: &Volume,
-    ranges: Vec<Range<u64>>,
+    ranges: impl Iterator<Item = Range<u64>>,
     progress: &Arc<Progress>,
 ) -> Result<(), IoError> {
     let piece = |range: Range<u64>| {
         let (start, copy) = (range.start, copy_range(from.clone(), to.clone(), range, progress.clone()));
         (start, async { tokio::time::timeout(CHUNK_TIMEOUT, copy).await.unwrap_or(Err(IoError::TimedOut)) })
     };
-    let mut copy = CopyLoop::new(ranges.into_iter().map(piece), AT_ONCE);
+    let mut copy = CopyLoop::new(ranges.map(piece), AT_ONCE);
     while copy.next().await?.is_some() {}
     Ok(())
 }

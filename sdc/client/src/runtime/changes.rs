@@ -1,6 +1,6 @@
 //! Tracks the blocks of a volume that change while it is copied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,6 +10,9 @@ use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS};
 use tokio::sync::Notify;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// A bit for each block of a chunk.
+type Words = [u64; CHUNK_BLOCKS as usize / 64];
 
 /// The blocks of a volume that were changed since tracking began.
 #[derive(Debug, Default)]
@@ -22,8 +25,8 @@ pub(super) struct Changes {
 
 #[derive(Debug, Default)]
 struct Noted {
-    /// By chunk, a bit for each block.
-    chunks: BTreeMap<u64, [u64; CHUNK_BLOCKS as usize / 64]>,
+    /// By chunk.
+    chunks: BTreeMap<u64, Words>,
     blocks: u64,
     /// Blocks of changes that are not noted yet.
     under_way: u64,
@@ -86,7 +89,7 @@ impl Changes {
 
     fn count(self: &Arc<Self>, noted: &mut Noted, range: Range<u64>) -> Change {
         noted.under_way += blocks(&range).count() as u64;
-        Change { changes: Arc::clone(self), range }
+        Change { changes: Arc::clone(self), range, sent: None }
     }
 }
 
@@ -95,6 +98,22 @@ impl Changes {
 pub(super) struct Change {
     changes: Arc<Changes>,
     range: Range<u64>,
+    /// For a trim: the start and the end of each request that it has sent.
+    sent: Option<BTreeSet<(u64, u64)>>,
+}
+
+impl Change {
+    /// Only the bytes that [`Self::note_sent`] names will be noted.
+    pub(super) fn only_where_sent(mut self) -> Self {
+        self.sent = Some(BTreeSet::new());
+        self
+    }
+
+    pub(super) fn note_sent(&mut self, bytes: Range<u64>) {
+        if let Some(sent) = &mut self.sent {
+            sent.insert((bytes.start, bytes.end));
+        }
+    }
 }
 
 impl Drop for Change {
@@ -102,7 +121,10 @@ impl Drop for Change {
         let mut noted = self.changes.lock();
         noted.under_way -= blocks(&self.range).count() as u64;
         if self.changes.is_on.load(Ordering::Acquire) {
-            noted.add(&self.range);
+            match &self.sent {
+                Some(sent) => sent.iter().for_each(|(start, end)| noted.add(&(*start..*end))),
+                None => noted.add(&self.range),
+            }
         }
         if noted.blocks_max.is_some() {
             self.changes.room.notify_waiters();
@@ -136,25 +158,33 @@ impl ChangedBlocks {
 
     /// The ranges of bytes that were changed since this was last asked, none longer than a chunk.
     pub fn take(&self) -> Vec<Range<u64>> {
+        self.drain().collect()
+    }
+
+    /// As [`Self::take`], but it works out the ranges of a chunk only when they are needed.
+    pub fn drain(&self) -> impl Iterator<Item = Range<u64>> + Send + use<> {
         let chunks = {
             let mut noted = self.changes.lock();
             noted.blocks = 0;
             std::mem::take(&mut noted.chunks)
         };
         self.changes.room.notify_waiters();
-        let mut ranges: Vec<Range<u64>> = Vec::new();
-        for (chunk, words) in chunks {
-            let is_set = |block: &u64| words[(block / 64) as usize] & 1 << (block % 64) != 0;
-            for block in (0..u64::from(CHUNK_BLOCKS)).filter(is_set) {
-                let at = chunk * CHUNK_BYTES + block * BLOCK;
-                match ranges.last_mut().filter(|last| last.end == at && block > 0) {
-                    Some(last) => last.end += BLOCK,
-                    None => ranges.push(at..at + BLOCK),
-                }
-            }
-        }
-        ranges
+        chunks.into_iter().flat_map(|(chunk, words)| ranges_in(chunk, words))
     }
+}
+
+/// The bytes of the blocks of a chunk whose bits are set.
+fn ranges_in(chunk: u64, words: Words) -> Vec<Range<u64>> {
+    let mut ranges: Vec<Range<u64>> = Vec::new();
+    let is_set = |block: &u64| words[(block / 64) as usize] & 1 << (block % 64) != 0;
+    for block in (0..u64::from(CHUNK_BLOCKS)).filter(is_set) {
+        let at = chunk * CHUNK_BYTES + block * BLOCK;
+        match ranges.last_mut().filter(|last| last.end == at) {
+            Some(last) => last.end += BLOCK,
+            None => ranges.push(at..at + BLOCK),
+        }
+    }
+    ranges
 }
 
 impl Drop for ChangedBlocks {

@@ -23,6 +23,7 @@ use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::ClusterMap;
 use mdm_api::ticket::Credential;
 use mdm_net::gate::Gate;
+use sds_api::client::ClientOperation;
 use sds_api::open::OpenRefusal;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -120,7 +121,7 @@ pub(super) enum Command {
 struct Pending {
     token: u64,
     answer: Option<Answer>,
-    _permit: Permit,
+    permit: Permit,
     /// First byte and length.
     range: (u64, u64),
 }
@@ -298,6 +299,9 @@ impl EventLoop {
                     let entry = self.sessions.get_mut(&session_index);
                     if let Some(entry) = entry.filter(|entry| entry.pool == pool) {
                         entry.renewed = false;
+                        if let Some(version) = self.links.get(&key).and_then(Link::version) {
+                            entry.session.set_server_version(sds, version);
+                        }
                         let is_local = self.links.get(&key).is_some_and(Link::has_local_reads);
                         let event = if is_local { Event::OpenedLocally } else { Event::Opened };
                         self.events.push_back((session_index, event(sds, handle)));
@@ -365,7 +369,7 @@ impl EventLoop {
                 }
             }
             Command::Submit { session_index, token, request, permit, answer } => {
-                let pending = Pending { token, answer: Some(answer), _permit: permit, range: request.range() };
+                let pending = Pending { token, answer: Some(answer), permit, range: request.range() };
                 if let Some(pending) = self.lend(session_index, &request, pending) {
                     self.submit(session_index, request, pending);
                 }
@@ -495,6 +499,9 @@ impl EventLoop {
     fn carry_out(&mut self, (session_index, pool): (u16, StoragePoolId), action: Action) {
         match action {
             Action::Send(sds, request) => {
+                if matches!(request.operation, ClientOperation::Zero { .. }) {
+                    self.note_zero(session_index, request.tag);
+                }
                 if let Some(reply) = self.links.get_mut(&(pool, sds)).and_then(|link| link.send(&request)) {
                     self.events.push_back((session_index, Event::Reply(sds, reply)));
                 }
@@ -524,6 +531,16 @@ impl EventLoop {
                 }
             }
             Action::RenewCredential => self.renew(session_index),
+        }
+    }
+
+    /// A trim changes only the bytes for which it sends a request. So a move need not copy the others.
+    fn note_zero(&mut self, session_index: u16, tag: u64) {
+        if let Some(entry) = self.sessions.get_mut(&session_index)
+            && let Some((id, bytes)) = entry.session.sent_for(tag)
+            && let Some(change) = entry.pending.get_mut(id).and_then(|pending| pending.permit.change.as_mut())
+        {
+            change.note_sent(bytes);
         }
     }
 

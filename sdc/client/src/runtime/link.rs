@@ -97,6 +97,11 @@ impl Link {
         matches!(&self.state, State::Up(wire) if wire.is_local && wire.version >= LOCAL_READS_VERSION)
     }
 
+    /// The version of the data protocol, once the link is up.
+    pub fn version(&self) -> Option<u16> {
+        if let State::Up(wire) = &self.state { Some(wire.version) } else { None }
+    }
+
     /// True if no volume uses it.
     pub fn is_unused(&self) -> bool {
         self.waiting.is_empty() && self.openings.is_empty() && self.handles.is_empty()

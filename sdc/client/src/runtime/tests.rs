@@ -27,7 +27,7 @@ use crate::io::IoError;
 use crate::limits::OPERATIONS_MAX;
 use crate::runtime::{Answer, Client, Cluster, Opening, Volume};
 use crate::session::Policy;
-use server::{Disk, SDC, SYSTEM, Server, key};
+use server::{Disk, PG_COUNT, SDC, SYSTEM, Server, key};
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
@@ -184,7 +184,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         protection_domain: ProtectionDomainId(1),
         copies: 2,
         min_isr: 1,
-        pg_count: 4,
+        pg_count: PG_COUNT,
         placement_version: 1,
         speed: Default::default(),
         paused_until_s: None,
@@ -193,7 +193,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         discard_off: false,
         compression: Default::default(),
     })];
-    objects.extend((0..4).map(|index| {
+    objects.extend((0..PG_COUNT).map(|index| {
         MapObject::Pg(PgConfig {
             pg: PgId { pool, index },
             epoch: Epoch(1),
@@ -526,7 +526,7 @@ async fn reads_and_discards_go_on_while_a_server_holds_the_writes_of_another_vol
     // Shorter than the silence after which a new connection would help for a moment.
     let policy = Policy { give_up_ms: Some(crate::limits::SILENCE_MS - 1000), ..Policy::default() };
     let reader = set.client.open(other, policy).await.unwrap();
-    reader.read(0, 4096).await.unwrap();
+    reader.write(0, pattern(1, 4096)).await.unwrap();
     set.disk.lock().unwrap().holds_writes = true;
     let (mut writes, data) = (tokio::task::JoinSet::new(), pattern(1, bytes));
     for index in 0..count {
@@ -536,6 +536,33 @@ async fn reads_and_discards_go_on_while_a_server_holds_the_writes_of_another_vol
     while writer.stats().await.unwrap().requests < count {}
     reader.read(0, 4096).await.unwrap();
     reader.zero(0, SIZE).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_move_copies_only_the_chunks_in_which_a_trim_met_data() {
+    let set = Set::up().await;
+    set.cluster.change(vec![volume_object(16 << 30)]);
+    let volume = set.open(Policy::default()).await;
+    volume.write(1 << 20, pattern(1, 4096)).await.unwrap();
+    volume.write(3 << 20, pattern(1, 4096)).await.unwrap();
+    let changed = volume.note_changes(Duration::from_secs(60)).await.unwrap().unwrap();
+    volume.zero(0, 16 << 30).await.unwrap();
+    let _pause = volume.pause(Duration::from_secs(60)).await.unwrap().unwrap();
+    assert_eq!(changed.take(), [1 << 20..2 << 20, 3 << 20..4 << 20]);
+}
+
+#[tokio::test]
+async fn a_long_trim_works_with_a_server_of_release_0_2_0() {
+    let size = 32 << 20;
+    let set = Set::up().await;
+    set.disk.lock().unwrap().version = Some(sds_api::open::LOCAL_READS_VERSION);
+    set.disk.lock().unwrap().content.resize(size as usize, 0);
+    set.cluster.change(vec![volume_object(size)]);
+    let volume = set.open(Policy { give_up_ms: Some(60_000), ..Policy::default() }).await;
+    volume.write(size - 4096, pattern(1, 4096)).await.unwrap();
+    volume.zero(0, size).await.unwrap();
+    assert_eq!(volume.status(size - 4096, 4096).await.unwrap(), [false]);
+    assert_eq!(set.disk.lock().unwrap().applied, 2);
 }
 
 #[tokio::test]

@@ -63,7 +63,7 @@ pub(super) struct Inner {
 #[derive(Debug, Default)]
 pub(super) struct Permit {
     /// Dropped first, so that all changes are recorded by the time a pause holds all permits.
-    _change: Option<Change>,
+    pub change: Option<Change>,
     _places: Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
 }
 
@@ -265,7 +265,9 @@ impl Volume {
         };
         // Change tracking may have begun while this request waited.
         let change = change.or_else(|| self.inner.changes.begin(changed?));
-        let permit = Permit { _change: change, ..permit };
+        let is_trim = matches!(request, IoRequest::Zero { .. });
+        let change = if is_trim { change.map(Change::only_where_sent) } else { change };
+        let permit = Permit { change, ..permit };
         self.carry_out(request, permit).await
     }
 
@@ -285,6 +287,6 @@ impl Volume {
         let credits = request.payload_bytes().min(IO_BYTES_MAX).div_ceil(CREDIT_BYTES) as u32;
         let operation = Arc::clone(&self.inner.operations).acquire_owned().await.map_err(|_| IoError::Closed)?;
         let credits = Arc::clone(&self.inner.credits).acquire_many_owned(credits).await.map_err(|_| IoError::Closed)?;
-        Ok(Permit { _change: None, _places: Some((operation, credits)) })
+        Ok(Permit { change: None, _places: Some((operation, credits)) })
     }
 }

@@ -2,21 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use mdm_api::epoch::{Nanos, SnapSeq};
+use mdm_api::epoch::{Nanos, RequestNumber, SnapSeq};
 use mdm_api::ids::{PgId, SdsId};
 use sds_api::block::ChunkId;
-use sds_api::checksum::crc32c;
 use sds_api::client::ClientRequest;
-use sds_api::client_codec::piece_checksums;
 use sds_api::open::OpenRefusal;
 
 use super::operation::backoff_ms;
 use super::piece::{Piece, Slot, State, Work};
+use super::trim::{Trim, TrimMethod};
 use super::{Action, Path, Ready, Session, Step, local};
 use crate::io::{IoError, IoId, IoRequest};
 use crate::limits::{PIECES_PER_OPERATION_MAX, SILENCE_CHECK_MS};
-use crate::split::first_part;
 
 /// Bits of a tag below the session's index.
 pub(super) const SESSION_INDEX_SHIFT: u32 = 48;
@@ -25,24 +22,12 @@ impl Session {
     /// Cuts the next pieces of an I/O, as many as may be under way.
     pub(super) fn feed(&mut self, now: Nanos, id: IoId) {
         let Some(operation) = self.operations.get_mut(id) else { return };
+        let begins_trim = matches!(operation.request, IoRequest::Zero { .. }) && operation.cut == 0;
+        if begins_trim && self.trim_method != TrimMethod::WithoutAsking {
+            operation.trim = Some(Box::new(Trim::new(operation.next..operation.end, &self.strays)));
+        }
         while operation.live < PIECES_PER_OPERATION_MAX && operation.has_more() {
-            let Some(part) = first_part(operation.next, operation.end) else { break };
-            let work = match &operation.request {
-                IoRequest::Read { .. } => Work::Read,
-                IoRequest::Status { since, .. } => Work::Status { since: *since },
-                IoRequest::Changed { since, .. } => Work::Changed { end: operation.window_end, since: *since },
-                IoRequest::Zero { .. } => Work::Zero,
-                IoRequest::Write { offset, data } => {
-                    let start = (operation.next - offset) as usize;
-                    let data = data.slice(start..start + part.length as usize);
-                    Work::Write { checksums: piece_checksums(part.offset, [&data]), data }
-                }
-                IoRequest::CompareWrite { expected, data, .. } => {
-                    let both = Bytes::from([&expected[..], data].concat());
-                    Work::CompareWrite { checksum: crc32c(&both), both }
-                }
-                IoRequest::Flush => return,
-            };
+            let Some((part, work)) = operation.next_piece(&self.geometry) else { break };
             let slot = self.pieces.insert(Piece {
                 io: id,
                 index: operation.cut,
@@ -53,6 +38,7 @@ impl Session {
                 work,
                 since: now,
                 number: None,
+                first_watermark: RequestNumber(0),
                 uncertain: false,
                 was_sent: false,
                 has_lost_send: false,
@@ -66,7 +52,6 @@ impl Session {
             });
             operation.cut += 1;
             operation.live += 1;
-            operation.next += u64::from(part.length);
             self.ready.push_back(Ready::Piece(slot));
         }
     }
@@ -132,6 +117,13 @@ impl Session {
         if piece.changes() && !piece.uncertain {
             piece.uncertain = true;
             self.uncertain += 1;
+        }
+        if let Work::Find { end, is_list } = &mut piece.work {
+            let wants_list = *end > piece.chunk + 1 || self.trim_method == TrimMethod::AskForLists;
+            *is_list = wants_list && !self.without_lists.contains(&sds);
+        }
+        if !piece.was_sent {
+            piece.first_watermark = group.oldest_unacked();
         }
         piece.was_sent = true;
         piece.state = State::Sent { sds, tag, at: step.now, handle };

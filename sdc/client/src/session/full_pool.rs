@@ -32,6 +32,9 @@ impl Session {
             if is_abandoned {
                 return self.complete_piece(step, slot, Err(IoError::NoSpace));
             }
+            if let Some(piece) = self.pieces.get(slot) {
+                self.strays.note_refused(piece);
+            }
             self.give_number_back(slot);
         }
         match self.policy.no_space {

@@ -13,6 +13,7 @@
 //! * I16: a change keeps its number through every retry, so it takes effect once; see `group`.
 //! * Of two overlapping changes the later one is first sent after the earlier one was answered; see `order`. Only a discard
 //!   passes a write that waits for space, with the same result; see `full_pool`.
+//! * Zeros are sent only where data is; see `trim`.
 //! * No changes of two snapshot sequences are under way together: hold, drain, switch.
 //! * Nothing fails but for the reasons in [`IoError`]; whatever else happens is retried, from a deadline, never in a loop.
 //! * Every I/O gets one `Complete` (none if it was cancelled), then one `Released` when nothing of it is under way.
@@ -27,8 +28,10 @@ mod operation;
 mod piece;
 mod place;
 mod reply;
+mod strays;
 #[cfg(test)]
 mod tests;
+mod trim;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,6 +42,7 @@ use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
 use sds_api::block::BLOCK_BYTES;
+use sds_api::open::CAPACITY_VERSION;
 
 use crate::io::{IoError, IoId, IoRequest};
 use crate::limits::{
@@ -56,6 +60,8 @@ use group::Group;
 pub use operation::{NoSpacePolicy, Policy};
 use operation::{Operation, Operations};
 use piece::{Slab, Slot, State};
+use strays::Strays;
+pub use trim::TrimMethod;
 pub use waiting::WaitingReports;
 
 /// Whose session it is.
@@ -120,6 +126,10 @@ pub struct Session {
     paths: BTreeMap<SdsId, Path>,
     /// Servers on which the last attempt to open a path failed.
     unreachable: BTreeSet<SdsId>,
+    /// Servers that do not know `Changed`.
+    without_lists: BTreeSet<SdsId>,
+    trim_method: TrimMethod,
+    strays: Strays,
     /// When a server last said "no space".
     no_space_at: Nanos,
     /// What is under way at secondaries.
@@ -179,6 +189,9 @@ impl Session {
             left: BTreeMap::new(),
             paths: BTreeMap::new(),
             unreachable: BTreeSet::new(),
+            without_lists: BTreeSet::new(),
+            trim_method: TrimMethod::default(),
+            strays: Strays::default(),
             no_space_at: Nanos(0),
             local_load: 0,
             waiting: BTreeSet::new(),
@@ -212,6 +225,21 @@ impl Session {
                 Ready::Piece(slot) => self.dispatch(&mut step, slot),
             }
         }
+    }
+
+    /// Says which version of the data protocol a server speaks, before its path opens. The default is the newest.
+    pub fn set_server_version(&mut self, sds: SdsId, version: u16) {
+        // Release 0.3.0 brought both this version and `Changed`.
+        if version < CAPACITY_VERSION {
+            self.without_lists.insert(sds);
+        } else {
+            self.without_lists.remove(&sds);
+        }
+    }
+
+    /// Chooses how later trims are sent.
+    pub fn set_trim_method(&mut self, method: TrimMethod) {
+        self.trim_method = method;
     }
 
     /// When `Tick` is due; [`Nanos::NEVER`] if nothing waits for time.
@@ -264,6 +292,13 @@ impl Session {
     /// The index of the session that gave out this tag.
     pub fn index_of(tag: u64) -> u16 {
         (tag >> dispatch::SESSION_INDEX_SHIFT) as u16
+    }
+
+    /// The I/O of a request that is on its way, and the request's bytes in the volume.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn sent_for(&self, tag: u64) -> Option<(IoId, std::ops::Range<u64>)> {
+        let piece = self.pieces.get(*self.sent.get(tag)?)?;
+        Some((piece.io, piece.bytes()))
     }
 
     /// The last tag that was used, without the session's index.

@@ -6,12 +6,17 @@ use bytes::Bytes;
 use mdm_api::epoch::Nanos;
 use mdm_api::placement::CHUNK_BYTES;
 use sds_api::blockmap::BlockMap;
+use sds_api::checksum::crc32c;
 use sds_api::client::{CHANGED_CHUNKS_MAX, is_whole_blocks};
+use sds_api::client_codec::piece_checksums;
 use smallvec::SmallVec;
 
+use super::piece::Work;
+use super::trim::Trim;
 use crate::io::{IoError, IoId, IoOutput, IoRequest};
 use crate::limits::{BACKOFF_MS_MAX, BACKOFF_MS_MIN, CHANGED_WINDOW_CHUNKS};
-use crate::split::part_count;
+use crate::route::Geometry;
+use crate::split::{Part, first_part, part_count};
 
 /// What a piece brought.
 #[derive(Debug, Default)]
@@ -30,6 +35,8 @@ pub(super) struct Operation {
     pub next: u64,
     /// One past the last byte.
     pub end: u64,
+    /// Cuts the pieces of a zero request, once that has begun.
+    pub trim: Option<Box<Trim>>,
     /// Pieces cut so far.
     pub cut: usize,
     /// Pieces under way.
@@ -60,6 +67,7 @@ impl Operation {
             request,
             next: offset,
             end,
+            trim: None,
             cut: 0,
             live: 0,
             blockers: 0,
@@ -84,7 +92,34 @@ impl Operation {
 
     /// True if there is more to cut.
     pub fn has_more(&self) -> bool {
-        self.next < self.end && self.error.is_none() && !self.abandoned
+        let has_rest = self.trim.as_ref().map_or(self.next < self.end, |trim| trim.has_more());
+        has_rest && self.error.is_none() && !self.abandoned
+    }
+
+    /// Cuts the next piece: where it is, and what it does.
+    pub fn next_piece(&mut self, geometry: &Geometry) -> Option<(Part, Work)> {
+        if let Some(trim) = &mut self.trim {
+            return trim.cut(geometry);
+        }
+        let part = first_part(self.next, self.end)?;
+        let work = match &self.request {
+            IoRequest::Read { .. } => Work::Read,
+            IoRequest::Status { since, .. } => Work::Status { since: *since },
+            IoRequest::Changed { since, .. } => Work::Changed { end: self.window_end, since: *since },
+            IoRequest::Zero { .. } => Work::Zero,
+            IoRequest::Write { offset, data } => {
+                let start = (self.next - offset) as usize;
+                let data = data.slice(start..start + part.length as usize);
+                Work::Write { checksums: piece_checksums(part.offset, [&data]), data }
+            }
+            IoRequest::CompareWrite { expected, data, .. } => {
+                let both = Bytes::from([&expected[..], data].concat());
+                Work::CompareWrite { checksum: crc32c(&both), both }
+            }
+            IoRequest::Flush => return None,
+        };
+        self.next += u64::from(part.length);
+        Some((part, work))
     }
 
     /// Its bytes if it is a discard: zeros in whole blocks, which need no space.

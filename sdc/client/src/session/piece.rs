@@ -31,11 +31,28 @@ pub(super) type Slot = usize;
 #[derive(Debug)]
 pub(super) enum Work {
     Read,
-    Write { data: Bytes, checksums: Checksums },
-    CompareWrite { both: Bytes, checksum: u32 },
+    Write {
+        data: Bytes,
+        checksums: Checksums,
+    },
+    CompareWrite {
+        both: Bytes,
+        checksum: u32,
+    },
     Zero,
-    Status { since: Option<VolumeId> },
-    Changed { end: u64, since: Option<VolumeId> },
+    /// A trim asks where its group has data, from the piece's chunk up to `end`. `is_list`: the last send asked about
+    /// all of that. Otherwise it asked only about the piece's own bytes.
+    Find {
+        end: u64,
+        is_list: bool,
+    },
+    Status {
+        since: Option<VolumeId>,
+    },
+    Changed {
+        end: u64,
+        since: Option<VolumeId>,
+    },
 }
 
 /// Where a piece stands.
@@ -72,6 +89,8 @@ pub(super) struct Piece {
     pub since: Nanos,
     /// A change's number in its group, once it has one.
     pub number: Option<RequestNumber>,
+    /// The watermark of its first send. No later send has a lower one.
+    pub first_watermark: RequestNumber,
     /// It may have been ordered under the present snapshot sequence: it was sent and not answered.
     pub uncertain: bool,
     /// It was sent before.
@@ -134,6 +153,8 @@ impl Piece {
             Work::Read => ClientOperation::Read { offset, length },
             Work::Status { since } => ClientOperation::Status { offset, length, since: *since },
             Work::Changed { end, since } => ClientOperation::Changed { end: *end, since: *since },
+            Work::Find { end, is_list: true } => ClientOperation::Changed { end: *end, since: None },
+            Work::Find { is_list: false, .. } => ClientOperation::Status { offset, length, since: None },
             Work::Zero => ClientOperation::Zero { identity: identity(), offset, length },
             Work::CompareWrite { both, checksum } => {
                 ClientOperation::CompareWrite { identity: identity(), offset, checksum: *checksum, both: both.clone() }

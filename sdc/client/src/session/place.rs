@@ -1,5 +1,6 @@
 //! Switches a moved volume to its new placement groups.
 
+use super::strays::Strays;
 use super::{Action, Session, Step};
 use crate::route::Geometry;
 
@@ -22,6 +23,7 @@ impl Session {
             // A ticket names the pool.
             step.out.push(Action::RenewCredential);
         }
+        self.strays = Strays::default();
         (self.snap_seq, self.switching) = (new.snap_seq, None);
         true
     }

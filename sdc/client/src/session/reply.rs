@@ -1,6 +1,7 @@
 //! Answers of servers: each completes a piece, or has it sent again.
 
 use mdm_api::ids::{PgId, SdsId};
+use mdm_api::model::AccessMode;
 use sds_api::block::BlockRange;
 use sds_api::client::{ClientAnswer, ClientError, ClientReply};
 use sds_api::client_codec::piece_checksums;
@@ -37,7 +38,10 @@ impl Session {
         }
         self.sent.remove(reply.tag);
         let is_at_secondary = piece.is_at_secondary;
+        // A server answers the question of a trim also for a reader.
+        let may_not_trim = matches!(piece.work, Work::Find { .. }) && self.access == AccessMode::ReadOnly;
         match reply.result.map(|answer| accept(piece, answer)) {
+            Ok(_) if may_not_trim => self.complete_piece(step, slot, Err(IoError::ReadOnly)),
             Ok(Ok(outcome)) => {
                 self.stats.secondary_reads += u64::from(is_at_secondary);
                 if matches!(piece.work, Work::Read | Work::Write { .. }) {
@@ -178,9 +182,17 @@ impl Session {
     /// A piece has come to its end.
     pub(super) fn complete_piece(&mut self, step: &mut Step<'_>, slot: Slot, outcome: Result<Outcome, IoError>) {
         self.unlink(slot);
+        match self.pieces.get(slot) {
+            Some(piece) if outcome.is_ok() => self.strays.note_done(piece),
+            Some(piece) => self.strays.note_refused(piece),
+            None => {}
+        }
         self.give_number_back(slot);
         let Some(piece) = self.pieces.remove(slot) else { return };
         let Some(operation) = self.operations.get_mut(piece.io) else { return };
+        if let (Some(trim), Ok(Outcome::Changed(chunks))) = (&mut operation.trim, &outcome) {
+            trim.found(&self.geometry, &piece, chunks);
+        }
         operation.complete_piece(piece.index, outcome);
         if operation.has_more() {
             self.ready.push_back(Ready::Feed(piece.io));
@@ -207,7 +219,13 @@ fn accept(piece: &Piece, answer: ClientAnswer) -> Result<Outcome, Misfit> {
             let expected = BlockRange::touching(piece.offset, piece.length).map(|range| usize::from(range.count()));
             if expected == Some(blocks.len()) { Ok(Outcome::Status(blocks)) } else { Err(Misfit::Protocol) }
         }
-        (Work::Changed { end, .. }, ClientAnswer::Changed(chunks))
+        (Work::Find { is_list: false, .. }, ClientAnswer::Status(blocks)) => {
+            let asked = BlockRange::touching(piece.offset, piece.length);
+            let asked = asked.filter(|asked| usize::from(asked.count()) == blocks.len()).ok_or(Misfit::Protocol)?;
+            let data = asked.iter().zip(blocks).filter_map(|(block, holds_data)| holds_data.then_some(block));
+            Ok(Outcome::Changed(vec![(piece.chunk, data.collect())]))
+        }
+        (Work::Changed { end, .. } | Work::Find { end, is_list: true }, ClientAnswer::Changed(chunks))
             if chunks.iter().all(|(chunk, _)| (piece.chunk..*end).contains(chunk)) =>
         {
             Ok(Outcome::Changed(chunks))

@@ -2,6 +2,7 @@
 
 mod full_pool;
 mod local;
+mod trim;
 mod waiting;
 mod world;
 
@@ -46,6 +47,7 @@ fn random_request(world: &mut World) -> Option<IoRequest> {
     Some(match world.rng.below(20) {
         0..=7 => return None, // a write, stamped with its id
         8..=15 => IoRequest::Read { offset, length },
+        16 if world.rng.chance(20) => IoRequest::Zero { offset: 0, length: offset },
         16 | 17 => IoRequest::Zero { offset, length },
         18 => IoRequest::Status { offset, length, since: None },
         _ => IoRequest::Flush,
@@ -315,7 +317,7 @@ fn a_volume_that_grows_serves_its_new_end() {
     assert_eq!(world.session.size_bytes(), 2 * SIZE);
     let within = world.submit(IoRequest::Status { offset: SIZE, length: SIZE, since: None });
     world.run_all();
-    assert_eq!(world.results[&within], Ok(IoOutput::Status(vec![true; (SIZE / 4096) as usize])));
+    assert_eq!(world.results[&within], Ok(IoOutput::Status(vec![false; (SIZE / 4096) as usize])));
 }
 
 #[test]

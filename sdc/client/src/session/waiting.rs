@@ -13,7 +13,7 @@ use mdm_api::ids::VolumeId;
 use mdm_api::io::{IoReport, REPORT_MS, REPORT_WAITING_MAX, UNREACHABLE_MAX, WAITING_MS, Waiting};
 
 use super::Session;
-use super::piece::State;
+use super::piece::{State, Work};
 
 impl Session {
     /// What hangs now, if anything. It looks at every piece, so call it once for a report.
@@ -23,7 +23,8 @@ impl Session {
         let is_refused = now.ms_since(self.no_space_at) < REPORT_MS;
         for (_, piece) in self.pieces.iter() {
             let age_ms = now.ms_since(piece.since);
-            let oldest_ms = if piece.changes() { &mut waiting.write_ms } else { &mut waiting.read_ms };
+            let is_of_change = piece.changes() || matches!(piece.work, Work::Find { .. });
+            let oldest_ms = if is_of_change { &mut waiting.write_ms } else { &mut waiting.read_ms };
             *oldest_ms = age_ms.max(*oldest_ms);
             if age_ms < WAITING_MS {
                 continue;

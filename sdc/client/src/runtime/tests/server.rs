@@ -10,7 +10,9 @@ use mdm_api::epoch::AttachGeneration;
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::{KeyId, ProcessIncarnation, ProtectionDomainId, SdcId, SdsId, SystemId, VolumeId};
 use mdm_api::model::{DomainKey, Transport};
+use mdm_api::placement::pg_index;
 use mdm_api::ticket::{Ticket, bind_proof, bound_proof, client_proof, server_proof};
+use sds_api::blockmap::BlockMap;
 use sds_api::client::{
     CONNECTION_BYTES_MAX, CONNECTION_REQUESTS_MAX, ClientAnswer, ClientError, ClientOperation, ClientReply,
     ClientRequest,
@@ -25,6 +27,7 @@ use crate::runtime::framed::{FrameReader, FrameWriter, Stream};
 
 pub(super) const SYSTEM: SystemId = SystemId(11);
 pub(super) const SDC: SdcId = SdcId(9);
+pub(super) const PG_COUNT: u32 = 4;
 
 pub(super) fn key() -> DomainKey {
     DomainKey { id: KeyId(4), protection_domain: ProtectionDomainId(1), secret: [5; 32] }
@@ -49,6 +52,8 @@ pub(super) struct Disk {
     pub holds_writes: bool,
     /// Derive proofs from another key.
     pub impostor: bool,
+    /// Speak only this older version of the protocol.
+    pub version: Option<u16>,
     pub closed_handles: u32,
     /// What it wants of connections, at least.
     pub transport: Transport,
@@ -117,7 +122,7 @@ impl Peer {
         let (mut reader, mut writer) = (FrameReader::default(), FrameWriter::default());
         let challenge = OpenMessage::Challenge {
             version_min: OPEN_VERSION_MIN,
-            version_max: OPEN_VERSION,
+            version_max: self.disk.lock().unwrap().version.unwrap_or(OPEN_VERSION),
             system: SYSTEM,
             sds: SdsId(1),
             incarnation: ProcessIncarnation(1),
@@ -240,7 +245,16 @@ impl Peer {
                 let data = Bytes::copy_from_slice(&disk.content[range]);
                 Ok(ClientAnswer::Data { checksums: piece_checksums(offset, [&data]), data: vec![data] })
             }
-            ClientOperation::Changed { .. } => panic!("only a replicator asks for changes"),
+            ClientOperation::Changed { end, .. } => {
+                assert!(disk.version.is_none(), "an older server does not know this request");
+                let is_own = |chunk: &u64| pg_index(request.chunk.vtree, *chunk, PG_COUNT) == request.pg.index;
+                let data_in = |chunk: u64| -> BlockMap {
+                    let blocks = disk.content.chunks(4096).skip(chunk as usize * 256);
+                    (0..256).zip(blocks).filter(|(_, bytes)| **bytes != [0; 4096]).map(|(block, _)| block).collect()
+                };
+                let chunks = (request.chunk.index..*end).filter(is_own).map(|chunk| (chunk, data_in(chunk)));
+                Ok(ClientAnswer::Changed(chunks.filter(|(_, data)| !data.is_empty()).collect()))
+            }
             ClientOperation::Status { .. } => {
                 let whole = range.start / 4096 * 4096..range.end.next_multiple_of(4096);
                 let blocks = disk.content[whole].chunks(4096);

@@ -15,6 +15,8 @@ use mdm_api::ids::{
 use mdm_api::map::{ClusterMap, MapDelta, MapObject};
 use mdm_api::model::{AccessMode, Device, DeviceState, Limits, Mapping, StoragePool, Volume};
 use random::Random;
+use sds_api::block::{BLOCK_BYTES, BlockRange};
+use sds_api::blockmap::BlockMap;
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientReply, ClientRequest};
 use sds_api::client_codec::piece_checksums;
 use sds_api::open::OpenRefusal;
@@ -531,10 +533,15 @@ impl World {
                 let rest = data.split_off(cut);
                 Ok(ClientAnswer::Data { checksums, data: vec![data, rest] })
             }
-            ClientOperation::Changed { .. } => panic!("only a replicator asks for changes"),
+            ClientOperation::Changed { end, .. } => {
+                let own = (request.chunk.index..*end).filter(|chunk| self.session.geometry.pg(*chunk) == request.pg);
+                let chunks = own.map(|chunk| (chunk, self.data_in(chunk, BlockRange::WHOLE)));
+                Ok(ClientAnswer::Changed(chunks.filter(|(_, data)| !data.is_empty()).collect()))
+            }
             ClientOperation::Status { .. } => {
-                let blocks = sds_api::block::BlockRange::touching(offset, length).unwrap();
-                Ok(ClientAnswer::Status(vec![true; usize::from(blocks.count())]))
+                let blocks = BlockRange::touching(offset, length).unwrap();
+                let data = self.data_in(request.chunk.index, blocks);
+                Ok(ClientAnswer::Status(blocks.iter().map(|block| data.contains(block)).collect()))
             }
             ClientOperation::Zero { identity, .. } => self.order(request, *identity, cells, 0),
             ClientOperation::Write { identity, data, checksums, .. } => {
@@ -546,6 +553,16 @@ impl World {
                 self.order(request, *identity, cells, value)
             }
         }
+    }
+
+    /// Those of these blocks that are not zeros.
+    fn data_in(&self, chunk: u64, blocks: BlockRange) -> BlockMap {
+        let zeros = [0; BLOCK_BYTES / CELL as usize];
+        let holds_data = |block: &u16| {
+            let first = (chunk * CHUNK / CELL) as usize + usize::from(*block) * zeros.len();
+            self.content.get(first..first + zeros.len()).is_some_and(|cells| cells != zeros)
+        };
+        blocks.iter().filter(holds_data).collect()
     }
 
     fn order(
