@@ -1,5 +1,7 @@
 //! What clients ask for: small hot ranges of a few chunks, so that requests meet.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use sdc_client::io::IoRequest;
 
@@ -71,6 +73,10 @@ pub fn draw(rng: &mut Rng, history: &mut History, volume: u8, chunks: u64, focus
         };
     }
     if roll < mix.writes + mix.zeros {
+        if rng.one_in(4) {
+            let count = if focus.is_some() { 1 } else { rng.between(1, chunks - anywhere) };
+            return long_trim(rng, volume, chunk..chunk + count * CHUNK_BLOCKS);
+        }
         let request = IoRequest::Zero { offset, length: length as u64 };
         return Drawn { request, writes: written(volume, offset, length, 0), reads: 0, offset };
     }
@@ -119,6 +125,20 @@ pub fn read_chunk(chunk: u64) -> Drawn {
 pub fn zero_chunks(volume: u8, first: u64, count: u64) -> Drawn {
     let bytes = CHUNK_BLOCKS * BLOCK as u64;
     let (offset, length) = (first * bytes, count * bytes);
+    let request = IoRequest::Zero { offset, length };
+    Drawn { request, writes: written(volume, offset, length as usize, 0), reads: 0, offset }
+}
+
+/// Trims the blocks of whole chunks. Sometimes it begins among the hot blocks, or ends among those of large writes.
+fn long_trim(rng: &mut Rng, volume: u8, mut blocks: Range<u64>) -> Drawn {
+    if rng.one_in(4) {
+        blocks.start += rng.below(HOT_BLOCKS);
+    }
+    if rng.one_in(4) {
+        blocks.end -= CHUNK_BLOCKS - LARGE_FIRST - rng.below(LARGE_BLOCKS);
+    }
+    let offset = blocks.start * BLOCK as u64;
+    let length = (blocks.end - blocks.start) * BLOCK as u64;
     let request = IoRequest::Zero { offset, length };
     Drawn { request, writes: written(volume, offset, length as usize, 0), reads: 0, offset }
 }

@@ -6,7 +6,7 @@ use mdm_api::epoch::{AttachGeneration, Nanos};
 use mdm_api::ids::VolumeId;
 use mdm_api::ticket::Credential;
 use sdc_client::io::{IoError, IoId, IoOutput, IoRequest};
-use sdc_client::session::Session;
+use sdc_client::session::{Session, TrimMethod};
 
 use crate::clock::SECOND;
 use crate::core::Core;
@@ -187,6 +187,9 @@ impl Volume {
             } else {
                 continue;
             };
+            if matches!(drawn.request, IoRequest::Zero { .. }) {
+                self.choose_trim_method(!is_last);
+            }
             self.workers[worker].busy = true;
             let id = self.next_id();
             let op = if !drawn.writes.is_empty() {
@@ -208,6 +211,15 @@ impl Volume {
             list.push((id, drawn.request));
         }
         list
+    }
+
+    /// The load trims in all ways, also as a client of 0.3.0 does. Stories and probes trim as the product does.
+    fn choose_trim_method(&mut self, is_of_load: bool) {
+        let all = [TrimMethod::Ask, TrimMethod::AskForLists, TrimMethod::WithoutAsking];
+        let method = if is_of_load { *self.rng.pick(&all) } else { TrimMethod::Ask };
+        if let Some(session) = self.session() {
+            session.set_trim_method(method);
+        }
     }
 
     fn draw(&mut self, core: &mut Core, worker: usize) -> Drawn {
@@ -314,8 +326,15 @@ impl Volume {
             let (op, limited) = (&core.history.ops[op], core.watch.read_only.get(&self.id));
             op.kind == Kind::Write && limited.is_some_and(|since| op.start > *since)
         };
-        if result.is_ok() && running.op.is_some_and(is_refused_write) {
-            core.watch.fail(core.now, format!("volume {place} is limited to reading, and took a write (P8)"));
+        if let Some(op) = running.op.filter(|op| result.is_ok() && is_refused_write(*op)) {
+            let op = &mut core.history.ops[op];
+            let is_trim = op.cells.iter().all(|(_, value)| *value == 0);
+            if is_trim {
+                // A client with an old map may find nothing to trim. It must then have read zeros, and changed nothing.
+                op.kind = Kind::Read;
+            } else {
+                core.watch.fail(core.now, format!("volume {place} is limited to reading, and took a write (P8)"));
+            }
         }
         match (result, running.op) {
             (Err(IoError::ReadOnly), _) if core.plan.faults.contains(&Fault::Limit) => {}
