@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::config::PgConfig;
 use mdm_api::error::CommandError;
 use mdm_api::ids::{DeviceId, PgId};
-use mdm_api::model::Volume;
+use mdm_api::model::{Device, Volume};
 use mdm_api::placement::{CHUNK_BYTES, pg_index};
 use mdm_api::places::{Place, PlacesOf};
 
@@ -14,13 +15,30 @@ use crate::state::State;
 pub fn places(state: &State, of: &PlacesOf) -> Result<Vec<Place>, CommandError> {
     match of {
         PlacesOf::Volume(volume) => Ok(of_volume(state, state.find_volume(volume)?)),
-        PlacesOf::Device(device) => {
-            let device = state.find_device(device)?;
-            let volumes = state.volumes().values().filter(|volume| volume.pool == device.pool && !volume.removing);
-            let all = volumes.flat_map(|volume| of_volume(state, volume));
-            Ok(all.filter(|place| place.device == device.id).collect())
-        }
+        PlacesOf::Device(device) => Ok(of_device(state, state.find_device(device)?)),
     }
+}
+
+/// Looks up each group once, and not once for each volume and snapshot.
+fn of_device(state: &State, device: &Device) -> Vec<Place> {
+    let Some(pool) = state.storage_pools().get(&device.pool) else { return Vec::new() };
+    let configs = state.pgs.naming(device.id).map(|record| &record.config);
+    let held: Vec<_> = configs.filter(|config| config.isr.contains(&device.id)).collect();
+    let count = |volume: &Volume| {
+        let chunks = chunks_of_groups(volume, pool.pg_count);
+        let chunks_in = |config: &&PgConfig| chunks[config.pg.index as usize];
+        let copied: u64 = held.iter().map(chunks_in).sum();
+        let only_here: u64 = held.iter().filter(|config| config.isr.len() == 1).map(chunks_in).sum();
+        (copied, only_here)
+    };
+    // Snapshots lie where their volumes do.
+    let mut counted = BTreeMap::new();
+    let volumes = state.volumes().values().filter(|volume| volume.pool == pool.id && !volume.removing);
+    let all = volumes.map(|volume| {
+        let chunks = counted.entry((volume.vtree, volume.size_bytes)).or_insert_with(|| count(volume));
+        place(volume, device.id, *chunks)
+    });
+    all.filter(|place| place.copied_bytes > 0).collect()
 }
 
 pub(crate) fn of_volume(state: &State, volume: &Volume) -> Vec<Place> {
@@ -34,15 +52,18 @@ pub(crate) fn of_volume(state: &State, volume: &Volume) -> Vec<Place> {
             *only_here += if config.isr.len() == 1 { chunks } else { 0 };
         }
     }
+    parts.into_iter().map(|(device, chunks)| place(volume, device, chunks)).collect()
+}
+
+fn place(volume: &Volume, device: DeviceId, (copied, only_here): (u64, u64)) -> Place {
     let bytes = |chunks: u64| (chunks * CHUNK_BYTES).min(volume.size_bytes);
-    let place = |(device, (copied, only_here))| Place {
+    Place {
         volume: volume.id,
         size_bytes: volume.size_bytes,
         device,
         copied_bytes: bytes(copied),
         only_here_bytes: bytes(only_here),
-    };
-    parts.into_iter().map(place).collect()
+    }
 }
 
 /// How many chunks of the volume each group of its pool has. Each round of chunks uses every group once.
@@ -82,5 +103,18 @@ mod tests {
         assert_eq!(there.len(), 1);
         assert!(there[0].only_here_bytes > 0);
         assert_eq!(lost + there[0].only_here_bytes, 2 * (19 << 20));
+    }
+
+    #[test]
+    fn a_device_lists_the_same_places_as_its_volumes() {
+        let mut world = World::new(4, 1, 2, 8);
+        for mib in [1, 8, 19] {
+            world.add_volume(&format!("v{mib}"), mib << 20);
+        }
+        let state = &world.state;
+        for device in state.devices().values() {
+            let all = state.volumes().values().flat_map(|volume| of_volume(state, volume));
+            assert_eq!(of_device(state, device), Vec::from_iter(all.filter(|place| place.device == device.id)));
+        }
     }
 }
