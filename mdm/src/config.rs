@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use mdm_api::timing::{DeadAfterError, Timing};
 use serde::{Deserialize, Serialize};
 
 use crate::events::EventsConfig;
@@ -10,7 +11,7 @@ use crate::ldap::DirectoryConfig;
 
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, listen, peer_listen, address, peer_address, managers, metrics_listen, \
-                    gateway_listen, gateway_certificate, gateway_key, [directory], [events]";
+                    gateway_listen, gateway_certificate, gateway_key, dead_after_ms, [directory], [events]";
 
 /// A configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -39,11 +40,18 @@ pub struct Config {
     pub gateway_certificate: Option<PathBuf>,
     /// The key of that certificate, as PEM.
     pub gateway_key: Option<PathBuf>,
+    /// The silence after which a data server counts as dead.
+    #[serde(default = "default_dead_after_ms")]
+    pub dead_after_ms: u64,
     /// The directory (LDAP or Active Directory) for users without a local account.
     pub directory: Option<DirectoryConfig>,
     /// Who else gets events and lines of the audit.
     #[serde(default)]
     pub events: EventsConfig,
+}
+
+fn default_dead_after_ms() -> u64 {
+    Timing::DEFAULT.dead_after_ms
 }
 
 /// Why there is no configuration.
@@ -58,6 +66,9 @@ pub enum ConfigError {
     /// The settings for mail cannot work.
     #[error("{0}: in [events.mail]: {1}")]
     Mail(PathBuf, String),
+    /// A time is out of range.
+    #[error("{0}: {1}")]
+    Timing(PathBuf, DeadAfterError),
     /// Others could not reach this member.
     #[error("{path}: other hosts cannot reach {listen}: also set {key} = \"HOST:PORT\"")]
     Unreachable {
@@ -93,7 +104,12 @@ impl Config {
         if let Some(mail) = &config.events.mail {
             mail.check().map_err(|error| ConfigError::Mail(path.to_owned(), error.to_string()))?;
         }
+        config.timing().map_err(|error| ConfigError::Timing(path.to_owned(), error))?;
         Ok(config)
+    }
+
+    pub(crate) fn timing(&self) -> Result<Timing, DeadAfterError> {
+        Timing::with_dead_after_ms(self.dead_after_ms)
     }
 
     /// By what others reach the control port.
@@ -192,5 +208,13 @@ mod tests {
         let error = parse(&GOOD.replace("10.0.0.1:6611", "0.0.0.0:6611")).unwrap_err().to_string();
         assert!(error.contains("address = "), "{error}");
         parse(&format!("{}address = \"mdm1:6611\"\n", GOOD.replace("10.0.0.1:6611", "0.0.0.0:6611"))).unwrap();
+    }
+
+    #[test]
+    fn the_time_until_a_server_is_dead_can_be_raised_but_not_lowered() {
+        assert_eq!(parse(GOOD).unwrap().timing(), Ok(Timing::DEFAULT));
+        assert_eq!(parse(&format!("{GOOD}dead_after_ms = 5000")).unwrap().timing().unwrap().dead_after_ms, 5000);
+        let error = parse(&format!("{GOOD}dead_after_ms = 5")).unwrap_err().to_string();
+        assert_eq!(error, "mdm.toml: dead_after_ms must be from 1200 to 10000, not 5");
     }
 }

@@ -48,6 +48,8 @@ pub(crate) struct Handshake {
     pub(crate) event_loop: mpsc::Sender<Input>,
     /// Data servers are asked for their maps, which can be longer than all their other messages.
     pub(crate) is_rescue: bool,
+    /// The connections of a data server must outlast a stall of this length: their end counts as its death.
+    pub(crate) dead_after: Duration,
 }
 
 /// A caller that was let in.
@@ -93,6 +95,9 @@ impl Handshake {
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|leaf| pki::certified(leaf));
         let is_replicator =
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).is_some_and(pki::is_replicator);
+        if certified.flatten().is_some_and(|facts| matches!(facts.role, PeerRole::Sds(_))) {
+            mdm_net::tolerate_stall(stream.get_ref().0, self.dead_after)?;
+        }
         let (reader, writer) = tokio::io::split(stream);
         let (mut reader, mut writer) = (FramedReader::new(reader), FramedWriter::new(writer));
         let hello = reader.next().await?.ok_or_else(|| anyhow!("the peer disconnected before the handshake"))?;

@@ -81,6 +81,7 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
         leader: leader.subscribe(),
         event_loop: inbox.clone(),
         is_rescue: false,
+        dead_after: Duration::from_millis(config.dead_after_ms),
     };
     let members = leader::follow(leader.subscribe());
     tokio::spawn(shown.clone().keep_young(members.clone()));
@@ -212,6 +213,7 @@ fn start_event_loop(
     if parts.directory.is_some() {
         node.use_directory();
     }
+    node.use_timing(config.timing()?);
     node.send_entries_to(config.events.receivers());
     // A clock that has lost the time is behind what the system has seen.
     let now_s = clock::now()?.wall_s.max(node.state().changed_s());

@@ -103,10 +103,10 @@ fn classify<'a, Others: Iterator<Item = &'a HeartbeatRecord>>(
     let silent_ms = now.ms_since(last);
     // What was heard of before the registration was its predecessor, or itself without a name.
     let replaced = own.is_none() && record.is_some_and(|record| record.at > observed.registered_since(sds.id));
-    let reset = own.is_some_and(|record| record.reset_at.is_some());
+    let reset = own.is_some_and(|record| seems_killed(record, timing, now));
     let shunned = live_others().filter(|other| other.heartbeat.unreachable.contains(&sds.id)).count();
     // Nothing shortens the span right after a change of leader: resets of that time may be the change's.
-    let is_new = now.ms_since(observed.leader_since()) < timing.dead_after_ms;
+    let is_new = now.ms_since(observed.leader_since()) < timing.heard_within_ms();
     let is_shortened = !is_new && (replaced || reset || shunned >= 2);
     let limit_ms = if is_shortened { timing.remove_after_reset_ms } else { timing.dead_after_ms };
     if silent_ms < limit_ms || (is_new && !listened) {
@@ -121,6 +121,13 @@ fn classify<'a, Others: Iterator<Item = &'a HeartbeatRecord>>(
         return Verdict::Unknown;
     }
     Verdict::Dead
+}
+
+/// True if its connection was reset. A server that wakes from a stall closes connections too, and gets time to report.
+fn seems_killed(record: &HeartbeatRecord, timing: &Timing, now: Nanos) -> bool {
+    let Some(reset_at) = record.reset_at else { return false };
+    let had_stalled = reset_at.ms_since(record.at) >= timing.heard_within_ms();
+    !had_stalled || now.ms_since(reset_at) >= timing.remove_after_reset_ms
 }
 
 fn is_recent(record: &HeartbeatRecord, timing: &Timing, now: Nanos) -> bool {
@@ -156,17 +163,23 @@ mod tests {
         world: World,
         observed: Observed,
         now: Nanos,
+        timing: Timing,
     }
 
     impl Watch {
         fn new() -> Self {
             let mut world = World::new(3, 1, 2, 8);
             world.add_volume("v", GIB);
-            let mut watch = Self { world, observed: Observed::default(), now: Nanos(0).plus_ms(50_000) };
+            let mut watch =
+                Self { world, observed: Observed::default(), now: Nanos(0).plus_ms(50_000), timing: TIMING };
             watch.observed.lead(watch.now);
             watch.pass(2000, &[], &[]);
             assert!(watch.verdicts().is_empty());
             watch
+        }
+
+        fn patient() -> Self {
+            Self { timing: Timing::with_dead_after_ms(8000).unwrap(), ..Self::new() }
         }
 
         fn sds(&self, index: usize) -> SdsId {
@@ -181,13 +194,13 @@ mod tests {
                 for sds in self.world.state.sds().keys().copied().filter(|sds| !silent.contains(sds)) {
                     let mut heartbeat = self.world.heartbeat(sds);
                     heartbeat.leases_with.retain(|other| !cut.contains(other));
-                    self.observed.heartbeat(self.now, heartbeat, TIMING.dead_after_ms);
+                    self.observed.heartbeat(self.now, heartbeat, self.timing.dead_after_ms);
                 }
             }
         }
 
         fn verdicts(&self) -> Vec<Command> {
-            propose(&self.world.state, &self.observed, &TIMING, self.now)
+            propose(&self.world.state, &self.observed, &self.timing, self.now)
         }
 
         fn is_dead(&self, sds: SdsId) -> bool {
@@ -368,5 +381,30 @@ mod tests {
         assert_eq!(watch.verdicts(), []);
         watch.pass(300, &[restarted], &[restarted]);
         assert!(watch.is_dead(restarted));
+    }
+
+    #[test]
+    fn with_a_raised_span_a_server_survives_a_stall_even_if_it_then_closes_a_connection() {
+        let mut watch = Watch::patient();
+        let stalled = watch.sds(0);
+        watch.pass(7500, &[stalled], &[stalled]);
+        watch.observed.reset(watch.now, stalled);
+        watch.pass(150, &[stalled], &[stalled]);
+        assert_eq!(watch.verdicts(), []);
+        watch.pass(150, &[], &[]);
+        watch.pass(8100, &[stalled], &[stalled]);
+        assert!(watch.is_dead(stalled));
+    }
+
+    #[test]
+    fn with_a_raised_span_a_killed_process_is_found_as_quickly() {
+        for stall_ms in [0, 3000] {
+            let mut watch = Watch::patient();
+            let killed = watch.sds(0);
+            watch.pass(stall_ms, &[killed], &[killed]);
+            watch.observed.reset(watch.now, killed);
+            watch.pass(300, &[killed], &[killed]);
+            assert!(watch.is_dead(killed), "after a stall of {stall_ms} ms");
+        }
     }
 }

@@ -14,4 +14,4 @@ pub mod socket;
 mod tcp;
 
 pub use lock::{LOCK_TIMEOUT, lock_within};
-pub use tcp::tune;
+pub use tcp::{tolerate_stall, tune};

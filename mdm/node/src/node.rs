@@ -526,6 +526,11 @@ impl Node {
         self.directory = Some(Logins::new(DIRECTORY_QUESTIONS_MAX));
     }
 
+    /// Replaces the default timing table.
+    pub fn use_timing(&mut self, timing: Timing) {
+        self.timing = timing;
+    }
+
     /// The replicated state, as far as it was applied here.
     pub fn state(&self) -> &State {
         &self.state

@@ -64,8 +64,15 @@ impl Servers {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (peers, _) = mpsc::channel(PEER_INBOX);
         let leader = watch::Sender::new(None).subscribe();
-        let handshake =
-            Handshake { tls: shown.acceptor(), system, mdm: id, leader, event_loop: sender.clone(), is_rescue: true };
+        let handshake = Handshake {
+            tls: shown.acceptor(),
+            system,
+            mdm: id,
+            leader,
+            event_loop: sender.clone(),
+            is_rescue: true,
+            dead_after: Duration::ZERO,
+        };
         let inside = Inside { handshake, inbox: sender, peers, member: Handle::current() };
         let accepting = tokio::spawn(async move {
             let _shown = shown; // For as long as callers are taken.

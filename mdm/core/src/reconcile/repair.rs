@@ -241,7 +241,7 @@ impl View<'_> {
             |device| space.has_space(device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
         let may = |device: DeviceId| is_able(device) && !record.config.names(device);
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
-        let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.dead_after_ms;
+        let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.heard_within_ms();
         let mut choose = |may: &dyn Fn(DeviceId) -> bool| table.choose(&taken, mix(u64::from(pg.index)), may);
         // One that is slow or was stuck lately is better than none. But slowness alone moves no copy to another slow device.
         let is_better_than_none =
@@ -264,7 +264,7 @@ impl View<'_> {
 
     fn is_stuck(&self, record: &PgRecord, device: DeviceId) -> bool {
         stuck_at(self.state, self.observed, record, device, self.timing.rebuild_grace_ms)
-            .is_some_and(|at| self.now.ms_since(at) < self.timing.dead_after_ms)
+            .is_some_and(|at| self.now.ms_since(at) < self.timing.heard_within_ms())
     }
 }
 
