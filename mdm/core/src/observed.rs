@@ -4,6 +4,7 @@
 //! Every member feeds it with the heartbeats that it gets, so that a new leader starts from its own record. Bounded: one
 //! entry for each server, device and unavailable group of the state; [`Observed::observe`] drops the others.
 
+mod backlog;
 mod flapping;
 mod links;
 
@@ -12,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::control::{DeviceReport, Heartbeat};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
-use mdm_api::model::{Mapping, Sds};
+use mdm_api::model::{Device, Mapping, Sds};
+use mdm_api::timing::Timing;
 
+use self::backlog::BacklogLows;
 pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
 use crate::blank_disks::BlankDisks;
@@ -55,6 +58,7 @@ pub struct HeartbeatRecord {
     counted_at: Nanos,
     /// The last heartbeat reports a device with a problem.
     has_problem: bool,
+    pub(crate) backlog_lows: BacklogLows,
 }
 
 /// What a server says again and again.
@@ -183,7 +187,8 @@ impl Observed {
         for (device, told) in of_devices.chain(heartbeat.layers.take().map(|told| (None, told))) {
             self.layers.note(heartbeat.sds, device, &told);
         }
-        self.note_complaints(now, &heartbeat, gap_ms);
+        // With a raised `dead_after_ms`, short complaints must not add up to a lasting one.
+        self.note_complaints(now, &heartbeat, gap_ms.min(Timing::DEFAULT.heard_within_ms()));
         let has_problem = heartbeat.devices.iter().any(|report| report.problem.is_some());
         let Some(last) = self.heartbeats.get_mut(&heartbeat.sds) else {
             self.growth.count(now, &heartbeat.devices);
@@ -194,6 +199,7 @@ impl Observed {
                 clock_apart_s: None,
                 counted_at: now,
                 has_problem,
+                backlog_lows: BacklogLows::new(now, heartbeat.backlog.layers()),
                 heartbeat,
             };
             self.heartbeats.insert(fresh.heartbeat.sds, fresh);
@@ -213,6 +219,7 @@ impl Observed {
             self.growth.count(now, &heartbeat.devices);
         }
         last.has_problem = has_problem;
+        last.backlog_lows.note(now, heartbeat.backlog.layers());
         self.paces.count(now, &last.heartbeat.resync, &heartbeat.resync);
         last.at = now;
         last.reset_at = None;
@@ -404,6 +411,14 @@ impl Observed {
         self.heartbeats.iter()
     }
 
+    /// Those of the connected servers.
+    pub(crate) fn connected_records<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = (&'a Sds, &'a HeartbeatRecord)> {
+        state.sds().values().filter(|sds| sds.connected).filter_map(|sds| Some((sds, self.heartbeats.get(&sds.id)?)))
+    }
+
     /// The last heartbeat of this very process.
     pub fn heartbeat_of(&self, sds: SdsId, incarnation: ProcessIncarnation) -> Option<&Heartbeat> {
         self.heartbeats
@@ -419,9 +434,14 @@ impl Observed {
 
     /// True while its server is reading the device in, for at most [`OPENING_MS_MAX`]. Its copies are then not rebuilt elsewhere.
     pub(crate) fn is_opening(&self, state: &State, device: DeviceId, now: Nanos) -> bool {
-        let last = state.devices().get(&device).and_then(|record| self.heartbeats.get(&record.sds));
-        last.is_some_and(|last| now.ms_since(last.at) < OPENING_SAID_MS && last.heartbeat.opening.contains(&device))
-            && self.lost_ms(device, now) < OPENING_MS_MAX
+        let is_advancing = state.devices().get(&device).is_some_and(|record| self.opening_advances(record, now));
+        is_advancing && self.lost_ms(device, now) < OPENING_MS_MAX
+    }
+
+    /// True while its server makes progress in reading the device in, however long that takes.
+    pub(crate) fn opening_advances(&self, device: &Device, now: Nanos) -> bool {
+        let last = self.heartbeats.get(&device.sds);
+        last.is_some_and(|last| now.ms_since(last.at) < OPENING_SAID_MS && last.heartbeat.opening.contains(&device.id))
     }
 
     /// How long the group has had no primary, in milliseconds; 0 if it has.
@@ -474,7 +494,7 @@ impl Observed {
         (through >= record.appointed_at).then_some(through)
     }
 
-    /// Seconds until so many chunks of the pool are copied, at the pace of the last while.
+    /// Seconds until so many chunk layers of the pool are copied, at the pace of the last while.
     pub fn seconds_for(&self, pool: StoragePoolId, chunks: u64, now: Nanos) -> Option<u64> {
         self.paces.of(pool)?.seconds_for(chunks, now)
     }

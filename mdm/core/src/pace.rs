@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::placement::CHUNK_BYTES;
 
 /// What happened this long ago counts half of what happens now.
 const HALF_LIFE_MS: u64 = 15_000;
@@ -19,6 +20,28 @@ const PAUSE_MS: u64 = 20_000;
 const PROGRESS_MS: u64 = 8000;
 /// Chunks are counted in this fraction.
 const ONE: u64 = 1 << 20;
+/// The smallest layer takes one allocation unit.
+const LAYER_BYTES_MIN: u64 = 64 << 10;
+/// More layers of a group are not copied between two heartbeats.
+const LAST_LAYERS_MAX: u64 = 4096;
+
+/// The space of an average layer among those that are being copied. `whole`: the reports of groups that are copied in
+/// full. They tell it best, because scattered blocks take more space than is sent for them.
+pub(crate) fn layer_bytes<'a>(
+    all: impl Iterator<Item = &'a ResyncReport>,
+    whole: impl Iterator<Item = &'a ResyncReport>,
+    group_bytes: u64,
+) -> u64 {
+    let sent = mean_bytes(all.map(|report| (report.bytes_done, report.chunks_done)));
+    let stored = mean_bytes(whole.map(|report| (group_bytes, report.chunks_total)));
+    sent.max(stored).unwrap_or(CHUNK_BYTES).clamp(LAYER_BYTES_MIN, CHUNK_BYTES)
+}
+
+fn mean_bytes(bytes_and_layers: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
+    let add = |sum: (u64, u64), (bytes, layers)| (sum.0.saturating_add(bytes), sum.1.saturating_add(layers));
+    let (bytes, layers) = bytes_and_layers.fold((0, 0), add);
+    bytes.checked_div(layers)
+}
 
 /// Chunks that were copied, over the time that it took; both fade.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +98,9 @@ impl Paces {
         }
         // A group that has gone from the reports has, as a rule, got the rest.
         for report in known.values().filter(|report| next.iter().all(|other| other.pg != report.pg)) {
-            *copied.entry(report.pg.pool).or_insert(0) += report.chunks_total.saturating_sub(report.chunks_done);
+            let rest = report.chunks_total.saturating_sub(report.chunks_done);
+            let was_interrupted = rest > LAST_LAYERS_MAX;
+            *copied.entry(report.pg.pool).or_insert(0) += if was_interrupted { 0 } else { rest };
         }
         for (pool, chunks) in copied {
             self.0.entry(pool).or_insert_with(|| Pace::new(now)).count(now, chunks);
@@ -121,5 +146,23 @@ mod tests {
         assert!(estimates.len() > 500, "nothing is foretold from a moment");
         assert!(estimates.iter().all(|seconds| (70..140).contains(seconds)), "{estimates:?}");
         assert_eq!(paces.of(POOL).and_then(|pace| pace.seconds_for(1000, now.plus_ms(PAUSE_MS))), None);
+    }
+
+    #[test]
+    fn a_large_group_whose_copying_is_interrupted_does_not_count_as_copied() {
+        let mut paces = Paces::default();
+        let begun = [ResyncReport { chunks_total: 120_000, ..report(0, 100) }];
+        let now = Nanos(0).plus_ms(5000);
+        paces.count(Nanos(0), &[], &begun);
+        paces.count(now, &begun, &[]);
+        assert!(paces.of(POOL).unwrap().seconds_for(120_000, now).unwrap() > 3600);
+    }
+
+    #[test]
+    fn a_layer_counts_as_the_space_that_it_takes_and_at_least_as_64_kib() {
+        let small = [ResyncReport { bytes_done: 5 * 8192, ..report(0, 5) }];
+        assert_eq!(layer_bytes(small.iter(), [].iter(), 5 << 20), 64 << 10);
+        assert_eq!(layer_bytes(small.iter(), small.iter(), 5 << 20), 512 << 10);
+        assert_eq!(layer_bytes([report(0, 0)].iter(), [].iter(), 5 << 20), CHUNK_BYTES);
     }
 }

@@ -213,6 +213,8 @@ fn hardware(view: &LeaderView<'_>, row: &Row<'_>) -> Option<Box<Hardware>> {
     found.times = (times.operations() > IDLE_OPERATIONS_MAX).then_some(times);
     found.health = row.health().copied();
     found.discard_problem = row.report.and_then(|report| report.discard_problem.clone());
+    found.chunk_table_percent = row.report.map(|report| report.places_percent).filter(|percent| *percent > 0);
+    found.is_opening = view.observed.opening_advances(row.device, view.now);
     let growth = row.report.and_then(|report| report.can_grow);
     found.can_grow_by_bytes =
         growth.map(|to| to.size_bytes.saturating_sub(row.device.size_bytes)).filter(|bytes| *bytes > 0);
@@ -258,7 +260,7 @@ fn pool_view(
     let devices = || {
         survey.in_pool(pool.id).filter(|row| matches!(row.device.state, DeviceState::Normal | DeviceState::Removing))
     };
-    let Missing { to_make, awaited, servers } = missing(state, view.observed, survey, pool, unsettled);
+    let Missing { to_make, awaited, servers, layer_bytes } = missing(state, view.observed, survey, pool, unsettled);
     // A device that cannot be used has no room for anybody.
     let is_usable = |row: &&Row<'_>| row.report.is_none_or(|report| report.problem.is_none());
     let capacity_bytes: u64 = devices().filter(is_usable).map(|row| row.device.size_bytes).sum();
@@ -274,7 +276,7 @@ fn pool_view(
         healthy_pgs: count(counts.healthy),
         degraded_pgs: count(counts.degraded),
         unavailable_pgs: count(counts.unavailable),
-        rebuild_chunks_left: to_make + awaited,
+        rebuild_chunks_left: (to_make + awaited).saturating_mul(layer_bytes).div_ceil(CHUNK_BYTES),
         rebuild_remaining_s: is_copying.then(|| view.observed.seconds_for(pool.id, to_make, view.now)).flatten(),
         // Copies that are being made fill devices, too, but not for long.
         full_in_s: (to_make == 0)
@@ -292,7 +294,7 @@ fn pool_view(
     }
 }
 
-/// Chunk copies that a pool lacks.
+/// Copies of chunk layers that a pool lacks.
 #[derive(Default)]
 struct Missing {
     /// Those that are made, or will be.
@@ -301,10 +303,12 @@ struct Missing {
     awaited: u64,
     /// These servers.
     servers: BTreeSet<SdsId>,
+    /// What an average layer counts as.
+    layer_bytes: u64,
 }
 
-/// Chunk copies that groups lack: as their primaries count them where they are catching somebody up, else as many as an average
-/// group has.
+/// Layers that groups lack: as their primaries count them where they are catching somebody up, else as many as an
+/// average group has.
 fn missing(
     state: &State,
     observed: &Observed,
@@ -321,7 +325,12 @@ fn missing(
             }
         }
     }
-    // Of whole groups: their chunks are counted at the end.
+    let pool_bytes = data_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool));
+    let pg_count = u64::from(pool.pg_count.max(1));
+    let replaced = unsettled.iter().filter(|record| record.replacing.is_some());
+    let whole = replaced.filter_map(|record| resyncs.get(&record.config.pg).copied());
+    let layer_bytes = crate::pace::layer_bytes(resyncs.values().copied(), whole, pool_bytes / pg_count);
+    // Of whole groups: their layers are counted at the end.
     let (mut to_make, mut awaited) = (0, 0);
     let (mut found, mut is_balancing) = (Missing::default(), false);
     for record in unsettled {
@@ -353,8 +362,8 @@ fn missing(
         let too_few = |device: &DeviceId| u64::try_from(table.deficit(*device)).unwrap_or(0) / ONE;
         to_make += table.slots.keys().map(too_few).sum::<u64>();
     }
-    let chunks = data_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool)) / CHUNK_BYTES;
-    let of_groups = |groups: u64| groups.saturating_mul(chunks).div_ceil(u64::from(pool.pg_count.max(1)));
+    found.layer_bytes = layer_bytes;
+    let of_groups = |groups: u64| groups.saturating_mul(pool_bytes / layer_bytes).div_ceil(pg_count);
     found.to_make += of_groups(to_make);
     found.awaited += of_groups(awaited);
     found

@@ -6,7 +6,7 @@ use mdm_api::error::CommandError;
 use mdm_api::ids::DeviceId;
 use mdm_api::latency::{Breakdown, ClientTimes, Explanation, Part, ReadWrite, ServerTimes};
 use mdm_api::model::Volume;
-use mdm_api::text::milliseconds;
+use mdm_api::text::{milliseconds, size};
 
 use crate::alerts::remedies::device_title;
 use crate::latencies::KEPT_MS;
@@ -14,6 +14,8 @@ use crate::{Observed, State, places};
 
 /// A disk is named if its operations take this many times as long as those of the volume's other disks.
 const OUTLIER_FACTOR: u64 = 3;
+/// A checksum cache is named if this share of the reads misses it.
+const CACHE_MISS_PERCENT: u64 = 20;
 
 /// The answer to `volume why-slow`.
 pub fn explain(
@@ -58,7 +60,29 @@ fn explain_finished(state: &State, observed: &Observed, volume: &Volume, now: Na
     let percent = 100 * total_us(&slowest) / Part::ALL.iter().map(total_us).sum::<u128>();
     let place = ["in the client", "on the network", "waiting for copies", "on the disks"][slowest as usize];
     found.message = format!("Requests to volume {} spend {percent} % of their time {place}. {cause}.", volume.name);
+    if found.latency.reads.is_some() {
+        found.message.extend(small_cache(state, observed, volume));
+    }
     found
+}
+
+/// Sentences about the server of the volume's pool that would gain most from a larger checksum cache.
+fn small_cache(state: &State, observed: &Observed, volume: &Volume) -> Option<String> {
+    let reports = observed.connected_records(state).map(|(sds, last)| (sds, last.heartbeat.memory));
+    let short = reports.filter(|(sds, memory)| {
+        let misses_often = memory.cache_miss_percent >= CACHE_MISS_PERCENT;
+        let is_small = memory.cache_bytes < memory.cache_wanted_bytes;
+        misses_often && is_small && state.devices.of(sds.id).any(|device| device.pool == volume.pool)
+    });
+    let (sds, memory) = short.max_by_key(|(_, memory)| memory.cache_miss_percent)?;
+    Some(format!(
+        " On SDS {}, {} % of the reads also fetch checksums from a disk. Its cache holds {} of {}: raise \
+         `memory_budget_mib` in its configuration.",
+        sds.name,
+        memory.cache_miss_percent,
+        size(memory.cache_bytes),
+        size(memory.cache_wanted_bytes)
+    ))
 }
 
 fn split(client: ClientTimes, server: ServerTimes) -> Option<Breakdown> {
@@ -214,5 +238,27 @@ mod tests {
     fn old_measurements_explain_nothing() {
         let found = Measured::new().write([0, 0, 100, 9000, 100], [100; 4]).after(KEPT_MS);
         assert!(found.slowest.is_none() && found.message.contains("scli status"), "{found:?}");
+    }
+
+    #[test]
+    fn the_checksum_cache_is_named_only_if_it_misses_often_and_is_too_small() {
+        for (miss_percent, wanted_bytes, is_named) in [(60, 4 * GIB, true), (5, 4 * GIB, false), (60, GIB, false)] {
+            let mut measured = Measured::new();
+            let state = &measured.world.state;
+            let reads = ClientTimes { requests: 1, round_trip_us: 300, ..Default::default() };
+            let times = [(measured.volume, ReadWrite { reads, ..Default::default() })];
+            measured.observed.latencies.note_client(state, measured.sdc, &times, Nanos(0));
+            let reads = ServerTimes { requests: 1, disk_us: 200, copies_us: 0 };
+            let volumes = vec![(measured.volume, ReadWrite { reads, ..Default::default() })];
+            let mut heartbeat = measured.world.heartbeat(*state.sds().keys().next().unwrap());
+            heartbeat.latencies = Some(LatencyReport { volumes, disks: Vec::new() });
+            heartbeat.memory.cache_bytes = GIB;
+            heartbeat.memory.cache_wanted_bytes = wanted_bytes;
+            heartbeat.memory.cache_miss_percent = miss_percent;
+            measured.observed.heartbeat(Nanos(0), heartbeat, 1200);
+            let message = measured.after(0).message;
+            assert_eq!(message.contains("1 GiB of 4 GiB: raise `memory_budget_mib`"), is_named, "{message}");
+            assert_eq!(message.contains("checksums"), is_named, "{message}");
+        }
     }
 }

@@ -13,6 +13,7 @@ mod groups;
 mod health;
 mod jobs;
 mod layout;
+mod load;
 mod nvme;
 mod paths;
 pub(crate) mod remedies;
@@ -153,6 +154,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(later);
     let mut manual = paths::check(state, view);
     manual.extend(daemons::upkeep(state, view));
+    manual.extend(load::check(state, view));
     manual.extend(replication::check(state, view));
     manual.extend(jobs::check(state, view));
     manual.extend(delivery::check(state, view));
@@ -160,7 +162,8 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(layout::check(facts));
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));
-    let mut all: Vec<Problem> = all.into_iter().map(|problem| space::mention_growth(facts, problem)).collect();
+    let all = all.into_iter().map(|problem| space::spare_chunk_table(facts, problem));
+    let mut all: Vec<Problem> = all.map(|problem| space::mention_growth(facts, problem)).collect();
     // In a slow pool copies drop out again and again, so waiting for them heals nothing.
     all.sort_by_key(|problem| (problem.alert.severity != Severity::Critical, problem.alert.code != "pool_slow"));
     all

@@ -15,6 +15,8 @@ use crate::state::State;
 
 /// It runs no program of ours.
 const NVME_HOST: &str = "NVMe host";
+/// The last sentence of [`Remedy::AddSpace`].
+pub(super) const FREE_SPACE: &str = "Or free unused blocks (`fstrim`), or remove volumes";
 
 /// The best of several remedies. Daemons are started together.
 pub(crate) fn best(remedies: &BTreeSet<Remedy>) -> Vec<Remedy> {
@@ -160,8 +162,8 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             )
         }
         Remedy::AddSpace { pool, bytes } => format!(
-            "add devices with a total size of {} to storage pool {}, spread over its servers (`scli device add`). Or free unused \
-             blocks (`fstrim`), or remove volumes",
+            "add devices with a total size of {} to storage pool {}, spread over its servers (`scli device add`). \
+             {FREE_SPACE}",
             size(bytes),
             pool_name(pool)?
         ),

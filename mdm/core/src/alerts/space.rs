@@ -2,11 +2,13 @@
 
 use mdm_api::advice::Healing;
 use mdm_api::command::Severity;
+use mdm_api::ids::StoragePoolId;
 use mdm_api::model::Volume;
 use mdm_api::remedy::Remedy;
 use mdm_api::text::size;
 
 use super::Problem;
+use super::remedies::FREE_SPACE;
 use crate::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts};
 use crate::healing;
 use crate::state::FaultUnit;
@@ -17,6 +19,11 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 /// From here on it counts that more was promised than there is.
 const PROMISES_PERCENT: u64 = 50;
 const OVERPROMISED: &str = "pool_overpromised";
+/// The warning about a chunk table comes early, because the merges that free it can take days.
+const TABLE_FILLING_PERCENT: u64 = 60;
+/// Advised devices bring the chunk tables down to this level.
+const TABLE_ADVISED_PERCENT: u64 = 50;
+const FREE_TABLE: &str = "Or remove snapshots (`scli snapshot remove`) or volumes, which frees the chunk table";
 
 pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     // A pool that is nearly full, or that has lost copies already, needs no warning about the next failure.
@@ -24,7 +31,8 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     let is_covered =
         fullness.as_ref().is_some_and(|problem| problem.alert.code != OVERPROMISED) || !own.degraded.groups.is_empty();
     let healing = if is_covered { None } else { healing(facts, own) };
-    let problems = fullness.into_iter().chain(healing).chain(overcommitment(facts, own));
+    let problems =
+        fullness.into_iter().chain(healing).chain(overcommitment(facts, own)).chain(filling_table(facts, own));
     problems.map(|problem| mention_reservations(own, problem)).collect()
 }
 
@@ -61,19 +69,12 @@ fn healing(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
 
 fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let (state, pool) = (facts.state, own.pool);
+    let places = table_percent(facts, pool.id);
+    let space =
+        if places >= FILLING_PERCENT { own.more_space().max(more_table(own, places)) } else { own.more_space() };
     let problem = |severity, code, message| {
-        Problem::new(
-            state,
-            severity,
-            code,
-            format!("storage pool {}", pool.name),
-            message,
-            own.relief(facts, own.more_space()),
-        )
+        Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, own.relief(facts, space))
     };
-    // Full of many small layers rather than of data. The last report of a disconnected server is outdated.
-    let reports = facts.survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report);
-    let places = reports.map(|report| report.places_percent).max().unwrap_or_default();
     let full = own.full_devices.len();
     let writes =
         if own.capacity.thick_bytes > 0 && own.overcommitted.is_empty() { "writes to thin volumes" } else { "writes" };
@@ -87,10 +88,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     }
     if places >= FILLING_PERCENT {
         let severity = if places >= NEARLY_FULL_PERCENT { Severity::Critical } else { Severity::Warning };
-        let message = format!("A device has used {places} % of its chunk table: at 100 % writes hang");
-        return Some(
-            problem(severity, "pool_nearly_full", message).note("`scli snapshot remove` frees most of the table"),
-        );
+        return Some(problem(severity, "pool_nearly_full", table_message(places)));
     }
     let percent = own.room.used_percent();
     if percent < PROMISES_PERCENT || !own.has_thin_volumes {
@@ -134,4 +132,41 @@ pub(super) fn mention_growth(facts: &Facts<'_>, problem: Problem) -> Problem {
     } else {
         problem
     }
+}
+
+/// The use of the pool's fullest chunk table. The last report of a disconnected server is outdated.
+fn table_percent(facts: &Facts<'_>, pool: StoragePoolId) -> u64 {
+    let reports = facts.survey.in_pool(pool).filter(|row| row.is_fit).filter_map(|row| row.report);
+    reports.map(|report| report.places_percent).max().unwrap_or_default()
+}
+
+fn table_message(percent: u64) -> String {
+    format!("A device has used {percent} % of its chunk table: when that is full, writes hang")
+}
+
+/// The size of a chunk table follows the size of its device.
+fn more_table(own: &PoolFacts<'_>, percent: u64) -> Remedy {
+    own.space_for(own.room.capacity_bytes / TABLE_ADVISED_PERCENT * percent.min(100))
+}
+
+/// The early warning. [`fullness`] takes over from it.
+fn filling_table(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let percent = table_percent(facts, own.pool.id);
+    (TABLE_FILLING_PERCENT..FILLING_PERCENT).contains(&percent).then(|| {
+        let object = format!("storage pool {}", own.pool.name);
+        let remedies = own.relief(facts, more_table(own, percent));
+        Problem::new(facts.state, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies)
+    })
+}
+
+/// A trim under a snapshot takes entries of the chunk table, so no alert advises it while these are short.
+pub(super) fn spare_chunk_table(facts: &Facts<'_>, mut problem: Problem) -> Problem {
+    let lacks_entries = |remedy: &Remedy| match remedy {
+        Remedy::AddSpace { pool, .. } => table_percent(facts, *pool) >= TABLE_FILLING_PERCENT,
+        _ => false,
+    };
+    if problem.remedies.iter().any(lacks_entries) {
+        problem.alert.remedy = problem.alert.remedy.replace(FREE_SPACE, FREE_TABLE);
+    }
+    problem
 }

@@ -1,5 +1,7 @@
 //! Promises about what people are told.
 
+mod size;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::audit::By;

@@ -12,6 +12,7 @@ mod pools;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::{Assessment, Impact, Safety};
+use mdm_api::backlog::Backlog;
 use mdm_api::command::Alert;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::{DeviceId, SdcId, SdtId, VolumeId};
@@ -183,6 +184,8 @@ impl<'a> Facts<'a> {
         }
         assessment.is_single_host = self.hosts.is_single;
         assessment.remedies = remedies;
+        let backlogs = self.view.observed.connected_records(self.state).map(|(_, last)| last.heartbeat.backlog);
+        assessment.backlog = backlogs.fold(Backlog::default(), Backlog::plus);
         let all_alerts = problems.into_iter().map(|problem| problem.alert).collect();
         Report { all_alerts, summary: Summary { alerts, assessment } }
     }

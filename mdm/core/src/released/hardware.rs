@@ -25,6 +25,7 @@ pub(super) fn messages() -> Vec<(&'static str, ControlMessage)> {
     let mut checked = heartbeat();
     checked.devices[0].health = Some(Box::new(health()));
     vec![
+        ("Heartbeat.load", ControlMessage::Heartbeat(Box::new(loaded()))),
         ("Heartbeat.health", ControlMessage::Heartbeat(Box::new(checked))),
         ("Request.Io.times", request(Request::Io(IoReport { times, ..IoReport::default() }))),
         ("Heartbeat.latencies", ControlMessage::Heartbeat(Box::new(Heartbeat { latencies, ..heartbeat() }))),
@@ -40,4 +41,16 @@ fn health() -> DiskHealth {
     (health.wear_percent, health.temperature_c, health.is_hot) = (Some(91), Some(71), true);
     (health.defects, health.new_defects, health.hours) = (Some(12), Some(11), Some(9000));
     health
+}
+
+fn loaded() -> Heartbeat {
+    let mut loaded = heartbeat();
+    loaded.backlog.merge_layers = 1;
+    loaded.backlog.removal_layers = 2;
+    loaded.memory.needed_bytes = 3;
+    loaded.memory.limit_bytes = 4;
+    loaded.memory.cache_bytes = 5;
+    loaded.memory.cache_wanted_bytes = 6;
+    loaded.memory.cache_miss_percent = 7;
+    loaded
 }
