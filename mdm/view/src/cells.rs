@@ -13,6 +13,7 @@ pub fn heading(key: &str) -> String {
         "placement_groups_dark" => "placement_groups_unavailable",
         "taken_of" => "source",
         "done_percent" => "done",
+        "chunk_table_percent" => "chunk_table",
         other => other,
     };
     key.trim_end_matches("_bytes_per_s")
@@ -34,7 +35,7 @@ pub fn cell(key: &str, value: &Value) -> String {
             format!("{}/s", size(number.as_u64().unwrap_or_default()))
         }
         Value::Number(number) if key == "peer_clock_ahead_s" => format!("{number} s"),
-        Value::Number(number) if key == "done_percent" => format!("{number} %"),
+        Value::Number(number) if matches!(key, "done_percent" | "chunk_table_percent") => format!("{number} %"),
         Value::Number(number) if key.ends_with("_us") => milliseconds(number.as_u64().unwrap_or_default()),
         Value::Number(number)
             if matches!(key, "rebuild_remaining_s" | "full_in_s" | "age_s" | "rpo_s" | "period_s") =>
@@ -95,7 +96,7 @@ fn is_occasional(key: &str) -> bool {
             .contains(&key)
         || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "can_grow_by_bytes", "notes"]
             .contains(&key)
-        || ["policies", "temporary_for_job", "project", "replication", "kind"].contains(&key)
+        || ["policies", "temporary_for_job", "project", "replication", "kind", "chunk_table_percent"].contains(&key)
 }
 
 fn is_nothing(value: &Value) -> bool {

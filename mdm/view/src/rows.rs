@@ -361,6 +361,7 @@ fn devices(view: &SystemView) -> Vec<Row> {
             ("defects", json!(health.defects)),
             ("power_on_hours", json!(health.hours)),
             ("can_grow_by_bytes", json!(d.hardware.as_ref().and_then(|hardware| hardware.can_grow_by_bytes))),
+            ("chunk_table_percent", json!(d.hardware.as_ref().and_then(|hardware| hardware.chunk_table_percent))),
             ("notes", json!(device_notes(d))),
         ]);
         row.0.extend(disk_rates(view, |other| other.id == device.id));

@@ -52,6 +52,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Status {
             ("Failures", failures(view, &facts)),
             ("Managers", managers(view)),
             ("Rebuild", rebuild(view)),
+            ("Backlog", backlog(&facts)),
             ("Jobs", jobs(view)),
             ("Replicas", crate::replication::status(view)),
             ("Problem", problem),
@@ -240,6 +241,16 @@ fn rebuild(view: &SystemView) -> String {
     let named = view.storage_pools.iter().filter(|pool| pool.pool.rebuild_speed() != RebuildSpeed::Gentle);
     let named = named.map(|pool| format!(" Pool {}: {}.", pool.pool.name, rebuild_speed(&pool.pool)));
     copying(view) + &named.collect::<String>()
+}
+
+fn backlog(facts: &Assessment) -> String {
+    let work = match (facts.backlog.merge_layers, facts.backlog.removal_layers) {
+        (0, 0) => return String::new(),
+        (merges, 0) => format!("about {merges} to merge"),
+        (0, removals) => format!("{removals} to delete"),
+        (merges, removals) => format!("about {merges} to merge, {removals} to delete"),
+    };
+    format!("Chunk layers of removed snapshots or volumes still take space: {work}.")
 }
 
 fn copying(view: &SystemView) -> String {

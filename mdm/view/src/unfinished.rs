@@ -4,6 +4,7 @@ use mdm_api::command::{Alert, SystemView};
 use mdm_api::placement::CHUNK_BYTES;
 
 use crate::rows::{size, span};
+use crate::status::assessment;
 
 /// The codes of the alerts that say so.
 const CODES: [&str; 8] = [
@@ -31,6 +32,12 @@ pub fn unfinished(view: &SystemView) -> Option<String> {
             .map(|alert| format!("{}: {}", alert.object, alert.message))
     };
     missing_copies(view).or_else(alert).or_else(|| disconnected(view).next())
+}
+
+/// True while a device is being opened or missing copies are being made. Rebalancing does not count.
+pub fn is_progressing(view: &SystemView) -> bool {
+    let is_opening = view.devices.iter().filter_map(|one| one.hardware.as_ref()).any(|hardware| hardware.is_opening);
+    is_opening || assessment(view).pools.iter().any(|pool| pool.is_copying && pool.incomplete_groups > 0)
 }
 
 /// How many placement groups lack copies, if any do.

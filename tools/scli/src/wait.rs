@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use mdm_api::command::SystemView;
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::MdmId;
 use mdm_api::verbs::parse_span;
 use mdm_client::ClientError;
 use mdm_view::rows::span;
+use mdm_view::unfinished::is_progressing;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -64,7 +66,7 @@ pub async fn run(session: &Session, given: &ArgMatches, format: Format) -> anyho
         };
         let waited = begun.elapsed();
         if wait.is_over(waited, view.as_ref().filter(|_| problems.is_empty()).map(|view| view.cluster.answered_by)) {
-            return Ok(outcome(goal, waited.as_secs(), view.map_or(0, |view| view.alerts.len()), problems));
+            return Ok(outcome(goal, waited.as_secs(), view.as_ref(), problems));
         }
         if format != Format::Json
             && let Some(line) = wait.progress(waited, &problems)
@@ -117,7 +119,9 @@ impl Wait {
     }
 }
 
-fn outcome(goal: Goal, waited_s: u64, alerts: usize, problems: Vec<Problem>) -> Outcome {
+fn outcome(goal: Goal, waited_s: u64, view: Option<&SystemView>, problems: Vec<Problem>) -> Outcome {
+    let alerts = view.map_or(0, |view| view.alerts.len());
+    let progressing = view.is_some_and(is_progressing);
     let timed_out = !problems.is_empty();
     let heading = match goal {
         _ if timed_out => format!("Timed out after {}. These problems remain:", span(waited_s)),
@@ -125,7 +129,8 @@ fn outcome(goal: Goal, waited_s: u64, alerts: usize, problems: Vec<Problem>) -> 
         Goal::Healthy => "The system is healthy, except for muted alerts.".to_owned(),
         Goal::Redundant => "All copies are complete, and all managers and data servers are connected.".to_owned(),
     };
-    let object = json!({ "timed_out": timed_out, "waited_s": waited_s, "problems": problems });
+    let object =
+        json!({ "timed_out": timed_out, "waited_s": waited_s, "problems": problems, "progressing": progressing });
     let text = move |columns| {
         let one = |problem: &Problem| {
             let remedy = problem.remedy.as_ref().map(|remedy| wrapped_at("  To do: ", &printed(remedy), columns));

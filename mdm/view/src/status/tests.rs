@@ -186,3 +186,21 @@ fn the_whole_screen_is_right_in_twelve_states() {
     shows(&with([512, 0, 512], Severity::Critical, "groups_not_served"), Safety::Unavailable, &[thin, fragile, now]);
     shows(&with([1024, 0, 0], Severity::Critical, "pool_full"), Safety::Unavailable, &[fragile, now]);
 }
+
+#[test]
+fn a_backlog_has_a_line_only_while_there_is_one() {
+    let mut view = view([1024, 0, 0], [true; 3], vec![]);
+    assert!(!shown(&status(&view, &[])).contains("Backlog"));
+    let facts = view.assessment.insert(Assessment::default());
+    facts.backlog.merge_layers = 5000;
+    facts.backlog.removal_layers = 70;
+    assert!(shown(&status(&view, &[])).contains("still take space: about 5000 to merge, 70 to delete.\n"));
+}
+
+#[test]
+fn missing_copies_are_progress_only_while_they_are_being_made() {
+    let mut view = view([512, 512, 0], [true; 3], vec![alert(Severity::Warning, "groups_degraded", "")]);
+    assert!(crate::unfinished::is_progressing(&view));
+    view.storage_pools[0].rebuild_remaining_s = None;
+    assert!(!crate::unfinished::is_progressing(&view));
+}
