@@ -10,9 +10,10 @@ use serde_json::Value;
 use crate::look::{Facts, has_joined};
 use crate::plan::{Manager, Node};
 use crate::servers::Servers;
+use crate::settings::Settings;
 use crate::ssh::Ssh;
 
-/// How long a system may take to have all copies again after a server was restarted.
+/// How long a system that lacks copies or daemons may make no progress.
 const COMPLETE_TIMEOUT: Duration = Duration::from_secs(900);
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -103,6 +104,7 @@ pub struct Install<'a> {
     pub packages: &'a Packages,
     /// What a new system is called.
     pub name: &'a str,
+    pub settings: &'a Settings,
 }
 
 impl Install<'_> {
@@ -123,7 +125,7 @@ impl Install<'_> {
         self.run_silently(host, what, script)
     }
 
-    fn run_silently(&self, host: &Host, what: &str, script: &str) -> anyhow::Result<String> {
+    pub(crate) fn run_silently(&self, host: &Host, what: &str, script: &str) -> anyhow::Result<String> {
         self.ssh
             .run(&host.node, script)
             .with_context(|| format!("row {}, {}: {what}", host.node.row, host.node.address))
@@ -159,7 +161,8 @@ impl Install<'_> {
         self.join_others(&servers)?;
         self.add_devices(&servers)?;
         self.join_targets()?;
-        self.wait_complete()
+        self.wait_complete()?;
+        self.apply_settings(&servers)
     }
 
     /// Packages that a host lacks, or has in another version.
@@ -351,11 +354,15 @@ impl Install<'_> {
     }
 
     /// Until all servers are there, and all copies.
-    fn wait_complete(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + COMPLETE_TIMEOUT;
+    pub(crate) fn wait_complete(&self) -> anyhow::Result<()> {
+        let mut deadline = Instant::now() + COMPLETE_TIMEOUT;
         let (first, mut said) = (self.first()?, String::new());
         loop {
-            let answer = self.ssh.run(&first.node, WAIT).and_then(|text| Ok(serde_json::from_str(&text)?));
+            let answer: anyhow::Result<Value> =
+                self.ssh.run(&first.node, WAIT).and_then(|text| Ok(serde_json::from_str(&text)?));
+            if let Ok(shown) = &answer {
+                deadline = next_deadline(deadline, Instant::now(), shown);
+            }
             // A manager that has just been restarted takes a moment.
             let why = match answer.map(|answer| unfinished(&answer)) {
                 Ok(None) => return Ok(()),
@@ -375,6 +382,11 @@ impl Install<'_> {
 /// Prints a line of progress.
 pub(crate) fn say(host: &Host, what: &str) {
     eprintln!("{:<16} {what}", host.node.address);
+}
+
+/// Large devices can take hours to open and to catch up, so the time counts from the last progress.
+fn next_deadline(deadline: Instant, now: Instant, shown: &Value) -> Instant {
+    if shown["progressing"] == true { now + COMPLETE_TIMEOUT } else { deadline }
 }
 
 /// Says what is missing or under way, if something is. `shown`: the output of [`WAIT`].
@@ -446,5 +458,13 @@ mod tests {
         assert!(shown("mdms_connected", json!(2)).is_some());
         let away = json!([{"code": "pool_full"}, {"code": "sds_away", "message": "sds2 is away"}]);
         assert_eq!(shown("alerts", away).unwrap(), "sds2 is away");
+    }
+
+    #[test]
+    fn the_wait_counts_from_the_last_progress() {
+        let now = Instant::now();
+        assert_eq!(next_deadline(now, now, &json!({"progressing": true})), now + COMPLETE_TIMEOUT);
+        assert_eq!(next_deadline(now, now, &json!({"progressing": false})), now);
+        assert_eq!(next_deadline(now, now, &json!({"problems": []})), now, "an older scli does not tell");
     }
 }

@@ -7,6 +7,7 @@ mod install;
 mod look;
 mod plan;
 mod servers;
+mod settings;
 mod ssh;
 mod support;
 mod targets;
@@ -55,6 +56,8 @@ struct Arguments {
     /// Extra option for ssh, such as IdentityFile=KEY.
     #[arg(long = "ssh-option", value_name = "OPTION")]
     ssh_options: Vec<String>,
+    #[command(flatten)]
+    settings: settings::Settings,
 }
 
 fn main() -> ExitCode {
@@ -84,7 +87,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let given = [("--packages", arguments.packages.display().to_string()), ("--name", arguments.name.clone())];
         let given = given.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
         let options = arguments.ssh_options.iter().map(|option| format!("--ssh-option={option}"));
-        return browser::serve(address, given.chain(options).collect());
+        return browser::serve(address, given.chain(options).chain(arguments.settings.options()).collect());
     }
     let path = arguments.plan.as_deref().context("specify the CSV file with the table of hosts")?;
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -139,7 +142,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         wrong += problems.len();
         hosts.push(host);
     }
-    let install = Install { ssh: &ssh, hosts: &hosts, packages: &packages, name: &arguments.name };
+    let install =
+        Install { ssh: &ssh, hosts: &hosts, packages: &packages, name: &arguments.name, settings: &arguments.settings };
     if let Some(folder) = &arguments.logs {
         return install.collect_logs(folder);
     }

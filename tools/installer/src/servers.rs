@@ -34,7 +34,7 @@ impl DataServer {
         &self.name
     }
 
-    fn daemon(&self) -> Daemon {
+    pub(crate) fn daemon(&self) -> Daemon {
         match self.number {
             1 => Daemon::only("sds"),
             number => Daemon { program: "sds", files: format!("sds-{number}"), unit: format!("ashlar-sds@{number}") },
