@@ -31,6 +31,12 @@ faultSetLabel: ""
 # The port of the console and the REST API on the managers' nodes. 0 turns them off.
 consolePort: 6643
 
+# The time after which a silent data server counts as dead: 1200 to 10000. Raise it on busy virtual machines.
+deadAfterMs: 1200
+# The memory of each data server for its index and its checksum cache. 0: half of the pod's memory limit, or without
+# one a quarter of the node's memory.
+memoryBudgetMiB: 0
+
 drain:
   # For how long a drained node may stay away before its copies are rebuilt elsewhere.
   maintenance: 1h

@@ -59,6 +59,12 @@ containers:
       {{- if eq $role "manager" }}
       - { name: CONSOLE_PORT, value: {{ quote $.Values.consolePort }} }
       {{- end }}
+      {{- if and (ne $role "client") $.Values.deadAfterMs }}
+      - { name: DEAD_AFTER_MS, value: {{ int $.Values.deadAfterMs | quote }} }
+      {{- end }}
+      {{- if and (eq $kind "server") $.Values.memoryBudgetMiB }}
+      - { name: MEMORY_BUDGET_MIB, value: {{ int $.Values.memoryBudgetMiB | quote }} }
+      {{- end }}
     {{- if $.Values.monitoring.enabled }}
     ports:
       - { name: metrics, containerPort: {{ index . 2 }} }
