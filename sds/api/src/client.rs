@@ -120,6 +120,7 @@ impl ClientOperation {
     pub fn held_bytes(&self) -> usize {
         match self {
             Self::Zero { offset, length, .. } if is_whole_blocks(u64::from(*offset), u64::from(*length)) => 0,
+            Self::Status { .. } => crate::block::BLOCK_BYTES,
             _ => self.range().1 as usize,
         }
     }
