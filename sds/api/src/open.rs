@@ -36,7 +36,7 @@ use mdm_api::ticket::{Nonce, TICKET_BYTES};
 use crate::entry::{EntryDecodeError, get_u8, get_u16, get_u32, get_u64};
 
 /// The newest version of the data protocol.
-pub const OPEN_VERSION: u16 = 7;
+pub const OPEN_VERSION: u16 = 8;
 /// The oldest that is still spoken.
 pub const OPEN_VERSION_MIN: u16 = 1;
 /// The first that knows transports besides `crc`.
@@ -51,6 +51,8 @@ pub const LOCAL_READS_VERSION: u16 = 5;
 pub const BATCH_VERSION: u16 = 6;
 /// The first whose copies say that they were compressed, and whose grants have a share for thick volumes.
 pub const CAPACITY_VERSION: u16 = 7;
+/// From this version on, a server takes many small copies at once, and writes to a layer that was dropped before.
+pub const SMALL_LAYERS_VERSION: u16 = 8;
 /// Longest reason in words: a line for a log.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// Longest ticket that is looked at; today's are [`TICKET_BYTES`] long.

@@ -7,6 +7,7 @@ use mdm_api::ids::PgId;
 use crate::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use crate::blockmap::BlockMap;
 use crate::entry::Entry;
+use crate::listing::Query;
 
 /// Names a request; chosen by the caller, returned with the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -88,6 +89,7 @@ pub enum Request {
         layer: LayerKey,
     },
     /// All layers of a placement group with the version of their committed content. Answer: [`Answer::Chunks`].
+    /// Only for offline tools: it takes one long step.
     ListChunks {
         /// The group.
         pg: PgId,
@@ -158,6 +160,13 @@ pub enum Request {
     /// Apply everything that is committed and write a checkpoint, for an orderly stop. Done when the journal holds only
     /// what cannot be applied yet.
     Checkpoint,
+    /// One page of a list. Answer: [`Answer::Page`].
+    List {
+        /// The group.
+        pg: PgId,
+        /// What is listed.
+        query: Query,
+    },
 }
 
 /// The content of one layer of a chunk at one version, apart from older layers.

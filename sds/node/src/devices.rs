@@ -362,7 +362,7 @@ impl Node {
                 out.push(Action::notice(Severity::Error, format!("device {device}: {reason}")));
                 slot.refused = Some(reason);
             }
-            slot.stage = Stage::Absent { again: self.now.plus_ms(REOPEN_MS) };
+            self.slices.close(std::mem::replace(&mut slot.stage, Stage::Absent { again: self.now.plus_ms(REOPEN_MS) }));
         }
     }
 
@@ -396,7 +396,12 @@ impl Node {
     fn read_in(&mut self, device: DeviceId, size_bytes: u64, out: &mut Vec<Action>) {
         let incarnation = self.map.device(device).map(|record| record.incarnation);
         let system = Some(self.settings.system);
-        let options = Options { scrub_period_ms: self.settings.scrub_period_ms, ..Options::default() };
+        let options = Options {
+            scrub_period_ms: self.settings.scrub_period_ms,
+            slice_layers: self.slices.limits.slice_layers,
+            dirty_pages_max: self.slices.limits.dirty_pages_max,
+            ..Options::default()
+        };
         let parameters = OpenParameters { size_bytes, system, device: Some(device), incarnation, options };
         let mut opener = Opener::new(parameters);
         let mut requests = Vec::new();
@@ -488,16 +493,12 @@ impl Node {
         let Some(slot) = self.devices.get_mut(&device) else { return };
         let Stage::Opening { opener } = &mut slot.stage else { return };
         let mut requests = Vec::new();
-        let result = opener.step(done, &mut requests);
+        let result = opener.handle(done, &mut requests);
         slot.outbox.extend(requests);
         self.touched.insert(device);
         match result {
             None => {}
-            Some(Err(error)) => {
-                out.push(Action::CloseDevice { device });
-                self.not_opened(device, error.to_string(), out);
-                self.register_when_ready(out);
-            }
+            Some(Err(error)) => self.end_opening(device, error.to_string(), out),
             Some(Ok(Opened { store, recovered })) => {
                 let incarnation = store.super_block().incarnation;
                 slot.queue.data_offset = Some(store.super_block().geometry.data_offset);
@@ -510,6 +511,31 @@ impl Node {
                 self.loaded(device, out);
             }
         }
+    }
+
+    pub(crate) fn run_opening_slice(&mut self, device: DeviceId, out: &mut Vec<Action>) {
+        self.share_memory();
+        let Some(slot) = self.devices.get_mut(&device) else { return };
+        let Stage::Opening { opener } = &mut slot.stage else { return };
+        slot.progress_at = Some(self.now);
+        self.touched.insert(device);
+        if let Err(error) = opener.run_slice(&mut slot.outbox) {
+            self.end_opening(device, error.to_string(), out);
+        } else if let Some(reason) = self.lack_of_memory() {
+            self.end_opening(device, reason, out);
+            // Another try would read all of it again, with the same result.
+            if let Some(Stage::Absent { again }) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
+                *again = Nanos::NEVER;
+            }
+        }
+    }
+
+    /// The opening has failed.
+    fn end_opening(&mut self, device: DeviceId, reason: String, out: &mut Vec<Action>) {
+        self.devices.entry(device).and_modify(|slot| slot.outbox.clear());
+        out.push(Action::CloseDevice { device });
+        self.not_opened(device, reason, out);
+        self.register_when_ready(out);
     }
 
     /// An entry was read back while loading.
@@ -568,11 +594,7 @@ impl Node {
         match &mut slot.stage {
             Stage::Open(open) => open.store.device_gone(cause, &mut self.outcomes),
             Stage::Loading { store, .. } => store.device_gone(cause, &mut self.outcomes),
-            Stage::Formatting { .. } | Stage::Opening { .. } => {
-                out.push(Action::CloseDevice { device });
-                self.not_opened(device, cause.to_string(), out);
-                self.register_when_ready(out);
-            }
+            Stage::Formatting { .. } | Stage::Opening { .. } => self.end_opening(device, cause.to_string(), out),
             Stage::Requested | Stage::Absent { .. } | Stage::Stopped { .. } => {}
         }
         self.queue_outcomes(device);
@@ -592,7 +614,7 @@ impl Node {
         slot.last_open_count = slot.last_open_count.max(slot.open().map_or(0, |open| open.facts.open_count));
         slot.outbox.clear();
         slot.queue = DiskQueue::default();
-        slot.stage = Stage::Stopped { reason };
+        self.slices.close(std::mem::replace(&mut slot.stage, Stage::Stopped { reason }));
         out.push(Action::CloseDevice { device });
     }
 
@@ -605,6 +627,7 @@ impl Node {
             let text = format!("device {device} at {}: no longer part of the system", slot.path);
             out.push(Action::notice(Severity::Information, text));
             out.push(Action::CloseDevice { device });
+            self.slices.close(slot.stage);
         }
         self.save_device_list(out);
     }

@@ -1,4 +1,4 @@
-//! Space used by each layer: counted on each device in batches of slots, and reported for the whole server in batches of layers.
+//! Space used by each layer: summed over the groups of each device in batches, and reported for the whole server in batches of layers.
 //!
 //! Managers add up the reports and divide by the pool's number of copies. So only in-sync copies count, and each counts for more while
 //! others of its group are missing.
@@ -14,8 +14,8 @@ use mdm_api::placement::pg_index;
 use crate::devices::Device;
 use crate::node::Node;
 
-/// Slots that are looked at with each heartbeat: well below a millisecond's worth.
-const SLOTS_AT_ONCE: u32 = 4096;
+/// Families of groups that are added with each heartbeat: about a millisecond's worth.
+const FAMILIES_AT_ONCE: usize = 16_384;
 /// Layers reported in one batch.
 const LAYERS_AT_ONCE: usize = 512;
 /// How long one batch is repeated: for several heartbeats, as one may be lost.
@@ -30,8 +30,8 @@ type Bytes = BTreeMap<Layer, u64>;
 /// The count of one device.
 #[derive(Default)]
 pub(crate) struct LayerCount {
-    /// The next slot, and what those before it have.
-    counting: Option<(u32, Bytes)>,
+    /// The next family, and what those before it have.
+    counting: Option<((PgId, Layer), Bytes)>,
     /// When that was begun, what the device had written then, and under which map.
     begun: Option<(Nanos, (u64, Revision))>,
     /// `None` until the first count has ended.
@@ -100,9 +100,7 @@ impl Node {
                 let pg = PgId { pool: pool.id, index: pg_index(vtree, chunk, pool.pg_count) };
                 self.map.pg(pg).is_some_and(|config| config.primary == Some(*id))
             };
-            let store = &device.open()?.store;
-            let batches = (0..).step_by(SLOTS_AT_ONCE as usize);
-            let layers = batches.map_while(|slot| store.layer_bytes(slot..slot + SLOTS_AT_ONCE)).flatten();
+            let layers = device.open()?.store.inner().layer_bytes();
             let led = layers.filter(|(layer, _)| layer.chunk.vtree == vtree && is_led(layer.chunk.index));
             Some(led.map(|(_, bytes)| bytes).sum::<u64>())
         };
@@ -119,26 +117,25 @@ impl Device {
         let count = &mut self.layer_count;
         let is_due = |(at, then): (Nanos, (u64, Revision))| now.ms_since(at) >= AGAIN_MS && then != written;
         if count.counting.is_none() && count.begun.is_none_or(is_due) {
-            (count.counting, count.begun) = (Some((0, Bytes::new())), Some((now, written)));
+            (count.counting, count.begun) = (Some(Default::default()), Some((now, written)));
         }
-        let Some((slot, mut bytes)) = count.counting.take() else { return false };
-        let Some(layers) = self.open().and_then(|open| open.store.layer_bytes(slot..slot + SLOTS_AT_ONCE)) else {
-            let is_new = self.layer_count.counted.as_ref() != Some(&bytes);
-            self.layer_count.counted = Some(bytes);
-            return is_new;
-        };
+        let Some((from, mut bytes)) = count.counting.take() else { return false };
+        let mut families = self.store().into_iter().flat_map(|store| store.family_bytes(from));
         let pool = map.device(id).and_then(|device| map.storage_pool(device.pool));
-        let weighted = layers.filter(|(_, more)| *more > 0).filter_map(|(layer, more)| {
-            let pool = pool?;
-            let index = pg_index(layer.chunk.vtree, layer.chunk.index, pool.pg_count);
-            let isr = &map.pg(PgId { pool: pool.id, index })?.isr;
-            isr.contains(&id).then(|| (layer, more * u64::from(pool.copies) / isr.len() as u64))
-        });
-        for (layer, more) in weighted {
-            *bytes.entry((layer.chunk.vtree, layer.snap_seq)).or_default() += more;
+        for (pg, layer, more) in families.by_ref().take(FAMILIES_AT_ONCE).filter(|(.., more)| *more > 0) {
+            if let Some((pool, config)) = pool.zip(map.pg(pg)).filter(|(_, config)| config.isr.contains(&id)) {
+                *bytes.entry(layer).or_default() += more * u64::from(pool.copies) / config.isr.len() as u64;
+            }
         }
-        self.layer_count.counting = Some((slot + SLOTS_AT_ONCE, bytes));
-        false
+        let next = families.next();
+        drop(families);
+        if let Some((pg, layer, _)) = next {
+            self.layer_count.counting = Some(((pg, layer), bytes));
+            return false;
+        }
+        let is_new = self.layer_count.counted.as_ref() != Some(&bytes);
+        self.layer_count.counted = Some(bytes);
+        is_new
     }
 }
 

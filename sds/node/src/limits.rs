@@ -42,7 +42,7 @@ pub const LOADS_IN_FLIGHT: usize = 32;
 pub const LOAD_TRIES: u32 = 5;
 /// Memory for committed entries that are kept for replicas that come back soon, over all groups.
 pub const RETAINED_BYTES: usize = 64 << 20;
-/// Chunk copies under way for each open device of a pool while no client is served (ScaleIO's default is one or two).
+/// Batches of copies under way for each open device of a pool while no client is served (ScaleIO's default is one or two).
 pub const RESYNC_SLOTS_IDLE: u32 = 2;
 /// Time for copies that is saved up at most.
 pub const RESYNC_BURST_MS: u64 = 20;
@@ -58,6 +58,13 @@ pub const SHARE_AUS_MIN: u64 = mdm_api::space::SHARE_UNITS_MIN;
 pub const TIDY_AGAIN_MS: u64 = 60_000;
 /// How often layers are looked at where nothing is known to be left: writes begin new ones.
 pub const TIDY_EVERY_MS: u64 = 600_000;
+/// How often groups are searched for layers that trims have emptied.
+pub const EMPTY_LAYERS_AGAIN_MS: u64 = 5000;
+/// From the start of one slice of work to the next: at once, and while clients leave no time unused.
+pub const SLICE_EVERY_NS: u64 = 100_000;
+pub const SLICE_EVERY_BUSY_NS: u64 = 4_000_000;
+/// Layers that one step visits at most (I45), unless single chunks have hundreds of them.
+pub const STEP_LAYERS_MAX: u64 = 8192;
 /// How long there must be no room for whole writes before a device counts as full, and room before it does no longer.
 pub const FULL_AFTER_MS: u64 = 2000;
 /// The least share of journal bytes while there is room: one whole chunk and its headers.

@@ -10,8 +10,9 @@ use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, KeyId, PgId, ProcessIncarnation, SdsId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::DomainKey;
+use mdm_api::timing::Timing;
 use sds_api::peer::PeerFrame;
-use sds_replica::{Context, Credits, FastWrites, Leases, RetainedBudget};
+use sds_replica::{Background, Context, Credits, FastWrites, Leases, RetainedBudget};
 
 use crate::action::Action;
 use crate::capacity::ThickVolumes;
@@ -26,11 +27,13 @@ use crate::groups::Groups;
 use crate::latencies::Latencies;
 use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
+use crate::memory::Memory;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::read_grants::ReadGrants;
 use crate::report::Counters;
 use crate::shares::Shares;
+use crate::slices::Slices;
 use crate::stores::Outcome;
 use crate::throttle::Throttles;
 use crate::trees::SharedLayers;
@@ -94,6 +97,8 @@ pub struct Node {
     /// When something last happened that upkeep may follow from.
     last_event: Nanos,
     pub(crate) throttles: Throttles,
+    pub(crate) slices: Slices,
+    pub(crate) memory: Memory,
     pub(crate) shares: Shares,
     pub(crate) thick: ThickVolumes,
     /// What the map last said of rehearsed failures.
@@ -140,6 +145,8 @@ impl Node {
             next_probe: Nanos(0),
             last_event: Nanos(0),
             throttles: Throttles::default(),
+            slices: Slices::default(),
+            memory: Memory::default(),
             shares: Shares::default(),
             thick: ThickVolumes::default(),
             rehearsal: None,
@@ -164,6 +171,7 @@ impl Node {
     pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.now = self.now.max(now);
         self.stepped.clear();
+        self.slices.closed.clear();
         if self.stopped {
             return;
         }
@@ -224,6 +232,7 @@ impl Node {
             self.run_timers(out);
         }
         self.run(out);
+        self.count_step();
     }
 
     /// When [`Event::Tick`] is due at the latest.
@@ -235,6 +244,7 @@ impl Node {
             self.commands.deadline(),
             self.peers.deadline(),
             self.outbox.deadline(),
+            self.slices.deadline(),
         ]
         .into_iter()
         .min()
@@ -249,6 +259,8 @@ impl Node {
             self.work.push_back(Work::Replica { pg, device, event: sds_replica::Event::Tick });
         }
         self.outbox.expire(now);
+        self.slices.is_wanted = false; // The end of this turn runs the slice, and asks for the next.
+
         if self.commands.deadline() <= now {
             self.retry_commands(out);
         }
@@ -283,6 +295,8 @@ impl Node {
         self.renew_shares();
         self.watch_room(out);
         self.count_devices();
+        self.measure_clients();
+        self.share_memory();
         self.expire_opens(out);
         self.ask_drops();
         self.advance_tidying();
@@ -312,6 +326,11 @@ impl Node {
     /// The time of the last step.
     pub fn now(&self) -> Nanos {
         self.now
+    }
+
+    /// The spans in force.
+    pub fn timing(&self) -> Timing {
+        self.settings.timing
     }
 
     /// This process, once it has registered.
@@ -353,7 +372,11 @@ impl Node {
     /// What the replicas of a process share when it begins.
     pub(crate) fn fresh_context(&self, incarnation: ProcessIncarnation) -> Context {
         let timing = self.settings.timing;
+        let mut background = Background::default();
+        background.page_layers = self.slices.limits.page_layers;
+        self.peers.describe_versions(&mut background);
         Context {
+            background,
             leases: Leases::new(self.settings.sds, incarnation, timing, self.now),
             credits: Credits::default(),
             resync: BTreeMap::new(),

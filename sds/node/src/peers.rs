@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
+use sds_api::open::SMALL_LAYERS_VERSION;
 use sds_api::peer::{LeaseMessage, PeerFrame};
+use sds_replica::Background;
 use sds_replica::{Event as ReplicaEvent, Leases, MemberLocation};
 
 use crate::action::Action;
@@ -103,6 +105,13 @@ impl Peers {
         self.all.values().filter(|peer| peer.up.is_some()).count()
     }
 
+    /// Tells replicas which servers know small layers.
+    pub(crate) fn describe_versions(&self, background: &mut Background) {
+        let current = self.all.iter().filter(|(_, peer)| peer.up.is_some() && peer.version >= SMALL_LAYERS_VERSION);
+        background.current_peers = current.map(|(sds, _)| *sds).collect();
+        background.has_old_peer = background.current_peers.len() < self.up_count();
+    }
+
     /// Servers without a connection, or that reset it.
     fn silent(&self, now: Nanos) -> impl Iterator<Item = SdsId> {
         let is_lost =
@@ -154,6 +163,7 @@ impl Node {
         let gone: Vec<SdsId> = self.peers.all.keys().filter(|sds| !wanted.contains_key(sds)).copied().collect();
         for sds in gone {
             self.peers.all.remove(&sds);
+            self.note_peer_versions();
             out.push(Action::DisconnectPeer { sds });
             self.send_peer_lost(sds, false);
         }
@@ -189,6 +199,7 @@ impl Node {
         peer.wanted_until = now.plus_ms(LEASES_WANTED_MS);
         self.peers.probed.entry(sds).and_modify(|was_reached| *was_reached = true);
         if let Some(context) = self.context.as_mut() {
+            self.peers.describe_versions(&mut context.background);
             ask(now, sds, &mut context.leases, out);
         }
         for (pg, device) in self.groups.shared_with(sds).collect::<Vec<_>>() {
@@ -202,8 +213,15 @@ impl Node {
         peer.was_reset |= reset;
         if peer.up.take().is_some() {
             peer.down_since = now;
+            self.note_peer_versions();
         }
         self.send_peer_lost(sds, reset);
+    }
+
+    fn note_peer_versions(&mut self) {
+        if let Some(context) = self.context.as_mut() {
+            self.peers.describe_versions(&mut context.background);
+        }
     }
 
     fn send_peer_lost(&mut self, sds: SdsId, reset: bool) {

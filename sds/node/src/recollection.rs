@@ -31,16 +31,16 @@ impl Node {
         }
     }
 
-    /// A server in service does not visit the chunks of known trees: that would delay its clients.
+    /// A server in service reports the extent only of unknown trees.
     fn report_layers(&self) -> Vec<LayerReport> {
         let known: BTreeSet<VtreeId> =
             self.map.volumes().filter(|_| self.is_current()).map(|volume| volume.vtree).collect();
         let mut ends = BTreeMap::new();
         for open in self.devices.values().filter_map(Device::open) {
-            for (pg, vtree, snap_seq, chunks) in open.store.layers_by_group() {
-                let end: &mut u64 = ends.entry((pg.pool, vtree, snap_seq)).or_default();
+            for (pool, (vtree, snap_seq), end_chunk) in open.store.inner().family_ends() {
+                let end: &mut u64 = ends.entry((pool, vtree, snap_seq)).or_default();
                 if !known.contains(&vtree) {
-                    *end = chunks.map(|index| index + 1).fold(*end, u64::max);
+                    *end = end_chunk.max(*end);
                 }
             }
         }

@@ -15,7 +15,7 @@ use crate::devices::Stage;
 use crate::fences::is_over;
 use crate::limits::STORE_TICK_MS;
 use crate::node::{Node, Work};
-use crate::stores::Outcome;
+use crate::stores::{Outcome, is_for_clients};
 
 impl Node {
     /// Gives one replica one event and carries out what it wants.
@@ -85,7 +85,7 @@ impl Node {
             ReplicaAction::Compared { number, is_complete, differences } => {
                 self.compared((pg, device), number, is_complete, differences);
             }
-            ReplicaAction::Tidied { pass, is_complete } => self.tidied(pg, pass, is_complete),
+            ReplicaAction::Tidied { pass, is_complete } => self.tidied(pg, device, pass, is_complete),
             ReplicaAction::RestGivenUp => {
                 let text = format!(
                     "group {pg}: an operator accepted the loss of the data that device {device} lacks; the device \
@@ -129,7 +129,7 @@ impl Node {
 
     fn ask_store(&mut self, pg: PgId, device: DeviceId, token: Token, request: Request) {
         let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else { return };
-        if matches!(request, Request::Append { .. }) {
+        if is_for_clients(&request) {
             self.throttles.served(self.now);
         }
         let takes_space = matches!(request, Request::Append { .. } | Request::Install { .. });

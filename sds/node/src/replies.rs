@@ -18,6 +18,10 @@ impl Node {
         out: &mut Vec<Action>,
     ) {
         let Some(request) = self.clients.ended(client.connection, client.tag) else { return };
+        // Such a list takes several steps, and holds only for the layers that the volumes had at its start.
+        let is_stale =
+            matches!(result, Ok(ClientAnswer::Changed { .. })) && self.has_tree_changed(request.volume, request.since);
+        let result = if is_stale { Err(ClientError::Retry) } else { result };
         match &result {
             Ok(_) => {
                 let took_ns = self.now.0.saturating_sub(request.since.0);

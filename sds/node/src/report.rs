@@ -1,10 +1,12 @@
 //! Reports of a server: heartbeats for the metadata manager, and metrics.
 
+use mdm_api::backlog::Backlog;
 use mdm_api::control::{DeviceReport, Heartbeat, LOST_LAYERS_MAX, ResyncReport, TailReport};
 use mdm_api::epoch::Nanos;
 use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::io::{DeviceIo, IoCount};
+use mdm_api::memory::MemoryReport;
 use mdm_api::space::Limit;
 use sds_api::block::AU_BYTES;
 use sds_api::client::{ClientError, ClientOperation};
@@ -112,6 +114,10 @@ impl Counters {
         stats.buckets[bucket.unwrap_or(LATENCY_BOUNDS_NS.len())] += 1;
     }
 
+    pub(crate) fn reads(&self) -> &OperationStats {
+        &self.operations[OperationKind::Read as usize]
+    }
+
     pub(crate) fn refused(&mut self, error: &ClientError) {
         match error {
             ClientError::Retry => self.retries += 1,
@@ -181,6 +187,10 @@ pub struct Stats {
     pub resync_bytes: u64,
     /// Bytes copied to learners since the start.
     pub resync_bytes_total: u64,
+    pub backlog: Backlog,
+    pub memory: MemoryReport,
+    /// The most layers that one step has visited (I45).
+    pub step_layers_max: u64,
     pub devices: Vec<DeviceStats>,
     /// The map's revision.
     pub map_revision: u64,
@@ -220,6 +230,8 @@ impl Node {
             opening: self.devices.iter().filter(|(_, slot)| slot.is_opening(now)).map(|(id, _)| *id).collect(),
             latencies: self.latencies.report.clone(),
             is_stopping: self.is_stopping,
+            backlog: self.backlog(),
+            memory: self.memory.report,
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();
@@ -359,6 +371,9 @@ impl Node {
                 .iter()
                 .map(|(device, slot)| slot.stats(*device, self.health_of(slot), self.now))
                 .collect(),
+            backlog: self.backlog(),
+            memory: self.memory.report,
+            step_layers_max: self.slices.step_layers_max,
             map_revision: self.map.revision().0,
             in_service: self.context.is_some() && self.is_current(),
         }

@@ -9,9 +9,11 @@ use sds_api::block::LayerKey;
 use sds_api::client::{CHANGED_CHUNKS_MAX, ClientError, ClientOperation, ClientReply, ClientRequest};
 use sds_api::entry::WriteIdentity;
 use sds_replica::{ClientRef, Event as ReplicaEvent, Role};
+use sds_store::store::Store;
 
 use crate::action::Action;
 use crate::clients::{Handle, InFlight};
+use crate::devices::Device;
 use crate::fast_reads::Read;
 use crate::limits::REQUESTS_PER_CLIENT_MAX;
 use crate::node::{Node, Work};
@@ -94,6 +96,13 @@ impl Node {
             Ok(device) => (device, false),
             Err(error) => (self.secondary(request).ok_or(error)?, true),
         };
+        // Such an entry would hold up its group, and with it the drops that free records.
+        let lacks_record = |store: &Store| !store.accepts_zeros(layer);
+        if matches!(request.operation, ClientOperation::Zero { .. })
+            && self.devices.get(&device).and_then(Device::store).is_some_and(lacks_record)
+        {
+            return Err(ClientError::Retry);
+        }
         Ok(Admitted { volume, device, is_at_secondary, layer, since, identity })
     }
 

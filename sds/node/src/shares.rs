@@ -23,6 +23,7 @@ use crate::action::{Action, Severity};
 use crate::devices::Stage;
 use crate::limits::{FULL_AFTER_MS, SHARE_AUS_MIN, SHARE_JOURNAL_MIN};
 use crate::node::{Node, Work};
+use crate::throttle::earn_merges;
 
 const _: () = assert!(UNIT_BYTES == AU_BYTES as u64);
 
@@ -163,6 +164,23 @@ impl Node {
         self.throttles.set_pools(&counts);
     }
 
+    /// Tells all background work how much time clients leave unused, and how many layers they have created.
+    pub(crate) fn measure_clients(&mut self) {
+        let open = || self.devices.values().filter_map(|slot| slot.open());
+        let waited_ns = self.counters.reads().total_ns + open().map(|open| open.store.append_ns).sum::<u64>();
+        // Hard disks work side by side. With faster ones, a copy delays clients in the one event loop.
+        let hard_disks = self.devices.values().filter(|slot| slot.queue.is_limited()).count();
+        self.throttles.measure(self.now, waited_ns, hard_disks as u64);
+        let spare_percent = self.throttles.spare_percent(self.now);
+        let Some(context) = self.context.as_mut() else { return };
+        context.background.spare_percent = spare_percent;
+        for (device, slot) in &mut self.devices {
+            let (Some(store), Some(record)) = (slot.store_mut(), self.map.device(*device)) else { continue };
+            store.set_spare_percent(spare_percent);
+            earn_merges(context.resync.entry(record.pool).or_default(), store.take_new_layers());
+        }
+    }
+
     /// What resync may take at this moment: computed in each step.
     pub(crate) fn pace_resync(&mut self) {
         if let Some(context) = self.context.as_mut() {
@@ -228,8 +246,20 @@ fn share(space: &Space, primaries: u64) -> CreditGrant {
     } else {
         units(space, primaries)
     };
-    let journal_bytes = part(space.journal_total, space.journal_free, primaries, SHARE_JOURNAL_MIN);
-    CreditGrant { aus, thick_aus, journal_bytes }
+    CreditGrant { aus, thick_aus, journal_bytes: journal_share(space, primaries) }
+}
+
+/// While the journal has room for the largest write, every share covers one. With very many primaries, the shares then
+/// exceed the room. An append that finds none waits until the tail has moved ([`crate::stores`]).
+fn journal_share(space: &Space, primaries: u64) -> u64 {
+    let room = space.journal_free.saturating_sub(space::reserve(space.journal_total, primaries, SHARE_JOURNAL_MIN));
+    let least = if room >= SHARE_JOURNAL_MIN { SHARE_JOURNAL_MIN } else { 0 };
+    let share = part(space.journal_total, space.journal_free, primaries, SHARE_JOURNAL_MIN).max(least);
+    match space.log_percent {
+        100.. => 0,
+        75.. => share.min(SHARE_JOURNAL_MIN),
+        _ => share,
+    }
 }
 
 /// A unit may be the first of its chunk, and then takes a record too: as many units as there are records to be had.
@@ -279,6 +309,19 @@ mod tests {
         };
         let share = share(&space, 10);
         assert!(share.aus >= 17 && share.journal_bytes > (1 << 20) + 8192, "{share:?}");
+    }
+
+    #[test]
+    fn a_small_journal_takes_the_largest_write_from_any_number_of_primaries() {
+        let space = Space { journal_total: 64 << 20, journal_free: 20 << 20, ..Space::default() };
+        assert!([4, 50, 1000].into_iter().all(|primaries| journal_share(&space, primaries) >= SHARE_JOURNAL_MIN));
+    }
+
+    #[test]
+    fn clients_wait_when_the_log_fills_its_memory_although_the_journal_has_room() {
+        let space =
+            |log_percent| Space { journal_total: 4 << 30, journal_free: 3 << 30, log_percent, ..Space::default() };
+        assert_eq!([50, 80, 100].map(|percent| journal_share(&space(percent), 2)), [128 << 20, SHARE_JOURNAL_MIN, 0]);
     }
 
     // Found by simulation: a full device had accepted a write that it could not store.

@@ -6,11 +6,10 @@
 //! forgotten is meant for its next life, and waits until the store has let go of the old one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
-use mdm_api::epoch::{Nanos, Seq, SnapSeq};
-use mdm_api::ids::{PgId, VtreeId};
+use mdm_api::epoch::{Nanos, Seq};
+use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::branches::Branches;
 use sds_api::entry::Entry;
@@ -59,7 +58,7 @@ enum Purpose {
         pg: PgId,
         token: Token,
         kept: Option<Request>,
-        /// Only for an append.
+        /// Only for an append of clients' entries.
         began: Option<Nanos>,
     },
     /// The last of several removals answers for all.
@@ -145,6 +144,8 @@ pub(crate) struct OpenStore {
     pub(crate) primaries: u64,
     /// How long the latest append took to become durable.
     pub(crate) last_append_ns: u64,
+    /// The sum of these times.
+    pub(crate) append_ns: u64,
     outputs: Vec<Action>,
     /// The store has had events since its last upkeep.
     needs_upkeep: bool,
@@ -154,15 +155,17 @@ pub(crate) struct OpenStore {
 
 impl OpenStore {
     pub(crate) fn new(store: Store) -> Self {
+        let forgetting = store.groups_being_forgotten().into_iter().map(|pg| (pg, Forgetting::default())).collect();
         Self {
             store,
             next_token: 0,
             pending: BTreeMap::new(),
             held: BTreeMap::new(),
-            forgetting: BTreeMap::new(),
+            forgetting,
             new_copies: BTreeSet::new(),
             primaries: 1,
             last_append_ns: 0,
+            append_ns: 0,
             outputs: Vec::new(),
             needs_upkeep: false,
             draining: false,
@@ -203,16 +206,6 @@ impl OpenStore {
         format!("{}; held: [{}]", self.store.describe(), held.join("; "))
     }
 
-    /// See [`Store::layer_bytes`].
-    pub(crate) fn layer_bytes(&self, slots: Range<u32>) -> Option<impl Iterator<Item = (LayerKey, u64)>> {
-        self.store.layer_bytes(slots)
-    }
-
-    /// See [`Store::layers_by_group`].
-    pub(crate) fn layers_by_group(&self) -> impl Iterator<Item = (PgId, VtreeId, SnapSeq, impl Iterator<Item = u64>)> {
-        self.store.layers_by_group()
-    }
-
     /// Returns why they have stopped, if they have.
     pub(crate) fn set_discards(&mut self, is_enabled: bool) -> Option<DiskError> {
         self.store.set_discards(is_enabled);
@@ -243,6 +236,12 @@ impl OpenStore {
     pub(crate) fn tick(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
         self.step(now, Event::Tick, out);
         self.upkeep(now, out);
+    }
+
+    /// The next upkeep runs a slice of work.
+    pub(crate) fn begin_slice(&mut self) {
+        self.store.begin_slice();
+        self.needs_upkeep = true;
     }
 
     /// See [`Store::probe_if_idle`].
@@ -313,7 +312,7 @@ impl OpenStore {
 
     /// True if something waits for room, or for the next tick.
     pub(crate) fn is_holding(&self) -> bool {
-        self.store.is_removing()
+        self.store.wants_ticks()
             || !self.held.is_empty()
             || self.forgetting.values().any(|forgetting| !forgetting.is_asked)
     }
@@ -449,14 +448,13 @@ impl OpenStore {
             Request::Read { .. } => Purpose::Read { pg, token },
             Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
             Request::Maps { .. } => Purpose::Maps { pg, token },
-            Request::ListChunks { .. } => Purpose::List { pg, token },
+            Request::List { .. } => Purpose::List { pg, token },
             Request::Digest { .. } => Purpose::Digest { pg, token },
             Request::Capture { layer } => Purpose::Capture { pg, token, layer: *layer, tries: 1 },
             Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
             Request::Repair { .. } => Purpose::Repair { pg, token },
-            Request::Append { .. } => Purpose::Durable { pg, token, kept, began: Some(now) },
-            _ => Purpose::Durable { pg, token, kept, began: None },
+            _ => Purpose::Durable { pg, token, kept, began: is_for_clients(&request).then_some(now) },
         };
         self.ask(now, purpose, request, out);
     }
@@ -561,6 +559,7 @@ impl OpenStore {
         };
         if let Purpose::Durable { began: Some(began), .. } = purpose {
             self.last_append_ns = now.0.saturating_sub(began.0);
+            self.append_ns += self.last_append_ns;
         }
         let mut done = |pg, token, done| out.push(Outcome::Replica { pg, token, result: Ok(done) });
         match (purpose, answer) {
@@ -575,7 +574,7 @@ impl OpenStore {
             (Purpose::Read { pg, token }, Answer::Read(pieces)) => done(pg, token, translate::read_done(pieces)),
             (Purpose::Status { pg, token }, Answer::Status(map)) => done(pg, token, StoreDone::Status(map)),
             (Purpose::Status { pg, token }, Answer::Changed(chunks)) => done(pg, token, StoreDone::Changed(chunks)),
-            (Purpose::List { pg, token }, Answer::Chunks(chunks)) => done(pg, token, StoreDone::Chunks(chunks)),
+            (Purpose::List { pg, token }, Answer::Page(page)) => done(pg, token, StoreDone::Page(page)),
             (Purpose::Digest { pg, token }, Answer::Digest(found)) => done(pg, token, StoreDone::Digest(found)),
             (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed }) => {
                 done(pg, token, StoreDone::Maps { present, zeroed });
@@ -690,6 +689,11 @@ fn name(request: &Request) -> String {
     }
 }
 
+/// True for an append that a client waits for.
+pub(crate) fn is_for_clients(request: &Request) -> bool {
+    matches!(request, Request::Append { entries } if entries.iter().any(|entry| entry.identity.is_some()))
+}
+
 /// True for what leaves a record in the journal, whose order within a group matters.
 fn is_journaled(request: &Request) -> bool {
     match request {
@@ -705,6 +709,7 @@ fn is_journaled(request: &Request) -> bool {
         | Request::Status { .. }
         | Request::Changed { .. }
         | Request::ListChunks { .. }
+        | Request::List { .. }
         | Request::Maps { .. }
         | Request::Digest { .. }
         | Request::Capture { .. }

@@ -5,7 +5,9 @@
 //! by itself. A rate in bytes would be too much for one device and a waste of another. Where devices are so busy that a copy takes
 //! long, a floor in bytes sees to it that redundancy comes back all the same.
 //!
-//! Always true: while clients are served, copies are under way for no more than the share of the time and what the floor
+//! Copies also get the time that clients leave unused. Merges have a second budget of the same kind.
+//!
+//! Always true: while clients leave no time, copies are under way for no more than their share and what the floor
 //! adds; a copy that began is never stopped.
 
 use std::collections::BTreeMap;
@@ -18,6 +20,29 @@ use sds_replica::{ResyncBudget, Urgency};
 use crate::limits::{RESYNC_BURST_MS, RESYNC_DEBT_MS, RESYNC_SLOTS_IDLE, SERVED_SPAN_MS};
 
 const NS_PER_MS: i64 = 1_000_000;
+/// The load of clients is measured over this time.
+const LOAD_PERIOD_MS: u64 = 250;
+/// The time that a request is taken to keep the processor busy.
+const REQUEST_NS: u64 = 100_000;
+/// Merges that each new layer earns, and how many can be saved up.
+const MERGES_PER_LAYER: u64 = 2;
+const MERGES_EARNED_MAX: u64 = 4096;
+
+/// Clients have created so many layers in the budget's pool.
+pub(crate) fn earn_merges(budget: &mut ResyncBudget, layers: u64) {
+    budget.merges.earned = (budget.merges.earned + MERGES_PER_LAYER * layers).min(MERGES_EARNED_MAX);
+}
+
+/// How busy clients keep the processor or the devices, whichever is more.
+#[derive(Debug, Default)]
+struct ClientLoad {
+    since: Nanos,
+    requests: u64,
+    /// The sum of their waits for devices at the start of the period.
+    waited_ns: u64,
+    /// Of the last period.
+    spare_percent: u64,
+}
 
 /// What a speed means while clients are served.
 #[derive(Debug)]
@@ -48,13 +73,38 @@ impl Pace {
 #[derive(Debug, Default)]
 pub(crate) struct Throttles {
     served_at: Option<Nanos>,
-    pools: BTreeMap<StoragePoolId, Throttle>,
+    load: ClientLoad,
+    /// For copies, and for merges.
+    pools: BTreeMap<StoragePoolId, [Throttle; 2]>,
 }
 
 impl Throttles {
     /// A client is served, here or by a primary that this server writes a copy for.
     pub(crate) fn served(&mut self, now: Nanos) {
         self.served_at = Some(now);
+        self.load.requests += 1;
+    }
+
+    /// `waited_ns`: how long the requests of clients have waited since the start, for so many independent devices.
+    pub(crate) fn measure(&mut self, now: Nanos, waited_ns: u64, devices: u64) {
+        if now.ms_since(self.load.since) < LOAD_PERIOD_MS {
+            return;
+        }
+        let of_devices = waited_ns.saturating_sub(self.load.waited_ns) / devices.max(1);
+        let busy_percent = 100 * of_devices.max(self.load.requests * REQUEST_NS) / (now.0 - self.load.since.0);
+        // Clients keep as much again, so that they can speed up.
+        let spare_percent = 100_u64.saturating_sub(2 * busy_percent);
+        self.load = ClientLoad { since: now, requests: 0, waited_ns, spare_percent };
+    }
+
+    /// The part of the time that clients leave unused.
+    pub(crate) fn spare_percent(&self, now: Nanos) -> u64 {
+        if self.is_busy(now) { self.load.spare_percent } else { 100 }
+    }
+
+    /// True if that is most of it.
+    pub(crate) fn has_spare_time(&self, now: Nanos) -> bool {
+        self.spare_percent(now) >= 50
     }
 
     /// True if clients were served a moment ago.
@@ -66,20 +116,25 @@ impl Throttles {
     pub(crate) fn set_pools(&mut self, pools: &BTreeMap<StoragePoolId, (u32, RebuildSpeed)>) {
         self.pools.retain(|pool, _| pools.contains_key(pool));
         for (pool, (devices, speed)) in pools {
-            let throttle = self.pools.entry(*pool).or_default();
-            (throttle.devices, throttle.speed) = (*devices, *speed);
+            for throttle in self.pools.entry(*pool).or_default() {
+                (throttle.devices, throttle.speed) = (*devices, *speed);
+            }
         }
     }
 
     /// Fills the budgets for this moment.
     pub(crate) fn fill(&mut self, now: Nanos, budgets: &mut BTreeMap<StoragePoolId, ResyncBudget>) {
         let is_busy = self.is_busy(now);
-        for (pool, throttle) in &mut self.pools {
+        let spare_percent = self.spare_percent(now);
+        let has_spare_time = self.has_spare_time(now);
+        for (pool, [copies, merges]) in &mut self.pools {
             let budget = budgets.entry(*pool).or_default();
-            throttle.advance(now, budget.in_use > 0, budget.copied);
-            let pace = Pace::of(throttle.speed);
-            budget.slots = throttle.devices * if is_busy { pace.slots } else { RESYNC_SLOTS_IDLE };
-            budget.is_open = !is_busy || throttle.has_credit();
+            copies.advance(now, spare_percent, budget.in_use > 0, budget.charged);
+            merges.advance(now, spare_percent, budget.merges.running > 0, budget.merges.charged);
+            let pace = Pace::of(copies.speed);
+            budget.slots = copies.devices * if has_spare_time { RESYNC_SLOTS_IDLE } else { pace.slots };
+            budget.is_open = !is_busy || copies.has_credit();
+            budget.merges.is_open = !is_busy || merges.has_credit();
             budget.least = pace.least;
         }
     }
@@ -101,13 +156,14 @@ struct Throttle {
 
 impl Throttle {
     /// Time has passed; `copying`: with copies under way. `copied`: bytes in all.
-    fn advance(&mut self, now: Nanos, copying: bool, copied: u64) {
+    fn advance(&mut self, now: Nanos, spare_percent: u64, copying: bool, copied: u64) {
         let span = now.0.saturating_sub(self.at.0).min(i64::MAX as u64) as i64;
         self.at = self.at.max(now);
         let spent = if copying { span } else { 0 };
         let (least, most) = (-(RESYNC_DEBT_MS as i64) * NS_PER_MS, RESYNC_BURST_MS as i64 * NS_PER_MS);
         let pace = Pace::of(self.speed);
-        let earned = span / 100 * pace.time_percent;
+        let spare_percent = if self.speed == RebuildSpeed::Paused { 0 } else { spare_percent as i64 };
+        let earned = span / 100 * pace.time_percent.max(spare_percent);
         self.credit_ns = (self.credit_ns + earned - spent).clamp(least, most);
         let rate = i128::from(pace.floor_bytes) * i128::from(self.devices);
         let taken = i128::from(copied.saturating_sub(self.copied)) * 1_000_000_000;
@@ -150,13 +206,13 @@ mod tests {
             spent += u64::from(ends.is_some());
             if ends.is_some_and(|end| end <= now) {
                 (ends, budget.in_use) = (None, 0);
-                budget.copied += 1 << 20;
+                budget.charged += 1 << 20;
             }
             if budget.is_open && ends.is_none() {
                 (ends, budget.in_use) = (Some(now + copy_ms * 1_000_000), 1);
             }
         }
-        (spent as f64 / 10_000.0, budgets[&POOL].copied >> 20)
+        (spent as f64 / 10_000.0, budgets[&POOL].charged >> 20)
     }
 
     #[test]
@@ -198,11 +254,22 @@ mod tests {
     }
 
     #[test]
+    fn few_requests_leave_most_of_the_time_and_many_or_slow_ones_leave_none() {
+        let spare = |requests: u64, each_ns: u64| {
+            let mut throttles = Throttles::default();
+            (0..requests).for_each(|_| throttles.served(Nanos(SECOND)));
+            throttles.measure(Nanos(SECOND), requests * each_ns, 1);
+            throttles.spare_percent(Nanos(SECOND))
+        };
+        assert_eq!([spare(30, 1_000_000), spare(5000, 0), spare(60, 10_000_000)], [94, 0, 0]);
+    }
+
+    #[test]
     fn a_rest_is_no_reason_for_a_burst() {
         let (mut throttles, mut budgets) = (throttles(RebuildSpeed::Gentle), BTreeMap::new());
         throttles.fill(Nanos(3600 * SECOND), &mut budgets);
         let (now, budget) = (Nanos(3601 * SECOND), budgets.get_mut(&POOL).unwrap());
-        (budget.in_use, budget.copied) = (1, 64 << 20);
+        (budget.in_use, budget.charged) = (1, 64 << 20);
         throttles.served(now);
         throttles.fill(now, &mut budgets);
         assert!(!budgets[&POOL].is_open, "{throttles:?}");

@@ -3,11 +3,12 @@
 
 mod folding;
 mod index;
+mod passes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mdm_api::epoch::{Nanos, Revision, SnapSeq, Term};
+use mdm_api::epoch::{Nanos, Revision, SnapSeq};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VolumeId, VtreeId};
 use mdm_api::map::{MapDelta, MapKey, MapObject};
 use mdm_api::model::Volume;
@@ -17,11 +18,10 @@ use sds_api::branches::Branches;
 use sds_replica::{Event as ReplicaEvent, LeftLayer, Tree, Trees};
 
 use crate::devices::Stage;
-use crate::groups::Group;
-use crate::limits::{TIDY_AGAIN_MS, TIDY_EVERY_MS};
 use crate::node::{Node, Work};
 use folding::Folding;
 use index::VolumeIndex;
+use passes::Passes;
 
 /// What is known of the volumes' layers.
 #[derive(Default)]
@@ -34,19 +34,11 @@ pub(crate) struct SharedLayers {
     /// The trees whose chunks may have several layers, and where they are.
     trees: Arc<Trees>,
     pools: BTreeMap<StoragePoolId, BTreeSet<VtreeId>>,
+    /// When the volumes of each last changed.
+    changed_at: BTreeMap<VtreeId, Nanos>,
     /// The trees to which folds have been added.
     folded: BTreeSet<VtreeId>,
-    /// Grows when there may be something to merge or to drop.
-    pass: u64,
-    /// The pass that each group has had, and in which term.
-    passed: BTreeMap<PgId, (Term, u64)>,
-    current: Option<(PgId, DeviceId, Term)>,
-    /// The group that began a pass last. The search for the next one starts there, so a round takes linear time.
-    latest: (PgId, DeviceId),
-    /// All groups have had it.
-    is_over: bool,
-    /// When what could not be done is tried again.
-    again: Option<Nanos>,
+    passes: Passes,
     folding: Folding,
 }
 
@@ -75,7 +67,7 @@ impl Known {
 impl Node {
     /// The volumes may have changed. Which of them have left a layer. It looks only at the trees of the changed volumes.
     pub(crate) fn follow_volumes(&mut self, delta: &MapDelta) -> Vec<LeftLayer> {
-        self.layers.is_over = false; // groups may be led here that were led elsewhere
+        self.layers.passes.is_over = false; // groups may be led here that were led elsewhere
         let is_new = self.layers.volumes.is_empty();
         let changed: BTreeSet<VolumeId> = if delta.from == Revision(0) {
             self.map.volumes().map(|volume| volume.id).chain(self.layers.volumes.keys().copied()).collect()
@@ -119,7 +111,7 @@ impl Node {
         if has_layers || trees.iter().any(|vtree| self.layers.trees.contains_key(vtree)) {
             self.note_trees(trees);
         }
-        self.layers.pass += u64::from(has_lost);
+        self.layers.passes.number += u64::from(has_lost);
         left
     }
 
@@ -145,8 +137,10 @@ impl Node {
             layers.pools.values_mut().for_each(|own| _ = own.remove(&vtree));
             if volumes.iter().any(|volume| !volume.removing && Known::of(volume).has_layers) {
                 volumes.iter().for_each(|volume| _ = layers.pools.entry(volume.pool).or_default().insert(vtree));
-                trees.insert(vtree, Tree::of(volumes));
+                layers.changed_at.insert(vtree, self.now);
+                trees.insert(vtree, Arc::new(Tree::of(volumes)));
             } else {
+                layers.changed_at.remove(&vtree);
                 trees.remove(&vtree);
             }
         }
@@ -175,6 +169,12 @@ impl Node {
         !self.layers.held_since.is_empty()
     }
 
+    /// True if layers of the volume may have been merged or dropped under a map that came after that time.
+    pub(crate) fn has_tree_changed(&self, volume: VolumeId, since: Nanos) -> bool {
+        let Some(volume) = self.map.volume(volume).filter(|volume| !volume.removing) else { return true };
+        self.layers.changed_at.get(&volume.vtree).is_some_and(|at| *at >= since && since < self.now)
+    }
+
     /// True if a volume with that `cut` takes no writes for the moment: snapshots are being taken, and not every primary knows (I18).
     pub(crate) fn is_held(&self, cut: Option<Revision>) -> bool {
         let since = cut.and_then(|taken| self.layers.held_since.get(&taken));
@@ -198,70 +198,6 @@ impl Node {
         for (pg, device) in leading {
             let event = ReplicaEvent::Snapshot { fence, left: left.clone() };
             self.work.push_back(Work::Replica { pg, device, event });
-        }
-    }
-
-    /// Has the next group look for layers to be merged: one at a time.
-    pub(crate) fn advance_tidying(&mut self) {
-        if self.layers.again.is_some_and(|again| again <= self.now) {
-            (self.layers.again, self.layers.is_over) = (None, false);
-            self.layers.pass += 1;
-            self.layers.folding.try_again();
-        }
-        self.advance_folding();
-        self.layers.is_over &= !self.layers.folding.is_running();
-        self.tidy_next();
-    }
-
-    fn tidy_next(&mut self) {
-        if self.layers.trees.is_empty() || self.layers.is_over || self.read_grants.has_reader_behind(self.now) {
-            return;
-        }
-        if let Some((pg, device, term)) = self.layers.current {
-            if self.groups.get(pg, device).and_then(Group::serving_term) == Some(term) {
-                return;
-            }
-            self.layers.current = None;
-        }
-        let pass = self.layers.pass;
-        let is_due = |(pg, device, group): (PgId, DeviceId, &Group)| {
-            let term = group.serving_term().filter(|_| self.layers.pools.contains_key(&pg.pool))?;
-            (self.layers.passed.get(&pg) != Some(&(term, pass))).then_some((pg, device, term))
-        };
-        // Folds come first: while snapshots keep being removed, the other passes start over before they reach the last group.
-        let (folding, fenced) = (&self.layers.folding, self.fences.through);
-        let is_to_fold = |(pg, device, group): (PgId, DeviceId, &Group)| {
-            let term = group.serving_term()?;
-            folding.round_for(pg, term, fenced).map(|_| (pg, device, term))
-        };
-        let groups = || self.groups.iter_from(self.layers.latest);
-        let to_fold = folding.is_running().then(|| groups().find_map(is_to_fold)).flatten();
-        match to_fold.or_else(|| groups().find_map(is_due)) {
-            Some((pg, device, term)) => {
-                self.layers.folding.pass_begins(pg, term, fenced);
-                self.layers.current = Some((pg, device, term));
-                self.layers.latest = (pg, device);
-                let event = ReplicaEvent::Tidy { pass, trees: self.layers.trees.clone() };
-                self.work.push_back(Work::Replica { pg, device, event });
-            }
-            None => {
-                self.layers.is_over = self.leads_all();
-                self.layers.again.get_or_insert(self.now.plus_ms(TIDY_EVERY_MS));
-            }
-        }
-    }
-
-    /// A group has had its pass.
-    pub(crate) fn tidied(&mut self, pg: PgId, pass: u64, is_complete: bool) {
-        if !is_complete {
-            let soon = self.now.plus_ms(TIDY_AGAIN_MS);
-            self.layers.again = Some(self.layers.again.map_or(soon, |again| again.min(soon)));
-        }
-        if let Some((current, _, term)) = self.layers.current.filter(|(current, ..)| *current == pg) {
-            self.layers.passed.insert(current, (term, pass));
-            self.layers.folding.pass_ends(current, term, is_complete);
-            self.layers.current = None;
-            self.tidy_next();
         }
     }
 }

@@ -22,13 +22,20 @@ impl Node {
         if self.stopped {
             return;
         }
+        self.run_stores(out);
+        self.run_slice(out);
+        self.flush_outbox(out);
+        self.flush_disk_requests(out);
+        self.count_step();
+    }
+
+    /// Runs the upkeep of the stores, and all that follows from it.
+    pub(crate) fn run_stores(&mut self, out: &mut Vec<Action>) {
         while let Some(device) = self.run_store_upkeep() {
             self.queue_outcomes(device);
             self.share_out(device);
             self.run(out);
         }
-        self.flush_outbox(out);
-        self.flush_disk_requests(out);
     }
 
     /// Runs the upkeep of one store that needs it, and names its device.

@@ -120,3 +120,11 @@ pub struct ResyncProgress {
     /// Layers that are not copied, since too much of the group cannot be read (F16).
     pub layers_stuck: u64,
 }
+
+/// The layers that a pass of tidying has to look at.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MergeBacklog {
+    pub planned: u64,
+    pub left: u64,
+}

@@ -3,9 +3,62 @@
 //! Each storage pool has a budget on each server, which the server refills by the pool's speed
 //! (docs/decisions/0015-resync-takes-time.md). Always true: no copy begins while a more urgent one waits for the same budget.
 
-use mdm_api::epoch::Nanos;
+use std::collections::BTreeSet;
 
-use crate::limits::PRECEDENCE_MS;
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::SdsId;
+use sds_api::block::AU_BYTES;
+
+use crate::limits::{PAGE_LAYERS, PRECEDENCE_MS};
+
+/// What the server tells its replicas about background work.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Background {
+    /// Layers in a page of a resync. Tests make it tiny.
+    pub page_layers: usize,
+    /// The part of the time that clients leave unused.
+    pub spare_percent: u64,
+    /// The connected servers that speak [`sds_api::open::SMALL_LAYERS_VERSION`].
+    pub current_peers: BTreeSet<SdsId>,
+    /// True if a connected server does not.
+    pub has_old_peer: bool,
+}
+
+impl Default for Background {
+    fn default() -> Self {
+        Self { page_layers: PAGE_LAYERS, spare_percent: 0, current_peers: BTreeSet::new(), has_old_peer: false }
+    }
+}
+
+/// What merges may take at this moment. They have a budget of their own, so that neither they nor copies starve.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MergeBudget {
+    /// Merges may begin.
+    pub is_open: bool,
+    /// So many may begin in any case: clients have created layers, and merges must keep up.
+    pub earned: u64,
+    /// Merges in progress.
+    pub running: u32,
+    /// See [`ResyncBudget::charged`].
+    pub charged: u64,
+}
+
+impl MergeBudget {
+    /// Counts one more as running. False if none may begin.
+    pub(crate) fn begin(&mut self) -> bool {
+        let may_begin = self.is_open || self.earned > 0;
+        self.earned = self.earned.saturating_sub(1);
+        self.running += u32::from(may_begin);
+        may_begin
+    }
+}
+
+/// What a layer with so many bytes counts as. A small one still takes a whole disk operation.
+pub(crate) fn charge(bytes: usize) -> u64 {
+    bytes.max(AU_BYTES) as u64
+}
 
 /// Why a group needs a copy. The later ones come first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +75,7 @@ pub enum Urgency {
 /// What resync may take at this moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResyncBudget {
-    /// Copies that may be under way at once.
+    /// Copies that may be under way at once. A batch of small layers counts as one.
     pub slots: u32,
     /// Copies under way; there may be more than slots where those became fewer.
     pub in_use: u32,
@@ -32,6 +85,9 @@ pub struct ResyncBudget {
     pub least: Urgency,
     /// Payload bytes that were copied since the start.
     pub copied: u64,
+    /// The same with at least 64 KiB for each layer.
+    pub charged: u64,
+    pub merges: MergeBudget,
     /// When copies of each urgency last waited.
     waited: [Option<Nanos>; 3],
 }

@@ -10,16 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::epoch::{Nanos, SnapSeq, Version};
-use mdm_api::ids::{DeviceId, VtreeId};
-use sds_api::block::{ChunkId, LayerKey};
+use mdm_api::epoch::{Nanos, Version};
+use mdm_api::ids::DeviceId;
+use sds_api::block::LayerKey;
 use sds_api::digest::LayerDigest;
+use sds_api::listing::{LAST_LAYER, key_after};
 
 use crate::limits::{COMPARISON_REST, DOUBTFUL_LAYERS_MAX, LOOK_TIMEOUT_MS, LOOKS_MAX};
-
-/// The last layer that there could be.
-pub(crate) const LAST: LayerKey =
-    LayerKey { chunk: ChunkId { vtree: VtreeId(u64::MAX), index: u64::MAX }, snap_seq: SnapSeq(u64::MAX) };
 
 /// A layer that was not alike everywhere.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +59,8 @@ pub(crate) struct Comparison {
     doubts: BTreeMap<LayerKey, Doubt>,
     look: Option<Look>,
     rest_until: Nanos,
+    /// The part of the time that clients leave unused.
+    pub(crate) spare_percent: u64,
     pub(crate) differences: Vec<(LayerKey, DeviceId)>,
 }
 
@@ -75,6 +74,7 @@ impl Comparison {
             doubts: BTreeMap::new(),
             look: None,
             rest_until: Nanos(0),
+            spare_percent: 0,
             differences: Vec::new(),
         }
     }
@@ -92,14 +92,15 @@ impl Comparison {
                 let is_late = now.ms_since(look.began) >= LOOK_TIMEOUT_MS;
                 return if is_late { Step::End { is_complete: false } } else { Step::Wait };
             }
-            self.rest_until = Nanos(now.0 + COMPARISON_REST * (now.0 - look.began.0));
+            let rest = (100 / self.spare_percent.clamp(1, 100) - 1).min(COMPARISON_REST);
+            self.rest_until = Nanos(now.0 + rest * (now.0 - look.began.0));
             self.judge();
         }
         if now < self.rest_until {
             return Step::Wait;
         }
         let doubtful = if self.next.is_none() { self.doubts.pop_first() } else { None };
-        let range = doubtful.map(|(layer, _)| (layer, layer)).or(self.next.map(|next| (next, LAST)));
+        let range = doubtful.map(|(layer, _)| (layer, layer)).or(self.next.map(|next| (next, LAST_LAYER)));
         let Some((from, through)) = range.filter(|_| !self.members.is_empty()) else {
             return Step::End { is_complete: true };
         };
@@ -112,8 +113,7 @@ impl Comparison {
         let Some(look) = &mut self.look else { return Vec::new() };
         look.own = Some(layers);
         if look.doubtful.is_none() {
-            let after = SnapSeq(through.snap_seq.0.saturating_add(1));
-            self.next = (through != LAST).then_some(LayerKey { snap_seq: after, ..through });
+            self.next = (through != LAST_LAYER).then_some(key_after(through));
         }
         self.members.iter().copied().collect()
     }

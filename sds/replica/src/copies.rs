@@ -7,10 +7,11 @@ use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Request, Token};
 
 use crate::event::StoreDone;
+use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, SMALL_LAYER_BLOCKS};
 use crate::replica::{Cx, Purpose, Replica};
 use crate::resync::patch::{merge, recover};
 
-/// What a learner does in the order of the stream, one at a time.
+/// What a learner does in the order of the stream. Only copies of different layers are done together.
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
     Install { layer: LayerKey, copy: LayerContent },
@@ -43,12 +44,32 @@ pub(crate) struct StreamWork {
     work: Work,
 }
 
+/// Work that the store has in hand.
+#[derive(Clone, Debug)]
+pub(crate) struct Running {
+    tokens: Vec<Token>,
+    stream: u64,
+    /// See [`StreamWork::position`].
+    pub(crate) position: Seq,
+    /// Operations that are done. They count when all are.
+    done: u64,
+}
+
+impl Running {
+    fn new(token: Token, stream: u64, position: Seq) -> Self {
+        Self { tokens: vec![token], stream, position, done: 0 }
+    }
+}
+
 impl Replica {
     pub(crate) fn on_stream_work(&mut self, cx: &mut Cx<'_>, from: DeviceId, verified: bool, work: Work) {
         let position = self.log.last().seq;
+        let is_small = matches!(&work, Work::Install { copy, .. } if copy.present.count() <= SMALL_LAYER_BLOCKS);
+        let is_batched = is_small && self.knows_small_layers(cx, from);
         let Some(stream) = &mut self.follower.stream else { return };
-        if verified && stream.work.len() < crate::limits::COPY_WINDOW as usize + 2 {
+        if verified && stream.work.len() < (COPY_WINDOW * COPY_BATCH_LAYERS) as usize + 2 {
             stream.work.push_back(StreamWork { position, work });
+            stream.is_batch_open = is_batched;
             return;
         }
         let id = stream.id;
@@ -62,6 +83,9 @@ impl Replica {
         }
         let Some(stream) = &self.follower.stream else { return };
         let Some(next) = stream.work.front() else { return };
+        if stream.is_batch_open && (stream.work.len() as u64) < COPY_BATCH_LAYERS {
+            return;
+        }
         // A drop before the copy must not take the copy with it.
         if self.drop_is_open(next.position) {
             return;
@@ -87,10 +111,28 @@ impl Replica {
             }
         };
         let token = self.store(cx, Purpose::StreamWork, request);
-        self.follower.running = Some((token, Some(id), position));
-        if let Some(stream) = &mut self.follower.stream {
-            stream.work.pop_front();
+        let mut running = Running::new(token, id, position);
+        let mut layers = Vec::new();
+        while let Some(StreamWork { work: Work::Install { layer, .. }, .. }) = self.pop_stream_work() {
+            layers.push(layer);
+            let Some((layer, copy)) = self.copy_beside(&layers) else { break };
+            let request = self.install(layer, copy);
+            running.tokens.push(self.store(cx, Purpose::StreamWork, request));
         }
+        self.follower.running = Some(running);
+    }
+
+    fn pop_stream_work(&mut self) -> Option<StreamWork> {
+        self.follower.stream.as_mut()?.work.pop_front()
+    }
+
+    /// The next work, if it is a copy that may be installed together with those of these layers.
+    fn copy_beside(&self, layers: &[LayerKey]) -> Option<(LayerKey, LayerContent)> {
+        let next = self.follower.stream.as_ref()?.work.front()?;
+        let Work::Install { layer, copy } = &next.work else { return None };
+        let is_plain = copy.lost().next().is_none() && !self.drop_is_open(next.position);
+        let fits = (layers.len() as u64) < COPY_BATCH_LAYERS && !layers.contains(layer);
+        (is_plain && fits).then(|| (*layer, copy.clone()))
     }
 
     fn install(&mut self, layer: LayerKey, copy: LayerContent) -> Request {
@@ -103,17 +145,17 @@ impl Replica {
         let layer = patch.layer;
         let request = if patch.base.is_some() { Request::Capture { layer } } else { Request::Salvage { layer } };
         let token = self.store(cx, Purpose::PatchBase, request);
-        (self.follower.running, self.follower.patch) = (Some((token, Some(id), position)), Some(Box::new(patch)));
-        if let Some(stream) = &mut self.follower.stream {
-            stream.work.pop_front();
-        }
+        self.follower.running = Some(Running::new(token, id, position));
+        self.follower.patch = Some(Box::new(patch));
+        self.pop_stream_work();
     }
 
     /// What a patch goes on is in hand: the whole is installed, as a copy would be (F29).
     pub(crate) fn patch_base_read(&mut self, cx: &mut Cx<'_>, token: Token, done: StoreDone) {
-        let Some((_, id, position)) = self.follower.running.filter(|(running, ..)| *running == token) else { return };
+        let running = self.follower.running.as_ref().filter(|running| running.tokens == [token]);
+        let Some(&Running { stream: id, position, .. }) = running else { return };
         let Some(Patch { layer, base, blocks, copy }) = self.follower.patch.take().map(|patch| *patch) else { return };
-        let is_wanted = self.follower.stream.as_ref().is_some_and(|stream| Some(stream.id) == id);
+        let is_wanted = self.follower.stream.as_ref().is_some_and(|stream| stream.id == id);
         let whole = match (base, done) {
             (None, StoreDone::Layer(Some(old))) => Some(recover(copy, &old)),
             (None, _) => Some(copy),
@@ -125,29 +167,29 @@ impl Replica {
         if let Some(copy) = whole.filter(|_| is_wanted) {
             let request = self.install(layer, copy);
             let token = self.store(cx, Purpose::StreamWork, request);
-            self.follower.running = Some((token, id, position));
+            self.follower.running = Some(Running::new(token, id, position));
             return;
         }
         self.follower.running = None;
         let primary = self.config.as_ref().and_then(|config| config.primary);
-        if let (true, Some(primary), Some(stream)) = (is_wanted, primary, id) {
+        if let (true, Some(primary)) = (is_wanted, primary) {
             self.follower.unread.insert(layer);
             self.follower.stream = None;
-            self.ask_stream(cx, primary, stream);
+            self.ask_stream(cx, primary, id);
         }
     }
 
     /// Work of the stream has ended, carried out or withdrawn.
     pub(crate) fn stream_work_done(&mut self, token: Token, is_carried_out: bool) {
-        if let Some((running, id, _)) = self.follower.running {
-            if running != token {
-                return;
-            }
-            self.follower.running = None;
-            let stream = self.follower.stream.as_mut().filter(|stream| is_carried_out && Some(stream.id) == id);
-            if let Some(stream) = stream {
-                stream.operations += 1;
-            }
+        let Some(running) = self.follower.running.as_mut().filter(|running| running.tokens.contains(&token)) else {
+            return;
+        };
+        running.tokens.retain(|other| *other != token);
+        running.done += u64::from(is_carried_out);
+        if let Some(running) = self.follower.running.take_if(|running| running.tokens.is_empty())
+            && let Some(stream) = self.follower.stream.as_mut().filter(|stream| stream.id == running.stream)
+        {
+            stream.operations += running.done;
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn write_cost(blocks: Option<BlockRange>) -> CreditGrant {
 }
 
 /// The credit that must be free before a client's change is ordered. A unit of each share is left to merges of layers, which make
-/// room (`tidy.rs`).
+/// room (`tidy`).
 pub(crate) fn credit_needed(blocks: Option<BlockRange>) -> CreditGrant {
     let cost = write_cost(blocks);
     CreditGrant { aus: cost.aus + u64::from(cost.aus > 0), ..cost }

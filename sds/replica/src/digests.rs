@@ -9,6 +9,7 @@ use mdm_api::epoch::{Seq, Term};
 use mdm_api::ids::DeviceId;
 use sds_api::block::LayerKey;
 use sds_api::digest::LayerDigest;
+use sds_api::listing::{Page, Query};
 use sds_api::peer::{LAYERS_PER_MESSAGE_MAX, PeerBody};
 use sds_api::store::Request;
 
@@ -36,7 +37,9 @@ pub(crate) struct Gathering {
     asker: Option<Asker>,
     from: LayerKey,
     through: LayerKey,
+    /// The rest of the last page, and where the next one begins.
     left: VecDeque<LayerKey>,
+    next: Option<LayerKey>,
     found: Vec<LayerDigest>,
 }
 
@@ -68,6 +71,7 @@ impl Replica {
         let (now, isr) = (self.now, self.config.as_ref().map(|config| config.isr.clone()).unwrap_or_default());
         let Some(comparison) = &mut self.lead().comparison else { return };
         comparison.keep(&isr);
+        comparison.spare_percent = cx.context.background.spare_percent;
         match comparison.step(now) {
             Step::Wait => {}
             Step::Look(from, through) => self.gather(cx, None, from, through),
@@ -114,21 +118,26 @@ impl Replica {
     fn gather(&mut self, cx: &mut Cx<'_>, asker: Option<Asker>, from: LayerKey, through: LayerKey) {
         let number = self.number();
         let (left, found) = (VecDeque::new(), Vec::new());
-        self.gathering = Some(Box::new(Gathering { number, asker, from, through, left, found }));
-        self.store(cx, Purpose::DigestListing { number }, Request::ListChunks { pg: self.me.pg });
+        self.gathering = Some(Box::new(Gathering { number, asker, from, through, left, next: Some(from), found }));
+        self.next_digest(cx);
     }
 
     pub(crate) fn layers_to_digest(&mut self, cx: &mut Cx<'_>, number: u64, done: StoreDone) {
-        let (StoreDone::Chunks(chunks), Some(gathering)) = (done, &mut self.gathering) else { return };
+        let (StoreDone::Page(Page::Layers { layers, next }), Some(gathering)) = (done, &mut self.gathering) else {
+            return;
+        };
         if gathering.number != number {
             return;
         }
-        let most = if gathering.asker.is_some() { LAYERS_PER_MESSAGE_MAX } else { LAYERS_PER_LOOK };
-        let layers = chunks.into_iter().map(|(layer, _)| layer);
-        let mut wanted = layers.filter(|layer| (gathering.from..=gathering.through).contains(layer));
-        gathering.left = wanted.by_ref().take(most).collect();
-        if let (Some(last), Some(_)) = (gathering.left.back(), wanted.next()) {
-            gathering.through = *last;
+        gathering.left = layers.iter().map(|layer| layer.key).collect();
+        gathering.next = next;
+        // The own copy decides how far a look goes: one page. A member answers for the same range, as far as it fits.
+        let is_full = gathering.found.len() + 2 * LAYERS_PER_LOOK > LAYERS_PER_MESSAGE_MAX;
+        if let (Some(last), Some(_)) = (layers.last(), next)
+            && (gathering.asker.is_none() || is_full)
+        {
+            gathering.through = last.key;
+            gathering.next = None;
         }
         self.next_digest(cx);
     }
@@ -146,6 +155,12 @@ impl Replica {
         if let Some(layer) = gathering.left.pop_front() {
             let number = gathering.number;
             self.store(cx, Purpose::Digest { number }, Request::Digest { layer });
+            return;
+        }
+        if let Some(from) = gathering.next.take() {
+            let purpose = Purpose::DigestListing { number: gathering.number };
+            let query = Query::Layers { from, through: gathering.through, most: LAYERS_PER_LOOK };
+            self.store(cx, purpose, Request::List { pg: self.me.pg, query });
             return;
         }
         let Some(Gathering { number, asker, from, through, found, .. }) = self.gathering.take().map(|done| *done)

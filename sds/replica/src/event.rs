@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mdm_api::command::StoreVerdict;
 use mdm_api::config::PgConfig;
-use mdm_api::epoch::{AttachGeneration, Seq, SnapSeq, Term, Version};
+use mdm_api::epoch::{AttachGeneration, Seq, SnapSeq, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, VolumeId, VtreeId};
 use sds_api::block::{LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
 use sds_api::client::ClientOperation;
 use sds_api::digest::LayerDigest;
 use sds_api::entry::{Entry, WriteIdentity};
+use sds_api::listing::Page;
 use sds_api::peer::{BlocksData, PeerMessage};
 use sds_api::store::{LayerContent, Token};
 
@@ -105,8 +106,8 @@ pub enum StoreDone {
     Changed(Vec<(u64, BlockMap)>),
     /// `Digest`.
     Digest(LayerDigest),
-    /// `ListChunks`: in order of key; versions of the committed content.
-    Chunks(Vec<(LayerKey, Version)>),
+    /// `List`.
+    Page(Page),
     /// `Capture` or `Salvage`: the committed content of a layer; none if the layer does not exist.
     Layer(Option<LayerContent>),
 }
@@ -204,7 +205,7 @@ pub enum Event {
     Tidy {
         /// Comes back in [`crate::Action::Tidied`].
         pass: u64,
-        /// The trees whose layers are to be looked at.
+        /// The trees whose layers are to be looked at. Empty layers are looked for in all trees.
         trees: Arc<Trees>,
     },
     /// Compare the copies of the group with each other. Ignored unless this is the serving primary.

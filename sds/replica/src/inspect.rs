@@ -9,6 +9,7 @@ use sds_api::entry::Entry;
 use crate::Context;
 use crate::leader::TransferState;
 use crate::replica::Replica;
+use crate::resync::Resync;
 use crate::role::Role;
 
 impl Replica {
@@ -82,7 +83,8 @@ impl Replica {
     /// A layer that is being copied while writes to it are ordered and not committed (I23).
     pub fn copies_undrained(&self) -> Option<LayerKey> {
         let leader = self.leader.as_ref()?;
-        let mut captured = leader.members.values().filter_map(|member| member.resync.as_ref()?.captured());
+        let mut captured =
+            leader.members.values().filter_map(|member| member.resync.as_deref()).flat_map(Resync::captured);
         captured.find(|layer| leader.overlaps.newest_write(layer.chunk, BlockRange::WHOLE).is_some())
     }
 

@@ -27,7 +27,7 @@ use crate::resync::Resync;
 use crate::resync::patch::Dirty;
 use crate::role::Role;
 use crate::small_map::SmallMap;
-use crate::tidy::Tidying;
+use crate::tidy::{History, Tidying};
 
 /// How a member stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,6 +218,7 @@ pub(crate) struct Leader {
     pub(crate) transfer: TransferState,
     /// The pass over the group's layers that is under way.
     pub(crate) tidying: Option<Box<Tidying>>,
+    pub(crate) tidied: History,
     /// The comparison of the group's copies that is under way, and what its members are asked.
     pub(crate) comparison: Option<Box<Comparison>>,
     pub(crate) question: Option<Box<Question>>,
@@ -252,6 +253,7 @@ impl Leader {
             repairs: BTreeMap::new(),
             transfer: TransferState::Idle,
             tidying: None,
+            tidied: History::new(),
             comparison: None,
             question: None,
             dirty: None,
@@ -273,6 +275,12 @@ impl Replica {
     /// The leader's state; only called while the role leads.
     pub(crate) fn lead(&mut self) -> &mut Leader {
         self.leader.as_mut().expect("the role leads")
+    }
+
+    /// True if the member's server is known to speak [`sds_api::open::SMALL_LAYERS_VERSION`].
+    pub(crate) fn knows_small_layers(&self, cx: &Cx<'_>, member: DeviceId) -> bool {
+        let server = self.locations.get(&member).map(|location| location.server);
+        server.is_some_and(|server| server == self.me.server || cx.context.background.current_peers.contains(&server))
     }
 
     /// A message that only members send.
@@ -531,7 +539,7 @@ impl Replica {
         let Some(mut leader) = self.leader.take() else { return };
         let own = self.me.device;
         release_credits(cx, own, own, &mut leader.own_reserved, Seq(u64::MAX));
-        cx.budget(self.me.pg.pool).in_use -= leader.tidying.as_deref().map_or(0, Tidying::slots);
+        cx.budget(self.me.pg.pool).merges.running -= leader.tidying.as_deref().map_or(0, Tidying::running);
         let waiting = leader.requests.into_values().map(|request| request.client);
         for client in leader.replies.values().copied().chain(waiting) {
             cx.out.push(Action::Reply { client, result: answer.clone() });

@@ -69,8 +69,8 @@ use std::collections::BTreeMap;
 
 use mdm_api::ids::StoragePoolId;
 
-pub use action::{Action, ResyncProgress, Status};
-pub use budget::{ResyncBudget, Urgency};
+pub use action::{Action, MergeBacklog, ResyncProgress, Status};
+pub use budget::{Background, MergeBudget, ResyncBudget, Urgency};
 pub use credits::{CreditCheck, CreditWaits, Credits, cost};
 pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered, StoreDone, StoreError};
 pub use fast_writes::{Condition, FastWrites};
@@ -93,6 +93,8 @@ pub struct Context {
     pub retained: RetainedBudget,
     /// Whether writes may take the short path.
     pub fast_writes: FastWrites,
+    /// How background work is done.
+    pub background: Background,
 }
 
 /// Memory for entries that are committed and kept for the catch-up of replicas that were away for a moment.

@@ -35,8 +35,22 @@ pub const LEARNER_LAG_BYTES_MAX: usize = 16 * CHUNK_BYTES;
 /// Layers of a group whose written blocks are noted while it has a learner: about 5 MiB at 80 bytes each, and 64 GiB of
 /// chunks; beyond that chunks are copied whole.
 pub const DIRTY_LAYERS_MAX: usize = 65_536;
-/// Copies and removals sent to one learner and still to be done there.
+/// Batches of copies, and removals, sent to one learner and still to be done there. A batch has at most 1 MiB.
 pub const COPY_WINDOW: u64 = 2;
+/// A layer with at most so many blocks is small: its cost is that of its disk operations, not of its bytes.
+pub const SMALL_LAYER_BLOCKS: u16 = 16;
+/// Small layers in one batch. A learner of 0.3.0 gets one.
+pub const COPY_BATCH_LAYERS: u64 = 32;
+/// Layers in one page of a resync by default. At most twice as many wait to be copied to one learner.
+pub const PAGE_LAYERS: usize = 512;
+/// Merges of one group at once. They share journal frames.
+pub const MERGES_AT_ONCE: usize = 16;
+/// The same for small layers while merges are behind, so that they hold their own in the queue of a busy disk.
+pub const MERGES_AT_ONCE_BEHIND: usize = 64;
+/// Drops of whole families that a pass orders at once.
+pub const TIDY_DROPS_AT_ONCE: usize = 64;
+/// How long passes skip a tree whose volumes have not changed.
+pub const TIDY_TREE_AGAIN_MS: u64 = 300_000;
 /// Peers whose connections one replica remembers: members come and go a few at a time.
 pub const PEERS_MAX: usize = 32;
 /// Times that one block is repaired for one request. More do not help: its place cannot be written, or members do not agree.
@@ -78,7 +92,7 @@ pub const PRECEDENCE_MS: u64 = 3 * RECHECK_MS;
 pub const RECHECK_IDLE_MS: u64 = 1000;
 /// Layers of which digests are asked for at once, while copies are compared: about 64 MiB of data.
 pub const LAYERS_PER_LOOK: usize = 64;
-/// How long a comparison rests after each look, in times of what the look took: clients have the devices for nine tenths of it.
+/// How long a comparison rests after each look, in times of what the look took, if clients leave no time unused.
 pub const COMPARISON_REST: u64 = 9;
 /// How long a member may take to tell its digests before the group is compared another time.
 pub const LOOK_TIMEOUT_MS: u64 = 5000;

@@ -111,6 +111,11 @@ impl Overlaps {
         self.claims.range(first..=last).any(|(_, claims)| !claims.held.is_empty())
     }
 
+    /// True if somebody holds blocks of the chunk, or waits for them.
+    pub(crate) fn is_claimed(&self, chunk: ChunkId) -> bool {
+        self.claims.get(&chunk).is_some_and(|claims| !claims.held.is_empty() || !claims.waiting.is_empty())
+    }
+
     /// Grants, in order of arrival, each claim that conflicts with no holder and no earlier waiter.
     fn grant(&mut self, chunk: ChunkId) -> Vec<Owner> {
         let Some(claims) = self.claims.get_mut(&chunk) else { return Vec::new() };

@@ -200,7 +200,7 @@ impl Replica {
         }
         match repair.requester {
             Requester::Request(request) => self.request_repaired(cx, request, good),
-            Requester::Copy { learner, stream } => self.copy_repaired(cx, learner, stream, good),
+            Requester::Copy { learner, stream } => self.copy_repaired(cx, learner, stream, repair.layer, good),
             Requester::Scrub { block } => self.scrub_repair_ended(repair.layer, block),
         }
     }

@@ -71,8 +71,11 @@ pub(crate) enum Purpose {
     StreamWork,
     /// What a patch goes on.
     PatchBase,
-    /// A learner's list of layers.
-    Listing,
+    /// A page of a learner's list, for this question.
+    Listing {
+        stream: u64,
+        after: Option<LayerKey>,
+    },
     /// Blocks for a primary.
     Fetch {
         to: DeviceId,
@@ -99,12 +102,13 @@ pub(crate) enum Purpose {
     Capture {
         learner: DeviceId,
         stream: u64,
+        layer: LayerKey,
     },
     /// A good block over a bad one.
     Repair(u64),
-    /// All layers, to find those that can be merged.
+    /// A page for a pass of tidying.
     TidyListing,
-    /// All layers, for digests of some of them.
+    /// A page of layers, for their digests.
     DigestListing {
         number: u64,
     },
@@ -139,7 +143,7 @@ impl Purpose {
             | Self::Doubt
             | Self::StreamWork
             | Self::PatchBase
-            | Self::Listing
+            | Self::Listing { .. }
             | Self::LocalRead(_)
             | Self::ScrubRepair { .. }
             | Self::Fetch { .. } => true,
@@ -296,7 +300,7 @@ impl Replica {
                 self.on_fence(cx, fence, volume, sdc, below);
             }
             Event::Drop { layers } => self.on_drop(layers),
-            Event::Tidy { pass, trees } => self.on_tidy(cx, pass, trees),
+            Event::Tidy { pass, trees } => self.on_tidy(pass, trees),
             Event::Compare { number, members } => self.on_compare(number, members),
             Event::Snapshot { fence, left } => self.on_snapshot(cx, fence, &left),
             Event::GrantGrown => self.repeat_acknowledgement(),
@@ -518,19 +522,19 @@ impl Replica {
             Purpose::Doubt => self.trust.doubt_saved(),
             Purpose::StreamWork => self.stream_work_done(token, done != StoreDone::Withdrawn),
             Purpose::PatchBase => self.patch_base_read(cx, token, done),
-            Purpose::Listing => self.listing_done(cx, done),
+            Purpose::Listing { stream, after } => self.listing_done(cx, stream, after, done),
             Purpose::Fetch { to, term, request, layer, blocks } => {
                 self.fetch_done(cx, to, term, request, (layer, blocks), done)
             }
             Purpose::Request(request) => self.request_read(cx, request, done),
             Purpose::LocalRead(read) => self.local_read_done(cx, read, done),
             Purpose::Edge { request, block } => self.edge_read(cx, request, block, done),
-            Purpose::OwnListing { learner, stream } => self.own_listing_done(cx, learner, stream, done),
-            Purpose::Capture { learner, stream } => self.captured(cx, learner, stream, done),
+            Purpose::OwnListing { learner, stream } => self.own_listing_done(learner, stream, done),
+            Purpose::Capture { learner, stream, layer } => self.captured(cx, learner, stream, layer, done),
             Purpose::Repair(repair) => self.block_repaired(cx, repair),
             Purpose::DigestListing { number } => self.layers_to_digest(cx, number, done),
             Purpose::Digest { number } => self.digest_found(cx, number, &done),
-            Purpose::TidyListing => self.tidy_listed(&done),
+            Purpose::TidyListing => self.tidy_listed(cx, done),
             Purpose::MergeMaps { lock, at } => self.merge_maps(cx, (lock, at), &done),
             Purpose::MergeSource { lock } => self.merge_source(cx, lock, done),
             Purpose::ScrubRepair { layer, block } => self.scrub_repair_done(cx, layer, block),

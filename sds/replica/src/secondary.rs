@@ -16,11 +16,12 @@ use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::checksum::first_mismatch;
 use sds_api::entry::{Entry, EntryBody};
-use sds_api::peer::{HISTORY_TERMS_MAX, LAYERS_PER_MESSAGE_MAX, PeerBody, PeerMessage, Tail, TermStart};
+use sds_api::listing::{LAST_LAYER, Page, Query, key_after};
+use sds_api::peer::{HISTORY_TERMS_MAX, PeerBody, PeerMessage, Tail, TermStart};
 use sds_api::store::{Request, Token};
 
 use crate::action::Action;
-use crate::copies::{Patch, StreamWork, Work};
+use crate::copies::{Patch, Running, StreamWork, Work};
 use crate::event::StoreDone;
 use crate::replica::{Cx, Purpose, Replica};
 use crate::state;
@@ -33,12 +34,11 @@ pub(crate) struct Stream {
     next_number: u64,
     commit_received: Seq,
     pub(crate) work: VecDeque<StreamWork>,
+    /// More small copies are about to come. A `Replicate` without entries ends their batch.
+    pub(crate) is_batch_open: bool,
     pub(crate) operations: u64,
     /// What the last `Durable` held.
     last_sent: Option<(Seq, u64)>,
-    /// This learner's list, while it is being handed over.
-    listing: Option<Vec<(LayerKey, Version)>>,
-    listing_asked: Option<Option<LayerKey>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct Follower {
     /// The term of the primary that asked it.
     term: Option<Term>,
     /// Work of any stream that the store has in hand; the next waits for it.
-    pub(crate) running: Option<(Token, Option<u64>, Seq)>,
+    pub(crate) running: Option<Running>,
     /// The patch whose base is being read.
     pub(crate) patch: Option<Box<Patch>>,
     /// Layers of which this replica's version is not to be built upon: they are wanted whole.
@@ -87,7 +87,7 @@ impl Follower {
     /// The last entry that may be committed while copies are open.
     fn commit_limit(&self) -> Seq {
         let queued = self.stream.as_ref().and_then(|stream| stream.work.front()).map(|work| work.position);
-        let running = self.running.map(|(_, _, position)| position);
+        let running = self.running.as_ref().map(|running| running.position);
         queued.into_iter().chain(running).min().unwrap_or(Seq(u64::MAX))
     }
 }
@@ -150,7 +150,9 @@ impl Replica {
                     self.on_stream_work(cx, from, true, Work::Complete);
                 }
             }
-            PeerBody::ListChunks { stream, after } => self.on_list_chunks(cx, stream, after),
+            PeerBody::ListChunks { stream, after } => {
+                self.list_page(cx, stream, after, after.map(key_after).unwrap_or_default())
+            }
             PeerBody::FetchBlocks { request, layer, blocks, commit } => {
                 self.on_fetch(cx, from, term, request, layer, blocks, commit);
             }
@@ -252,10 +254,9 @@ impl Replica {
             next_number: 1,
             commit_received,
             work: VecDeque::new(),
+            is_batch_open: false,
             operations: 0,
             last_sent: None,
-            listing: None,
-            listing_asked: None,
         });
     }
 
@@ -358,6 +359,7 @@ impl Replica {
             if entries.is_empty() && commit <= stream.commit_received {
                 stream.last_sent = None;
             }
+            stream.is_batch_open &= !entries.is_empty();
             stream.commit_received = stream.commit_received.max(commit);
         }
         if entries.is_empty() {
@@ -373,47 +375,30 @@ impl Replica {
         self.log.journal(token, last.seq);
     }
 
-    fn on_list_chunks(&mut self, cx: &mut Cx<'_>, id: u64, after: Option<LayerKey>) {
-        let Some(stream) = self.follower.stream.as_mut().filter(|stream| stream.id == id) else { return };
-        let fresh = stream.listing.is_none() && stream.listing_asked.is_none();
-        stream.listing_asked = Some(after);
-        if fresh {
-            self.store(cx, Purpose::Listing, Request::ListChunks { pg: self.me.pg });
-        } else {
-            self.hand_over_listing(cx);
+    fn follows_stream(&self, id: u64) -> bool {
+        self.follower.stream.as_ref().is_some_and(|stream| stream.id == id)
+    }
+
+    /// The primary has asked for the layers behind `after`. There are none before `from`.
+    fn list_page(&mut self, cx: &mut Cx<'_>, stream: u64, after: Option<LayerKey>, from: LayerKey) {
+        if self.follows_stream(stream) {
+            let query = Query::Layers { from, through: LAST_LAYER, most: cx.context.background.page_layers };
+            self.store(cx, Purpose::Listing { stream, after }, Request::List { pg: self.me.pg, query });
         }
     }
 
-    pub(crate) fn listing_done(&mut self, cx: &mut Cx<'_>, done: StoreDone) {
-        let (StoreDone::Chunks(mut chunks), Some(stream)) = (done, &mut self.follower.stream) else { return };
-        if !self.trust.versions_count() {
-            // So the primary copies every layer.
-            chunks.iter_mut().for_each(|(_, version)| *version = Version::default());
+    pub(crate) fn listing_done(&mut self, cx: &mut Cx<'_>, stream: u64, after: Option<LayerKey>, done: StoreDone) {
+        let primary = self.config.as_ref().and_then(|config| config.primary).filter(|_| self.follows_stream(stream));
+        let (StoreDone::Page(Page::Layers { layers, next }), Some(primary)) = (done, primary) else { return };
+        if let Some(from) = next.filter(|_| layers.is_empty()) {
+            return self.list_page(cx, stream, after, from);
         }
-        let unread = &self.follower.unread;
-        chunks
-            .iter_mut()
-            .filter(|(layer, _)| unread.contains(layer))
-            .for_each(|(_, version)| *version = Version::default());
-        if stream.listing_asked.is_some() {
-            stream.listing = Some(chunks);
-            self.hand_over_listing(cx);
-        }
-    }
-
-    fn hand_over_listing(&mut self, cx: &mut Cx<'_>) {
-        let primary = self.config.as_ref().and_then(|config| config.primary);
-        let (Some(stream), Some(primary)) = (&mut self.follower.stream, primary) else { return };
-        let (Some(after), Some(listing)) = (stream.listing_asked, &stream.listing) else { return };
-        let start = after.map_or(0, |after| listing.partition_point(|(layer, _)| *layer <= after));
-        let end = listing.len().min(start + LAYERS_PER_MESSAGE_MAX);
-        let layers = listing[start..end].to_vec();
-        let last = end == listing.len();
-        let body = PeerBody::ChunkVersions { stream: stream.id, after, layers, last };
-        stream.listing_asked = None;
-        if last {
-            stream.listing = None;
-        }
+        let versions = layers.iter().map(|layer| {
+            // Without a version, the primary copies the layer whole.
+            let counts = self.trust.versions_count() && !self.follower.unread.contains(&layer.key);
+            (layer.key, if counts { layer.version } else { Version::default() })
+        });
+        let body = PeerBody::ChunkVersions { stream, after, layers: versions.collect(), last: next.is_none() };
         self.send(cx, primary, self.promised, body);
     }
 

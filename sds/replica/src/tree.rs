@@ -4,13 +4,14 @@
 //! sees the older one. The two are therefore visible to the same volumes if they are visible to the same number of volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::VtreeId;
 use mdm_api::model::Volume;
 
-/// The trees whose chunks may have several layers.
-pub type Trees = BTreeMap<VtreeId, Tree>;
+/// The trees whose chunks may have several layers. A tree keeps its `Arc` until one of its volumes changes.
+pub type Trees = BTreeMap<VtreeId, Arc<Tree>>;
 
 /// What the volumes of a tree show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,6 +98,10 @@ impl Tree {
     /// The layer that takes the data of this one, if its branch is being emptied.
     pub(crate) fn base_of(&self, layer: SnapSeq) -> Option<SnapSeq> {
         self.bases.get(&layer.branch()).copied()
+    }
+
+    pub(crate) fn has_folds(&self) -> bool {
+        !self.bases.is_empty()
     }
 
     /// True if a volume writes to the layer.

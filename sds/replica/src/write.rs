@@ -303,6 +303,9 @@ impl Replica {
                 resync.note(&entry);
             }
         }
+        if let Some(tidying) = &mut self.lead().tidying {
+            tidying.note(&entry);
+        }
         self.note_dirty(&entry);
         self.log.push(entry, &mut cx.context.retained);
         seq

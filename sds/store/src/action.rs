@@ -7,6 +7,7 @@ use sds_api::block::{BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::LayerDigest;
 use sds_api::entry::Entry;
+use sds_api::listing::Page;
 use sds_api::store::{LayerContent, Token};
 
 use crate::error::{BlockError, StoreError};
@@ -61,6 +62,8 @@ pub enum Answer {
     },
     /// To `ListChunks`, in ascending order.
     Chunks(Vec<(LayerKey, Version)>),
+    /// To `List`.
+    Page(Page),
     /// To `Digest`.
     Digest(LayerDigest),
     /// To `Capture` and `Salvage`: the content; a layer without anything has the version (0, 0). If a block of it is bad the request

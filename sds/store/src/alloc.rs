@@ -1,6 +1,8 @@
 //! The allocator of units: which are in use is derived at open from the chunk records and the journal, never written
 //! down.
 //!
+//! Single units fill extents that are in use already, so that whole extents remain for large writes and copies.
+//!
 //! Always true: a unit is free, used by one chunk layer (I19), or quarantined: freed by a journal record that a replay could
 //! still meet. A quarantined unit is not given out before a checkpoint has moved the tail past that record.
 
@@ -8,6 +10,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use mdm_api::mutants::{self, Mutant};
+use smallvec::SmallVec;
+
+use crate::bit_set::BitSet;
 
 /// Units that are discarded together: a MiB.
 pub(crate) const EXTENT_UNITS: u64 = 16;
@@ -15,7 +20,11 @@ const EXTENT_MASK: u64 = (1 << EXTENT_UNITS) - 1;
 /// Steps of one search for extents to discard. A step passes one extent, or 64 that need nothing.
 const SEARCH_STEPS: usize = 4096;
 
+/// Units that leave the quarantine in one step.
+const RELEASES_AT_ONCE: u64 = 8192;
+
 /// The units of a device.
+#[derive(Default)]
 pub struct Allocator {
     taken: Vec<u64>,
     /// A bit for each extent that may have been written since its last discard.
@@ -23,7 +32,14 @@ pub struct Allocator {
     count: u64,
     free: u64,
     reserved: u64,
+    /// Extents without a taken unit, and those with both free and taken ones.
+    free_extents: BitSet,
+    partial_extents: BitSet,
+    /// The unit behind the last single one, and behind the last run.
     cursor: u64,
+    run_cursor: u64,
+    /// The durable tail of the journal, until all units that it has passed are free. Then 0.
+    tail: u64,
     /// By the tail that releases them, ascending.
     quarantine: VecDeque<(u64, u32)>,
     /// A mutant: there is no quarantine.
@@ -33,9 +49,8 @@ pub struct Allocator {
 impl Allocator {
     /// All free.
     pub fn new(count: u64) -> Self {
-        let (taken, undiscarded, quarantine) = (Vec::new(), Vec::new(), VecDeque::new());
-        let mut units =
-            Self { taken, undiscarded, count: 0, free: 0, reserved: 0, cursor: 0, quarantine, frees_at_once: false };
+        // The system gives zeroed memory as it is used.
+        let mut units = Self { taken: vec![0; count.div_ceil(64) as usize], ..Self::default() };
         units.grow(count);
         units
     }
@@ -49,7 +64,19 @@ impl Allocator {
         self.taken.last_mut().into_iter().for_each(|last| *last |= beyond(count));
         self.undiscarded = vec![u64::MAX; count.div_ceil(64 * EXTENT_UNITS) as usize];
         self.free += count - self.count;
+        self.free_extents.insert_range(self.count.div_ceil(EXTENT_UNITS)..count / EXTENT_UNITS);
+        for end in [self.count, count].into_iter().filter(|end| !end.is_multiple_of(EXTENT_UNITS)) {
+            self.classify(end / EXTENT_UNITS);
+        }
         self.count = count;
+    }
+
+    /// Units of the extent were taken or freed.
+    fn classify(&mut self, extent: u64) {
+        let (word, mask) = extent_bits(extent);
+        let taken = self.taken[word] & mask;
+        self.free_extents.set(extent, taken == 0);
+        self.partial_extents.set(extent, taken != 0 && taken != mask);
     }
 
     /// Notes at open that a unit is in use. False if it is already, or does not exist: corruption.
@@ -59,6 +86,7 @@ impl Allocator {
             return false;
         }
         self.taken[word] |= bit;
+        self.classify(u64::from(au) / EXTENT_UNITS);
         self.free -= 1;
         true
     }
@@ -68,25 +96,43 @@ impl Allocator {
         self.taken.get(au as usize / 64).is_some_and(|word| word & (1 << (au % 64)) != 0)
     }
 
-    /// Gives a unit out, the next free one behind the last, so that what is written together lies together.
+    /// Gives a unit out, behind the last one if possible, so that what is written together lies together.
     pub fn allocate(&mut self) -> Option<u32> {
-        let words = self.taken.len() as u64;
-        let start = self.cursor / 64;
-        for step in 0..=words {
-            let word = (start + step) % words;
-            let mut free = !self.taken[word as usize];
-            if step == 0 {
-                free &= u64::MAX << (self.cursor % 64);
-            }
-            if free != 0 {
-                let au = word * 64 + u64::from(free.trailing_zeros());
-                self.taken[word as usize] |= 1 << (au % 64);
-                self.free -= 1;
-                self.cursor = (au + 1) % self.count;
-                return Some(au as u32);
-            }
+        let from = self.cursor / EXTENT_UNITS;
+        let extent = self.partial_extents.next_wrapping(from).or_else(|| self.free_extents.next_wrapping(from))?;
+        let units = extent * EXTENT_UNITS..(extent + 1) * EXTENT_UNITS;
+        let start = if extent == from { self.cursor } else { units.start };
+        let unit = (start..units.end).chain(units).find(|unit| self.claim(*unit as u32))?;
+        self.cursor = unit + 1;
+        Some(unit as u32)
+    }
+
+    /// Gives out units for one chunk, adjacent ones if possible. `None`, and nothing is taken, if there are too few.
+    pub(crate) fn allocate_run(&mut self, count: u32) -> Option<impl Iterator<Item = u32> + use<>> {
+        let count = u64::from(count);
+        if count > self.free {
+            return None;
         }
-        None
+        let mut units = SmallVec::<[u32; EXTENT_UNITS as usize]>::new();
+        if let Some(first) = self.find_run(count) {
+            self.run_cursor = first + count;
+            units.extend((first..first + count).map(|unit| unit as u32).filter(|unit| self.claim(*unit)));
+        } else {
+            units.extend((0..count).filter_map(|_| self.allocate()));
+        }
+        Some(units.into_iter())
+    }
+
+    fn find_run(&self, count: u64) -> Option<u64> {
+        if !(2..=EXTENT_UNITS).contains(&count) {
+            return None;
+        }
+        let mut behind_last = self.run_cursor..self.run_cursor + count;
+        let fits_extent = self.run_cursor % EXTENT_UNITS + count <= EXTENT_UNITS && behind_last.end <= self.count;
+        if fits_extent && !behind_last.any(|unit| self.is_taken(unit as u32)) {
+            return Some(self.run_cursor);
+        }
+        Some(self.free_extents.next_wrapping(self.run_cursor / EXTENT_UNITS)? * EXTENT_UNITS)
     }
 
     /// A unit lost its owner through journal records before the position `until` (I19): it is free once the tail is there.
@@ -101,6 +147,7 @@ impl Allocator {
         if mutants::is_on(Mutant::ReuseFreedUnit) {
             // Left to itself the cursor comes back after the whole device, which few runs live to see.
             self.cursor = u64::from(au);
+            self.run_cursor = self.cursor;
             return self.give_back(au);
         }
         let at = match self.quarantine.back() {
@@ -116,6 +163,7 @@ impl Allocator {
         self.taken[au as usize / 64] &= !(1 << (au % 64));
         self.free += 1;
         let extent = u64::from(au) / EXTENT_UNITS;
+        self.classify(extent);
         self.undiscarded[extent as usize / 64] |= 1 << (extent % 64);
     }
 
@@ -152,6 +200,7 @@ impl Allocator {
         let is_free = self.taken[word] & mask == 0;
         if is_free {
             self.taken[word] |= mask;
+            self.classify(extent);
             self.free -= EXTENT_UNITS;
         }
         is_free
@@ -159,17 +208,34 @@ impl Allocator {
 
     /// The discard of these extents has ended.
     pub(crate) fn give_back_discarded(&mut self, extents: Range<u64>) {
+        self.free_extents.insert_range(extents.clone());
         for (word, mask) in extents.map(extent_bits) {
             self.taken[word] &= !mask;
             self.free += EXTENT_UNITS;
         }
     }
 
-    /// The durable tail has reached `tail`: what waits for no more than that is free.
+    /// The durable tail has reached `tail`: what waits for no more than that is due, and the first part of it is free.
     pub fn release_before(&mut self, tail: u64) {
-        while let Some((_, au)) = self.quarantine.pop_front_if(|(until, _)| *until <= tail) {
+        self.tail = tail;
+        self.release_due();
+    }
+
+    /// True if units wait only for [`Allocator::release_due`].
+    pub(crate) fn has_due(&self) -> bool {
+        self.tail > 0
+    }
+
+    /// Frees some of the units that the tail has passed, and returns their number.
+    pub(crate) fn release_due(&mut self) -> u64 {
+        for released in 0..RELEASES_AT_ONCE {
+            let Some((_, au)) = self.quarantine.pop_front_if(|(until, _)| *until <= self.tail) else {
+                self.tail = 0;
+                return released;
+            };
             self.give_back(au);
         }
+        RELEASES_AT_ONCE
     }
 
     /// Units that a tail at this position would release.
@@ -233,6 +299,16 @@ mod tests {
         assert_eq!(units.allocate(), None);
         units.release_before(501);
         assert_eq!(units.allocate(), Some(1));
+    }
+
+    #[test]
+    fn runs_take_whole_extents_and_single_units_fill_the_holes() {
+        let mut units = Allocator::new(48);
+        assert!((0..32).step_by(2).all(|unit| units.claim(unit)));
+        assert!(units.allocate_run(16).unwrap().eq(32..48));
+        assert_eq!(units.allocate(), Some(1));
+        assert!(units.allocate_run(16).is_none());
+        assert!(units.allocate_run(15).unwrap().eq((3..32).step_by(2)), "without a free extent, holes will do");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use crate::action::{Action, Answer};
 use crate::error::StoreError;
 use crate::frames::Item;
+use crate::group_index::{family_of, is_valid};
 use crate::journal::record::{COMMIT_BYTES, Record, encode_entry};
 use crate::journal::{Journal, Purpose};
 use crate::layer::{Pending, units_of};
@@ -96,7 +97,14 @@ impl Store {
     /// The layer learns what is coming.
     fn note_pending(&mut self, entry: &Entry, is_direct: bool) {
         let Some((key, blocks, needs_room)) = effect(entry) else { return };
-        self.layer_or_new(entry.pg, key).expect("the slot was counted on admission");
+        let layers = self.layers.count();
+        self.layer_or_new(entry.pg, key, entry.version.seq).expect("the slot was counted on admission");
+        if entry.identity.is_some()
+            && let Some(family) = self.pgs.get_or_default(entry.pg).layers.families.get_mut(&family_of(key))
+        {
+            family.written = entry.version.seq;
+            self.totals.new_layers += self.layers.count() - layers;
+        }
         if needs_room {
             self.has_record(key);
         }
@@ -112,12 +120,13 @@ impl Store {
     }
 
     /// The group keeps it.
-    fn note_entry(&mut self, pg_id: PgId, seq: Seq, log: LogEntry) {
+    pub(crate) fn note_entry(&mut self, pg_id: PgId, seq: Seq, log: LogEntry) {
         self.resident += log.resident;
         self.log_bytes += log.index_bytes();
+        self.backpressure.newer_bytes += log.index_bytes();
         let pg = self.pgs.get_or_default(pg_id);
         if let EntryBody::Drop { layers } = log.entry.body {
-            pg.drops.push((seq, layers));
+            pg.drops.insert(layers, seq);
         }
         pg.last = seq;
         pg.log.insert(seq, log);
@@ -158,7 +167,7 @@ impl Store {
                 let needs_room = writes && !is_direct;
                 units += if is_direct { u64::from(units_of(blocks).count_ones()) } else { 0 };
                 let layer = self.layers.get(&key);
-                if layer.is_some_and(|layer| layer.pg() != entry.pg) {
+                if !is_valid(key.chunk) || layer.is_some_and(|layer| layer.pg() != entry.pg) {
                     return Err(StoreError::Malformed);
                 }
                 match layer.filter(|layer| !writes || self.layers.is_record(layer.slot)) {

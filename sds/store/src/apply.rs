@@ -71,10 +71,6 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    pub(crate) fn key(&self) -> LayerKey {
-        self.key
-    }
-
     pub(crate) fn pg(&self) -> PgId {
         self.pg
     }
@@ -99,11 +95,14 @@ impl Store {
             // A layer that was removed and made anew meanwhile stands in the queue twice.
             return;
         }
+        let pg_id = layer.pg();
+        let Some(pg) = self.pgs.get(&pg_id).filter(|pg| !pg.forgetting) else { return };
+        self.drop_before_change(pg_id, key, pg.queued_through);
         let has_record = self.has_record(key);
         let Some(layer) = self.layers.get_mut(&key) else { return };
         if !has_record {
             layer.active_mut().queued = true;
-            self.apply_queue.without_record.push(key);
+            self.apply_queue.without_record.push_back(key);
             return;
         }
         let slot = layer.slot;
@@ -272,14 +271,9 @@ impl Store {
         if moved > self.units.available() {
             return false; // The units that are left are promised to entries (I24).
         }
-        for au in (0..CHUNK_AUS).filter(|au| needed & 1 << au != 0) {
-            if aus[au] != NO_AU && !is_pinned(au) {
-                continue;
-            }
-            let Some(unit) = self.units.allocate() else {
-                job.fresh.iter().for_each(|(_, unit)| self.units.give_back(*unit));
-                return false;
-            };
+        let fresh = (0..CHUNK_AUS).filter(|au| needed & 1 << au != 0 && (aus[*au] == NO_AU || is_pinned(*au)));
+        let Some(units) = self.units.allocate_run(fresh.clone().count() as u32) else { return false };
+        for (au, unit) in fresh.zip(units) {
             job.fresh.push((au, unit));
             if is_pinned(au) {
                 self.move_remaining(job, au, aus[au]);
@@ -365,6 +359,7 @@ impl Store {
         }
         self.apply_queue.jobs.get_mut(&id).expect("it is there").operations_left = writes.len();
         if writes.is_empty() {
+            self.apply_queue.needs_no_disk = true;
             self.finish_job(id);
             return;
         }
@@ -390,7 +385,7 @@ impl Store {
         // Once the tail reaches this position, a replay sees no record of these units; it cannot get there while the job's
         // entries are needed. Records in flight, including second copies of the entries, lie before the bound.
         let (head, until) = (self.journal.head(), self.journal.bound());
-        self.count_packs(job.slot, |store| {
+        self.change_record(job.slot, |store| {
             store.change_units(&job, until);
             store.change_blocks(&job, until);
         });
@@ -402,6 +397,7 @@ impl Store {
                 // Removals that a replay meets before this position are older than the record.
                 layer.base = head;
                 layer.recorded = true;
+                self.backpressure.layer_recorded(job.key, self.now);
             }
         }
         let active = layer.active_mut();

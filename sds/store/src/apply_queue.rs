@@ -15,6 +15,8 @@ use crate::store::Store;
 
 /// Entries of a layer after which it is applied without waiting for pressure: reads walk through them.
 const PENDING_MAX: usize = 128;
+/// The work of a job on its blocks, in visits of layers.
+const JOB_COST: u64 = 16;
 
 /// Layers that wait to be applied, and those that are being applied.
 #[derive(Default)]
@@ -32,7 +34,9 @@ pub(crate) struct ApplyQueue {
     /// Layers that wait for states, in all groups.
     pub(crate) parked: usize,
     /// Layers that wait for a record. What comes after them goes on: it may free some.
-    pub(crate) without_record: Vec<LayerKey>,
+    pub(crate) without_record: VecDeque<LayerKey>,
+    /// A job has ended without a disk operation, so no completion will start the next ones.
+    pub(crate) needs_no_disk: bool,
 }
 
 impl ApplyQueue {
@@ -55,6 +59,7 @@ impl Store {
         self.resident > self.waiting_bytes_max()
             || self.journal.used() > self.journal.ring_bytes() / 2
             || self.log_bytes > LOG_BYTES_MAX / 2
+            || self.is_pushing_tail()
     }
 
     /// Under pressure nearly all that lies there is applied in one batch, many at a time, and then nothing for long:
@@ -98,12 +103,14 @@ impl Store {
         if self.apply_queue.parked > 0 && self.is_hurried() {
             self.unpark_all();
         }
-        if self.layers.has_record_to_give() {
-            self.apply_queue.layers.extend(std::mem::take(&mut self.apply_queue.without_record));
+        if !self.apply_queue.without_record.is_empty() && !self.layers.lacks_records() {
+            let count = self.apply_queue.without_record.len().min(APPLY_JOBS_MAX);
+            self.apply_queue.layers.extend(self.apply_queue.without_record.drain(..count));
         }
         self.update_batching();
         self.update_aged();
-        if self.apply_queue.layers.is_empty() || !self.controls.is_empty() {
+        self.apply_queue.needs_no_disk = false;
+        if self.apply_queue.layers.is_empty() || !self.controls.is_empty() || !self.may_change_records() {
             return;
         }
         let allowed = self.jobs_allowed();
@@ -122,6 +129,16 @@ impl Store {
         }
     }
 
+    /// Goes on with trims and large writes, which change only records. False if there were none.
+    pub(crate) fn apply_without_disk(&mut self, out: &mut Vec<Action>) -> bool {
+        if !self.apply_queue.needs_no_disk {
+            return false;
+        }
+        self.slice.charge(JOB_COST * self.jobs_allowed() as u64);
+        self.start_jobs(out);
+        true
+    }
+
     /// Takes the layers that have waited longest, and begins them in the order of their place.
     fn start_batch(&mut self, count: usize, out: &mut Vec<Action>) {
         let (mut batch, mut passed) = (Vec::new(), Vec::new());
@@ -130,7 +147,10 @@ impl Store {
             let Some(key) = self.apply_queue.layers.pop_front() else { break };
             visited += 1;
             self.apply_queue.aged = self.apply_queue.aged.saturating_sub(1);
-            let Some(layer) = self.layers.get_mut(&key) else { continue };
+            let Some(layer) = self.layers.get_mut(&key) else {
+                self.apply_queue.needs_no_disk = true;
+                continue;
+            };
             let place = layer.units().next().unwrap_or(NO_AU);
             let active = layer.active_mut();
             if active.busy || active.holds > 0 {
@@ -143,7 +163,7 @@ impl Store {
         self.apply_queue.layers.extend(passed);
         batch.sort_unstable();
         for (_, key) in batch {
-            if self.operations.of_jobs < self.operations_allowed() {
+            if self.operations.of_jobs < self.operations_allowed() && self.may_change_records() {
                 self.start_job(key, out);
             } else {
                 self.queue_layer(key);

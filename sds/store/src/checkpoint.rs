@@ -8,22 +8,23 @@
 //! applied meanwhile is in the journal behind the tail that the image carries. Only when all four super blocks are
 //! durable is anything reused: journal, locations, quarantined units.
 //!
+//! Pages are encoded as they are written. A page whose record is about to change is encoded first.
+//!
 //! A device grows by a checkpoint with the larger layout. That writes super block 3 at its new place first, so that no opening finds
 //! the place blank. The new units are used only after the checkpoint.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bytes::Bytes;
-
 use crate::action::{Action, Answer};
 use crate::fetch::Waiter;
 use crate::io::{DiskOp, IoClass};
-use crate::limits::{CHECKPOINT_IDLE_MS, DIRTY_PAGES_MAX, QUARANTINE_AGE_MS};
+use crate::limits::{CHECKPOINT_IDLE_MS, QUARANTINE_AGE_MS};
 use crate::meta::page::RecordParts;
+use crate::meta::{MetaImage, MetaWrite};
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
 use crate::store::Store;
-use crate::superblock::{CheckpointRoot, SuperBlock};
+use crate::superblock::SuperBlock;
 use sds_api::store::Token;
 
 /// Page writes in flight.
@@ -45,7 +46,9 @@ enum Step {
 pub(crate) struct Checkpoint {
     step: Step,
     left: usize,
-    writes: VecDeque<(u64, Bytes)>,
+    /// `None` once all of it is encoded.
+    image: Option<MetaImage>,
+    writes: VecDeque<MetaWrite>,
     /// Pages that stay in memory until they are durable.
     pages: BTreeSet<u32>,
     super_block: SuperBlock,
@@ -53,11 +56,18 @@ pub(crate) struct Checkpoint {
     pub(crate) tokens: Vec<Token>,
 }
 
+impl Checkpoint {
+    /// Pages that it has not begun to write.
+    pub(crate) fn pages_left(&self) -> usize {
+        self.writes.len() + self.image.as_ref().map_or(0, |image| image.pages.len())
+    }
+}
+
 impl Store {
     /// True if everything committed is applied and nothing is on its way.
     fn is_drained(&self) -> bool {
         let marked = self.commit_dirty.is_empty() || !self.can_mark();
-        let applied = self.apply_queue.is_empty();
+        let applied = self.apply_queue.is_empty() && self.removals.is_empty();
         marked && applied && self.batches.is_empty() && !self.journal.is_busy()
     }
 
@@ -67,7 +77,7 @@ impl Store {
         self.growth.is_some()
     }
 
-    fn wants_checkpoint(&self) -> bool {
+    pub(crate) fn wants_checkpoint(&self) -> bool {
         let candidate = self.journal.tail_candidate().lsn;
         let (gain, ring) = (candidate - self.journal.tail(), self.journal.ring_bytes());
         let gained = gain >= ring / 8 || (gain > 0 && gain >= ring / 32 && self.journal.used() > ring / 2);
@@ -79,7 +89,9 @@ impl Store {
             && (gain >= ring / 32 || self.meta.dirty_pages() > 0 || frees);
         let aged = frees && since_ms >= QUARANTINE_AGE_MS;
         let passes = self.is_passing_damage() && candidate >= self.scrub.rotten_before;
+        let is_pushed = self.journal.tail() < self.backpressure.goal && candidate >= self.backpressure.goal;
         gained
+            || is_pushed
             || released
             || stale
             || aged
@@ -88,17 +100,17 @@ impl Store {
             || self.has_pages_ahead
             || self.super_block.has_packs && !self.packer.is_format_durable
             || self.growth.is_some()
-            || self.meta.dirty_pages() >= DIRTY_PAGES_MAX
+            || self.meta.dirty_pages() >= self.options.dirty_pages_max
             || !self.verdict_changes.is_empty()
     }
 
     pub(crate) fn start_checkpoint(&mut self, out: &mut Vec<Action>) {
         // Truncations and removals on their way: see `truncate`.
-        if self.checkpoint.is_some() || self.open_controls > 0 || self.pages_wanted > 0 {
+        if self.checkpoint.is_some() || self.open_controls > 0 || self.pages_wanted > 0 || self.units.has_due() {
             return;
         }
         let drained = self.is_draining() && self.is_drained();
-        if !(drained || self.wants_checkpoint()) || self.fetch_dirty_pages(out) {
+        if !(drained || self.wants_checkpoint()) || self.waits_to_pass_drop() || self.fetch_dirty_pages(out) {
             return;
         }
         let mut tokens = std::mem::take(&mut self.verdict_changes);
@@ -112,35 +124,56 @@ impl Store {
         let root = &mut self.super_block.checkpoint;
         (root.tail, root.tail_chain, root.tail_incarnation) = (mark.lsn, mark.chain, mark.incarnation);
         root.durable = self.journal.durable();
-        let (mut writes, mut pages) = (VecDeque::new(), BTreeSet::new());
-        if self.meta.dirty_pages() > 0 {
-            let (layers, cache) = (&self.layers, &self.checksum_cache);
-            let record = |slot| {
-                let layer = layers.at(slot).filter(|layer| layer.recorded)?;
-                let known = cache.get(slot).expect("the pages were looked at before");
-                Some(RecordParts { layer, checksums: known, lost: cache.lost(slot) })
-            };
-            let image = self.meta.image(&self.super_block.geometry, self.super_block.salt, record);
-            let root: &mut CheckpointRoot = &mut self.super_block.checkpoint;
-            (root.generation, root.root_location, root.root_crc) =
-                (image.generation, image.root_location, image.root_crc);
-            self.counters.pages += image.writes.len() as u64;
-            writes.extend(image.writes);
-            pages = image.pages;
-        }
+        let image = (self.meta.dirty_pages() > 0).then(|| self.meta.begin_image());
+        let pages = image.as_ref().map(|image| image.pages.clone()).unwrap_or_default();
+        self.counters.checkpoint_pages_max = self.counters.checkpoint_pages_max.max(pages.len() as u64);
         let swaps = self.options.has(StoreMutant::SwapCheckpoint);
         let super_block = SuperBlock { geometry: self.growth.unwrap_or(self.super_block.geometry), ..self.super_block };
         let first_super = if self.growth.is_some() { Step::NewEnd } else { Step::SuperFirst };
-        let step = if writes.is_empty() || swaps { first_super } else { Step::FlushData };
+        let step = if image.is_none() || swaps { first_super } else { Step::FlushData };
         self.last_checkpoint = self.now;
-        self.checkpoint = Some(Checkpoint { step, left: 0, writes, pages, super_block, tokens });
+        self.checkpoint =
+            Some(Checkpoint { step, left: 0, image, writes: VecDeque::new(), pages, super_block, tokens });
+        if swaps {
+            self.encode_image(usize::MAX);
+        }
         self.begin_step(out);
+    }
+
+    /// Encodes the page now if the running checkpoint has still to do so.
+    pub(crate) fn encode_before_change(&mut self, page: u32) {
+        let Some(checkpoint) = &mut self.checkpoint else { return };
+        if !checkpoint.image.as_mut().is_some_and(|image| image.pages.remove(&page)) {
+            return;
+        }
+        let record = |slot| {
+            let layer = self.layers.at(slot).filter(|layer| layer.recorded)?;
+            let checksums = self.checksum_cache.get(slot).expect("the pages were read before");
+            Some(RecordParts { layer, checksums, lost: self.checksum_cache.lost(slot) })
+        };
+        checkpoint.writes.push_back(self.meta.encode_page(&self.super_block, page, record));
+    }
+
+    /// Encodes blocks until so many writes are ready, or all are.
+    fn encode_image(&mut self, writes: usize) {
+        while let Some(checkpoint) = self.checkpoint.as_mut().filter(|checkpoint| checkpoint.writes.len() < writes)
+            && let Some(image) = &mut checkpoint.image
+        {
+            if let Some(page) = image.pages.first().copied() {
+                self.encode_before_change(page);
+            } else if let Some(index) = image.directory.pop_first() {
+                checkpoint.writes.push_back(self.meta.encode_directory(&self.super_block, index));
+            } else {
+                checkpoint.writes.extend(self.meta.encode_root(&mut self.super_block));
+                checkpoint.super_block.checkpoint = self.super_block.checkpoint;
+                checkpoint.image = None;
+            }
+        }
     }
 
     /// Reads what dirty pages lack: their images need the checksums of every record in them. True if it must be waited for.
     fn fetch_dirty_pages(&mut self, out: &mut Vec<Action>) -> bool {
-        let missing: Vec<u32> =
-            self.meta.dirty().filter(|page| !self.is_page_here(*page)).take(PAGE_READS_IN_FLIGHT).collect();
+        let missing = Vec::from_iter(self.unread_pages.iter().copied().take(PAGE_READS_IN_FLIGHT));
         for page in &missing {
             self.pages_wanted += 1;
             self.fetch_page(*page, Waiter::Checkpoint, IoClass::Apply, out);
@@ -149,6 +182,10 @@ impl Store {
     }
 
     fn begin_step(&mut self, out: &mut Vec<Action>) {
+        if self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.step == Step::WritePages) {
+            // One more than can begin, so that the queue is empty only at the end.
+            self.encode_image(WRITES_IN_FLIGHT + 1);
+        }
         let checkpoint = self.checkpoint.as_mut().expect("a step belongs to a checkpoint");
         let mut ops = Vec::new();
         match checkpoint.step {
@@ -157,6 +194,7 @@ impl Store {
                 while checkpoint.left + ops.len() < WRITES_IN_FLIGHT
                     && let Some((offset, bytes)) = checkpoint.writes.pop_front()
                 {
+                    self.counters.pages += 1;
                     ops.push(DiskOp::Write { offset, buffers: vec![bytes], durable: false });
                 }
             }
@@ -216,6 +254,7 @@ impl Store {
         }
         let tail = checkpoint.super_block.checkpoint.tail;
         self.journal.advance_tail(tail);
+        self.backpressure.tail_moved(tail);
         self.units.release_before(tail);
         checkpoint.pages.into_iter().for_each(|page| self.checksum_cache.unpin(page));
         let done = |token| Action::Done { token, result: Ok(Answer::Done) };

@@ -8,6 +8,7 @@ use std::cell::Cell;
 
 use sds_api::block::CHUNK_BLOCKS;
 
+use crate::bit_set::BitSet;
 use crate::layout::RECORDS_PER_PAGE;
 use sds_api::blockmap::BlockMap;
 
@@ -15,9 +16,11 @@ use sds_api::blockmap::BlockMap;
 pub type BlockChecksums = [u32; CHUNK_BLOCKS as usize];
 
 /// Bytes that one layer's checksums take here, with what belongs to them.
-const BYTES_PER_LAYER: usize = size_of::<BlockChecksums>() + 40;
+pub(crate) const BYTES_PER_LAYER: usize = size_of::<BlockChecksums>() + 40;
 /// Pages visited for one that can go before memory is allowed to be short.
-const VISITS_MAX: usize = 4096;
+const VISITS_MAX: u64 = 32;
+/// Layers whose checksums go at once.
+const EVICTIONS_MAX: usize = 2 * PER_PAGE;
 const PER_PAGE: usize = RECORDS_PER_PAGE as usize;
 
 #[derive(Default)]
@@ -32,15 +35,30 @@ struct Page {
 /// The checksums in memory.
 pub(crate) struct ChecksumCache {
     pages: Vec<Option<Box<Page>>>,
+    /// The pages with checksums that are not pinned.
+    evictable: BitSet,
     held: usize,
     most: usize,
-    hand: usize,
+    hand: u64,
 }
 
 impl ChecksumCache {
     /// None, and at most so many bytes of them that are not pinned.
     pub(crate) fn new(bytes: usize) -> Self {
-        Self { pages: Vec::new(), held: 0, most: (bytes / BYTES_PER_LAYER).max(PER_PAGE), hand: 0 }
+        let mut cache = Self { pages: Vec::new(), evictable: BitSet::default(), held: 0, most: 0, hand: 0 };
+        cache.resize(bytes);
+        cache
+    }
+
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        self.most = (bytes / BYTES_PER_LAYER).max(PER_PAGE);
+        self.make_room();
+    }
+
+    /// The checksums or the pins of a page have changed.
+    fn review(&mut self, at: usize) {
+        self.pages[at].take_if(|page| page.pins == 0 && page.slots.iter().all(Option::is_none));
+        self.evictable.set(at as u64, self.pages[at].as_ref().is_some_and(|page| page.pins == 0));
     }
 
     fn page(&self, page: u32) -> Option<&Page> {
@@ -94,6 +112,7 @@ impl ChecksumCache {
         page.lost[at] = (!lost.is_empty()).then(|| Box::new(lost));
         page.used.set(true);
         self.held += usize::from(is_new);
+        self.review(slot as usize / PER_PAGE);
         self.make_room();
     }
 
@@ -111,14 +130,13 @@ impl ChecksumCache {
         let at = slot as usize % PER_PAGE;
         self.held -= usize::from(page.slots[at].take().is_some());
         page.lost[at] = None;
-        if page.pins == 0 && page.slots.iter().all(Option::is_none) {
-            *place = None;
-        }
+        self.review(slot as usize / PER_PAGE);
     }
 
     /// The page stays until it is unpinned as often.
     pub(crate) fn pin(&mut self, page: u32) {
         self.page_mut(page).pins += 1;
+        self.evictable.set(page.into(), false);
     }
 
     /// See [`ChecksumCache::pin`].
@@ -126,24 +144,22 @@ impl ChecksumCache {
         let at = page as usize;
         let page = self.page_mut(page);
         page.pins = page.pins.checked_sub(1).expect("unpinned as often as pinned");
-        if page.pins == 0 && page.slots.iter().all(Option::is_none) {
-            self.pages[at] = None;
-        }
+        self.review(at);
         self.make_room();
     }
 
-    /// Lets pages go that were not used since the hand last passed them, until there is room.
+    /// Lets a few pages go that were not used since the hand last passed them, if there is no room.
     fn make_room(&mut self) {
-        let mut visited = 0;
-        let most = VISITS_MAX.min(2 * self.pages.len());
-        while self.held > self.most && visited < most {
-            visited += 1;
-            self.hand = (self.hand + 1) % self.pages.len().max(1);
-            let Some(place) = self.pages.get_mut(self.hand) else { return };
-            let Some(page) = place else { continue };
-            if page.pins == 0 && !page.used.replace(false) {
+        let goal = self.most.max(self.held.saturating_sub(EVICTIONS_MAX));
+        for _ in 0..VISITS_MAX {
+            if self.held <= goal {
+                return;
+            }
+            let Some(next) = self.evictable.next_wrapping(self.hand + 1) else { return };
+            self.hand = next;
+            if let Some(page) = self.pages[next as usize].take_if(|page| !page.used.replace(false)) {
                 self.held -= page.slots.iter().flatten().count();
-                *place = None;
+                self.evictable.set(next, false);
             }
         }
     }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
-use sds_api::block::LayerSet;
 use sds_api::entry::Entry;
 
 use crate::action::Action;
@@ -17,7 +16,7 @@ use crate::direct::link_bytes_max;
 use crate::frames::Item;
 use crate::journal::record::{encode_entry, encode_link};
 use crate::journal::{Journal, Purpose};
-use crate::limits::{CHECKPOINT_IDLE_MS, LOG_BYTES_MAX, QUARANTINE_AGE_MS};
+use crate::limits::{CHECKPOINT_IDLE_MS, QUARANTINE_AGE_MS};
 use crate::pg::{LogEntry, Pg};
 use crate::read::ReadJob;
 use crate::store::Store;
@@ -62,7 +61,8 @@ impl Store {
     /// asks for states where applied entries do.
     pub(crate) fn compact(&mut self, out: &mut Vec<Action>) {
         let (head, ring) = (self.journal.head(), self.journal.ring_bytes());
-        let stuck = self.is_nearly_full() && self.now.ms_since(self.compaction.last_when) >= RETRY_MS;
+        let may_retry = self.now.ms_since(self.compaction.last_when) >= RETRY_MS;
+        let stuck = self.begin_push() || may_retry && (self.is_nearly_full() || self.is_pushing_tail());
         // Everything before what frees units is written again past it, once for each time that half of them would come
         // free.
         self.update_idle_goal();
@@ -89,13 +89,13 @@ impl Store {
         }
         let half = head.saturating_sub(ring / 2);
         let quarter = head.saturating_sub(ring / 4);
-        let free_before = if frees_units { goal } else { 0 };
-        // Where memory for the log is short, states are wanted that let go of what is applied, wherever it lies.
-        let log_before = if self.log_bytes > LOG_BYTES_MAX * 3 / 4 { head } else { 0 };
-        self.compact_groups(half.max(free_before), quarter.max(free_before).max(log_before), regular, out);
+        let free_before = if frees_units { goal } else { 0 }.max(self.backpressure.goal);
+        self.compact_groups(half.max(free_before), quarter.max(free_before), regular, out);
+        self.compact_removals(quarter.max(free_before));
         self.compaction.resumes_from = None;
         // What has not been committed for so long may itself wait for the units that it keeps from coming free.
-        let overdue = if aged { goal } else { 0 };
+        let is_push_late = self.now.ms_since(self.backpressure.since) >= CHECKPOINT_IDLE_MS;
+        let overdue = if aged { goal } else { 0 }.max(if is_push_late { self.backpressure.goal } else { 0 });
         self.compact_entries(half.max(self.scrub.rotten_before).max(overdue), out);
         (self.compaction.last_head, self.compaction.last_when) = (self.journal.head(), self.now);
     }
@@ -188,7 +188,7 @@ impl Store {
         self.reads.values().filter_map(ReadJob::compacted_entry).collect()
     }
 
-    fn has_room(&self, record_bytes: usize, payload_bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, record_bytes: usize, payload_bytes: usize) -> bool {
         Journal::<Item>::cost(record_bytes, payload_bytes) <= self.journal.room(Purpose::Compaction)
     }
 
@@ -214,9 +214,8 @@ impl Store {
         // A dropped layer leaves no record that tells of older entries being done. Its drop must stay behind them in the
         // journal: else the tail could pass the drop first, and a replay bring back what it had removed.
         let layer = effect(&entry).map(|(key, ..)| key);
-        let is_its = |layers: &LayerSet| layer.is_some_and(|layer| layers.contains(layer));
-        let drops = pg.drops.iter().filter(|(seq, layers)| is_its(layers) && *seq > entry.version.seq);
-        let drops: Vec<Entry> = drops.filter_map(|(seq, _)| pg.log.get(seq)).map(|log| log.entry.clone()).collect();
+        let drops = layer.into_iter().flat_map(|key| pg.drops.of_layer(key)).filter(|seq| *seq > entry.version.seq);
+        let drops: Vec<Entry> = drops.filter_map(|seq| pg.log.get(&seq)).map(|log| log.entry.clone()).collect();
         let direct = pg.log.get(&entry.version.seq).and_then(|log| log.direct.as_ref()).map(|direct| direct.aus);
         let all: Vec<Entry> = std::iter::once(entry).chain(drops).collect();
         if !self.has_room_for_entries(

@@ -1,4 +1,4 @@
-//! Changes that are not entries: truncations, removals, repairs, forgotten groups, dropped layers; and what follows for
+//! Changes that are not entries: truncations, removals, repairs, forgotten groups; and what follows for
 //! the entries.
 //!
 //! A control takes effect in memory only once its record is durable, in the order of the journal, and not while a layer that
@@ -16,8 +16,9 @@ use crate::error::StoreError;
 use crate::frames::Item;
 use crate::journal::Purpose;
 use crate::journal::record::Record;
-use crate::layer::{Layer, units_of};
+use crate::layer::{Layer, Repair, units_of};
 use crate::limits::REMOVE_LAYERS_MAX;
+use crate::removal::{Cause, Forgetting};
 use crate::store::Store;
 use sds_api::store::Token;
 
@@ -27,8 +28,7 @@ pub(crate) enum Control {
     Remove { token: Token, pg: PgId, through: Seq, layers: Vec<LayerKey> },
     /// A group goes.
     Forget { token: Token, pg: PgId },
-    /// Layers go, by the committed entry `seq`.
-    Drop { pg: PgId, layers: LayerSet, seq: Seq },
+
     /// A copy claims its units.
     Install { id: u64, layer: LayerKey },
     /// A block is to be rewritten.
@@ -40,7 +40,7 @@ impl Control {
     pub(crate) fn token(&self) -> Option<Token> {
         match self {
             Self::Remove { token, .. } | Self::Forget { token, .. } | Self::Repair { token, .. } => Some(*token),
-            Self::Drop { .. } | Self::Install { .. } => None,
+            Self::Install { .. } => None,
         }
     }
 
@@ -79,7 +79,11 @@ impl Store {
         pg.last = pg.last.min(after);
         pg.durable = pg.durable.min(after);
         pg.queued_through = pg.queued_through.min(after);
-        pg.drops.retain(|(seq, _)| *seq <= after);
+        for (seq, log) in &gone {
+            if let EntryBody::Drop { layers } = log.entry.body {
+                pg.drops.remove(layers, *seq);
+            }
+        }
         for log in gone.into_values() {
             let changed = effect(&log.entry).map(|(key, ..)| key);
             self.dispose(pg_id, log);
@@ -127,7 +131,9 @@ impl Store {
         }
         let bytes = 64 + 24 * layers.len();
         self.admit_replacement()?;
+        self.admit_page_changes()?;
         self.admit_control(pg, bytes, Purpose::Control)?;
+        self.removals.requested += layers.len();
         let through = self.pgs.get(&pg).map_or(Seq(0), |pg| pg.committed);
         layers.iter().for_each(|layer| self.packer.cancel(*layer));
         let record = Record::RemoveLayers { pg, through, layers: layers.clone() };
@@ -136,6 +142,10 @@ impl Store {
     }
 
     pub(crate) fn forget_pg(&mut self, token: Token, pg_id: PgId) -> Accepted {
+        if let Some(forgetting) = self.removals.forgetting(pg_id).filter(|forgetting| forgetting.token.is_none()) {
+            forgetting.token = Some(token);
+            return Ok(None);
+        }
         self.admit_replacement()?;
         self.admit_control(pg_id, 32, Purpose::Control)?;
         self.pgs.get_or_default(pg_id).forgetting = true;
@@ -157,70 +167,78 @@ impl Store {
         if self.has_pages_ahead { Err(StoreError::NoJournalSpace) } else { Ok(()) }
     }
 
+    /// No checkpoint begins while copies or removals are on their way. So a steady stream of them must pause for it.
+    pub(crate) fn admit_page_changes(&self) -> Result<(), StoreError> {
+        let delays_checkpoint = self.open_controls > 0 && self.checkpoint.is_none() && self.wants_checkpoint();
+        if delays_checkpoint || !self.may_replace_records() { Err(StoreError::NoJournalSpace) } else { Ok(()) }
+    }
+
     pub(crate) fn add_install(&mut self, record: Record, bytes: usize, id: u64, layer: LayerKey) {
         self.add_control(Bytes::new(), bytes, &record, Control::Install { id, layer });
     }
 
-    /// Executes what is durable, in order, as far as no job is in the way and one step may take.
+    /// Executes what is durable, in order, as far as no job is in the way.
     pub(crate) fn run_controls(&mut self, out: &mut Vec<Action>) {
-        while let Some((lsn, control)) = self.controls.pop_front() {
-            if self.is_blocked(&control) || !self.remove_some(lsn, &control) {
-                self.controls.push_front((lsn, control));
-                return;
+        while self.controls.front().is_some_and(|(_, control)| !self.is_blocked(control))
+            && let Some((lsn, control)) = self.controls.pop_front()
+        {
+            match *control {
+                Control::Forget { token, pg } => {
+                    let forgetting = Forgetting { token: Some(token), lsn, blocks_checkpoints: true };
+                    self.queue_removal(pg, Cause::Forget(forgetting));
+                    continue;
+                }
+                Control::Remove { token, .. } => out.push(Action::Done { token, result: Ok(Answer::Done) }),
+                Control::Install { id, .. } => self.install_durable(id, lsn, out),
+                Control::Repair { token, layer, block, checksum, data } => {
+                    self.counters.repairs += 1;
+                    out.push(Action::Done { token, result: self.note_repair(lsn, layer, block, checksum, data) });
+                }
             }
-            let token = control.token();
-            let result = self.execute(lsn, *control, out);
             self.journal.release(lsn);
             self.open_controls -= 1;
-            if let Some(token) = token {
-                out.push(Action::Done { token, result });
-            }
         }
     }
 
     fn is_blocked(&self, control: &Control) -> bool {
-        let busy = |key: &LayerKey| self.layers.get(key).is_some_and(|layer| layer.is_busy());
         match control {
-            Control::Remove { layers, .. } => layers.iter().any(busy),
+            Control::Remove { layers, .. } => !layers.is_empty(),
             // A copy on its way keeps its layer, which would be left without a group.
             Control::Forget { pg, .. } => {
                 self.apply_queue.jobs.values().any(|job| job.pg() == *pg)
                     || self.installs.values().any(|install| install.pg == *pg)
             }
-            Control::Drop { layers: LayerSet::One(layer), .. } => busy(layer),
-            Control::Drop { pg, layers, .. } => {
-                self.apply_queue.jobs.values().any(|job| job.pg() == *pg && layers.contains(job.key()))
-            }
-            Control::Install { layer, .. } => busy(layer),
+            Control::Install { layer, .. } => self.layers.get(layer).is_some_and(Layer::is_busy),
             Control::Repair { .. } => false,
         }
     }
 
-    fn execute(&mut self, lsn: u64, control: Control, out: &mut Vec<Action>) -> Result<Answer, StoreError> {
-        match control {
-            Control::Remove { pg, through, layers, .. } => {
-                for key in layers {
-                    self.remove_layer(pg, key, through, lsn);
-                }
-            }
-            Control::Forget { pg, .. } => self.forget_log(pg),
-            Control::Drop { pg, seq, .. } => {
-                if let Some(pg) = self.pgs.get_mut(&pg) {
-                    pg.drops.retain(|(drop, _)| *drop != seq);
-                }
-                self.mark_applied(pg, seq);
-            }
-            Control::Install { id, .. } => self.install_durable(id, lsn, out),
-            Control::Repair { layer, block, checksum, data, .. } => {
-                self.counters.repairs += 1;
-                return self.note_repair(lsn, layer, block, checksum, data);
-            }
-        }
-        Ok(Answer::Done)
+    /// True if the first control can remove one more of its layers.
+    pub(crate) fn has_removal_request(&self) -> bool {
+        let Some(Control::Remove { layers, .. }) = self.controls.front().map(|(_, control)| &**control) else {
+            return false;
+        };
+        layers.last().is_some_and(|key| !self.layers.get(key).is_some_and(Layer::is_busy))
     }
 
-    /// Removes what a layer has in the data area and takes its effect from its entries up to `through`.
-    pub(crate) fn remove_layer(&mut self, pg_id: PgId, key: LayerKey, through: Seq, lsn: u64) {
+    /// Removes that layer. False if there is none.
+    pub(crate) fn advance_removal_request(&mut self, out: &mut Vec<Action>) -> bool {
+        if self.has_removal_request()
+            && let Some(&mut (lsn, ref mut control)) = self.controls.front_mut()
+            && let Control::Remove { pg, through, ref mut layers, .. } = **control
+            && let Some(key) = layers.pop()
+        {
+            self.removals.requested -= 1;
+            self.remove_layer(pg, key, through, lsn + 1);
+            self.run_controls(out);
+            return true;
+        }
+        false
+    }
+
+    /// Removes what a layer has in the data area and takes its effect from its entries up to `through`. Its units
+    /// are free once the tail is at `until`.
+    pub(crate) fn remove_layer(&mut self, pg_id: PgId, key: LayerKey, through: Seq, until: u64) {
         let Some(layer) = self.layers.get_mut(&key).filter(|layer| layer.pg() == pg_id) else { return };
         let slot = layer.slot;
         let active = layer.active_mut();
@@ -228,12 +246,13 @@ impl Store {
             active.pending.iter().map(|pending| pending.seq).take_while(|seq| *seq <= through).collect();
         active.pending.drain(..superseded.len());
         active.pinned.clear();
-        let repairs = std::mem::take(&mut active.repairs);
+        let is_superseded = |repair: &mut Repair| repair.over.is_none_or(|seq| seq <= through);
+        let repairs = active.repairs.extract_if(.., is_superseded).collect();
         if layer.recorded {
             for au in layer.units() {
-                self.units.quarantine(au, lsn + 1);
+                self.units.quarantine(au, until);
             }
-            self.count_packs(slot, |store| store.layers.at_mut(slot).into_iter().for_each(Layer::clear));
+            self.change_record(slot, |store| store.layers.at_mut(slot).into_iter().for_each(Layer::clear));
             self.checksum_cache.clear(slot);
             self.touch(slot);
         }
@@ -245,40 +264,30 @@ impl Store {
         self.drop_if_unused(key);
     }
 
-    /// Removes layers that go with a whole group, tree or snapshot, as many as this step may. True if none is left. Nobody sees
-    /// them meanwhile.
-    fn remove_some(&mut self, lsn: u64, control: &Control) -> bool {
-        let (pg, of, through, lsn) = match control {
-            Control::Forget { pg, .. } => (*pg, None, Seq(u64::MAX), lsn),
-            // The units wait for the tail to pass this moment: that is past every record that speaks of them.
-            Control::Drop { pg, layers, seq } => (*pg, Some(*layers), *seq, self.journal.head()),
-            _ => return true,
-        };
-        // What was written since stays.
-        let has_older =
-            |layer: &&Layer| layer.recorded || layer.pending().next().is_none_or(|next| next.seq <= through);
-        let layers = self.layers_of(pg, of).filter(has_older).take(self.removals_left);
-        let keys: Vec<LayerKey> = layers.map(|layer| layer.key).collect();
-        self.removals_left -= keys.len();
-        keys.into_iter().for_each(|key| self.remove_layer(pg, key, through, lsn));
-        self.removals_left > 0
-    }
-
     /// Lets go of everything of a group that is not in layers.
     pub(crate) fn forget_log(&mut self, pg_id: PgId) {
         self.unpark(pg_id);
+        self.release_group_records(pg_id);
         let Some(pg) = self.pgs.remove(&pg_id) else { return };
         for log in pg.log.into_values() {
             self.dispose(pg_id, log);
         }
-        let promise = pg.promise.as_ref().map(|kept| kept.lsn);
-        let commit = pg.commit_durable.as_ref().map(|kept| kept.lsn);
-        let state = pg.state.as_ref().map(|kept| kept.lsn);
+        if !pg.layers.is_empty() {
+            self.pgs.get_or_default(pg_id).layers = pg.layers;
+        }
+        self.commit_dirty.remove(&pg_id);
+    }
+
+    /// Lets go of a group's promise, commit mark and state.
+    pub(crate) fn release_group_records(&mut self, pg_id: PgId) {
+        let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
+        self.state_bytes -= pg.state.as_ref().map_or(0, |kept| kept.value.1.len() as u64);
+        let promise = pg.promise.take().map(|kept| kept.lsn);
+        let commit = pg.commit_durable.take().map(|kept| kept.lsn);
+        let state = pg.state.take().map(|kept| kept.lsn);
         for lsn in [promise, commit, state].into_iter().flatten() {
             self.journal.release(lsn);
         }
-        self.state_bytes -= pg.state.as_ref().map_or(0, |kept| kept.value.1.len() as u64);
-        self.commit_dirty.remove(&pg_id);
     }
 
     /// An entry has had its effect: its data goes; it stays in the log only until the replica's state covers it.
@@ -328,9 +337,14 @@ impl Store {
 
     /// Hands entries that are now committed for certain to the apply queue.
     pub(crate) fn queue_committed(&mut self, pg_id: PgId) {
+        self.queue_committed_through(pg_id, Seq(u64::MAX));
+    }
+
+    pub(crate) fn queue_committed_through(&mut self, pg_id: PgId, last: Seq) {
         let Some(pg) = self.pgs.get_mut(&pg_id).filter(|pg| !pg.forgetting) else { return };
-        let through = pg.committed_durably().min(pg.durable);
+        let through = pg.committed_durably().min(pg.durable).min(last);
         let mut effectless = Vec::new();
+        let mut drops = Vec::new();
         for (seq, log) in pg.log.range(pg.queued_through.next()..) {
             if *seq > through {
                 break;
@@ -347,15 +361,15 @@ impl Store {
                     }
                 }
                 EntryBody::Drop { layers } => {
-                    let lsn = log.lsn.expect("it is durable");
-                    self.journal.need(lsn);
-                    self.open_controls += 1;
-                    let control = Control::Drop { pg: pg_id, layers: *layers, seq: *seq };
-                    self.controls.push_back((lsn, Box::new(control)));
+                    if let LayerSet::One(key) = layers {
+                        self.backpressure.layer_dropped(*key, log.lsn.expect("it is durable"));
+                    }
+                    drops.push(Cause::Drop { layers: *layers, seq: *seq });
                 }
                 EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => effectless.push(*seq),
             }
         }
+        drops.into_iter().for_each(|drop| self.queue_removal(pg_id, drop));
         for seq in effectless {
             self.mark_applied(pg_id, seq);
         }

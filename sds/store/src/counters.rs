@@ -31,6 +31,8 @@ pub struct Space {
     pub journal_total: u64,
     /// Bytes of it that appends can use now; what is kept for promises, states and deletes is taken off.
     pub journal_free: u64,
+    /// How much of their memory the entries in the journal take. From 100 on, writes must wait.
+    pub log_percent: u64,
 }
 
 impl Space {
@@ -91,6 +93,12 @@ pub struct Counters {
     pub checkpoints: u64,
     /// Metadata pages written (of all levels).
     pub pages: u64,
+    /// The most chunks that lists and removals have walked in one slice.
+    pub slice_chunks_max: u64,
+    /// The most pages of records in one checkpoint.
+    pub checkpoint_pages_max: u64,
+    /// Reads of clients whose checksums were not in memory.
+    pub checksum_misses: u64,
     /// Reads answered.
     pub reads: u64,
     /// Blocks that were unreadable or had a wrong checksum.

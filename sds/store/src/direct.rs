@@ -89,8 +89,9 @@ impl Store {
         let owned = units_of(*blocks);
         self.direct_units += u64::from(owned.count_ones());
         let mut aus = [NO_AU; CHUNK_AUS];
-        for au in (0..CHUNK_AUS).filter(|au| owned & 1 << au != 0) {
-            aus[au] = self.units.allocate().expect("the units were counted on admission");
+        let units = self.units.allocate_run(owned.count_ones()).expect("the units were counted on admission");
+        for (au, unit) in (0..CHUNK_AUS).filter(|au| owned & 1 << au != 0).zip(units) {
+            aus[au] = unit;
         }
         let first = usize::from(blocks.first() / AU_BLOCKS);
         let mut runs: Vec<(u64, Bytes)> = Vec::new();

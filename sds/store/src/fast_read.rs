@@ -43,7 +43,7 @@ impl Store {
         let is_in_place = blocks.iter().all(|block| plain.contains(block) && !lost.contains(block))
             && layer.repairs().is_empty()
             && !layer.pending().any(|pending| pending.blocks.overlaps(blocks))
-            && !self.pgs.get(&layer.pg())?.has_dropped(layer.key);
+            && self.pgs.get(&layer.pg())?.dropped_at(layer.key).is_none();
         let known = self.checksum_cache.get(layer.slot).filter(|_| is_in_place)?;
         let checksums = Checksums::from_slice(&known[usize::from(blocks.first())..usize::from(blocks.end())]);
         let offset = self.super_block.geometry.au_block(layer.aus[usize::from(unit)], blocks.first() % AU_BLOCKS);

@@ -39,6 +39,11 @@ impl Store {
         if self.meta.touch_page(page) {
             self.checksum_cache.pin(page);
         }
+        if self.is_page_here(page) {
+            self.unread_pages.remove(&page);
+        } else {
+            self.unread_pages.insert(page);
+        }
     }
 
     /// True if the checksums of every record of the page are in memory, as they must be before it is written.
@@ -80,6 +85,7 @@ impl Store {
             }
             None => self.lose_checksums(page),
         }
+        self.unread_pages.remove(&page);
         for waiter in self.fetching.remove(&page).unwrap_or_default() {
             match waiter {
                 Waiter::Job(key) => self.job_page_here(key, out),

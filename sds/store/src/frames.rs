@@ -41,6 +41,10 @@ pub(crate) enum Item {
     },
     /// Something to execute once durable, in order.
     Control(Box<Control>),
+    /// The end of a group, written again at the head.
+    ForgetAgain {
+        pg: PgId,
+    },
     /// A truncation: nothing is left to do, but checkpoints wait for it.
     Truncate,
 }
@@ -114,7 +118,9 @@ impl Store {
                     payload_at += control.payload_bytes();
                     self.journal.need(lsn);
                 }
-                Item::Promise { .. } | Item::State { .. } | Item::Commit { .. } => self.journal.need(lsn),
+                Item::Promise { .. } | Item::State { .. } | Item::Commit { .. } | Item::ForgetAgain { .. } => {
+                    self.journal.need(lsn)
+                }
                 Item::Truncate => {}
             }
         }
@@ -172,6 +178,7 @@ impl Store {
                 self.queue_committed(pg);
             }
             Item::Control(control) => self.controls.push_back((lsn, control)),
+            Item::ForgetAgain { pg } => self.forget_rewritten(pg, lsn),
             Item::Truncate => self.open_controls -= 1,
         }
     }

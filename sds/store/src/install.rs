@@ -7,6 +7,7 @@
 //! the durable page still names them (I19).
 
 use bytes::Bytes;
+use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, LayerKey};
 use sds_api::buf::aligned;
@@ -15,9 +16,11 @@ use crate::action::{Action, Answer};
 use crate::append::Accepted;
 use crate::error::StoreError;
 use crate::frames::{Item, split_buffers};
+use crate::group_index::is_valid;
 use crate::io::{DiskOp, IoClass};
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::{Journal, Purpose};
+use crate::layout::RECORDS_PER_PAGE;
 use crate::limits::COPIES_KEEP;
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
@@ -30,6 +33,9 @@ use sds_api::store::{LayerContent, Token};
 /// Bytes of the longest record of a copy.
 const RECORD_BYTES_MAX: usize = 384 + 4 * CHUNK_BLOCKS as usize;
 
+/// Copies that wait for each other.
+const CLAIMS_PER_FRAME: usize = 32;
+
 /// A copy on its way in.
 pub(crate) struct Install {
     /// `None` for the store's own pack.
@@ -39,6 +45,8 @@ pub(crate) struct Install {
     pub(crate) cancelled: bool,
     record: InstallRecord,
     writes_left: usize,
+    /// Its record is in the journal.
+    is_claimed: bool,
 }
 
 impl Store {
@@ -50,7 +58,8 @@ impl Store {
         content: LayerContent,
         out: &mut Vec<Action>,
     ) -> Accepted {
-        if content.present.intersects(&content.zeroed) || self.layers.get(&key).is_some_and(|layer| layer.pg() != pg) {
+        let is_misplaced = !is_valid(key.chunk) || self.layers.get(&key).is_some_and(|layer| layer.pg() != pg);
+        if is_misplaced || content.present.intersects(&content.zeroed) {
             return Err(StoreError::Malformed);
         }
         if self.pgs.get(&pg).is_some_and(|pg| pg.forgetting) {
@@ -77,6 +86,7 @@ impl Store {
         out: &mut Vec<Action>,
     ) -> Result<(), StoreError> {
         self.admit_replacement()?;
+        self.admit_page_changes()?;
         let plain = image.as_ref().map_or(content.present, |image| content.present.difference(image.cold));
         let copied = (0..CHUNK_AUS).filter(|au| plain.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
         let containers = image.as_ref().map_or(0, |image| image.bytes.len().div_ceil(AU_BYTES));
@@ -94,15 +104,17 @@ impl Store {
             return Err(StoreError::Malformed);
         }
         let mut aus = [NO_AU; CHUNK_AUS];
-        for (au, unit) in aus.iter_mut().enumerate().filter(|(au, _)| plain.touches_au(*au)) {
-            *unit = self.units.allocate().unwrap_or_else(|| unreachable!("unit {au} was counted"));
+        let units = self.units.allocate_run(copied.count_ones()).expect("the units were counted");
+        for (au, unit) in (0..CHUNK_AUS).filter(|au| plain.touches_au(*au)).zip(units) {
+            aus[au] = unit;
         }
         let pack = image.as_ref().map(|image| {
             let mut pack = Pack { cold: image.cold, sizes: image.sizes, containers: [NO_AU; CONTAINERS_MAX] };
-            pack.containers[..containers].fill_with(|| self.units.allocate().expect("the containers were counted"));
+            let units = self.units.allocate_run(containers as u32).expect("the containers were counted");
+            pack.containers.iter_mut().zip(units).for_each(|(container, unit)| *container = unit);
             Box::new(pack)
         });
-        let active = self.layer_or_new(pg, key).expect("a slot was seen to be free").active_mut();
+        let active = self.layer_or_new(pg, key, Seq(0)).expect("a slot was seen to be free").active_mut();
         active.holds += 1;
         active.leaving |= !copied;
         self.refresh_reservation(key);
@@ -120,14 +132,12 @@ impl Store {
         let writes = self.data_writes(&record, content.data, image.map(|image| image.bytes));
         let id = self.operations.fresh_id();
         let writes_left = writes.len();
-        self.installs.insert(id, Install { token, pg, cancelled: false, record, writes_left });
+        self.installs.insert(id, Install { token, pg, cancelled: false, record, writes_left, is_claimed: false });
         for (offset, buffers) in writes {
             let op = DiskOp::Write { offset, buffers, durable: true };
             self.operations.submit(Operation::Install(id), IoClass::Background, op, out);
         }
-        if writes_left == 0 {
-            self.claim(id, out);
-        }
+        self.claim_written(pg, out);
         Ok(())
     }
 
@@ -187,13 +197,23 @@ impl Store {
     pub(crate) fn install_written(&mut self, id: u64, out: &mut Vec<Action>) {
         let Some(install) = self.installs.get_mut(&id) else { return };
         install.writes_left -= 1;
-        if install.writes_left == 0 {
-            self.claim(id, out);
+        let pg = install.pg;
+        self.claim_written(pg, out);
+    }
+
+    /// The copies of a group that are written together share a journal frame, unless there are very many.
+    fn claim_written(&mut self, pg: PgId, out: &mut Vec<Action>) {
+        let unclaimed = self.installs.iter().filter(|(_, install)| install.pg == pg && !install.is_claimed);
+        let batch = unclaimed.take(CLAIMS_PER_FRAME).map(|(id, install)| (install.writes_left == 0).then_some(*id));
+        if let Some(batch) = batch.collect::<Option<Vec<u64>>>().filter(|batch| !batch.is_empty()) {
+            batch.into_iter().for_each(|id| self.claim(id, out));
+            self.claim_written(pg, out);
         }
     }
 
     /// The data is durable: the record that claims its units goes to the journal.
     fn claim(&mut self, id: u64, out: &mut Vec<Action>) {
+        self.installs.entry(id).and_modify(|install| install.is_claimed = true);
         let install = &self.installs[&id];
         let (key, token) = (install.record.layer, install.token);
         self.journal.unreserve(Journal::<Item>::cost(RECORD_BYTES_MAX, 0));
@@ -236,6 +256,9 @@ impl Store {
         let key = install.record.layer;
         let version = install.record.version;
         self.replace_record(&install.record, lsn);
+        if install.token.is_some() {
+            self.backpressure.layer_recorded(key, self.now);
+        }
         let active = self.layers.get_mut(&key).expect("a held layer stays").active_mut();
         let pending = active.pending.iter().map(|pending| pending.seq);
         let under: Vec<_> = pending.take_while(|seq| *seq <= version.seq).collect();
@@ -254,7 +277,7 @@ impl Store {
     /// Puts a copied record in the place of the layer's, whose units are free once the tail has passed `lsn`.
     pub(crate) fn replace_record(&mut self, install: &InstallRecord, lsn: u64) {
         let slot = self.layers.get(&install.layer).expect("the layer was made for the copy").slot;
-        self.count_packs(slot, |store| store.replace_in_slot(slot, install, lsn));
+        self.change_record(slot, |store| store.replace_in_slot(slot, install, lsn));
         if install.pack.is_some() {
             self.packer.schedule.tried(slot);
         }
@@ -276,8 +299,11 @@ impl Store {
         for (block, sum) in install.present.iter().zip(&install.checksums) {
             checksums[usize::from(block)] = *sum;
         }
-        self.touch(slot);
+        let page = slot / RECORDS_PER_PAGE as u32;
+        self.checksum_cache.pin(page);
         self.checksum_cache.set(slot, checksums, BlockMap::EMPTY);
+        self.touch(slot);
+        self.checksum_cache.unpin(page);
     }
 }
 

@@ -115,13 +115,12 @@ pub(crate) struct Layer {
     pub(crate) aus: [u32; CHUNK_AUS],
     /// The next older layer of the chunk; for the table of layers.
     pub(crate) older: u32,
-    /// Its place in its group's list; for the group.
-    pub(crate) member: u32,
+
     /// Grows with every change in the data area: reads notice that what they planned on has moved.
     pub(crate) changes: u32,
     /// True if there is anything in the data area: only then it goes into a page.
     pub(crate) recorded: bool,
-    /// The units that count as written of a reservation, one bit each; for [`crate::reservations`].
+    /// The units that would count as written of a reservation, one bit each; for [`crate::reservations`].
     pub(crate) thick_units: u16,
     active: Option<Box<Active>>,
 }
@@ -141,7 +140,7 @@ impl Layer {
             thick_units: 0,
             aus: [NO_AU; CHUNK_AUS],
             older: 0,
-            member: 0,
+
             changes: 0,
             recorded: false,
             active: None,
@@ -235,12 +234,23 @@ impl Layer {
         self.active.as_ref().is_some_and(|active| active.busy)
     }
 
+    /// True if nothing is about to change the layer.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.active().is_none_or(|active| {
+            active.pending.is_empty() && active.repairs.is_empty() && !active.busy && active.holds == 0
+        })
+    }
+
+    /// Blocks with data in the data area or in a pending entry.
+    pub(crate) fn written(&self) -> BlockMap {
+        let mut blocks = self.present;
+        self.pending().filter(|pending| !pending.is_zero).for_each(|pending| blocks.insert_range(pending.blocks));
+        blocks
+    }
+
     /// True if nothing holds it in memory.
     pub(crate) fn is_unused(&self) -> bool {
-        let idle = |active: &Active| {
-            active.pending.is_empty() && active.repairs.is_empty() && !active.busy && active.holds == 0
-        };
-        !self.recorded && self.active.as_deref().is_none_or(idle)
+        !self.recorded && self.is_at_rest()
     }
 
     /// What was in the data area is gone.

@@ -6,11 +6,13 @@
 //! Always true: every layer in the table is in the list of its chunk, once, in descending order of snapshots; segments of the
 //! table never move, so memory grows by what is needed and not by doubling.
 
-use mdm_api::epoch::SnapSeq;
+use std::cell::Cell;
+
 use sds_api::block::{ChunkId, LayerKey};
 
-use crate::chunks::Chunks;
+use crate::bit_set::BitSet;
 use crate::layer::Layer;
+use crate::slot_table::{SlotTable, chunk_hash, layer_hash};
 
 /// Slots of one segment of the table.
 const SEGMENT: usize = 512;
@@ -18,11 +20,15 @@ const SEGMENT: usize = 512;
 const NOTHING: u32 = u32::MAX;
 /// For so many records one layer may wait for one.
 const RECORDS_PER_WAITING: u64 = 8;
+/// From so many waiting layers on, a server accepts no more of them from clients.
+const WAITING_MAX: u64 = 4096;
 
 /// Slots of one kind.
 struct Slots {
-    /// Those below `next` without a layer.
-    free: Vec<u32>,
+    /// Those below `next` without a layer, counted from `first`.
+    free: BitSet,
+    /// The one of them that was taken last. New layers get neighbouring slots, and so share pages.
+    cursor: u64,
     first: u32,
     next: u32,
     end: u32,
@@ -30,19 +36,26 @@ struct Slots {
 
 impl Slots {
     fn new(first: u64, end: u64) -> Self {
-        Self { free: Vec::new(), first: first as u32, next: first as u32, end: end as u32 }
+        Self { free: BitSet::default(), cursor: 0, first: first as u32, next: first as u32, end: end as u32 }
     }
 
     fn take(&mut self) -> Option<u32> {
+        if let Some(free) = self.free.next_wrapping(self.cursor) {
+            self.free.set(free, false);
+            self.cursor = free;
+            return Some(self.first + free as u32);
+        }
         let fresh = self.next;
-        self.free.pop().or_else(|| {
-            self.next = self.end.min(fresh + 1);
-            (fresh < self.end).then_some(fresh)
-        })
+        self.next = self.end.min(fresh + 1);
+        (fresh < self.end).then_some(fresh)
+    }
+
+    fn give_back(&mut self, slot: u32) {
+        self.free.set(u64::from(slot - self.first), true);
     }
 
     fn left(&self) -> u64 {
-        self.free.len() as u64 + u64::from(self.end - self.next)
+        self.free.count() + u64::from(self.end - self.next)
     }
 
     fn taken(&self) -> u64 {
@@ -50,11 +63,56 @@ impl Slots {
     }
 }
 
+/// The layers by slot. It counts the visits, which are the measure of a step's work (I45).
+#[derive(Default)]
+struct Segments {
+    /// A segment is empty until it gets a layer.
+    all: Vec<Box<[Option<Layer>]>>,
+    visits: Cell<u64>,
+    last_visited: Cell<u32>,
+}
+
+impl Segments {
+    /// Several looks in a row at one layer are one visit.
+    fn visit(&self, slot: u32) {
+        self.visits.set(self.visits.get() + u64::from(self.last_visited.replace(slot) != slot));
+    }
+
+    fn at(&self, slot: u32) -> Option<&Layer> {
+        let place = self.all.get(slot as usize / SEGMENT)?.get(slot as usize % SEGMENT)?;
+        self.visit(slot);
+        place.as_ref()
+    }
+
+    fn place(&mut self, slot: u32) -> Option<&mut Option<Layer>> {
+        self.visit(slot);
+        self.all.get_mut(slot as usize / SEGMENT)?.get_mut(slot as usize % SEGMENT)
+    }
+
+    fn put(&mut self, layer: Layer) {
+        let slot = layer.slot as usize;
+        self.all.resize_with(self.all.len().max(slot / SEGMENT + 1), Box::default);
+        let segment = &mut self.all[slot / SEGMENT];
+        if segment.is_empty() {
+            *segment = std::iter::repeat_with(|| None).take(SEGMENT).collect();
+        }
+        segment[slot % SEGMENT] = Some(layer);
+    }
+
+    fn key(&self, slot: u32) -> LayerKey {
+        self.at(slot).expect("a slot in a table has a layer").key
+    }
+}
+
 /// The table.
 pub(crate) struct Layers {
-    segments: Vec<Box<[Option<Layer>]>>,
+    segments: Segments,
+    /// Finds a layer without a walk through the newer layers of its chunk.
+    by_key: SlotTable,
     /// For each chunk its newest layer.
-    chunks: Chunks,
+    chunks: SlotTable,
+    /// How often the layers of a chunk were walked.
+    pub(crate) walks: Cell<u64>,
     /// Slots of the pages.
     recorded: Slots,
     /// Slots of layers that wait for a record.
@@ -66,7 +124,16 @@ impl Layers {
     pub(crate) fn new(slot_count: u64) -> Self {
         let end = slot_count + slot_count / RECORDS_PER_WAITING;
         let (recorded, waiting) = (Slots::new(0, slot_count), Slots::new(slot_count, end));
-        Self { segments: Vec::new(), chunks: Chunks::new(slot_count), recorded, waiting }
+        let table = || SlotTable::new(slot_count);
+        Self { segments: Segments::default(), by_key: table(), chunks: table(), walks: Cell::new(0), recorded, waiting }
+    }
+
+    pub(crate) fn visits(&self) -> u64 {
+        self.segments.visits.get()
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.recorded.taken() + self.waiting.taken()
     }
 
     pub(crate) fn slot_count(&self) -> u64 {
@@ -88,9 +155,13 @@ impl Layers {
         self.waiting.left()
     }
 
-    /// True if one of those that wait may have a record now.
-    pub(crate) fn has_record_to_give(&self) -> bool {
-        self.waiting.taken() > 0 && self.recorded.left() > 0
+    /// True if layers wait for a record, and there is none.
+    pub(crate) fn lacks_records(&self) -> bool {
+        self.waiting.taken() > 0 && self.recorded.left() == 0
+    }
+
+    pub(crate) fn has_long_waiting_list(&self) -> bool {
+        self.waiting.taken() > self.waiting.left().min(WAITING_MAX)
     }
 
     /// True if the slot is one of the pages.
@@ -108,31 +179,45 @@ impl Layers {
 
     /// The layer in a slot.
     pub(crate) fn at(&self, slot: u32) -> Option<&Layer> {
-        self.segments.get(slot as usize / SEGMENT)?.get(slot as usize % SEGMENT)?.as_ref()
+        self.segments.at(slot)
     }
 
     /// The layer in a slot.
     pub(crate) fn at_mut(&mut self, slot: u32) -> Option<&mut Layer> {
-        self.segments.get_mut(slot as usize / SEGMENT)?.get_mut(slot as usize % SEGMENT)?.as_mut()
+        self.segments.place(slot)?.as_mut()
     }
 
-    fn newest(&self, key: &LayerKey) -> u32 {
-        self.chunks.get(key.chunk, |slot| chunk_of(&self.segments, slot)).unwrap_or(NOTHING)
+    fn newest(&self, chunk: ChunkId) -> Option<u32> {
+        self.chunks.find(chunk_hash(chunk), |slot| self.segments.key(slot).chunk == chunk)
     }
 
-    /// The layers of a chunk from this snapshot on, newest first.
-    pub(crate) fn through(&self, key: LayerKey) -> impl Iterator<Item = &Layer> {
-        let mut slot = self.newest(&key);
+    fn slot_of(&self, key: LayerKey) -> Option<u32> {
+        self.by_key.find(layer_hash(key), |slot| self.segments.key(slot) == key)
+    }
+
+    fn walk(&self, first: Option<u32>) -> impl Iterator<Item = &Layer> {
+        let mut slot = first.unwrap_or(NOTHING);
         std::iter::from_fn(move || {
             let layer = self.at(slot)?;
             slot = layer.older;
             Some(layer)
         })
-        .skip_while(move |layer| layer.key.snap_seq > key.snap_seq)
+    }
+
+    /// The layers of a chunk, newest first.
+    pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = &Layer> {
+        self.walks.set(self.walks.get() + 1);
+        self.walk(self.newest(chunk))
+    }
+
+    /// The layers of a chunk from this snapshot on, newest first.
+    pub(crate) fn through(&self, key: LayerKey) -> impl Iterator<Item = &Layer> {
+        let first = self.slot_of(key).or_else(|| self.newest(key.chunk));
+        self.walk(first).skip_while(move |layer| layer.key.snap_seq > key.snap_seq)
     }
 
     pub(crate) fn get(&self, key: &LayerKey) -> Option<&Layer> {
-        self.through(*key).next().filter(|layer| layer.key == *key)
+        self.at(self.slot_of(*key)?)
     }
 
     pub(crate) fn get_mut(&mut self, key: &LayerKey) -> Option<&mut Layer> {
@@ -147,73 +232,56 @@ impl Layers {
         Some(slot)
     }
 
-    /// Takes a layer in, at the slot in which a page has it. To be followed by [`Layers::finish_loading`].
+    /// Takes a layer in, at the slot in which a page has it. Slots come in ascending order.
     pub(crate) fn load(&mut self, slot: u32, layer: Layer) {
-        self.recorded.next = self.recorded.next.max(slot + 1);
+        self.recorded.free.insert_range(u64::from(self.recorded.next)..u64::from(slot));
+        self.recorded.next = slot + 1;
         self.put(slot, layer);
     }
 
-    /// All slots are loaded: the others are free.
-    pub(crate) fn finish_loading(&mut self) {
-        self.recorded.free = (0..self.recorded.next).rev().filter(|slot| self.at(*slot).is_none()).collect();
-    }
-
     fn put(&mut self, slot: u32, mut layer: Layer) {
-        let (segment, place) = (slot as usize / SEGMENT, slot as usize % SEGMENT);
-        while self.segments.len() <= segment {
-            self.segments.push(std::iter::repeat_with(|| None).take(SEGMENT).collect());
-        }
         let key = layer.key;
-        let newer = self.newer_than(&key);
         layer.slot = slot;
-        layer.older = match newer {
-            Some(newer) => self.at(newer).map_or(NOTHING, |layer| layer.older),
-            None => self.newest(&key),
-        };
-        self.link(newer, &key, slot);
-        self.segments[segment][place] = Some(layer);
-    }
-
-    /// The slot of the chunk's next newer layer.
-    fn newer_than(&self, key: &LayerKey) -> Option<u32> {
-        let top = LayerKey { snap_seq: SnapSeq(u64::MAX), ..*key };
-        let newer = self.through(top).take_while(|layer| layer.key.snap_seq > key.snap_seq);
-        newer.last().map(|layer| layer.slot)
-    }
-
-    /// Makes `slot` what follows `newer`, or the newest of its chunk.
-    fn link(&mut self, newer: Option<u32>, key: &LayerKey, slot: u32) {
-        match newer.and_then(|newer| self.at_mut(newer)) {
-            Some(newer) => newer.older = slot,
-            None if slot == NOTHING => self.chunks.remove(key.chunk, |slot| chunk_of(&self.segments, slot)),
-            None => self.chunks.set(key.chunk, slot, |slot| chunk_of(&self.segments, slot)),
+        if let Some(newer) = self.next_newer(key) {
+            layer.older = std::mem::replace(&mut newer.older, slot);
+        } else if let Some(newest) = self.newest(key.chunk) {
+            layer.older = newest;
+            self.chunks.replace(chunk_hash(key.chunk), newest, Some(slot));
+        } else {
+            layer.older = NOTHING;
+            self.chunks.insert(chunk_hash(key.chunk), slot, |slot| chunk_hash(self.segments.key(slot).chunk));
         }
+        self.by_key.insert(layer_hash(key), slot, |slot| layer_hash(self.segments.key(slot)));
+        self.segments.put(layer);
+    }
+
+    fn next_newer(&mut self, key: LayerKey) -> Option<&mut Layer> {
+        let slot = self.of_chunk(key.chunk).take_while(|layer| layer.key.snap_seq > key.snap_seq).last()?.slot;
+        self.at_mut(slot)
     }
 
     /// Takes a layer out.
     pub(crate) fn remove(&mut self, slot: u32) -> Option<Layer> {
         let (key, older) = self.at(slot).map(|layer| (layer.key, layer.older))?;
-        let newer = self.newer_than(&key);
-        self.link(newer, &key, older);
-        if self.is_record(slot) { &mut self.recorded } else { &mut self.waiting }.free.push(slot);
-        self.segments.get_mut(slot as usize / SEGMENT)?.get_mut(slot as usize % SEGMENT)?.take()
+        match self.next_newer(key) {
+            Some(newer) => newer.older = older,
+            None => self.chunks.replace(chunk_hash(key.chunk), slot, (older != NOTHING).then_some(older)),
+        }
+        self.by_key.replace(layer_hash(key), slot, None);
+        if self.is_record(slot) { &mut self.recorded } else { &mut self.waiting }.give_back(slot);
+        self.segments.place(slot)?.take()
     }
 
-    /// Every layer, by slot.
+    /// Every layer, by slot. Only for checks: the visits are not counted.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Layer> {
-        self.segments.iter().flat_map(|segment| segment.iter().flatten())
+        self.segments.all.iter().flat_map(|segment| segment.iter().flatten())
     }
-}
-
-/// The chunk of the layer in a slot.
-fn chunk_of(segments: &[Box<[Option<Layer>]>], slot: u32) -> ChunkId {
-    let layer = segments[slot as usize / SEGMENT][slot as usize % SEGMENT].as_ref();
-    layer.expect("what a chunk has is in the table").key.chunk
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mdm_api::epoch::SnapSeq;
     use mdm_api::ids::{PgId, VtreeId};
 
     fn key(vtree: u64, index: u64, snap: u64) -> LayerKey {

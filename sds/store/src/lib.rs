@@ -21,7 +21,9 @@
 //!
 //! All of it is read again from time to time, slowly: `scrub`.
 //!
-//! Memory: about 220 bytes for each chunk layer with data, a cache of their checksums, 48 bytes for each frame in the ring,
+//! Lists and removals follow the amount of stored data, so they are done in slices: `slice`, `backpressure`.
+//!
+//! Memory: about 240 bytes for each chunk layer with data, a cache of their checksums, 48 bytes for each frame in the ring,
 //! the headers of the entries in it, and the payload of those that wait to be applied up to a cap.
 
 pub mod action;
@@ -29,10 +31,11 @@ mod alloc;
 mod append;
 mod apply;
 mod apply_queue;
+mod backpressure;
+mod bit_set;
 mod changed;
 mod checkpoint;
 mod checksum_cache;
-mod chunks;
 mod cold_read;
 mod compaction;
 pub mod content;
@@ -47,6 +50,8 @@ pub mod fast_read;
 mod fetch;
 pub mod format;
 mod frames;
+mod group_index;
+mod index;
 mod install;
 pub mod io;
 pub mod journal;
@@ -54,6 +59,7 @@ mod layer;
 mod layers;
 pub mod layout;
 pub mod limits;
+mod listing;
 pub mod meta;
 pub mod mutants;
 pub mod open;
@@ -65,9 +71,12 @@ mod pg;
 mod read;
 mod read_retry;
 pub mod recovered;
+mod removal;
 mod repair;
 mod replay;
 mod reservations;
 mod scrub;
+mod slice;
+mod slot_table;
 pub mod store;
 pub mod superblock;

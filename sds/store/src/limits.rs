@@ -66,14 +66,9 @@ pub const APPLY_OPERATIONS_AT_EASE: usize = 32;
 pub const APPLY_JOBS_IDLE: usize = 4;
 /// Layers that one `RemoveLayers` names: its record fits a frame header with ease.
 pub const REMOVE_LAYERS_MAX: usize = 2048;
-/// Layers that are removed in one step while there is other work: a fraction of a millisecond.
-pub const REMOVALS_PER_STEP: usize = 256;
-/// The same when time has passed: a millisecond or two, for each device of a server. A volume of a TiB is gone in 20 seconds,
-/// and the sooner the more other steps there are.
-pub const REMOVALS_PER_TICK: usize = 1024;
-/// The same when nobody writes or reads: the volume is gone in a few seconds.
-pub const REMOVALS_PER_TICK_IDLE: usize = 8192;
-/// Metadata pages that may be dirty before a checkpoint is due: their images are in memory while it runs.
+/// Layers that one slice of work visits by default: about a millisecond.
+pub const SLICE_LAYERS: u64 = 2048;
+/// Metadata pages that may be dirty by default before a checkpoint is due. No checkpoint has more than twice as many.
 pub const DIRTY_PAGES_MAX: usize = 4096;
 /// Milliseconds without an append after which the device counts as idle.
 pub const IDLE_MS: u64 = 200;

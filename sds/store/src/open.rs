@@ -8,12 +8,15 @@
 //! Nothing is written before everything was read. The super block gets a higher open count, and records what was found wrong, so
 //! that a restart does not forget it.
 //!
+//! What was read is taken in by slices, so that a server stays responsive while it opens a large device (I45).
+//!
 //! After a failed write or flush, a cache may return data that it will never write to the medium. A new flush does not help. So the
 //! frames that were not known to be durable are written again. All other unflushed data is written again by the replay.
 
-use std::collections::{BTreeMap, VecDeque};
+mod reader;
 
-use bytes::Bytes;
+use std::ops::Range;
+
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 use mdm_api::mutants::{self, Mutant};
 
@@ -24,13 +27,14 @@ use crate::layout::{
     Geometry, PAGE, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE, SUPER_AREA_BYTES, SUPER_COPIES, default_journal_bytes,
     last_super_offset,
 };
-use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN, OPEN_READ_BYTES, OPEN_READS, READ_TRIES};
+use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use crate::meta::page::{Kind, LocationRef, decode_page, decode_refs, is_current};
 use crate::mutants::StoreMutant;
 use crate::recovered::{Recovered, Suspicion, Verdict};
-use crate::replay::Replay;
+use crate::replay::{Finish, Replay};
 use crate::store::{Options, Store};
 use crate::superblock::{Copy, FORMAT_VERSION, SUPER_MAGIC, SuperBlock, quorum};
+use reader::{Parts, Reader, block_at};
 
 /// What the opener is told about the device.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,113 +58,10 @@ pub struct Opened {
     pub recovered: Recovered,
 }
 
-/// Pieces of a wanted range, in order; `None` where the device could not deliver.
-type Parts = Vec<(u64, Option<Bytes>)>;
-
-/// Reads ranges, several at a time, and hands them over in order. A range that fails is read again block by block, and a
-/// block a few times: one that fails for good makes the copy suspect, and that may be the only one.
-#[derive(Default)]
-struct Reader {
-    wanted: VecDeque<(u64, u64)>,
-    slots: VecDeque<Slot>,
-    first_slot: u64,
-    in_flight: BTreeMap<OpId, (u64, usize, u32)>,
-    next_op: u64,
-    /// The first and the last block that could not be read.
-    unreadable: Option<[u64; 2]>,
-}
-
-struct Slot {
-    offset: u64,
-    parts: Vec<(u64, Option<Result<Bytes, DiskError>>)>,
-}
-
-impl Reader {
-    fn want(&mut self, offset: u64, length: u64) {
-        let mut at = 0;
-        while at < length {
-            let piece = OPEN_READ_BYTES.min(length - at);
-            self.wanted.push_back((offset + at, piece));
-            at += piece;
-        }
-    }
-
-    fn pump(&mut self, out: &mut Vec<DiskRequest>) {
-        while self.in_flight.len() < OPEN_READS
-            && let Some((offset, length)) = self.wanted.pop_front()
-        {
-            let slot = self.first_slot + self.slots.len() as u64;
-            self.slots.push_back(Slot { offset, parts: vec![(length, None)] });
-            self.send((slot, 0, 1), offset, length, out);
-        }
-    }
-
-    /// `place`: which slot, which of its parts, and for the how manieth time.
-    fn send(&mut self, place: (u64, usize, u32), offset: u64, length: u64, out: &mut Vec<DiskRequest>) {
-        let id = OpId(self.next_op);
-        self.next_op += 1;
-        self.in_flight.insert(id, place);
-        let op = DiskOp::Read { offset, length: length as u32 };
-        out.push(DiskRequest { id, class: IoClass::Foreground, op });
-    }
-
-    fn done(&mut self, done: DiskDone, out: &mut Vec<DiskRequest>) {
-        let Some((number, part, tries)) = self.in_flight.remove(&done.id) else { return };
-        let slot = &mut self.slots[(number - self.first_slot) as usize];
-        let length = slot.parts[part].0;
-        let result = done.result.and_then(|b| if b.len() as u64 == length { Ok(b) } else { Err(DiskError::Io) });
-        if result.is_err() && length > PAGE {
-            let (offset, count) = (slot.offset, length / PAGE);
-            slot.parts = (0..count).map(|_| (PAGE, None)).collect();
-            for index in 0..count {
-                self.send((number, index as usize, 1), offset + index * PAGE, PAGE, out);
-            }
-            return;
-        }
-        if result.is_err() {
-            let offset = slot.offset + part as u64 * PAGE;
-            if tries < READ_TRIES {
-                self.send((number, part, tries + 1), offset, length, out);
-                return;
-            }
-            self.unreadable.get_or_insert([offset; 2])[1] = offset;
-        }
-        slot.parts[part].1 = Some(result);
-        self.pump(out);
-    }
-
-    fn next(&mut self) -> Option<(u64, Parts)> {
-        if !self.slots.front()?.parts.iter().all(|(_, result)| result.is_some()) {
-            return None;
-        }
-        let slot = self.slots.pop_front()?;
-        self.first_slot += 1;
-        let parts = slot.parts.into_iter().map(|(length, result)| (length, result.and_then(Result::ok)));
-        Some((slot.offset, parts.collect()))
-    }
-
-    /// Nothing more is wanted; what is on its way still comes.
-    fn forget_wanted(&mut self) {
-        self.wanted.clear();
-    }
-
-    fn is_done(&self) -> bool {
-        self.wanted.is_empty() && self.slots.is_empty()
-    }
-}
-
-/// A block of a range that was read.
-fn block_at(start: u64, parts: &Parts, offset: u64, length: u64) -> Option<Bytes> {
-    let mut at = start;
-    for (part, bytes) in parts {
-        if offset >= at && offset + length <= at + part {
-            let from = (offset - at) as usize;
-            return bytes.as_ref().map(|bytes| bytes.slice(from..from + length as usize));
-        }
-        at += part;
-    }
-    None
-}
+/// Work besides visits of layers, in visits: for a page, a record of the journal, and a range that was read.
+const PAGE_COST: u64 = 16;
+const RECORD_COST: u64 = 2;
+const RANGE_COST: u64 = 128;
 
 enum Phase {
     OuterSupers,
@@ -171,6 +72,8 @@ enum Phase {
     Directory,
     Pages,
     Ring(Box<Scanner>),
+    /// All is read.
+    Finish(Box<Scanner>),
     /// The last frames of the journal.
     Rewrite,
     /// What was read may be in the device's cache only: a process that was killed has not made it durable.
@@ -205,6 +108,12 @@ pub struct Opener {
     newest: u64,
     store: Option<Store>,
     replay: Replay,
+    finish: Finish,
+    /// A range of pages that was read: its offset, its bytes, and the pages that are not taken in yet.
+    pages: (u64, Parts, Range<u64>),
+    /// The scanner may have a frame.
+    has_frames: bool,
+    wants_slice: bool,
     directory: Vec<LocationRef>,
     /// Pages from the first to the last one that was ever written.
     page_end: u64,
@@ -228,6 +137,10 @@ impl Opener {
             newest: 0,
             store: None,
             replay: Replay::default(),
+            finish: Finish::new(),
+            pages: Default::default(),
+            has_frames: false,
+            wants_slice: false,
             directory: Vec::new(),
             page_end: 0,
             lost_pages: 0,
@@ -250,80 +163,133 @@ impl Opener {
         Ok(())
     }
 
-    /// Takes a result; at the end returns the store.
+    /// Takes a result and does all that it allows; at the end returns the store.
     pub fn step(&mut self, done: DiskDone, out: &mut Vec<DiskRequest>) -> Option<Result<Opened, OpenError>> {
-        let result = match self.phase {
-            Phase::Ended => return None,
-            _ if self.phase.is_concluded() => self.written(done, out),
+        let result = self.handle(done, out);
+        while self.wants_slice() {
+            if let Err(error) = self.run_slice(out) {
+                return Some(Err(error));
+            }
+        }
+        result
+    }
+
+    /// The same, but leaves the work on what was read to [`Opener::run_slice`].
+    pub fn handle(&mut self, done: DiskDone, out: &mut Vec<DiskRequest>) -> Option<Result<Opened, OpenError>> {
+        match self.phase {
+            Phase::Ended => None,
+            _ if self.phase.is_concluded() => {
+                self.written(done, out).transpose().inspect(|_| self.phase = Phase::Ended)
+            }
             _ => {
                 self.reader.done(done, out);
-                self.advance(out).map(|()| None)
-            }
-        };
-        match result {
-            Ok(None) => None,
-            Ok(Some(opened)) => {
-                self.phase = Phase::Ended;
-                Some(Ok(opened))
-            }
-            Err(error) => {
-                self.phase = Phase::Ended;
-                Some(Err(error))
+                self.wants_slice = true;
+                None
             }
         }
     }
 
-    fn advance(&mut self, out: &mut Vec<DiskRequest>) -> Result<(), OpenError> {
-        while let Some((offset, parts)) = self.reader.next() {
-            match &mut self.phase {
-                Phase::OuterSupers => {
-                    let index = if offset == 0 { 0 } else { SUPER_COPIES - 1 };
-                    self.take_super(index, &parts);
-                }
-                Phase::Search => {
-                    let page = parts.first().and_then(|(_, bytes)| bytes.clone()).unwrap_or_default();
-                    if let Copy::Good(block) = SuperBlock::decode(&page) {
-                        self.copies[1] = Copy::Good(block);
-                        self.reader.forget_wanted();
-                    }
-                }
-                Phase::InnerSupers(geometry) => {
-                    let index = geometry.super_offsets.iter().position(|place| *place == offset);
-                    self.take_super(index.unwrap_or(0), &parts);
-                }
-                Phase::Root(bytes) => {
-                    for (length, part) in &parts {
-                        match part {
-                            Some(part) => bytes.extend_from_slice(part),
-                            None => bytes.resize(bytes.len() + *length as usize, 0),
-                        }
-                    }
-                }
-                Phase::Directory => self.take_directory(offset, &parts),
-                Phase::Pages => self.take_pages(offset, &parts),
-                Phase::Ring(scanner) => {
-                    for (length, part) in parts {
-                        match part {
-                            Some(part) => scanner.feed(part),
-                            None => scanner.feed_unreadable(length),
-                        }
-                    }
-                    self.scan()?;
-                }
-                Phase::Rewrite
-                | Phase::Flush
-                | Phase::Recheck
-                | Phase::WriteFirst
-                | Phase::WriteSecond
-                | Phase::Ended => {}
+    /// True if it may have work that does not wait for the disk.
+    pub fn wants_slice(&self) -> bool {
+        self.wants_slice && !self.phase.is_concluded()
+    }
+
+    /// Does one slice of that work. An error ends the opening.
+    pub fn run_slice(&mut self, out: &mut Vec<DiskRequest>) -> Result<(), OpenError> {
+        let visits = |opener: &Self| opener.store().map_or(0, Store::visits);
+        let mut end = visits(self) + self.parameters.options.slice_layers.max(RANGE_COST);
+        while self.wants_slice() && visits(self) < end {
+            match self.advance(out).inspect_err(|_| self.phase = Phase::Ended)? {
+                Some(cost) => end = end.saturating_sub(cost),
+                None => self.wants_slice = false,
             }
             self.reader.pump(out);
         }
-        while self.reader.is_done() && !self.phase.is_concluded() {
-            self.next_phase(out)?;
-            self.reader.pump(out);
-        }
         Ok(())
+    }
+
+    /// The store as far as it has been read, for its figures.
+    pub fn store(&self) -> Option<&Store> {
+        self.store.as_ref()
+    }
+
+    /// The same, for its settings.
+    pub fn store_mut(&mut self) -> Option<&mut Store> {
+        self.store.as_mut()
+    }
+
+    /// Does one small piece of work, and returns its cost. `None` if it waits for the disk.
+    fn advance(&mut self, out: &mut Vec<DiskRequest>) -> Result<Option<u64>, OpenError> {
+        if let Some(page) = self.pages.2.next() {
+            self.take_page(page);
+            return Ok(Some(PAGE_COST));
+        }
+        if self.has_frames {
+            return self.take_frame().map(Some);
+        }
+        if let Some((offset, parts)) = self.reader.next() {
+            self.take_range(offset, parts);
+            return Ok(Some(RANGE_COST));
+        }
+        if let (Phase::Finish(_), Some(store)) = (&self.phase, &mut self.store)
+            && self.finish.advance(store, &mut self.replay)
+        {
+            return Ok(Some(1));
+        }
+        if !self.reader.is_done() {
+            return Ok(None);
+        }
+        self.next_phase(out).map(|()| Some(1))
+    }
+
+    fn take_range(&mut self, offset: u64, parts: Parts) {
+        match &mut self.phase {
+            Phase::OuterSupers => {
+                let index = if offset == 0 { 0 } else { SUPER_COPIES - 1 };
+                self.take_super(index, &parts);
+            }
+            Phase::Search => {
+                let page = parts.first().and_then(|(_, bytes)| bytes.clone()).unwrap_or_default();
+                if let Copy::Good(block) = SuperBlock::decode(&page) {
+                    self.copies[1] = Copy::Good(block);
+                    self.reader.forget_wanted();
+                }
+            }
+            Phase::InnerSupers(geometry) => {
+                let index = geometry.super_offsets.iter().position(|place| *place == offset);
+                self.take_super(index.unwrap_or(0), &parts);
+            }
+            Phase::Root(bytes) => {
+                for (length, part) in &parts {
+                    match part {
+                        Some(part) => bytes.extend_from_slice(part),
+                        None => bytes.resize(bytes.len() + *length as usize, 0),
+                    }
+                }
+            }
+            Phase::Directory => self.take_directory(offset, &parts),
+            Phase::Pages => {
+                let start = offset - self.geometry().page_offset;
+                let end = start + parts.iter().map(|(length, _)| length).sum::<u64>();
+                self.pages = (offset, parts, start / (2 * PAGE)..end.div_ceil(2 * PAGE));
+            }
+            Phase::Ring(scanner) => {
+                for (length, part) in parts {
+                    match part {
+                        Some(part) => scanner.feed(part),
+                        None => scanner.feed_unreadable(length),
+                    }
+                }
+                self.has_frames = true;
+            }
+            Phase::Finish(_)
+            | Phase::Rewrite
+            | Phase::Flush
+            | Phase::Recheck
+            | Phase::WriteFirst
+            | Phase::WriteSecond
+            | Phase::Ended => {}
+        }
     }
 
     fn take_super(&mut self, index: usize, parts: &Parts) {
@@ -389,7 +355,8 @@ impl Opener {
                 self.reader.want(self.geometry().page_location(0, 0), 2 * PAGE * self.page_end);
             }
             Phase::Pages => self.begin_ring(),
-            Phase::Ring(scanner) => self.conclude(&scanner, out),
+            Phase::Ring(scanner) => self.phase = Phase::Finish(scanner),
+            Phase::Finish(scanner) => self.conclude(&scanner, out),
             Phase::Rewrite | Phase::Flush | Phase::Recheck | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
         }
         Ok(())
@@ -490,42 +457,37 @@ impl Opener {
         }
     }
 
-    fn take_pages(&mut self, offset: u64, parts: &Parts) {
+    fn take_page(&mut self, page: u64) {
         let geometry = self.geometry();
         let store = self.store.as_mut().expect("chosen before");
-        let length: u64 = parts.iter().map(|(length, _)| length).sum();
-        let first = (offset - geometry.page_offset) / PAGE / 2;
-        let last = (offset + length - geometry.page_offset).div_ceil(2 * PAGE);
-        for page in first..last {
-            let reference = store.meta.page(page as u32);
-            if reference.generation == 0 {
-                continue;
-            }
-            let place = geometry.page_location(page, reference.location);
-            let mut bytes = block_at(offset, parts, place, PAGE).unwrap_or_default();
-            let mut current = is_current(&bytes, Kind::Page, store.super_block.salt, page, &reference);
-            if !current && mutants::is_on(Mutant::StaleMetadataCopy) {
-                let older = geometry.page_location(page, 1 - reference.location);
-                bytes = block_at(offset, parts, older, PAGE).unwrap_or_default();
-                current = decode_page(&bytes).is_some();
-            }
-            let Some(records) = current.then(|| decode_page(&bytes)).flatten() else {
-                self.lost_pages += 1;
-                store.touch_page(page as u32);
-                continue;
-            };
-            for (index, record) in records.into_iter().enumerate() {
-                let slot = page * RECORDS_PER_PAGE + index as u64;
-                if let Some(record) = record {
-                    self.sound &= store.load_record(slot as u32, record, &mut self.replay);
-                }
+        let reference = store.meta.page(page as u32);
+        if reference.generation == 0 {
+            return;
+        }
+        let place = geometry.page_location(page, reference.location);
+        let mut bytes = block_at(self.pages.0, &self.pages.1, place, PAGE).unwrap_or_default();
+        let mut current = is_current(&bytes, Kind::Page, store.super_block.salt, page, &reference);
+        if !current && mutants::is_on(Mutant::StaleMetadataCopy) {
+            let older = geometry.page_location(page, 1 - reference.location);
+            bytes = block_at(self.pages.0, &self.pages.1, older, PAGE).unwrap_or_default();
+            current = decode_page(&bytes).is_some();
+        }
+        let Some(records) = current.then(|| decode_page(&bytes)).flatten() else {
+            self.lost_pages += 1;
+            store.touch_page(page as u32);
+            return;
+        };
+        for (index, record) in records.into_iter().enumerate() {
+            let slot = page * RECORDS_PER_PAGE + index as u64;
+            if let Some(record) = record {
+                self.sound &= store.load_record(slot as u32, record, &mut self.replay);
             }
         }
     }
 
     fn begin_ring(&mut self) {
         let store = self.store.as_mut().expect("chosen before");
-        store.layers.finish_loading();
+
         let (geometry, root, salt) = (store.super_block.geometry, store.super_block.checkpoint, store.super_block.salt);
         let mut scanner = Scanner::new(geometry.journal_bytes, salt, root.tail, root.tail_chain, root.tail_incarnation);
         scanner.goes_on(store.super_block.resumed_at, store.super_block.open_count);
@@ -536,22 +498,24 @@ impl Opener {
         }
     }
 
-    fn scan(&mut self) -> Result<(), OpenError> {
-        let Phase::Ring(scanner) = &mut self.phase else { return Ok(()) };
+    /// Replays the next frame, if it has been read. Returns the cost.
+    fn take_frame(&mut self) -> Result<u64, OpenError> {
+        let Phase::Ring(scanner) = &mut self.phase else { unreachable!("only the ring has frames") };
         let store = self.store.as_mut().expect("chosen before");
-        loop {
-            match scanner.advance() {
-                Scanned::Frame(frame) => {
-                    let lsn = frame.head.lsn;
-                    if !store.replay_frame(frame, &mut self.replay) && self.contradiction.is_none() {
-                        self.contradiction = Some(lsn);
-                    }
+        match scanner.advance() {
+            Scanned::Frame(frame) => {
+                let lsn = frame.head.lsn;
+                let cost = RECORD_COST * (1 + frame.records.len() as u64);
+                if !store.replay_frame(frame, &mut self.replay) && self.contradiction.is_none() {
+                    self.contradiction = Some(lsn);
                 }
-                Scanned::NeedMore | Scanned::Ended => return Ok(()),
-                Scanned::Newer(found) => {
-                    return Err(OpenError::NewerVersion { found, known: FORMAT_VERSION });
-                }
+                Ok(cost)
             }
+            Scanned::NeedMore | Scanned::Ended => {
+                self.has_frames = false;
+                Ok(1)
+            }
+            Scanned::Newer(found) => Err(OpenError::NewerVersion { found, known: FORMAT_VERSION }),
         }
     }
 
@@ -559,9 +523,8 @@ impl Opener {
     fn conclude(&mut self, scanner: &Scanner, out: &mut Vec<DiskRequest>) {
         let end = &scanner.end();
         let store = self.store.as_mut().expect("chosen before");
-        let mut replay = std::mem::take(&mut self.replay);
-        self.sound &= store.finish_replay(&mut replay);
-        let twice = replay.twice;
+        self.sound &= self.finish.is_sound;
+        let twice = self.replay.twice;
         let block = &mut store.super_block;
         let known = block.checkpoint.durable;
         let unconfirmed = scanner.unconfirmed_from(known.max(block.resumed_at));
@@ -670,8 +633,8 @@ impl Opener {
         }
         let mut store = self.store.take().expect("chosen before");
         store.operations.next_op = self.reader.next_op;
-        let recovered =
-            Recovered { verdict: self.verdict, open_count: store.super_block.open_count, pgs: store.recovered_pgs() };
+        let pgs = std::mem::take(&mut self.finish.groups).into_values().collect();
+        let recovered = Recovered { verdict: self.verdict, open_count: store.super_block.open_count, pgs };
         Ok(Some(Opened { store, recovered }))
     }
 }

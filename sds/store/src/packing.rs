@@ -22,17 +22,15 @@ fn stamp(layer: &Layer) -> Stamp {
     Stamp { key, slot, version, base, changes, units: layer.units().count() }
 }
 
-/// True if nothing is about to change the layer.
-fn is_at_rest(layer: &Layer) -> bool {
-    layer.active().is_none_or(|active| {
-        active.pending.is_empty() && active.repairs.is_empty() && !active.busy && active.holds == 0
-    })
-}
-
 impl Store {
     /// Packing is off after an opening. Packs stay when it is switched off.
     pub fn set_packing(&mut self, packing: Option<Packing>) {
         self.packer.schedule.set(packing);
+    }
+
+    /// Clients leave so much of the time unused. Packing may take it.
+    pub fn set_spare_percent(&mut self, percent: u64) {
+        self.packer.schedule.spare_percent = percent;
     }
 
     /// Begins to compress at least so many layers in memory, instead of an earlier sample.
@@ -45,9 +43,30 @@ impl Store {
         self.packer.sampler.as_ref()?.result()
     }
 
+    /// True if the search for the next layer of the sample may go on.
+    pub(crate) fn wants_sample(&self) -> bool {
+        self.packer.sampler.as_ref().is_some_and(|sampler| sampler.result().is_none()) && !self.packer.has_job()
+    }
+
+    /// Searches a few slots. False if no search is due.
+    pub(crate) fn advance_sample(&mut self, out: &mut Vec<Action>) -> bool {
+        let is_due = self.wants_sample();
+        let Some(sampler) = self.packer.sampler.as_mut().filter(|_| is_due) else { return false };
+        let has_data = |slot| self.layers.at(slot).is_some_and(|layer| layer.units().next().is_some());
+        match sampler.next(self.layers.used_slots(), has_data).and_then(|slot| self.layers.at(slot)) {
+            None => {}
+            Some(layer) if self.reservations.is_thick(layer) => sampler.add(layer.units().count(), 0),
+            Some(layer) => {
+                self.packer.begin(stamp(layer), true);
+                self.capture(None, layer.key, false, out);
+            }
+        }
+        true
+    }
+
     /// True if it goes on looking for layers to compress at the next tick.
     pub fn is_sweeping(&self) -> bool {
-        self.packer.schedule.is_sweeping() || self.packer.sampler.is_some() && self.sample().is_none()
+        self.packer.schedule.is_sweeping()
     }
 
     pub(crate) fn advance_packing(&mut self, out: &mut Vec<Action>) {
@@ -56,19 +75,10 @@ impl Store {
             self.write_pack(out);
         }
         // A removal that is on its way could not cancel the job.
-        if self.packer.has_job() || self.open_controls > 0 || self.is_draining() {
+        if self.packer.has_job() || self.open_controls > 0 || self.wants_sample() || self.is_draining() {
             return;
         }
         let (layers, reservations, slots) = (&self.layers, &self.reservations, self.layers.used_slots());
-        let has_data = |slot| layers.at(slot).is_some_and(|layer| layer.units().next().is_some());
-        if let Some(sampler) = self.packer.sampler.as_mut().filter(|sampler| sampler.result().is_none()) {
-            let Some(layer) = sampler.next(slots, has_data).and_then(|slot| layers.at(slot)) else { return };
-            if reservations.is_thick(layer) {
-                return sampler.add(layer.units().count(), 0);
-            }
-            self.packer.begin(stamp(layer), true);
-            return self.capture(None, layer.key, false, out);
-        }
         // The units of lost metadata look free, and `inspect` may still find data in them.
         let has_room = || {
             self.units.quarantined() <= self.units.available() / QUARANTINED_PART_MAX
@@ -79,7 +89,7 @@ impl Store {
         }
         let is_wanted = |layer: &Layer| {
             let least = layer.pack().map_or(0, |pack| pack.live_bytes().div_ceil(AU_BYTES));
-            is_at_rest(layer) && !reservations.is_thick(layer) && is_worthwhile(layer.units().count(), least)
+            layer.is_at_rest() && !reservations.is_thick(layer) && is_worthwhile(layer.units().count(), least)
         };
         let load = Load { now: self.now, requests: self.counters.entries + self.counters.reads };
         let slot = self.packer.schedule.next(load, slots, |slot| layers.at(slot).is_some_and(is_wanted));
@@ -112,7 +122,7 @@ impl Store {
         let wanted = self.packer.target()?;
         let layer = self.layers.at(wanted.slot).filter(|layer| stamp(layer) == wanted)?;
         let pg = self.pgs.get(&layer.pg())?;
-        (!pg.forgetting && !pg.drops.iter().any(|(_, layers)| layers.contains(layer.key))).then_some(layer)
+        (!pg.forgetting && pg.drops.of_layer(layer.key).next().is_none()).then_some(layer)
     }
 
     /// True once packs may be journaled. The first call asks for the checkpoint that changes the format.
@@ -122,7 +132,7 @@ impl Store {
     }
 
     fn write_pack(&mut self, out: &mut Vec<Action>) {
-        let target = self.pack_target().filter(|layer| is_at_rest(layer) && self.packer.schedule.is_on());
+        let target = self.pack_target().filter(|layer| layer.is_at_rest() && self.packer.schedule.is_on());
         let Some((pg, key, version)) = target.map(|layer| (layer.pg(), layer.key, layer.version)) else {
             return self.packer.end(self.now);
         };
@@ -153,15 +163,5 @@ impl Store {
             }
         }
         Err(StoreError::Compressing)
-    }
-
-    /// Runs a change of the layer in a slot, and keeps the figures of all packs right.
-    pub(crate) fn count_packs(&mut self, slot: u32, change: impl FnOnce(&mut Self)) {
-        let figures = |store: &Self| store.layers.at(slot).map_or((0, 0), Layer::pack_figures);
-        let before = figures(self);
-        change(self);
-        let after = figures(self);
-        self.packer.containers = self.packer.containers + after.0 - before.0;
-        self.packer.cold_units = self.packer.cold_units + after.1 - before.1;
     }
 }

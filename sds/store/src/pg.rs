@@ -1,14 +1,15 @@
 //! One placement group in a store, without its chunks: promise, state, and the entries of the journal.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use mdm_api::epoch::{Seq, SnapSeq, Term};
-use mdm_api::ids::VtreeId;
+use mdm_api::epoch::{Seq, Term};
 use sds_api::block::{CHUNK_AUS, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
+use sds_api::listing::FamilyKey;
 
 use crate::direct::QueuedRecord;
+use crate::group_index::GroupIndex;
 use crate::layer::PENDING_BYTES;
 
 /// Something whose newest durable version lies in the frame at `lsn`, which is needed for as long.
@@ -66,6 +67,48 @@ impl DirectUnits {
     }
 }
 
+/// Entries that drop layers and have not been executed.
+#[derive(Default)]
+pub(crate) struct Drops(BTreeSet<(LayerSet, Seq)>);
+
+impl Drops {
+    pub(crate) fn insert(&mut self, layers: LayerSet, seq: Seq) {
+        self.0.insert((layers, seq));
+    }
+
+    pub(crate) fn remove(&mut self, layers: LayerSet, seq: Seq) {
+        self.0.remove(&(layers, seq));
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (LayerSet, Seq)> {
+        self.0.iter().copied()
+    }
+
+    fn of_set(&self, layers: LayerSet) -> impl Iterator<Item = Seq> {
+        self.0.range((layers, Seq(0))..=(layers, Seq(u64::MAX))).map(|(_, seq)| *seq)
+    }
+
+    fn of_family(&self, (vtree, snap_seq): FamilyKey) -> impl Iterator<Item = Seq> {
+        self.of_set(LayerSet::Tree(vtree)).chain(self.of_set(LayerSet::Snapshot(vtree, snap_seq)))
+    }
+
+    pub(crate) fn covers_family(&self, family: FamilyKey) -> bool {
+        self.of_family(family).next().is_some()
+    }
+
+    pub(crate) fn of_layer(&self, key: LayerKey) -> impl Iterator<Item = Seq> {
+        self.of_family((key.chunk.vtree, key.snap_seq)).chain(self.of_set(LayerSet::One(key)))
+    }
+
+    /// The newest drop of the layer among the entries up to `through`.
+    pub(crate) fn newest(&self, key: LayerKey, through: Seq) -> Option<Seq> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.of_layer(key).filter(|seq| *seq <= through).max()
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Pg {
     pub(crate) promise: Option<Journaled<Term>>,
@@ -90,10 +133,8 @@ pub(crate) struct Pg {
     pub(crate) durable: Seq,
     /// Entries up to here have been handed to the apply queue.
     pub(crate) queued_through: Seq,
-    /// Slots of the group's layers, by tree and snapshot sequence.
-    pub(crate) layers: BTreeMap<(VtreeId, SnapSeq), Vec<u32>>,
-    /// Entries that drop layers and have not been executed, with the layers.
-    pub(crate) drops: Vec<(Seq, LayerSet)>,
+    pub(crate) layers: GroupIndex,
+    pub(crate) drops: Drops,
     /// A state is wanted and still to be given.
     pub(crate) state_wanted: bool,
     /// The group is being forgotten.
@@ -105,16 +146,6 @@ pub(crate) struct Pg {
 }
 
 impl Pg {
-    /// The drops among the entries that are kept, up to `through`.
-    pub(crate) fn logged_drops(&self, through: Seq) -> Vec<(Seq, LayerSet)> {
-        let entries = self.log.range(..=through);
-        let drops = entries.filter_map(|(seq, log)| match log.entry.body {
-            EntryBody::Drop { layers } => Some((*seq, layers)),
-            _ => None,
-        });
-        drops.collect()
-    }
-
     /// The last entry that the durable state covers.
     pub(crate) fn through(&self) -> Seq {
         self.state.as_ref().map_or(Seq(0), |state| state.value.0)
@@ -130,19 +161,23 @@ impl Pg {
         seq <= self.committed && seq <= self.durable
     }
 
-    /// True if a committed entry dropped the layer.
-    pub(crate) fn has_dropped(&self, layer: LayerKey) -> bool {
-        self.drops.iter().any(|(seq, dropped)| dropped.contains(layer) && *seq <= self.committed)
+    /// The newest committed entry that dropped the layer. Reads see nothing of the layer that is older.
+    pub(crate) fn dropped_at(&self, layer: LayerKey) -> Option<Seq> {
+        self.drops.newest(layer, self.committed)
+    }
+
+    /// True if the journal has anything of it.
+    pub(crate) fn has_records(&self) -> bool {
+        self.promise.is_some()
+            || self.state.is_some()
+            || self.commit_durable.is_some()
+            || !self.log.is_empty()
+            || !self.queued_records.is_empty()
+            || self.committed != Seq(0)
     }
 
     /// True if nothing is held for it.
     pub(crate) fn is_empty(&self) -> bool {
-        self.promise.is_none()
-            && self.state.is_none()
-            && self.commit_durable.is_none()
-            && self.log.is_empty()
-            && self.layers.is_empty()
-            && self.queued_records.is_empty()
-            && self.committed == Seq(0)
+        !self.has_records() && self.layers.is_empty()
     }
 }

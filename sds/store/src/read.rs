@@ -113,9 +113,8 @@ impl Store {
     fn resolve_layer(&self, layer: &Layer, blocks: BlockRange, sources: &mut [Source], open: &mut usize) {
         let (key, pg_id) = (layer.key, layer.pg());
         let Some(pg) = self.pgs.get(&pg_id) else { return };
-        if pg.has_dropped(key) {
-            return;
-        }
+        let dropped_at = pg.dropped_at(key);
+        let is_dropped = |seq: Seq| dropped_at.is_some_and(|drop| seq <= drop);
         let has_repairs = !layer.repairs().is_empty();
         let at = |block: u16| usize::from(block - blocks.first());
         let mut decide = |block: u16, source: Source| {
@@ -126,7 +125,7 @@ impl Store {
             *open == 0
         };
         let pending = layer.pending().rev().filter(|pending| pending.blocks.overlaps(blocks));
-        for pending in pending.filter(|pending| pg.is_visible(pending.seq)) {
+        for pending in pending.filter(|pending| pg.is_visible(pending.seq) && !is_dropped(pending.seq)) {
             let range = pending.blocks;
             let Some(log) = pg.log.get(&pending.seq) else { continue };
             for block in range.first().max(blocks.first())..range.end().min(blocks.end()) {
@@ -144,6 +143,9 @@ impl Store {
                     return;
                 }
             }
+        }
+        if is_dropped(layer.version.seq) {
+            return;
         }
         let zeroed = layer.zeroed();
         for block in blocks.iter() {
@@ -167,7 +169,8 @@ impl Store {
         let mut sources = vec![Source::Absent; usize::from(blocks.count())];
         let mut open = sources.len();
         let is_seen = self.branches.seen_from(layer);
-        let found = self.layers.through(layer).take_while(|found| through || found.key == layer);
+        let most = if through { usize::MAX } else { 1 };
+        let found = self.layers.through(layer).take(most).filter(|found| through || found.key == layer);
         for layer in found.filter(|found| is_seen(found.key.snap_seq)) {
             self.resolve_layer(layer, blocks, &mut sources, &mut open);
             if open == 0 {
@@ -266,7 +269,7 @@ impl Store {
             job.parts.retain(|part| matches!(part.first, Source::Packed { .. }));
         }
         if let Purpose::Capture { version, zeroed, .. } | Purpose::Digest { version, zeroed } = &mut job.purpose {
-            *version = self.visible_version(job.layer);
+            *version = self.layers.get(&job.layer).map(|layer| self.version_of(layer)).unwrap_or_default();
             let sources = self.resolve(job.layer, BlockRange::WHOLE, false);
             let zeros = (0..CHUNK_BLOCKS).zip(sources).filter(|(_, source)| matches!(source, Source::Zero(_)));
             *zeroed = zeros.map(|(block, _)| block).collect();
@@ -304,6 +307,7 @@ impl Store {
         }
         pages.sort_unstable();
         pages.dedup();
+        self.counters.checksum_misses += u64::from(class == IoClass::Foreground && !pages.is_empty());
         job.left = reads.len() + pages.len();
         if job.left == 0 && job.segments.is_empty() {
             return self.finish_read(job, out);
@@ -492,19 +496,13 @@ impl Store {
     }
 
     /// The version of a layer's committed content.
-    pub(crate) fn visible_version(&self, key: LayerKey) -> Version {
-        let Some(layer) = self.layers.get(&key) else { return Version::default() };
-        let Some(pg) = self.pgs.get(&layer.pg()).filter(|pg| !pg.has_dropped(key)) else {
-            return Version::default();
-        };
+    pub(crate) fn version_of(&self, layer: &Layer) -> Version {
+        let Some(pg) = self.pgs.get(&layer.pg()) else { return Version::default() };
         let newest = layer.pending().rev().find(|pending| pg.is_visible(pending.seq));
         let newest = newest.and_then(|pending| pg.log.get(&pending.seq)).map(|log| log.entry.version);
-        newest.unwrap_or(layer.version)
-    }
-
-    pub(crate) fn list_chunks(&self, pg_id: PgId) -> Vec<(LayerKey, Version)> {
-        let versions = self.keys_of(pg_id).into_iter().map(|key| (key, self.visible_version(key)));
-        versions.filter(|(_, version)| *version != Version::default()).collect()
+        let version = newest.unwrap_or(layer.version);
+        let is_dropped = pg.dropped_at(layer.key).is_some_and(|drop| version.seq <= drop);
+        if is_dropped { Version::default() } else { version }
     }
 
     pub(crate) fn status(&self, layer: LayerKey, blocks: BlockRange) -> BlockMap {

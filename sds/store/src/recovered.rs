@@ -95,7 +95,7 @@ pub struct Recovered {
 }
 
 /// What an opened store knows of one placement group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct RecoveredPg {
     pub pg: PgId,
     /// The highest term promised.

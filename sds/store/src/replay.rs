@@ -4,13 +4,15 @@
 //! already know is recognised: an entry by its layer's version, a copy or a removal by the position in the journal at which the
 //! layer's record was made.
 
+mod finish;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mdm_api::epoch::{Nanos, Seq, Version};
+use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
-use sds_api::block::{BlockRange, CHUNK_AUS, LayerKey};
+use sds_api::block::LayerKey;
 use sds_api::buf::AlignedBuf;
 use sds_api::entry::Entry;
 use sds_api::pg_table::PgTable;
@@ -21,10 +23,11 @@ use crate::apply_queue::ApplyQueue;
 use crate::checksum_cache::ChecksumCache;
 use crate::compaction::Compaction;
 use crate::counters::Counters;
+use crate::group_index::is_valid;
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::scan::ScannedFrame;
 use crate::journal::{Journal, Mark};
-use crate::layer::{Layer, Pending};
+use crate::layer::Layer;
 use crate::layers::Layers;
 use crate::meta::Meta;
 use crate::meta::page::ChunkRecord;
@@ -32,10 +35,14 @@ use crate::mutants::StoreMutant;
 use crate::operations::Operations;
 use crate::pack::Packer;
 use crate::pg::{DirectUnits, Journaled, LogEntry};
-use crate::recovered::{RecoveredEntry, RecoveredPg};
 use crate::scrub::Scrub;
 use crate::store::{Options, Store};
 use crate::superblock::SuperBlock;
+
+pub(crate) use finish::Finish;
+
+/// See [`Store::free_record_for`].
+const RECORDS_FREED_AT_ONCE: usize = 64;
 
 /// What is noted while the journal is replayed and needed only then.
 #[derive(Default)]
@@ -45,7 +52,18 @@ pub(crate) struct Replay {
     /// Units claimed by two records.
     pub(crate) twice: u64,
     /// Blocks to rewrite.
-    repairs: Vec<(u64, LayerKey, u16, u32, Bytes)>,
+    repairs: VecDeque<(u64, LayerKey, u16, u32, Bytes)>,
+    /// Groups whose layers are gone if they were made before this position.
+    forgotten: BTreeMap<PgId, u64>,
+    /// For each group, the latest position at which one of its layers was made.
+    newest_base: BTreeMap<PgId, u64>,
+}
+
+impl Replay {
+    fn note_base(&mut self, pg: PgId, base: u64) {
+        let newest = self.newest_base.entry(pg).or_default();
+        *newest = base.max(*newest);
+    }
 }
 
 impl Store {
@@ -79,7 +97,13 @@ impl Store {
             log_bytes: 0,
             state_bytes: 0,
             commit_dirty: BTreeSet::new(),
-            removals_left: 0,
+            totals: Default::default(),
+            unread_pages: BTreeSet::new(),
+            removals: Default::default(),
+            queries: VecDeque::new(),
+            change_lists: VecDeque::new(),
+            slice: Default::default(),
+            backpressure: Default::default(),
             apply_queue: ApplyQueue::default(),
             reads: BTreeMap::new(),
             installs: BTreeMap::new(),
@@ -107,13 +131,15 @@ impl Store {
     /// Takes a record from a page. False if it contradicts what is known: its layer is there twice.
     pub(crate) fn load_record(&mut self, slot: u32, record: ChunkRecord, replay: &mut Replay) -> bool {
         let key = record.layer;
-        if self.layers.get(&key).is_some() {
+        if !is_valid(key.chunk) || self.layers.get(&key).is_some() {
             return false;
         }
-        let layer = Layer::of_record(&record);
+        let mut layer = Layer::of_record(&record);
         replay.twice += layer.units().filter(|au| !self.units.claim(*au)).count() as u64;
-        self.count_packs(slot, |store| store.layers.load(slot, layer));
-        self.join_group(record.pg, slot);
+        replay.note_base(record.pg, layer.base);
+        self.reservations.recount(&mut layer);
+        self.join_group(record.pg, key, Seq(0));
+        self.change_record(slot, |store| store.layers.load(slot, layer));
         self.checksum_cache.set_if_room(slot, record.checksums, record.lost);
         true
     }
@@ -137,10 +163,10 @@ impl Store {
                 Record::Repair { layer, block, checksum } => {
                     let data = AlignedBuf::copy_of(&payload).freeze();
                     self.journal.need(lsn);
-                    replay.repairs.push((lsn, layer, block, checksum, data));
+                    replay.repairs.push_back((lsn, layer, block, checksum, data));
                     true
                 }
-                other => self.replay_control(other, lsn),
+                other => self.replay_control(other, lsn, replay),
             };
             payload_lsn += length;
         }
@@ -173,13 +199,11 @@ impl Store {
         }
         let seq = entry.version.seq;
         let log = LogEntry { entry, id: 0, lsn: Some(lsn), payload_lsn, direct, applied: false, resident };
-        self.resident += resident;
-        self.log_bytes += log.index_bytes();
-        pg.log.insert(seq, log);
+        self.note_entry(log.entry.pg, seq, log);
         true
     }
 
-    fn replay_control(&mut self, record: Record, lsn: u64) -> bool {
+    fn replay_control(&mut self, record: Record, lsn: u64, replay: &mut Replay) -> bool {
         match record {
             Record::Promise { pg, term } => {
                 let kept = &mut self.pgs.get_or_default(pg).promise;
@@ -215,21 +239,12 @@ impl Store {
                 // It was said of committed entries: kept in mind, since the mark of that commit may not have been durable.
                 let known = &mut self.pgs.get_or_default(pg).committed;
                 *known = through.max(*known);
-                for key in layers {
-                    self.neutralise(pg, key, through);
-                    self.replay_removal(pg, key, lsn);
-                }
+                self.neutralise(pg, &layers.iter().copied().collect(), through);
+                layers.into_iter().for_each(|key| self.replay_removal(pg, key, lsn));
             }
             Record::ForgetPg { pg } => {
-                for key in self.keys_of(pg) {
-                    self.replay_removal(pg, key, lsn);
-                }
-                let kept = self.pgs.get(&pg).map(|pg| pg.layers.clone()).unwrap_or_default();
                 self.forget_log(pg);
-                // Layers made after this position belong to the group's next life.
-                if !kept.is_empty() {
-                    self.pgs.get_or_default(pg).layers = kept;
-                }
+                replay.forgotten.insert(pg, lsn);
             }
             Record::Entry(_) | Record::Link { .. } | Record::Install(_) | Record::Repair { .. } => {
                 unreachable!("handled by the caller")
@@ -238,11 +253,11 @@ impl Store {
         true
     }
 
-    /// Entries up to `through` have no effect on the layer any more.
-    fn neutralise(&mut self, pg_id: PgId, key: LayerKey, through: Seq) {
+    /// Entries up to `through` have no effect on the layers any more.
+    fn neutralise(&mut self, pg_id: PgId, keys: &BTreeSet<LayerKey>, through: Seq) {
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
         let log = pg.log.range_mut(..=through);
-        for (_, log) in log.filter(|(_, log)| effect(&log.entry).is_some_and(|(layer, ..)| layer == key)) {
+        for (_, log) in log.filter(|(_, log)| effect(&log.entry).is_some_and(|(layer, ..)| keys.contains(&layer))) {
             log.applied = true;
         }
     }
@@ -251,7 +266,7 @@ impl Store {
     fn replay_removal(&mut self, pg_id: PgId, key: LayerKey, lsn: u64) {
         let older = |layer: &&Layer| layer.pg() == pg_id && layer.recorded && layer.base <= lsn;
         if self.layers.get(&key).filter(older).is_some() {
-            self.remove_layer(pg_id, key, Seq(0), lsn);
+            self.remove_layer(pg_id, key, Seq(0), lsn + 1);
         }
     }
 
@@ -269,195 +284,38 @@ impl Store {
                 replay.twice += 1;
             }
         }
-        let finds_record = |store: &mut Self| {
-            store.layer_or_new(install.pg, install.layer).is_some() && store.has_record(install.layer)
-        };
-        if !finds_record(self) {
-            // It took that of a layer that had been dropped.
-            let ids: Vec<PgId> = self.pgs.keys().copied().collect();
-            ids.into_iter().for_each(|id| self.drop_again(id));
-            if !finds_record(self) {
-                return false;
-            }
+        self.free_record_for(install.layer, replay);
+        if self.layer_or_new(install.pg, install.layer, Seq(0)).is_none() || !self.has_record(install.layer) {
+            return false;
         }
+        replay.note_base(install.pg, lsn + 1);
         self.replace_record(&install, lsn);
+        self.refresh_reservation(install.layer);
+        self.drop_if_unused(install.layer);
         true
     }
 
-    /// Everything has been read: what is pending, reserved, committed follows from it.
-    pub(crate) fn finish_replay(&mut self, replay: &mut Replay) -> bool {
-        let mut sound = true;
-        // Before the drops: a dropped layer is still in its page.
-        self.rewind_records(self.journal.head());
-        let ids: Vec<PgId> = self.pgs.keys().copied().collect();
-        ids.iter().for_each(|id| self.drop_again(*id));
-        // Writes had been promised records; zeros alone wait where there are none left, whichever group comes first.
-        ids.iter().for_each(|id| self.make_written_layers(*id));
-        for id in &ids {
-            sound &= self.finish_pg(*id, replay);
+    /// In a full table, a new layer took the record of one that was dropped or forgotten. Removes some of those now.
+    fn free_record_for(&mut self, new: LayerKey, replay: &Replay) {
+        if self.layers.free_slots() > 0 || self.layers.get(&new).is_some() {
+            return;
         }
-        let head = self.journal.head();
-        for au in std::mem::take(&mut replay.claimed) {
-            // Claimed by a copy that the journal still tells of, and by nobody now: a replay would claim it again.
-            if self.units.claim(au) {
-                self.units.quarantine(au, head);
-            }
+        let layers = &self.layers;
+        let gone = self.pgs.iter().flat_map(|(id, pg)| {
+            let layers_in = move |set| {
+                let keys =
+                    std::iter::successors(pg.layers.next_in(set, None), move |key| pg.layers.next_in(set, Some(*key)));
+                keys.filter_map(|key| layers.get(&key)).filter(|layer| layer.recorded)
+            };
+            let ends = replay.forgotten.get(id).copied().or(pg.forgetting.then_some(u64::MAX)).into_iter();
+            let forgotten = ends.flat_map(move |lsn| layers_in(None).filter(move |layer| layer.base <= lsn));
+            let drops = pg.drops.iter().filter(|(_, seq)| *seq <= pg.committed_durably());
+            let dropped =
+                drops.flat_map(move |(set, seq)| layers_in(Some(set)).filter(move |layer| layer.version.seq <= seq));
+            forgotten.chain(dropped).map(|layer| (*id, layer.key))
+        });
+        for (pg, key) in Vec::from_iter(gone.take(RECORDS_FREED_AT_ONCE)) {
+            self.remove_layer(pg, key, Seq(0), self.journal.head());
         }
-        for (lsn, layer, block, checksum, data) in std::mem::take(&mut replay.repairs) {
-            // What has changed since needs no repair.
-            let _changed_since = self.note_repair(lsn, layer, block, checksum, data).is_err();
-            self.journal.release(lsn);
-        }
-        let unused: Vec<LayerKey> =
-            self.layers.iter().filter(|layer| layer.is_unused()).map(|layer| layer.key).collect();
-        unused.into_iter().for_each(|key| self.drop_if_unused(key));
-        for id in ids {
-            self.queue_committed(id);
-            if self.pgs.get(&id).is_some_and(|pg| pg.is_empty()) {
-                self.pgs.remove(&id);
-            }
-        }
-        self.compaction.last_head = head;
-        sound
-    }
-
-    /// The journal reuses the positions from `head` on. A record that was made beyond them, in frames that are lost, is older than
-    /// everything that will be written there.
-    fn rewind_records(&mut self, head: u64) {
-        let ahead: Vec<u32> = self.layers.iter().filter(|layer| layer.base > head).map(|layer| layer.slot).collect();
-        self.has_pages_ahead = !ahead.is_empty();
-        for slot in ahead {
-            if let Some(layer) = self.layers.at_mut(slot) {
-                layer.base = head;
-            }
-            self.touch(slot);
-        }
-    }
-
-    /// What was certain to be dropped was gone, and its records had new owners perhaps, whose entries come next: there may
-    /// be no records for both.
-    fn drop_again(&mut self, id: PgId) {
-        let Some(pg) = self.pgs.get(&id) else { return };
-        let drops = pg.logged_drops(pg.committed_durably());
-        let lsn = self.journal.head();
-        for (seq, layers) in drops {
-            let Some(pg) = self.pgs.get_mut(&id) else { return };
-            let is_gone = |log: &LogEntry| effect(&log.entry).is_some_and(|(key, ..)| layers.contains(key));
-            pg.log.range_mut(..seq).filter(|(_, log)| is_gone(log)).for_each(|(_, log)| log.applied = true);
-            let older = self.layers_of(id, Some(layers)).filter(|layer| layer.version.seq <= seq);
-            let keys: Vec<LayerKey> = older.map(|layer| layer.key).collect();
-            keys.into_iter().for_each(|key| self.remove_layer(id, key, Seq(0), lsn));
-        }
-    }
-
-    /// Makes the layers that are there only by writes which are not applied.
-    fn make_written_layers(&mut self, id: PgId) {
-        let Some(pg) = self.pgs.get(&id) else { return };
-        let pending = pg.log.values().filter(|log| !log.applied).filter_map(|log| effect(&log.entry));
-        let written: Vec<LayerKey> = pending.filter(|(.., writes)| *writes).map(|(key, ..)| key).collect();
-        for key in written {
-            // Where there is no place for it, it is missed when its entries are looked at.
-            self.layer_or_new(id, key);
-        }
-    }
-
-    fn finish_pg(&mut self, id: PgId, replay: &mut Replay) -> bool {
-        let mut sound = true;
-        let applied = self.highest_applied(id);
-        let Some(pg) = self.pgs.get_mut(&id) else { return true };
-        pg.state_asked = pg.through();
-        pg.commit_logged = pg.committed_durably();
-        pg.committed = pg.committed.max(pg.commit_logged).max(applied.seq);
-        pg.last = pg.log.keys().next_back().copied().unwrap_or_default().max(pg.through());
-        pg.durable = pg.last;
-        if pg.committed > pg.commit_logged {
-            self.commit_dirty.insert(id);
-        }
-        pg.drops = pg.logged_drops(Seq(u64::MAX));
-        let entries: Vec<(Seq, LayerKey, BlockRange, bool, bool)> = pg
-            .log
-            .iter()
-            .filter_map(|(seq, log)| {
-                let (key, blocks, writes) = effect(&log.entry)?;
-                Some((*seq, key, blocks, !writes, log.applied))
-            })
-            .collect();
-        for (seq, key, blocks, is_zero, is_applied) in entries {
-            let in_place = self.layers.get(&key).map_or(Version::default(), |layer| layer.version);
-            if is_applied || seq <= in_place.seq {
-                self.find_pins(id, seq, key);
-                self.mark_applied(id, seq);
-                continue;
-            }
-            match self.layer_or_new(id, key) {
-                Some(layer) if layer.pg() == id => {
-                    layer.active_mut().pending.push_back(Pending { seq, blocks, is_zero });
-                }
-                _ => {
-                    // There is no place for what it changes. As a pending one it would hold the journal's tail for ever.
-                    sound = false;
-                    self.mark_applied(id, seq);
-                    continue;
-                }
-            }
-            self.claim_direct_units(id, seq, replay);
-            self.refresh_reservation(key);
-        }
-        self.shed(id);
-        sound
-    }
-
-    /// The units of a large write that is not applied are its own.
-    fn claim_direct_units(&mut self, id: PgId, seq: Seq, replay: &mut Replay) {
-        let log = self.pgs.get_mut(&id).and_then(|pg| pg.log.get_mut(&seq));
-        let Some(direct) = log.and_then(|log| log.direct.as_mut()) else { return };
-        for (au, unit) in direct.aus.iter().enumerate().filter(|(_, unit)| **unit != NO_AU) {
-            if self.units.claim(*unit) {
-                direct.owned |= 1 << au;
-                self.direct_units += 1;
-            } else {
-                replay.twice += 1;
-            }
-        }
-    }
-
-    /// The units of a large write that is applied and still kept must not be overwritten where they are a layer's.
-    fn find_pins(&mut self, id: PgId, seq: Seq, key: LayerKey) {
-        let log = self.pgs.get(&id).and_then(|pg| pg.log.get(&seq));
-        let Some(direct) = log.and_then(|log| log.direct.as_ref()) else { return };
-        let Some(layer) = self.layers.get_mut(&key) else { return };
-        let same = (0..CHUNK_AUS).filter(|au| direct.aus[*au] != NO_AU && direct.aus[*au] == layer.aus[*au]);
-        let mask = same.fold(0_u16, |mask, au| mask | 1 << au);
-        if mask != 0 {
-            layer.active_mut().pinned.push((seq, mask));
-        }
-    }
-
-    fn highest_applied(&self, id: PgId) -> Version {
-        let versions = self.layers_of(id, None).map(|layer| layer.version);
-        versions.max_by_key(|version| version.seq).unwrap_or_default()
-    }
-
-    /// What the opener reports of the groups.
-    pub(crate) fn recovered_pgs(&self) -> Vec<RecoveredPg> {
-        self.pgs
-            .iter()
-            .map(|(id, pg)| RecoveredPg {
-                pg: *id,
-                promise: pg.promise.as_ref().map(|kept| kept.value),
-                state: pg.state.as_ref().map(|kept| kept.value.clone()),
-                committed: pg.committed,
-                highest_applied: self.highest_applied(*id),
-                entries: pg
-                    .log
-                    .range(pg.through().next()..)
-                    .map(|(_, log)| RecoveredEntry {
-                        entry: log.entry.clone(),
-                        resident: log.entry.payload().len() == log.entry.payload_bytes(),
-                    })
-                    .collect(),
-                layer_count: self.layers_of(*id, None).filter(|layer| layer.recorded).count() as u64,
-            })
-            .collect()
     }
 }

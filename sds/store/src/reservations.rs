@@ -4,9 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::epoch::SnapSeq;
-use mdm_api::ids::VtreeId;
 use sds_api::block::{CHUNK_AUS, LayerKey};
+use sds_api::listing::FamilyKey;
 
 use crate::layer::{Layer, units_of};
 use crate::store::Store;
@@ -22,7 +21,11 @@ struct Written {
 pub(crate) struct Reservations {
     /// The chunks of thick volumes in the device's groups.
     chunks: u64,
-    by_layer: BTreeMap<(VtreeId, SnapSeq), Written>,
+    /// The families that thick volumes write to.
+    thick: BTreeSet<FamilyKey>,
+    /// Of all families, so that nothing has to be counted when a volume becomes thick (I45).
+    by_family: BTreeMap<FamilyKey, Written>,
+    /// Of the thick ones.
     total: Written,
 }
 
@@ -32,7 +35,7 @@ impl Reservations {
     }
 
     pub(crate) fn covers(&self, key: LayerKey) -> bool {
-        self.by_layer.contains_key(&(key.chunk.vtree, key.snap_seq))
+        self.thick.contains(&(key.chunk.vtree, key.snap_seq))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -53,47 +56,42 @@ impl Reservations {
 
     /// The layer has these units now, or has been promised them; one bit each.
     pub(crate) fn count(&mut self, layer: &mut Layer, units: u16) {
-        let Some(written) = self.by_layer.get_mut(&layer.family()) else { return };
         let before = std::mem::replace(&mut layer.thick_units, units);
-        for sum in [written, &mut self.total] {
+        if before == units {
+            return;
+        }
+        let family = layer.family();
+        let written = self.by_family.entry(family).or_default();
+        for sum in [&mut *written].into_iter().chain(self.thick.contains(&family).then_some(&mut self.total)) {
             sum.units = sum.units + u64::from(units.count_ones()) - u64::from(before.count_ones());
             sum.layers = sum.layers + u64::from(units != 0) - u64::from(before != 0);
+        }
+        if written.layers == 0 {
+            self.by_family.remove(&family);
         }
     }
 
     /// Counts a layer that has changed.
     pub(crate) fn recount(&mut self, layer: &mut Layer) {
-        if self.is_thick(layer) {
-            let writes = layer.pending().filter(|pending| !pending.is_zero);
-            let units = writes.fold(layer.units_kept(), |mask, pending| mask | units_of(pending.blocks));
-            self.count(layer, units);
-        }
+        let writes = layer.pending().filter(|pending| !pending.is_zero);
+        let units = writes.fold(layer.units_kept(), |mask, pending| mask | units_of(pending.blocks));
+        self.count(layer, units);
     }
 }
 
 impl Store {
     /// Thick volumes write to these layers, and have so many chunks in the groups of this device. Nothing is reserved after an opening.
-    pub fn reserve(&mut self, layers: &BTreeSet<(VtreeId, SnapSeq)>, chunks: u64) {
-        let Reservations { by_layer, total, .. } = &mut self.reservations;
-        for (_, gone) in by_layer.extract_if(.., |family, _| !layers.contains(family)) {
-            (total.units, total.layers) = (total.units - gone.units, total.layers - gone.layers);
+    pub fn reserve(&mut self, layers: &BTreeSet<FamilyKey>, chunks: u64) {
+        let reservations = &mut self.reservations;
+        reservations.chunks = chunks;
+        if reservations.thick == *layers {
+            return;
         }
-        let new = BTreeSet::from_iter(layers.iter().filter(|family| !by_layer.contains_key(family)).copied());
-        by_layer.extend(new.iter().map(|family| (*family, Written::default())));
-        self.reservations.chunks = chunks;
-        for (_, group) in self.pgs.iter().filter(|_| !new.is_empty()) {
-            // Whichever list is shorter.
-            let slots: Vec<&Vec<u32>> = if new.len() < group.layers.len() {
-                new.iter().filter_map(|family| group.layers.get(family)).collect()
-            } else {
-                group.layers.iter().filter(|(family, _)| new.contains(family)).map(|(_, slots)| slots).collect()
-            };
-            for slot in slots.into_iter().flatten() {
-                if let Some(layer) = self.layers.at_mut(*slot) {
-                    layer.thick_units = 0;
-                    self.reservations.recount(layer);
-                }
-            }
+        reservations.thick.clone_from(layers);
+        reservations.total = Written::default();
+        for written in layers.iter().filter_map(|family| reservations.by_family.get(family)) {
+            reservations.total.units += written.units;
+            reservations.total.layers += written.layers;
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::superblock::{Copy, SuperBlock};
 use sds_api::blockmap::BlockMap;
 
 /// Places without anything to read that are passed in one go.
-const PASSED_AT_ONCE: usize = 1024;
+const PASSED_AT_ONCE: usize = 256;
 /// Milliseconds that a scrub may be behind its time and catch up: more would be a burst after a pause.
 const CATCH_UP_MS: u64 = 1000;
 /// Times that a unit is read again because it changed meanwhile. What is written that often has been checked.
@@ -82,11 +82,13 @@ enum Step {
     },
 }
 
+/// Adjacent units of a layer, from its unit `au` on.
 struct Unit {
     key: LayerKey,
     slot: u32,
     au: usize,
     unit: u32,
+    last_au: usize,
     changes: u32,
     reading: BlockRange,
     left: VecDeque<BlockRange>,
@@ -155,8 +157,9 @@ impl Store {
             let bytes = self.begin_place(out);
             if bytes > 0 {
                 let earliest = Nanos(self.now.0.saturating_sub(CATCH_UP_MS * 1_000_000));
-                let share_ms = u128::from(bytes) * u128::from(period_ms) / u128::from(self.bytes_of_a_pass());
-                self.scrub.due = self.scrub.due.max(earliest).plus_ms(share_ms as u64);
+                let period_ns = u128::from(period_ms) * 1_000_000;
+                let share_ns = u128::from(bytes) * period_ns / u128::from(self.bytes_of_a_pass());
+                self.scrub.due = Nanos(self.scrub.due.max(earliest).0.saturating_add(share_ns as u64));
                 self.counters.scrubbed_bytes += bytes;
                 return;
             }
@@ -316,12 +319,19 @@ impl Store {
         let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else { return 0 };
         let (unit, first) = (layer.aus[au], au as u16 * AU_BLOCKS);
         let plain = layer.plain();
-        let mut present = (first..first + AU_BLOCKS).filter(|block| plain.contains(*block));
+        // In a layer with a pack, the pass goes unit by unit.
+        let is_adjacent = |next: &usize| {
+            layer.pack().is_none()
+                && layer.aus[*next] != NO_AU
+                && layer.aus[*next] == layer.aus[next - 1].wrapping_add(1)
+        };
+        let last_au = (au + 1..CHUNK_AUS).take_while(is_adjacent).last().unwrap_or(au);
+        let mut present = (first..(last_au as u16 + 1) * AU_BLOCKS).filter(|block| plain.contains(*block));
         let (Some(from), true) = (present.next(), unit != NO_AU) else { return 0 };
         let to = present.next_back().unwrap_or(from);
         let Some(reading) = BlockRange::new(from, to - from + 1) else { return 0 };
         let (key, changes, left) = (layer.key, layer.changes, VecDeque::new());
-        self.read_unit(Unit { key, slot, au, unit, changes, reading, left, tries }, out)
+        self.read_unit(Unit { key, slot, au, unit, last_au, changes, reading, left, tries }, out)
     }
 
     fn begin_segment(&mut self, slot: u32, au: usize, out: &mut Vec<Action>) -> u64 {
@@ -340,7 +350,8 @@ impl Store {
     }
 
     fn read_unit(&mut self, unit: Unit, out: &mut Vec<Action>) -> u64 {
-        let offset = self.super_block.geometry.au_block(unit.unit, unit.reading.first() % AU_BLOCKS);
+        let within_run = u32::from(unit.reading.first() / AU_BLOCKS) - unit.au as u32;
+        let offset = self.super_block.geometry.au_block(unit.unit + within_run, unit.reading.first() % AU_BLOCKS);
         let length = unit.reading.bytes() as u64;
         self.read_for_scrub(Step::Unit(unit), &[(offset, length)], out)
     }
@@ -422,6 +433,7 @@ impl Store {
     fn damaged(&mut self, damage: Damage, out: &mut Vec<Action>) {
         self.counters.damages += 1;
         self.scrub.rewrites = true;
+        self.meta.distrust_roots();
         out.push(Action::Damaged { damage });
     }
 
@@ -472,6 +484,7 @@ impl Store {
             self.read_unit(unit, out);
             return true;
         }
+        self.scrub.place = Place::Unit(unit.slot, unit.last_au);
         false
     }
 

@@ -4,22 +4,24 @@
 //! flush but with that failure (I22); only committed entries are seen by reads and applied (I10).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mdm_api::epoch::{Nanos, SnapSeq};
-use mdm_api::ids::{PgId, VtreeId};
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::PgId;
 use mdm_api::mutants::{self, Mutant};
-use sds_api::block::{AU_BYTES, LayerKey, LayerSet};
+use sds_api::block::LayerKey;
 use sds_api::branches::Branches;
+use sds_api::listing::Query;
 use sds_api::pg_table::PgTable;
 
 use crate::action::{Action, Answer};
 use crate::alloc::Allocator;
 use crate::apply_queue::ApplyQueue;
+use crate::backpressure::Backpressure;
+use crate::changed::ChangeList;
 use crate::checkpoint::Checkpoint;
-use crate::checksum_cache::ChecksumCache;
+use crate::checksum_cache::{BYTES_PER_LAYER, ChecksumCache};
 use crate::compaction::Compaction;
 use crate::control::Control;
 use crate::counters::{Counters, Space};
@@ -29,15 +31,15 @@ use crate::error::StoreError;
 use crate::event::Event;
 use crate::fetch::Waiter;
 use crate::frames::Item;
+use crate::index::Totals;
 use crate::install::Install;
 use crate::io::{DiskDone, DiskError};
 use crate::journal::{Journal, Purpose};
-use crate::layer::Layer;
 use crate::layers::Layers;
 use crate::layout::Geometry;
 use crate::limits::{
-    CHECKSUM_CACHE_BYTES, IDLE_MS, LARGE_BLOCKS_MIN, PAYLOAD_CACHE_BYTES, REMOVALS_PER_STEP, REMOVALS_PER_TICK,
-    REMOVALS_PER_TICK_IDLE, SCRUB_PERIOD_MS,
+    CHECKSUM_CACHE_BYTES, DIRTY_PAGES_MAX, IDLE_MS, LARGE_BLOCKS_MIN, PAYLOAD_CACHE_BYTES, SCRUB_PERIOD_MS,
+    SLICE_LAYERS,
 };
 use crate::meta::Meta;
 use crate::mutants::StoreMutant;
@@ -45,9 +47,11 @@ use crate::operations::{Operation, Operations, Traffic};
 use crate::pack::Packer;
 use crate::pg::Pg;
 use crate::read::ReadJob;
+use crate::removal::Removals;
 use crate::repair::WaitingRepair;
 use crate::reservations::Reservations;
 use crate::scrub::Scrub;
+use crate::slice::Slice;
 use crate::superblock::SuperBlock;
 use sds_api::store::{Request, Token};
 
@@ -63,6 +67,10 @@ pub struct Options {
     pub large_blocks_min: u16,
     /// Milliseconds over which a scrub of the whole device is spread; 0: there is none.
     pub scrub_period_ms: u64,
+    /// Layers that one slice of work visits. Tests make it tiny.
+    pub slice_layers: u64,
+    /// Dirty metadata pages from which on a checkpoint is due. Tests make it tiny.
+    pub dirty_pages_max: usize,
     /// Nothing is applied or rewritten, so the store only reads from the device: for inspection tools.
     pub only_reads: bool,
     /// The way in which it is broken.
@@ -91,6 +99,8 @@ impl Default for Options {
             checksum_cache_bytes: CHECKSUM_CACHE_BYTES,
             large_blocks_min: LARGE_BLOCKS_MIN,
             scrub_period_ms: SCRUB_PERIOD_MS,
+            slice_layers: SLICE_LAYERS,
+            dirty_pages_max: DIRTY_PAGES_MAX,
             only_reads: false,
             #[cfg(feature = "mutants")]
             mutant: None,
@@ -107,11 +117,14 @@ pub struct Store {
     pub(crate) journal: Journal<Item>,
     pub(crate) pgs: PgTable<Box<Pg>>,
     pub(crate) layers: Layers,
+    pub(crate) totals: Totals,
     pub(crate) checksum_cache: ChecksumCache,
     /// Pages that are being read for their checksums, and who waits for them.
     pub(crate) fetching: BTreeMap<u32, Vec<Waiter>>,
     /// Pages that the next checkpoint waits for.
     pub(crate) pages_wanted: usize,
+    /// Dirty pages with a record whose checksums are not in memory.
+    pub(crate) unread_pages: BTreeSet<u32>,
     pub(crate) units: Allocator,
     pub(crate) meta: Meta,
     pub(crate) counters: Counters,
@@ -136,8 +149,12 @@ pub struct Store {
     pub(crate) controls: VecDeque<(u64, Box<Control>)>,
     /// Repairs for which the journal has no room.
     pub(crate) repairs_waiting: VecDeque<WaitingRepair>,
-    /// Layers that may still be removed in this step.
-    pub(crate) removals_left: usize,
+    pub(crate) removals: Removals,
+    /// Requests that wait for a slice.
+    pub(crate) queries: VecDeque<(Token, PgId, Query)>,
+    pub(crate) change_lists: VecDeque<ChangeList>,
+    pub(crate) slice: Slice,
+    pub(crate) backpressure: Backpressure,
     /// Truncations and controls that are not durable or not executed: no checkpoint begins meanwhile.
     pub(crate) open_controls: u32,
     pub(crate) checkpoint: Option<Checkpoint>,
@@ -163,20 +180,17 @@ pub struct Store {
 }
 
 impl Store {
-    /// Takes an event and does all that it leads to.
+    /// Takes an event and does all that it leads to, with one slice of other work.
     pub fn step(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.handle(now, event, out);
+        self.begin_slice();
         self.upkeep(out);
+        self.end_slice();
     }
 
     /// Takes an event, and leaves the rest to [`Store::upkeep`]. Appends before one upkeep share their journal frames.
     pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.now = self.now.max(now);
-        self.removals_left = self.removals_left.max(match event {
-            Event::Tick if self.is_idle() && self.now.ms_since(self.last_read) >= IDLE_MS => REMOVALS_PER_TICK_IDLE,
-            Event::Tick => REMOVALS_PER_TICK,
-            _ => REMOVALS_PER_STEP,
-        });
         match event {
             Event::Request { token, request } => match self.failed {
                 Some(_) if matches!(request, Request::Commit { .. }) => {}
@@ -213,8 +227,13 @@ impl Store {
                 || self.status(layer, blocks),
                 |since| self.differences(layer, LayerKey { snap_seq: since, ..layer }, blocks),
             )))),
-            Request::Changed { pg, layer, end, since } => {
-                Ok(Some(Answer::Changed(self.changed(pg, layer, end, since))))
+            Request::Changed { pg, layer, end, since } => Ok(self.changed(token, pg, layer, end, since)),
+            Request::List { pg, query } => {
+                self.queries.push_back((token, pg, query));
+                if self.options.only_reads {
+                    self.answer_query(out);
+                }
+                Ok(None)
             }
             Request::Maps { layer } => Ok(Some(self.maps(layer))),
             Request::ListChunks { pg } => Ok(Some(Answer::Chunks(self.list_chunks(pg)))),
@@ -312,6 +331,9 @@ impl Store {
         tokens.extend(self.installs.values().filter_map(|install| install.token));
         tokens.extend(self.controls.drain(..).filter_map(|(_, control)| control.token()));
         tokens.extend(self.repairs_waiting.drain(..).map(|repair| repair.token));
+        tokens.extend(self.removals.take_tokens());
+        tokens.extend(self.queries.drain(..).map(|(token, ..)| token));
+        tokens.extend(self.change_lists.drain(..).map(|list| list.token));
         tokens.append(&mut self.drains);
         tokens.append(&mut self.verdict_changes);
         if let Some(checkpoint) = self.checkpoint.take() {
@@ -332,7 +354,7 @@ impl Store {
             return;
         }
         self.run_controls(out);
-        self.removals_left = 0;
+        self.run_slice(out);
         self.retry_repairs(out);
         self.compact(out);
         self.advance_packing(out);
@@ -345,8 +367,18 @@ impl Store {
     }
 
     /// True if it goes on with something at the next tick.
-    pub fn is_removing(&self) -> bool {
-        !self.controls.is_empty()
+    pub fn wants_ticks(&self) -> bool {
+        !self.controls.is_empty() || !self.removals.is_empty() || self.journal.tail() < self.backpressure.goal
+    }
+
+    /// Changes [`Options::checksum_cache_bytes`]. A cache that is too large shrinks a little with each call.
+    pub fn set_checksum_cache(&mut self, bytes: usize) {
+        self.checksum_cache.resize(bytes);
+    }
+
+    /// The size of a cache that holds all checksums.
+    pub fn checksum_bytes(&self) -> u64 {
+        self.layers.count() * BYTES_PER_LAYER as u64
     }
 
     /// Nobody has appended for a while.
@@ -357,23 +389,6 @@ impl Store {
     /// True if somebody waits for everything to be applied.
     pub(crate) fn is_draining(&self) -> bool {
         !self.drains.is_empty()
-    }
-
-    /// What the layers in some slots have, in bytes and uncompressed; `None` if there are no slots from there on.
-    pub fn layer_bytes(&self, slots: Range<u32>) -> Option<impl Iterator<Item = (LayerKey, u64)>> {
-        let known = u64::from(slots.start) < self.layers.slot_count();
-        let layers = slots.filter_map(|slot| self.layers.at(slot));
-        known.then(|| layers.map(|layer| (layer.key, layer.unpacked_units() * AU_BYTES as u64)))
-    }
-
-    /// The layers of each group, applied or not, each with the indexes of its chunks.
-    pub fn layers_by_group(&self) -> impl Iterator<Item = (PgId, VtreeId, SnapSeq, impl Iterator<Item = u64>)> {
-        self.pgs.iter().flat_map(move |(pg, group)| {
-            group.layers.iter().map(move |((vtree, snap_seq), slots)| {
-                let chunks = slots.iter().filter_map(|slot| self.layers.at(*slot)).map(|layer| layer.key.chunk.index);
-                (*pg, *vtree, *snap_seq, chunks)
-            })
-        })
     }
 
     /// True if reads may have to decompress.
@@ -398,6 +413,7 @@ impl Store {
             records_free: self.layers.free_slots(),
             journal_total: self.journal.ring_bytes(),
             journal_free: self.journal.room(Purpose::Data),
+            log_percent: self.log_percent(),
         }
     }
 
@@ -421,10 +437,11 @@ impl Store {
     /// Describes the work in progress, for diagnosing a stall.
     pub fn describe(&self) -> String {
         format!(
-            "to apply {}, jobs {}, controls {}, unsettled {}, journal busy {} head {} durable {} tail {} candidate {}, \
-             commit marks {}, checkpoint {}, space {:?}",
+            "to apply {}, jobs {}, to remove {}, controls {}, unsettled {}, journal busy {} head {} durable {} \
+             tail {} candidate {}, commit marks {}, checkpoint {}, space {:?}",
             self.apply_queue.layers.len(),
             self.apply_queue.jobs.len(),
+            self.removal_backlog(),
             self.controls.len(),
             self.open_controls,
             self.journal.is_busy(),
@@ -467,83 +484,5 @@ impl Store {
     /// The super block as last written or about to be.
     pub fn super_block(&self) -> &SuperBlock {
         &self.super_block
-    }
-
-    /// The layer in memory; made if it is not there. `None` if there is no slot for it.
-    pub(crate) fn layer_or_new(&mut self, pg: PgId, key: LayerKey) -> Option<&mut Layer> {
-        let slot = match self.layers.get(&key) {
-            Some(layer) => layer.slot,
-            None => {
-                let slot = self.layers.insert(Layer::new(pg, key))?;
-                self.join_group(pg, slot);
-                slot
-            }
-        };
-        self.layers.at_mut(slot)
-    }
-
-    /// True if a layer has its place in the pages, or gets one now.
-    pub(crate) fn has_record(&mut self, key: LayerKey) -> bool {
-        let Some(layer) = self.layers.get(&key) else { return false };
-        if self.layers.is_record(layer.slot) {
-            return true;
-        }
-        let (pg, family, member) = (layer.pg(), layer.family(), layer.member as usize);
-        let Some(slot) = self.layers.give_record(layer.slot) else { return false };
-        let members = self.pgs.get_mut(&pg).and_then(|pg| pg.layers.get_mut(&family));
-        members.into_iter().for_each(|members| members[member] = slot);
-        true
-    }
-
-    /// Notes a layer in its group's list.
-    pub(crate) fn join_group(&mut self, pg: PgId, slot: u32) {
-        let Some(layer) = self.layers.at_mut(slot) else { return };
-        let members = self.pgs.get_or_default(pg).layers.entry(layer.family()).or_default();
-        layer.member = members.len() as u32;
-        members.push(slot);
-    }
-
-    /// Lets a layer go that nothing holds any more.
-    pub(crate) fn drop_if_unused(&mut self, key: LayerKey) {
-        let Some(layer) = self.layers.get_mut(&key) else { return };
-        if !layer.is_unused() {
-            layer.tidy();
-            return;
-        }
-        let (slot, pg, family, member) = (layer.slot, layer.pg(), layer.family(), layer.member as usize);
-        let reserved = layer.active().map_or(0, |active| active.reserved);
-        self.units.unreserve(u64::from(reserved.count_ones()));
-        self.layers.remove(slot);
-        self.checksum_cache.clear(slot);
-        let Some(pg) = self.pgs.get_mut(&pg) else { return };
-        let Some(members) = pg.layers.get_mut(&family) else { return };
-        members.swap_remove(member);
-        if let Some(moved) = members.get(member).and_then(|slot| self.layers.at_mut(*slot)) {
-            moved.member = member as u32;
-        }
-        if members.is_empty() {
-            pg.layers.remove(&family);
-        }
-    }
-
-    /// The keys of a group's layers, ascending.
-    pub(crate) fn keys_of(&self, pg: PgId) -> Vec<LayerKey> {
-        let mut keys: Vec<LayerKey> = self.layers_of(pg, None).map(|layer| layer.key).collect();
-        keys.sort_unstable();
-        keys
-    }
-
-    /// A group's layers, those in a set if there is one; found without a look at the others.
-    pub(crate) fn layers_of(&self, pg: PgId, of: Option<LayerSet>) -> impl Iterator<Item = &Layer> {
-        let (mut one, mut families) = (None, None);
-        match of {
-            None => families = Some((VtreeId(0), SnapSeq(0))..=(VtreeId(u64::MAX), SnapSeq(u64::MAX))),
-            Some(LayerSet::Tree(vtree)) => families = Some((vtree, SnapSeq(0))..=(vtree, SnapSeq(u64::MAX))),
-            Some(LayerSet::Snapshot(vtree, snap_seq)) => families = Some((vtree, snap_seq)..=(vtree, snap_seq)),
-            Some(LayerSet::One(key)) => one = self.layers.get(&key).filter(|layer| layer.pg() == pg),
-        }
-        let listed = families.and_then(|families| Some(self.pgs.get(&pg)?.layers.range(families)));
-        let slots = listed.into_iter().flatten().flat_map(|(_, slots)| slots);
-        one.into_iter().chain(slots.filter_map(|slot| self.layers.at(*slot)))
     }
 }

@@ -38,6 +38,7 @@ pub struct Choice {
 pub fn of_device(device: DeviceId, recovered: Recovered) -> Vec<(PgId, GroupCopy)> {
     let (server, incarnation) = (SdsId::default(), ProcessIncarnation::default());
     let mut context = Context {
+        background: Default::default(),
         leases: Leases::new(server, incarnation, Timing::DEFAULT, Nanos(0)),
         credits: Credits::default(),
         resync: BTreeMap::new(),

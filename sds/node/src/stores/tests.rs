@@ -78,6 +78,7 @@ fn answers(store: &mut OpenStore, medium: &mut Medium, out: &mut Vec<Outcome>) -
             Outcome::Failed { reason } => panic!("{reason}"),
             _ => {}
         }
+        store.begin_slice();
         store.upkeep(Nanos(0), out);
         outcomes.extend(out.drain(..));
     }

@@ -7,6 +7,7 @@
 //! write to them was committed (I18).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use mdm_api::control::EmptiedBranches;
 use mdm_api::epoch::{Revision, SnapSeq, Term};
@@ -42,8 +43,8 @@ pub(super) struct Folding {
     running: BTreeMap<StoragePoolId, Round>,
     /// The last round that has ended. It is reported while the next one runs.
     finished: BTreeMap<StoragePoolId, Round>,
-    /// The round for which the pass in progress counts.
-    passing: Option<Revision>,
+    /// The round for which each pass in progress counts.
+    passing: BTreeMap<PgId, Option<Revision>>,
     /// Groups whose pass was not complete. They are tried again later.
     put_off: BTreeSet<PgId>,
     /// Nothing has changed since the last search for folds.
@@ -61,7 +62,8 @@ impl Folding {
         self.is_current = false;
         self.running.retain(|_, round| {
             let mut folds = round.folds.iter();
-            folds.all(|((vtree, _), fold)| trees.get_mut(vtree).is_some_and(|tree| tree.begin_fold(fold)))
+            folds
+                .all(|((vtree, _), fold)| trees.get_mut(vtree).is_some_and(|tree| Arc::make_mut(tree).begin_fold(fold)))
         });
     }
 
@@ -72,11 +74,12 @@ impl Folding {
     }
 
     pub(super) fn pass_begins(&mut self, pg: PgId, term: Term, fenced: Revision) {
-        self.passing = self.round_for(pg, term, fenced);
+        self.passing.insert(pg, self.round_for(pg, term, fenced));
     }
 
     pub(super) fn pass_ends(&mut self, pg: PgId, term: Term, is_complete: bool) {
-        let Some(round) = self.running.get_mut(&pg.pool).filter(|round| Some(round.since) == self.passing) else {
+        let passing = self.passing.remove(&pg).flatten();
+        let Some(round) = self.running.get_mut(&pg.pool).filter(|round| Some(round.since) == passing) else {
             return;
         };
         if is_complete {

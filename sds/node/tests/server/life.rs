@@ -334,7 +334,7 @@ fn a_device_that_fails_before_its_server_has_registered_is_told_of_after_it() {
     world.is_silent = true;
     world.start(sds(1));
     let failures = |world: &World| world.servers[&sds(1)].node.stats().device_failures;
-    world.run_until("the device is open", |world| !world.servers[&sds(1)].node.stats().devices.is_empty());
+    world.run_until("the device is open", |world| world.servers[&sds(1)].node.stats().devices[0].store.is_some());
     world.lose_device(1);
     world.run_until("the device has failed", |world| failures(world) == 1);
     world.is_silent = false;

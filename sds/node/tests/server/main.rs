@@ -9,6 +9,7 @@ mod fast_reads;
 mod life;
 mod lost_blocks;
 mod map_store;
+mod memory;
 mod protected;
 mod quiet;
 mod recollection;

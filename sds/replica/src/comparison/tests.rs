@@ -1,6 +1,9 @@
 //! Writes in between are no difference, and everything else is.
 
+use mdm_api::epoch::SnapSeq;
 use mdm_api::epoch::{Seq, Term};
+use mdm_api::ids::VtreeId;
+use sds_api::block::ChunkId;
 use sds_api::digest::Digest;
 
 use super::*;
@@ -84,8 +87,8 @@ fn what_nobody_knows_and_what_holds_nothing_is_no_difference() {
 #[test]
 fn who_does_not_answer_ends_the_comparison_and_who_has_left_the_group_does_not() {
     let mut comparison = Comparison::new(1, BTreeSet::from([OTHER, DeviceId(3)]));
-    assert_eq!(comparison.step(Nanos(0)), Step::Look(LayerKey::default(), LAST));
-    comparison.own_found(LAST, vec![]);
+    assert_eq!(comparison.step(Nanos(0)), Step::Look(LayerKey::default(), LAST_LAYER));
+    comparison.own_found(LAST_LAYER, vec![]);
     comparison.member_found(OTHER, vec![]);
     let late = Nanos(0).plus_ms(LOOK_TIMEOUT_MS);
     assert_eq!(comparison.step(late), Step::End { is_complete: false });

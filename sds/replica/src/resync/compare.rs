@@ -1,26 +1,121 @@
-//! Comparison of layers: the primary's list against the learner's, page by page.
+//! Joins the primary's list of layers with the learner's, page by page.
 
-use mdm_api::epoch::Version;
-use mdm_api::ids::DeviceId;
-use sds_api::block::LayerKey;
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::epoch::{SnapSeq, Version};
+use mdm_api::ids::{DeviceId, VtreeId};
+use sds_api::block::{ChunkId, LayerKey};
+use sds_api::entry::Entry;
+use sds_api::listing::{LAST_LAYER, ListedLayer, Page, Query, key_after};
 use sds_api::peer::PeerBody;
+use sds_api::store::Request;
 
-use super::Phase;
+use super::{Phase, Resync, Wanted};
 use crate::event::StoreDone;
-use crate::replica::{Cx, Replica};
+use crate::replica::{Cx, Purpose, Replica};
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum Waiting {
+    #[default]
+    Nothing,
+    Learner {
+        after: Option<LayerKey>,
+    },
+    /// With the layers whose entries the page may not show.
+    OwnStore {
+        touched: BTreeSet<LayerKey>,
+    },
+}
+
+/// One run through both lists.
+#[derive(Debug, Default)]
+pub(super) struct Join {
+    /// The layers before this one are compared.
+    pub(super) from: LayerKey,
+    /// The rest of the learner's last page, and the last key that the page speaks for.
+    theirs: BTreeMap<LayerKey, Version>,
+    theirs_through: Option<LayerKey>,
+    waiting: Waiting,
+}
+
+impl Join {
+    pub(super) fn note(&mut self, layer: LayerKey) {
+        if let Waiting::OwnStore { touched } = &mut self.waiting {
+            touched.insert(layer);
+        }
+    }
+}
+
+/// The key that comes before this one in a list.
+fn key_before(key: LayerKey) -> Option<LayerKey> {
+    if let Some(older) = key.snap_seq.0.checked_sub(1) {
+        return Some(LayerKey { snap_seq: SnapSeq(older), ..key });
+    }
+    let chunk = match key.chunk.index.checked_sub(1) {
+        Some(index) => ChunkId { index, ..key.chunk },
+        None => ChunkId { vtree: VtreeId(key.chunk.vtree.0.checked_sub(1)?), index: u64::MAX },
+    };
+    Some(LayerKey { chunk, ..LAST_LAYER })
+}
+
+impl Resync {
+    /// Compares a page of the own store, which ends before `next` or with the learner's page.
+    fn join_page(&mut self, own: &[ListedLayer], next: Option<LayerKey>) {
+        let Some(mut join) = self.join.take() else { return };
+        let Waiting::OwnStore { mut touched } = std::mem::take(&mut join.waiting) else { return };
+        let next = next.or(join.theirs_through.filter(|through| *through != LAST_LAYER).map(key_after));
+        let end = next.unwrap_or(LAST_LAYER);
+        if self.phase == Phase::Copying {
+            self.deferred_from = next;
+        }
+        for layer in own {
+            let base = join.theirs.remove(&layer.key);
+            // I23: equal versions, equal content.
+            if touched.remove(&layer.key) || base != Some(layer.version) {
+                self.found(layer.key, Wanted { base, blocks: layer.blocks });
+            }
+        }
+        touched.range(join.from..end).for_each(|layer| self.found(*layer, Wanted::WHOLE));
+        self.removing.extend(join.theirs.extract_if(..end, |_, _| true).map(|(layer, _)| layer));
+        self.join = next.map(|from| Join { from, ..join });
+        if next.is_none() {
+            self.phase = Phase::Copying;
+            self.join = self.deferred_from.map(|from| Join { from, ..Join::default() });
+        }
+    }
+}
 
 impl Replica {
-    /// The own store has listed its layers.
-    pub(crate) fn own_listing_done(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, done: StoreDone) {
-        let (StoreDone::Chunks(chunks), Some(resync)) = (done, self.resync(learner, stream)) else { return };
-        resync.own = chunks.into_iter().collect();
-        resync.phase = Phase::PeerList { after: None };
-        self.ask_page(cx, learner, stream, None);
+    /// Asks for the next page of one of the lists, if there is room for what it may bring.
+    pub(super) fn advance_join(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64) {
+        let Some(leader) = &mut self.leader else { return };
+        let term = leader.term;
+        let Some(resync) = leader.members.get_mut(&learner).and_then(|member| member.resync.as_mut()) else { return };
+        let is_survey = resync.phase == Phase::Survey;
+        let has_room = resync.removing.is_empty() && (is_survey || resync.pending.len() < resync.page_layers);
+        let Some(join) = resync.join.as_mut().filter(|join| has_room && join.waiting == Waiting::Nothing) else {
+            return;
+        };
+        // A learner of 0.3.0 would list all its layers to say that there are no more.
+        if !is_survey && resync.last_of_learner < Some(join.from) {
+            join.theirs_through = Some(LAST_LAYER);
+        }
+        let Some(through) = join.theirs_through.filter(|through| join.from <= *through) else {
+            let after = key_before(join.from);
+            join.waiting = Waiting::Learner { after };
+            return self.send(cx, learner, term, PeerBody::ListChunks { stream, after });
+        };
+        let uncommitted = self.log.range(self.log.committed(), self.log.last().seq);
+        join.waiting = Waiting::OwnStore { touched: uncommitted.filter_map(Entry::layer).collect() };
+        let query = Query::Layers { from: join.from, through, most: resync.page_layers };
+        self.store(cx, Purpose::OwnListing { learner, stream }, Request::List { pg: self.me.pg, query });
     }
 
-    fn ask_page(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, after: Option<LayerKey>) {
-        let term = self.lead().term;
-        self.send(cx, learner, term, PeerBody::ListChunks { stream, after });
+    /// The own store has listed a page.
+    pub(crate) fn own_listing_done(&mut self, learner: DeviceId, stream: u64, done: StoreDone) {
+        if let (StoreDone::Page(Page::Layers { layers, next }), Some(resync)) = (done, self.resync(learner, stream)) {
+            resync.join_page(&layers, next);
+        }
     }
 
     /// A page of the learner's list.
@@ -34,34 +129,14 @@ impl Replica {
         last: bool,
     ) {
         let Some(resync) = self.resync(learner, stream) else { return };
-        if resync.phase != (Phase::PeerList { after }) {
-            return;
+        let Some(join) = resync.join.as_mut().filter(|join| join.waiting == Waiting::Learner { after }) else { return };
+        join.theirs = layers.iter().copied().filter(|(layer, _)| *layer >= join.from).collect();
+        let last_key = join.theirs.keys().next_back().copied();
+        if last_key.is_none() && !last {
+            return self.restart_member(cx, learner); // A page without layers that is not the last: no list.
         }
-        for (layer, version) in layers {
-            resync.bases.insert(*layer, *version);
-            match resync.own.get(layer) {
-                // I23: equal versions, equal content.
-                Some(own) if own == version => {
-                    resync.own.remove(layer);
-                }
-                Some(_) => {}
-                None => {
-                    resync.removing.insert(*layer);
-                }
-            }
-        }
-        if !last {
-            let Some((next, _)) = layers.last() else {
-                self.restart_member(cx, learner); // A page without layers that is not the last: no list.
-                return;
-            };
-            resync.phase = Phase::PeerList { after: Some(*next) };
-            self.ask_page(cx, learner, stream, Some(*next));
-            return;
-        }
-        resync.pending = std::mem::take(&mut resync.own).into_keys().collect();
-        resync.pending.append(&mut resync.touched);
-        resync.layers_total = resync.pending.len() as u64;
-        resync.phase = Phase::Copying;
+        join.theirs_through = if last { Some(LAST_LAYER) } else { last_key };
+        join.waiting = Waiting::Nothing;
+        resync.last_of_learner = resync.last_of_learner.max(last_key);
     }
 }

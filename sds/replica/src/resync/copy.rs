@@ -1,18 +1,20 @@
-//! Copies for a learner, one layer after the other: hold the chunk, drain it, capture, send, let go; from then on the
-//! layer is live.
+//! Copies for a learner, one batch after the other. For each layer: hold the chunk, drain it, capture, send, let go;
+//! from then on the layer is live.
 
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
-use sds_api::block::{BlockRange, LayerKey};
+use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
+use sds_api::entry::EntryBody;
 use sds_api::peer::{LAYERS_PER_MESSAGE_MAX, PeerBody};
 use sds_api::store::{LayerContent, Request};
 
 use super::patch::cut;
 use super::{Current, Phase};
+use crate::budget::charge;
 use crate::event::StoreDone;
-use crate::leader::Stage;
-use crate::limits::{COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS};
+use crate::leader::{Member, Stage};
+use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS};
 use crate::overlap::Mode;
 use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
@@ -28,7 +30,8 @@ impl Replica {
         for (learner, stream) in learners {
             self.return_slots(cx, learner, stream);
             self.send_removals(cx, learner, stream);
-            self.start_copy(cx, learner, stream);
+            self.advance_join(cx, learner, stream);
+            self.start_batch(cx, learner, stream);
             self.complete(cx, learner, stream);
         }
     }
@@ -48,10 +51,10 @@ impl Replica {
         resync.copied.retain(|_, covered| *covered > sent);
     }
 
-    /// True if the learner may get one more operation.
-    fn has_window(&mut self, learner: DeviceId) -> bool {
+    /// True if the learner may get one more batch of so many operations.
+    fn has_window(&mut self, learner: DeviceId, batch: u64) -> bool {
         let member = self.lead().members.get(&learner);
-        member.is_some_and(|member| member.operations_sent - member.operations_done < COPY_WINDOW)
+        member.is_some_and(|member| member.operations_sent - member.operations_done + batch <= COPY_WINDOW * batch)
     }
 
     /// Numbers the next operation of the stream; returns (number in the stream, number of the operation).
@@ -66,10 +69,10 @@ impl Replica {
 
     /// Removals come before all copies, so that none takes a copy away.
     fn send_removals(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64) {
-        while self.has_window(learner) {
+        while self.has_window(learner, 1) {
             let term = self.lead().term;
             let Some(resync) = self.resync(learner, stream) else { return };
-            if resync.phase != Phase::Copying || resync.removing.is_empty() {
+            if resync.removing.is_empty() {
                 return;
             }
             let layers: Vec<LayerKey> = resync.removing.iter().take(LAYERS_PER_MESSAGE_MAX).copied().collect();
@@ -81,56 +84,78 @@ impl Replica {
         }
     }
 
-    fn start_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64) {
+    fn start_batch(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64) {
         let now = self.now;
+        let most = if self.knows_small_layers(cx, learner) { COPY_BATCH_LAYERS } else { 1 };
         let stands_still = self.lead().members.get(&learner).is_some_and(|member| member.stands_still(now));
-        if stands_still || !self.has_window(learner) {
+        if stands_still || !self.has_window(learner, most) {
             return;
         }
-        let (lock, now, pool, urgency) = (self.number(), self.now, self.me.pg.pool, self.urgency);
+        let urgency = self.urgency;
+        let budget = cx.budget(self.me.pg.pool);
         let Some(resync) = self.resync(learner, stream) else { return };
-        if resync.phase != Phase::Copying || resync.current.is_some() || !resync.removing.is_empty() {
+        let is_busy = !resync.batch.is_empty() || resync.slots.len() as u64 >= COPY_WINDOW;
+        if resync.phase != Phase::Copying || is_busy || !resync.removing.is_empty() {
             return;
         }
-        if resync.pending.is_empty() && now >= resync.stuck_again {
+        if resync.pending.is_empty() && resync.join.is_none() && now >= resync.stuck_again {
             resync.pending = std::mem::take(&mut resync.stuck);
             resync.stuck_again = Nanos::NEVER;
         }
-        let Some(layer) = resync.pending.first().copied().filter(|_| cx.budget(pool).allows(urgency, now)) else {
+        if resync.pending.is_empty() || !budget.allows(urgency, now) {
             return;
-        };
-        resync.current = Some(Current { layer, lock, capturing: false, salvaging: false });
-        cx.budget(pool).in_use += 1;
-        if mutants::is_on(Mutant::CopyWithoutDrain)
-            || self.lead().overlaps.claim(layer.chunk, lock, BlockRange::WHOLE, Mode::Exclusive)
-        {
-            self.chunk_locked(cx, lock);
+        }
+        budget.in_use += 1;
+        let fitting = resync.pending.iter().scan(CHUNK_BLOCKS, |room, (layer, wanted)| {
+            *room = room.checked_sub(wanted.blocks)?;
+            Some(*layer)
+        });
+        for layer in Vec::from_iter(fitting.take(most as usize)) {
+            let lock = self.number();
+            let Some(resync) = self.resync(learner, stream) else { return };
+            resync.batch.push(Current { layer, lock, capturing: false, salvaging: false, is_dropped: false });
+            if mutants::is_on(Mutant::CopyWithoutDrain)
+                || self.lead().overlaps.claim(layer.chunk, lock, BlockRange::WHOLE, Mode::Exclusive)
+            {
+                self.chunk_locked(cx, lock);
+            }
         }
     }
 
     /// The chunk is held and every write to it committed.
     pub(crate) fn chunk_locked(&mut self, cx: &mut Cx<'_>, lock: u64) {
-        let members = self.lead().members.iter_mut();
+        let Some(leader) = &mut self.leader else { return };
+        let members = leader.members.iter_mut();
         let mut resyncs = members.filter_map(|(device, member)| Some((*device, member.resync.as_mut()?)));
         let found = resyncs.find_map(|(device, resync)| {
             let stream = resync.stream;
-            let current = resync.current.as_mut().filter(|current| current.lock == lock && !current.capturing)?;
+            let current = resync.batch.iter_mut().find(|current| current.lock == lock && !current.capturing)?;
             current.capturing = true;
+            let mut uncommitted = self.log.range(self.log.committed(), self.log.last().seq);
+            current.is_dropped = uncommitted
+                .any(|entry| matches!(entry.body, EntryBody::Drop { layers } if layers.contains(current.layer)));
             Some((device, stream, current.layer))
         });
         drop(resyncs);
         if let Some((learner, stream, layer)) = found {
-            self.store(cx, Purpose::Capture { learner, stream }, Request::Capture { layer });
+            self.store(cx, Purpose::Capture { learner, stream, layer }, Request::Capture { layer });
         }
     }
 
-    pub(crate) fn captured(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, done: StoreDone) {
-        let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current) else { return };
+    pub(crate) fn captured(
+        &mut self,
+        cx: &mut Cx<'_>,
+        learner: DeviceId,
+        stream: u64,
+        layer: LayerKey,
+        done: StoreDone,
+    ) {
+        let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer).copied()) else {
+            return;
+        };
         match done {
             StoreDone::Layer(copy) => {
-                let dropped = self.resync(learner, stream).map(|resync| &resync.dropped);
-                let is_dropped = dropped.is_some_and(|drops| drops.iter().any(|set| set.contains(current.layer)));
-                let copy = copy.filter(|_| !is_dropped);
+                let copy = copy.filter(|_| !current.is_dropped);
                 let lost = copy.as_ref().map_or(0, |copy| copy.lost().count());
                 let Some(resync) = self.resync(learner, stream) else { return };
                 resync.blocks_lost += lost;
@@ -162,17 +187,18 @@ impl Replica {
         let (term, pool) = (self.lead().term, self.me.pg.pool);
         let layer = current.layer;
         let part = copy.as_ref().and_then(|_| self.blocks_to_send(learner, stream, layer));
-        let Some((number, operation)) = self.next_operation(learner) else { return };
+        let Some((number, _)) = self.next_operation(learner) else { return };
         let Some(resync) = self.resync(learner, stream) else { return };
         resync.pending.remove(&layer);
         resync.copied.insert(layer, covered);
-        resync.slots.push_back(operation);
+        resync.layers_copied += 1;
         let body = match copy {
             Some(whole) => {
                 let copy = part.map_or_else(|| whole.clone(), |(_, blocks)| cut(&whole, blocks));
                 let bytes: usize = copy.data.iter().map(bytes::Bytes::len).sum();
                 resync.bytes_copied += bytes as u64;
                 cx.budget(pool).copied += bytes as u64;
+                cx.budget(pool).charged += charge(bytes);
                 match part {
                     Some((base, blocks)) => PeerBody::Patch { stream, number, layer, base, blocks, copy },
                     None => PeerBody::Copy { stream, number, layer, copy },
@@ -186,32 +212,49 @@ impl Replica {
     }
 
     fn let_go(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, current: Current) {
+        let last_operation = self.lead().members.get(&learner).map_or(0, |member| member.operations_sent);
         if let Some(resync) = self.resync(learner, stream) {
-            resync.current = None;
+            resync.batch.retain(|other| other.lock != current.lock);
+            if resync.batch.is_empty() {
+                resync.slots.push_back(last_operation);
+                self.end_batch(cx, learner, stream);
+            }
         }
         let granted = self.lead().overlaps.release(current.layer.chunk, current.lock);
         self.entered(cx, granted);
     }
 
+    /// Tells the learner to install the small copies that it has gathered.
+    fn end_batch(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64) {
+        let term = self.lead().term;
+        let commit = self.log.committed();
+        if let Some(number) = self.lead().members.get_mut(&learner).map(Member::next_number) {
+            self.send(cx, learner, term, PeerBody::Replicate { stream, number, commit, entries: Vec::new() });
+        }
+    }
+
     /// The repair of blocks that stood in the way of a copy has ended. Those that are lost travel as such: the learner is no worse
     /// off than everybody else, and the group has its copies (F16).
-    pub(crate) fn copy_repaired(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, good: bool) {
-        let current = self.resync(learner, stream).and_then(|resync| resync.current.as_mut());
-        let Some(Current { layer, salvaging, .. }) = current else { return };
-        *salvaging = !good;
-        let layer = *layer;
+    pub(crate) fn copy_repaired(
+        &mut self,
+        cx: &mut Cx<'_>,
+        learner: DeviceId,
+        stream: u64,
+        layer: LayerKey,
+        good: bool,
+    ) {
+        let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
+        current.salvaging = !good;
         let request = if good { Request::Capture { layer } } else { Request::Salvage { layer } };
-        self.store(cx, Purpose::Capture { learner, stream }, request);
+        self.store(cx, Purpose::Capture { learner, stream, layer }, request);
     }
 
     /// Postpones a copy with too many unreadable blocks: the device may recover, and a copy without them would pass as complete.
     fn put_off(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, current: Current) {
         let again = self.now.plus_ms(STUCK_AGAIN_MS);
         let Some(resync) = self.resync(learner, stream) else { return };
-        resync.pending.remove(&current.layer);
-        resync.stuck.insert(current.layer);
+        resync.stuck.extend(resync.pending.remove_entry(&current.layer));
         resync.stuck_again = again;
-        cx.budget(self.me.pg.pool).in_use -= 1;
         self.let_go(cx, learner, stream, current);
     }
 
@@ -223,7 +266,7 @@ impl Replica {
         let Some(resync) = self.resync(learner, stream) else { return };
         let idle = resync.removing.is_empty() && resync.pending.is_empty() && resync.stuck.is_empty();
         let covered = resync.copied.values().copied().max().unwrap_or(Seq(0)) <= sent;
-        if !done || !idle || resync.current.is_some() || !covered {
+        if !done || !idle || resync.join.is_some() || !resync.batch.is_empty() || !covered {
             return;
         }
         match resync.phase {
@@ -233,7 +276,7 @@ impl Replica {
                 self.send(cx, learner, term, PeerBody::Complete { stream, number });
             }
             Phase::Completing => self.end_resync(cx, learner),
-            Phase::OwnList | Phase::PeerList { .. } => {}
+            Phase::Survey => {}
         }
     }
 }

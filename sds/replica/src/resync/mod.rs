@@ -4,6 +4,10 @@
 //! differs is copied, what the primary does not have is removed. A layer is *live* when writes to it go to the learner
 //! whole; before, they go as `Elsewhere`, which keeps the order dense and the table of requests complete.
 //!
+//! A *survey* compares the whole lists first. It removes layers, which makes space, and counts those to copy. It
+//! remembers only the first of these (I45). The others are *deferred*: their part of the lists is compared again when
+//! the copies get there, and nothing in it is live until then.
+//!
 //! Always true:
 //! - A layer becomes live at a copy that was captured with its chunk held and every write to it committed, so no older copy
 //!   lands on a newer write and no write is missing.
@@ -18,27 +22,37 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::epoch::{Nanos, Seq, Version};
 use mdm_api::ids::DeviceId;
-use sds_api::block::{LayerKey, LayerSet};
+use sds_api::block::{CHUNK_BLOCKS, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
-use sds_api::store::Request;
 
 use crate::action::ResyncProgress;
-use crate::replica::{Cx, Purpose, Replica};
+use crate::replica::{Cx, Replica};
+use compare::Join;
 
 /// Where the feeding of a learner stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The own store lists its layers.
-    OwnList,
-    /// The learner hands over its list; the next page starts after this.
-    PeerList { after: Option<LayerKey> },
+    /// Nothing is live.
+    Survey,
     /// Removals, then copies.
     Copying,
     /// `Complete` is sent.
     Completing,
 }
 
-/// The layer that is being copied.
+/// What is known of a layer to copy.
+#[derive(Clone, Copy, Debug)]
+struct Wanted {
+    /// The learner's version.
+    base: Option<Version>,
+    blocks: u16,
+}
+
+impl Wanted {
+    const WHOLE: Self = Self { base: None, blocks: CHUNK_BLOCKS };
+}
+
+/// A layer that is being copied.
 #[derive(Clone, Copy, Debug)]
 struct Current {
     layer: LayerKey,
@@ -47,6 +61,8 @@ struct Current {
     capturing: bool,
     /// Some of its blocks are lost.
     salvaging: bool,
+    /// The capture may not show its drop. The learner drops it with the entry, and must not get it back behind that.
+    is_dropped: bool,
 }
 
 /// The state of one learner's feeding.
@@ -54,87 +70,116 @@ struct Current {
 pub(crate) struct Resync {
     stream: u64,
     phase: Phase,
-    /// Layers here that are not matched yet.
-    own: BTreeMap<LayerKey, Version>,
+    page_layers: usize,
+    /// `None` when nothing is left to compare.
+    join: Option<Join>,
+    last_of_learner: Option<LayerKey>,
     /// The learner has all layers as of this entry at least.
     has: Seq,
-    /// What the learner has of layers that are here too.
-    bases: BTreeMap<LayerKey, Version>,
-    /// Layers that were written while the lists were compared.
-    touched: BTreeSet<LayerKey>,
+    /// The first deferred layer, and about how many there are.
+    deferred_from: Option<LayerKey>,
+    deferred: u64,
     /// Layers that only the learner has, still to be removed.
     removing: BTreeSet<LayerKey>,
     /// Layers to copy.
-    pending: BTreeSet<LayerKey>,
+    pending: BTreeMap<LayerKey, Wanted>,
     /// Blocks without a good copy in what was copied (F16).
     blocks_lost: usize,
     /// Layers of which too much cannot be read.
-    stuck: BTreeSet<LayerKey>,
+    stuck: BTreeMap<LayerKey, Wanted>,
     /// When those are tried again: an overwrite may have healed them.
     stuck_again: Nanos,
     /// Layers whose copy covers entries that are not sent yet: through which entry.
     copied: BTreeMap<LayerKey, Seq>,
-    current: Option<Current>,
-    /// Layers that were dropped since: the learner drops them with the entry, and must not get one back behind it that was read
-    /// before.
-    dropped: BTreeSet<LayerSet>,
-    /// Operations under way that hold a slot of the budget.
+    /// The rest of the batch that is being captured. It holds a slot of the budget.
+    batch: Vec<Current>,
+    /// The last operation of each batch that is under way, and still holds its slot.
     slots: VecDeque<u64>,
-    layers_total: u64,
+    layers_copied: u64,
     bytes_copied: u64,
 }
 
 impl Resync {
-    fn new(stream: u64, has: Seq) -> Self {
+    fn new(stream: u64, has: Seq, page_layers: usize) -> Self {
         Self {
             stream,
             has,
-            phase: Phase::OwnList,
-            own: BTreeMap::new(),
-            bases: BTreeMap::new(),
-            touched: BTreeSet::new(),
+            page_layers,
+            phase: Phase::Survey,
+            join: Some(Join::default()),
+            last_of_learner: None,
+            deferred_from: None,
+            deferred: 0,
             removing: BTreeSet::new(),
-            pending: BTreeSet::new(),
+            pending: BTreeMap::new(),
             blocks_lost: 0,
-            stuck: BTreeSet::new(),
+            stuck: BTreeMap::new(),
             stuck_again: Nanos::NEVER,
             copied: BTreeMap::new(),
-            current: None,
-            dropped: BTreeSet::new(),
+            batch: Vec::new(),
             slots: VecDeque::new(),
-            layers_total: 0,
+            layers_copied: 0,
             bytes_copied: 0,
         }
     }
 
-    /// The layer whose content is being taken.
-    pub(crate) fn captured(&self) -> Option<LayerKey> {
-        self.current.filter(|current| current.capturing).map(|current| current.layer)
+    /// The layers whose content is being taken.
+    pub(crate) fn captured(&self) -> impl Iterator<Item = LayerKey> {
+        self.batch.iter().filter(|current| current.capturing).map(|current| current.layer)
+    }
+
+    fn current(&mut self, layer: LayerKey) -> Option<&mut Current> {
+        self.batch.iter_mut().find(|current| current.layer == layer)
+    }
+
+    fn is_deferred(&self, layer: LayerKey) -> bool {
+        self.deferred_from.is_some_and(|first| layer >= first)
+    }
+
+    /// The layer must be copied.
+    fn found(&mut self, layer: LayerKey, wanted: Wanted) {
+        if self.is_deferred(layer) {
+            self.deferred += 1;
+            return;
+        }
+        self.pending.entry(layer).or_insert(wanted);
+        if self.phase != Phase::Survey {
+            self.deferred = self.deferred.saturating_sub(1);
+        } else if self.pending.len() > 2 * self.page_layers {
+            self.deferred_from = self.pending.pop_last().map(|(last, _)| last);
+            self.deferred += 1;
+        }
     }
 
     /// An entry was ordered.
     pub(crate) fn note(&mut self, entry: &Entry) {
         match &entry.body {
             EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } => {
-                if matches!(self.phase, Phase::OwnList | Phase::PeerList { .. }) {
-                    self.touched.insert(*layer);
-                } else if self.removing.contains(layer) && self.pending.insert(*layer) {
-                    self.layers_total += 1; // Came back to life here before it was removed there.
+                // In `removing`: it came back to life here before it was removed there.
+                let is_missed = self.phase == Phase::Survey || self.removing.contains(layer);
+                if let Some(join) = self.join.as_mut().filter(|join| *layer >= join.from) {
+                    join.note(*layer);
+                } else if is_missed && !self.is_deferred(*layer) {
+                    self.found(*layer, Wanted::WHOLE);
                 }
             }
             EntryBody::Drop { layers } => {
-                self.dropped.insert(*layers);
-                self.pending.retain(|layer| !layers.contains(*layer));
-                self.stuck.retain(|layer| !layers.contains(*layer));
+                self.batch.iter_mut().for_each(|current| current.is_dropped |= layers.contains(current.layer));
+                // A single layer may be written again, so it becomes live only by its copy.
+                if !matches!(layers, LayerSet::One(_)) {
+                    self.pending.retain(|layer, _| !layers.contains(*layer));
+                    self.stuck.retain(|layer, _| !layers.contains(*layer));
+                }
             }
             _ => {}
         }
     }
 
     fn is_live(&self, layer: LayerKey, seq: Seq) -> bool {
-        matches!(self.phase, Phase::Copying | Phase::Completing)
-            && !self.pending.contains(&layer)
-            && !self.stuck.contains(&layer)
+        self.phase != Phase::Survey
+            && !self.is_deferred(layer)
+            && !self.pending.contains_key(&layer)
+            && !self.stuck.contains_key(&layer)
             && self.copied.get(&layer).is_none_or(|covered| seq > *covered)
     }
 
@@ -156,10 +201,12 @@ impl Resync {
 
     /// How far it is.
     pub(crate) fn progress(&self, device: DeviceId) -> ResyncProgress {
+        let deferred = self.deferred_from.map_or(0, |_| self.deferred.max(1));
+        let layers_left = (self.pending.len() + self.stuck.len()) as u64 + deferred;
         ResyncProgress {
             device,
-            layers_total: self.layers_total,
-            layers_left: (self.pending.len() + self.stuck.len()) as u64,
+            layers_total: self.layers_copied + layers_left,
+            layers_left,
             bytes_copied: self.bytes_copied,
             layers_stuck: self.stuck.len() as u64,
         }
@@ -169,24 +216,19 @@ impl Resync {
 impl Replica {
     /// A stream that begins with a `Reset` has been started.
     pub(crate) fn start_resync(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, has: Seq) {
-        let mut resync = Box::new(Resync::new(stream, has));
-        for entry in self.log.range(self.log.committed(), self.log.last().seq) {
-            resync.note(entry);
-        }
+        let resync = Box::new(Resync::new(stream, has, cx.context.background.page_layers));
         if let Some(member) = self.lead().members.get_mut(&learner) {
             member.resync = Some(resync);
         }
-        let request = Request::ListChunks { pg: self.me.pg };
-        self.store(cx, Purpose::OwnListing { learner, stream }, request);
     }
 
     /// The feeding is over, done or not: what it holds is given back.
     pub(crate) fn end_resync(&mut self, cx: &mut Cx<'_>, learner: DeviceId) {
         let resync = self.lead().members.get_mut(&learner).and_then(|member| member.resync.take());
         let Some(resync) = resync else { return };
-        cx.budget(self.me.pg.pool).in_use -= resync.slots.len() as u32 + u32::from(resync.current.is_some());
+        cx.budget(self.me.pg.pool).in_use -= resync.slots.len() as u32 + u32::from(!resync.batch.is_empty());
         self.cancel_copy_repairs(learner, resync.stream);
-        if let Some(current) = resync.current {
+        for current in resync.batch {
             let granted = self.lead().overlaps.release(current.layer.chunk, current.lock);
             self.entered(cx, granted);
         }

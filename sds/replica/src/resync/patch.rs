@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::DeviceId;
-use sds_api::block::{BLOCK_BYTES, LayerKey};
+use sds_api::block::{BLOCK_BYTES, LayerKey, LayerSet};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::entry::{Entry, EntryBody};
@@ -44,6 +44,7 @@ impl Dirty {
             // What it writes is not known here.
             EntryBody::Elsewhere { .. } => return false,
             // A layer that comes to life again is another one, whatever version the learner has of the old.
+            EntryBody::Drop { layers: LayerSet::One(layer) } => _ = self.layers.insert(*layer, BlockMap::ALL),
             EntryBody::Drop { layers } => self.layers.retain(|layer, _| !layers.contains(*layer)),
             EntryBody::EpochStart { .. } => {}
         }
@@ -52,7 +53,7 @@ impl Dirty {
 
     /// The blocks in which a layer as of that entry may differ from the present one.
     fn blocks_since(&self, layer: LayerKey, as_of: Seq) -> Option<BlockMap> {
-        if as_of < self.since { None } else { self.layers.get(&layer).copied() }
+        self.layers.get(&layer).copied().filter(|blocks| as_of >= self.since && *blocks != BlockMap::ALL)
     }
 }
 
@@ -110,7 +111,7 @@ impl Replica {
         layer: LayerKey,
     ) -> Option<(Version, BlockMap)> {
         let resync = self.resync(learner, stream)?;
-        let (base, has) = (resync.bases.get(&layer).copied()?, resync.has);
+        let (base, has) = (resync.pending.get(&layer)?.base?, resync.has);
         // I6: equal terms at a place of the order mean equal orders up to there.
         let is_ours = base.seq <= self.log.committed() && self.log.version_at(base.seq) == base;
         let dirty = self.leader.as_ref()?.dirty.as_ref().filter(|_| is_ours && base != Version::default())?;

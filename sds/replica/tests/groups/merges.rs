@@ -43,7 +43,8 @@ fn a_merge_does_not_bring_back_a_tree_that_is_being_dropped() {
         // Only a snapshot is left, which sees both layers.
         let ancestors = vec![SnapSeq(1)];
         let snapshot = Volume { vtree, snap_seq: SnapSeq::first_of(1), ancestors, ..Volume::default() };
-        world.step(primary, Event::Tidy { pass: 1, trees: Arc::new([(vtree, Tree::of([&snapshot]))].into()) });
+        world
+            .step(primary, Event::Tidy { pass: 1, trees: Arc::new([(vtree, Arc::new(Tree::of([&snapshot])))].into()) });
         let events = Cell::new(0);
         world.run(1_000, |_| events.replace(events.get() + 1) >= moment);
         world.nodes[primary].slow = true;

@@ -35,6 +35,7 @@ impl Learner {
         let mut budget = ResyncBudget::default();
         (budget.slots, budget.is_open) = (2, true);
         let mut context = Context {
+            background: Default::default(),
             leases: Leases::new(SdsId(1), PROCESS, Timing::DEFAULT, Nanos(0)),
             credits: Credits::default(),
             resync: BTreeMap::from([(PG.pool, budget)]),

@@ -14,6 +14,10 @@ use bytes::Bytes;
 use crate::layout::{Geometry, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE};
 use crate::limits::PAGE_BYTES;
 use crate::meta::page::{Kind, LocationRef, RecordParts, encode_page, encode_refs};
+use crate::superblock::SuperBlock;
+
+/// Both roots are written whole after so many checkpoints, so that unnoticed damage does not stay in them.
+const WHOLE_ROOT_EVERY: u64 = 1024;
 
 /// Pages and directory as they are in memory.
 pub struct Meta {
@@ -21,22 +25,20 @@ pub struct Meta {
     pages: Vec<LocationRef>,
     directory: Vec<LocationRef>,
     root_location: u8,
+    /// What this opening has written to each location of the root. Only blocks that differ are written again.
+    roots: [Option<Bytes>; 2],
     generation: u64,
 }
 
-/// What a checkpoint writes, besides the super block.
-pub struct MetaImage {
-    /// Offsets and bytes of all blocks, every one at a location that nothing refers to yet.
-    pub writes: Vec<(u64, Bytes)>,
-    /// The pages among them.
-    pub pages: BTreeSet<u32>,
-    /// The number of the checkpoint.
-    pub generation: u64,
-    /// The root's location.
-    pub root_location: u8,
-    /// The root's CRC.
-    pub root_crc: u32,
+/// The blocks that a checkpoint has still to encode. It does so as it writes them, so that no step takes long (I45).
+pub(crate) struct MetaImage {
+    pub(crate) pages: BTreeSet<u32>,
+    /// Directory blocks. They follow the last page, and the root follows them.
+    pub(crate) directory: BTreeSet<u64>,
 }
+
+/// An offset and its bytes, at a location that nothing refers to yet.
+pub(crate) type MetaWrite = (u64, Bytes);
 
 impl Meta {
     /// Nothing written. `root_home` is the one that the super block names.
@@ -46,6 +48,7 @@ impl Meta {
             pages: Vec::new(),
             directory: vec![LocationRef::default(); geometry.directory_count as usize],
             root_location,
+            roots: [None, None],
             generation,
         }
     }
@@ -83,11 +86,6 @@ impl Meta {
         self.dirty.insert(page)
     }
 
-    /// The pages that differ from the medium, ascending.
-    pub fn dirty(&self) -> impl Iterator<Item = u32> + '_ {
-        self.dirty.iter().copied()
-    }
-
     /// Pages that differ from the medium.
     pub fn dirty_pages(&self) -> usize {
         self.dirty.len()
@@ -98,43 +96,60 @@ impl Meta {
         self.generation
     }
 
-    /// Takes all dirty pages and what refers to them as bytes. From here on the images count as the newest versions:
-    /// the next image is taken only after these are durable and the super block names them.
-    pub(crate) fn image<'a>(
-        &mut self,
-        geometry: &Geometry,
-        salt: u64,
-        record: impl Fn(u32) -> Option<RecordParts<'a>>,
-    ) -> MetaImage {
+    /// The roots on the medium may not be what was written.
+    pub(crate) fn distrust_roots(&mut self) {
+        self.roots = [None, None];
+    }
+
+    /// Takes all dirty pages for a checkpoint. Each counts as the newest version once it is encoded: the next image is
+    /// begun only after these are durable and the super block names them.
+    pub(crate) fn begin_image(&mut self) -> MetaImage {
         self.generation += 1;
-        let generation = self.generation;
-        let dirty = std::mem::take(&mut self.dirty);
-        let mut writes = Vec::with_capacity(dirty.len() + 2);
-        let mut dirty_directory = BTreeSet::new();
-        for index in &dirty {
-            if self.pages.len() <= *index as usize {
-                self.pages.resize(*index as usize + 1, LocationRef::default());
-            }
-            let slots = (0..RECORDS_PER_PAGE as u32).map(|at| record(*index * RECORDS_PER_PAGE as u32 + at));
-            let (bytes, crc) = encode_page(salt, u64::from(*index), generation, slots);
-            let reference = &mut self.pages[*index as usize];
-            *reference = LocationRef { generation, crc, location: 1 - reference.location };
-            writes.push((geometry.page_location(u64::from(*index), reference.location), bytes.freeze()));
-            dirty_directory.insert(u64::from(*index) / PAGES_PER_DIRECTORY);
+        if self.generation.is_multiple_of(WHOLE_ROOT_EVERY) {
+            self.distrust_roots();
         }
-        for block in dirty_directory {
-            let first = (block * PAGES_PER_DIRECTORY) as usize;
-            let last = (first + PAGES_PER_DIRECTORY as usize).min(self.pages.len());
-            let refs = &self.pages[first..last];
-            let (bytes, crc) = encode_refs(Kind::Directory, salt, block, generation, PAGE_BYTES, refs);
-            let reference = &mut self.directory[block as usize];
-            *reference = LocationRef { generation, crc, location: 1 - reference.location };
-            writes.push((geometry.directory_location(block, reference.location), bytes.freeze()));
-        }
-        let length = geometry.root_bytes as usize;
-        let (bytes, root_crc) = encode_refs(Kind::Root, salt, 0, generation, length, &self.directory);
+        let pages = std::mem::take(&mut self.dirty);
+        let end = pages.last().map_or(0, |last| *last as usize + 1);
+        self.pages.resize(self.pages.len().max(end), LocationRef::default());
+        MetaImage { directory: pages.iter().map(|page| u64::from(*page) / PAGES_PER_DIRECTORY).collect(), pages }
+    }
+
+    pub(crate) fn encode_page<'a>(
+        &mut self,
+        block: &SuperBlock,
+        page: u32,
+        record: impl Fn(u32) -> Option<RecordParts<'a>>,
+    ) -> MetaWrite {
+        let slots = (0..RECORDS_PER_PAGE as u32).map(|at| record(page * RECORDS_PER_PAGE as u32 + at));
+        let (bytes, crc) = encode_page(block.salt, u64::from(page), self.generation, slots);
+        let reference = &mut self.pages[page as usize];
+        *reference = LocationRef { generation: self.generation, crc, location: 1 - reference.location };
+        (block.geometry.page_location(u64::from(page), reference.location), bytes.freeze())
+    }
+
+    pub(crate) fn encode_directory(&mut self, block: &SuperBlock, index: u64) -> MetaWrite {
+        let first = (index * PAGES_PER_DIRECTORY) as usize;
+        let refs = &self.pages[first..(first + PAGES_PER_DIRECTORY as usize).min(self.pages.len())];
+        let (bytes, crc) = encode_refs(Kind::Directory, block.salt, index, self.generation, PAGE_BYTES, refs);
+        let reference = &mut self.directory[index as usize];
+        *reference = LocationRef { generation: self.generation, crc, location: 1 - reference.location };
+        (block.geometry.directory_location(index, reference.location), bytes.freeze())
+    }
+
+    /// Encodes the root, and names it in the super block.
+    pub(crate) fn encode_root(&mut self, block: &mut SuperBlock) -> Vec<MetaWrite> {
+        let length = block.geometry.root_bytes as usize;
+        let (bytes, crc) = encode_refs(Kind::Root, block.salt, 0, self.generation, length, &self.directory);
+        let bytes = bytes.freeze();
         self.root_location = 1 - self.root_location;
-        writes.push((geometry.root_location(self.root_location), bytes.freeze()));
-        MetaImage { writes, pages: dirty, generation, root_location: self.root_location, root_crc }
+        block.checkpoint.generation = self.generation;
+        block.checkpoint.root_location = self.root_location;
+        block.checkpoint.root_crc = crc;
+        let old = self.roots[usize::from(self.root_location)].replace(bytes.clone()).unwrap_or_default();
+        let differs = |at: &usize| old.get(*at..at + PAGE_BYTES) != bytes.get(*at..at + PAGE_BYTES);
+        let changed = Vec::from_iter((0..length).step_by(PAGE_BYTES).filter(differs));
+        let offset = block.geometry.root_location(self.root_location);
+        let runs = changed.chunk_by(|one, next| one + PAGE_BYTES == *next);
+        runs.map(|run| (offset + run[0] as u64, bytes.slice(run[0]..run[0] + run.len() * PAGE_BYTES))).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! An estimate of what packing would save, from layers that are spread evenly over the slots.
 
-/// Slots that one step visits.
-const SLOTS_AT_ONCE: u32 = 4096;
+/// Slots that one call visits.
+const SLOTS_AT_ONCE: u32 = 16;
 
 /// The sums over the layers that were compressed in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

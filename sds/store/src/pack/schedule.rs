@@ -11,7 +11,9 @@ const SWEEPS: u8 = 4;
 const TRIED: u8 = u8::MAX;
 /// Slots that one step visits: some microseconds.
 const SLOTS_AT_ONCE: u32 = 1024;
-/// While clients are served, packing takes at most this part of the time.
+/// Layers among them that it looks at. All devices of a server do so in the same step.
+const LAYERS_AT_ONCE: u32 = 128;
+/// While clients leave no time unused, packing takes at most this part of it.
 const TIME_PART: u64 = 5;
 /// A busy device packs one layer for so many requests, which cost about a hundred times more.
 const REQUESTS_PER_PACK: u64 = 32_768;
@@ -48,6 +50,8 @@ pub(crate) struct Schedule {
     began: Load,
     ended: Nanos,
     is_running: bool,
+    /// The part of the time that clients leave unused.
+    pub(crate) spare_percent: u64,
 }
 
 impl Schedule {
@@ -91,10 +95,11 @@ impl Schedule {
         let took_ns = self.ended.0.saturating_sub(self.began.now.0);
         let has_paused = load.now.0.saturating_sub(self.began.now.0) >= TIME_PART * took_ns;
         let is_cheap = served >= REQUESTS_PER_PACK || span_ms >= (served * BUSY_GAP_MS).min(BUSY_PAUSE_MS);
+        let fits_spare_time = load.now.0.saturating_sub(self.began.now.0) / 100 * self.spare_percent > took_ns;
         match speed {
             RebuildSpeed::Paused => false,
             RebuildSpeed::Fast => true,
-            RebuildSpeed::Gentle => served == 0 || has_paused && is_cheap,
+            RebuildSpeed::Gentle => served == 0 || fits_spare_time || has_paused && is_cheap,
         }
     }
 
@@ -109,8 +114,14 @@ impl Schedule {
         self.ages.resize(self.ages.len().max(slots as usize), 0);
         let first = self.cursor.unwrap_or(0);
         let end = slots.min(first.saturating_add(SLOTS_AT_ONCE));
+        let mut visited = 0;
         for slot in first..end {
+            if visited == LAYERS_AT_ONCE {
+                self.cursor = Some(slot);
+                return None;
+            }
             let age = &mut self.ages[slot as usize];
+            visited += u32::from((SWEEPS..TRIED).contains(age));
             if *age < SWEEPS {
                 *age += 1;
             } else if *age != TRIED && is_wanted(slot) {
@@ -165,6 +176,13 @@ mod tests {
         assert_eq!(chosen(&mut schedule, 0..110, 1, 0), []);
         schedule.set(Some(Packing { after_ms: 4000, speed: RebuildSpeed::Gentle }));
         assert_eq!(chosen(&mut schedule, 110..4110, 1, 0), []);
+    }
+
+    #[test]
+    fn packing_takes_the_time_that_clients_leave() {
+        let mut schedule = schedule(0, RebuildSpeed::Gentle);
+        schedule.spare_percent = 60;
+        assert!(chosen(&mut schedule, 0..30_000, 100_000, 2000).len() > 3000);
     }
 
     #[test]

@@ -16,5 +16,6 @@ mod reservations;
 mod reused_positions;
 mod room;
 mod scrub;
+mod size;
 #[path = "../support/mod.rs"]
 mod support;

@@ -117,7 +117,7 @@ fn a_packed_layer_takes_less_and_answers_everything_as_before() {
         ] {
             assert_eq!(packed.call(request.clone()), plain.call(request));
         }
-        assert!(packed.store.layer_bytes(0..9).unwrap().eq(plain.store.layer_bytes(0..9).unwrap()));
+        assert!(packed.store.layer_bytes().eq(plain.store.layer_bytes()));
         packed.reopen_after_crash(&mut Random(1)).unwrap();
     }
 }

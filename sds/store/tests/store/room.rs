@@ -12,7 +12,7 @@ use sds_api::store::{LayerContent, Request, Token};
 use sds_store::action::{Action, Answer, PieceContent};
 use sds_store::error::StoreError;
 use sds_store::io::DiskOp;
-use sds_store::limits::{COPIES_KEEP, IDLE_MS, REMOVALS_PER_STEP, REMOVALS_PER_TICK};
+use sds_store::limits::{COPIES_KEEP, SLICE_LAYERS};
 use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 
@@ -189,15 +189,19 @@ fn a_unit_that_is_promised_to_an_entry_is_there_when_it_is_applied() {
 
 #[test]
 fn a_removed_volume_is_taken_apart_in_short_steps() {
-    let mut machine = Machine::fresh(96 << 20, 16 << 20);
-    let count = REMOVALS_PER_STEP as u64 + 100;
+    let mut machine = Machine::fresh(4 << 30, 32 << 20);
+    let count = 2 * SLICE_LAYERS;
     with_records(&mut machine, count);
     let before = machine.store.space().records_free;
     drop_tree(&mut machine, count);
     machine.complete(0);
-    assert_eq!(machine.store.space().records_free, before + REMOVALS_PER_STEP as u64);
-    machine.tick(20);
-    assert_eq!(machine.store.space().records_free, before + count);
+    assert!(machine.store.removal_backlog() > count / 2);
+    while machine.store.wants_slice() {
+        let visits = machine.store.visits();
+        machine.tick(1);
+        assert!(machine.store.visits() - visits <= SLICE_LAYERS);
+    }
+    assert_eq!((machine.store.space().records_free, machine.store.removal_backlog()), (before + count, 0));
 }
 
 #[test]
@@ -297,23 +301,4 @@ fn a_write_keeps_its_record_through_a_crash_when_zeros_of_another_group_wait_for
     machine.request(Request::Commit { pg: pg(1), through: Seq(1) });
     machine.call(Request::Checkpoint).unwrap();
     assert_eq!(machine.store.space().aus_reserved, 0, "the write is in its place");
-}
-
-#[test]
-fn a_removal_takes_little_of_each_tick_while_clients_are_served() {
-    let mut machine = Machine::fresh(4 << 30, 32 << 20);
-    let (per_step, per_tick) = (REMOVALS_PER_STEP as u64, REMOVALS_PER_TICK as u64);
-    let count = per_step + 4 * per_tick;
-    with_records(&mut machine, count);
-    let before = machine.store.space().records_free;
-    drop_tree(&mut machine, count);
-    machine.complete(0);
-    machine.tick(20);
-    assert_eq!(machine.store.space().records_free, before + per_step + per_tick, "somebody has just written");
-    machine.now = machine.now.plus_ms(IDLE_MS);
-    machine.request(Request::Read { layer: layer(9, 0, 0), blocks: BlockRange::new(0, 1).unwrap() });
-    machine.tick(20);
-    assert_eq!(machine.store.space().records_free, before + 2 * (per_step + per_tick), "somebody has just read");
-    machine.tick(IDLE_MS);
-    assert_eq!(machine.store.space().records_free, before + count, "nobody minds");
 }

@@ -293,19 +293,14 @@ fn a_pass_goes_on_after_a_restart_where_it_was() {
     machine.request(Request::Commit { pg: pg(0), through: Seq(60) });
     machine.call(Request::SaveState { pg: pg(0), through: Seq(60), state: Bytes::new() }).unwrap();
     machine.call(Request::Checkpoint).unwrap();
-    let passes = machine.store.counters().scrubs;
-    for _ in 0..PERIOD_MS / 20 {
+    for _ in 0..PERIOD_MS / 10 {
         machine.tick(20);
         machine.run_disk();
-        if machine.store.counters().scrubs > passes && machine.store.counters().scrubbed_bytes > 0 {
+        machine.call(Request::Checkpoint).unwrap();
+        if (8..12).contains(&machine.store.super_block().scrub_page) {
             break;
         }
     }
-    for _ in 0..PERIOD_MS / 2 / 20 {
-        machine.tick(20);
-        machine.run_disk();
-    }
-    machine.call(Request::Checkpoint).unwrap();
     let page = machine.store.super_block().scrub_page;
     assert!((3..18).contains(&page), "in the middle: page {page}");
     let (store, _) = open(&mut machine.disk, options()).unwrap();

@@ -327,7 +327,9 @@ impl Machine {
         let mut out = std::mem::take(&mut self.scratch);
         self.store.handle(self.now, event, &mut out);
         if !std::mem::take(&mut self.defers_upkeep) {
+            self.store.begin_slice();
             self.store.upkeep(&mut out);
+            self.store.end_slice();
         }
         for action in out.drain(..) {
             match action {
@@ -387,6 +389,13 @@ impl Machine {
     pub fn call(&mut self, request: Request) -> Result<sds_store::action::Answer, sds_store::error::StoreError> {
         let token = self.request(request);
         self.answer(token)
+    }
+
+    /// Waits for the end of the groups that an opening has left half forgotten, as a server does.
+    pub fn finish_forgetting(&mut self) {
+        for pg in self.store.groups_being_forgotten() {
+            self.call(Request::ForgetPg { pg }).unwrap();
+        }
     }
 
     /// Power fails; the disk as it may be then is opened again.

@@ -39,7 +39,7 @@ struct World {
     states: BTreeMap<Token, (u32, Seq, u64)>,
     promises: BTreeMap<Token, (u32, u64)>,
     change: Option<(Token, u32, Change)>,
-    /// The tree of each group that may be dropped, and its oldest snapshot that may be; what was dropped is never written again.
+    /// The tree of each group that may be dropped, and its oldest snapshot that may be; those are never written again.
     trees: Vec<(u64, u64)>,
     value: u64,
     images: u64,
@@ -52,7 +52,8 @@ struct World {
     packs: bool,
 }
 
-/// Every other seed has little memory, every third makes a large write of what is hardly one.
+/// Every other seed has little memory, every third makes a large write of what is hardly one. Two of five have
+/// checkpoints, and so power cuts, in the middle of their removals.
 pub fn options_of(seed: u64) -> Options {
     let mut options = Options::default();
     if seed.is_multiple_of(2) {
@@ -60,6 +61,10 @@ pub fn options_of(seed: u64) -> Options {
     }
     if !seed.is_multiple_of(3) {
         options.large_blocks_min = 16;
+    }
+    if seed % 5 >= 3 {
+        options.slice_layers = 1;
+        options.dirty_pages_max = seed as usize % 5 - 2;
     }
     options.scrub_period_ms = if seed.is_multiple_of(4) { 0 } else { 500 };
     options
@@ -125,7 +130,11 @@ impl World {
                 let values = self.values(count);
                 write(pg(index), term, seq, key, first, &values)
             }
-            75..=92 => zero(pg(index), term, seq, key, first, 1 + self.random.below(40) as u16),
+            // The layer may be written again at once.
+            91..=92 => {
+                Entry { body: EntryBody::Drop { layers: LayerSet::One(key) }, ..zero(pg(index), term, seq, key, 0, 1) }
+            }
+            75..=90 => zero(pg(index), term, seq, key, first, 1 + self.random.below(40) as u16),
             93 => {
                 let (tree, oldest) = self.trees[index as usize];
                 let one = layer(tree, key.chunk.index, oldest);
@@ -233,7 +242,9 @@ impl World {
             0..=4 => {
                 let key = self.layer_of(index);
                 let content = self.copy(model.committed, model.term);
-                if model.committed == Seq(0) {
+                // No layer has the version of a drop.
+                let last = model.entries.get(&model.committed);
+                if model.committed == Seq(0) || last.is_some_and(|entry| matches!(entry.body, EntryBody::Drop { .. })) {
                     return;
                 }
                 (Change::Install(key, content.clone()), Request::Install { pg: pg(index), layer: key, content })
@@ -415,6 +426,7 @@ impl World {
     fn compare(&self, mut disk: Disk, models: &[PgModel], applied: bool) -> Result<(), String> {
         let (store, recovered) = open(&mut disk, self.options).map_err(|error| error.to_string())?;
         let mut machine = Machine::new(disk, store);
+        machine.finish_forgetting();
         for (index, model) in models.iter().enumerate() {
             let through = compare_log(&recovered, index as u32, model)?;
             compare_payloads(&mut machine, &recovered, index as u32, model)?;
@@ -444,6 +456,7 @@ impl World {
             self.machine.store.set_packing(FORCED);
         }
         (self.machine.now, self.machine.token) = (now, token);
+        self.machine.finish_forgetting();
         self.change = None;
         self.appends.clear();
         self.repairs.clear();

@@ -23,8 +23,8 @@ use sds_api::entry::{Entry, EntryBody};
 use sds_api::peer::{CreditGrant, PeerBody, PeerFrame, PeerMessage};
 use sds_api::store::{Request, Token};
 use sds_replica::{
-    Action, ClientRef, Context, Credits, Event, FastWrites, Identity, Leases, Replica, ResyncBudget, RetainedBudget,
-    Role, StoreDone, Urgency,
+    Action, Background, ClientRef, Context, Credits, Event, FastWrites, Identity, Leases, Replica, ResyncBudget,
+    RetainedBudget, Role, StoreDone, Urgency,
 };
 
 use clients::Client;
@@ -122,6 +122,9 @@ pub struct Options {
     pub late_duplicates: bool,
     pub min_isr: u8,
     pub retained_bytes: usize,
+    pub page_layers: usize,
+    /// If not, servers treat each other as release 0.3.0.
+    pub knows_small_layers: bool,
     pub fault_ms: u64,
     pub slow_network: bool,
     pub fast_writes: FastWrites,
@@ -139,6 +142,8 @@ impl Options {
             late_duplicates: false,
             min_isr: 1,
             retained_bytes: 1 << 20,
+            page_layers: 512,
+            knows_small_layers: true,
             fault_ms: 0,
             slow_network: false,
             fast_writes: FastWrites::On,
@@ -198,7 +203,12 @@ fn context(node: usize, incarnation: ProcessIncarnation, now: Nanos, options: Op
     }
     let mut budget = ResyncBudget::default();
     (budget.slots, budget.is_open) = (2, true);
+    budget.merges.is_open = true;
+    let mut background = Background::default();
+    background.page_layers = options.page_layers;
+    background.current_peers.extend((0..options.nodes).map(server).filter(|_| options.knows_small_layers));
     Context {
+        background,
         leases: Leases::new(server(node), incarnation, Timing::DEFAULT, now),
         credits,
         resync: BTreeMap::from([(pg().pool, budget)]),

@@ -10,6 +10,7 @@ use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::digest::{Digest, LayerDigest};
 use sds_api::entry::{Entry, EntryBody};
+use sds_api::listing::{ListedFamily, ListedLayer, Page, Query};
 use sds_api::peer::BlocksData;
 use sds_api::store::{LayerContent, Request, Token};
 use sds_replica::{Recovered, StoreDone};
@@ -81,7 +82,9 @@ fn apply(layers: &mut BTreeMap<LayerKey, Layer>, entry: &Entry) {
                 blocks.iter().for_each(|block| drop(layer.blocks.remove(&block)));
             }
         }
-        EntryBody::Drop { layers: set } => layers.retain(|key, _| !set.contains(*key)),
+        EntryBody::Drop { layers: set } => {
+            layers.retain(|key, layer| !set.contains(*key) || layer.version > entry.version)
+        }
         EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
     }
 }
@@ -226,13 +229,14 @@ impl Store {
                 let version = held.map_or_else(Version::default, |layer| layer.version);
                 return Some(StoreDone::Digest(LayerDigest { layer, version, digest: Digest(digest.to_le_bytes()) }));
             }
-            Request::ListChunks { .. } => {
-                let list = self.live.layers.iter().map(|(key, layer)| (*key, layer.version));
-                return Some(StoreDone::Chunks(list.collect()));
-            }
+            Request::List { query, .. } => return Some(StoreDone::Page(self.list(query))),
             Request::Capture { layer } => return Some(self.capture(layer, false)),
             Request::Salvage { layer } => return Some(self.capture(layer, true)),
-            Request::ReadEntry { .. } | Request::ClearVerdict | Request::DoubtsSaved | Request::Checkpoint => {
+            Request::ListChunks { .. }
+            | Request::ReadEntry { .. }
+            | Request::ClearVerdict
+            | Request::DoubtsSaved
+            | Request::Checkpoint => {
                 panic!("no replica asks this")
             }
         };
@@ -302,6 +306,34 @@ impl Store {
                 is_packed: false,
             }
         }))
+    }
+
+    fn list(&self, query: Query) -> Page {
+        let all = self
+            .live
+            .layers
+            .iter()
+            .map(|(key, layer)| ListedLayer::new(*key, layer.version, layer.blocks.len() as u16));
+        match query {
+            Query::Layers { from, through, most } => {
+                let mut wanted = all.filter(|layer| (from..=through).contains(&layer.key));
+                Page::Layers {
+                    layers: wanted.by_ref().take(most).collect(),
+                    next: wanted.next().map(|layer| layer.key),
+                }
+            }
+            Query::Chunks { from } => {
+                let is_wanted =
+                    |layer: &ListedLayer| self.live.layers.contains_key(&LayerKey { chunk: layer.key.chunk, ..from });
+                Page::Layers { layers: all.filter(is_wanted).collect(), next: None }
+            }
+            Query::Families { .. } => {
+                let keys = BTreeSet::from_iter(all.map(|layer| (layer.key.chunk.vtree, layer.key.snap_seq)));
+                let families = keys.into_iter().map(|key| ListedFamily::new(key, 1, Seq(0), Seq(0))).collect();
+                Page::Families { families, next: None }
+            }
+            _ => Page::Layers { layers: all.filter(|layer| layer.blocks == 0).collect(), next: None },
+        }
     }
 
     /// Records that are on their way.

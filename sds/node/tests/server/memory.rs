@@ -1,0 +1,25 @@
+//! A server with too little memory.
+
+use sds_node::MemoryLimits;
+
+use crate::world::{World, device, sds};
+
+#[test]
+fn a_device_whose_index_does_not_fit_is_refused_in_words_and_opens_with_more_memory() {
+    let mut world = World::new(2);
+    world.place(&[device(1), device(2)], &[]);
+    world.kill(sds(2));
+    world.start(sds(2));
+    let mut limits = MemoryLimits::default();
+    limits.host_bytes = 1 << 30;
+    limits.cgroup_bytes = Some(64 << 20);
+    world.servers.get_mut(&sds(2)).unwrap().node.set_memory_limits(limits);
+    let stats = |world: &World| world.servers[&sds(2)].node.stats();
+    world.run_until("the server is in service", |world| stats(world).in_service);
+    let trouble = stats(&world).devices[0].trouble.clone().unwrap();
+    assert!(trouble.contains("may use only 64 MiB; raise the memory limit"), "{trouble}");
+
+    world.kill(sds(2));
+    world.start(sds(2));
+    world.run_until("the device is open", |world| stats(world).devices[0].store.is_some());
+}

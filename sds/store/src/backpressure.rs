@@ -1,0 +1,123 @@
+//! Bounds what waits for a checkpoint: dirty pages, freed units, and entries that an opening would replay (I45).
+//!
+//! A large journal has room for millions of trims, so its free space bounds none of these. When too much waits, the
+//! store *pushes* the tail to the present head. If that is not enough, removals, jobs and at last clients wait.
+
+use std::collections::BTreeMap;
+
+use mdm_api::epoch::Nanos;
+use sds_api::block::{CHUNK_AUS, LayerKey};
+use sds_api::listing::FamilyKey;
+
+use crate::group_index::family_of;
+use crate::limits::LOG_BYTES_MAX;
+use crate::store::Store;
+
+/// How long checkpoints wait for the tail to pass a drop whose layer exists again.
+const DROP_WAIT_MS: u64 = 5000;
+
+#[derive(Default)]
+pub(crate) struct Backpressure {
+    /// The tail is being pushed to this position.
+    pub(crate) goal: u64,
+    pub(crate) since: Nanos,
+    /// Memory that a replay would need for the entries before the goal, and for the later ones.
+    older_bytes: usize,
+    pub(crate) newer_bytes: usize,
+    /// For each family, the last frame in the journal that drops one of its layers.
+    drops: BTreeMap<FamilyKey, u64>,
+    /// The last such frame whose family got a layer afterwards, and since when there is one.
+    reused_drop: Option<(u64, Nanos)>,
+}
+
+impl Backpressure {
+    pub(crate) fn layer_dropped(&mut self, key: LayerKey, lsn: u64) {
+        let last = self.drops.entry(family_of(key)).or_default();
+        *last = lsn.max(*last);
+    }
+
+    pub(crate) fn layer_recorded(&mut self, key: LayerKey, now: Nanos) {
+        if let Some(lsn) = self.drops.get(&family_of(key)) {
+            let reused = self.reused_drop.get_or_insert((0, now));
+            reused.0 = reused.0.max(*lsn);
+        }
+    }
+
+    pub(crate) fn tail_moved(&mut self, tail: u64) {
+        self.drops.retain(|_, lsn| *lsn >= tail);
+        self.reused_drop.take_if(|(lsn, _)| *lsn < tail);
+        if tail >= self.goal {
+            self.older_bytes = 0;
+        }
+    }
+}
+
+impl Store {
+    /// True until a checkpoint would move the tail to the goal.
+    pub(crate) fn is_pushing_tail(&self) -> bool {
+        self.journal.tail() < self.backpressure.goal && self.journal.tail_candidate().lsn < self.backpressure.goal
+    }
+
+    /// Begins a push if one is due. True if it has.
+    pub(crate) fn begin_push(&mut self) -> bool {
+        let has_many_entries =
+            self.backpressure.newer_bytes > LOG_BYTES_MAX / 2 || self.log_bytes > LOG_BYTES_MAX / 4 * 3;
+        let has_many_units = self.units.quarantined() > self.quarantine_max() && !self.units.has_due();
+        let is_due = (has_many_entries || has_many_units) && self.journal.tail() >= self.backpressure.goal;
+        let has_later_drop = self.backpressure.reused_drop.is_some_and(|(lsn, _)| lsn >= self.backpressure.goal);
+        let begins = (is_due || has_later_drop && !self.is_pushing_tail()) && self.journal.used() > 0;
+        if begins {
+            self.backpressure.goal = self.journal.head();
+            self.backpressure.since = self.now;
+            self.backpressure.older_bytes += std::mem::take(&mut self.backpressure.newer_bytes);
+        }
+        begins
+    }
+
+    /// The replay of release 0.3.0 lets a drop remove a layer that was written afterwards. So that a server can go back
+    /// to that release, the tail passes such a drop with the checkpoint that records the new layer.
+    pub(crate) fn waits_to_pass_drop(&self) -> bool {
+        let Some((lsn, since)) = self.backpressure.reused_drop else { return false };
+        let has_time = self.now.ms_since(since) < DROP_WAIT_MS && !self.is_nearly_full() && self.may_change_records();
+        has_time && self.journal.tail_candidate().lsn <= lsn
+    }
+
+    /// Freed units from which on the tail is pushed: those of as many full layers as a checkpoint has pages.
+    fn quarantine_max(&self) -> u64 {
+        (self.options.dirty_pages_max * CHUNK_AUS) as u64
+    }
+
+    fn pages_waiting(&self) -> usize {
+        self.meta.dirty_pages() + self.removals.requested
+    }
+
+    /// True if jobs may begin. They go on as a checkpoint writes its pages. Copies in progress may use the rest
+    /// up to twice the limit.
+    pub(crate) fn may_change_records(&self) -> bool {
+        let unwritten = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.pages_left());
+        let jobs = self.apply_queue.jobs.len() + self.apply_queue.jobs_fetching;
+        self.pages_waiting() + jobs + unwritten < self.options.dirty_pages_max * 15 / 8
+    }
+
+    /// True if a copy or a request to remove layers may begin.
+    pub(crate) fn may_replace_records(&self) -> bool {
+        self.pages_waiting() < self.options.dirty_pages_max * 5 / 4
+    }
+
+    /// True if a long removal may go on. It leaves half of the dirty pages to the writes of clients.
+    pub(crate) fn may_remove_more(&self) -> bool {
+        // Then the tail may be waiting for this very removal.
+        let is_needed = self.is_nearly_full() || !self.apply_queue.without_record.is_empty();
+        self.pages_waiting() < self.options.dirty_pages_max
+            && (is_needed || self.units.quarantined() <= 2 * self.quarantine_max())
+    }
+
+    /// How much of their memory the entries take, now or after an opening.
+    pub(crate) fn log_percent(&self) -> u64 {
+        if !self.apply_queue.without_record.is_empty() {
+            return 0; // Only further entries can free the records that the tail waits for.
+        }
+        let replayed = self.backpressure.older_bytes + self.backpressure.newer_bytes;
+        (self.log_bytes.max(replayed / 3 * 2) * 100 / LOG_BYTES_MAX) as u64
+    }
+}
