@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use daemon::config::ConfigError;
+use mdm_api::timing::Timing;
 use sds_disk::EngineChoice;
 use serde::{Deserialize, Serialize};
 
 /// The keys that may stand in the file, for the message about one that may not.
-const KEYS: &str = "name, data_directory, listen, also_listen, managers, metrics_listen, disk_engine, scrub_period_s";
+const KEYS: &str = "name, data_directory, listen, also_listen, managers, metrics_listen, disk_engine, \
+                    scrub_period_s, memory_budget_mib, dead_after_ms";
 
 /// How devices are driven.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -62,10 +64,19 @@ pub struct Config {
     /// 0: never. A week by default.
     #[serde(default = "default_scrub_period_s")]
     pub scrub_period_s: u64,
+    /// Memory for the indexes and checksum caches of all devices. By default it follows the host's or cgroup's memory.
+    pub memory_budget_mib: Option<u64>,
+    /// How long another server may be silent before this one goes on without its copies.
+    #[serde(default = "default_dead_after_ms")]
+    pub dead_after_ms: u64,
 }
 
 fn default_scrub_period_s() -> u64 {
     sds_store::limits::SCRUB_PERIOD_MS / 1000
+}
+
+fn default_dead_after_ms() -> u64 {
+    Timing::DEFAULT.dead_after_ms
 }
 
 impl Config {

@@ -29,5 +29,6 @@ mod inbox;
 mod label;
 mod listen;
 mod locate;
+mod memory_limits;
 mod metrics;
 mod stored_map;

@@ -76,10 +76,32 @@ impl Families {
 }
 
 /// The times of the event loop's steps.
-pub(crate) fn steps() -> prometheus::Result<prometheus::Histogram> {
-    let options =
-        HistogramOpts::new("ashlar_sds_step_seconds", "Time that the thread that serves I/O took for one event");
-    prometheus::Histogram::with_opts(options.buckets(daemon::metrics::STEP_BUCKETS_S.into()))
+#[derive(Clone)]
+pub(crate) struct Steps {
+    all: prometheus::Histogram,
+    longest: prometheus::Gauge,
+}
+
+impl Steps {
+    pub(crate) fn new() -> prometheus::Result<Self> {
+        let options =
+            HistogramOpts::new("ashlar_sds_step_seconds", "Time that the thread that serves I/O took for one event");
+        Ok(Self {
+            all: prometheus::Histogram::with_opts(options.buckets(daemon::metrics::STEP_BUCKETS_S.into()))?,
+            longest: prometheus::Gauge::new("ashlar_sds_step_max_seconds", "The longest step since the start")?,
+        })
+    }
+
+    pub(crate) fn observe(&self, seconds: f64) {
+        self.all.observe(seconds);
+        if seconds > self.longest.get() {
+            self.longest.set(seconds);
+        }
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        [self.all.collect(), self.longest.collect()].concat()
+    }
 }
 
 const ROLES: [&str; 6] = ["idle", "learner", "secondary", "activating", "primary", "failed"];
@@ -139,8 +161,20 @@ fn families(f: &Stats) -> Vec<MetricFamily> {
     all.counters("bad_blocks_total", "Blocks found bad on a device", &[(&[], f.bad_blocks)]);
     all.counters("repaired_blocks_total", "Bad blocks repaired from another copy", &[(&[], f.repaired_blocks)]);
     all.counters("device_failures_total", "Devices that failed", &[(&[], f.device_failures)]);
+    background_and_memory(f, &mut all);
     devices(f, &mut all);
     all.0
+}
+
+fn background_and_memory(stats: &Stats, all: &mut Families) {
+    let mut gauge = |name: &str, help: &str, value: u64| all.gauges(name, help, &[(&[], value as f64)]);
+    gauge("step_max_layers", "The most chunk layers that one step has visited", stats.step_layers_max);
+    gauge("merge_layers_left", "Chunk layers that wait to be merged; an estimate", stats.backlog.merge_layers);
+    gauge("removal_layers_left", "Chunk layers that wait to be deleted", stats.backlog.removal_layers);
+    gauge("memory_needed_bytes", "Memory for the indexes and buffers; an estimate", stats.memory.needed_bytes);
+    gauge("memory_limit_bytes", "Memory of the cgroup or the host", stats.memory.limit_bytes);
+    gauge("checksum_cache_bytes", "Memory that the checksum caches may take", stats.memory.cache_bytes);
+    gauge("checksum_bytes", "Memory that all checksums would take", stats.memory.cache_wanted_bytes);
 }
 
 fn operations(f: &Stats, all: &mut Families) {
@@ -187,6 +221,8 @@ fn devices(f: &Stats, all: &mut Families) {
     gauge("device_reserved_bytes", "Free space that is reserved for thick volumes, in bytes", |d| {
         d.store.map(|(s, _)| bytes(s.aus_owed))
     });
+    gauge("device_records", "Size of the chunk table, in records", |d| d.store.map(|(s, _)| s.records_total as f64));
+    gauge("device_records_free", "Free records of the chunk table", |d| d.store.map(|(s, _)| s.records_free as f64));
     gauge("journal_bytes", "Size of the journal", |d| d.store.map(|(s, _)| s.journal_total as f64));
     gauge("journal_bytes_free", "Free bytes of the journal", |d| d.store.map(|(s, _)| s.journal_free as f64));
     gauge("device_wear_ratio", "Share of the disk's rated writes that is used", |d| {
@@ -219,6 +255,7 @@ fn devices(f: &Stats, all: &mut Families) {
         c.compressed_layers
     });
     counter("device_packs_total", "Chunks that were stored compressed", |c| c.packs);
+    counter("checksum_misses_total", "Reads that fetched their checksums from the disk", |c| c.checksum_misses);
     counter("checkpoints_total", "Checkpoints", |c| c.checkpoints);
     counter("scrubbed_bytes_total", "Bytes that scrubs have read", |c| c.scrubbed_bytes);
     counter("scrubs_total", "Completed scrubs of the whole device", |c| c.scrubs);
@@ -237,7 +274,7 @@ fn devices(f: &Stats, all: &mut Families) {
 }
 
 /// All of them, as Prometheus reads them.
-pub(crate) fn text(metrics: &watch::Receiver<Option<Stats>>, steps: &prometheus::Histogram) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn text(metrics: &watch::Receiver<Option<Stats>>, steps: &Steps) -> anyhow::Result<Vec<u8>> {
     let families = metrics.borrow().as_ref().map(families).unwrap_or_default();
     let families: Vec<MetricFamily> =
         families.into_iter().filter(|f| !f.get_metric().is_empty()).chain(steps.collect()).collect();

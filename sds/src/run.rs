@@ -30,6 +30,7 @@ const ENCRYPTING: usize = 2;
 /// Runs until SIGTERM or SIGINT, or until this process must not go on. `memory`: what it was refused, for the log.
 pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Result<()> {
     let config = Config::read(config_path)?;
+    let timing = Timing::with_dead_after_ms(config.dead_after_ms).with_context(|| config_path.display().to_string())?;
     let _lock = identity::lock(&config.data_directory)?;
     let membership = Membership::load(&config.data_directory)?;
 
@@ -47,7 +48,6 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let (metrics, metrics_receiver) = watch::channel(None);
     let (devices, mut device_lists) = watch::channel(Vec::new());
 
-    let timing = Timing::DEFAULT;
     let settings = Settings {
         system: membership.system,
         sds: membership.sds,
@@ -66,7 +66,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
         .build()
         .context("cannot start the encryption threads")?;
     let connections = daemon::files::raise().context("cannot raise the limit of open files")?;
-    let steps = metrics::steps()?;
+    let steps = metrics::Steps::new()?;
     let heartbeat_ms = timing.heartbeat_ms;
     let wiring = Wiring {
         events,
@@ -78,6 +78,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
         devices,
         heartbeat_ms,
         connections,
+        memory: crate::memory_limits::read(config.memory_budget_mib),
     };
     let listeners = listen::for_data(&config.listeners().collect::<Vec<_>>())?;
     memory.log();

@@ -34,11 +34,17 @@ const LISTEN_AGAIN: Duration = Duration::from_secs(1);
 /// Pause before another server is called again.
 const REDIAL: Duration = Duration::from_millis(50);
 
+/// A connection must not end sooner than a silent server counts as dead.
+fn tune(shared: &Shared, stream: &TcpStream) -> std::io::Result<()> {
+    mdm_net::tune(stream)?;
+    mdm_net::tolerate_stall(stream, Duration::from_millis(shared.node.borrow().timing().dead_after_ms))
+}
+
 /// Accepts connections until the process ends.
 pub(crate) async fn listen(shared: Rc<Shared>, listener: TcpListener) {
     loop {
         let (stream, address) = next_caller(|| listener.accept()).await;
-        let socket = mdm_net::tune(&stream).and_then(|()| stream.into_std());
+        let socket = tune(&shared, &stream).and_then(|()| stream.into_std());
         receive_caller(&shared, socket.map(OwnedFd::from), address.ip()).await;
     }
 }
@@ -284,7 +290,7 @@ pub(crate) async fn dial(shared: Rc<Shared>, peer: SdsId, link: PeerLink) {
 }
 
 async fn called(shared: &Rc<Shared>, peer: SdsId, link: PeerLink, stream: TcpStream) -> anyhow::Result<()> {
-    mdm_net::tune(&stream)?;
+    tune(shared, &stream)?;
     let (mut socket, mut reader) = socket::open(stream.into_std()?)?;
     let mut _end = ClosedAtEnd(socket.clone());
     let challenge = challenged(shared, peer, &socket, &mut reader).await?;

@@ -27,7 +27,7 @@ use mdm_api::recollection::Recollection;
 use sds_api::open::{OpenMessage, PeerLink};
 use sds_api::peer::EncodedPeer;
 use sds_disk::TurnBudget;
-use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, Node, Severity, Stats};
+use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, MemoryLimits, Node, Severity, Stats};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -54,11 +54,12 @@ pub(crate) struct Wiring {
     pub(crate) heartbeats: watch::Sender<Option<Heartbeat>>,
     pub(crate) recollections: mpsc::Sender<Box<Recollection>>,
     pub(crate) metrics: watch::Sender<Option<Stats>>,
-    pub(crate) steps: prometheus::Histogram,
+    pub(crate) steps: crate::metrics::Steps,
     pub(crate) devices: watch::Sender<Vec<KnownDevice>>,
     pub(crate) heartbeat_ms: u64,
     /// How many connections this process may have.
     pub(crate) connections: usize,
+    pub(crate) memory: MemoryLimits,
 }
 
 /// What wakes the event loop besides requests and completions.
@@ -99,6 +100,7 @@ impl EventLoop {
     ) -> Self {
         let places = Places::of(wiring.connections);
         let shared = Shared::new(settings.system, settings.sds, Node::new(settings), places, tls);
+        shared.node.borrow_mut().set_memory_limits(wiring.memory);
         Self {
             shared,
             disks,
@@ -240,7 +242,7 @@ impl EventLoop {
             for event in self.disks.poll_stalls() {
                 self.step(event);
             }
-            self.shared.node.borrow_mut().count_layers(now);
+            self.run_node(StepCpu::of_kind("figures"), |node, _, _| node.count_layers(now));
             let mut heartbeat = self.shared.node.borrow().heartbeat(now);
             heartbeat.paths.silent.clone_from(&self.shared.silent_addresses.borrow());
             heartbeat.paths.small_mtu = mtu::mismatches();
@@ -252,7 +254,7 @@ impl EventLoop {
             let metrics = self.shared.node.borrow().stats();
             self.wiring.metrics.send_replace(Some(metrics));
         }
-        self.run_node(StepCpu::begin_end_of_turn(), Node::finish_turn);
+        self.run_node(StepCpu::of_kind("end_of_turn"), Node::finish_turn);
         protect::follow(&self.shared);
         // First what others wait for: they work while the disk is being asked.
         self.shared.flush();
@@ -275,6 +277,9 @@ impl EventLoop {
             self.carry_out(action);
         }
         self.actions = actions;
+        if let Some(stores) = self.shared.node.borrow_mut().take_closed_stores() {
+            tokio::task::spawn_blocking(move || drop(stores));
+        }
         if let Some(cpu) = cpu {
             cpu.end();
         }
@@ -408,7 +413,8 @@ mod tests {
             heartbeats,
             recollections,
             metrics,
-            steps: crate::metrics::steps().unwrap(),
+            memory: MemoryLimits::default(),
+            steps: crate::metrics::Steps::new().unwrap(),
             devices,
             heartbeat_ms,
             connections,

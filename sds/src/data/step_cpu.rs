@@ -25,11 +25,7 @@ impl StepCpu {
         Self::of_kind(kind(event))
     }
 
-    pub(super) fn begin_end_of_turn() -> Option<Self> {
-        Self::of_kind("end_of_turn")
-    }
-
-    fn of_kind(kind: &'static str) -> Option<Self> {
+    pub(super) fn of_kind(kind: &'static str) -> Option<Self> {
         tracing::enabled!(target: TARGET, Level::TRACE).then(|| Self { kind, began: thread_cpu() })
     }
 
