@@ -59,6 +59,12 @@ fn table(role: Role, place: &Place, keys: &[String]) -> Table {
             set("gateway_listen", address(&place.ip, place.console_port).into());
         }
     }
+    if let Some(ms) = place.dead_after_ms.filter(|_| role != Role::Client) {
+        set("dead_after_ms", ms.into());
+    }
+    if let Some(mib) = place.memory_budget_mib.filter(|_| role.program() == "sds") {
+        set("memory_budget_mib", mib.into());
+    }
     table
 }
 
@@ -94,9 +100,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_daemon_gets_only_the_settings_that_it_knows() {
+        let place = Place { dead_after_ms: Some(5000), memory_budget_mib: Some(900), ..Place::default() };
+        let has = |role| ["dead_after_ms", "memory_budget_mib"].map(|key| table(role, &place, &[]).contains_key(key));
+        assert_eq!([Role::Manager, Role::Server, Role::Client].map(has), [[true, false], [true, true], [false, false]]);
+    }
+
+    #[test]
     fn a_daemon_listens_at_an_ipv6_address_and_has_its_keys() {
         let (node, ip) = ("node1".to_owned(), "fd00::1".to_owned());
-        let place = Place { node, ip, managers: String::new(), console_port: 0, public_metrics: false };
+        let place = Place { node, ip, ..Place::default() };
         let manager = table(Role::Manager, &place, &[]);
         assert_eq!(manager["peer_listen"].as_str(), Some("[fd00::1]:9011"));
         assert_eq!((manager["metrics_listen"].as_str(), manager.get("gateway_listen")), (Some("127.0.0.1:9611"), None));

@@ -21,7 +21,7 @@ pub const REPORT: &str = "/tmp/report";
 const REPORT_BYTES_MAX: usize = 4096;
 
 /// What a pod is told of its node and its release.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct Place {
     /// The node's name.
     #[arg(long, env = "NODE_NAME")]
@@ -38,6 +38,12 @@ pub struct Place {
     /// Serve metrics at the node's address instead of 127.0.0.1.
     #[arg(long, env = "PUBLIC_METRICS")]
     pub public_metrics: bool,
+    /// The time after which a silent data server counts as dead.
+    #[arg(long, env = "DEAD_AFTER_MS")]
+    pub dead_after_ms: Option<u32>,
+    /// The memory of a data server for its index and its checksum cache.
+    #[arg(long, env = "MEMORY_BUDGET_MIB")]
+    pub memory_budget_mib: Option<u32>,
 }
 
 /// Leaves a text in the pod's status, where the operator reads it.
