@@ -7,6 +7,7 @@ mod managers;
 mod median;
 mod memory;
 mod record;
+mod size;
 mod store;
 mod system;
 
@@ -44,6 +45,8 @@ enum Command {
     System(system::Arguments),
     /// What a system of hundreds of servers costs its metadata manager, on virtual time.
     Managers(managers::Arguments),
+    /// Whole data servers with many layers on disks of terabytes, on virtual time.
+    Size(size::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
         Command::Memory(options) => memory::run(&options, arguments.output),
         Command::System(options) => system::run(&options, arguments.output),
         Command::Managers(options) => managers::run(&options, arguments.output),
+        Command::Size(options) => size::run(&options, arguments.output),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

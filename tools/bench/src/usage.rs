@@ -16,8 +16,17 @@ pub fn cpu_ns() -> u64 {
 
 /// Resident memory in bytes.
 pub fn resident_bytes() -> u64 {
+    status_bytes("VmRSS:")
+}
+
+/// The bytes that the allocator has taken from the kernel, resident or not.
+pub fn mapped_bytes() -> u64 {
+    status_bytes("VmData:")
+}
+
+fn status_bytes(name: &str) -> u64 {
     let text = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find(|line| line.starts_with("VmRSS:"));
+    let line = text.lines().find(|line| line.starts_with(name));
     let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
     kib.unwrap_or(0) << 10
 }

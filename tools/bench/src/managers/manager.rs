@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, anyhow, bail};
 use mdm_api::control::{ControlMessage, LOG_RULES, PeerRole, Request, RequestError, Response, encode};
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::SystemId;
+use mdm_api::ids::{SdsId, SystemId};
 use mdm_api::map::MapDelta;
 use mdm_api::map_parts::Parts;
 use mdm_core::State;
@@ -28,6 +28,8 @@ pub struct Manager {
     pub saving: Option<Cost>,
     /// Other systems run between two ticks.
     pub turn: Option<Turn>,
+    /// Whom the last answer to a heartbeat has asked to probe.
+    pub probe: Vec<SdsId>,
     /// Numbers connections and requests.
     next: u64,
     /// Map deltas that are being written. Changes of the same moment wait for them, and then go out together.
@@ -65,6 +67,7 @@ impl Manager {
             cost: Cost::default(),
             saving: None,
             turn: None,
+            probe: Vec::new(),
             next: 0,
             writing: Vec::new(),
             answers: BTreeMap::new(),
@@ -109,6 +112,7 @@ impl Manager {
                 Action::Respond { key, result } => {
                     self.answers.entry(key.id).and_modify(|answer| *answer = Some(result));
                 }
+                Action::HeartbeatAck { probe, .. } => self.probe = probe,
                 Action::CheckPassword { key, user, .. } => {
                     events.push(Event::PasswordChecked { key, user, right: true })
                 }

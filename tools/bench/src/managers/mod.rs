@@ -3,14 +3,14 @@
 //! The real state machines run in one thread on virtual time, without network or disk. One manager serves all followers, so its figures
 //! for map deltas are those of all managers together.
 
-mod build;
+pub mod build;
 mod cells;
 mod daemons;
 mod growth;
-mod manager;
-mod meter;
+pub mod manager;
+pub mod meter;
 mod server;
-mod world;
+pub mod world;
 
 use anyhow::ensure;
 use clap::{Args, value_parser};

@@ -55,14 +55,14 @@ impl Device {
 
 /// Carries out what is wanted until there is a result.
 pub fn drive<T>(
-    device: &Device,
+    mut carry_out: impl FnMut(DiskRequest) -> DiskDone,
     first: Vec<DiskRequest>,
     mut step: impl FnMut(DiskDone, &mut Vec<DiskRequest>) -> Option<T>,
 ) -> anyhow::Result<T> {
     let mut queue: VecDeque<DiskRequest> = first.into();
     let mut more = Vec::new();
     while let Some(request) = queue.pop_front() {
-        if let Some(result) = step(device.carry_out(request), &mut more) {
+        if let Some(result) = step(carry_out(request), &mut more) {
             return Ok(result);
         }
         queue.extend(more.drain(..));
@@ -75,7 +75,7 @@ pub fn open(device: &mut Device) -> anyhow::Result<Opened> {
     let mut opener = Opener::new(OpenParameters { size_bytes: device.size, ..OpenParameters::default() });
     let mut first = Vec::new();
     opener.start(&mut first)?;
-    let opened = drive(device, first, |done, out| opener.step(done, out))??;
+    let opened = drive(|request| device.carry_out(request), first, |done, out| opener.step(done, out))??;
     let geometry = opened.store.super_block().geometry;
     device.data = geometry.data_offset..geometry.super_offsets[3];
     Ok(opened)

@@ -4,7 +4,7 @@
 //! TiB is filled in minutes, and opened as a data server would open it, by a process of its own: once at rest, and once
 //! behind a journal that is full of writes which nobody committed.
 
-mod device;
+pub mod device;
 mod filler;
 
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ fn measure(arguments: &Arguments, size: u64, format: Format) -> anyhow::Result<(
     })?;
     let mut first = Vec::new();
     formatter.start(&mut first);
-    drive(&device, first, |done, out| formatter.step(done, out))??;
+    drive(|request| device.carry_out(request), first, |done, out| formatter.step(done, out))??;
     let opened = open(&mut device)?;
     let mut filler = Filler::new(device, opened.store, &opened.recovered);
     let begin = Instant::now();
