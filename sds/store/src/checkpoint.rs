@@ -50,7 +50,7 @@ pub(crate) struct Checkpoint {
     image: Option<MetaImage>,
     writes: VecDeque<MetaWrite>,
     /// Pages that stay in memory until they are durable.
-    pages: BTreeSet<u32>,
+    pub(crate) pages: BTreeSet<u32>,
     super_block: SuperBlock,
     /// The requests to answer when it is done.
     pub(crate) tokens: Vec<Token>,
@@ -67,7 +67,7 @@ impl Store {
     /// True if everything committed is applied and nothing is on its way.
     fn is_drained(&self) -> bool {
         let marked = self.commit_dirty.is_empty() || !self.can_mark();
-        let applied = self.apply_queue.is_empty() && self.removals.is_empty();
+        let applied = self.apply_queue.is_empty() && self.removals.is_empty() && self.shedding.is_empty();
         marked && applied && self.batches.is_empty() && !self.journal.is_busy()
     }
 

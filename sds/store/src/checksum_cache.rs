@@ -21,6 +21,8 @@ pub(crate) const BYTES_PER_LAYER: usize = size_of::<BlockChecksums>() + 40;
 const VISITS_MAX: u64 = 32;
 /// Layers whose checksums go at once.
 const EVICTIONS_MAX: usize = 2 * PER_PAGE;
+/// A resize does that so often: less than a MiB.
+const SHRINK_ROUNDS: usize = 128;
 const PER_PAGE: usize = RECORDS_PER_PAGE as usize;
 
 #[derive(Default)]
@@ -52,7 +54,7 @@ impl ChecksumCache {
 
     pub(crate) fn resize(&mut self, bytes: usize) {
         self.most = (bytes / BYTES_PER_LAYER).max(PER_PAGE);
-        self.make_room();
+        (0..SHRINK_ROUNDS).for_each(|_| self.make_room());
     }
 
     /// The checksums or the pins of a page have changed.

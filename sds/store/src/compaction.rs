@@ -26,6 +26,9 @@ const READS_MAX: usize = 256;
 /// Milliseconds after which a full journal is searched again for what holds its tail.
 const RETRY_MS: u64 = 100;
 
+/// Entries of a group that are searched during a push: twice as many as can be uncommitted, and so out of order.
+const PUSH_ENTRIES_MAX: usize = 512;
+
 /// How far the journal is compacted.
 pub(crate) struct Compaction {
     /// Up to here everything was written again at the head, so that units come free.
@@ -117,6 +120,8 @@ impl Store {
     /// Rewrites promises, states and commit marks, and asks the server for new states. With `asks_again` an earlier request is
     /// repeated: at that time the replica may not have existed, or not have been allowed to act for the group.
     fn compact_groups(&mut self, kept_before: u64, wanted_before: u64, asks_again: bool, out: &mut Vec<Action>) {
+        // A push comes here often, and the oldest entries come first.
+        let most = if self.is_pushing_tail() && !self.is_nearly_full() { PUSH_ENTRIES_MAX } else { usize::MAX };
         let (mut promises, mut states) = (Vec::new(), Vec::new());
         self.pgs.for_each_mut(|id, pg| {
             if pg.forgetting {
@@ -133,9 +138,13 @@ impl Store {
             }
             // Only what is committed is applied.
             let committed = pg.through().next()..=pg.committed.max(pg.through().next());
-            let holds = |log: &LogRef<'_>| log.1.lsn.is_some_and(|lsn| lsn < wanted_before) && log.1.applied;
+            // A push applies all that is committed, so it need not search for what is applied already.
+            let is_pushed = |log: &LogRef<'_>| *log.0 <= pg.committed && log.1.lsn < Some(self.backpressure.goal);
+            let holds = |log: &LogRef<'_>| {
+                log.1.lsn.is_some_and(|lsn| lsn < wanted_before) && (log.1.applied || is_pushed(log))
+            };
             let may_ask = !pg.state_wanted || (asks_again && pg.states_on_their_way == 0);
-            if may_ask && pg.log.range(committed).any(|log| holds(&log)) {
+            if may_ask && pg.log.range(committed).take(most).any(|log| holds(&log)) {
                 pg.state_wanted = true;
                 out.push(Action::WantState { pg: id });
             }

@@ -22,6 +22,9 @@ use crate::removal::{Cause, Forgetting};
 use crate::store::Store;
 use sds_api::store::Token;
 
+/// Entries of a group that one call of [`Store::shed`] looks at. The states of all groups may come in one step.
+const SHED_AT_ONCE: usize = 32;
+
 /// A change that waits to be durable, then to be executed.
 pub(crate) enum Control {
     /// Layers go, with the entries up to `through`.
@@ -309,17 +312,31 @@ impl Store {
         }
     }
 
-    /// Lets entries go that are applied and covered by a new state.
-    pub(crate) fn shed(&mut self, pg_id: PgId) {
-        let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
-        let covered = pg.log.range(..=pg.through()).filter(|(_, log)| log.applied);
-        for seq in covered.map(|(seq, _)| *seq).collect::<Vec<_>>() {
+    /// Lets entries from `from` on go that are applied and covered by a new state. Slices go on after the first few.
+    pub(crate) fn shed(&mut self, pg_id: PgId, from: Seq) {
+        let Some(pg) = self.pgs.get(&pg_id) else { return };
+        let mut covered = pg.log.range(from..).take_while(|(seq, _)| **seq <= pg.through());
+        let applied = covered.by_ref().take(SHED_AT_ONCE).filter(|(_, log)| log.applied);
+        let applied = Vec::from_iter(applied.map(|(seq, _)| *seq));
+        let next = covered.next().map(|(seq, _)| *seq);
+        for seq in applied {
             let log = self.pgs.get_mut(&pg_id).and_then(|pg| pg.log.remove(&seq));
             if let Some(log) = log {
                 self.dispose(pg_id, log);
             }
         }
-        self.unpark(pg_id);
+        match next {
+            Some(next) => _ = self.shedding.insert(pg_id, next),
+            None => self.unpark(pg_id),
+        }
+    }
+
+    /// False if no group has more entries to shed.
+    pub(crate) fn advance_shedding(&mut self, _out: &mut Vec<Action>) -> bool {
+        let Some((pg, from)) = self.shedding.pop_first() else { return false };
+        self.slice.charge(SHED_AT_ONCE as u64);
+        self.shed(pg, from);
+        true
     }
 
     /// Layers that waited for a state are tried again.

@@ -79,8 +79,11 @@ impl Store {
         self.checksum_cache.pin(page);
         match records {
             Some(records) => {
+                let is_being_written =
+                    self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.pages.contains(&page));
+                let has_changed = is_being_written || self.meta.is_dirty(page);
                 for (slot, record) in (page * PER_PAGE..).zip(records) {
-                    self.fill_checksums(slot, record);
+                    self.fill_checksums(slot, record, has_changed);
                 }
             }
             None => self.lose_checksums(page),
@@ -97,10 +100,13 @@ impl Store {
         self.checksum_cache.unpin(page);
     }
 
-    fn fill_checksums(&mut self, slot: u32, record: Option<ChunkRecord>) {
-        let known = self.layers.at(slot).filter(|layer| layer.recorded && self.checksum_cache.get(slot).is_none());
-        let (Some(layer), Some(record)) = (known, record) else { return };
-        assert!(layer.key == record.layer, "a record changes its page's slot only with its checksums in memory");
+    /// `has_changed`: some record of the page has, so this one may be gone.
+    fn fill_checksums(&mut self, slot: u32, record: Option<ChunkRecord>, has_changed: bool) {
+        let Some(record) = record.filter(|_| self.checksum_cache.get(slot).is_none()) else { return };
+        if has_changed {
+            let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else { return };
+            assert!(layer.key == record.layer, "a record changes its page's slot only with its checksums in memory");
+        }
         self.checksum_cache.set(slot, record.checksums, record.lost);
     }
 

@@ -168,7 +168,7 @@ impl Store {
                 self.state_bytes += length;
                 self.commit_by_state(pg, through);
                 self.queue_committed(pg);
-                self.shed(pg);
+                self.shed(pg, Seq(0));
             }
             Item::Commit { pg, through } => {
                 let place = &mut self.pgs.get_or_default(pg).commit_durable;

@@ -102,6 +102,7 @@ impl Store {
             removals: Default::default(),
             queries: VecDeque::new(),
             change_lists: VecDeque::new(),
+            shedding: BTreeMap::new(),
             slice: Default::default(),
             backpressure: Default::default(),
             apply_queue: ApplyQueue::default(),

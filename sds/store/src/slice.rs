@@ -9,13 +9,14 @@ use crate::store::Store;
 /// Does a small piece of work. False if it has none.
 type Task = fn(&mut Store, &mut Vec<Action>) -> bool;
 
-const TASKS: [Task; 8] = [
+const TASKS: [Task; 9] = [
     |store, out| store.counted(Store::answer_query, out),
     Store::advance_change_list,
     |store, out| store.counted(Store::advance_removal_request, out),
     |store, out| store.counted(Store::advance_single_drop, out),
     |store, out| store.counted(Store::advance_long_removal, out),
     Store::apply_without_disk,
+    Store::advance_shedding,
     Store::release_units,
     Store::advance_sample,
 ];
@@ -45,6 +46,7 @@ impl Store {
             || self.has_removal_request()
             || self.has_ready_removal()
             || self.apply_queue.needs_no_disk
+            || !self.shedding.is_empty()
             || self.units.has_due()
             || self.wants_sample();
         has_work && self.failed.is_none() && !self.options.only_reads

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mdm_api::epoch::Nanos;
+use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::LayerKey;
@@ -153,6 +153,8 @@ pub struct Store {
     /// Requests that wait for a slice.
     pub(crate) queries: VecDeque<(Token, PgId, Query)>,
     pub(crate) change_lists: VecDeque<ChangeList>,
+    /// Groups with entries that a state covers, and where [`Store::shed`] goes on.
+    pub(crate) shedding: BTreeMap<PgId, Seq>,
     pub(crate) slice: Slice,
     pub(crate) backpressure: Backpressure,
     /// Truncations and controls that are not durable or not executed: no checkpoint begins meanwhile.

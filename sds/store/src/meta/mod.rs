@@ -6,6 +6,7 @@
 //! for the blocks of the directory; the super block for the root. What does not match is *lost*, never used.
 
 pub mod page;
+mod root;
 
 use std::collections::BTreeSet;
 
@@ -14,10 +15,8 @@ use bytes::Bytes;
 use crate::layout::{Geometry, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE};
 use crate::limits::PAGE_BYTES;
 use crate::meta::page::{Kind, LocationRef, RecordParts, encode_page, encode_refs};
+use crate::meta::root::Root;
 use crate::superblock::SuperBlock;
-
-/// Both roots are written whole after so many checkpoints, so that unnoticed damage does not stay in them.
-const WHOLE_ROOT_EVERY: u64 = 1024;
 
 /// Pages and directory as they are in memory.
 pub struct Meta {
@@ -25,8 +24,7 @@ pub struct Meta {
     pages: Vec<LocationRef>,
     directory: Vec<LocationRef>,
     root_location: u8,
-    /// What this opening has written to each location of the root. Only blocks that differ are written again.
-    roots: [Option<Bytes>; 2],
+    root: Root,
     generation: u64,
 }
 
@@ -48,7 +46,7 @@ impl Meta {
             pages: Vec::new(),
             directory: vec![LocationRef::default(); geometry.directory_count as usize],
             root_location,
-            roots: [None, None],
+            root: Root::default(),
             generation,
         }
     }
@@ -86,6 +84,10 @@ impl Meta {
         self.dirty.insert(page)
     }
 
+    pub(crate) fn is_dirty(&self, page: u32) -> bool {
+        self.dirty.contains(&page)
+    }
+
     /// Pages that differ from the medium.
     pub fn dirty_pages(&self) -> usize {
         self.dirty.len()
@@ -98,16 +100,13 @@ impl Meta {
 
     /// The roots on the medium may not be what was written.
     pub(crate) fn distrust_roots(&mut self) {
-        self.roots = [None, None];
+        self.root.forget_locations();
     }
 
     /// Takes all dirty pages for a checkpoint. Each counts as the newest version once it is encoded: the next image is
     /// begun only after these are durable and the super block names them.
     pub(crate) fn begin_image(&mut self) -> MetaImage {
         self.generation += 1;
-        if self.generation.is_multiple_of(WHOLE_ROOT_EVERY) {
-            self.distrust_roots();
-        }
         let pages = std::mem::take(&mut self.dirty);
         let end = pages.last().map_or(0, |last| *last as usize + 1);
         self.pages.resize(self.pages.len().max(end), LocationRef::default());
@@ -131,6 +130,7 @@ impl Meta {
         let first = (index * PAGES_PER_DIRECTORY) as usize;
         let refs = &self.pages[first..(first + PAGES_PER_DIRECTORY as usize).min(self.pages.len())];
         let (bytes, crc) = encode_refs(Kind::Directory, block.salt, index, self.generation, PAGE_BYTES, refs);
+        self.root.touch(index as usize);
         let reference = &mut self.directory[index as usize];
         *reference = LocationRef { generation: self.generation, crc, location: 1 - reference.location };
         (block.geometry.directory_location(index, reference.location), bytes.freeze())
@@ -139,17 +139,12 @@ impl Meta {
     /// Encodes the root, and names it in the super block.
     pub(crate) fn encode_root(&mut self, block: &mut SuperBlock) -> Vec<MetaWrite> {
         let length = block.geometry.root_bytes as usize;
-        let (bytes, crc) = encode_refs(Kind::Root, block.salt, 0, self.generation, length, &self.directory);
-        let bytes = bytes.freeze();
+        let crc = self.root.encode(block.salt, self.generation, length, &self.directory);
         self.root_location = 1 - self.root_location;
         block.checkpoint.generation = self.generation;
         block.checkpoint.root_location = self.root_location;
         block.checkpoint.root_crc = crc;
-        let old = self.roots[usize::from(self.root_location)].replace(bytes.clone()).unwrap_or_default();
-        let differs = |at: &usize| old.get(*at..at + PAGE_BYTES) != bytes.get(*at..at + PAGE_BYTES);
-        let changed = Vec::from_iter((0..length).step_by(PAGE_BYTES).filter(differs));
         let offset = block.geometry.root_location(self.root_location);
-        let runs = changed.chunk_by(|one, next| one + PAGE_BYTES == *next);
-        runs.map(|run| (offset + run[0] as u64, bytes.slice(run[0]..run[0] + run.len() * PAGE_BYTES))).collect()
+        self.root.take_writes(self.root_location).into_iter().map(|(within, bytes)| (offset + within, bytes)).collect()
     }
 }

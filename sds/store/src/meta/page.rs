@@ -246,13 +246,25 @@ pub fn encode_refs(
     refs: &[LocationRef],
 ) -> (AlignedBuf, u32) {
     let mut block = AlignedBuf::zeroed(length);
+    let crc = encode_refs_into(&mut block, kind, salt, index, generation, refs);
+    (block, crc)
+}
+
+/// The same into zeroed memory.
+pub(super) fn encode_refs_into(
+    block: &mut [u8],
+    kind: Kind,
+    salt: u64,
+    index: u64,
+    generation: u64,
+    refs: &[LocationRef],
+) -> u32 {
     for (at, reference) in block[META_HEAD_BYTES..].chunks_exact_mut(LOCATION_REF_BYTES).zip(refs) {
         at[..8].copy_from_slice(&reference.generation.to_le_bytes());
         at[8..12].copy_from_slice(&reference.crc.to_le_bytes());
         at[12] = reference.location;
     }
-    let crc = seal(&mut block, kind, salt, index, generation);
-    (block, crc)
+    seal(block, kind, salt, index, generation)
 }
 
 /// The references in a directory block or root that [`is_current`].
