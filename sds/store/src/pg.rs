@@ -43,11 +43,13 @@ impl LogEntry {
     pub(crate) fn index_bytes(&self) -> usize {
         let of_body = match &self.entry.body {
             EntryBody::Write { checksums, .. } => 4 * checksums.len() + PENDING_BYTES,
-            EntryBody::Zero { .. } => PENDING_BYTES,
-            EntryBody::EpochStart { .. } | EntryBody::Drop { .. } | EntryBody::Elsewhere { .. } => 0,
+            // The units that it frees wait in a queue for as long as it is in the journal.
+            EntryBody::Zero { blocks, .. } => PENDING_BYTES + 2 * usize::from(blocks.count()),
+            EntryBody::Drop { .. } => 4 * size_of::<(LayerSet, Seq)>(),
+            EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => 0,
         };
-        // With its share of the tree that it stands in.
-        size_of::<Self>() + 32 + of_body + self.direct.as_ref().map_or(0, |_| size_of::<DirectUnits>())
+        // Entries come in order, so the nodes of their tree are half empty.
+        2 * size_of::<Self>() + of_body + self.direct.as_ref().map_or(0, |_| size_of::<DirectUnits>())
     }
 }
 
