@@ -130,7 +130,7 @@ impl Comparison {
         let Some(Look { own: Some(own), theirs, doubtful, .. }) = self.look.take() else { return };
         let layers: BTreeSet<LayerKey> = own.iter().chain(theirs.values().flatten()).map(|found| found.layer).collect();
         let of = |all: &[LayerDigest], layer: LayerKey| {
-            let found = all.iter().find(|found| found.layer == layer).copied();
+            let found = all.binary_search_by_key(&layer, |found| found.layer).map(|at| all[at]);
             found.unwrap_or(LayerDigest { layer, ..LayerDigest::default() })
         };
         for layer in layers {

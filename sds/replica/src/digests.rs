@@ -1,9 +1,9 @@
 //! Digests of the own copy, for a comparison that this replica leads or another one does.
 //!
-//! The store gives them one layer after the other, from metadata alone. A replica hands over those of one question at a time: a newer one
+//! The store gives them a page of layers at a time, from metadata alone. A replica hands over those of one question at a time: a newer one
 //! takes the place of an older one.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use mdm_api::epoch::{Seq, Term};
 use mdm_api::ids::DeviceId;
@@ -17,7 +17,7 @@ use crate::action::Action;
 use crate::comparison::{Comparison, Step};
 use crate::event::StoreDone;
 use crate::leader::Stage;
-use crate::limits::LAYERS_PER_LOOK;
+use crate::limits::{LAYERS_PER_LOOK, LAYERS_PER_LOOK_HARD_DISK};
 use crate::replica::{Cx, Purpose, Replica};
 use crate::role::Role;
 
@@ -37,8 +37,8 @@ pub(crate) struct Gathering {
     asker: Option<Asker>,
     from: LayerKey,
     through: LayerKey,
-    /// The rest of the last page, and where the next one begins.
-    left: VecDeque<LayerKey>,
+    /// Digests of the last page that the store still owes, and where the next page begins.
+    left: usize,
     next: Option<LayerKey>,
     found: Vec<LayerDigest>,
 }
@@ -117,9 +117,10 @@ impl Replica {
 
     fn gather(&mut self, cx: &mut Cx<'_>, asker: Option<Asker>, from: LayerKey, through: LayerKey) {
         let number = self.number();
-        let (left, found) = (VecDeque::new(), Vec::new());
-        self.gathering = Some(Box::new(Gathering { number, asker, from, through, left, next: Some(from), found }));
-        self.next_digest(cx);
+
+        self.gathering =
+            Some(Box::new(Gathering { number, asker, from, through, left: 0, next: Some(from), found: Vec::new() }));
+        self.advance_gathering(cx);
     }
 
     pub(crate) fn layers_to_digest(&mut self, cx: &mut Cx<'_>, number: u64, done: StoreDone) {
@@ -129,7 +130,7 @@ impl Replica {
         if gathering.number != number {
             return;
         }
-        gathering.left = layers.iter().map(|layer| layer.key).collect();
+        gathering.left = layers.len();
         gathering.next = next;
         // The own copy decides how far a look goes: one page. A member answers for the same range, as far as it fits.
         let is_full = gathering.found.len() + 2 * LAYERS_PER_LOOK > LAYERS_PER_MESSAGE_MAX;
@@ -139,27 +140,32 @@ impl Replica {
             gathering.through = last.key;
             gathering.next = None;
         }
-        self.next_digest(cx);
+        for layer in layers {
+            self.store(cx, Purpose::Digest { number }, Request::Digest { layer: layer.key });
+        }
+        self.advance_gathering(cx);
     }
 
     pub(crate) fn digest_found(&mut self, cx: &mut Cx<'_>, number: u64, done: &StoreDone) {
         let (StoreDone::Digest(found), Some(gathering)) = (done, &mut self.gathering) else { return };
         if gathering.number == number {
             gathering.found.push(*found);
-            self.next_digest(cx);
+            gathering.left -= 1;
+            self.advance_gathering(cx);
         }
     }
 
-    fn next_digest(&mut self, cx: &mut Cx<'_>) {
+    fn advance_gathering(&mut self, cx: &mut Cx<'_>) {
         let Some(gathering) = &mut self.gathering else { return };
-        if let Some(layer) = gathering.left.pop_front() {
-            let number = gathering.number;
-            self.store(cx, Purpose::Digest { number }, Request::Digest { layer });
+        if gathering.left > 0 {
             return;
         }
+        gathering.found.sort_by_key(|found| found.layer);
         if let Some(from) = gathering.next.take() {
             let purpose = Purpose::DigestListing { number: gathering.number };
-            let query = Query::Layers { from, through: gathering.through, most: LAYERS_PER_LOOK };
+            let has_hard_disk = self.locations.values().any(|location| location.is_hard_disk);
+            let most = if has_hard_disk { LAYERS_PER_LOOK_HARD_DISK } else { LAYERS_PER_LOOK };
+            let query = Query::Layers { from, through: gathering.through, most };
             self.store(cx, purpose, Request::List { pg: self.me.pg, query });
             return;
         }

@@ -90,8 +90,10 @@ pub const RECHECK_MS: u64 = 20;
 pub const PRECEDENCE_MS: u64 = 3 * RECHECK_MS;
 /// The same while nothing waits: a newer term elsewhere is noticed this late. A server has hundreds of groups, which mostly rest.
 pub const RECHECK_IDLE_MS: u64 = 1000;
-/// Layers of which digests are asked for at once, while copies are compared: about 64 MiB of data.
-pub const LAYERS_PER_LOOK: usize = 64;
+/// Layers of which digests are asked for at once, while copies are compared.
+pub const LAYERS_PER_LOOK: usize = 512;
+/// The same on hard disks, where each may take a seek.
+pub const LAYERS_PER_LOOK_HARD_DISK: usize = 64;
 /// How long a comparison rests after each look, in times of what the look took, if clients leave no time unused.
 pub const COMPARISON_REST: u64 = 9;
 /// How long a member may take to tell its digests before the group is compared another time.

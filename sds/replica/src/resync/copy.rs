@@ -5,6 +5,7 @@ use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
 use sds_api::peer::{LAYERS_PER_MESSAGE_MAX, PeerBody};
 use sds_api::store::{LayerContent, Request};
@@ -186,7 +187,10 @@ impl Replica {
         let covered = self.log.last().seq;
         let (term, pool) = (self.lead().term, self.me.pg.pool);
         let layer = current.layer;
-        let part = copy.as_ref().and_then(|_| self.blocks_to_send(learner, stream, layer));
+        // A patch costs the learner a read, so it must save something.
+        let saves_blocks =
+            |(_, blocks): &(_, BlockMap)| copy.as_ref().is_some_and(|copy| !copy.present.is_within(blocks));
+        let part = self.blocks_to_send(learner, stream, layer).filter(saves_blocks);
         let Some((number, _)) = self.next_operation(learner) else { return };
         let Some(resync) = self.resync(learner, stream) else { return };
         resync.pending.remove(&layer);
