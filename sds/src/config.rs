@@ -67,7 +67,7 @@ pub struct Config {
     /// Memory for the indexes and checksum caches of all devices. By default it follows the host's or cgroup's memory.
     pub memory_budget_mib: Option<u64>,
     /// How long another server may be silent before this one goes on without its copies.
-    #[serde(default = "default_dead_after_ms")]
+    #[serde(default = "default_dead_after_ms", deserialize_with = "read_dead_after_ms")]
     pub dead_after_ms: u64,
 }
 
@@ -77,6 +77,11 @@ fn default_scrub_period_s() -> u64 {
 
 fn default_dead_after_ms() -> u64 {
     Timing::DEFAULT.dead_after_ms
+}
+
+fn read_dead_after_ms<'de, D: serde::Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
+    let timing = Timing::with_dead_after_ms(u64::deserialize(value)?).map_err(serde::de::Error::custom)?;
+    Ok(timing.dead_after_ms)
 }
 
 impl Config {
@@ -132,7 +137,12 @@ mod tests {
         let error = |text: &str| parse(text).unwrap_err().to_string();
         let unknown = format!("sds.toml: line 4: unknown key `lisen`: valid keys are {KEYS}");
         assert_eq!(error(&format!("{GOOD}lisen = 'x'")), unknown);
-        for (line, said) in [("disk_engine = 'fast'", "`auto`"), ("scrub_period_s = 'x'", "string"), ("oops", "=")] {
+        for (line, said) in [
+            ("disk_engine = 'fast'", "`auto`"),
+            ("scrub_period_s = 'x'", "string"),
+            ("dead_after_ms = 5", "from 1200"),
+            ("oops", "="),
+        ] {
             let error = error(&format!("{GOOD}{line}\n"));
             assert!(error.starts_with("sds.toml: line 4") && error.contains(said) && !error.contains(KEYS), "{error}");
             assert_eq!(error.lines().count(), 1, "{error}");

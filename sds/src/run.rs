@@ -30,7 +30,7 @@ const ENCRYPTING: usize = 2;
 /// Runs until SIGTERM or SIGINT, or until this process must not go on. `memory`: what it was refused, for the log.
 pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Result<()> {
     let config = Config::read(config_path)?;
-    let timing = Timing::with_dead_after_ms(config.dead_after_ms).with_context(|| config_path.display().to_string())?;
+    let timing = Timing::with_dead_after_ms(config.dead_after_ms)?;
     let _lock = identity::lock(&config.data_directory)?;
     let membership = Membership::load(&config.data_directory)?;
 
