@@ -58,9 +58,18 @@ impl Block {
         Self { kept, lines: lines.as_slice().into() }
     }
 
+    /// Keeps its memory if that is enough. Freed memory stays resident, and would count as the servers'.
+    fn replace(&mut self, new: Self) {
+        self.kept = new.kept;
+        match self.lines.get_mut(..new.lines.len()) {
+            Some(lines) => lines.copy_from_slice(&new.lines),
+            None => self.lines = new.lines,
+        }
+    }
+
     fn expand_over_zeros(&self, bytes: &mut [u8]) {
         let mut kept = self.kept;
-        for line in &self.lines {
+        for line in &self.lines[..kept.count_ones() as usize] {
             let first = kept.trailing_zeros() as usize;
             kept &= kept - 1;
             if *line != [0; LINE_BYTES] {
@@ -71,7 +80,7 @@ impl Block {
 
     /// With the allocator's header.
     fn heap_bytes(&self) -> usize {
-        if self.kept == 0 { 0 } else { self.lines.len() * LINE_BYTES + 16 }
+        if self.lines.is_empty() { 0 } else { self.lines.len() * LINE_BYTES + 16 }
     }
 }
 
@@ -189,7 +198,7 @@ impl Disk {
             });
             let block = &mut extent[(number % EXTENT_BLOCKS) as usize];
             self.heap_bytes -= block.heap_bytes();
-            *block = if is_zeros { Block::default() } else { Block::of(bytes) };
+            block.replace(if is_zeros { Block::default() } else { Block::of(bytes) });
             self.heap_bytes += block.heap_bytes();
         }
     }
