@@ -48,7 +48,7 @@ pub const ROWS: [(&str, &str); 41] = [
 ];
 
 /// Invariants and statements; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 36] = [
+pub const INVARIANTS: [(&str, &str); 37] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -76,6 +76,7 @@ pub const INVARIANTS: [(&str, &str); 36] = [
     ("I25", "a secondary holds read grants"),
     ("I43", "a device has packs"),
     ("I44", "a device with data of a thick volume is full"),
+    ("I45", "a heartbeat finds layers that wait to be merged or removed"),
     ("S1", "all probes end"),
     ("S2", "a probe hangs"),
     ("S3", "a host is stopped after a yes"),

@@ -252,6 +252,8 @@ pub struct Plan {
     pub discards: bool,
     /// Writes may take the short path through their primaries.
     pub fast_writes: bool,
+    /// Slices, pages and checkpoints are tiny, so that little data takes the paths of much data.
+    pub tiny_pages: bool,
     /// How long a data server takes events before it finishes its turn; 0: each event is a turn.
     pub turn_time: Time,
     /// The version of the data protocol that data servers use with each other.
@@ -321,6 +323,7 @@ impl Plan {
             follows_remedies: Rng::new(seed ^ 0x5245_4d45).one_in(2),
             discards: Rng::new(seed ^ 0x4449_5343).one_in(2),
             fast_writes: !Rng::new(seed ^ 0x4641_5354).one_in(4),
+            tiny_pages: Rng::new(seed ^ 0x5041_4745).one_in(2),
             turn_time: *Rng::new(seed ^ 0x5455_524e).pick(&[0, 0, MS / 10, MS / 2]),
             peer_version: if Rng::new(seed ^ 0x5045_4552).one_in(8) { BATCH_VERSION - 1 } else { OPEN_VERSION },
             hard_disks: Rng::new(seed ^ 0x4844_4453).one_in(12),

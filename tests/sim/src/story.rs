@@ -133,6 +133,7 @@ impl Story {
         plan.scrub_period_ms = number(words, "scrub-ms", 0)?;
         plan.local_reads = number(words, "local-reads", 0)? == 1;
         (plan.discards, plan.hard_disks) = (true, number(words, "hard-disks", 0)? == 1);
+        plan.tiny_pages = number(words, "tiny-pages", 0)? != 0;
         (plan.fast_writes, plan.turn_time, plan.peer_version) = (true, 0, sds_api::open::OPEN_VERSION);
         (plan.shares, plan.workers, plan.journal_bytes) = (1, 4, 8 << 20);
         (plan.clock_spread_ppm, plan.doubles_ppm, plan.faults, plan.linger) = (0, 0, Vec::new(), 0);

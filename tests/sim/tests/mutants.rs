@@ -51,6 +51,7 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::GrowWithoutRequiring => comes(Fault::LateNews),
         Mutant::ForgetPromise => comes(Fault::CutFromMembers) && plan.copies > 2,
         Mutant::ServeUnverified => comes(Fault::Rot) || comes(Fault::Misdirect),
+        Mutant::ListWholeGroup => plan.tiny_pages,
         Mutant::LinkBeforeStaged => plan.mix.large > 0,
         Mutant::TakeLateForNew => comes(Fault::LatePackets),
         Mutant::ReadBadPlace => comes(Fault::Rot) || comes(Fault::Decay),

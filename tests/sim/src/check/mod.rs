@@ -258,6 +258,9 @@ impl Watch {
                 }
             }
         }
+        if let Some(excess) = data_node.excess_work() {
+            return self.fail(now, format!("I45: {excess}"));
+        }
         marks.hit_if("credit", data_node.waits_for_credit());
         if let Some((pg, device)) = data_node.missed_credit() {
             return self.fail(now, format!("I24: a write of {pg} on {device} waits for credit that is there"));

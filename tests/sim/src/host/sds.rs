@@ -302,6 +302,13 @@ impl SdsHost {
             timing: Timing::DEFAULT,
         };
         let data_node = self.data_node.insert(DataNode::new(settings));
+        if core.plan.tiny_pages {
+            let mut limits = sds_node::WorkLimits::default();
+            limits.slice_layers = 4;
+            limits.dirty_pages_max = 4;
+            limits.page_layers = 2;
+            data_node.set_work_limits(limits);
+        }
         if !core.plan.fast_writes {
             data_node.disable_fast_writes();
         }
@@ -331,6 +338,7 @@ impl SdsHost {
             self.next_heartbeat = now.plus_ms(Timing::DEFAULT.heartbeat_ms);
             data_node.count_layers(now);
             let mut heartbeat = data_node.heartbeat(now);
+            core.marks.hit_if("I45", heartbeat.backlog.layers() > 0);
             core.marks.hit_if("I43", heartbeat.devices.iter().any(|device| device.capacity.packed.bytes > 0));
             core.marks
                 .hit_if("I44", heartbeat.devices.iter().any(|device| device.full && device.capacity.thick_bytes > 0));

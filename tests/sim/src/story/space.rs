@@ -3,6 +3,7 @@
 //! ```text
 //! fill v1                    all chunks of one volume are written; `fill v1 10` writes its first ten
 //! discard v1                 the whole volume
+//! records                    the used records in the chunk tables of all running servers
 //! copies 3                   the pool's number of copies; `rebuild paused` and `rebuild fast` set its speed
 //! compress on                or `off`: the pool compresses after a second. `data dense` and `data compressible` choose what is written
 //! thick v0                   `thin v0` ends the reservation
@@ -48,6 +49,13 @@ impl Story {
                 let writes = written(volume as u8, 0, length as usize, 0);
                 let drawn = Drawn { request: IoRequest::Zero { offset: 0, length }, writes, reads: 0, offset: 0 };
                 self.ask(volume as usize, drawn, "discard".to_owned(), &[])
+            }
+            ["records"] => {
+                let used = self.sum(|stats| {
+                    let spaces = stats.devices.iter().filter_map(|device| device.store);
+                    spaces.map(|(space, _)| space.records_total - space.records_free).sum()
+                });
+                Ok(vec![used.to_string()])
             }
             ["copies", count] => Ok(self.operate(set(number(count)? as u8, None))),
             ["rebuild", "paused"] => Ok(self.operate(set(0, Some(RebuildSpeed::Paused)))),
