@@ -26,6 +26,9 @@ impl Node {
             Ok(_) => {
                 let took_ns = self.now.0.saturating_sub(request.since.0);
                 self.counters.served(request.kind, request.bytes, took_ns);
+                if request.kind == OperationKind::Zero {
+                    self.note_trim(request.volume);
+                }
                 self.counters.secondary_reads += u64::from(request.is_at_secondary);
                 if matches!(request.kind, OperationKind::Read | OperationKind::Write)
                     && let Some(Stage::Open(open)) = self.devices.get_mut(&request.device).map(|slot| &mut slot.stage)

@@ -1,11 +1,11 @@
 //! Starts the passes in which groups merge and drop layers: on each device, one group at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mdm_api::backlog::Backlog;
 use mdm_api::epoch::{Nanos, Term};
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::ids::{DeviceId, PgId, VolumeId, VtreeId};
 use sds_replica::Event as ReplicaEvent;
 use smallvec::SmallVec;
 
@@ -43,6 +43,9 @@ pub(super) struct Passes {
     /// When what could not be done is tried again.
     again: Option<Nanos>,
     next_empty_search: Nanos,
+    /// Trees with several layers that clients have trimmed, and when they may get their next pass.
+    trimmed: BTreeSet<VtreeId>,
+    next_for_trims: Nanos,
 }
 
 impl Node {
@@ -57,6 +60,7 @@ impl Node {
         self.layers.passes.is_over &= !self.layers.folding.is_running();
         if self.now >= self.layers.passes.next_empty_search {
             self.find_empty_layers();
+            self.follow_trims();
         }
         let devices = SmallVec::<[DeviceId; 32]>::from_iter(self.devices.keys().copied());
         let busy = devices.into_iter().filter(|device| self.tidy_next(*device)).count();
@@ -74,6 +78,24 @@ impl Node {
             let Some(store) = self.devices.get(device).and_then(Device::store) else { continue };
             own.with_empty_layers.extend(store.groups_with_empty_layers());
         }
+    }
+
+    /// A trim of the volume is committed. It may hide data of a removed snapshot, which only a merge frees.
+    pub(crate) fn note_trim(&mut self, volume: VolumeId) {
+        let tree = self.map.volume(volume).map(|volume| volume.vtree);
+        self.layers.passes.trimmed.extend(tree.filter(|vtree| self.layers.trees.contains_key(vtree)));
+    }
+
+    fn follow_trims(&mut self) {
+        let passes = &mut self.layers.passes;
+        if passes.trimmed.is_empty() || !passes.is_over || self.now < passes.next_for_trims {
+            return;
+        }
+        passes.next_for_trims = self.now.plus_ms(TIDY_AGAIN_MS);
+        passes.is_over = false;
+        passes.number += 1;
+        let trimmed = std::mem::take(&mut passes.trimmed);
+        self.note_trees(trimmed);
     }
 
     /// The term of a group that is led here and has not had the present pass.

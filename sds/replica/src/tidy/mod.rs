@@ -169,7 +169,7 @@ impl Replica {
         credit == CreditCheck::Wait
     }
 
-    /// The page to ask for now. Ends the pass after the last one.
+    /// The next page, if it is due. Ends the pass after the last one.
     fn next_query(&mut self, cx: &mut Cx<'_>) -> Option<Query> {
         let committed = self.log.committed();
         let may_drop_empty = self.may_drop_empty_layers(cx);
