@@ -5,7 +5,7 @@ use std::path::Path;
 
 use sds_node::MemoryLimits;
 
-/// `budget_mib`: the setting.
+/// `budget_mib`: the setting, in which 0 means the default.
 pub(crate) fn read(budget_mib: Option<u64>) -> MemoryLimits {
     let host = rustix::system::sysinfo();
     // Without this file, the kernel has no cgroups.
@@ -13,7 +13,7 @@ pub(crate) fn read(budget_mib: Option<u64>) -> MemoryLimits {
     let mut limits = MemoryLimits::default();
     limits.host_bytes = host.totalram * u64::from(host.mem_unit);
     limits.cgroup_bytes = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
-    limits.budget_bytes = budget_mib.map(|mib| mib.saturating_mul(1 << 20));
+    limits.budget_bytes = budget_mib.filter(|mib| *mib > 0).map(|mib| mib.saturating_mul(1 << 20));
     limits
 }
 

@@ -5,7 +5,7 @@ use mdm_api::memory::{MemoryReport, REFUSED_PERCENT};
 use sds_store::limits::CHECKSUM_CACHE_BYTES;
 use sds_store::store::Store;
 
-use crate::devices::Device;
+use crate::devices::{Device, Stage};
 use crate::node::Node;
 
 const MIB: u64 = 1 << 20;
@@ -53,6 +53,8 @@ pub(crate) struct Memory {
     limits: MemoryLimits,
     pub(crate) report: MemoryReport,
     servers: Option<u64>,
+    /// What was needed when an opening was last refused. It is reported while that device stays closed.
+    refused_at_bytes: u64,
     /// The start of the period, and the reads and misses until then.
     since: Nanos,
     reads: u64,
@@ -74,14 +76,15 @@ impl Node {
     }
 
     /// Why an opening must not go on, if the process would soon be killed for it.
-    pub(crate) fn lack_of_memory(&self) -> Option<String> {
+    pub(crate) fn lack_of_memory(&mut self) -> Option<String> {
         let limit = self.memory.limits.limit();
-        let is_short = limit > 0 && self.needed_bytes() > limit / 100 * REFUSED_PERCENT;
+        let is_short = limit > 0 && self.needed_bytes() * 100 >= limit * REFUSED_PERCENT;
         let remedy = match self.memory.limits.cgroup() {
             Some(_) => "raise the memory limit of its service or container",
             None => "add memory to its host",
         };
         is_short.then(|| {
+            self.memory.refused_at_bytes = self.needed_bytes();
             format!(
                 "not enough memory for its index: the data server may use only {} MiB; {remedy}, and restart the data \
                  server; the data on the device is intact",
@@ -116,8 +119,9 @@ impl Node {
             let share = u128::from(store.checksum_bytes()) * u128::from(cache.min(wanted)) / u128::from(wanted.max(1));
             store.set_checksum_cache((share as u64 + cache.saturating_sub(wanted) / devices).min(most) as usize);
         }
+        let has_refused = self.devices.values().any(|slot| matches!(slot.stage, Stage::Absent { again: Nanos::NEVER }));
         let report = &mut self.memory.report;
-        report.needed_bytes = needed;
+        report.needed_bytes = if has_refused { needed.max(self.memory.refused_at_bytes) } else { needed };
         report.limit_bytes = self.memory.limits.limit();
         report.cache_bytes = cache;
         report.cache_wanted_bytes = wanted;

@@ -51,7 +51,11 @@ fn troubled(facts: &Facts<'_>, id: DeviceId, remedy: Remedy) -> Option<Problem> 
     if remedy == (Remedy::Wait { until: Condition::Copied }) && !pool.lacking.remedies.is_empty() {
         remedies = best(&pool.lacking.remedies);
     }
-    Some(Problem::new(state, Severity::Warning, code, device_title(state, id), message, remedies))
+    let mut problem = Problem::new(state, Severity::Warning, code, device_title(state, id), message, remedies);
+    if facts.causes.without_memory.contains(&id) {
+        problem.alert.remedy = "keep the disk. Give its SDS more memory, and restart the SDS".to_owned();
+    }
+    Some(problem)
 }
 
 fn failure(facts: &Facts<'_>, device: &Device) -> String {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{DeviceId, SdsId};
+use mdm_api::memory::{MemoryReport, REFUSED_PERCENT};
 use mdm_api::model::{Device, DeviceState, Sds};
 use mdm_api::remedy::{Condition, Remedy};
 
@@ -36,6 +37,8 @@ pub(crate) struct Causes {
     pub(crate) devices: BTreeMap<DeviceId, Remedy>,
     /// Of these, the ones that need an operator although their server runs.
     pub(crate) broken_devices: BTreeSet<DeviceId>,
+    /// Devices whose server has no memory for their index. Their disks must be kept.
+    pub(crate) without_memory: BTreeSet<DeviceId>,
     /// Pairs of connected servers that cannot reach each other, the lower id first.
     pub(crate) broken_links: BTreeSet<(SdsId, SdsId)>,
 }
@@ -58,17 +61,20 @@ impl Causes {
         let broken =
             troubled.clone().filter(|row| !servers.contains_key(&row.device.sds) && is_broken(state, view, row));
         let broken_devices: BTreeSet<DeviceId> = broken.map(|row| row.id).collect();
+        let without_memory =
+            BTreeSet::from_iter(troubled.clone().filter(|row| lacks_memory(view, row)).map(|row| row.id));
         let remedy = |row: &Row<'_>| match servers.get(&row.device.sds) {
             Some(remedy) => *remedy,
             None if row.report.is_some_and(|report| report.file_system_full) => {
                 Remedy::FreeFileSystem { device: row.id }
             }
+            None if without_memory.contains(&row.id) => Remedy::RepairDisk { device: row.id },
             None if broken_devices.contains(&row.id) => of_broken(state, view.observed, row.device, &broken_devices),
             None => Remedy::Wait { until: Condition::DeviceInUse },
         };
         let devices = troubled.map(|row| (row.id, remedy(row))).collect();
         let broken_links = view.observed.broken_links(state, view.now);
-        Self { servers, unheard, stopping, flapping, devices, broken_devices, broken_links }
+        Self { servers, unheard, stopping, flapping, devices, broken_devices, without_memory, broken_links }
     }
 
     /// The remedy if a server comes and goes.
@@ -137,6 +143,19 @@ impl Causes {
             _ => Remedy::Start { daemon },
         }
     }
+}
+
+fn lacks_memory(view: &LeaderView<'_>, row: &Row<'_>) -> bool {
+    let is_refused = row.device.state != DeviceState::Failed
+        && row.report.is_some_and(|report| report.problem.is_some() && !report.silent);
+    let is_short = |memory: &MemoryReport| {
+        memory.needed_bytes.saturating_mul(100).checked_div(memory.limit_bytes) >= Some(REFUSED_PERCENT)
+    };
+    is_refused
+        && view
+            .observed
+            .heartbeat_records()
+            .any(|(sds, last)| *sds == row.device.sds && is_short(&last.heartbeat.memory))
 }
 
 pub(crate) fn fix_link((from, to): (SdsId, SdsId)) -> Remedy {

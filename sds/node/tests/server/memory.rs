@@ -18,6 +18,8 @@ fn a_device_whose_index_does_not_fit_is_refused_in_words_and_opens_with_more_mem
     world.run_until("the server is in service", |world| stats(world).in_service);
     let trouble = stats(&world).devices[0].trouble.clone().unwrap();
     assert!(trouble.contains("may use only 64 MiB; raise the memory limit"), "{trouble}");
+    world.wait_ms(200);
+    assert!(stats(&world).memory.needed_bytes >= 64 << 20, "the managers must raise their alert");
 
     world.kill(sds(2));
     world.start(sds(2));

@@ -51,6 +51,22 @@ fn a_server_warns_of_its_memory_before_it_would_refuse_a_device() {
 }
 
 #[test]
+fn a_disk_that_lacks_memory_is_not_to_be_replaced() {
+    let mut watch = Watch::new(3);
+    let device = watch.live.world.state.devices().values().next().unwrap().clone();
+    watch.hear_after(150, |heartbeat| {
+        heartbeat.memory.needed_bytes = GIB;
+        heartbeat.memory.limit_bytes = GIB;
+        let mut report = device_report(device.id, 0, 0);
+        report.problem = Some("not enough memory for its index".to_owned());
+        heartbeat.devices.extend((heartbeat.sds == device.sds).then_some(report));
+    });
+    let alerts = watch.alerts();
+    assert!(alerts.iter().any(|alert| alert.code == "device_unusable" && alert.remedy.contains("more memory")));
+    assert!(!alerts.iter().any(|alert| alert.remedy.contains("replace")), "{alerts:?}");
+}
+
+#[test]
 fn a_chunk_table_warns_early_and_is_never_answered_with_a_trim() {
     let mut watch = Watch::new(3);
     watch.report(|report| report.places_percent = 59);
