@@ -6,12 +6,13 @@ mod support;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use mdm_api::epoch::Seq;
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::block_checksums;
 use sds_api::store::{LayerContent, Request};
 use sds_store::mutants::{ALL, StoreMutant};
 use sds_store::store::Options;
-use support::model::{data, layer, pg};
+use support::model::{data, layer, pg, write};
 use support::world::{number, options_of, run};
 use support::{FORCED, Machine, Random, open};
 
@@ -26,16 +27,14 @@ fn found_by(mutant: StoreMutant, seeds: u64) -> Option<u64> {
         let options = Options { mutant: Some(mutant), ..options_of(*seed) };
         catch_unwind(AssertUnwindSafe(|| run(*seed, STEPS, options))).is_err()
     };
-    // The others are found within a few seeds.
-    let known = (mutant == StoreMutant::IgnorePins).then_some(74);
-    known.into_iter().chain(1..=seeds).find(is_found)
+    (1..=seeds).find(is_found)
 }
 
 #[test]
 fn every_planted_bug_is_found_by_the_enumeration() {
     let seeds = number("STORE_PLANTED_SEEDS", 150);
-    // These have tests of their own below: a busy device with four super blocks hides them.
-    let apart = [StoreMutant::TrustLoneSuper, StoreMutant::PackWithoutRecord];
+    // These have tests of their own below: a busy device hides them, or shows them in few seeds.
+    let apart = [StoreMutant::TrustLoneSuper, StoreMutant::PackWithoutRecord, StoreMutant::IgnorePins];
     for mutant in ALL.into_iter().filter(|mutant| !apart.contains(mutant)) {
         let seed = found_by(mutant, seeds);
         println!("{mutant:?}: found by seed {seed:?}");
@@ -53,6 +52,20 @@ fn a_lone_super_block_that_is_trusted_is_found() {
         open(&mut disk, Options { mutant, ..Options::default() }).is_ok()
     };
     assert_eq!((opens(None), opens(Some(StoreMutant::TrustLoneSuper))), (false, true));
+}
+
+#[test]
+fn overwriting_the_only_copy_of_a_large_write_is_found() {
+    let keeps_entry = |mutant| {
+        let mut machine = Machine::fresh_with(SIZE, 2 << 20, Options { mutant, ..Options::default() });
+        for (seq, values) in [(1, &[1; 32][..]), (2, &[2])] {
+            machine.call(Request::Append { entries: vec![write(pg(0), 1, seq, layer(1, 0, 0), 0, values)] }).unwrap();
+            machine.request(Request::Commit { pg: pg(0), through: Seq(seq) });
+            machine.call(Request::Checkpoint).unwrap();
+        }
+        machine.call(Request::ReadEntry { pg: pg(0), seq: Seq(1) }).is_ok()
+    };
+    assert_eq!((keeps_entry(None), keeps_entry(Some(StoreMutant::IgnorePins))), (true, false));
 }
 
 /// An idle device packs two layers while checkpoints run. True if a unit becomes usable that a power cut would give back to a layer (I19).
