@@ -22,8 +22,8 @@ use crate::removal::{Cause, Forgetting};
 use crate::store::Store;
 use sds_api::store::Token;
 
-/// Entries of a group that one call of [`Store::shed`] looks at. The states of all groups may come in one step.
-const SHED_AT_ONCE: usize = 32;
+/// Entries that are looked at from one upkeep to the next, in all groups: their states may come in one step.
+const SHED_AT_ONCE: u64 = 2048;
 
 /// A change that waits to be durable, then to be executed.
 pub(crate) enum Control {
@@ -312,30 +312,30 @@ impl Store {
         }
     }
 
-    /// Lets entries from `from` on go that are applied and covered by a new state. Slices go on after the first few.
+    /// Lets entries from `from` on go that are applied and covered by a new state. Later steps go on with the rest.
     pub(crate) fn shed(&mut self, pg_id: PgId, from: Seq) {
-        let Some(pg) = self.pgs.get(&pg_id) else { return };
-        let mut covered = pg.log.range(from..).take_while(|(seq, _)| **seq <= pg.through());
-        let applied = covered.by_ref().take(SHED_AT_ONCE).filter(|(_, log)| log.applied);
-        let applied = Vec::from_iter(applied.map(|(seq, _)| *seq));
-        let next = covered.next().map(|(seq, _)| *seq);
-        for seq in applied {
-            let log = self.pgs.get_mut(&pg_id).and_then(|pg| pg.log.remove(&seq));
-            if let Some(log) = log {
+        let mut next = from;
+        while self.shed_count < SHED_AT_ONCE {
+            let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
+            let covered = pg.log.range(next..).next().filter(|(seq, _)| **seq <= pg.through());
+            let Some((&seq, log)) = covered else { return self.unpark(pg_id) };
+            next = Seq(seq.0 + 1);
+            self.shed_count += 1;
+            if log.applied
+                && let Some(log) = pg.log.remove(&seq)
+            {
                 self.dispose(pg_id, log);
             }
         }
-        match next {
-            Some(next) => _ = self.shedding.insert(pg_id, next),
-            None => self.unpark(pg_id),
-        }
+        self.shedding.insert(pg_id, next);
     }
 
     /// False if no group has more entries to shed.
     pub(crate) fn advance_shedding(&mut self, _out: &mut Vec<Action>) -> bool {
         let Some((pg, from)) = self.shedding.pop_first() else { return false };
-        self.slice.charge(SHED_AT_ONCE as u64);
+        self.shed_count = 0;
         self.shed(pg, from);
+        self.slice.charge(self.shed_count);
         true
     }
 

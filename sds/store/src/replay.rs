@@ -103,6 +103,7 @@ impl Store {
             queries: VecDeque::new(),
             change_lists: VecDeque::new(),
             shedding: BTreeMap::new(),
+            shed_count: 0,
             slice: Default::default(),
             backpressure: Default::default(),
             apply_queue: ApplyQueue::default(),

@@ -155,6 +155,8 @@ pub struct Store {
     pub(crate) change_lists: VecDeque<ChangeList>,
     /// Groups with entries that a state covers, and where [`Store::shed`] goes on.
     pub(crate) shedding: BTreeMap<PgId, Seq>,
+    /// Entries looked at for that since the last upkeep.
+    pub(crate) shed_count: u64,
     pub(crate) slice: Slice,
     pub(crate) backpressure: Backpressure,
     /// Truncations and controls that are not durable or not executed: no checkpoint begins meanwhile.
@@ -356,6 +358,9 @@ impl Store {
             return;
         }
         self.run_controls(out);
+        // These entries hold up the tail, so a busy store does not wait for slices.
+        self.advance_shedding(out);
+        self.shed_count = 0;
         self.run_slice(out);
         self.retry_repairs(out);
         self.compact(out);
