@@ -55,7 +55,9 @@ impl Node {
         while let Some(device) = self.touched.pop_first() {
             let Some(slot) = self.devices.get_mut(&device) else { continue };
             if let Some(space) = slot.open().filter(|_| slot.queue.is_limited()).map(|open| open.store.space()) {
-                slot.queue.journal_percent = 100 - 100 * space.journal_free / space.journal_total;
+                let used_percent = 100 - 100 * space.journal_free / space.journal_total;
+                // Writes stop when three quarters of the journal are used, or all of its memory.
+                slot.queue.journal_percent = used_percent.max(space.log_percent * 3 / 4);
             }
             let requests = slot.queue.release(self.now, slot.outbox.drain(..).collect(), slot.meter.load(self.now));
             if !requests.is_empty() {

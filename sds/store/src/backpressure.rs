@@ -3,7 +3,7 @@
 //! A large journal has room for millions of trims, so its free space bounds none of these. When too much waits, the
 //! store *pushes* the tail to the present head. If that is not enough, removals, jobs and at last clients wait.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use mdm_api::epoch::Nanos;
 use sds_api::block::{CHUNK_AUS, LayerKey};
@@ -21,8 +21,9 @@ pub(crate) struct Backpressure {
     /// The tail is being pushed to this position.
     pub(crate) goal: u64,
     pub(crate) since: Nanos,
-    /// Memory that a replay would need for the entries before the goal, and for the later ones.
-    older_bytes: usize,
+    /// The goals that the tail has not reached, each with the memory that a replay needs for the entries before it.
+    pushed: VecDeque<(u64, usize)>,
+    /// The same for the entries after the last goal.
     pub(crate) newer_bytes: usize,
     /// For each family, the last frame in the journal that drops one of its layers.
     drops: BTreeMap<FamilyKey, u64>,
@@ -46,9 +47,16 @@ impl Backpressure {
     pub(crate) fn tail_moved(&mut self, tail: u64) {
         self.drops.retain(|_, lsn| *lsn >= tail);
         self.reused_drop.take_if(|(lsn, _)| *lsn < tail);
-        if tail >= self.goal {
-            self.older_bytes = 0;
-        }
+        self.pushed.retain(|(goal, _)| *goal > tail);
+    }
+
+    /// The entries so far count until the tail has reached the present goal.
+    fn close_span(&mut self) {
+        self.pushed.push_back((self.goal, std::mem::take(&mut self.newer_bytes)));
+    }
+
+    fn replay_bytes(&self) -> usize {
+        self.newer_bytes + self.pushed.iter().map(|(_, bytes)| bytes).sum::<usize>()
     }
 }
 
@@ -69,7 +77,7 @@ impl Store {
         if begins {
             self.backpressure.goal = self.journal.head();
             self.backpressure.since = self.now;
-            self.backpressure.older_bytes += std::mem::take(&mut self.backpressure.newer_bytes);
+            self.backpressure.close_span();
         }
         begins
     }
@@ -117,7 +125,24 @@ impl Store {
         if !self.apply_queue.without_record.is_empty() {
             return 0; // Only further entries can free the records that the tail waits for.
         }
-        let replayed = self.backpressure.older_bytes + self.backpressure.newer_bytes;
+        let replayed = self.backpressure.replay_bytes();
         (self.log_bytes.max(replayed / 3 * 2) * 100 / LOG_BYTES_MAX) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_behind_the_tail_stop_counting_although_the_goal_keeps_moving() {
+        let mut backpressure = Backpressure::default();
+        for goal in 1..100 {
+            backpressure.newer_bytes = 1000;
+            backpressure.goal = goal;
+            backpressure.close_span();
+            backpressure.tail_moved(goal - 1);
+            assert_eq!(backpressure.replay_bytes(), 1000);
+        }
     }
 }
