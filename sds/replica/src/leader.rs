@@ -219,6 +219,8 @@ pub(crate) struct Leader {
     /// The pass over the group's layers that is under way.
     pub(crate) tidying: Option<Box<Tidying>>,
     pub(crate) tidied: History,
+    /// The number of its last pass over the trees.
+    pub(crate) last_pass: Option<u64>,
     /// The comparison of the group's copies that is under way, and what its members are asked.
     pub(crate) comparison: Option<Box<Comparison>>,
     pub(crate) question: Option<Box<Question>>,
@@ -254,6 +256,7 @@ impl Leader {
             transfer: TransferState::Idle,
             tidying: None,
             tidied: History::new(),
+            last_pass: None,
             comparison: None,
             question: None,
             dirty: None,

@@ -26,6 +26,9 @@ use crate::replica::{Cx, Purpose, Replica};
 /// How much may be written to give a unit back where a volume writes to the newer of two layers.
 const HEAD_BLOCKS_PER_UNIT: usize = 64;
 
+/// More merges at once for each pass that a group is behind. A sudden rise would make the rate of clients swing.
+const MERGES_PER_LAG: usize = 4;
+
 /// Two layers on their way to become one.
 #[derive(Debug)]
 pub(super) struct Merge {
@@ -66,7 +69,8 @@ impl Replica {
         let is_behind = cx.budget(self.me.pg.pool).merges.earned >= MERGES_AT_ONCE_BEHIND as u64;
         let tidying = self.tidying()?;
         let next = tidying.steps.front()?;
-        let most = if is_behind && next.is_small { MERGES_AT_ONCE_BEHIND } else { MERGES_AT_ONCE };
+        let extra = if is_behind && next.is_small { tidying.lag as usize * MERGES_PER_LAG } else { 0 };
+        let most = (MERGES_AT_ONCE + extra).min(MERGES_AT_ONCE_BEHIND);
         let chunk = (tidying.merges.len() < most).then_some(next.layers[0].chunk)?;
         // A drop waits until no chunk of its tree is held.
         let is_drop_waiting = self.lead().drops.iter().any(|layers| layers.vtree() == chunk.vtree);

@@ -58,6 +58,8 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct Tidying {
     pass: u64,
+    /// The passes that it stands for: more than one if the group has fallen behind.
+    lag: u64,
     plan: Plan,
     stage: Stage,
     /// Set while the store lists a page: chunks with entries that the page may not show.
@@ -89,9 +91,19 @@ impl Replica {
             return;
         }
         let stage = if trees.is_empty() { Stage::EmptyLayers } else { Stage::Families { from: FamilyKey::default() } };
+        let last_pass = if trees.is_empty() { None } else { self.lead().last_pass.replace(pass) };
+        let lag = last_pass.map_or(1, |last| pass.saturating_sub(last));
         let plan = Plan::new(trees, self.now, self.log.committed(), self.log.last().seq);
-        let tidying =
-            Tidying { pass, plan, stage, listing: None, steps: VecDeque::new(), merges: Vec::new(), ordered: Seq(0) };
+        let tidying = Tidying {
+            pass,
+            lag,
+            plan,
+            stage,
+            listing: None,
+            steps: VecDeque::new(),
+            merges: Vec::new(),
+            ordered: Seq(0),
+        };
         self.lead().tidying = Some(Box::new(tidying));
     }
 

@@ -186,12 +186,15 @@ pub fn merges(world: &mut World) -> Figures {
     let began = world.now;
     world.client.begin(began, Load::random_writes(chunks, highest / 2.0));
     let mut counts = Vec::new();
+    let mut fewest = u64::MAX;
     for period in 1..=periods {
+        let answered = world.client.answered;
         world.add_snapshot("busy", period)?;
         if period > 4 {
             world.remove_volume(&format!("busy{}", period - 4))?;
         }
         world.pass(began.plus_ms(period * period_ms).ms_since(world.now))?;
+        fewest = fewest.min(world.client.answered - answered);
         counts.push((records(world) - others) as f64);
     }
     let reached = (world.client.answered - before) as f64 * 1000.0 / world.now.ms_since(began) as f64;
@@ -206,6 +209,7 @@ pub fn merges(world: &mut World) -> Figures {
     Ok(vec![
         figure("writes a second: half the highest rate", (highest / 2.0).round(), Unlimited),
         figure("writes a second: reached beside the merges", reached.round(), Unlimited),
+        figure("writes a second: in the slowest period", (fewest * 1000 / period_ms) as f64, AtLeast(100.0)),
         figure(format!("% change of its records from period {} to {periods}", periods / 3), change, AtMost(10.0)),
     ])
 }
