@@ -20,8 +20,7 @@ use crate::world::World;
 const PROBE_WITHIN: Time = 3 * SECOND;
 /// The place of probes in each chunk. The load never writes there, and the last reads cover it.
 const PROBE_OFFSET: u64 = 19 * BLOCK as u64;
-/// The simulated journals are too small for whole chunks from many primaries (docs/sizing.md).
-const FILL_BYTES: usize = 128 << 10;
+const FILL_BYTES: usize = 1 << 20;
 /// Larger pools take too long to fill.
 const FILLED_CHUNKS_MAX: u64 = 150;
 
