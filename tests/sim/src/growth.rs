@@ -90,7 +90,8 @@ impl Growth {
             clocks_jump: false,
             workers: 3,
             rate: 200,
-            mix: Mix { writes: 45, zeros: 2, large: 10, hot: 16 },
+            // Trims would make the groups differ in size.
+            mix: Mix { writes: 47, zeros: 0, large: 10, hot: 16 },
             linger: 0,
             faults: Vec::new(),
             ..Plan::draw(seed)
