@@ -43,7 +43,8 @@ impl Run {
     }
 
     fn new(seed: u64, has_fast_reads: bool) -> Self {
-        let mut world = World::new(2);
+        // Fast reads do not step the store, so a scrub would find a bad block at different times in the two runs.
+        let mut world = World::without_scrub(2);
         if !has_fast_reads {
             world.servers.values_mut().for_each(|server| server.node.disable_fast_reads());
         }
