@@ -19,6 +19,13 @@ fn is_small(size: usize) -> bool {
     size <= SMALL_BYTES_MAX
 }
 
+/// Keeps the memory of freed small objects for reuse. mimalloc would return all of it in one later call: after a large
+/// device was closed, that took 140 ms in a step of the event loop (I45). To be called before there are threads.
+pub fn keep_freed_memory() {
+    // SAFETY: it sets a number, and no other thread reads it yet.
+    unsafe { mimalloc::sys::mi_option_set(mimalloc::sys::mi_option_purge_delay, -1) }
+}
+
 // SAFETY: the size alone chooses the allocator, so memory goes back to the one that it came from.
 unsafe impl GlobalAlloc for Allocator {
     // SAFETY: the trait asks for it; the contract is passed on.

@@ -13,6 +13,7 @@ use sds::{blank_disks, erase, health, identity, run};
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
+    sds::allocator::keep_freed_memory();
     daemon::cli::main("sds", |arguments: Arguments| {
         daemon::log::start(arguments.log_format);
         dispatch(arguments.command)
