@@ -17,12 +17,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     daemon::files::raise().context("cannot raise the limit of open files")?;
-    // Tokio would end only the task that panics. Hosts are better off with a target that is gone.
-    let print_panic = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print_panic(panic);
-        std::process::abort();
-    }));
     let end = daemon::signal::end()?;
     let (system, sdt, link) = identity::connect(&config)?;
     let link = Arc::new(link);

@@ -112,12 +112,6 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
 
 async fn run(config: Config) -> anyhow::Result<()> {
     daemon::files::raise().context("cannot raise the limit of open files")?;
-    // Tokio would end only the task that panics, and its group would wait for ever.
-    let print_panic = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print_panic(panic);
-        std::process::abort();
-    }));
     let end = daemon::signal::end()?;
     let state = State::connect(&config)?;
     let listener =
