@@ -26,6 +26,7 @@ mod local_reads;
 mod state;
 mod steps;
 pub mod take_over;
+pub mod torn_ends;
 
 pub use state::{Config, Entry, Leader, Lease, Phase, Replica, Set, State};
 pub use steps::Step;
