@@ -132,6 +132,7 @@ impl Store {
             if self.is_on_pins(&job) {
                 self.park(job.pg, key, out);
             } else {
+                self.give_up_repairs_without_space(slot);
                 self.queue_layer(key);
             }
             return;

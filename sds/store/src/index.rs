@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Seq;
 use mdm_api::ids::{PgId, StoragePoolId};
-use sds_api::block::{AU_BYTES, LayerKey};
+use sds_api::block::{AU_BYTES, ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 
 use crate::group_index::{family_of, is_valid};
@@ -127,6 +127,12 @@ impl Store {
             let first = if *pg == from.0 { from.1 } else { FamilyKey::default() };
             group.layers.families.range(first..).map(|(key, family)| (*pg, *key, family.units * AU_BYTES as u64))
         })
+    }
+
+    /// True while the family is being removed from the group.
+    pub fn is_dropping(&self, pg: PgId, (vtree, snap_seq): FamilyKey) -> bool {
+        let beyond_all_chunks = LayerKey { chunk: ChunkId { vtree, index: u64::MAX }, snap_seq };
+        self.pgs.get(&pg).is_some_and(|group| group.dropped_at(beyond_all_chunks).is_some())
     }
 
     /// Each family on the device, with a chunk index that all its layers are below.

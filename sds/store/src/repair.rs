@@ -147,6 +147,15 @@ impl Store {
         self.retain_repairs(slot, |_, repair| repair.is_sure || repair.over.is_some());
     }
 
+    /// The repair of a packed block needs a unit that nobody has reserved. If there is none, it is served from memory
+    /// until it would fill the journal and stop the device. Then the block is bad again, and is fetched at its next read.
+    pub(crate) fn give_up_repairs_without_space(&mut self, slot: u32) {
+        let Some(plain) = self.layers.at(slot).map(|layer| layer.plain()) else { return };
+        if self.journal.used() > self.journal.ring_bytes() / 2 {
+            self.retain_repairs(slot, |_, repair| repair.over.is_some() || plain.contains(repair.block));
+        }
+    }
+
     fn retain_repairs(&mut self, slot: u32, stays: impl Fn(&Self, &Repair) -> bool) {
         let Some(layer) = self.layers.at_mut(slot).filter(|layer| !layer.repairs().is_empty()) else { return };
         let repairs = std::mem::take(&mut layer.active_mut().repairs);

@@ -232,6 +232,35 @@ fn damage_in_a_pack_is_found_by_the_scrub_and_repaired() {
 }
 
 #[test]
+fn the_repair_of_a_packed_block_does_not_stop_a_full_device() {
+    let data = chunk(1, 2300);
+    let mut machine = packed(&data, Options::default());
+    let block = data.slice(..BLOCK_BYTES);
+    let mut seq = 1;
+    let mut write = |machine: &mut Machine, unit: u64| {
+        seq += 1;
+        let layer = layer(2, unit / 16, 0);
+        let blocks = BlockRange::new(unit as u16 % 16 * 16, 1).unwrap();
+        let body = EntryBody::Write { layer, blocks, checksums: block_checksums(&block), data: block.clone() };
+        let entry = Entry { body, ..zero(pg(0), 1, seq, layer, 0, 1) };
+        let through = entry.version.seq;
+        machine.call(Request::Append { entries: vec![entry] }).unwrap();
+        machine.request(Request::Commit { pg: pg(0), through });
+        machine.call(Request::SaveState { pg: pg(0), through, state: Bytes::new() }).unwrap();
+        machine.tick(100);
+        machine.run_disk();
+    };
+    machine.call(Request::Checkpoint).unwrap();
+    (0..machine.store.space().aus_free).for_each(|unit| write(&mut machine, unit));
+    let repair = Request::Repair { layer: key(), block: 0, checksum: block_checksums(&block)[0], data: block.clone() };
+    machine.call(repair).unwrap();
+
+    // Overwrites need no unit, and take more than the whole journal.
+    (0..JOURNAL / BLOCK_BYTES as u64).for_each(|_| write(&mut machine, 0));
+    assert_eq!(machine.store.space().aus_free, 0);
+}
+
+#[test]
 fn a_layer_with_a_bad_block_is_reported_and_not_packed() {
     let data = chunk(1, 2300);
     let mut machine = with_chunk(&data, Options { scrub_period_ms: 0, ..Options::default() });
