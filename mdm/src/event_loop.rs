@@ -172,7 +172,11 @@ impl EventLoop {
                 self.step(Event::Connected { connection, peer, host, certificate })
             }
             Input::CheckCaller { role, certificate, is_member_port, answer } => {
-                if answer.send(self.node.demand_welcome(role, certificate, is_member_port)).is_err() {
+                let welcome = self.node.demand_welcome(role, certificate, is_member_port);
+                if welcome.is_err() {
+                    self.node.note_refusal(mdm_net::clock::now(), role);
+                }
+                if answer.send(welcome).is_err() {
                     tracing::debug!("a peer disconnected before its identity was checked");
                 }
                 Ok(())

@@ -71,13 +71,9 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
                         "Then create join tokens for more metadata managers: scli system join-token --for mdm"
                             .to_owned(),
                     ];
-                    if arguments.map.is_some() {
-                        lines.push(
-                            "Join all data clients again, and add all users and quotas again. Only admin exists."
-                                .to_owned(),
-                        );
-                    } else if !rescued.former.is_empty() {
-                        lines.push("Repeat recent changes to users and passwords: they may be missing.".to_owned());
+                    lines.extend(rescued.losses.iter().map(|loss| format!("{loss}.")));
+                    if !rescued.losses.is_empty() {
+                        lines.push("An alert repeats this until you run: scli system acknowledge-rescue".to_owned());
                     }
                     Ok(print(&(lines.join("\n") + "\n"))?)
                 }

@@ -37,6 +37,7 @@ use crate::nvme::{NvmeCommand, NvmeView, TargetCommand};
 use crate::places::{Place, PlacesOf};
 use crate::policy::{PolicyChange, PolicySettings, PolicyView};
 use crate::project::{Amount, ProjectView};
+use crate::recovery::RecoveryCommand;
 use crate::release::DaemonVersion;
 use crate::replication::{Goal, ReplicationCommand, ReplicationView, ReplicatorCommand};
 use crate::task::{TaskEvent, TaskId};
@@ -474,6 +475,8 @@ pub enum AdminCommand {
     Nvme(NvmeCommand),
     /// About replication groups and peers.
     Replication(ReplicationCommand),
+    /// A decision after a disaster.
+    Recovery(RecoveryCommand),
 }
 
 impl AdminCommand {

@@ -36,12 +36,55 @@ pub struct PgConfig {
     /// False again once it does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rest_given_up: bool,
+    /// Former members whose copies must not be deleted yet (I46). Sorted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<KeptCopy>,
+    /// An operator has given up the entries that the primary lacks, up to this term. 0: never.
+    #[serde(default, skip_serializing_if = "crate::capacity::is_default")]
+    pub loss_accepted: Term,
+}
+
+/// The copy of a former member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeptCopy {
+    /// Where it is.
+    pub device: DeviceId,
+    /// It has committed writes that the group lacks. Only a person drops it.
+    pub is_newer: bool,
 }
 
 impl PgConfig {
     /// True if the device is a member in any role.
     pub fn names(&self, device: DeviceId) -> bool {
         self.isr.contains(&device) || self.learners.contains(&device)
+    }
+
+    /// True if the device is a former member whose copy stays.
+    pub fn keeps(&self, device: DeviceId) -> bool {
+        self.kept.iter().any(|kept| kept.device == device)
+    }
+
+    /// True if the device cannot become a learner, because that would overwrite a newer copy.
+    pub fn keeps_newer(&self, device: DeviceId) -> bool {
+        self.kept.contains(&KeptCopy { device, is_newer: true })
+    }
+
+    /// Keeps the copy of a device that is no member.
+    pub fn keep(&mut self, device: DeviceId, is_newer: bool) {
+        self.release(device);
+        self.kept.push(KeptCopy { device, is_newer });
+        self.kept.sort_unstable();
+    }
+
+    /// Takes a device off the list of kept copies.
+    pub fn release(&mut self, device: DeviceId) {
+        self.kept.retain(|kept| kept.device != device);
+    }
+
+    /// The members, and then the devices with kept copies.
+    pub fn holders(&self) -> impl Iterator<Item = DeviceId> {
+        self.isr.iter().chain(&self.learners).copied().chain(self.kept.iter().map(|kept| kept.device))
     }
 
     /// What every configuration satisfies. The text names the first violation.
@@ -64,6 +107,9 @@ impl PgConfig {
         }
         if self.learners.iter().any(|learner| self.isr.contains(learner)) {
             return Err("a copy that is catching up is listed as in sync (invariant I3)");
+        }
+        if self.kept.iter().any(|kept| self.names(kept.device)) {
+            return Err("a member is listed as a former member");
         }
         if !sorted(&self.isr) || !sorted(&self.learners) {
             return Err("members are not sorted and unique");
@@ -107,6 +153,17 @@ pub enum PgChangeKind {
     /// The last step of a planned move: the proposer has released its leases and serves no more under its term. The transfer target
     /// leads next; if it has been lost meanwhile, whoever can, the proposer included.
     HandOver,
+    /// The in-sync copies have every block, so this kept copy may be deleted (I46).
+    Release(DeviceId),
+    /// This learner or kept copy has committed entries that the primary lacks: keep it for a person (I46).
+    KeepNewer(DeviceId),
+}
+
+impl PgChangeKind {
+    /// True for the changes that managers before 0.4.0 do not know.
+    pub fn is_about_kept_copies(self) -> bool {
+        matches!(self, Self::Release(_) | Self::KeepNewer(_))
+    }
 }
 
 #[cfg(test)]
@@ -126,6 +183,8 @@ mod tests {
             previous_certified_dead: false,
             transfer_target: Some(DeviceId(2)),
             rest_given_up: false,
+            kept: Vec::new(),
+            loss_accepted: Default::default(),
         };
         assert_eq!(good.check(), Ok(()));
         assert!(PgConfig { rest_given_up: true, ..good.clone() }.check().is_err());

@@ -41,6 +41,7 @@ use crate::model::UserRole;
 use crate::msgpack;
 use crate::nvme::TargetReport;
 use crate::recollection::Recollection;
+use crate::recovery::Leftovers;
 use crate::replication::{Briefing, ReplicatorReport};
 use crate::slow::DiskLoad;
 use crate::task::{Assignments, RunnerReport};
@@ -48,7 +49,7 @@ use crate::ticket::Credential;
 use crate::usage::{Latency, Usage};
 
 /// The newest version of this conversation.
-pub const CONTROL_VERSION: u16 = 9;
+pub const CONTROL_VERSION: u16 = 10;
 /// The first version whose peers take `MapPart` and `Packed` messages.
 pub const PACKED_SINCE_VERSION: u16 = 8;
 /// The oldest that is still spoken.
@@ -56,7 +57,7 @@ pub const CONTROL_VERSION_MIN: u16 = 1;
 
 /// By which rules this release reads and applies entries of the managers' log. Grows with each release that adds kinds of
 /// entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = 8;
+pub const LOG_RULES: u16 = 9;
 
 /// Who a peer says it is; its certificate must say the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -257,6 +258,8 @@ impl Request {
     pub fn since(&self) -> u16 {
         match self {
             Self::Admin { command, .. } if command.is_about_projects() => 9,
+            Self::Admin { command: AdminCommand::Recovery(_), .. } => 10,
+            Self::Daemon { command: DaemonCommand::ChangePg(change), .. } if change.kind.is_about_kept_copies() => 10,
             Self::Query(Query::Scope) => 9,
             Self::Admin {
                 command:
@@ -468,6 +471,9 @@ pub struct Heartbeat {
     /// The memory that it needs and has.
     #[serde(default, skip_serializing_if = "is_default")]
     pub memory: MemoryReport,
+    /// Data that waits for a person's decision.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub leftovers: Leftovers,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -47,6 +47,7 @@ pub mod places;
 pub mod policy;
 pub mod project;
 pub mod recollection;
+pub mod recovery;
 pub mod release;
 pub mod remedy;
 pub mod removal;

@@ -112,11 +112,15 @@ pub enum Mutant {
     IgnoreReservations,
     /// A store lists all layers of a group in one step.
     ListWholeGroup,
+    /// The copy of a former member is deleted without a look at the others (I46).
+    ReleaseWithoutCheck,
+    /// A rescue believes every machine and every disk (I46).
+    RescueBelievesAll,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 54] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -169,6 +173,8 @@ impl Mutant {
         Self::IgnoreLoss,
         Self::IgnoreReservations,
         Self::ListWholeGroup,
+        Self::ReleaseWithoutCheck,
+        Self::RescueBelievesAll,
     ];
 }
 

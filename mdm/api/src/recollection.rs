@@ -2,11 +2,13 @@
 //! copies that it has. Asked for by `mdm rescue` alone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::PresentedDevice;
 use crate::epoch::{Revision, SnapSeq, Term, Version};
-use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdsId, StoragePoolId, VolumeId, VtreeId};
+use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId, VtreeId};
 use crate::map::MapDelta;
 
 /// Everything that a data server knows and has.
@@ -30,6 +32,12 @@ pub struct Recollection {
     /// The layers on its open devices. Release 0.2.0 does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layers: Option<Vec<LayerReport>>,
+    /// Its open devices, as it would present them to a manager. Releases before 0.4.0 do not report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub openings: Vec<PresentedDevice>,
+    /// True if this process was ever connected to a running manager. If not, no manager has heard of these openings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_met_manager: bool,
 }
 
 /// A layer that a data server holds in at least one chunk.
@@ -45,7 +53,7 @@ pub struct LayerReport {
     pub end_chunk: u64,
 }
 
-/// The part of the managers' state that only `mdm rescue` reads. It is in the map so that data servers store it.
+/// The part of the managers' state that concerns `mdm rescue`. It is in the map so that data servers store it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -62,6 +70,31 @@ pub struct RescueNotes {
     pub last_removed_volume: VolumeId,
     /// The revision at which the last rescue continued; 0 if there was none.
     pub rescued_at: Revision,
+    /// For each rescue since 0.4.0: the values of the id counter that only the lost managers may have used.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown_ids: Vec<Range<u64>>,
+    /// Trees without a volume that a person has given up.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub freed_trees: BTreeSet<VtreeId>,
+    /// The NVMe hosts that have a secret, and when it was set. `None` while a manager may be older than 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<BTreeMap<SdcId, Revision>>,
+}
+
+/// How far a rescue skips revisions, and with them epochs, terms and generations: more than a busy system uses in
+/// days. Numbers of snapshots have room for revisions below 2^36.
+pub const RESCUE_REVISIONS: u64 = 1 << 30;
+
+impl RescueNotes {
+    /// True if a tree that has no volume in the map of this revision is known to be removed.
+    pub fn is_removed(&self, vtree: VtreeId, revision: Revision, newest_volume: VolumeId) -> bool {
+        let counter = vtree.0.rotate_right(32);
+        // The id of a tree follows that of its first volume.
+        let was_created = counter <= newest_volume.max(self.last_removed_volume).0.rotate_right(32).saturating_add(1);
+        let are_all_rescues_noted = revision.0 / RESCUE_REVISIONS <= self.unknown_ids.len() as u64;
+        let is_unknown = !are_all_rescues_noted || self.unknown_ids.iter().any(|ids| ids.contains(&counter));
+        was_created && !is_unknown || self.freed_trees.contains(&vtree)
+    }
 }
 
 /// A manager that led.

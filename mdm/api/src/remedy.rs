@@ -4,9 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{AdminCommand, ObjectRef};
 use crate::control::PeerRole;
-use crate::ids::{DeviceId, MdmId, SdsId, SdtId, StoragePoolId};
+use crate::ids::{DeviceId, MdmId, SdsId, SdtId, StoragePoolId, VtreeId};
 use crate::model::RebuildSpeed;
 use crate::nvme::{NvmeCommand, TargetChange};
+use crate::recovery::RecoveryCommand;
 
 /// One step. Of several that could help, the least in this order is advised first, so those that lose data come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -48,10 +49,18 @@ pub enum Remedy {
     AddServer { pool: StoragePoolId },
     /// The system resolves the problem automatically.
     Wait { until: Condition },
+    /// `scli system acknowledge-rescue`.
+    AcknowledgeRescue,
+    /// `scli storage-pool resume`.
+    ResumePool { pool: StoragePoolId },
     /// Write lost data again.
     RestoreBackup,
     /// `scli device accept-loss`.
     AcceptLoss { device: DeviceId },
+    /// `scli device drop-kept-copies`.
+    DropKeptCopies { device: DeviceId },
+    /// `scli system free-orphan`.
+    FreeOrphan { vtree: VtreeId },
     /// Only the text of the alert says what to do. Remedies of later releases are read as this.
     #[serde(other)]
     Manual,
@@ -95,6 +104,14 @@ impl Remedy {
             Self::CancelReplacement { device } => AdminCommand::KeepDevice { device: id(&device) },
             Self::ClearError { device } => AdminCommand::ClearDeviceError { device: id(&device) },
             Self::AcceptLoss { device } => AdminCommand::AcceptLoss { device: id(&device) },
+            Self::AcknowledgeRescue => AdminCommand::Recovery(RecoveryCommand::AcknowledgeRescue),
+            Self::ResumePool { pool } => {
+                AdminCommand::Recovery(RecoveryCommand::ResumePool { storage_pool: id(&pool) })
+            }
+            Self::DropKeptCopies { device } => {
+                AdminCommand::Recovery(RecoveryCommand::DropKeptCopies { device: id(&device) })
+            }
+            Self::FreeOrphan { vtree } => AdminCommand::Recovery(RecoveryCommand::FreeOrphan { tree: id(&vtree) }),
             _ => return None,
         })
     }
@@ -131,6 +148,10 @@ impl Remedy {
             Self::Wait { .. } => ("wait", Vec::new()),
             Self::RestoreBackup => ("restore_backup", Vec::new()),
             Self::AcceptLoss { device } => ("accept_loss", vec![("device", device.0)]),
+            Self::AcknowledgeRescue => ("acknowledge_rescue", Vec::new()),
+            Self::ResumePool { pool } => ("resume_pool", vec![("storage-pool", pool.0)]),
+            Self::DropKeptCopies { device } => ("drop_kept_copies", vec![("device", device.0)]),
+            Self::FreeOrphan { vtree } => ("free_orphan", vec![("tree", vtree.0)]),
             Self::Manual => ("manual", Vec::new()),
         }
     }
@@ -164,7 +185,10 @@ impl Remedy {
 
     /// True if it gives up writes that were acknowledged.
     pub fn loses_data(self) -> bool {
-        matches!(self, Self::RestoreBackup | Self::AcceptLoss { .. })
+        matches!(
+            self,
+            Self::RestoreBackup | Self::AcceptLoss { .. } | Self::DropKeptCopies { .. } | Self::FreeOrphan { .. }
+        )
     }
 }
 

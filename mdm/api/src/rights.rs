@@ -129,6 +129,7 @@ impl AdminCommand {
             Self::RemoveProject { .. } => ("remove_project", Administrator),
             Self::SetVolumeProject { .. } => ("set_volume_project", Administrator),
             Self::Nvme(command) => (command.name(), Administrator),
+            Self::Recovery(command) => (command.name(), Administrator),
             Self::Replication(command) => (command.name(), Administrator),
         }
     }

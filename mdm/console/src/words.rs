@@ -151,6 +151,8 @@ pub fn takes_away(verb: &Verb) -> bool {
                 | "restore"
                 | "accept-loss"
                 | "recopy"
+                | "drop-kept-copies"
+                | "free-orphan"
                 | "failover"
                 | "follow"
                 | "drop-former-authority"

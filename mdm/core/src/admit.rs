@@ -124,6 +124,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     crate::capacity::check_servers(state, observed, &command)?;
     jobs::check_move(state, observed, &command)?;
     removal::check_room(state, observed, &command)?;
+    removal::check_leftovers(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
     removal::check_fault_set(state, observed, &command)?;
     if matches!(

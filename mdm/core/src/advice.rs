@@ -19,6 +19,7 @@ use crate::affected::volumes_in;
 use crate::alerts::{LeaderView, named, remedies};
 use crate::assessment::{Facts, PoolFacts};
 use crate::command::{Command, LogEntry};
+use crate::kept;
 use crate::room::fits;
 use crate::state::{FaultUnit, PgRecord, State};
 use crate::survey::Survey;
@@ -138,6 +139,9 @@ impl<'a> Asked<'a> {
             let error = CommandError::new(ErrorCode::WrongState, reason, remedy);
             return refused(format!("Parts of the volumes {volumes} would be lost with {names}."), &error);
         }
+        if let Err(error) = self.check_kept_copies() {
+            return refused(format!("Data may be lost with {names}."), &error);
+        }
         if let Err(error) = self.check_majority() {
             return refused(format!("Without {names} the metadata managers have no majority."), &error);
         }
@@ -148,6 +152,10 @@ impl<'a> Asked<'a> {
         }
         findings.extend(self.managers_left());
         Advice { may: true, message: format!("No data is lost with {names}."), findings }
+    }
+
+    fn check_kept_copies(&self) -> Result<(), CommandError> {
+        kept::check_dispensable(self.facts.state, self.facts.view.observed, &self.devices)
     }
 
     /// Does it to a copy of the state.
@@ -190,7 +198,7 @@ impl<'a> Asked<'a> {
                 return refused(format!("{} cannot be removed now.", self.names), &error);
             }
         }
-        if let Err(error) = self.check_targets() {
+        if let Err(error) = self.check_kept_copies().and_then(|()| self.check_targets()) {
             return refused(format!("The removal of {} would not finish now.", self.names), &error);
         }
         let survey = self.facts.survey;

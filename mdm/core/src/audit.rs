@@ -16,6 +16,7 @@ use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL};
 use mdm_api::nvme::{NvmeCommand, TargetChange};
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::NO_PROJECT;
+use mdm_api::recovery::RecoveryCommand;
 use mdm_api::replication::{GroupChange, ReplicationCommand};
 use serde::{Deserialize, Serialize};
 
@@ -364,6 +365,12 @@ impl Subject<'_> {
                 (vec![object("user", 0, name)], format!("role {role:?}, {}", self.new_project(Some(project))))
             }
             Admin::SetUserProject { user, project } => (vec![self.user(user)], self.new_project(project.as_ref())),
+            Admin::Recovery(command) => match command {
+                RecoveryCommand::DropKeptCopies { device } => (vec![self.device(device)], String::new()),
+                RecoveryCommand::ResumePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
+                RecoveryCommand::FreeOrphan { tree } => (vec![object("tree", 0, &tree.0)], String::new()),
+                _ => (vec![self.system()], String::new()),
+            },
             Admin::Nvme(command) => self.nvme(command),
             Admin::Replication(command) => self.replication(command),
         };

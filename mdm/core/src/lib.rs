@@ -27,6 +27,7 @@ pub mod first_table;
 mod growth;
 mod healing;
 pub mod jobs;
+mod kept;
 pub mod latencies;
 pub mod limits;
 pub mod mutes;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::control::{DeviceReport, Heartbeat};
 use mdm_api::epoch::{Nanos, Revision};
-use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
+use mdm_api::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::model::{Device, Mapping, Sds};
 use mdm_api::timing::Timing;
 
@@ -93,6 +93,8 @@ impl Complaint {
 pub struct Observed {
     /// The versions that daemons run.
     pub versions: Versions,
+    /// When removed managers last called this one, in a system that was rescued.
+    pub(crate) lost_managers: BTreeMap<MdmId, Nanos>,
     /// Requests that wait at clients.
     pub waits: Waits,
     /// Where the time of requests goes.
@@ -404,6 +406,14 @@ impl Observed {
     /// What layers of volumes take on each device, as far as its server has said.
     pub(crate) fn layers(&self) -> &Layers {
         &self.layers
+    }
+
+    /// A manager has called and was refused.
+    pub fn note_refused_manager(&mut self, state: &State, mdm: MdmId, now: Nanos) {
+        let was_rescued = state.rescue_notes().is_some_and(|notes| notes.rescued_at.0 > 0);
+        if was_rescued && state.was_given(mdm.0) && !state.mdms().contains_key(&mdm) {
+            self.lost_managers.insert(mdm, now);
+        }
     }
 
     /// Those of all servers.

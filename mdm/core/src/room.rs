@@ -131,13 +131,13 @@ pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
 pub(crate) fn counted_once(survey: &Survey<'_>, pool: &StoragePool, bytes: fn(&Row<'_>) -> Option<u64>) -> u64 {
     let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
         let holding = survey.in_pool(pool.id).filter(|row| row.copies > row.new_copies && is_meant(row));
-        let known = holding.filter_map(|row| Some((row.copies - row.new_copies, bytes(row)?)));
+        let known = holding.filter_map(|row| Some((row.copies - row.new_copies + row.kept, bytes(row)?)));
         let (copies, bytes) =
             known.fold((0_u64, 0_u128), |(copies, bytes), (own, used)| (copies + own, bytes + u128::from(used)));
         (bytes * u128::from(pool.pg_count)).checked_div(copies.into())
     };
     // Nobody knows how much of a new copy has arrived, and what was last heard of servers that are away is old.
-    let bytes = estimate(&|row| row.is_fit && row.new_copies == 0)
+    let bytes = estimate(&|row| row.is_fit && row.new_copies + row.kept == 0)
         .or_else(|| estimate(&|row| row.is_fit))
         .or_else(|| estimate(&|_| true));
     u64::try_from(bytes.unwrap_or_default()).unwrap_or(u64::MAX)

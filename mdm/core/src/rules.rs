@@ -113,6 +113,9 @@ pub const NVME: u16 = RELEASE_0_3;
 pub const REPLICATION: u16 = RELEASE_0_3;
 /// Pools compress data, and volumes can be thick.
 pub const CAPACITY: u16 = RELEASE_0_3;
+/// Groups keep the copies of former members, and people decide what a disaster has left open. These rules come with
+/// version 8 of the stored state.
+pub const KEPT_COPIES: u16 = 9;
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
@@ -138,6 +141,8 @@ impl Command {
                 | LeaderCommand::AddJoinToken(NewToken { invited: Invited::Replicator, .. })
                 | LeaderCommand::Join { role: JoinRole::Replicator { .. }, .. },
             ) => REPLICATION,
+            Self::Admin(AdminCommand::Recovery(_)) => KEPT_COPIES,
+            Self::Daemon(DaemonCommand::ChangePg(change)) if change.kind.is_about_kept_copies() => KEPT_COPIES,
             Self::Leader(LeaderCommand::EndSession { .. }) => AUDIT,
             Self::Leader(LeaderCommand::KeepTaskSession { .. }) => TASK_SESSIONS,
             Self::Leader(LeaderCommand::AddJoinToken(_) | LeaderCommand::Join { .. })

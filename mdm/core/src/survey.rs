@@ -29,6 +29,8 @@ pub(crate) struct Row<'a> {
     pub(crate) load: u64,
     /// Those of `copies` that were never complete.
     pub(crate) new_copies: u64,
+    /// Copies of groups that it has left.
+    pub(crate) kept: u64,
 }
 
 impl<'a> Row<'a> {
@@ -76,6 +78,7 @@ impl<'a> Survey<'a> {
                 copies,
                 load,
                 new_copies,
+                kept: state.pgs.kept_count(brief.id),
             });
         }
         survey

@@ -302,6 +302,7 @@ impl World {
             is_stopping: false,
             backlog: Default::default(),
             memory: Default::default(),
+            leftovers: Default::default(),
             layers: None,
         }
     }
@@ -446,7 +447,7 @@ impl Live {
             assert_eq!(reconcile::active::propose(state, observed), []);
             assert_eq!(reconcile::repair::propose(state, observed, timing, now), []);
             assert_eq!(reconcile::drop::propose(state, observed), []);
-            assert_eq!(reconcile::garbage::propose(state), []);
+            assert_eq!(reconcile::garbage::propose(state, &self.observed), []);
         }
     }
 
@@ -470,6 +471,7 @@ impl Live {
             };
             let answers = |learner: &DeviceId| is_alive(*learner) && is_reached(*learner) && !stuck.contains(learner);
             let ready = config.learners.iter().copied().find(|learner| self.resync && answers(learner));
+            let checked = config.kept.iter().find(|kept| !kept.is_newer && is_alive(kept.device));
             if config.transfer_target.is_some() {
                 self.world.change(pg, PgChangeKind::HandOver).unwrap();
             } else if let Some(device) = lost {
@@ -477,6 +479,8 @@ impl Live {
             } else if let Some(device) = ready {
                 // Refused where it is not needed any more.
                 let _ = self.world.change(pg, PgChangeKind::AddIsr(device));
+            } else if let Some(kept) = checked {
+                self.world.change(pg, PgChangeKind::Release(kept.device)).unwrap();
             }
         }
     }

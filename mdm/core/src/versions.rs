@@ -50,6 +50,11 @@ impl Versions {
     pub(crate) fn is_before_0_3(&self, daemon: PeerRole) -> bool {
         matches!(self.of(daemon), Some("0.1.0" | "0.2.0"))
     }
+
+    /// The same for 0.4.0.
+    pub(crate) fn is_before_0_4(&self, daemon: PeerRole) -> bool {
+        self.is_before_0_3(daemon) || self.of(daemon) == Some("0.3.0")
+    }
 }
 
 fn is_in(state: &State, daemon: PeerRole) -> bool {

@@ -1,5 +1,6 @@
 //! Views for people: the records, and the health of everything.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::Assessment;
@@ -21,7 +22,7 @@ use crate::healing::{healable_bytes, healing};
 use crate::nvme::paths::Paths;
 use crate::observed::Observed;
 use crate::placement::{ONE, PoolTable};
-use crate::room::{data_bytes, room};
+use crate::room::{CopySpace, data_bytes, needs_target, room};
 use crate::state::{PgRecord, State, of_pool};
 use crate::survey::{Row, Survey};
 use crate::volume_use::volume_use;
@@ -255,7 +256,10 @@ fn pool_view(
     assessment: &Assessment,
     pool: &StoragePool,
 ) -> StoragePoolView {
-    let counts = PgCounts::of(state, state.pgs.count_in(pool.id), unsettled);
+    let mut counts = PgCounts::of(state, state.pgs.count_in(pool.id), unsettled);
+    let whole = whole_but_unmovable(state, view.observed, survey, pool, unsettled);
+    counts.healthy += whole;
+    counts.degraded -= whole;
     let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
     let devices = || {
         survey.in_pool(pool.id).filter(|row| matches!(row.device.state, DeviceState::Normal | DeviceState::Removing))
@@ -292,6 +296,26 @@ fn pool_view(
         comparison: state.comparison(pool.id).cloned(),
         capacity: crate::capacity::of_pool(state, survey, pool),
     }
+}
+
+/// Groups with all their copies, one of which must leave its device and finds no space. While such a copy moves, its
+/// group counts as degraded, because scripts wait for the move by that figure.
+fn whole_but_unmovable(
+    state: &State,
+    observed: &Observed,
+    survey: &Survey<'_>,
+    pool: &StoragePool,
+    unsettled: &[&PgRecord],
+) -> usize {
+    let space = LazyCell::new(|| CopySpace::of(observed, survey, pool));
+    let is_unmovable = |record: &PgRecord| {
+        let working = record.config.isr.iter().copied().filter(|device| state.is_fit(*device));
+        record.config.isr.iter().any(|device| !state.is_staying(*device))
+            && state.spread(working) >= usize::from(pool.copies)
+            && needs_target(state, observed, pool, record)
+            && space.is_awaited_by(state, record)
+    };
+    unsettled.iter().filter(|record| is_unmovable(record)).count()
 }
 
 /// Copies of chunk layers that a pool lacks.

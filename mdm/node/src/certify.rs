@@ -5,6 +5,7 @@
 //! opens nothing. One that has expired is good for this question alone.
 
 use mdm_api::control::{Joined, MdmAddress, PeerRole, Request, Response};
+use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::MdmId;
 use mdm_api::limits::CERTIFICATE_S;
@@ -99,6 +100,13 @@ impl Node {
                 if may_speak { Ok(()) } else { Err(error) }
             }),
             _ => allowed,
+        }
+    }
+
+    /// [`Self::demand_welcome`] has refused this caller.
+    pub fn note_refusal(&mut self, now: Nanos, peer: PeerRole) {
+        if let PeerRole::Mdm(mdm) = peer {
+            self.observed.note_refused_manager(&self.state, mdm, now);
         }
     }
 

@@ -10,7 +10,7 @@ use super::Rescued;
 
 /// `accepted`: with `--system`, the volumes of `--accept-loss`. Without it, the name of the system must be typed.
 pub(super) fn confirm(rescued: &Rescued, rescue: &Rescue, accepted: Option<&[String]>) -> anyhow::Result<()> {
-    let Rescued { system, mdm, former, doubtful_volumes } = rescued;
+    let Rescued { system, mdm, former, doubtful_volumes, .. } = rescued;
     let mut out = std::io::stderr();
     if !doubtful_volumes.is_empty() {
         let volumes = doubtful_volumes.join(", ");

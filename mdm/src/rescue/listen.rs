@@ -33,11 +33,14 @@ const ASKED_AT_ONCE: usize = 16;
 /// After this time without an answer, another server is asked.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A server, and the number of its certificate.
+type Caller = (SdsId, u64);
+
 /// Those that have called.
 pub(super) struct Servers {
     inbox: mpsc::Receiver<Input>,
-    connections: BTreeMap<ConnectionId, (SdsId, mpsc::Sender<Outgoing>)>,
-    asked: BTreeMap<SdsId, Instant>,
+    connections: BTreeMap<ConnectionId, (Caller, mpsc::Sender<Outgoing>)>,
+    asked: BTreeMap<Caller, Instant>,
     /// Questions without an answer, and when they were sent.
     unanswered: BTreeMap<ConnectionId, Instant>,
     accepting: JoinHandle<()>,
@@ -89,17 +92,17 @@ impl Servers {
         let _ = self.accepting.await;
     }
 
-    /// What the next one tells. `newest`: the newest state that is known.
-    pub(super) async fn next(&mut self, newest: &State) -> anyhow::Result<Recollection> {
+    /// What the next one tells, and the number of its certificate. `newest`: the newest state that is known.
+    pub(super) async fn next(&mut self, newest: &State) -> anyhow::Result<(Recollection, u64)> {
         loop {
             match self.inbox.recv().await.context("the listener for data servers has stopped")? {
                 Input::CheckCaller { role, answer, .. } => {
-                    // Whether it is part of the system is known only when all were heard.
+                    // The rescue judges its certificate, again with each newer map.
                     let is_server = matches!(role, PeerRole::Sds(_));
                     let _ = answer.send(if is_server { Ok(()) } else { Err(later()) });
                 }
-                Input::Opened { connection, peer: PeerRole::Sds(sds), out, .. } => {
-                    self.connections.insert(connection, (sds, out));
+                Input::Opened { connection, peer: PeerRole::Sds(sds), certificate: Some(certificate), out, .. } => {
+                    self.connections.insert(connection, ((sds, certificate.serial), out));
                 }
                 Input::Opened { connection, peer: PeerRole::Joiner, out, .. } if self.joining.is_some() => {
                     self.joiners.insert(connection, out);
@@ -119,9 +122,10 @@ impl Servers {
                 Input::Event(Event::Disconnected { connection, .. }) => self.forget(connection),
                 Input::Recollection { connection, recollection } => {
                     self.unanswered.remove(&connection);
-                    let from = self.connections.get(&connection).map(|(sds, _)| *sds);
-                    if from == Some(recollection.sds) {
-                        return Ok(*recollection);
+                    if let Some(((sds, serial), _)) = self.connections.get(&connection)
+                        && *sds == recollection.sds
+                    {
+                        return Ok((*recollection, *serial));
                     }
                 }
                 Input::SaveFailed(_)

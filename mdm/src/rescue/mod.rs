@@ -49,6 +49,8 @@ pub struct Rescued {
     pub former: Vec<String>,
     /// Volumes that may lack their newest writes, because of what was given up.
     pub doubtful_volumes: Vec<String>,
+    /// What is lost, and what to do about it.
+    pub losses: Vec<String>,
 }
 
 /// Recovers the system. `confirmed`: its name, or it is asked for; `given_up`: data servers and devices that are not waited for.
@@ -90,7 +92,7 @@ pub fn run(arguments: &args::Rescue) -> anyhow::Result<Rescued> {
             !own.sds().is_empty(),
             "this manager knows no data servers. If all managers are lost, run the command again with --map FILE"
         );
-        return Ok(Rescued { system: name, mdm, former: Vec::new(), doubtful_volumes: Vec::new() });
+        return Ok(Rescued { system: name, mdm, former: Vec::new(), doubtful_volumes: Vec::new(), losses: Vec::new() });
     }
     demand_name(confirmed, &name)?;
 
@@ -115,7 +117,8 @@ pub fn run(arguments: &args::Rescue) -> anyhow::Result<Rescued> {
     })?;
     let managers = rescue.newest().mdms().values();
     let former = managers.filter(|other| other.id != id).map(|other| other.name.clone()).collect();
-    let rescued = Rescued { system: name, mdm, former, doubtful_volumes: rescue.doubtful_volumes() };
+    let rescued =
+        Rescued { system: name, mdm, former, doubtful_volumes: rescue.doubtful_volumes(), losses: rescue.losses() };
     confirm(&rescued, &rescue, confirmed.map(|_| &arguments.accept_loss[..]))?;
     // Managers may have joined that this one never heard of.
     runtime.block_on(others::demand_silence(&config, rescue.newest(), id))?;
@@ -142,7 +145,10 @@ async fn gather(rescue: &mut Rescue, servers: &mut Servers) -> anyhow::Result<St
     let mut look = tokio::time::interval(LOOK);
     loop {
         tokio::select! {
-            told = servers.next(rescue.newest()) => rescue.hear(mdm_net::clock::now(), told?),
+            told = servers.next(rescue.newest()) => {
+                let (told, serial) = told?;
+                rescue.hear_certified(mdm_net::clock::now(), told, serial);
+            }
             _ = look.tick() => {
                 let now = mdm_net::clock::now();
                 let obstacles = match rescue.finish(now, mdm_net::clock::wall_s(), &mdm_net::clock::random()?) {

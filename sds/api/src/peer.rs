@@ -323,6 +323,30 @@ pub enum PeerBody {
         /// At most [`LAYERS_PER_MESSAGE_MAX`].
         layers: Vec<LayerDigest>,
     },
+    /// To a former member: "Commit what you have of this order, and tell me your [`Tail`]." This and the next two go
+    /// only to servers that speak [`crate::open::SMALL_LAYERS_VERSION`].
+    AskKept {
+        /// The primary's committed entry.
+        commit: Seq,
+        /// Its terms up to there.
+        history: Vec<TermStart>,
+    },
+    /// To a copy that is not in sync: "Give me these blocks, however old." The answer is [`PeerBody::Blocks`].
+    FetchSpare {
+        /// Number of the question.
+        request: u64,
+        /// Which layer.
+        layer: LayerKey,
+        /// Which blocks.
+        blocks: BlockRange,
+    },
+    /// "I have a good copy again of these blocks, which you could not give me."
+    Repaired {
+        /// Which layer.
+        layer: LayerKey,
+        /// Which blocks.
+        blocks: BlockRange,
+    },
 }
 
 /// Between servers: who may serve reads, and until when. I13 to I15.

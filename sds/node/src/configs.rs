@@ -70,7 +70,7 @@ impl Node {
         let is_own = |device: &DeviceId| self.map.device(*device).is_some_and(|own| own.sds == self.settings.sds);
         for key in delta.changed.iter().map(MapObject::key).chain(delta.removed.iter().copied()) {
             let MapKey::Pg(pg) = key else { continue };
-            if self.map.pg(pg).is_some_and(|config| config.isr.iter().chain(&config.learners).any(is_own)) {
+            if self.map.pg(pg).is_some_and(|config| config.holders().any(|device| is_own(&device))) {
                 self.own_groups.insert(pg);
             } else {
                 self.own_groups.remove(&pg);
@@ -155,7 +155,8 @@ impl Node {
             };
             for device in &usable {
                 let kept = self.devices.get(device).and_then(|slot| slot.open());
-                let is_kept = kept.is_some_and(|open| open.recovered.contains_key(&pg));
+                let is_kept =
+                    current.config.keeps(*device) || kept.is_some_and(|open| open.recovered.contains_key(&pg));
                 if self.groups.get(pg, *device).is_none() && (current.config.names(*device) || is_kept) {
                     self.begin_group(pg, *device);
                 }
@@ -193,7 +194,13 @@ impl Node {
             let (incarnation, is_down) = (record.incarnation?, !record.connected);
             Some(MemberLocation { device: *device, server, incarnation, is_down, is_stalled, is_hard_disk })
         };
-        let locations = config.isr.iter().chain(&config.learners).filter_map(location).collect();
+        let is_present = |at: &MemberLocation| {
+            let is_open =
+                |own: &model::Device| own.opened_by == Some(at.incarnation) && own.state != DeviceState::Failed;
+            !at.is_down && self.map.device(at.device).is_some_and(is_open)
+        };
+        let former = config.kept.iter().filter_map(|kept| location(&kept.device)).filter(is_present);
+        let locations = config.isr.iter().chain(&config.learners).filter_map(location).chain(former).collect();
         Some(GroupConfig { config, min_isr, urgency, locations })
     }
 

@@ -81,6 +81,9 @@ impl Node {
 }
 
 fn is_in_line(group: &Group) -> bool {
+    if group.replica.is_kept() {
+        return group.replica.keeps_its_doubt();
+    }
     let status = group.replica.status();
     status.complete && !status.suspect && matches!(status.role, Role::Primary | Role::Secondary)
 }

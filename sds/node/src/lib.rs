@@ -23,6 +23,7 @@
 //! - every queue has a bound in [`limits`].
 
 pub mod limits;
+mod orphans;
 
 mod action;
 mod capacity;

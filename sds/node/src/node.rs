@@ -28,6 +28,7 @@ use crate::latencies::Latencies;
 use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
 use crate::memory::Memory;
+use crate::orphans::Orphans;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::read_grants::ReadGrants;
@@ -62,6 +63,7 @@ pub struct Node {
     pub(crate) map: ClusterMap,
     /// The groups of the map that name a device of this server.
     pub(crate) own_groups: BTreeSet<PgId>,
+    pub(crate) orphans: Orphans,
     pub(crate) process: Process,
     /// What replicas share; from the moment at which they may act.
     pub(crate) context: Option<Context>,
@@ -116,6 +118,7 @@ impl Node {
             now: Nanos(0),
             map: ClusterMap::default(),
             own_groups: BTreeSet::new(),
+            orphans: Orphans::default(),
             process: Process::Opening,
             context: None,
             devices: BTreeMap::new(),
@@ -299,6 +302,7 @@ impl Node {
         self.share_memory();
         self.expire_opens(out);
         self.ask_drops();
+        self.find_orphans();
         self.advance_tidying();
         self.advance_comparisons();
         self.advance_fences();

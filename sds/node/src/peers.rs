@@ -49,6 +49,8 @@ pub(crate) struct Peers {
     next_full_round: Nanos,
     /// When the leading manager last acknowledged a heartbeat; none if a connection to a manager has ended since.
     acknowledged_at: Option<Nanos>,
+    /// A leading manager has answered this process at least once.
+    pub(crate) was_acknowledged: bool,
     pub(crate) round_trips: RoundTrips,
 }
 
@@ -75,6 +77,7 @@ impl Peers {
     /// The leading manager has acknowledged a heartbeat.
     pub(crate) fn manager_answered(&mut self, now: Nanos) {
         self.acknowledged_at = Some(now);
+        self.was_acknowledged = true;
     }
 
     /// A replica that leads needs that server's lease. A quiet peer is asked at once.

@@ -28,6 +28,8 @@ impl Node {
             wall_s: 0,
             led: None,
             layers: Some(self.report_layers()),
+            openings: self.presented_devices(),
+            has_met_manager: self.incarnation().is_some() || self.map.revision().0 > 0 || self.peers.was_acknowledged,
         }
     }
 

@@ -96,7 +96,7 @@ impl Node {
             ReplicaAction::TooManySessions => self.report_sessions(pg.pool, out),
             ReplicaAction::Gone => {
                 self.end_group(pg, device, out);
-                if self.map.pg(pg).is_some_and(|config| config.names(device)) {
+                if self.map.pg(pg).is_some_and(|config| config.names(device) || config.keeps(device)) {
                     self.update_groups(&Scope::Some(BTreeSet::from([pg])), out); // it was named again meanwhile
                 }
             }

@@ -232,6 +232,7 @@ impl Node {
             is_stopping: self.is_stopping,
             backlog: self.backlog(),
             memory: self.memory.report,
+            leftovers: self.leftovers(),
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();

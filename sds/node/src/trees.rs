@@ -164,6 +164,14 @@ impl Node {
         removing().filter(move |volume| dead.contains(&volume.vtree))
     }
 
+    pub(crate) fn has_volume(&self, vtree: VtreeId) -> bool {
+        self.layers.index.tree(&self.map, vtree).next().is_some()
+    }
+
+    pub(crate) fn newest_volume(&self) -> VolumeId {
+        self.layers.volumes.keys().next_back().copied().unwrap_or_default()
+    }
+
     /// True while snapshots are being taken, as far as this server knows.
     pub(crate) fn is_any_held(&self) -> bool {
         !self.layers.held_since.is_empty()

@@ -149,7 +149,7 @@ impl Replica {
             let due = match member.stage {
                 Stage::Away { again } => now >= again,
                 Stage::Asked { at, .. } => now.ms_since(at) >= ACTIVATE_AGAIN_MS,
-                Stage::Streaming | Stage::Diverged => false,
+                Stage::Streaming | Stage::Diverged | Stage::Newer => false,
             };
             if due {
                 // The first question that is repeated keeps its number: an answer under way still counts.
@@ -190,6 +190,10 @@ impl Replica {
                 self.follow_from(cx, from, ask, common);
             } else if let Some(member) = self.lead().members.get_mut(&from) {
                 member.stage = Stage::Diverged;
+            }
+        } else if self.is_newer(&tail) {
+            if let Some(member) = self.lead().members.get_mut(&from) {
+                member.stage = Stage::Newer;
             }
         } else if !is_starved && complete && common >= tail.committed && self.log.reaches_back_to(common) {
             // The shortcut: what it missed is all still here.

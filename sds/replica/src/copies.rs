@@ -105,6 +105,8 @@ impl Replica {
                 Request::RemoveLayers { pg, layers }
             }
             Work::Complete => {
+                let is_fresh = stream.began_empty && self.lost.count() == 0;
+                self.fresh_copy = is_fresh.then_some((self.me.device, self.now));
                 self.trust.all_copied();
                 self.follower.unread.clear();
                 self.state_request()

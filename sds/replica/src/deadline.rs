@@ -40,6 +40,7 @@ impl Replica {
             && leader.requests.is_empty()
             && leader.tidying.is_none()
             && leader.comparison.is_none()
+            && leader.release.as_ref().is_none_or(|release| !release.is_busy())
             && leader.proposed.is_none()
             && leader.adding.is_none()
             && leader.members.values().all(|member| member.stage == Stage::Streaming && member.resync.is_none())

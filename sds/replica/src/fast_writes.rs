@@ -95,7 +95,7 @@ impl Replica {
             && path.requires(Condition::NoDrops, leader.drops.is_empty())
             && path.requires(
                 Condition::NoRepairs,
-                leader.repairs.is_empty() && self.found.is_empty() && self.lost_blocks() == 0,
+                leader.repairs.is_empty() && self.found.is_empty() && self.lost_blocks() == 0 && !self.is_releasing(),
             )
             && path.requires(Condition::NoTidying, leader.tidying.is_none())
             && path.requires(Condition::NoComparison, leader.comparison.is_none())

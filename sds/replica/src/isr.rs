@@ -64,7 +64,7 @@ impl Replica {
         for device in config.isr.iter().chain(&config.learners).copied().filter(|device| *device != own) {
             let leader = self.lead();
             let member = leader.members.get_or_insert_with(device, || Member::new(now));
-            if config.learners.contains(&device) && member.stage == Stage::Diverged {
+            if config.learners.contains(&device) && matches!(member.stage, Stage::Diverged | Stage::Newer) {
                 // Dropped for its tail: as a learner it is compared by content.
                 member.stage = Stage::Away { again: now };
                 member.acked_most = Seq(0);
@@ -125,6 +125,8 @@ impl Replica {
             self.propose(cx, PgChangeKind::RemoveIsr(device));
         } else if let Some((device, _)) = self.lead().adding {
             self.propose(cx, PgChangeKind::AddIsr(device));
+        } else if let Some(device) = self.newer_learner() {
+            self.propose(cx, PgChangeKind::KeepNewer(device));
         } else if let Some(device) = self.fit_learner(cx) {
             let epoch = self.epoch();
             if self.lead().members.get(&device).is_some_and(|member| member.asked_in < epoch) {
@@ -188,6 +190,10 @@ impl Replica {
         };
         let found = leader.members.iter().find(|(device, member)| is_starved(member) && !self.is_required(**device));
         found.map(|(device, _)| *device)
+    }
+
+    fn newer_learner(&self) -> Option<DeviceId> {
+        self.leader.as_ref()?.members.iter().find(|(_, member)| member.stage == Stage::Newer).map(|(device, _)| *device)
     }
 
     /// A learner that is fully synchronous: complete, keeping up, and covered by a lease.

@@ -18,6 +18,7 @@ use crate::credit_queue::CreditWait;
 use crate::digests::Question;
 use crate::event::{ClientRef, Event};
 use crate::fence::PendingFence;
+use crate::kept::Release;
 use crate::limits::{BATCH_BYTES, COMMIT_HEARTBEAT_MS, COPY_STANDS_STILL_MS, LEARNER_PROBE_MS, WINDOW_BYTES};
 use crate::overlap::Overlaps;
 use crate::primary::Request;
@@ -40,6 +41,8 @@ pub(crate) enum Stage {
     Streaming,
     /// Its tail does not fit the order: only removal helps.
     Diverged,
+    /// A learner with committed entries that this primary lacks. It must not be overwritten (I46).
+    Newer,
 }
 
 /// Credit that is reserved on one device, by entry (I24).
@@ -219,6 +222,8 @@ pub(crate) struct Leader {
     /// The pass over the group's layers that is under way.
     pub(crate) tidying: Option<Box<Tidying>>,
     pub(crate) tidied: History,
+    /// Set while a former member with a kept copy can be reached.
+    pub(crate) release: Option<Box<Release>>,
     /// The number of its last pass over the trees.
     pub(crate) last_pass: Option<u64>,
     /// The comparison of the group's copies that is under way, and what its members are asked.
@@ -256,6 +261,7 @@ impl Leader {
             transfer: TransferState::Idle,
             tidying: None,
             tidied: History::new(),
+            release: None,
             last_pass: None,
             comparison: None,
             question: None,
@@ -292,7 +298,13 @@ impl Replica {
         let Some(leader) = self.leader.as_mut().filter(|leader| leader.term == message.term) else { return };
         let current =
             self.peers.get(&from).is_some_and(|peer| peer.connected && peer.incarnation == message.incarnation);
-        let Some(member) = leader.members.get_mut(&from).filter(|_| current) else { return };
+        let Some(member) = leader.members.get_mut(&from).filter(|_| current) else {
+            return match &message.body {
+                PeerBody::Tail { tail, .. } if current => self.on_kept_tail(from, tail),
+                PeerBody::Blocks { request, content } => self.on_spare_blocks(cx, *request, content.as_ref()),
+                _ => {}
+            };
+        };
         match message.body {
             PeerBody::Tail { ask, tail } => self.on_tail(cx, from, message.incarnation, ask, tail),
             PeerBody::Refused { promised, epoch } if promised > message.term || epoch > known => {
@@ -463,6 +475,7 @@ impl Replica {
     /// 16 retry_fetches       repairs whose peer does not answer              4: who has all that is committed
     /// 17 watch_members       proposals to drop a member or take one in       10: all is sent; 15: nothing once released
     ///    advance_comparison  a look at the copies                           10: who knows of the commit
+    ///    advance_release     copies of former members (I46)                 17: its proposals come first
     /// 18 trim_log            committed entries that nobody needs any more    4: the commit; 10: what was sent
     /// ```
     pub(crate) fn advance_leader(&mut self, cx: &mut Cx<'_>) {
@@ -486,6 +499,7 @@ impl Replica {
         self.retry_fetches(cx);
         self.watch_members(cx);
         self.advance_comparison(cx);
+        self.advance_release(cx);
         self.trim_log(cx);
     }
 
@@ -537,6 +551,7 @@ impl Replica {
             self.drop_member(cx, device);
         }
         self.end_credit_wait(cx);
+        self.end_release(cx);
         // Entries that were ordered in this step are in the log, so they go to the store like all others.
         self.append_own(cx);
         let Some(mut leader) = self.leader.take() else { return };

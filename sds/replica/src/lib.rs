@@ -24,7 +24,7 @@
 //! `repair` puts right what a read, a copy or a scrub found bad; `scrub` keeps what the store's scrub found; `trust` says what a
 //! partial or damaged copy may do, and `doubt` saves that; `tidy` merges layers that removed snapshots have left; `comparison`
 //! finds copies that differ; `local_reads` serves reads at a secondary, under the grants of `read_grants`; `fast_writes` is the short path
-//! of a write.
+//! of a write; `kept` decides when the copy of a former member may go, and `spares` repairs from such copies.
 
 mod action;
 mod activate;
@@ -42,6 +42,7 @@ mod fast_writes;
 mod fence;
 mod inspect;
 mod isr;
+mod kept;
 mod leader;
 mod lease;
 pub mod limits;
@@ -59,6 +60,7 @@ mod scrub;
 mod secondary;
 mod settled;
 mod small_map;
+mod spares;
 mod state;
 mod tidy;
 mod tree;

@@ -64,9 +64,18 @@ pub const SCRUB_REPAIRS_AT_ONCE: usize = 4;
 pub const SCRUB_REPAIR_TRIES_MAX: u8 = 3;
 /// How long a peer may take to hand over a good copy before the next one is asked.
 pub const FETCH_TIMEOUT_MS: u64 = 1000;
-/// Lost blocks in a group that are copied as such: 1 MiB. With more of them the device is about to fail, and its data may be
-/// there again when it has been seen to: until then the group has fewer copies, and nothing that is bad counts as one.
+/// The same for a copy that is not in sync. It is not asked again, so this covers a busy hard disk.
+pub const SPARE_TIMEOUT_MS: u64 = 5000;
+/// A copy that was written from nothing shows for so long that its group is intact.
+pub const FRESH_COPY_MS: u64 = 5000;
+/// When the check of a group with lost blocks is first repeated.
+pub const CHECK_AGAIN_MS: u64 = 2000;
+/// Doublings of that at most: about an hour.
+pub const CHECK_AGAIN_DOUBLINGS_MAX: u32 = 11;
+/// Lost blocks in a group that are copied as such at once: 1 MiB. With more of them, the cause may be a cable.
 pub const LOST_BLOCKS_MAX: usize = 256;
+/// Tries after which the others are copied as lost too, so that the rest of the group gets its copy: about a minute.
+pub const STUCK_TRIES_MAX: u32 = 12;
 /// How often a layer is tried again of which too much cannot be read.
 pub const STUCK_AGAIN_MS: u64 = 5000;
 /// How long a learner may do nothing of what it was sent before other copies do not wait for it any more. A copy of one chunk takes far

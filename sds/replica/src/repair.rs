@@ -5,7 +5,8 @@
 //! which copy is good, never its position.
 //!
 //! Always true: a block counts as lost only when every other member of the ISR has said that it has no good copy. One that is
-//! slow, or away for a moment, is waited for: it answers, or the metadata manager takes it out of the ISR.
+//! slow, or away for a moment, is waited for: it answers, or the metadata manager takes it out of the ISR. Then
+//! the copies that are not in sync are asked (`spares`).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,6 +19,7 @@ use sds_api::store::Request;
 use crate::limits::FETCH_TIMEOUT_MS;
 use crate::overlap::Mode;
 use crate::replica::{Cx, Purpose, Replica};
+use crate::spares::SpareSearch;
 
 /// Who waits for the blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,20 +30,23 @@ pub(crate) enum Requester {
     Copy { learner: DeviceId, stream: u64 },
     /// Nobody: a scrub found it.
     Scrub { block: u16 },
+    /// This read of the check before a kept copy is released.
+    Check(u64),
 }
 
 /// The repair of some blocks of one layer, one after the other.
 #[derive(Debug)]
 pub(crate) struct Repair {
     requester: Requester,
-    layer: LayerKey,
+    pub(crate) layer: LayerKey,
+    pub(crate) spares: SpareSearch,
     blocks: VecDeque<u16>,
     /// True if the repair holds the lock on the blocks; otherwise its requester does.
     locked: bool,
     /// One of the blocks is lost.
     fails: bool,
     /// It asks for the first of the blocks; else they are waited for, or the good copy is being written.
-    asks: bool,
+    pub(crate) asks: bool,
     /// Under this number members are asked for the first of the blocks.
     number: u64,
     /// They have no good copy of it.
@@ -70,6 +75,7 @@ impl Replica {
             layer,
             blocks,
             locked,
+            spares: SpareSearch::default(),
             fails: false,
             asks: false,
             number,
@@ -100,8 +106,12 @@ impl Replica {
         let (layer, request) = (repair.layer, repair.number);
         let blocks = BlockRange::new(block, 1).filter(|_| others.iter().any(|peer| !repair.refused.contains(peer)));
         let Some(blocks) = blocks else {
+            if self.ask_spare(cx, id, block) {
+                return;
+            }
+            let Some(repair) = self.lead().repairs.get_mut(&id) else { return };
             repair.fails = true;
-            let goes_on = matches!(repair.requester, Requester::Copy { .. });
+            let goes_on = matches!(repair.requester, Requester::Copy { .. } | Requester::Check(_));
             let rest = if goes_on { VecDeque::new() } else { repair.blocks.split_off(1) };
             // What a scrub found may have been overwritten while this repair waited for its lock.
             if !matches!(repair.requester, Requester::Scrub { .. }) || self.found.contains(layer, block) {
@@ -136,7 +146,7 @@ impl Replica {
         // Also one that was passed over: the block has not changed since it was asked.
         let found =
             repairs.map(|(id, repair)| (*id, repair)).find(|(_, repair)| repair.asks && repair.number == request);
-        let Some((id, repair)) = found else { return };
+        let Some((id, repair)) = found else { return self.on_spare_blocks(cx, request, content.as_ref()) };
         let good = content.filter(|content| content.verify(1)); // I21
         let (Some(content), Some(block)) = (good, repair.blocks.front().copied()) else {
             repair.refused.insert(from);
@@ -163,10 +173,12 @@ impl Replica {
 
     /// The good copy is in place.
     pub(crate) fn block_repaired(&mut self, cx: &mut Cx<'_>, id: u64) {
-        let Some(repair) = self.lead().repairs.get(&id) else { return };
+        let Some(repair) = self.lead().repairs.get_mut(&id) else { return };
+        let without_copy = std::mem::take(&mut repair.refused);
         let (layer, block) = (repair.layer, repair.blocks.front().copied());
         if let Some(block) = block {
             self.block_is_repaired(cx, layer, block);
+            self.announce_repair(cx, without_copy, layer, block);
         }
         self.next_block(cx, id);
     }
@@ -178,6 +190,7 @@ impl Replica {
             repair.number = number;
             repair.refused.clear();
             repair.passed.clear();
+            repair.spares.next_block();
             self.fetch_next(cx, id);
         }
     }
@@ -201,6 +214,7 @@ impl Replica {
         match repair.requester {
             Requester::Request(request) => self.request_repaired(cx, request, good),
             Requester::Copy { learner, stream } => self.copy_repaired(cx, learner, stream, repair.layer, good),
+            Requester::Check(number) => self.check_repaired(cx, number),
             Requester::Scrub { block } => self.scrub_repair_ended(repair.layer, block),
         }
     }
@@ -214,6 +228,7 @@ impl Replica {
     pub(crate) fn retry_fetches(&mut self, cx: &mut Cx<'_>) {
         let now = self.now;
         self.ask_again(cx, |asked| asked.is_none_or(|(_, at)| now.ms_since(at) >= FETCH_TIMEOUT_MS));
+        self.pass_silent_spares(cx);
     }
 
     fn ask_again(&mut self, cx: &mut Cx<'_>, is_due: impl Fn(Option<(DeviceId, Nanos)>) -> bool) {

@@ -106,6 +106,10 @@ pub(crate) enum Purpose {
     },
     /// A good block over a bad one.
     Repair(u64),
+    /// The checksums that this repair expects of spares.
+    Checksums(u64),
+    /// A page or a layer for the check before a kept copy is released.
+    Check(u64),
     /// A page for a pass of tidying.
     TidyListing,
     /// A page of layers, for their digests.
@@ -156,6 +160,8 @@ impl Purpose {
             | Self::Digest { .. }
             | Self::MergeMaps { .. }
             | Self::MergeSource { .. }
+            | Self::Checksums(_)
+            | Self::Check(_)
             | Self::Repair(_) => false,
         }
     }
@@ -186,6 +192,8 @@ pub struct Replica {
     pub(crate) read_grants: ReadGrants,
     pub(crate) found: FoundBlocks,
     pub(crate) lost: LostBlocks,
+    /// The last copy that was written from nothing and without a lost block, and when it was complete.
+    pub(crate) fresh_copy: Option<(DeviceId, Nanos)>,
     /// Digests that somebody waits for.
     pub(crate) gathering: Option<Box<Gathering>>,
 }
@@ -216,6 +224,7 @@ impl Replica {
             read_grants: ReadGrants::default(),
             found: FoundBlocks::default(),
             lost: LostBlocks::default(),
+            fresh_copy: None,
             gathering: None,
         };
         if let Some(recovered) = recovered {
@@ -403,6 +412,8 @@ impl Replica {
         if self.leader.is_some() {
             self.note_set_aside(before, &config);
             self.members_changed(cx);
+        } else if config.keeps(self.me.device) {
+            self.freeze(cx);
         } else if !config.names(self.me.device) {
             self.forget(cx);
         } else if self.is_appointed(&config) && self.is_new_term(config.term) && self.trust.is_whole() {
@@ -453,7 +464,9 @@ impl Replica {
                     self.on_blocks_from_primary(cx, request, content);
                 }
             }
+            PeerBody::AskKept { .. } | PeerBody::FetchSpare { .. } => self.on_spare_message(cx, message),
             PeerBody::Activate { .. }
+            | PeerBody::Repaired { .. }
             | PeerBody::Follow { .. }
             | PeerBody::Reset { .. }
             | PeerBody::Replicate { .. }
@@ -531,6 +544,8 @@ impl Replica {
             Purpose::Edge { request, block } => self.edge_read(cx, request, block, done),
             Purpose::OwnListing { learner, stream } => self.own_listing_done(learner, stream, done),
             Purpose::Capture { learner, stream, layer } => self.captured(cx, learner, stream, layer, done),
+            Purpose::Checksums(repair) => self.checksums_read(cx, repair, done),
+            Purpose::Check(number) => self.check_read(cx, number, done),
             Purpose::Repair(repair) => self.block_repaired(cx, repair),
             Purpose::DigestListing { number } => self.layers_to_digest(cx, number, done),
             Purpose::Digest { number } => self.digest_found(cx, number, &done),

@@ -74,9 +74,15 @@ impl FoundBlocks {
 impl Replica {
     /// The store found a block bad.
     pub(crate) fn on_bad_block(&mut self, layer: LayerKey, block: u16) {
-        if self.found.0.len() < FOUND_MAX {
+        if self.found.0.len() < FOUND_MAX && !self.is_kept() {
             self.found.0.entry((layer, block)).or_insert(Found { repair: ScrubRepair::Waiting, refused: 0 });
         }
+    }
+
+    /// The primary has a good copy now, so its earlier refusals do not count.
+    pub(crate) fn repair_anew(&mut self, layer: LayerKey, block: u16) {
+        self.on_bad_block(layer, block);
+        self.found.0.entry((layer, block)).and_modify(|found| found.refused = 0);
     }
 
     /// Goes on with what was found, in whatever role.

@@ -17,7 +17,7 @@ use sds_api::block::{BlockRange, LayerKey};
 use sds_api::checksum::first_mismatch;
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{LAST_LAYER, Page, Query, key_after};
-use sds_api::peer::{HISTORY_TERMS_MAX, PeerBody, PeerMessage, Tail, TermStart};
+use sds_api::peer::{CreditGrant, HISTORY_TERMS_MAX, PeerBody, PeerMessage, Tail, TermStart};
 use sds_api::store::{Request, Token};
 
 use crate::action::Action;
@@ -37,6 +37,8 @@ pub(crate) struct Stream {
     /// More small copies are about to come. A `Replicate` without entries ends their batch.
     pub(crate) is_batch_open: bool,
     pub(crate) operations: u64,
+    /// The copy had no layers when the stream began.
+    pub(crate) began_empty: bool,
     /// What the last `Durable` held.
     last_sent: Option<(Seq, u64)>,
 }
@@ -85,7 +87,7 @@ impl Follower {
     }
 
     /// The last entry that may be committed while copies are open.
-    fn commit_limit(&self) -> Seq {
+    pub(crate) fn commit_limit(&self) -> Seq {
         let queued = self.stream.as_ref().and_then(|stream| stream.work.front()).map(|work| work.position);
         let running = self.running.as_ref().map(|running| running.position);
         queued.into_iter().chain(running).min().unwrap_or(Seq(u64::MAX))
@@ -159,6 +161,7 @@ impl Replica {
             PeerBody::AskDigests { ask, from: first, through } => {
                 self.on_ask_digests(cx, (from, term, ask), first, through);
             }
+            PeerBody::Repaired { layer, blocks } => blocks.iter().for_each(|block| self.repair_anew(layer, block)),
             PeerBody::Release => {
                 if let Some(location) = self.locations.get(&from) {
                     cx.context.leases.released(self.me.pg, location.server, incarnation);
@@ -170,6 +173,8 @@ impl Replica {
             | PeerBody::Durable { .. }
             | PeerBody::ChunkVersions { .. }
             | PeerBody::Digests { .. }
+            | PeerBody::AskKept { .. }
+            | PeerBody::FetchSpare { .. }
             | PeerBody::Blocks { .. } => {}
         }
     }
@@ -235,16 +240,22 @@ impl Replica {
         self.follower.term = Some(ask.term);
         // From this answer on, grants to that server cover this group.
         cx.context.leases.follow(self.me.pg, location.server, ask.incarnation);
-        let tail = Tail {
+        let tail = Tail { grant: cx.context.credits.share(self.me.device, ask.from), ..self.tail() };
+        assert_eq!(self.log.durable(), tail.last, "I8: a settled log is durable");
+        self.send(cx, ask.from, ask.term, PeerBody::Tail { ask: ask.ask, tail });
+    }
+
+    /// What this copy has, without credit.
+    pub(crate) fn tail(&self) -> Tail {
+        let committed = self.log.committed();
+        Tail {
             last: self.log.last().seq,
-            committed: self.log.committed(),
+            committed: if self.trust.is_suspect() { self.trust.at_least_stored(committed) } else { committed },
             history: self.log.history().to_vec(),
             complete: self.trust.is_complete(),
             suspect: self.trust.is_suspect(),
-            grant: cx.context.credits.share(self.me.device, ask.from),
-        };
-        assert_eq!(self.log.durable(), tail.last, "I8: a settled log is durable");
-        self.send(cx, ask.from, ask.term, PeerBody::Tail { ask: ask.ask, tail });
+            grant: CreditGrant::default(),
+        }
     }
 
     fn start_stream(&mut self, id: u64, commit_received: Seq) {
@@ -256,6 +267,7 @@ impl Replica {
             work: VecDeque::new(),
             is_batch_open: false,
             operations: 0,
+            began_empty: false,
             last_sent: None,
         });
     }
@@ -289,12 +301,14 @@ impl Replica {
             self.ask_stream(cx, from, stream);
             return;
         };
+        // I46: these entries may hold the last good copy of their blocks.
+        self.commit_shared_entries(cx, through.seq, &saved.history);
         let pg = self.me.pg;
         let committed = self.trust.at_least_stored(self.log.committed());
         let is_in_order = saved.history.len() >= HISTORY_TERMS_MAX
             || self.log.common_with(through.seq, &saved.history) >= self.log.committed();
         if through.seq < committed || !is_in_order {
-            // Only after an operator's override of the order: nothing here can be told from what is valid.
+            // An operator has accepted this loss. Otherwise the primary would have set this copy aside (I46).
             self.store(cx, Purpose::Nothing, Request::ForgetPg { pg });
             self.store(cx, Purpose::Nothing, Request::Promise { pg, term: self.promised });
         } else if self.log.last().seq > committed || self.trust.may_have_unread_entries() {
@@ -392,6 +406,9 @@ impl Replica {
         let (StoreDone::Page(Page::Layers { layers, next }), Some(primary)) = (done, primary) else { return };
         if let Some(from) = next.filter(|_| layers.is_empty()) {
             return self.list_page(cx, stream, after, from);
+        }
+        if let Some(stream) = self.follower.stream.as_mut().filter(|stream| stream.operations == 0) {
+            stream.began_empty |= after.is_none() && layers.is_empty();
         }
         let versions = layers.iter().map(|layer| {
             // Without a version, the primary copies the layer whole.

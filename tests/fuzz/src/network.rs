@@ -147,6 +147,8 @@ fn replies() -> Vec<ClientReply> {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
+        kept: Vec::new(),
+        loss_accepted: Default::default(),
     };
     let results = [
         Ok(ClientAnswer::Data { checksums: piece_checksums(0, [&data]), data: vec![data] }),
@@ -197,6 +199,9 @@ fn peers() -> Vec<PeerFrame> {
         PeerBody::Blocks { request: 1, content: Some(content) },
         PeerBody::Release,
         PeerBody::AskDigests { ask: 1, from: layer(), through: layer() },
+        PeerBody::AskKept { commit: Seq(5), history: vec![TermStart { term: Term(2), first: Seq(1) }] },
+        PeerBody::FetchSpare { request: 1, layer: layer(), blocks: BlockRange::WHOLE },
+        PeerBody::Repaired { layer: layer(), blocks: BlockRange::WHOLE },
         PeerBody::Digests { ask: 1, layers: vec![LayerDigest { layer: layer(), version, digest: Digest::NOTHING }; 2] },
     ];
     let message = |body| PeerMessage {

@@ -303,7 +303,7 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             let id = format!("{id:016x}");
             let (noun, verb) = (verb.noun, verb.verb);
             let text = format!(
-                "{noun} {verb}: started, id {id}. Its data is moved first (`scli status` shows the progress); the removal is complete when `scli {noun} list` no longer shows it. If it is down, it is removed at once, and its copies are rebuilt where they fit."
+                "{noun} {verb}: started, id {id}. Its data is moved first (`scli status` shows the progress); the removal is complete when `scli {noun} list` no longer shows it. If it is down, it stays until its copies are rebuilt, and can return meanwhile."
             );
             Outcome::Done { text, fields: vec![("id", id)] }
         }

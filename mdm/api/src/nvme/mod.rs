@@ -135,6 +135,12 @@ pub fn nguid(system: SystemId, volume: VolumeId) -> [u8; 16] {
     (u128::from(volume.0) << 64 | 0x64_b94e << 40 | u128::from(system.0 & 0xff_ffff_ffff)).to_be_bytes()
 }
 
+/// The volume that has this [`nguid`], if it is of that form.
+pub fn volume_of_nguid(id: u128) -> Option<VolumeId> {
+    let volume = VolumeId((id >> 64) as u64);
+    (nguid(SystemId(id as u64), volume) == id.to_be_bytes()).then_some(volume)
+}
+
 /// Of several targets, the one with the highest rank is the first choice for a host's volume.
 pub fn rank(target: SdtId, host: SdcId, volume: VolumeId) -> [u8; 32] {
     *blake3::hash([target.0, host.0, volume.0].map(u64::to_le_bytes).as_flattened()).as_bytes()

@@ -10,6 +10,7 @@ mod entry;
 mod jobs;
 mod nvme;
 mod projects;
+mod recovery;
 mod replication;
 mod table;
 
@@ -26,19 +27,27 @@ use crate::places::PlacesOf;
 use crate::replication::ReplicationCommand;
 
 /// Every verb.
-pub static VERBS: &[Verb] =
-    &joined::<
-        {
-            table::VERBS.len()
-                + jobs::VERBS.len()
-                + nvme::VERBS.len()
-                + replication::VERBS.len()
-                + projects::VERBS.len()
-                + access::VERBS.len()
-        },
-    >([table::VERBS, nvme::VERBS, jobs::VERBS, replication::VERBS, projects::VERBS, access::VERBS]);
+pub static VERBS: &[Verb] = &joined::<
+    {
+        table::VERBS.len()
+            + recovery::VERBS.len()
+            + jobs::VERBS.len()
+            + nvme::VERBS.len()
+            + replication::VERBS.len()
+            + projects::VERBS.len()
+            + access::VERBS.len()
+    },
+>([
+    table::VERBS,
+    recovery::VERBS,
+    nvme::VERBS,
+    jobs::VERBS,
+    replication::VERBS,
+    projects::VERBS,
+    access::VERBS,
+]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 6]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 7]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {

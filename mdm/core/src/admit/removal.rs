@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
 use mdm_api::model::{StoragePool, Volume};
+use mdm_api::recovery::RecoveryCommand;
 use mdm_api::space::Limit;
 use mdm_api::text::size;
 
 use super::refuse;
 use crate::affected::volumes_in;
 use crate::alerts::named;
+use crate::kept;
 use crate::placement::slots;
 use crate::survey::Survey;
 use crate::{Observed, State, room};
@@ -84,6 +86,20 @@ fn check_named(state: &State, volumes: &[&Volume], accepted: &[String]) -> Resul
         format!("That would remove the last copies of parts of the volumes {names}"),
         format!("to keep the data, reconnect the devices; to lose it permanently, add {}", options.join(" ")),
     )
+}
+
+/// Refuses to give up a device whose kept copies are needed (I46), and to free a tree that no server reports.
+pub(super) fn check_leftovers(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
+    if let Admin::Recovery(RecoveryCommand::FreeOrphan { tree }) = command
+        && let Ok(vtree) = tree.0.parse::<VtreeId>()
+        && !kept::orphans(state, observed).contains_key(&vtree)
+    {
+        return refuse(ErrorCode::NotFound, format!("No orphaned data has the id {vtree}"), "see `scli alert list`");
+    }
+    // Other devices are emptied first, and that waits for their kept copies.
+    let mut removed = devices_removed(state, command, false);
+    removed.retain(|device| !state.pgs.holdings().contains_key(device));
+    kept::check_dispensable(state, observed, &removed)
 }
 
 /// Refuses more copies than the devices of a pool have room for.

@@ -1,5 +1,7 @@
 //! Alerts about devices that have failed, cannot be used, or have lost blocks.
 
+use std::collections::BTreeSet;
+
 use mdm_api::command::Severity;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{Device, DeviceState, Volume};
@@ -10,6 +12,7 @@ use super::remedies::{best, device_title, text};
 use super::{Problem, named};
 use crate::affected::volumes_in;
 use crate::assessment::Facts;
+use crate::kept::groups_with_lost_blocks;
 use crate::reconcile::garbage::{missing_bytes, superseded};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
@@ -23,13 +26,27 @@ fn lost_blocks(facts: &Facts<'_>, device: DeviceId, count: u64, volumes: &[&Volu
     let state = facts.state;
     let blocks = if count == 1 { "A block has".to_owned() } else { format!("{count} blocks have") };
     let names = named(volumes.iter().map(|volume| &volume.name));
-    let message =
-        format!("{blocks} no good copy left: reads of the volumes {names} fail there until it is written again");
-    // A copy that is offline may still have them.
-    let others = state.pgs.naming(device).flat_map(|record| record.members());
-    let offline = others.filter_map(|other| facts.causes.servers.get(&state.sds_of(other)?.id).copied());
-    let remedies = best(&offline.chain([Remedy::RestoreBackup]).collect());
-    Problem::new(state, Severity::Critical, "blocks_lost", device_title(state, device), message, remedies)
+    // A copy that is offline may still have them. Servers before 0.4.0 do not name the groups.
+    let damaged = groups_with_lost_blocks(state, facts.view.observed);
+    let configs = state.pgs.naming(device).map(|record| &record.config);
+    let configs = configs.filter(|config| damaged.is_empty() || damaged.contains(&config.pg));
+    let absent = BTreeSet::from_iter(configs.flat_map(|config| config.holders()).filter(|other| !state.is_fit(*other)));
+    let they_are = if count == 1 { "it is" } else { "they are" };
+    let place = if absent.is_empty() { "left" } else { "online" };
+    let message = format!(
+        "{blocks} no good copy {place}: reads of the volumes {names} fail there until {they_are} written again"
+    );
+    let comeback = |other: &DeviceId| facts.causes.servers.get(&state.sds_of(*other)?.id).copied();
+    let remedies = best(&absent.iter().filter_map(comeback).chain([Remedy::RestoreBackup]).collect());
+    let mut problem =
+        Problem::new(state, Severity::Critical, "blocks_lost", device_title(state, device), message, remedies);
+    if let Some(disk) = absent.into_iter().find(|other| comeback(other).is_none()) {
+        problem = problem.note(&format!(
+            "But {} may still have them: reconnect it first, and if it has failed, run `scli device clear-error {disk}`",
+            device_title(state, disk)
+        ));
+    }
+    problem
 }
 
 fn troubled(facts: &Facts<'_>, id: DeviceId, remedy: Remedy) -> Option<Problem> {

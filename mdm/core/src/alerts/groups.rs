@@ -29,8 +29,17 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     };
     if !own.unserved.groups.is_empty() {
         let effect = |volumes| format!("parts of the volumes {volumes} cannot be read or written");
-        let message = describe(&own.unserved.groups, "are unavailable", effect);
-        let unserved = problem(Severity::Critical, "groups_not_served", message, best(&own.unserved.remedies));
+        let mut message = describe(&own.unserved.groups, "are unavailable", effect);
+        let mut remedies = best(&own.unserved.remedies);
+        if own.unconfirmed > 0 {
+            message += &format!(
+                ". {} of them have a working copy whose journal was cut off in a write, and wait for an offline copy \
+                 to confirm it",
+                own.unconfirmed
+            );
+            remedies.push(Remedy::ResumePool { pool: pool.id });
+        }
+        let unserved = problem(Severity::Critical, "groups_not_served", message, remedies);
         found.push(unserved.note("If the copies cannot return, see \"Recovering from data loss\" in the manual"));
     }
     if !own.read_only.groups.is_empty() {

@@ -16,6 +16,7 @@ mod layout;
 mod load;
 mod nvme;
 mod paths;
+mod recovery;
 pub(crate) mod remedies;
 mod replication;
 mod slow;
@@ -141,7 +142,9 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let mut all: Vec<Problem> = facts.pools.iter().flat_map(|pool| groups::check(facts, pool)).collect();
     all.extend(clients::hanging(facts));
     all.extend(nvme::outages(facts));
-    let space = facts.pools.iter().flat_map(|pool| space::check(facts, pool));
+    let space = facts.pools.iter().flat_map(|own| {
+        space::check(facts, own).into_iter().map(|problem| recovery::mention_kept_copies(facts, own.pool.id, problem))
+    });
     let (urgent, later): (Vec<_>, Vec<_>) = space.partition(|problem| problem.alert.severity == Severity::Critical);
     all.extend(urgent);
     all.extend(facts.pools.iter().filter_map(|pool| comparison::check(state, pool)).map(Problem::from));
@@ -152,6 +155,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(slow::check(facts));
     all.extend(health::check(facts));
     all.extend(later);
+    all.extend(recovery::check(facts));
     let mut manual = paths::check(state, view);
     manual.extend(daemons::upkeep(state, view));
     manual.extend(load::check(state, view));

@@ -191,6 +191,21 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             device_title(state, device),
             scli("accept-loss", device)
         ),
+        Remedy::ResumePool { pool } => format!(
+            "or go on with the working copies: `scli storage-pool resume {}`. Offline servers can still return",
+            pool_argument(pool)
+        ),
+        Remedy::DropKeptCopies { device } => format!(
+            "to save what is set aside on {}, see \"Copies that are set aside\" in the manual. To delete it: `{}`",
+            device_title(state, device),
+            scli("drop-kept-copies", device)
+        ),
+        Remedy::FreeOrphan { vtree } => {
+            format!("to save the data, use `inspect export`. To delete it: `scli system free-orphan {vtree}`")
+        }
+        Remedy::AcknowledgeRescue => {
+            "set up again what is missing, then run `scli system acknowledge-rescue`".to_owned()
+        }
         _ => return None,
     })
 }
@@ -262,7 +277,7 @@ pub(crate) fn device_title(state: &State, device: DeviceId) -> String {
 }
 
 /// The name of a device; its id where servers have devices of the same name.
-fn argument(state: &State, device: DeviceId) -> String {
+pub(super) fn argument(state: &State, device: DeviceId) -> String {
     let name = state.devices().get(&device).map(|device| &device.name);
     let is_unique = |name: &&String| !state.devices().values().any(|other| other.id != device && other.name == **name);
     name.filter(is_unique).cloned().unwrap_or_else(|| device.to_string())

@@ -279,7 +279,9 @@ impl State {
         let mut leads = self.leads();
         for id in devices {
             let groups = self.pgs_naming(&BTreeSet::from([*id]));
-            if groups.is_empty() {
+            // A working device stays until the primaries have released its kept copies (I46).
+            let is_awaited = !force && self.is_fit(*id) && self.pgs.kept_count(*id) > 0;
+            if groups.is_empty() && !is_awaited {
                 self.delete_device(*id);
                 continue;
             }
@@ -359,6 +361,7 @@ impl State {
         let Some(device) = self.devices.remove(id) else { return };
         self.replaced.retain(|new, old| *new != id && *old != id);
         self.disks.remove(&id);
+        self.release_all(id);
         self.add_tombstone(MapKey::Device(id));
         self.delete_empty_sds(device.sds);
     }

@@ -97,7 +97,7 @@ impl State {
     fn drop_useless_move(&self, record: &mut PgRecord) {
         if let Some(replacing) = record.replacing.filter(|replacing| !self.is_separate(record, replacing.to)) {
             record.replacing = None;
-            record.drop_learner(replacing.to);
+            self.retire(record, replacing.to);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::pg::Leads;
 use super::{object, refuse};
 use crate::affected::volumes_in;
 use crate::alerts::named;
-use crate::rules::{GIVEN_UP, LOSS_EVENTS};
+use crate::rules::{GIVEN_UP, KEPT_COPIES, LOSS_EVENTS};
 use crate::state::{PgRecord, State};
 
 impl State {
@@ -49,7 +49,7 @@ impl State {
         let Some(mut record) = self.pgs.get(&pg).cloned() else { return Ok(()) };
         let is_last = record.config.isr == [device];
         if is_last {
-            let target = record.config.learners.iter().copied().find(|learner| self.is_fit(*learner));
+            let target = record.config.holders().find(|other| *other != device && self.is_fit(*other));
             let target = target.or_else(|| {
                 let mut table = crate::placement::PoolTable::of(self, pg.pool);
                 table.choose(&[], u64::from(pg.index), |other| other != device && self.is_fit(other))
@@ -67,6 +67,7 @@ impl State {
                 drop_comparable(&mut record);
             }
             record.add_isr(target);
+            self.note_accepted(&mut record);
         }
         record.remove_isr(device);
         record.drop_learner(device);
@@ -103,12 +104,21 @@ impl State {
         for mut record in waiting {
             drop_comparable(&mut record);
             record.suspects.remove(&id);
+            self.note_accepted(&mut record);
             record.config.rest_given_up = true;
             self.lead(&mut record, &mut leads);
             self.put_pg(record);
         }
         self.refresh_suspicion();
         object(id.0)
+    }
+
+    /// Nothing is kept for the sake of what a person has given up.
+    fn note_accepted(&self, record: &mut PgRecord) {
+        if self.log_rules >= KEPT_COPIES {
+            record.config.loss_accepted = record.config.term;
+            record.config.kept.retain(|kept| kept.is_newer);
+        }
     }
 
     fn lead(&self, record: &mut PgRecord, leads: &mut Leads) {

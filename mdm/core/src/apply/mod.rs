@@ -30,6 +30,7 @@ mod policy;
 mod pool;
 mod project;
 mod rebuild;
+mod recovery;
 mod rehearsal;
 mod replacing;
 mod replication;
@@ -93,6 +94,7 @@ pub fn apply(state: &mut State, entry: &LogEntry) -> Applied {
     state.volumes.update_index();
     if result.is_ok() {
         state.update_rescue_notes(&entry.command);
+        state.note_secrets(&entry.command);
     }
     let changed = state.changes.has(next);
     if let Ok(answer) = &result {
@@ -311,6 +313,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_project_user(name, *role, password_hash, project)
         }
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
+        A::Recovery(command) => state.recovery_command(command),
         A::Nvme(command) => state.nvme_command(command),
         A::Replication(command) => state.replication_command(command, context),
     }

@@ -145,7 +145,7 @@ impl State {
             let doubtful = record.suspects.contains(&device);
             if (failed(device) || doubtful) && record.remove_isr(device) {
                 if failed(device) {
-                    record.forget(device);
+                    self.retire(&mut record, device);
                 } else {
                     record.add_learner(device);
                 }
@@ -153,7 +153,7 @@ impl State {
         }
         for device in record.config.learners.clone() {
             if failed(device) {
-                record.drop_learner(device);
+                self.retire(&mut record, device);
             }
         }
         if record.config.transfer_target.is_some_and(|target| !self.can_lead(&record, target)) {
@@ -228,6 +228,19 @@ impl State {
                 }
                 record.remove_isr(device);
                 record.add_learner(device);
+            }
+            PgChangeKind::Release(device) => {
+                if !config.keeps(device) || config.keeps_newer(device) {
+                    return wrong_member(change.pg, device, "not an older copy that is set aside");
+                }
+                record.config.release(device);
+            }
+            PgChangeKind::KeepNewer(device) => {
+                if !config.keeps(device) && !config.learners.contains(&device) {
+                    return wrong_member(change.pg, device, "neither catching up nor set aside");
+                }
+                record.drop_learner(device);
+                record.config.keep(device, true);
             }
             PgChangeKind::AddIsr(device) => {
                 self.check_add_isr(&record, device)?;
@@ -369,7 +382,8 @@ impl State {
             PgUpdateKind::AddLearner { device, replaces } => {
                 let pool = self.devices.get(&device).map(|device| device.pool);
                 let known = replaces.is_none_or(|from| record.config.names(from));
-                if !known || record.config.names(device) || pool != Some(record.config.pg.pool) {
+                let is_taken = record.config.names(device) || record.config.keeps_newer(device);
+                if !known || is_taken || pool != Some(record.config.pg.pool) {
                     return false;
                 }
                 let mut trial = record.clone();
@@ -392,7 +406,7 @@ impl State {
             PgUpdateKind::DropLearner { device } => {
                 let allowed = record.config.learners.contains(&device);
                 if allowed {
-                    record.drop_learner(device);
+                    self.retire(record, device);
                 }
                 allowed
             }
@@ -401,7 +415,7 @@ impl State {
                 // Those that are not there are in nobody's way, and perhaps needed if the removal is refused.
                 let before = record.config.learners[..place].iter().copied().filter(|learner| self.is_fit(*learner));
                 let before: Vec<DeviceId> = before.collect();
-                before.iter().for_each(|learner| record.drop_learner(*learner));
+                before.iter().for_each(|learner| self.retire(record, *learner));
                 !before.is_empty()
             }
             PgUpdateKind::RemoveSurplus { device } => {
@@ -413,7 +427,7 @@ impl State {
                     && left >= copies;
                 if allowed {
                     record.remove_isr(device);
-                    record.forget(device);
+                    self.retire(record, device);
                 }
                 allowed
             }

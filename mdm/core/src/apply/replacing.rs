@@ -156,7 +156,7 @@ impl State {
         let Some(mut record) = self.pgs.get(&pg).cloned() else { return Ok(()) };
         let planned = record.replacing.filter(|plan| plan.from == device && record.config.learners.contains(&plan.to));
         if let Some(plan) = planned {
-            record.drop_learner(plan.to);
+            self.retire(&mut record, plan.to);
             record.replacing = None;
         }
         let unit = self.fault_unit(device);

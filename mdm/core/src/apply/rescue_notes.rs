@@ -4,7 +4,7 @@ use mdm_api::map::MapKey;
 use mdm_api::recollection::RescueNotes;
 
 use crate::command::Command;
-use crate::rules::RELEASE_0_3;
+use crate::rules::{KEPT_COPIES, RELEASE_0_3};
 use crate::state::State;
 
 impl State {
@@ -39,6 +39,19 @@ impl State {
         });
     }
 
+    /// Notes which NVMe hosts have a secret, so that a rescue that lacks it locks them out.
+    pub(super) fn note_secrets(&mut self, command: &Command) {
+        let Some(notes) = self.rescue_notes().filter(|_| self.log_rules >= KEPT_COPIES) else { return };
+        if notes.secrets.is_some() && !matches!(command, Command::Admin(_)) {
+            return;
+        }
+        let set_at = |host| (host, self.last_change(MapKey::HostSecrets(host)).unwrap_or_default());
+        let secrets = Some(self.nvme.secrets.keys().copied().map(set_at).collect());
+        if secrets != notes.secrets {
+            self.edit_rescue_notes(|notes| notes.secrets = secrets);
+        }
+    }
+
     /// Notes that all certificates that the daemon has received so far are revoked.
     pub(super) fn note_revocation(&mut self, daemon: u64) {
         let counter = self.ids.counter();
@@ -57,7 +70,7 @@ impl State {
         self.system.as_ref()?.system.rescue_notes.as_ref()
     }
 
-    fn edit_rescue_notes(&mut self, edit: impl FnOnce(&mut RescueNotes)) {
+    pub(super) fn edit_rescue_notes(&mut self, edit: impl FnOnce(&mut RescueNotes)) {
         if let Some(record) = self.system.as_mut().filter(|_| self.log_rules >= RELEASE_0_3) {
             edit(record.system.rescue_notes.get_or_insert_default());
             self.touch(MapKey::System);

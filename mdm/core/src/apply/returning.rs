@@ -118,9 +118,10 @@ impl State {
         for mut record in unavailable {
             // What it led ended with the failure. Its process may be the same one, so nothing else would prove that from now on.
             record.leader.take_if(|leader| leader.device == id);
-            // A device deletes its copies of the groups that do not name it. Here its older copy may be the only one left.
+            // Its older copy may be the only one left. As a learner it reports how much it has.
             let isr = &record.config.isr;
-            if !record.config.names(id) && isr.len() < copies && !isr.iter().any(|member| self.is_fit(*member)) {
+            let is_taken = record.config.names(id) || record.config.keeps_newer(id);
+            if !is_taken && isr.len() < copies && !isr.iter().any(|member| self.is_fit(*member)) {
                 record.add_learner(id);
             }
             self.put_pg(record);

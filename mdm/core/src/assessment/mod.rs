@@ -164,7 +164,9 @@ impl<'a> Facts<'a> {
         let mut unheard = self.causes.unheard.keys().flat_map(|sds| self.state.devices.of(*sds));
         let least = if !self.volumes.is_empty() {
             Safety::Unavailable
-        } else if unheard.any(|device| self.state.pgs.naming(device.id).next().is_some()) {
+        } else if unheard.any(|device| self.state.pgs.naming(device.id).next().is_some())
+            || crate::kept::has_newer_copies(self.state)
+        {
             Safety::AtRisk
         } else {
             Safety::Safe

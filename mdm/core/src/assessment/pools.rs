@@ -52,6 +52,8 @@ pub(crate) struct PoolFacts<'a> {
     pub(crate) demanded: u8,
     /// Groups that nobody serves.
     pub(crate) unserved: Affected,
+    /// How many of them wait only because the journal of their last working copy is torn.
+    pub(crate) unconfirmed: usize,
     /// Groups with too few working copies for writes.
     pub(crate) read_only: Affected,
     /// Devices that lead some of these two kinds, and do not respond.
@@ -112,6 +114,7 @@ impl<'a> PoolFacts<'a> {
             unopened: BTreeSet::new(),
             degraded: Affected::default(),
             lacking: Affected::default(),
+            unconfirmed: 0,
             without_space: 0,
             is_rebuilt_later: false,
             full_devices: BTreeSet::new(),
@@ -134,6 +137,7 @@ impl<'a> PoolFacts<'a> {
                 None => observed.unavailable_ms(config.pg, facts.view.now),
             };
             self.stalled_primaries.extend(config.primary.filter(|_| stuck_ms >= TAKEOVER_MS));
+            self.unconfirmed += usize::from(stuck_ms >= TAKEOVER_MS && state.unconfirmed_survivor(record).is_some());
             let affected = match config.primary {
                 _ if stuck_ms < TAKEOVER_MS => &mut self.degraded,
                 Some(primary) if says(primary, |report| report.file_system_full) => &mut self.read_only,
@@ -187,6 +191,9 @@ impl<'a> PoolFacts<'a> {
         let has_space = |device| !facts.survey.report(device).is_some_and(|report| report.copies_wait || report.full);
         if record.config.learners.iter().any(|device| cause(*device).is_none() && has_space(*device)) {
             return None;
+        }
+        if let Some(newer) = record.config.kept.iter().find(|kept| kept.is_newer && record.config.learners.is_empty()) {
+            return Some(Remedy::DropKeptCopies { device: newer.device });
         }
         // A member that returns needs only the writes that it has missed. Nothing is rebuilt in place of one in maintenance.
         let returns = |device| match cause(device)? {

@@ -2,7 +2,8 @@
 //!
 //! Any in-sync member holds every acknowledged write, so any would do; the longest log and the wait for all members are a
 //! second line of defence, against disks that lied about a flush. Members whose log ended in a torn frame lead only when
-//! all have been heard.
+//! all have been heard, or at least two: the frame may also be an acknowledged one
+//! that has rotted, but not on two disks at once.
 
 use std::cmp::Reverse;
 
@@ -55,12 +56,15 @@ fn appoint(
     if !all && observed.unavailable_ms(pg, now) < timing.report_grace_ms {
         return None;
     }
+    let is_confirmed = all || reported.len() >= 2;
     let rank = |(device, tail): &(DeviceId, CopyState)| {
         let sure = !record.uncertain.contains_key(device);
         (*tail, sure, state.is_staying(*device), Reverse(*device))
     };
-    let (device, _) =
-        reported.into_iter().filter(|(device, _)| all || !record.uncertain.contains_key(device)).max_by_key(rank)?;
+    let (device, _) = reported
+        .into_iter()
+        .filter(|(device, _)| is_confirmed || !record.uncertain.contains_key(device))
+        .max_by_key(rank)?;
     let incarnation = state.sds_of(device)?.incarnation?;
     let kind = PgUpdateKind::AppointPrimary { device, incarnation };
     Some(PgUpdate { pg, epoch: record.config.epoch, kind })

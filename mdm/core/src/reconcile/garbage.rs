@@ -4,6 +4,7 @@ use mdm_api::ids::DeviceId;
 use mdm_api::model::{Device, DeviceState};
 
 use crate::command::{Command, LeaderCommand};
+use crate::kept;
 use crate::observed::Observed;
 use crate::room::{data_bytes, fits};
 use crate::state::State;
@@ -17,7 +18,7 @@ pub fn replaced(state: &State, observed: &Observed) -> Vec<Command> {
     let survey = Survey::of(state, observed);
     let is_next = |old: &Device| match old.state {
         DeviceState::Normal => missing_bytes(state, &survey, old) == 0,
-        DeviceState::Failed => !state.pgs.holdings().contains_key(&old.id),
+        DeviceState::Failed => is_empty(state, observed, old.id),
         DeviceState::Adding | DeviceState::Removing => false,
     };
     let old: Vec<DeviceId> = superseded(state).filter(|old| is_next(old)).map(|old| old.id).collect();
@@ -37,12 +38,16 @@ pub(crate) fn missing_bytes(state: &State, survey: &Survey<'_>, old: &Device) ->
 }
 
 /// Devices to remove.
-pub fn propose(state: &State) -> Vec<Command> {
+pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
     let removing =
         state.devices.briefs().iter().filter(|device| device.state == DeviceState::Removing).map(|device| device.id);
-    let drained: Vec<DeviceId> = removing.filter(|device| !state.pgs.holdings().contains_key(device)).collect();
+    let drained: Vec<DeviceId> = removing.filter(|device| is_empty(state, observed, *device)).collect();
     if drained.is_empty() {
         return Vec::new();
     }
     vec![Command::Leader(LeaderCommand::DevicesDrained(drained))]
+}
+
+fn is_empty(state: &State, observed: &Observed, device: DeviceId) -> bool {
+    !state.pgs.holdings().contains_key(&device) && !kept::holds_up_removal(state, observed, device)
 }

@@ -129,7 +129,7 @@ impl Reconcilers {
             if seen.volumes_wait {
                 commands.extend(drop::propose(state, observed));
             }
-            commands.extend(garbage::propose(state));
+            commands.extend(garbage::propose(state, observed));
             commands.extend(garbage::replaced(state, observed));
             commands.extend(copies::propose(state));
         }

@@ -161,7 +161,14 @@ impl View<'_> {
 
     /// Copies are missing.
     fn restore(&mut self, record: &PgRecord, missing: usize) -> Option<PgUpdateKind> {
-        let learners = &record.config.learners;
+        // A member that is being removed stays until its copy exists elsewhere, and catches up if it returns.
+        let is_outgoing = |device: &DeviceId| {
+            !self.state.is_staying(*device)
+                && !record.new_copies.contains(device)
+                && record.replacing.is_none_or(|plan| plan.to != *device)
+                && self.state.is_separate(record, *device)
+        };
+        let learners = Vec::from_iter(record.config.learners.iter().copied().filter(|device| !is_outgoing(device)));
         // A learner that can never be one of the copies is in the way of one that can.
         let useless = |device: &DeviceId| !self.state.is_staying(*device) || !self.state.is_separate(record, *device);
         if let Some(device) = learners.iter().copied().find(useless) {
@@ -228,7 +235,7 @@ impl View<'_> {
         let (state, pg) = (self.state, record.config.pg);
         let stays = state
             .staying_isr(record)
-            .chain(record.config.learners.iter().copied().filter(|d| self.is_live(record, *d)));
+            .chain(record.config.learners.iter().copied().filter(|d| state.is_staying(*d) && self.is_live(record, *d)));
         let taken: Vec<FaultUnit> = stays.filter_map(|device| state.fault_unit(device)).collect();
         let is_only_slow = |own: &DeviceId| state.is_slow(*own) && self.can_take_copy(record, *own);
         let has_slow_copy = record.config.learners.iter().any(is_only_slow);
@@ -239,7 +246,8 @@ impl View<'_> {
         let space = self.spaces.entry(pg.pool).or_insert_with(|| CopySpace::of(observed, survey, pool));
         let is_able =
             |device| space.has_space(device) && observed.is_well(state, device) && !state.is_in_maintenance(device);
-        let may = |device: DeviceId| is_able(device) && !record.config.names(device);
+        let may =
+            |device: DeviceId| is_able(device) && !record.config.names(device) && !record.config.keeps_newer(device);
         let stuck_at = |device| stuck_at(state, observed, record, device, grace_ms);
         let is_stuck = |at: Nanos| self.now.ms_since(at) < self.timing.heard_within_ms();
         let mut choose = |may: &dyn Fn(DeviceId) -> bool| table.choose(&taken, mix(u64::from(pg.index)), may);

@@ -207,6 +207,7 @@ pub(super) fn heartbeat() -> Heartbeat {
         is_stopping: false,
         backlog: Default::default(),
         memory: Default::default(),
+        leftovers: Default::default(),
     }
 }
 
@@ -346,6 +347,8 @@ fn recollection() -> Recollection {
         content,
     };
     Recollection {
+        openings: Vec::new(),
+        has_met_manager: false,
         sds: SdsId(6),
         incarnation: Some(ProcessIncarnation(21)),
         map: MapDelta { from: Revision(0), to: Revision(40), changed: records::objects(), removed: Vec::new() },

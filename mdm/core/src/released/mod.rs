@@ -15,6 +15,7 @@ mod messages;
 mod nvme;
 mod projects;
 mod records;
+mod recovery;
 mod replication;
 mod state;
 

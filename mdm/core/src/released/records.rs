@@ -206,6 +206,8 @@ pub(super) fn pg() -> PgConfig {
         previous_certified_dead: true,
         transfer_target: Some(DeviceId(13)),
         rest_given_up: false,
+        kept: Vec::new(),
+        loss_accepted: Default::default(),
     }
 }
 

@@ -35,7 +35,7 @@ impl Rescue {
     }
 
     /// The value of the id counter before which all certificates of the daemon are revoked.
-    fn revoked_before(&self, daemon: u64) -> u64 {
+    pub(super) fn revoked_before(&self, daemon: u64) -> u64 {
         let noted = [&self.state, &self.log.end].into_iter().filter_map(State::rescue_notes);
         noted.filter_map(|notes| notes.revoked_before.get(&daemon).copied()).max().unwrap_or_default()
     }

@@ -140,15 +140,20 @@ impl Rescue {
         let shown = volumes().flat_map(|volume| volume.newest_layers().map(|layer| (volume.vtree, layer.branch())));
         shown.for_each(|branch| _ = branches.remove(&branch));
         let trees: BTreeSet<VtreeId> = volumes().map(|volume| volume.vtree).collect();
-        let removed = self.state.rescue_notes().map(|notes| notes.last_removed_volume);
-        // The id of a tree follows that of its first volume.
-        let after_trees = volumes().map(|volume| volume.id).chain(removed).map(|id| id.0.rotate_right(32) + 2);
-        let first_new_id = after_trees.fold(self.log.committed.ids.counter(), u64::max);
+        let first_new_id = self.first_unknown_id();
         let revision = self.newest.revision().max(self.log.committed.revision);
         branches.retain(|(vtree, _), found| match trees.contains(vtree) {
             true => State::branch_revision(found.snap_seq) > revision,
             false => vtree.0.rotate_right(32) >= first_new_id,
         });
+    }
+
+    /// The value of the id counter from which on the lost managers may have created trees that no map has.
+    pub(super) fn first_unknown_id(&self) -> u64 {
+        let removed = self.state.rescue_notes().map(|notes| notes.last_removed_volume);
+        // The id of a tree follows that of its first volume.
+        let after_trees = self.state.volumes.keys().copied().chain(removed).map(|id| id.0.rotate_right(32) + 2);
+        after_trees.fold(self.log.committed.ids.counter(), u64::max)
     }
 
     /// Pools of which no server has a map, or of which one reports neither a map nor its layers.

@@ -12,9 +12,11 @@
 mod access;
 mod copies;
 mod layers;
+mod losses;
 mod renewal;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -75,6 +77,16 @@ pub enum Obstacle {
         /// Its name.
         sds: String,
     },
+    /// Only a machine with a revoked certificate has answered for a data server.
+    Revoked {
+        /// Its name.
+        sds: String,
+    },
+    /// A disk is an older state of the device, or a clone.
+    Outdated {
+        /// The device's name.
+        device: String,
+    },
     /// A data server does not have a device open.
     Closed {
         /// The device's name.
@@ -103,8 +115,10 @@ impl Obstacle {
     /// What may be given up so that it is no obstacle.
     pub fn name(&self) -> Option<String> {
         match self {
-            Self::Silent { sds } => Some(sds.clone()),
-            Self::Closed { device, .. } | Self::Unclear { device, .. } => Some(device.clone()),
+            Self::Silent { sds } | Self::Revoked { sds } => Some(sds.clone()),
+            Self::Outdated { device } | Self::Closed { device, .. } | Self::Unclear { device, .. } => {
+                Some(device.clone())
+            }
             Self::Removed | Self::Led { .. } | Self::WasLed { .. } | Self::WrongClock { .. } | Self::NoSuchName(_) => {
                 None
             }
@@ -118,6 +132,8 @@ impl Obstacle {
         };
         match self {
             Self::Silent { sds } => give_up(sds, "Start it, or connect its host"),
+            Self::Revoked { sds } => give_up(sds, "Stop that machine, and start the one that replaced it"),
+            Self::Outdated { device } => give_up(device, "Connect the current disk, and start the rescue again"),
             Self::Closed { device, .. } => give_up(device, "Reconnect the disk"),
             Self::Unclear { device, .. } => Some(format!(
                 "Start the data servers with the other copies. To continue with an older copy, stop this command and run it again with --without {device}"
@@ -148,6 +164,8 @@ impl fmt::Display for Obstacle {
             }
             Self::NoSuchName(name) => write!(f, "The system has no data server and no device '{name}'"),
             Self::Silent { sds } => write!(f, "The data server '{sds}' has not responded"),
+            Self::Revoked { sds } => write!(f, "The machine that responds as '{sds}' has a revoked certificate"),
+            Self::Outdated { device } => write!(f, "The device '{device}' is an outdated copy (restored or cloned)"),
             Self::Closed { device, sds } => write!(f, "The data server '{sds}' cannot use its device '{device}'"),
             Self::Unclear { device, groups } => {
                 write!(
@@ -181,6 +199,12 @@ pub struct Rescue {
     state: State,
     keys: BTreeMap<ProtectionDomainId, (Revision, Vec<DomainKey>)>,
     told: BTreeMap<SdsId, Recollection>,
+    /// The newest certificate that each server has shown.
+    serials: BTreeMap<SdsId, u64>,
+    /// Servers for which a revoked certificate was shown.
+    refused: BTreeSet<SdsId>,
+    /// Devices that were found outdated. More openings do not change that.
+    outdated: BTreeSet<DeviceId>,
     led: Option<(MdmId, Nanos)>,
     /// All managers are lost, and the log is that of a new, empty system.
     is_from_map: bool,
@@ -198,6 +222,9 @@ impl Rescue {
             newest: ClusterMap::default(),
             keys: BTreeMap::new(),
             told: BTreeMap::new(),
+            serials: BTreeMap::new(),
+            refused: BTreeSet::new(),
+            outdated: BTreeSet::new(),
             led: None,
             is_from_map: false,
         }
@@ -233,6 +260,20 @@ impl Rescue {
         Ok(rescue)
     }
 
+    /// As [`Rescue::hear`], unless the number of the server's certificate shows that another machine has replaced it.
+    pub fn hear_certified(&mut self, now: Nanos, told: Recollection, serial: u64) {
+        let is_replaced =
+            self.serials.get(&told.sds).is_some_and(|seen| seen.rotate_right(32) > serial.rotate_right(32));
+        if is_replaced || !self.accepts(told.sds, serial) {
+            self.refused.insert(told.sds);
+            return;
+        }
+        if self.serials.insert(told.sds, serial) != Some(serial) {
+            self.told.remove(&told.sds);
+        }
+        self.hear(now, told);
+    }
+
     /// A data server tells what it knows and has. What it told before is void.
     pub fn hear(&mut self, now: Nanos, mut told: Recollection) {
         if let Some(led) = told.led.filter(|led| led.by != self.mdm) {
@@ -249,7 +290,9 @@ impl Rescue {
         let is_newer = delta.to > self.newest.revision() && delta.to > self.log.committed.revision();
         if is_newer && self.newest.apply(&delta) == Ok(true) {
             self.state = self.state_by(told.sds);
+            self.review_reports();
         }
+        self.outdated.extend(self.outdated_in(&told));
         if is_settled {
             self.told.insert(told.sds, told);
         }
@@ -368,7 +411,13 @@ impl Rescue {
         let missing = devices.filter(|device| !given_up.contains(&device.id)).filter_map(|device| {
             let sds = self.state.sds().get(&device.sds).map(|sds| sds.name.clone()).unwrap_or_default();
             match self.told.get(&device.sds) {
+                None if self.refused.contains(&device.sds) && !self.serials.contains_key(&device.sds) => {
+                    Some(Obstacle::Revoked { sds })
+                }
                 None => Some(Obstacle::Silent { sds }),
+                Some(_) if self.outdated.contains(&device.id) => {
+                    Some(Obstacle::Outdated { device: self.name_of(device.id) })
+                }
                 Some(told) if told.devices.contains(&device.id) => None,
                 Some(_) => Some(Obstacle::Closed { device: self.name_of(device.id), sds }),
             }
@@ -389,7 +438,7 @@ impl Rescue {
 
     /// What becomes of the groups whose configuration may be out of date, and copies that leave that open.
     fn judge_groups(&self) -> (BTreeMap<PgId, Vec<DeviceId>>, Vec<Obstacle>) {
-        let given_up = self.given_up();
+        let given_up = &self.given_up() | &self.outdated;
         let mut copies: BTreeMap<PgId, Vec<CopyReport>> = BTreeMap::new();
         for copy in self.told.values().flat_map(|told| &told.copies).filter(|copy| !given_up.contains(&copy.device)) {
             copies.entry(copy.pg).or_default().push(*copy);

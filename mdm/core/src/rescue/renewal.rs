@@ -10,16 +10,13 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, KeyId, MdmId, PgId, ProcessIncarnation};
 use mdm_api::map::{ClusterMap, MapKey, MapObject};
 use mdm_api::model::{Device, DomainKey, Mdm, MdmRole, System};
-use mdm_api::recollection::CopyContent;
+use mdm_api::recollection::{CopyContent, RESCUE_REVISIONS};
 
 use super::Rescue;
 use crate::apply::copies::Growing;
 use crate::state::{Appointment, Changes, Devices, Groups, JoinStatus, PgRecord, State, Volumes};
 
-/// How far revisions go on beyond the highest that was heard of, and with them epochs, terms and generations: more than a busy
-/// system uses in days. Numbers of snapshots have room for revisions below 2^36.
-const REVISIONS: u64 = 1 << 30;
-/// The same for ids: no process and no volume among those that are left was made later.
+/// How far ids go on beyond the highest that was heard of: no process and no volume among those that are left was made later.
 const IDS: u64 = 1 << 24;
 
 impl State {
@@ -69,6 +66,12 @@ impl State {
                 // Each server knows only the keys of its own domain, and no secrets of hosts.
                 MapObject::DomainKey(_) | MapObject::HostSecrets(_) => {}
             }
+        }
+        // A working device that alone is in sync is left without its role only if its copy is suspect.
+        let is_suspect = |device: &DeviceId| state.is_fit(*device) && state.devices[device].suspect;
+        let waiting = state.pgs.unled().filter(|record| matches!(&record.config.isr[..], [only] if is_suspect(only)));
+        for pg in Vec::from_iter(waiting.map(|record| record.config.pg)) {
+            state.pgs.edit(pg, |record| record.suspects.extend(&record.config.isr));
         }
         let State { sds, .. } = &state;
         state.registrations =
@@ -149,10 +152,14 @@ impl Rescue {
         let mut state = self.state.clone();
         state.log_rules = LOG_RULES;
         let highest = self.highest_revision();
-        state.revision = Revision(highest.0 + REVISIONS);
+        state.revision = Revision(highest.0 + RESCUE_REVISIONS);
         state.ids.skip(self.highest_id(), IDS);
+        let unknown_ids = self.first_unknown_id()..state.ids.counter();
+        self.mark_outdated(&mut state);
         self.renew_groups(&mut state);
         self.renew_servers(&mut state);
+        self.keep_unnamed_copies(&mut state);
+        self.note_losses(&mut state, secret);
         self.renew_keys(&mut state, secret);
         self.renew_access(&mut state);
         self.adopt_layers(&mut state, at_s);
@@ -161,7 +168,9 @@ impl Rescue {
         state.fail_jobs("the metadata managers were rescued while it ran", at_s);
         state.pause_rescued_groups(at_s);
         if let Some(record) = &mut state.system {
-            record.system.rescue_notes.get_or_insert_default().rescued_at = state.revision;
+            let notes = record.system.rescue_notes.get_or_insert_default();
+            notes.rescued_at = state.revision;
+            notes.unknown_ids.push(unknown_ids);
         }
         let mut former: Vec<MdmId> = state.mdms.keys().copied().filter(|id| *id != self.mdm).collect();
         // A new manager may have the id of the only lost one, whose removal must count too.
@@ -221,6 +230,21 @@ impl Rescue {
         let doubled = state.pgs.values().filter(|record| state.is_doubled(&record.config.isr));
         for pg in doubled.map(|record| record.config.pg).collect::<Vec<_>>() {
             state.pgs.edit(pg, |record| record.is_doubled = true);
+        }
+    }
+
+    /// Lost configurations may have named these copies, so they stay until a primary has checked its group (I46).
+    fn keep_unnamed_copies(&self, state: &mut State) {
+        let epoch = Epoch(state.revision.0);
+        let copies = self.told.values().flat_map(|told| &told.copies);
+        for copy in copies.filter(|copy| state.devices.contains_key(&copy.device)) {
+            if state.pgs.get(&copy.pg).is_some_and(|record| record.config.holders().all(|device| device != copy.device))
+            {
+                state.pgs.edit(copy.pg, |record| {
+                    record.config.keep(copy.device, false);
+                    record.config.epoch = epoch;
+                });
+            }
         }
     }
 
@@ -298,6 +322,7 @@ fn leave_unled(record: &mut PgRecord, isr: Vec<DeviceId>, revision: Revision) {
     let mut learners: Vec<DeviceId> =
         before.isr.iter().chain(&before.learners).copied().filter(|device| !isr.contains(device)).collect();
     learners.sort_unstable();
+    let kept = before.kept.iter().copied().filter(|kept| !isr.contains(&kept.device)).collect();
     let config = PgConfig {
         pg: before.pg,
         epoch: Epoch(revision.0),
@@ -309,6 +334,8 @@ fn leave_unled(record: &mut PgRecord, isr: Vec<DeviceId>, revision: Revision) {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
+        kept,
+        loss_accepted: before.loss_accepted,
     };
     let suspects = std::mem::take(&mut record.suspects);
     *record = PgRecord { suspects, is_doubled: record.is_doubled, ..record_of(config) };

@@ -1,5 +1,6 @@
 //! Nothing acknowledged is missing after a recovery, whatever the manager that is left has missed.
 
+mod access;
 mod knowledge;
 
 use mdm_api::command::AdminCommand;
@@ -33,6 +34,8 @@ fn recollection(world: &World, sds: SdsId, seq: u64) -> Recollection {
         content: CopyContent::Whole,
     });
     Recollection {
+        openings: Vec::new(),
+        has_met_manager: true,
         sds,
         incarnation: state.sds()[&sds].incarnation,
         map: state.delta(MapView::Sds(sds), Revision(0)),
@@ -278,6 +281,8 @@ fn judged(is_led: bool, copies: &[CopyReport]) -> Judgement {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
+        kept: Vec::new(),
+        loss_accepted: Default::default(),
     };
     judge(&config, is_led, copies, |device| device.0 < 9)
 }

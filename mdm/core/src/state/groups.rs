@@ -67,6 +67,8 @@ pub(crate) struct Groups {
     records: BTreeMap<PgId, PgRecord>,
     /// Only devices that a group names.
     holdings: BTreeMap<DeviceId, Holding>,
+    /// The groups that keep a copy on each device. No set is empty.
+    kept: BTreeMap<DeviceId, BTreeSet<PgId>>,
     /// See [`is_busy`].
     busy: BTreeSet<PgId>,
     /// Those that have no primary.
@@ -130,6 +132,9 @@ impl Groups {
         let led = configs().filter(|(_, config)| config.primary.is_some());
         Self {
             records: BTreeMap::new(),
+            kept: sets(
+                configs().flat_map(|(_, config)| config.kept.iter().map(|kept| (kept.device, config.pg))).collect(),
+            ),
             holdings: members.chunk_by(|one, next| one.0 == next.0).map(holding).collect(),
             busy: configs().filter(|(record, _)| is_busy(record)).map(|(_, config)| config.pg).collect(),
             unled: configs().filter(|(_, config)| config.primary.is_none()).map(|(_, config)| config.pg).collect(),
@@ -167,6 +172,13 @@ impl Groups {
             holding.count(device, record, sign);
             if holding.groups.is_empty() {
                 self.holdings.remove(&device);
+            }
+        }
+        for copy in &config.kept {
+            let kept = self.kept.entry(copy.device).or_default();
+            mark(kept);
+            if kept.is_empty() {
+                self.kept.remove(&copy.device);
             }
         }
         if is_busy(record) {
@@ -225,6 +237,20 @@ impl Groups {
     /// The groups that name a device, in order.
     pub(crate) fn naming(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
         self.holdings.get(&device).into_iter().flat_map(|holding| &holding.groups).map(|pg| &self.records[pg])
+    }
+
+    /// The groups that keep a copy on a device that has left them, in order.
+    pub(crate) fn keeping(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
+        self.kept.get(&device).into_iter().flatten().map(|pg| &self.records[pg])
+    }
+
+    pub(crate) fn kept_count(&self, device: DeviceId) -> u64 {
+        self.kept.get(&device).map_or(0, |groups| groups.len() as u64)
+    }
+
+    /// The devices with such copies.
+    pub(crate) fn keepers(&self) -> impl Iterator<Item = DeviceId> {
+        self.kept.keys().copied()
     }
 
     /// The groups whose records show that something is missing, under way or in doubt, in order.

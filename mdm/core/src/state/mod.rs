@@ -189,6 +189,9 @@ pub struct State {
     pub(crate) nvme: NvmeState,
     #[serde(default, skip_serializing_if = "ReplicationState::is_unset")]
     pub(crate) replication: ReplicationState,
+    /// What rescues have lost, until a person acknowledges it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rescue_losses: Vec<String>,
     /// From the entry that is being applied; empty between entries.
     #[serde(skip)]
     pub(crate) thick_room: Vec<crate::capacity::ThickRoom>,

@@ -85,6 +85,8 @@ impl PgRecord {
             previous_certified_dead: true,
             transfer_target: None,
             rest_given_up: false,
+            kept: Vec::new(),
+            loss_accepted: Default::default(),
         };
         Self {
             config,
@@ -105,6 +107,7 @@ impl PgRecord {
     }
 
     pub(crate) fn add_learner(&mut self, device: DeviceId) {
+        self.config.release(device);
         if let Err(at) = self.config.learners.binary_search(&device) {
             self.config.learners.insert(at, device);
         }
@@ -116,6 +119,7 @@ impl PgRecord {
     }
 
     pub(crate) fn add_isr(&mut self, device: DeviceId) {
+        self.config.release(device);
         self.config.learners.retain(|learner| *learner != device);
         self.config.rest_given_up = false;
         if let Err(at) = self.config.isr.binary_search(&device) {

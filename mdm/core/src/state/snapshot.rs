@@ -3,12 +3,12 @@
 use mdm_api::msgpack;
 
 use super::State;
-use crate::rules::{EVENTS, GIVEN_UP, RELEASE_0_3, SNAPSHOTS, TASK_SESSIONS};
+use crate::rules::{EVENTS, GIVEN_UP, KEPT_COPIES, RELEASE_0_3, SNAPSHOTS, TASK_SESSIONS};
 
 /// The newest version of the encoding, whose first byte it is. The first release knows only 1; 2 has no events, 3 no
 /// snapshots of volumes, 4 no groups of which a part is given up, 5 neither sessions of long tasks nor
-/// the time, and 6 nothing that release 0.3.0 adds.
-const SNAPSHOT_VERSION: u8 = 7;
+/// the time, 6 nothing that release 0.3.0 adds, and 7 no kept copies.
+const SNAPSHOT_VERSION: u8 = 8;
 
 /// The bytes are not a state.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +37,7 @@ impl State {
             SNAPSHOTS..GIVEN_UP => 4,
             GIVEN_UP..TASK_SESSIONS => 5,
             TASK_SESSIONS..RELEASE_0_3 => 6,
+            RELEASE_0_3..KEPT_COPIES => 7,
             _ => SNAPSHOT_VERSION,
         };
         let mut bytes = vec![version];

@@ -284,6 +284,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         is_stopping: false,
         backlog: Default::default(),
         memory: Default::default(),
+        leftovers: Default::default(),
         layers: None,
     }
 }

@@ -205,6 +205,8 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
             previous_certified_dead: false,
             transfer_target: None,
             rest_given_up: false,
+            kept: Vec::new(),
+            loss_accepted: Default::default(),
         })
     }));
     objects

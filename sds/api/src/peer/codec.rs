@@ -66,6 +66,10 @@ mod kind {
     /// These two are not sent to servers of earlier releases.
     pub(super) const ASK_DIGESTS: u8 = 20;
     pub(super) const DIGESTS: u8 = 21;
+    /// Nor are these three.
+    pub(super) const ASK_KEPT: u8 = 22;
+    pub(super) const FETCH_SPARE: u8 = 23;
+    pub(super) const REPAIRED: u8 = 24;
     /// Added to the kind of a `TAIL` or `DURABLE` whose grant has its own share for thick volumes, and to that of a copy or patch of a
     /// compressed layer. Not sent to servers of earlier releases.
     pub(super) const EXTENDED: u8 = 32;
@@ -120,6 +124,9 @@ impl PeerBody {
             Self::Release => kind::RELEASE,
             Self::AskDigests { .. } => kind::ASK_DIGESTS,
             Self::Digests { .. } => kind::DIGESTS,
+            Self::AskKept { .. } => kind::ASK_KEPT,
+            Self::FetchSpare { .. } => kind::FETCH_SPARE,
+            Self::Repaired { .. } => kind::REPAIRED,
         }
     }
 }
@@ -343,6 +350,19 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             }
         }
         PeerBody::Release => {}
+        PeerBody::AskKept { commit, history } => {
+            out.put_u64_le(commit.0);
+            put_history(out, history);
+        }
+        PeerBody::FetchSpare { request, layer, blocks } => {
+            out.put_u64_le(*request);
+            put_layer(out, *layer);
+            put_range(out, *blocks);
+        }
+        PeerBody::Repaired { layer, blocks } => {
+            put_layer(out, *layer);
+            put_range(out, *blocks);
+        }
         PeerBody::AskDigests { ask, from, through } => {
             out.put_u64_le(*ask);
             put_layer(out, *from);
@@ -366,8 +386,12 @@ fn encode_tail(tail: &Tail, out: &mut Vec<u8>) {
     out.put_u8(u8::from(tail.complete));
     out.put_u8(u8::from(tail.suspect));
     put_grant(out, tail.grant);
-    put_count(out, tail.history.len(), HISTORY_TERMS_MAX);
-    for start in &tail.history {
+    put_history(out, &tail.history);
+}
+
+fn put_history(out: &mut Vec<u8>, history: &[TermStart]) {
+    put_count(out, history.len(), HISTORY_TERMS_MAX);
+    for start in history {
         out.put_u64_le(start.term.0);
         out.put_u64_le(start.first.0);
     }
@@ -645,6 +669,13 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
             PeerBody::Blocks { request, content }
         }
         kind::RELEASE => PeerBody::Release,
+        kind::ASK_KEPT => PeerBody::AskKept { commit: reader.seq()?, history: decode_history(reader)? },
+        kind::FETCH_SPARE => PeerBody::FetchSpare {
+            request: reader.u64()?,
+            layer: reader.layer()?,
+            blocks: get_range(&mut reader.input)?,
+        },
+        kind::REPAIRED => PeerBody::Repaired { layer: reader.layer()?, blocks: get_range(&mut reader.input)? },
         kind::ASK_DIGESTS => {
             PeerBody::AskDigests { ask: reader.u64()?, from: reader.layer()?, through: reader.layer()? }
         }
@@ -662,12 +693,12 @@ fn decode_tail(reader: &mut Reader<'_>) -> Result<Tail, PeerDecodeError> {
     let (last, committed) = (reader.seq()?, reader.seq()?);
     let (complete, suspect) = (reader.flag()?, reader.flag()?);
     let grant = reader.grant()?;
+    Ok(Tail { last, committed, history: decode_history(reader)?, complete, suspect, grant })
+}
+
+fn decode_history(reader: &mut Reader<'_>) -> Result<Vec<TermStart>, PeerDecodeError> {
     let count = reader.count(HISTORY_TERMS_MAX, 16)?;
-    let mut history = Vec::with_capacity(count);
-    for _ in 0..count {
-        history.push(TermStart { term: Term(reader.u64()?), first: reader.seq()? });
-    }
-    Ok(Tail { last, committed, history, complete, suspect, grant })
+    (0..count).map(|_| Ok(TermStart { term: Term(reader.u64()?), first: reader.seq()? })).collect()
 }
 
 fn decode_lease(reader: &mut Reader<'_>, kind: u8) -> Result<LeaseMessage, PeerDecodeError> {

@@ -158,6 +158,16 @@ fn body() -> impl Strategy<Value = PeerBody> {
         (n(), proptest::option::of(blocks(2))).prop_map(|(n, content)| PeerBody::Blocks { request: n[0], content }),
         Just(PeerBody::Release),
         (any::<u64>(), layer(), layer()).prop_map(|(ask, from, through)| PeerBody::AskDigests { ask, from, through }),
+        any::<[u64; 3]>().prop_map(|[commit, term, first]| PeerBody::AskKept {
+            commit: Seq(commit),
+            history: vec![TermStart { term: Term(term), first: Seq(first) }],
+        }),
+        (any::<u64>(), layer()).prop_map(|(request, layer)| PeerBody::FetchSpare {
+            request,
+            layer,
+            blocks: BlockRange::WHOLE
+        }),
+        layer().prop_map(|layer| PeerBody::Repaired { layer, blocks: BlockRange::WHOLE }),
         (n(), layer(), any::<[u8; 16]>()).prop_map(|(n, layer, digest)| {
             let version = Version { term: Term(n[1]), seq: Seq(n[2]) };
             PeerBody::Digests { ask: n[0], layers: vec![LayerDigest { layer, version, digest: Digest(digest) }; 3] }

@@ -15,7 +15,7 @@ use super::{Current, Phase};
 use crate::budget::charge;
 use crate::event::StoreDone;
 use crate::leader::{Member, Stage};
-use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS};
+use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS, STUCK_TRIES_MAX};
 use crate::overlap::Mode;
 use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
@@ -102,6 +102,7 @@ impl Replica {
         if resync.pending.is_empty() && resync.join.is_none() && now >= resync.stuck_again {
             resync.pending = std::mem::take(&mut resync.stuck);
             resync.stuck_again = Nanos::NEVER;
+            resync.stuck_tries += 1;
         }
         if resync.pending.is_empty() || !budget.allows(urgency, now) {
             return;
@@ -160,7 +161,8 @@ impl Replica {
                 let lost = copy.as_ref().map_or(0, |copy| copy.lost().count());
                 let Some(resync) = self.resync(learner, stream) else { return };
                 resync.blocks_lost += lost;
-                if resync.blocks_lost > LOST_BLOCKS_MAX && lost > 0 {
+                let is_too_many = resync.blocks_lost > LOST_BLOCKS_MAX && lost > 0;
+                if is_too_many && resync.stuck_tries < STUCK_TRIES_MAX {
                     resync.blocks_lost -= lost;
                     self.put_off(cx, learner, stream, current);
                 } else {
@@ -279,7 +281,11 @@ impl Replica {
                 let Some((number, _)) = self.next_operation(learner) else { return };
                 self.send(cx, learner, term, PeerBody::Complete { stream, number });
             }
-            Phase::Completing => self.end_resync(cx, learner),
+            Phase::Completing => {
+                let is_fresh = resync.last_of_learner.is_none() && resync.blocks_lost == 0;
+                self.fresh_copy = is_fresh.then_some((learner, self.now));
+                self.end_resync(cx, learner);
+            }
             Phase::Survey => {}
         }
     }

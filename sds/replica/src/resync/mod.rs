@@ -89,6 +89,7 @@ pub(crate) struct Resync {
     stuck: BTreeMap<LayerKey, Wanted>,
     /// When those are tried again: an overwrite may have healed them.
     stuck_again: Nanos,
+    stuck_tries: u32,
     /// Layers whose copy covers entries that are not sent yet: through which entry.
     copied: BTreeMap<LayerKey, Seq>,
     /// The rest of the batch that is being captured. It holds a slot of the budget.
@@ -115,6 +116,7 @@ impl Resync {
             blocks_lost: 0,
             stuck: BTreeMap::new(),
             stuck_again: Nanos::NEVER,
+            stuck_tries: 0,
             copied: BTreeMap::new(),
             batch: Vec::new(),
             slots: VecDeque::new(),

@@ -114,6 +114,9 @@ fn returns_to_a_lost_block(keeps_it: bool) -> World {
     let retained_bytes = if keeps_it { quiet.retained_bytes } else { 0 };
     let mut world = written_with(Options { retained_bytes, ..quiet });
     let primary = world.primary().unwrap();
+    // Otherwise its journal would still have a good copy.
+    world.step(1 - primary, Event::WantState);
+    world.run(200, |_| false);
     world.crash(1 - primary, 9);
     assert!(world.run(5_000, |world| world.manager.config.isr.len() == 1));
     spoil(&mut world, primary, 1);
@@ -125,6 +128,21 @@ fn returns_to_a_lost_block(keeps_it: bool) -> World {
     world.start(1 - primary);
     assert!(world.run(10_000, World::is_healthy), "the group has its copies: {}", world.state());
     world
+}
+
+#[test]
+fn a_returning_member_keeps_a_block_that_only_its_journal_has() {
+    let mut world = written_with(Options { retained_bytes: 0, ..Options::quiet(2) });
+    let primary = world.primary().unwrap();
+    world.crash(1 - primary, 9);
+    assert!(world.run(5_000, |world| world.manager.config.isr.len() == 1));
+    spoil(&mut world, primary, 1);
+    let op = world.begin(0, 0, 6, 2, true);
+    world.wait(0, op).unwrap();
+    world.start(1 - primary);
+    assert!(world.run(10_000, World::is_healthy), "{}", world.state());
+    let op = world.begin(0, 0, 0, 8, false);
+    assert!(world.wait(0, op).is_ok());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::command::LeaderCommand;
 use crate::testing::GIB;
 
 /// A system with one volume, and its state as a manager knows it that misses everything from now on.
-fn system() -> (World, VolumeId, State) {
+pub(super) fn system() -> (World, VolumeId, State) {
     let mut world = World::new(3, 1, 2, 8);
     let volume = world.add_volume("db", GIB);
     let own = world.state.clone();
@@ -40,7 +40,7 @@ fn head(volume: &Volume) -> LayerReport {
 }
 
 /// All servers were restarted. They have stored the map of `stored`, and hold the layers that all volumes of the world write to.
-fn after_power_cut(world: &World, own: &State, stored: &State, given_up: &[&str]) -> Rescue {
+pub(super) fn after_power_cut(world: &World, own: &State, stored: &State, given_up: &[&str]) -> Rescue {
     let given_up = given_up.iter().map(|name| ObjectRef::from(*name)).collect();
     let mut rescue = Rescue::new(NOW, mdm(world), log_of(own), given_up);
     for sds in servers(world) {
@@ -51,7 +51,7 @@ fn after_power_cut(world: &World, own: &State, stored: &State, given_up: &[&str]
     rescue
 }
 
-fn finish(rescue: &Rescue) -> State {
+pub(super) fn finish(rescue: &Rescue) -> State {
     rescue.finish(NOW, NOW_S, &[1; 32]).unwrap()
 }
 
@@ -143,7 +143,7 @@ fn a_pending_minimum_and_a_pending_replacement_survive() {
     assert_eq!((&renewed.growing, &renewed.replaced), (&world.state.growing, &world.state.replaced));
 }
 
-fn certify(world: &mut World, daemon: u64, is_renewal: bool) -> u64 {
+pub(super) fn certify(world: &mut World, daemon: u64, is_renewal: bool) -> u64 {
     let CommandAnswer::Object { id: serial } = lead(world, LeaderCommand::GiveCertificate { daemon, is_renewal })
     else {
         panic!("no number")

@@ -513,6 +513,9 @@ impl World {
                     let mut config = config;
                     config.epoch = Epoch(config.epoch.0 + 1);
                     let (from, to, moved) = match change.kind {
+                        PgChangeKind::Release(_) | PgChangeKind::KeepNewer(_) => {
+                            panic!("no copy is set aside here: {change:?}")
+                        }
                         PgChangeKind::HandOver => {
                             let target = config.transfer_target.take().unwrap();
                             let server = self.map.device(target).unwrap().sds;
@@ -571,6 +574,8 @@ impl World {
                 previous_certified_dead: false,
                 transfer_target: None,
                 rest_given_up: false,
+                kept: Vec::new(),
+                loss_accepted: Default::default(),
             }));
         }
         self.change(changed, vec![]);
