@@ -82,6 +82,18 @@ fn entries(folder: &Path) -> impl Iterator<Item = String> {
     fs::read_dir(folder).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok())
 }
 
+/// True for a disk that is reached by NVMe over Fabrics, iSCSI or Fibre Channel. `folder`: its folder in sysfs.
+fn is_remote(folder: &Path) -> bool {
+    // For NVMe this is the controller, or with several paths their subsystem.
+    let device = folder.join("device");
+    let controllers = entries(&device).filter(|entry| entry.starts_with("nvme")).map(|entry| device.join(entry));
+    let mut transports =
+        controllers.chain([device.clone()]).filter_map(|at| fs::read_to_string(at.join("transport")).ok());
+    let is_session = |above: &Path| above.join("iscsi_session").exists() || above.join("fc_remote_ports").exists();
+    transports.any(|transport| transport.trim() != "pcie")
+        || device.canonicalize().is_ok_and(|path| path.ancestors().any(is_session))
+}
+
 struct Host<'a> {
     root: &'a Path,
     mounts: String,
@@ -102,8 +114,8 @@ impl Host<'_> {
             !self.is_on_fuse(&file) && found().is_ok_and(|found| found.len() >= size_bytes)
         };
         let is_cd_drive = name.starts_with("sr");
-        let is_disk =
-            folder.join("device").exists() && !is_cd_drive || read("loop/backing_file").is_some_and(is_plain_file);
+        let is_disk = folder.join("device").exists() && !is_cd_drive && !is_remote(&folder)
+            || read("loop/backing_file").is_some_and(is_plain_file);
         let (number, node) = (read("dev")?, format!("/dev/{name}"));
         let udev = self.root.join("run/udev/data");
         let known = fs::read_to_string(udev.join(format!("b{number}"))).unwrap_or_default();
@@ -212,6 +224,16 @@ mod tests {
         assert_eq!(root.unused_paths(), ["/dev/loop1", "/dev/sda"]);
         let found = &unused(root.0.path())[1];
         assert_eq!((found.size_bytes, found.label.serial_number.as_str()), (1 << 30, "ZC1"));
+    }
+
+    #[test]
+    fn disks_of_other_machines_are_not_offered() {
+        let root = Root::with(&["nvme0n1", "nvme1n1", "nvme2n1", "sda"]);
+        root.write("sys/block/nvme0n1/device/transport", "pcie\n");
+        root.write("sys/block/nvme1n1/device/transport", "tcp\n");
+        root.write("sys/block/nvme2n1/device/nvme2/transport", "rdma\n");
+        root.write("sys/block/sda/iscsi_session/session1", "");
+        assert_eq!(root.unused_paths(), ["/dev/nvme0n1"]);
     }
 
     #[test]

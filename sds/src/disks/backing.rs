@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use mdm_api::ids::VolumeId;
+use mdm_api::nvme::volume_of_nguid;
 use rustix::fs::{FileType, major, minor, stat};
 
 /// Layers of block devices that are followed.
@@ -20,12 +21,13 @@ pub(crate) fn volumes_under(devices: &Path, path: &Path) -> Vec<VolumeId> {
     volumes
 }
 
-/// The volume that a data client has attached as the block device with this folder in sysfs.
+/// The volume that is attached as the block device with this folder in sysfs.
 fn volume_at(folder: &Path) -> Option<VolumeId> {
     let of_nbd = || read(folder, "backend")?.strip_prefix("ashlar-")?.split('-').nth(1)?.parse().ok();
     // The file is named after the volume. Its mount may be in another namespace.
     let of_loop = || read(folder, "loop/backing_file")?.rsplit_once("/files/")?.1.parse().ok();
-    of_nbd().or_else(of_loop)
+    let of_nvme = || volume_of_nguid(u128::from_str_radix(&read(folder, "nguid")?.replace('-', ""), 16).ok()?);
+    of_nbd().or_else(of_loop).or_else(of_nvme)
 }
 
 fn read(folder: &Path, file: &str) -> Option<String> {
@@ -71,6 +73,8 @@ mod tests {
             ("loop0/loop/backing_file", "/run/ashlar/files/0000000000000009\n"),
             ("loop1/loop/backing_file", "/srv/files/disk\n"),
             ("nbd1/backend", "another program\n"),
+            ("nvme0n1/nguid", "00000000-0000-000b-64b9-4e6789abcdef\n"),
+            ("nvme1n1/nguid", "00000000-0000-000c-0025-386789abcdef\n"),
         ] {
             fs::create_dir_all(path(name).parent().unwrap()).unwrap();
             fs::write(path(name), text).unwrap();
@@ -79,11 +83,13 @@ mod tests {
 
         let parts = folder_of(root.path(), &path("file")).unwrap().join("slaves");
         fs::create_dir_all(&parts).unwrap();
-        for (name, target) in [("a", "nbd0/nbd0p1"), ("b", "loop0"), ("c", "loop1"), ("d", "nbd1")] {
+        for (name, target) in
+            [("a", "nbd0/nbd0p1"), ("b", "loop0"), ("c", "loop1"), ("d", "nbd1"), ("e", "nvme0n1"), ("f", "nvme1n1")]
+        {
             symlink(path(target), parts.join(name)).unwrap();
         }
         let mut found = volumes_under(root.path(), &path("file"));
         found.sort();
-        assert_eq!(found, [VolumeId(7), VolumeId(9)]);
+        assert_eq!(found, [VolumeId(7), VolumeId(9), VolumeId(11)]);
     }
 }
