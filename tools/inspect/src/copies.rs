@@ -98,6 +98,8 @@ mod tests {
             previous_certified_dead: false,
             transfer_target: None,
             rest_given_up: false,
+            kept: Vec::new(),
+            loss_accepted: Default::default(),
         }
     }
 

@@ -18,7 +18,7 @@ pub struct Known {
 /// The state in the folder of a manager, or in a copy of it. Commands of which the manager did not know yet that they are
 /// committed count too, as they would if it led: one of them may have made the layers that the last writes went to.
 pub fn read(folder: &Path) -> anyhow::Result<Known> {
-    let log = folder.join("raft");
+    let log = folder.join(log_name(folder)?);
     let log = if log.is_dir() { log } else { folder.to_owned() };
     let of_folder = || format!("{} is not a readable data directory of a metadata manager", folder.display());
     let mut files = BTreeMap::new();
@@ -45,4 +45,12 @@ pub fn read(folder: &Path) -> anyhow::Result<Known> {
         let _decided_then = mdm_core::apply(&mut state, &entry).result;
     }
     Ok(Known { state, at_s: (at_s > 0).then_some(at_s) })
+}
+
+/// A rescue gives the log a new folder, which `member.toml` names.
+fn log_name(folder: &Path) -> anyhow::Result<String> {
+    let path = folder.join("member.toml");
+    let read = || anyhow::Ok(toml::from_str::<toml::Table>(&std::fs::read_to_string(&path)?)?);
+    let member = if path.exists() { read().with_context(|| path.display().to_string())? } else { toml::Table::new() };
+    Ok(member.get("log").and_then(toml::Value::as_str).unwrap_or("raft").to_owned())
 }

@@ -62,6 +62,12 @@ impl Volume {
         let mut layers: Vec<SnapSeq> = layers.iter().copied().map(SnapSeq).collect();
         if layers.is_empty() {
             layers.extend(tree.newest_of(0));
+            if tree.layers.iter().any(|layer| layer.branch() > 0) {
+                eprintln!(
+                    "inspect: tree {vtree} has a clone or a restored volume, whose writes this export leaves out. \
+                     To get them, use --volume with --state, or --layers"
+                );
+            }
         }
         ensure!(
             !layers.is_empty(),
