@@ -20,7 +20,7 @@ use crate::host::sdc::SdcHost;
 use crate::host::sds::{SdsHost, Slot};
 use crate::host::volume::Volume;
 use crate::net::NodeId;
-use crate::plan::Fault;
+use crate::plan::{Fault, Plan};
 use crate::world::World;
 
 /// The system's id, unless there are two.
@@ -91,7 +91,8 @@ pub fn hosts(world: &mut World) {
     for _ in 0..plan.sds {
         let node = world.hosts.len();
         core.directory.sds_nodes.push(node);
-        core.directory.addresses.insert(format!("h{node}:7000"), node);
+        let machine = plan.machine_of(node);
+        core.directory.addresses.insert(format!("h{machine}:{}", 7000 + node - machine), node);
         let slot = |index: usize, rng| Slot::new(format!("/dev/d{index}"), Disk::new(plan.device_bytes, rng));
         let slots = (0..plan.devices).map(|index| slot(index, core.rng.fork())).collect();
         world.hosts.push(Host::Sds(Box::new(SdsHost::new(node, plan.system, slots, core.rng.fork()))));
@@ -113,11 +114,11 @@ pub fn build(world: &mut World) -> Result<(), String> {
     members(world)?;
     command(world, AdminCommand::AddProtectionDomain { name: "pd".to_owned() })?;
     let (copies, min_isr, pg_count) = (plan.copies, plan.min_isr, plan.pg_count);
-    let pool =
-        AdminCommand::AddStoragePool { name: "pool".to_owned(), protection_domain: None, copies, min_isr, pg_count };
-    command(world, pool)?;
-    if world.core.plan.hard_disks {
-        let (storage_pool, media) = ("pool".into(), Some(mdm_api::health::Media::Hdd));
+    for name in pools(&plan).iter().map(ToString::to_string) {
+        command(world, AdminCommand::AddStoragePool { name, protection_domain: None, copies, min_isr, pg_count })?;
+    }
+    for pool in pools(&plan).iter().filter(|_| plan.hard_disks) {
+        let (storage_pool, media) = ((*pool).into(), Some(mdm_api::health::Media::Hdd));
         let set = AdminCommand::ConfigureStoragePool {
             storage_pool,
             copies: 0,
@@ -155,7 +156,7 @@ pub fn build(world: &mut World) -> Result<(), String> {
         let size_bytes = plan.chunks << 20;
         let add = AdminCommand::AddVolume {
             name: format!("v{place}"),
-            storage_pool: None,
+            storage_pool: Some(pools(&plan)[usize::from(plan.has_second_pool && place + 1 == plan.volumes)].into()),
             size_bytes,
             labels: Default::default(),
         }
@@ -284,7 +285,7 @@ fn servers(world: &mut World) -> Result<(), String> {
     }
     for index in 0..plan.devices {
         for place in 0..nodes.len() {
-            add_device(world, place, index)?;
+            add_device_to(world, place, index, pools(&plan)[index * usize::from(plan.has_second_pool)].into())?;
         }
     }
     Ok(())
@@ -293,11 +294,15 @@ fn servers(world: &mut World) -> Result<(), String> {
 /// Adds the server that is at a place of the directory, and starts it.
 pub fn add_server(world: &mut World, place: usize) -> Result<(), String> {
     let node = world.core.directory.sds_nodes[place];
+    let fault_set = world.core.plan.shares_hosts.then(|| format!("host{}", place / 2));
+    if let Some(name) = fault_set.clone().filter(|_| place.is_multiple_of(2)) {
+        command(world, AdminCommand::AddFaultSet { name, protection_domain: None })?;
+    }
     let add = AdminCommand::AddSds {
         name: format!("sds{place}"),
         protection_domain: None,
-        fault_set: None,
-        addresses: vec![format!("h{node}:7000")],
+        fault_set: fault_set.map(ObjectRef),
+        addresses: vec![world.core.directory.address_of(node)],
     };
     let id = SdsId(object(command(world, add)?)?);
     world.core.directory.sds_ids.insert(id, node);
@@ -310,13 +315,22 @@ pub fn add_server(world: &mut World, place: usize) -> Result<(), String> {
 
 /// Adds the device that is at a place of a server.
 pub fn add_device(world: &mut World, place: usize, slot: usize) -> Result<DeviceId, String> {
+    add_device_to(world, place, slot, "pool".into())
+}
+
+/// The names of a plan's pools.
+pub(crate) fn pools(plan: &Plan) -> &'static [&'static str] {
+    if plan.has_second_pool { &["pool", "second"] } else { &["pool"] }
+}
+
+pub(crate) fn add_device_to(world: &mut World, place: usize, slot: usize, pool: ObjectRef) -> Result<DeviceId, String> {
     let node = world.core.directory.sds_nodes[place];
     let path = match &world.hosts[node] {
         Host::Sds(host) => host.slots[slot].path.clone(),
         _ => return Err("no server there".to_owned()),
     };
     let sds = ObjectRef(format!("sds{place}"));
-    let add = AdminCommand::AddDevice { name: None, sds, storage_pool: None, path };
+    let add = AdminCommand::AddDevice { name: None, sds, storage_pool: Some(pool), path };
     let CommandAnswer::DeviceRecorded { id, .. } = command(world, add)? else { return Err("no device".to_owned()) };
     world.core.directory.devices.insert(id, (node, slot));
     Ok(id)

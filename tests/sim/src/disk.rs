@@ -51,6 +51,8 @@ pub struct Condition {
     pub fails_flush: bool,
     /// No operation ends any more.
     pub hangs: bool,
+    /// The next power cut lets only the first sector of each page through.
+    pub tears: bool,
     /// The next write goes elsewhere.
     pub misdirects: bool,
     /// The file system below has no room: what is written to new places waits.
@@ -416,13 +418,14 @@ impl Disk {
             }
         }
         let chance = self.rng.below(5);
+        let tears = std::mem::take(&mut self.condition.tears);
         for (page, versions) in candidates {
             let old = self.pages.get(&page).cloned().unwrap_or(Bytes::from_static(&ZEROS));
             let mut new = AlignedBuf::copy_of(&old);
             let mut from = BTreeSet::new();
             for (index, sector) in new.chunks_exact_mut(SECTOR).enumerate() {
                 // Each sector is as it was, or as any of the writes would have it.
-                let survives = self.rng.below(4) < chance;
+                let survives = if tears { index == 0 } else { self.rng.below(4) < chance };
                 let choice = if survives { self.rng.index(versions.len()) } else { usize::MAX };
                 from.insert(choice);
                 match versions.get(choice) {
@@ -448,6 +451,13 @@ impl Disk {
     /// What is on the medium, for an older state of it to come back.
     pub fn image(&self) -> Image {
         Image(self.pages.clone())
+    }
+
+    /// Another disk that reads as this one does, with its bad sectors.
+    pub fn duplicate(&self) -> Self {
+        let mut pages = self.pages.clone();
+        pages.extend(self.cached.keys().filter_map(|page| Some((*page, self.page(*page)?))));
+        Self { pages, unreadable: self.unreadable.clone(), ..Self::new(self.size, Rng::new(0)) }
     }
 
     /// An older state comes back: a restored virtual machine, a copy that was mistaken for the device.

@@ -11,6 +11,7 @@ use mdm_raft::StoreId;
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::map_command;
 use crate::core::What;
+use crate::disk::Disk;
 use crate::host::Host;
 use crate::host::sds::SdsHost;
 use crate::host::stored_map::SystemDisk;
@@ -22,6 +23,7 @@ use crate::world::World;
 pub mod capacity;
 mod clocks;
 mod devices;
+mod disasters;
 mod evacuation;
 pub(crate) mod flapping;
 mod guests;
@@ -61,6 +63,8 @@ enum Undo {
     Links(Vec<(NodeId, NodeId)>),
     Disk(NodeId, usize),
     Stall,
+    Blackout(NodeId),
+    ResumePool,
     Errors(Vec<(NodeId, usize)>),
     ClearErrors,
     Files(NodeId),
@@ -110,6 +114,9 @@ pub struct Faults {
     snapshots: Vec<Taken>,
     successor: Option<Successor>,
     loss: Option<Loss>,
+    /// A server that has two machines, and the disks of the one that is off.
+    old_machine: Option<(NodeId, Vec<Disk>)>,
+    is_old_machine_on: bool,
     /// The revision at which the volumes of the load were there and mapped.
     set_up_at: Revision,
     /// How often each kind was carried out.
@@ -146,6 +153,8 @@ impl Faults {
             snapshots: Vec::new(),
             successor: None,
             loss: None,
+            old_machine: None,
+            is_old_machine_on: false,
             counts: BTreeMap::new(),
         }
     }
@@ -180,14 +189,15 @@ impl World {
             return self.core.schedule(self.core.now + TRY_AGAIN, What::Fault);
         }
         (self.faults.drawn, self.faults.tries) = (number + 1, 0);
-        let is_too_much = fault.destroys() && !self.is_recovered();
+        let comes_alone = fault.destroys() && !self.core.plan.damage_anytime;
+        let is_too_much = comes_alone && !self.is_recovered();
         if !self.faults.skip.contains(&number) && !is_too_much && self.carry_out(fault) {
             self.core.trace.line(self.core.now, || format!("fault {number} is done: {fault:?}"));
             *self.faults.counts.entry(fault).or_default() += 1;
             self.mark();
         }
         let mut pause = self.faults.pace.around(self.core.plan.fault_every) + MS;
-        if fault.destroys() {
+        if comes_alone {
             pause += DAMAGE_IS_FOUND; // one copy is lost: what comes next must find it noticed
         }
         self.core.schedule(self.core.now + pause, What::Fault);
@@ -246,6 +256,11 @@ impl World {
                 self.operator().command(end);
             }
             Undo::Stall => self.unstall(),
+            Undo::Blackout(late) => self.continue_blackout(late),
+            Undo::ResumePool => {
+                let resume = self.resume_command();
+                self.operator().command(resume);
+            }
             Undo::Errors(disks) => self.end_errors(&disks),
             Undo::ClearErrors => self.clear_errors_early(),
             // The rest of a sequence does not come if faults end before.
@@ -349,7 +364,11 @@ impl World {
             Fault::CrashSdc => self.crash_one(&directory.sdc_nodes),
             Fault::PowerOne => {
                 let node = self.pick(&everybody);
-                self.cut_power(node);
+                let plan = self.core.plan.clone();
+                everybody
+                    .into_iter()
+                    .filter(|other| plan.machine_of(*other) == plan.machine_of(node))
+                    .for_each(|other| self.cut_power(other));
                 true
             }
             Fault::PowerAll => {
@@ -427,6 +446,8 @@ impl World {
             }
             Fault::WipeMdm => self.wipe_member(),
             Fault::Reject => self.reject(),
+            Fault::RotDuringAbsence => self.rot_during_absence(),
+            Fault::TornBlackout => self.begin_torn_blackout(),
             Fault::CutFromMembers => self.cut_from_members(),
             Fault::AloneWithClient => self.alone_with_client(),
             Fault::UnmapWhileCut => self.unmap_while_cut(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 41] = [
+pub const ROWS: [(&str, &str); 43] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -45,10 +45,12 @@ pub const ROWS: [(&str, &str); 41] = [
     ("credit", "a write waits for credit"),
     ("slow", "a device is marked as slow"),
     ("excused", "all in-sync copies of a group are on damaged devices"),
+    ("compound", "a seed has damage during another fault"),
+    ("beyond repair", "damage takes the end of a log from all copies that are heard, and the seed ends"),
 ];
 
 /// Invariants and statements; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 37] = [
+pub const INVARIANTS: [(&str, &str); 38] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -77,6 +79,7 @@ pub const INVARIANTS: [(&str, &str); 37] = [
     ("I43", "a device has packs"),
     ("I44", "a device with data of a thick volume is full"),
     ("I45", "a heartbeat finds layers that wait to be merged or removed"),
+    ("I46", "only a copy that is not in sync has a block"),
     ("S1", "all probes end"),
     ("S2", "a probe hangs"),
     ("S3", "a host is stopped after a yes"),

@@ -2,6 +2,7 @@
 //! that no kind always hides behind another (swarm testing).
 
 use mdm_api::ids::SystemId;
+use mdm_api::timing::Timing;
 use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
 use sds_store::layout::Geometry;
 
@@ -99,6 +100,10 @@ pub enum Fault {
     Pack,
     /// The first volume is thick. An operator makes the last one thick or thin.
     Thick,
+    /// A data server is off until its copies are rebuilt, and the disk of another one decays.
+    RotDuringAbsence,
+    /// The power fails in the middle of writes, one data server stays off, and an operator resumes the pool.
+    TornBlackout,
 }
 
 impl Fault {
@@ -107,7 +112,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 2] = [Self::Freeze, Self::NvmeHost];
     /// All kinds.
-    pub const ALL: [Self; 68] = [
+    pub const ALL: [Self; 70] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -176,9 +181,11 @@ impl Fault {
         Self::NvmeHost,
         Self::Pack,
         Self::Thick,
+        Self::RotDuringAbsence,
+        Self::TornBlackout,
     ];
 
-    /// True if it may take what a device holds: only devices of one server get such.
+    /// True if it may take what a device holds.
     pub const fn destroys(self) -> bool {
         matches!(
             self,
@@ -268,6 +275,16 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// The server whose devices may be damaged.
     pub damaged_sds: usize,
+    /// Damage strikes all servers instead, also during other faults.
+    pub damage_anytime: bool,
+    /// How long the managers wait for an absent server before they rebuild its copies.
+    pub rebuild_grace_ms: u64,
+    /// The old machine of a data server is on when a rescue begins.
+    pub has_old_machine: bool,
+    /// The second device of each server is in a second pool, with the last volume.
+    pub has_second_pool: bool,
+    /// Every two data servers share a host and a fault set.
+    pub shares_hosts: bool,
     /// Raft messages doubled, of a million.
     pub doubles_ppm: u64,
 }
@@ -331,6 +348,11 @@ impl Plan {
             fault_every: *rng.pick(&[700, 1500, 3000, 5000]) * MS,
             faults,
             damaged_sds: rng.index(sds),
+            damage_anytime: false,
+            rebuild_grace_ms: Timing::DEFAULT.rebuild_grace_ms,
+            has_old_machine: false,
+            has_second_pool: false,
+            shares_hosts: false,
             doubles_ppm: *rng.pick(&[0, 0, 50_000]),
             scrub_period_ms: *rng.pick(&[0, 10_000, 60_000]),
         };
@@ -527,6 +549,32 @@ impl Plan {
         let drawn =
             [Fault::Pack, Fault::Thick].into_iter().filter(|_| rng.one_in(4) && self.peer_version == OPEN_VERSION);
         self.faults.extend(drawn);
+    }
+
+    /// The plan of an ordinary seed. Other scenarios build on [`Plan::draw`], and expect that no data is lost.
+    pub fn with_disasters(seed: u64) -> Self {
+        let mut plan = Self::draw(seed);
+        let mut rng = Rng::new(seed ^ 0x4449_5341);
+        plan.damage_anytime = rng.below(100) < 30;
+        if plan.damage_anytime {
+            plan.rebuild_grace_ms = 3000;
+            let kinds = [Fault::RotDuringAbsence, Fault::Rot, Fault::BadSector, Fault::Decay, Fault::RollBackDevice];
+            plan.faults.extend([kinds[0], *rng.pick(&kinds)].repeat(1 + plan.faults.len() / 12));
+        }
+        if rng.one_in(6) {
+            plan.faults.extend([Fault::TornBlackout; 3]);
+        }
+        plan.has_old_machine = rng.one_in(2) && plan.faults.contains(&Fault::LoseMajority);
+        plan.has_second_pool = rng.one_in(2) && plan.devices == 2 && plan.volumes > 1 && !plan.follows_remedies;
+        let has_hosts_for_all_copies = plan.sds.div_ceil(2) >= plan.copies.into();
+        plan.shares_hosts = rng.one_in(4) && has_hosts_for_all_copies && !plan.follows_remedies;
+        plan
+    }
+
+    /// The first node on the same machine.
+    pub fn machine_of(&self, node: usize) -> usize {
+        let place = node.checked_sub(self.mdms).filter(|place| self.shares_hosts && *place < self.sds);
+        node - place.map_or(0, |place| place % 2)
     }
 
     /// Adds kinds of faults to those that were drawn.

@@ -10,6 +10,7 @@ use mdm_api::model::DeviceState;
 use sds_replica::Role;
 use sds_store::recovered::Verdict;
 
+use crate::check::BEYOND_REPAIR;
 use crate::check::copies::{Content, Copy, compare};
 use crate::check::linear::{self, Checked};
 use crate::check::{describe, seconds};
@@ -94,7 +95,7 @@ pub struct Options {
 
 /// Runs a seed. An assertion of the code that does not hold is a failure like others.
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let plan = Plan::draw(seed).with(&options.with);
+    let plan = Plan::with_disasters(seed).with(&options.with);
     let trace = Trace::new(options.prints);
     trace.line(0, || format!("{plan:?}"));
     let mut world = World::new(seed, plan, trace);
@@ -122,6 +123,10 @@ impl World {
     fn live(&mut self, outcome: &mut Outcome) -> Result<(), String> {
         cluster::build(self)?;
         self.wait(60 * SECOND, "the new cluster is not redundant", World::is_redundant)?;
+        if self.core.plan.has_old_machine {
+            self.copy_machine(self.core.directory.sds_nodes[self.core.plan.damaged_sds]);
+            self.run_for(3 * SECOND);
+        }
         self.core.directory.load = true;
         self.wake_clients();
         self.begin_faults();
@@ -133,10 +138,11 @@ impl World {
         self.replace_lost_members()?;
         self.wait(ANSWERED_WITHIN, "a member is not replaced", World::members_are_whole)?;
         self.replace_wiped_member()?;
-        self.map_again()?;
+        let is_mapped = self.map_again()?;
         self.end_target_maintenance()?;
         self.await_steady_servers()?;
-        if self.core.plan.follows_remedies {
+        // An incident judges statements by probes, which need their mappings.
+        if self.core.plan.follows_remedies && is_mapped {
             self.play_incident(outcome)?;
         } else {
             self.await_failed_devices()?;
@@ -154,12 +160,17 @@ impl World {
         if !is_excused {
             self.reach_least_load()?;
         }
-        if !is_excused && !self.core.plan.follows_remedies {
+        let is_plain = !self.core.plan.has_second_pool && !self.core.plan.shares_hosts;
+        if !is_excused && !self.core.plan.follows_remedies && is_plain {
             self.try_forecast()?;
             self.run_until(ANSWERED_WITHIN, World::is_redundant);
         }
         self.core.marks.hit_if("excused", is_excused);
         self.check_slow_marks()?;
+        self.check_returned_copies()?;
+        if !is_excused {
+            self.wait(REDUNDANT_WITHIN, "kept copies are not released", World::are_kept_copies_gone)?;
+        }
         self.check_data(outcome, is_excused)
     }
 
@@ -212,8 +223,9 @@ impl World {
         self.wait(ANSWERED_WITHIN, "not every request was answered", World::is_quiet)
     }
 
-    /// Everything that was unmapped meanwhile is mapped again.
-    fn map_again(&mut self) -> Result<(), String> {
+    /// Everything that was unmapped meanwhile is mapped again. False if a lost group prevents that.
+    fn map_again(&mut self) -> Result<bool, String> {
+        let mut is_mapped = true;
         self.lift_limits(ANSWERED_WITHIN)?;
         let end = self.core.now + ANSWERED_WITHIN;
         self.run_until(ANSWERED_WITHIN, |world| !world.unmaps_are_under_way());
@@ -224,7 +236,10 @@ impl World {
                     Ok(_) => break,
                     Err(text) if text.contains("already mapped") => break,
                     // A group without a good copy confirms no fence.
-                    Err(_) if self.core.now > end && self.has_lost_groups() => break,
+                    Err(_) if self.core.now > end && self.has_lost_groups() => {
+                        is_mapped = false;
+                        break;
+                    }
                     Err(text) if self.core.now > end || self.core.watch.failure.is_some() => {
                         return Err(format!("liveness: {text}: {}", self.situation()));
                     }
@@ -233,7 +248,7 @@ impl World {
             }
         }
         self.confirm_unmaps();
-        Ok(())
+        Ok(is_mapped)
     }
 
     /// True if a group has depended on damaged devices alone, or its last copy is on a device that has failed.
@@ -265,6 +280,17 @@ impl World {
         })
     }
 
+    fn are_kept_copies_gone(&self) -> bool {
+        self.state().is_some_and(|state| {
+            state.pgs().values().flat_map(|record| &record.config.kept).all(|kept| !state.is_fit(kept.device))
+        })
+    }
+
+    fn pool_of(&self, device: DeviceId) -> Option<&str> {
+        let state = self.state()?;
+        Some(&state.storage_pools().get(&state.devices().get(&device)?.pool)?.name)
+    }
+
     /// Devices that failed are taken out and new ones put in their place, as people do.
     pub(crate) fn replace_failed(&mut self, outcome: &mut Outcome) -> Result<(), String> {
         self.run_for(8 * SECOND);
@@ -286,11 +312,13 @@ impl World {
                 }
             }
             // An operator may have removed the server's only device after it had failed.
-            let is_left =
-                |(id, (host, _)): (&DeviceId, &(usize, usize))| *host == node && self.device_state(*id).is_some();
-            if self.state().is_some() && !self.core.directory.devices.iter().any(is_left) {
-                let slot = self.plug_in_disk(node);
-                cluster::add_device(self, place, slot)?;
+            for pool in cluster::pools(&self.core.plan) {
+                let is_left =
+                    |(id, (host, _)): (&DeviceId, &(usize, usize))| *host == node && self.pool_of(*id) == Some(pool);
+                if self.state().is_some() && !self.core.directory.devices.iter().any(is_left) {
+                    let slot = self.plug_in_disk(node);
+                    cluster::add_device_to(self, place, slot, (*pool).into())?;
+                }
             }
         }
         Ok(())
@@ -335,11 +363,12 @@ impl World {
         }
         let node = self.core.directory.sds_nodes[place];
         let slot = self.plug_in_disk(node);
+        let pool = self.pool_of(device).unwrap_or("pool").into();
         let remove =
             AdminCommand::RemoveDevice { device: ObjectRef(device.to_string()), force: false, accept_loss: vec![] };
         // It is refused while a group has no other copy; then the new device helps first.
         let _ = cluster::command(self, remove);
-        cluster::add_device(self, place, slot)?;
+        cluster::add_device_to(self, place, slot, pool)?;
         // F32: once the system has let go of it, it comes back.
         let is_gone = |world: &Self| world.device_state(device).is_none();
         if self.core.rng.one_in(2) && self.run_until(REDUNDANT_WITHIN / 2, is_gone) {
@@ -480,17 +509,18 @@ impl World {
         for device in members {
             let Some((node, slot)) = places.get(&device).copied() else { continue };
             let Host::Sds(host) = &mut self.hosts[node] else { continue };
+            let is_damaged = self.core.watch.last_copies.damaged_at.contains_key(&device);
             let disk = &mut host.slots[slot].disk;
             disk.condition = crate::disk::Condition::default();
             let mut copy = Copy::open(disk).map_err(|text| format!("device {device} does not open: {text}"))?;
             if let Verdict::Suspect { why } = copy.verdict {
-                if self.core.watch.may_lose_blocks {
+                if is_damaged {
                     continue; // I12: it would leave its groups, and be made anew
                 }
                 return Err(format!("device {device} is suspect, and nothing was damaged (I12): {why}"));
             }
             for config in configs.iter().filter(|config| config.isr.contains(&device)) {
-                match copy.content(config.pg, self.core.watch.may_lose_blocks) {
+                match copy.content(config.pg, is_damaged || self.core.watch.exposed.contains(&config.pg)) {
                     Ok(content) => {
                         if let Some(layer) = content.keys().find(|layer| !trees.contains(&layer.chunk.vtree)) {
                             return Err(format!("{device} still has {layer:?} of a removed tree"));
@@ -516,6 +546,9 @@ impl World {
 
     fn summarise(&mut self, outcome: &mut Outcome) {
         let core = &mut self.core;
+        let is_beyond_repair = core.watch.failure.take_if(|(_, text)| text.starts_with(BEYOND_REPAIR)).is_some();
+        core.marks.hit_if("beyond repair", is_beyond_repair);
+        core.marks.hit_if("compound", core.marks.count("damage during a fault") > 0);
         outcome.failure = core.watch.failure.take().map(|(at, text)| format!("at {}: {text}", seconds(at)));
         outcome.events = core.events;
         outcome.simulated = core.now;

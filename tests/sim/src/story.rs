@@ -42,6 +42,7 @@
 //! The files in `story/` have more commands.
 
 mod projects;
+mod recovery;
 mod space;
 mod statements;
 
@@ -289,12 +290,14 @@ impl Story {
             ["give-up", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 self.world.core.watch.may_lose_blocks = true;
+                self.world.core.watch.accepts_loss = true;
                 let accept_loss = self.world.core.directory.volumes.iter().map(ToString::to_string).collect();
                 Ok(self.operate(AdminCommand::RemoveDevice { device, force: true, accept_loss }))
             }
             ["accept-loss", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 self.world.core.watch.may_lose_blocks = true;
+                self.world.core.watch.accepts_loss = true;
                 Ok(self.operate(AdminCommand::AcceptLoss { device }))
             }
             ["clear-error", host] => {
@@ -333,15 +336,19 @@ impl Story {
             }
             ["system-disk", host, "full"] => self.at(host, |world, node| world.set_system_disk(node, SystemDisk::Full)),
             ["delete-map", host] => self.at(host, World::delete_map),
+            ["rescue", host, "without", server] => {
+                self.world.core.watch.accepts_loss = true;
+                self.world.rescue(self.node(host)?, None, vec![(*server).into()], BOUND)
+            }
             ["rescue", host, rest @ ..] => {
                 let (survivor, map_of) = (self.node(host)?, rest.last().map(|host| self.node(host)).transpose()?);
-                self.world.rescue(survivor, map_of, BOUND)
+                self.world.rescue(survivor, map_of, Vec::new(), BOUND)
             }
             ["hit", row] => {
                 world.collect_marks();
                 Ok(vec![if world.core.marks.count(row) > 0 { "yes" } else { "no" }.to_owned()])
             }
-            _ => self.statement_command(words),
+            _ => self.recovery_command(words),
         }
     }
 
@@ -384,7 +391,7 @@ impl Story {
     fn operate(&mut self, admin: AdminCommand) -> Vec<String> {
         match command(&mut self.world, admin) {
             Ok(_) => vec!["done".to_owned()],
-            Err(text) => vec![text.rsplit("}: ").next().unwrap_or_default().to_owned()],
+            Err(text) => vec![text.replace("}): ", "}: ").rsplit("}: ").next().unwrap_or_default().to_owned()],
         }
     }
 
@@ -484,6 +491,9 @@ impl Story {
             self.world.set_disk_slowness(node, 0, factor);
             return Ok(Vec::new());
         }
+        if matches!(what, "rots" | "rots-journal" | "rolls-back") {
+            self.world.note_damage(node, 0);
+        }
         let data = self.world.core.plan.data_offset();
         let ring = self.world.core.plan.journal();
         let recorded = self.world.recorded_openings(node, 0);
@@ -503,7 +513,6 @@ impl Story {
                 slot.disk.rot_all(data);
             }
             "rots-journal" => {
-                self.world.core.watch.is_damaged = true;
                 // Whole frames are left between, by which a store tells damage from a torn end.
                 for page in (ring.start / PAGE..ring.end / PAGE).step_by(16) {
                     slot.disk.rot_page(page);

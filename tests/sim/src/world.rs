@@ -170,6 +170,7 @@ impl World {
         // A damaged copy may be the only one in sync for just milliseconds.
         if self.core.watch.configs != configs {
             self.note_exposed();
+            self.check_deletions();
         }
         if !self.core.watch.protocol.risen.is_empty() {
             self.compare_risen();

@@ -52,6 +52,8 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::ForgetPromise => comes(Fault::CutFromMembers) && plan.copies > 2,
         Mutant::ServeUnverified => comes(Fault::Rot) || comes(Fault::Misdirect),
         Mutant::ListWholeGroup => plan.tiny_pages,
+        Mutant::ReleaseWithoutCheck => plan.damage_anytime && plan.sds > plan.copies.into(),
+        Mutant::RescueBelievesAll => plan.has_old_machine,
         Mutant::LinkBeforeStaged => plan.mix.large > 0,
         Mutant::TakeLateForNew => comes(Fault::LatePackets),
         Mutant::ReadBadPlace => comes(Fault::Rot) || comes(Fault::Decay),
@@ -75,6 +77,7 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         }
         // Only a planned removal of a copy comes sooner than the end of its read grants.
         Mutant::CommitDuringReadGrant => vec![Fault::Copies],
+        Mutant::RescueBelievesAll => vec![Fault::LoseMajority],
         Mutant::HealWithoutSpace => vec![Fault::FillPool],
         Mutant::IgnoreReservations => vec![Fault::FillPool, Fault::Thick],
         Mutant::TakeOverWithoutFence
@@ -107,7 +110,7 @@ fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {
 }
 
 fn find(mutant: Mutant, first: u64) -> Option<Found> {
-    let seeds = (first..first + SEEDS_MAX).filter(|seed| may_matter(mutant, &Plan::draw(*seed)));
+    let seeds = (first..first + SEEDS_MAX).filter(|seed| may_matter(mutant, &Plan::with_disasters(*seed)));
     seeds.zip(1..).find_map(|(seed, runs)| {
         choose(Some(mutant));
         let found = failure(mutant, seed, std::env::var_os("TRACE").is_some());

@@ -4,6 +4,8 @@ use mdm_api::ids::{DeviceId, PgId};
 
 use crate::disk::Disk;
 use crate::host::Host;
+use crate::host::sds::Slot;
+use crate::net::NodeId;
 use crate::world::World;
 
 /// A client was told that no copy of a block is good.
@@ -49,9 +51,24 @@ impl World {
             return;
         }
         let Some(state) = self.state() else { return };
-        let is_bad = |device: &DeviceId| self.disk_of(*device).is_none_or(|disk| !disk.is_sound());
+        // Other seeds lose a disk only while its groups have other copies.
+        let is_dead = |slot: &Slot| self.core.plan.damage_anytime && slot.is_dead_for_good();
+        let is_bad = |device: &DeviceId| {
+            self.slot_of(*device).is_none_or(|slot| !slot.disk.is_sound() || slot.is_lost || is_dead(slot))
+        };
         let exposed = state.pgs().iter().filter(|(_, record)| record.config.isr.iter().all(is_bad));
         let exposed: Vec<PgId> = exposed.map(|(pg, _)| *pg).collect();
+        let absent = Vec::from_iter(state.devices().keys().copied().filter(|device| !state.is_fit(*device)));
+        let noticed = Vec::from_iter(state.devices().values().filter(|device| device.suspect).map(|device| device.id));
         self.core.watch.exposed.extend(exposed);
+        self.core.watch.last_copies.absent_at.extend(absent.into_iter().map(|device| (device, self.core.now)));
+        noticed.into_iter().for_each(|device| self.unpin_image(device));
+    }
+
+    /// A fault damages this disk.
+    pub(crate) fn note_damage(&mut self, node: NodeId, slot: usize) {
+        self.core.watch.is_damaged = true;
+        let devices = self.core.directory.devices.iter().filter(|(_, place)| **place == (node, slot));
+        self.core.watch.last_copies.damaged_at.extend(devices.map(|(device, _)| (*device, self.core.now)));
     }
 }

@@ -1,6 +1,6 @@
 //! Are all in-sync copies the same? The devices are opened as after a restart and every chunk layer is compared.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::epoch::{Nanos, Version};
 use mdm_api::ids::{DeviceId, PgId};
@@ -29,6 +29,16 @@ pub struct Copy<'a> {
 
 /// What a group holds on a device.
 pub type Content = BTreeMap<LayerKey, Held>;
+
+/// A block of a layer, and the checksum that it should have.
+pub type Block = (LayerKey, u16, u32);
+
+/// The blocks of a group on a device.
+#[derive(Default)]
+pub struct Blocks {
+    pub good: BTreeSet<Block>,
+    pub bad: BTreeSet<Block>,
+}
 
 /// One layer of a chunk, as far as it can be read.
 pub struct Held {
@@ -110,6 +120,21 @@ impl<'a> Copy<'a> {
             content.insert(layer, Held { version, present, content: whole });
         }
         Ok(content)
+    }
+
+    /// Which blocks of a group can be read.
+    pub fn blocks(&mut self, pg: PgId) -> Result<Blocks, String> {
+        let Answer::Chunks(layers) = self.ask(Request::ListChunks { pg })? else { return Err("no list".to_owned()) };
+        let mut blocks = Blocks::default();
+        for (layer, _) in layers {
+            let Answer::Captured(content) = self.ask(Request::Salvage { layer })? else { continue };
+            let lost = BlockMap::from_iter(content.lost());
+            for (block, checksum) in content.present.iter().zip(content.checksums) {
+                let set = if lost.contains(block) { &mut blocks.bad } else { &mut blocks.good };
+                set.insert((layer, block, checksum));
+            }
+        }
+        Ok(blocks)
     }
 
     /// Changes a block together with its checksum, which no fault of a disk does. Which chunk it is of.

@@ -2,6 +2,7 @@
 
 pub mod blocks;
 pub mod copies;
+mod last_copies;
 pub mod linear;
 pub mod protocol;
 pub mod snapshots;
@@ -28,6 +29,9 @@ use crate::trace::Trace;
 /// the map until most members are back.
 const TIME_WRONG_S_MAX: u64 = 120;
 
+/// In place of a failure: faults have taken acknowledged writes from every copy that could be used. The run ends there.
+pub const BEYOND_REPAIR: &str = "acknowledged writes are beyond repair";
+
 /// What is watched all the time.
 #[derive(Debug, Default)]
 pub struct Watch {
@@ -47,6 +51,11 @@ pub struct Watch {
     pub exposed: BTreeSet<PgId>,
     /// Something was done to a device for which blocks of it may be bad, or itself suspect.
     pub is_damaged: bool,
+    /// An operator has given up acknowledged writes, so the order of a group may begin anew.
+    pub accepts_loss: bool,
+    /// An operator has let copies with torn journals go on alone.
+    pub was_resumed: bool,
+    pub last_copies: last_copies::LastCopies,
     /// Hosts whose disks or links a fault has made slow.
     pub slowed: BTreeSet<NodeId>,
     /// Hosts on which a disk has stalled.
@@ -149,6 +158,7 @@ impl Watch {
                         return self.fail(now, format!("{text}: {config:?} after {:?}", self.newest.get(pg)));
                     }
                     self.by_epoch.insert((*pg, config.epoch), config.clone());
+                    self.last_copies.replaced.extend(self.newest.get(pg).filter(|_| is_news).cloned());
                 }
             }
             if is_news {
@@ -268,8 +278,9 @@ impl Watch {
         let mut around = Around {
             newest: &self.newest,
             fenced: &self.fenced,
-            may_lose: self.may_lose_blocks,
-            is_damaged: self.is_damaged,
+            accepts_loss: self.accepts_loss,
+            was_resumed: self.was_resumed,
+            damaged: &self.last_copies.damaged_at,
             marks,
         };
         if let Err(text) = self.protocol.check(data_node, &mut around) {

@@ -14,6 +14,7 @@ use sds_api::entry::{Entry, EntryBody, WriteIdentity};
 use sds_node::Node as DataNode;
 use sds_replica::{ActivationStep, Replica, Role};
 
+use crate::clock::Time;
 use crate::marks::Marks;
 use crate::rng::mix;
 
@@ -63,12 +64,28 @@ pub struct Around<'a> {
     pub newest: &'a BTreeMap<PgId, PgConfig>,
     /// Sessions of a mapping below these generations are fenced.
     pub fenced: &'a BTreeMap<(VolumeId, SdcId), AttachGeneration>,
-    /// Devices were damaged: what they acknowledged may be gone.
-    pub may_lose: bool,
-    /// Something was done to a device that it may be suspected for.
-    pub is_damaged: bool,
+    /// See [`super::Watch::accepts_loss`].
+    pub accepts_loss: bool,
+    /// See [`super::Watch::was_resumed`].
+    pub was_resumed: bool,
+    /// The devices that were damaged.
+    pub damaged: &'a BTreeMap<DeviceId, Time>,
     /// What was reached.
     pub marks: &'a mut Marks,
+}
+
+impl Around<'_> {
+    /// True if what the device acknowledged may be gone.
+    fn may_lose(&self, device: DeviceId) -> bool {
+        self.accepts_loss || self.damaged.contains_key(&device)
+    }
+
+    /// True if nobody could have told that this primary lacks the end of its log: all who were asked are damaged.
+    fn hides_loss(&self, device: DeviceId, replica: &Replica) -> bool {
+        let isr = replica.config().map_or(&[][..], |config| &config.isr);
+        let damaged = isr.iter().filter(|member| self.may_lose(**member)).count();
+        self.may_lose(device) && (self.was_resumed || damaged >= isr.len().min(2))
+    }
 }
 
 impl Protocol {
@@ -131,7 +148,7 @@ impl Protocol {
         let mut seen = self.seen.get(&(pg, device)).copied().unwrap_or(fresh);
         let in_sync = around.newest.get(&pg).is_some_and(|config| config.isr.contains(&device));
         if seen.process != process {
-            let is_sound = in_sync && !replica.is_suspect() && !around.may_lose;
+            let is_sound = in_sync && !replica.is_suspect() && !around.may_lose(device);
             if is_sound && replica.last() < seen.holds {
                 return Err(format!("I8: entries through {} were acknowledged and committed", seen.holds));
             }
@@ -144,7 +161,7 @@ impl Protocol {
             (seen.activation, seen.serves) = (None, None);
         }
         seen.promise = seen.promise.max(replica.durable_promise());
-        if let Some(term) = replica.follows().filter(|term| *term < seen.promise && !around.may_lose) {
+        if let Some(term) = replica.follows().filter(|term| *term < seen.promise && !around.may_lose(device)) {
             return Err(format!("I7: the primary of term {term} is followed, {} is promised", seen.promise));
         }
         if let Some(layer) = replica.copies_undrained() {
@@ -152,8 +169,8 @@ impl Protocol {
         }
         if replica.is_suspect() {
             around.marks.hit("I12");
-            if !around.is_damaged {
-                return Err("I12: a replica is suspect, and nothing was damaged".to_owned());
+            if !around.may_lose(device) {
+                return Err("I12: a replica is suspect, and its disk was not damaged".to_owned());
             }
             if replica.role().leads() {
                 return Err("I12: a suspect replica leads".to_owned());
@@ -181,7 +198,7 @@ impl Protocol {
     fn check_reader(&self, pg: PgId, now: Nanos, replica: &Replica, around: &mut Around<'_>) -> Result<(), String> {
         let may_read = replica.holds_read_grants(now);
         around.marks.hit_if("I25", may_read);
-        if may_read && replica.durable() < self.committed(pg) && !around.may_lose {
+        if may_read && replica.durable() < self.committed(pg) && !around.accepts_loss {
             return Err(format!("I25: a secondary may read, and entries through {} are committed", self.committed(pg)));
         }
         Ok(())
@@ -203,7 +220,10 @@ impl Protocol {
                     seen.activation = Some((term, replica.last()));
                     // One that hears late of a term that is over by now gets nowhere with it.
                     let is_current = term > self.serving(pg);
-                    if is_current && replica.last() < self.committed(pg) && !around.may_lose {
+                    if is_current && replica.last() < self.committed(pg) && !around.accepts_loss {
+                        if around.hides_loss(device, replica) {
+                            return Err(super::BEYOND_REPAIR.to_owned());
+                        }
                         return Err(format!("I9: entries through {} are committed", self.committed(pg)));
                     }
                     around.marks.hit_if("I9", self.committed(pg) > Seq(0));
@@ -238,8 +258,8 @@ impl Protocol {
             return Err(format!("I10: committed through {through}, the group is at {}", self.committed(pg)));
         }
         around.marks.hit_if("I10", !leads);
-        if leads && !around.may_lose {
-            self.is_everywhere(pg, through, around.newest)?;
+        if leads {
+            self.is_everywhere(pg, through, around)?;
         }
         for entry in replica.entries(before, through) {
             let fenced = |identity: &WriteIdentity| {
@@ -264,7 +284,7 @@ impl Protocol {
                 // Committed by a primary that had let go of it before anybody looked.
                 None => {}
                 // The order that it was part of was given up.
-                Some(known) if leads && around.may_lose && known.0 != entry.version => *known = found,
+                Some(known) if leads && around.accepts_loss && known.0 != entry.version => *known = found,
                 Some((version, _)) if *version != entry.version => {
                     return Err(format!("I6: entry {} is {version:?} elsewhere", entry.version.seq));
                 }
@@ -286,10 +306,10 @@ impl Protocol {
     }
 
     /// I5, I9: what is committed is durable on every member of the ISR, as the metadata manager knows it.
-    fn is_everywhere(&self, pg: PgId, through: Seq, newest: &BTreeMap<PgId, PgConfig>) -> Result<(), String> {
-        for member in newest.get(&pg).into_iter().flat_map(|config| &config.isr) {
+    fn is_everywhere(&self, pg: PgId, through: Seq, around: &Around<'_>) -> Result<(), String> {
+        for member in around.newest.get(&pg).into_iter().flat_map(|config| &config.isr) {
             let durable = self.durable.get(&(pg, *member)).copied().unwrap_or_default();
-            if durable < through {
+            if durable < through && !around.may_lose(*member) {
                 return Err(format!(
                     "I9: entries through {through} are committed, {member} has them through {durable}"
                 ));

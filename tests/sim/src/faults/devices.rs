@@ -1,5 +1,6 @@
 //! What happens to devices: they become slow, fail, and forget.
 
+use mdm_api::ids::DeviceId;
 use sds_store::layout::Geometry;
 
 use super::{Memory, Undo};
@@ -27,21 +28,34 @@ impl World {
         true
     }
 
-    /// What may take data: only from devices of one server, and only while every group has another copy in sync and
-    /// nothing else is broken.
+    /// What may take data. In most seeds it strikes one server, and only while nothing else is broken: these seeds must
+    /// lose nothing.
     pub(super) fn damage(&mut self, fault: Fault) -> bool {
-        let node = self.core.directory.sds_nodes[self.core.plan.damaged_sds];
-        if fault.destroys() && !self.is_sound() {
-            return false;
+        let servers = self.core.directory.sds_nodes.clone();
+        let is_compound = fault.destroys() && !self.is_sound();
+        if !self.core.plan.damage_anytime {
+            return !is_compound && self.damage_disk_of(servers[self.core.plan.damaged_sds], fault);
         }
+        let node = self.pick(&servers);
+        let is_done = self.damage_disk_of(node, fault);
+        self.core.marks.hit_if("damage during a fault", is_done && is_compound);
+        is_done
+    }
+
+    pub(super) fn damage_disk_of(&mut self, node: NodeId, fault: Fault) -> bool {
         let Host::Sds(host) = &self.hosts[node] else { return false };
         let Some(geometry) = Geometry::new(self.core.plan.device_bytes, self.core.plan.journal_bytes) else {
             return false;
         };
         let slot = self.faults.rng.index(host.slots.len());
-        let forgotten = (fault == Fault::RotMetadata).then(|| self.forgotten_location()).flatten();
+        let is_watched = node == self.core.directory.sds_nodes[self.core.plan.damaged_sds];
+        let forgotten = (fault == Fault::RotMetadata && is_watched).then(|| self.forgotten_location()).flatten();
         let slot = forgotten.map_or(slot, |(slot, _)| slot);
-        self.core.watch.is_damaged = true;
+        let is_in_use = self.core.directory.devices.values().any(|place| *place == (node, slot));
+        if host.slots[slot].is_borrowed || !is_in_use {
+            return false;
+        }
+        self.note_damage(node, slot);
         if matches!(fault, Fault::WipeDevice | Fault::RollBackDevice) {
             return self.change_device(fault, node, slot);
         }
@@ -169,6 +183,13 @@ impl World {
         }
     }
 
+    pub(crate) fn unpin_image(&mut self, device: DeviceId) {
+        let Some((node, slot)) = self.core.directory.devices.get(&device).copied() else { return };
+        if let Some(slot) = self.sds(node).map(|host| &mut host.slots[slot]).filter(|slot| !slot.is_borrowed) {
+            slot.pinned = None;
+        }
+    }
+
     /// What is at the place of a device is not the device any more: wiped, or an older state of it.
     fn change_device(&mut self, fault: Fault, node: NodeId, slot: usize) -> bool {
         let recorded = self.recorded_openings(node, slot);
@@ -185,7 +206,12 @@ impl World {
         self.crash(node, false);
         if let Host::Sds(host) = &mut self.hosts[node] {
             let place = &mut host.slots[slot];
-            if fault == Fault::WipeDevice { place.disk.wipe() } else { place.roll_back() }
+            if fault == Fault::WipeDevice {
+                place.disk.wipe()
+            } else {
+                place.roll_back()
+            }
+            place.pinned = Some(place.disk.image());
         }
         self.until(Undo::Start(node));
         true

@@ -180,7 +180,7 @@ impl World {
             Step::Yield => AdminCommand::RenameVolume { volume: host, name: guest.other.clone() },
             Step::Add => AdminCommand::AddVolume {
                 name: guest.name.clone(),
-                storage_pool: None,
+                storage_pool: Some("pool".into()),
                 size_bytes: guest.chunks << 20,
                 labels: Default::default(),
             },

@@ -1,12 +1,15 @@
 //! Most or all members of the metadata manager are lost for good, with everything on their disks, and one goes on alone:
 //! `mdm rescue`. Data servers are restarted, often all at once. Some of them, or that member, may have missed what was decided last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::epoch::Seq;
+use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::MdmRole;
 use mdm_api::recollection::{Led, Recollection};
+use mdm_api::remedy::Remedy;
 use mdm_core::State;
 use mdm_core::rescue::{Cause, Obstacle, Rescue};
 use mdm_node::Node;
@@ -14,6 +17,7 @@ use mdm_raft::StoreId;
 
 use super::Undo;
 use super::sequences::both_ways;
+use crate::check::BEYOND_REPAIR;
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::{command, new_system, object};
 use crate::host::Host;
@@ -44,6 +48,8 @@ struct Recovery {
     map: Option<ClusterMap>,
     given_up: Vec<ObjectRef>,
     stuck_since: Time,
+    /// Where the logs end that were reported.
+    tails: BTreeMap<(PgId, DeviceId), Seq>,
 }
 
 impl World {
@@ -74,9 +80,10 @@ impl World {
         &mut self,
         survivor: NodeId,
         map_of: Option<NodeId>,
+        given_up: Vec<ObjectRef>,
         within: Time,
     ) -> Result<Vec<String>, String> {
-        if !self.begin_rescue(survivor, map_of) {
+        if !self.begin_rescue(survivor, map_of, given_up) {
             return Err("the manager has no log".to_owned());
         }
         self.wait(within, "the rescue does not end", World::is_recovered)?;
@@ -93,9 +100,7 @@ impl World {
         let is_well = |node: &NodeId| self.core.reach[*node].running && !self.core.reach[*node].paused;
         let is_wiped = |node: &NodeId| matches!(&self.hosts[*node], Host::Mdm(host) if host.is_wiped);
         let is_changing = self.faults.loss.is_some() || self.faults.successor.is_some() || members.iter().any(is_wiped);
-        // What is on damaged devices may have to be given up then, and nothing could be checked any more.
-        let is_damaged = self.core.watch.is_damaged;
-        if is_changing || is_damaged || !members.iter().all(is_well) || self.state().is_none() {
+        if is_changing || !members.iter().all(is_well) || self.state().is_none() {
             return false;
         }
         let survivor = self.pick(&members);
@@ -132,7 +137,6 @@ impl World {
         let nodes = self.core.directory.mdm_nodes.clone();
         let is_wiped = |node: &NodeId| matches!(&self.hosts[*node], Host::Mdm(host) if host.is_wiped);
         let is_changing = self.faults.loss.is_some() || self.faults.successor.is_some() || nodes.iter().any(is_wiped);
-        let is_changing = is_changing || self.core.watch.is_damaged;
         if self.faults.is_over || is_changing || !self.core.reach[survivor].powered {
             return false;
         }
@@ -143,7 +147,7 @@ impl World {
         self.restart_servers();
         let server = self.pick(&self.core.directory.sds_nodes.clone());
         let are_all_lost = nodes.len() == 1 || self.faults.rng.one_in(4);
-        self.begin_rescue(survivor, are_all_lost.then_some(server))
+        self.begin_rescue(survivor, are_all_lost.then_some(server), Vec::new())
     }
 
     fn stored_maps(&mut self) -> Vec<ClusterMap> {
@@ -160,7 +164,7 @@ impl World {
     }
 
     /// All members but one are lost now. `map_of`: that one has lost its log too, and starts from the map of this data server.
-    fn begin_rescue(&mut self, survivor: NodeId, map_of: Option<NodeId>) -> bool {
+    fn begin_rescue(&mut self, survivor: NodeId, map_of: Option<NodeId>, given_up: Vec<ObjectRef>) -> bool {
         self.correct_clocks();
         let map = map_of.and_then(|node| self.sds(node)?.stored_map.read());
         self.core.marks.hit_if("all managers lost", map.is_some());
@@ -175,12 +179,50 @@ impl World {
             }
         }
         self.crash(survivor, false);
-        let Some(recovery) = self.run_command(survivor, map, Vec::new()) else { return false };
+        let Some(recovery) = self.run_command(survivor, map, given_up) else { return false };
         self.doubt_unheard_snapshots(recovery.rescue.newest());
+        self.core.marks.hit_if("rescue after damage", self.core.watch.is_damaged);
+        if self.knows_new_machine(recovery.rescue.newest()) {
+            self.swap_machines();
+        }
         self.faults.loss =
             Some(Loss { survivor, lost, lost_at: self.core.now, recovery: Some(recovery), warnings: Vec::new() });
         self.ask_servers(1);
         true
+    }
+
+    /// True if the state has an opening of each disk on the new machine. Nothing else could show that the old one is old.
+    fn knows_new_machine(&self, state: &State) -> bool {
+        let Some((node, disks)) = &self.faults.old_machine else { return false };
+        let mut own = self.core.directory.devices.iter().filter(|(_, (at, slot))| at == node && *slot < disks.len());
+        own.all(|(device, _)| {
+            let is_reopened = state.devices().get(device).is_some_and(|record| record.open_count > 1);
+            is_reopened && state.is_staying(*device) && self.slot_of(*device).is_some_and(|slot| !slot.is_lost)
+        })
+    }
+
+    /// I46: a copy that lacks committed entries must not count as in sync, or the good ones would be overwritten.
+    fn check_rescued(&mut self, state: &State, recovery: &Recovery) {
+        let watch = &mut self.core.watch;
+        for record in state.pgs().values() {
+            let pg = record.config.pg;
+            let mut usable = record.config.isr.iter().filter(|device| !record.suspects.contains(device));
+            let is_behind = |device: &&DeviceId| {
+                let is_short =
+                    recovery.tails.get(&(pg, **device)).is_some_and(|tail| *tail < watch.protocol.committed(pg));
+                is_short && !watch.last_copies.damaged_at.contains_key(device)
+            };
+            let Some(behind) =
+                usable.find(is_behind).filter(|_| record.config.primary.is_none() && !watch.accepts_loss)
+            else {
+                continue;
+            };
+            let had_intact_copy = watch
+                .newest(pg)
+                .is_some_and(|known| known.isr.iter().any(|device| !watch.last_copies.damaged_at.contains_key(device)));
+            let text = format!("I46: the rescue takes {behind} for the newest copy of {pg}, and it lacks writes");
+            watch.fail(self.core.now, if had_intact_copy { text } else { BEYOND_REPAIR.to_owned() });
+        }
     }
 
     /// Starts `mdm rescue`.
@@ -198,7 +240,7 @@ impl World {
             .ok()?,
             None => Rescue::new(now, before.id(), log, given_up.clone()),
         };
-        Some(Recovery { before, rescue, map, given_up, stuck_since: self.core.now })
+        Some(Recovery { before, rescue, map, given_up, stuck_since: self.core.now, tails: BTreeMap::new() })
     }
 
     /// Mostly the site loses power, with or without its clients. Otherwise some data servers crash.
@@ -241,6 +283,7 @@ impl World {
                 let wall_s = self.core.wall_s(node);
                 let mut recollection = Recollection { wall_s, led, ..server.recollection() };
                 host.stored_map.store.complete_recollection(&mut recollection);
+                recovery.tails.extend(recollection.copies.iter().map(|copy| ((copy.pg, copy.device), copy.tail.seq)));
                 recovery.rescue.hear(now, recollection);
             }
         }
@@ -267,10 +310,23 @@ impl World {
         let (at_s, secret) = (self.core.wall_s(survivor), self.core.rng.bytes32());
         let Some(recovery) = self.faults.loss.as_mut().and_then(|loss| loss.recovery.as_mut()) else { return };
         match recovery.rescue.finish(now, at_s, &secret) {
-            Err(obstacles) => self.give_up(&obstacles),
+            Err(obstacles) => {
+                let is_outdated = obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Outdated { .. }));
+                if is_outdated && self.faults.is_old_machine_on {
+                    self.core.marks.hit("old machine");
+                    self.swap_machines();
+                    self.restart_rescue();
+                } else {
+                    self.give_up(&obstacles);
+                }
+            }
             Ok(state) => {
                 let recovery = self.faults.loss.as_mut().and_then(|loss| loss.recovery.take());
                 let Some(recovery) = recovery else { return };
+                self.check_rescued(&state, &recovery);
+                if self.faults.is_old_machine_on {
+                    self.swap_machines();
+                }
                 self.read_warnings(&recovery.rescue);
                 self.repeat_lost_steps(&state);
                 self.core
@@ -306,8 +362,9 @@ impl World {
 
     /// What people do about devices that will not come back.
     fn give_up(&mut self, obstacles: &[Obstacle]) {
-        let node = self.faults.loss.as_ref().map(|loss| loss.survivor).unwrap_or_default();
-        let is_broken = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Closed { .. } | Obstacle::Unclear { .. });
+        let is_broken = |obstacle: &Obstacle| {
+            matches!(obstacle, Obstacle::Closed { .. } | Obstacle::Unclear { .. } | Obstacle::Outdated { .. })
+        };
         let is_over = self.faults.is_over;
         let Some(recovery) = self.faults.loss.as_mut().and_then(|loss| loss.recovery.as_mut()) else { return };
         if !is_over || !obstacles.iter().all(is_broken) {
@@ -320,9 +377,15 @@ impl World {
         recovery.stuck_since = self.core.now;
         let named = obstacles.iter().filter_map(Obstacle::name).map(ObjectRef);
         recovery.given_up.extend(named);
+        self.restart_rescue();
+    }
+
+    /// The command is broken off, and begun again.
+    fn restart_rescue(&mut self) {
+        let Some(Loss { survivor, recovery: Some(recovery), .. }) = &self.faults.loss else { return };
+        let node = *survivor;
         let (given_up, map) = (recovery.given_up.clone(), recovery.map.clone());
         self.core.trace.line(self.core.now, || format!("given up: {given_up:?}"));
-        // The command is broken off, and begun again.
         let again = self.run_command(node, map, given_up);
         if let Some(loss) = self.faults.loss.as_mut().filter(|_| again.is_some()) {
             loss.recovery = again;
@@ -333,6 +396,7 @@ impl World {
     /// Others join in place of the lost ones.
     pub fn replace_lost_members(&mut self) -> Result<(), String> {
         let Some(loss) = self.faults.loss.take() else { return Ok(()) };
+        command(self, Remedy::AcknowledgeRescue.command().ok_or("the remedy has no command")?)?;
         for (place, node) in loss.lost.into_iter().enumerate() {
             let store = 300 + place as u64;
             let add = AdminCommand::AddMdm {

@@ -69,6 +69,7 @@ impl World {
     /// left alone for long enough.
     pub(super) fn is_moment_of(&self, fault: Fault) -> bool {
         match fault {
+            _ if self.core.plan.damage_anytime => true,
             Fault::RotMetadata if self.core.plan.linger > 0 => self.is_sound() && self.forgotten_location().is_some(),
             Fault::Decay => self.is_sound(),
             _ => true,

@@ -8,6 +8,7 @@ use mdm_api::control::{ControlMessage, LOG_RULES, PeerRole, Request, Response, d
 use mdm_api::epoch::Nanos;
 use mdm_api::frame::FrameKind;
 use mdm_api::ids::{MdmId, SystemId};
+use mdm_api::timing::Timing;
 use mdm_core::State;
 use mdm_core::rescue::OwnLog;
 use mdm_node::{Action, Clock, ConnectionId, CreateSystem, Event, Node, Notice, RequestKey, SaveOrder, own_log};
@@ -206,7 +207,10 @@ impl MdmHost {
             },
         };
         match opened {
-            Ok(member) => self.member = Some(member),
+            Ok(member) => {
+                let rebuild_grace_ms = core.plan.rebuild_grace_ms;
+                self.member.insert(member).use_timing(Timing { rebuild_grace_ms, ..Timing::DEFAULT });
+            }
             Err(error) => {
                 return core.watch.fail(core.now, format!("mdm at host {} does not start: {error}", self.node));
             }

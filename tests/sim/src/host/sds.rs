@@ -44,6 +44,10 @@ pub struct Slot {
     image: Option<(Image, u64)>,
     /// It is not the device any more that the system knows.
     pub is_lost: bool,
+    /// The disk is that of an old machine.
+    pub is_borrowed: bool,
+    /// An old image that each start finds again, until the system has noticed it. Unheard openings would hide its age.
+    pub pinned: Option<Image>,
     /// It has had errors that pass.
     pub has_erred: bool,
     /// What its disk says about itself.
@@ -63,6 +67,8 @@ impl Slot {
             stalled: None,
             image: None,
             is_lost: false,
+            is_borrowed: false,
+            pinned: None,
             has_erred: false,
             health: DiskHealth::default(),
         }
@@ -93,6 +99,12 @@ impl Slot {
     pub fn is_sick(&self) -> bool {
         let condition = &self.disk.condition;
         condition.fails_writes || condition.full || condition.hangs || self.is_lost
+    }
+
+    /// True if its disk takes no more writes, and the end of the faults does not change that.
+    pub fn is_dead_for_good(&self) -> bool {
+        let condition = &self.disk.condition;
+        condition.fails_writes || condition.hangs && !condition.tears
     }
 
     /// True if it is sick, or will fail at its next flush.
@@ -250,7 +262,14 @@ impl SdsHost {
         self.pack_tasks.clear();
         for slot in &mut self.slots {
             slot.forget();
-            if power_lost { slot.disk.power_lost() } else { slot.disk.process_ended() }
+            if power_lost {
+                slot.disk.power_lost()
+            } else {
+                slot.disk.process_ended()
+            }
+            if let Some(image) = slot.pinned.clone() {
+                slot.disk.restore(image);
+            }
         }
     }
 

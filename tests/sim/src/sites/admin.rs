@@ -186,6 +186,7 @@ async fn lose_data(env: &Env, site: Site) -> Result<(), String> {
         sites.put_aside.retain(|(own, ..)| *own != site);
         let world = &mut sites.worlds[site];
         (world.core.watch.is_damaged, world.core.watch.may_lose_blocks) = (true, true);
+        world.core.watch.accepts_loss = true;
         let lost = Vec::from_iter(world.core.directory.devices.iter().take(2).map(|(id, (node, _))| (*id, *node)));
         lost.iter().for_each(|(_, node)| world.crash(*node, false));
         let is_lost = |config: &&PgConfig| config.isr.iter().all(|device| lost.iter().any(|(own, _)| own == device));

@@ -42,10 +42,11 @@ enum Lasting {
     PauseRebuild,
     DemandAllCopies,
     ShareHost,
+    PowerCut,
 }
 
 /// Each as often as it is drawn.
-const KINDS: [Lasting; 23] = [
+const KINDS: [Lasting; 24] = [
     Lasting::StopServer,
     Lasting::StopServer,
     Lasting::StopServer,
@@ -69,6 +70,7 @@ const KINDS: [Lasting; 23] = [
     Lasting::PauseRebuild,
     Lasting::DemandAllCopies,
     Lasting::ShareHost,
+    Lasting::PowerCut,
 ];
 
 fn set_pool(min_isr: u8, rebuild: Option<RebuildSpeed>) -> AdminCommand {
@@ -130,6 +132,14 @@ impl World {
         let name = format!("sds{place}");
         match kind {
             Lasting::StopServer => self.crash(server, is_hard),
+            Lasting::PowerCut => {
+                self.hold_writes();
+                self.core.directory.load = true;
+                self.wake_clients();
+                self.run_for(SECOND / 4);
+                self.core.directory.load = false;
+                self.black_out(server);
+            }
             Lasting::StopManager => self.crash(manager, is_hard),
             Lasting::HangManagerDisk => drop(self.hang_manager_disk(manager)),
             Lasting::StopClient => self.crash(client, is_hard),

@@ -287,7 +287,7 @@ impl World {
                     > self.core.plan.device_bytes / 4
             }
             // S7: data is given up only if all its copies were on damaged disks.
-            _ if remedy.loses_data() => !self.core.watch.exposed.is_empty(),
+            _ if remedy.loses_data() => !self.core.watch.exposed.is_empty() || self.core.watch.accepts_loss,
             // The operator finds out whether these work.
             _ => remedy.command().is_some() || matches!(remedy, Remedy::Wait { .. }),
         })
@@ -299,7 +299,7 @@ impl World {
     }
 
     /// True if not even a read works, so that its server must notice it.
-    fn is_dead(&self, slot: &Slot) -> bool {
+    pub(crate) fn is_dead(&self, slot: &Slot) -> bool {
         let condition = &slot.disk.condition;
         slot.is_lost || condition.hangs || condition.read_errs || condition.silent_until > self.core.now
     }

@@ -52,6 +52,7 @@ impl World {
                 }
                 continue;
             };
+            let remedy = self.next_disk(&view, remedy, &followed).unwrap_or(remedy);
             self.core.trace.line(self.core.now, || format!("the operator follows {remedy:?}: {:?}", view.alerts[0]));
             if self.is_hopeless(remedy, &followed) {
                 return Ok(false);
@@ -101,12 +102,23 @@ impl World {
         Err(self.wrong("S7: a daemon is stopped or a disk is dead, and no alert says so"))
     }
 
-    /// True if the remedy needs a backup, or a disk that a fault has destroyed.
+    /// An operator who has found a disk erased goes on to the next disk that an alert names.
+    fn next_disk(&self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Option<Remedy> {
+        let Remedy::RepairDisk { device } = remedy else { return None };
+        let is_erased = followed.contains(&remedy) && self.slot_of(device)?.is_lost;
+        let mut all = (0..view.alerts.len()).flat_map(|alert| view.remedies(alert)).copied();
+        all.find(|other| is_erased && matches!(other, Remedy::RepairDisk { .. }) && !followed.contains(other))
+    }
+
+    /// True if the remedy needs a backup, or disks that faults have destroyed.
     fn is_hopeless(&self, remedy: Remedy, followed: &[Remedy]) -> bool {
         let Remedy::RepairDisk { device } = remedy else { return remedy.loses_data() };
-        let is_last = self.state().is_some_and(|state| state.pgs().values().any(|pg| pg.config.isr == [device]));
-        let has_tried = followed.contains(&remedy);
-        is_last && self.slot_of(device).is_some_and(|slot| slot.is_lost || has_tried && !slot.disk.is_sound())
+        let is_destroyed = |device: &DeviceId| {
+            let has_tried = followed.contains(&Remedy::RepairDisk { device: *device });
+            self.slot_of(*device).is_some_and(|slot| slot.is_lost || has_tried && !slot.disk.is_sound())
+        };
+        let mut groups = self.state().into_iter().flat_map(|state| state.pgs().values());
+        groups.any(|pg| pg.config.isr.contains(&device) && pg.config.isr.iter().all(is_destroyed))
     }
 
     fn follow(&mut self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Result<(), String> {

@@ -1,0 +1,140 @@
+//! I46: the last good copy of a block is never deleted or overwritten, and it is used once its disk is back.
+//!
+//! The checker reads the disks themselves. It does so only for groups that have depended on damaged disks alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::config::PgConfig;
+use mdm_api::ids::{DeviceId, PgId};
+use sds_api::open::OPEN_VERSION;
+
+use super::copies::{Block, Blocks, Copy};
+use crate::clock::{SECOND, Time};
+use crate::world::World;
+
+/// A proof that a group is intact may be so much older than the return of a kept copy, or than its departure.
+const PROOF_AGE: Time = 7 * SECOND;
+/// Blocks are repaired within this time after the faults.
+const REPAIRED_WITHIN: Time = 120 * SECOND;
+
+#[derive(Debug, Default)]
+pub struct LastCopies {
+    /// The configurations that were just replaced.
+    pub(super) replaced: Vec<PgConfig>,
+    /// When a fault last damaged each device.
+    pub damaged_at: BTreeMap<DeviceId, Time>,
+    /// When each device was last seen to be offline.
+    pub(super) absent_at: BTreeMap<DeviceId, Time>,
+    /// When each copy was last a member.
+    member_at: BTreeMap<(PgId, DeviceId), Time>,
+    /// Blocks that only copies outside the ISR had at the last look, with one such device.
+    endangered: BTreeMap<PgId, (Time, BTreeMap<Block, DeviceId>)>,
+}
+
+impl World {
+    fn blocks_on(&self, pg: PgId, device: DeviceId) -> Option<Blocks> {
+        let mut disk = self.slot_of(device).filter(|slot| !slot.is_lost)?.disk.duplicate();
+        Copy::open(&mut disk).ok()?.blocks(pg).ok()
+    }
+
+    /// The blocks that all in-sync copies know, and of which none has the content.
+    fn lost_blocks(&self, config: &PgConfig) -> BTreeSet<Block> {
+        let mut lost: Option<BTreeSet<Block>> = None;
+        for bad in config.isr.iter().map(|device| self.blocks_on(config.pg, *device).unwrap_or_default().bad) {
+            let still = lost.take().map_or_else(|| bad.clone(), |lost| &lost & &bad);
+            if lost.insert(still).is_empty() {
+                break;
+            }
+        }
+        lost.unwrap_or_default()
+    }
+
+    /// Those of the blocks that one of the devices has.
+    fn found_on(&self, pg: PgId, lost: &BTreeSet<Block>, devices: &[DeviceId]) -> BTreeMap<Block, DeviceId> {
+        let found = |device: &DeviceId| {
+            let good = self.blocks_on(pg, *device).unwrap_or_default().good;
+            Vec::from_iter(good.intersection(lost).map(|block| (*block, *device)))
+        };
+        devices.iter().filter(|_| !lost.is_empty()).flat_map(found).collect()
+    }
+
+    /// Groups have new configurations, of which no server knows yet.
+    pub(crate) fn check_deletions(&mut self) {
+        for before in std::mem::take(&mut self.core.watch.last_copies.replaced) {
+            let members = before.isr.iter().chain(&before.learners);
+            self.core.watch.last_copies.member_at.extend(members.map(|device| ((before.pg, *device), self.core.now)));
+            if let Err(text) = self.check_change(&before) {
+                self.core.watch.fail(self.core.now, text);
+            }
+        }
+    }
+
+    fn check_change(&mut self, before: &PgConfig) -> Result<(), String> {
+        let pg = before.pg;
+        let watch = &mut self.core.watch;
+        let Some(config) = watch.newest(pg).cloned().filter(|_| watch.exposed.contains(&pg)) else { return Ok(()) };
+        let has_spares = config.holders().chain(before.holders()).any(|device| !config.isr.contains(&device));
+        let (looked_at, endangered) = watch.last_copies.endangered.remove(&pg).unwrap_or_default();
+        if watch.accepts_loss || !has_spares && endangered.is_empty() {
+            return Ok(());
+        }
+        let mut lost = self.lost_blocks(&config);
+        let spared = self.found_on(pg, &lost, &Vec::from_iter(config.holders().skip(config.isr.len())));
+        lost.retain(|block| !spared.contains_key(block));
+
+        let known = &self.core.watch.last_copies;
+        let is_damaged_since = |device: &DeviceId, time| known.damaged_at.get(device).is_some_and(|at| *at >= time);
+        // A device that is removed is not erased.
+        let is_in_system = |device: &DeviceId| !self.core.watch.retired.contains_key(device);
+        let is_unexcused = |device: &DeviceId| {
+            let present_since = known.absent_at.get(device).max(known.member_at.get(&(pg, *device)));
+            let proof = present_since.map_or(0, |at| at.saturating_sub(PROOF_AGE));
+            is_in_system(device) && !config.isr.iter().any(|member| is_damaged_since(member, proof))
+        };
+        let released = before.holders().filter(|device| config.holders().all(|other| other != *device));
+        let released = Vec::from_iter(released.filter(is_unexcused));
+        if let Some((block, device)) = self.found_on(pg, &lost, &released).pop_first() {
+            return Err(format!("I46: {pg} deletes its copy on {device}, which is the last good one of {block:?}"));
+        }
+        let is_overwritten = |(block, device): &(Block, DeviceId)| {
+            let is_intact = self.slot_of(*device).is_some_and(|slot| !slot.disk.damage.is_any() && !slot.is_lost);
+            lost.contains(block) && config.names(*device) && is_intact && !is_damaged_since(device, looked_at)
+        };
+        if let Some((block, device)) = endangered.into_iter().find(is_overwritten) {
+            return Err(format!("I46: {pg} has overwritten the last good copy of {block:?}, on {device}"));
+        }
+        self.core.marks.hit_if("I46", !spared.is_empty());
+        self.core.watch.last_copies.endangered.insert(pg, (self.core.now, spared));
+        Ok(())
+    }
+
+    /// After the faults, no block stays lost that a working disk has. Servers before 0.4.0 cannot be asked for it.
+    pub(crate) fn check_returned_copies(&mut self) -> Result<(), String> {
+        let end = self.core.now + REPAIRED_WITHIN;
+        while self.core.plan.peer_version == OPEN_VERSION
+            && self.core.watch.failure.is_none()
+            && let Some((block, device)) = self.unused_good_copy()
+        {
+            if self.core.now >= end {
+                return Err(self.wrong(&format!("I46: {block:?} stays lost, although {device} has it")));
+            }
+            self.resume_rebuilds()?;
+            self.run_for(REPAIRED_WITHIN / 8);
+        }
+        Ok(())
+    }
+
+    fn unused_good_copy(&self) -> Option<(Block, DeviceId)> {
+        let state = self.state()?;
+        let works = |device: &DeviceId| {
+            let answers = self.slot_of(*device).is_some_and(|slot| !slot.is_sick() && !self.is_dead(slot));
+            state.is_fit(*device) && answers
+        };
+        let exposed = self.core.watch.exposed.iter().filter_map(|pg| state.pg(*pg));
+        exposed.filter(|config| config.primary.is_some() && config.isr.iter().all(works)).find_map(|config| {
+            let spares = Vec::from_iter(config.holders().skip(config.isr.len()).filter(works));
+            spares.first()?;
+            self.found_on(config.pg, &self.lost_blocks(config), &spares).pop_first()
+        })
+    }
+}
