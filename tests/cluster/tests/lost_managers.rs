@@ -54,6 +54,10 @@ fn command(system: &System, arguments: &[&str]) -> anyhow::Result<()> {
     shell::wait_until(&arguments.join(" "), TIMEOUT, || Ok(system.try_scli(arguments)?.status.success())).map(drop)
 }
 
+fn wait_for_alert(system: &System, code: &str) -> anyhow::Result<()> {
+    shell::wait_until(code, TIMEOUT, || Ok(system.scli(&["alert", "list"])?.to_string().contains(code)))
+}
+
 /// Checks that the first block of `demo` is filled with `old`, and fills it with `new`.
 fn replace_block(system: &System, old: u8, new: u8) -> anyhow::Result<()> {
     let mut client = None;
@@ -171,6 +175,9 @@ fn a_manager_that_missed_the_last_changes_goes_on_alone_and_nothing_that_was_wri
         shell::wait_until("the former manager is refused", TIMEOUT, || {
             Ok(std::fs::read_to_string(&log)?.contains("was removed from the system"))
         })?;
+        wait_for_alert(system, "lost_mdm_returned")?;
+        wait_for_alert(system, "rescue_losses")?;
+        system.scli(&["system", "acknowledge-rescue"])?;
         system.kill(lost[0])?;
         std::fs::remove_dir_all(system.directory().join(lost[0]))?;
 
@@ -182,7 +189,15 @@ fn a_manager_that_missed_the_last_changes_goes_on_alone_and_nothing_that_was_wri
         ensure!(!expected.has_failed() && expected.answered() > 0, "a write failed");
         expected.check(&system.nbd("demo")?)?;
         copies::identical(system, "demo")?;
-        copies::alike_on_devices(system).map(drop)
+        copies::alike_on_devices(system)?;
+
+        let mut trees = Command::new(programs::path("inspect")?);
+        trees
+            .args(["trees", "--state"])
+            .arg(system.directory().join(left))
+            .arg(system.directory().join("sds1/device1"));
+        ensure!(shell::run(&mut trees)?.contains("demo"), "the log of a rescued manager names no volume");
+        Ok(())
     })
     .unwrap();
 }
