@@ -92,7 +92,8 @@ impl Replica {
         let Some(start) = tail.history.iter().rfind(|start| start.first <= tail.committed) else { return false };
         let is_given_up = self.config.as_ref().is_some_and(|config| start.term <= config.loss_accepted);
         let is_comparable = self.log.history().first().is_some_and(|oldest| oldest.term <= start.term);
-        let has_more = tail.committed > self.log.committed()
+        // A new primary has entries that it has not committed yet.
+        let has_more = tail.committed > self.log.last().seq
             || self.log.common_with(tail.last, &tail.history) < tail.committed.min(tail.last);
         has_more && is_comparable && !is_given_up
     }
