@@ -55,6 +55,8 @@ mod survey;
 mod testing;
 pub mod versions;
 pub mod view;
+#[cfg(test)]
+mod volume_table;
 mod volume_use;
 pub mod waits;
 pub mod why_slow;

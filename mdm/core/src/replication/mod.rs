@@ -3,7 +3,7 @@
 pub(crate) mod plan;
 mod replicators;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod view;
 
 use std::collections::BTreeMap;

@@ -141,6 +141,12 @@ fn sites(prepare: impl FnOnce(&mut Site, &mut Site)) -> (Site, Site) {
     (a, b)
 }
 
+/// The source and the target of the volume `db`.
+pub(crate) fn worlds() -> [World; 2] {
+    let (a, b) = sites(|_, _| {});
+    [a.world, b.world]
+}
+
 fn sync(a: &mut Site, b: &mut Site) {
     a.change(Change::Sync).unwrap();
     settle(a, b);
