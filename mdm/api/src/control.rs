@@ -257,75 +257,28 @@ impl Request {
     /// does not know.
     pub fn since(&self) -> u16 {
         match self {
-            Self::Admin { command, .. } if command.is_about_projects() => 9,
-            Self::Admin { command: AdminCommand::Recovery(_), .. } => 10,
-            Self::Daemon { command: DaemonCommand::ChangePg(change), .. } if change.kind.is_about_kept_copies() => 10,
-            Self::Query(Query::Scope) => 9,
-            Self::Admin {
-                command:
-                    AdminCommand::AddThickVolume { .. }
-                    | AdminCommand::SetThick { .. }
-                    | AdminCommand::EstimateCompression { .. },
-                ..
-            } => 9,
-            Self::Admin { command: AdminCommand::Replication(_), .. }
-            | Self::Daemon { command: DaemonCommand::Replicator { .. }, .. }
-            | Self::NewJoinToken(TokenOrder { invited: Invited::Replicator, .. })
-            | Self::Join { role: JoinRole::Replicator { .. }, .. }
-            | Self::Replicator(_) => 9,
-            Self::Admin { command: AdminCommand::Nvme(_), .. }
-            | Self::Daemon { command: DaemonCommand::Target { .. }, .. }
-            | Self::NewJoinToken(TokenOrder { invited: Invited::Sdt(_), .. })
-            | Self::Join { role: JoinRole::Sdt { .. }, .. }
-            | Self::Target(_) => 9,
-            Self::Admin { command: AdminCommand::ClearDeviceError { .. }, .. } => 9,
-            Self::Admin { command: AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. }, .. }
-            | Self::Daemon { command: DaemonCommand::DeviceGrown { .. }, .. } => 9,
-            Self::Admin {
-                command:
-                    AdminCommand::StartJob { .. }
-                    | AdminCommand::CancelJob { .. }
-                    | AdminCommand::AllowJobs { .. }
-                    | AdminCommand::AddPolicy { .. }
-                    | AdminCommand::ChangePolicy { .. },
-                ..
-            }
-            | Self::Daemon { command: DaemonCommand::ReportTask { .. }, .. }
+            Self::Admin { command, .. } => command.footprint().feature.control_version(),
+            Self::Daemon { command, .. } => match command {
+                DaemonCommand::ChangePg(change) if change.kind.is_about_kept_copies() => 10,
+                DaemonCommand::Replicator { .. }
+                | DaemonCommand::Target { .. }
+                | DaemonCommand::DeviceGrown { .. }
+                | DaemonCommand::ReportTask { .. } => 9,
+                DaemonCommand::MoveVolumes { .. } => 6,
+                _ => 1,
+            },
+            Self::NewJoinToken(TokenOrder { invited: Invited::Replicator | Invited::Sdt(_), .. })
+            | Self::Join { role: JoinRole::Replicator { .. } | JoinRole::Sdt { .. }, .. }
+            | Self::Replicator(_)
+            | Self::Target(_)
             | Self::Tasks(_)
-            | Self::Query(Query::Job(_)) => 9,
-            Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
+            | Self::TestReceivers
+            | Self::Query(Query::Scope | Query::Job(_) | Query::WhySlow(_)) => 9,
+            Self::BeginTask | Self::Usage { .. } | Self::Query(Query::May(_) | Query::Places(_)) => 7,
+            Self::Query(Query::Events(_)) => 4,
             Self::OnBehalf { request, .. } => request.since().max(3),
             Self::Io(_) => 3,
-            Self::Admin { command: AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }, .. } => 9,
-            Self::TestReceivers | Self::Query(Query::WhySlow(_)) => 9,
-            Self::Admin {
-                command:
-                    AdminCommand::AddSdsWithRoles { .. }
-                    | AdminCommand::ChangeSdsAddress { .. }
-                    | AdminCommand::AddStoragePoolOfMedia { .. }
-                    | AdminCommand::ConfigureStoragePool { .. },
-                ..
-            } => 9,
-            Self::Admin {
-                command: AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. },
-                ..
-            } => 9,
-            Self::Query(Query::Events(_)) | Self::Admin { command: AdminCommand::SetMappingAccess { .. }, .. } => 4,
-            Self::Admin { command: AdminCommand::AddSnapshots { .. } | AdminCommand::RestoreVolume { .. }, .. } => 5,
-            Self::Daemon { command: DaemonCommand::MoveVolumes { .. }, .. } => 6,
-            Self::BeginTask | Self::Usage { .. } | Self::Query(Query::May(_) | Query::Places(_)) => 7,
-            Self::Admin {
-                command:
-                    AdminCommand::SetAccessLimit { .. }
-                    | AdminCommand::KeepSettings { .. }
-                    | AdminCommand::SetStoragePool { .. }
-                    | AdminCommand::VerifyStoragePool { .. }
-                    | AdminCommand::RecopyDevice { .. }
-                    | AdminCommand::RehearseFailure { .. }
-                    | AdminCommand::ReplaceDevice { .. }
-                    | AdminCommand::KeepDevice { .. },
-                ..
-            } => 7,
+            Self::CertificateHeld | Self::RenewCertificate { .. } => 2,
             _ => 1,
         }
     }

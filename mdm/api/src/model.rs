@@ -376,7 +376,28 @@ pub struct Sdc {
     pub is_replicator: bool,
 }
 
+/// What an [`Sdc`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SdcKind {
+    /// A host that runs `sdc`.
+    DataClient,
+    /// A host that reaches volumes through NVMe targets.
+    NvmeHost,
+    /// A daemon that copies volumes to another system.
+    Replicator,
+}
+
 impl Sdc {
+    /// What it is.
+    pub fn kind(&self) -> SdcKind {
+        match (&self.nvme, self.is_replicator) {
+            (Some(_), _) => SdcKind::NvmeHost,
+            (None, true) => SdcKind::Replicator,
+            (None, false) => SdcKind::DataClient,
+        }
+    }
+
     /// Where it is: its IP address, or its host's name while that is not known.
     pub fn host(&self) -> &str {
         self.ip.as_deref().unwrap_or_else(|| self.host_name())
@@ -385,7 +406,7 @@ impl Sdc {
     /// True if it is there: an IP address or a host's name.
     pub fn is_at(&self, host: &str) -> bool {
         // A host may run a replicator beside its data client.
-        if self.is_replicator {
+        if self.kind() == SdcKind::Replicator {
             return false;
         }
         self.ip.as_deref() == Some(host) || self.host_name() == host

@@ -2,6 +2,7 @@
 
 use crate::command::{AdminCommand, DaemonCommand, Query};
 use crate::control::Request;
+use crate::feature::Feature;
 use crate::invite::Invited;
 use crate::model::UserRole::{self, Administrator, Configure, Monitor, Security, SuperUser};
 use crate::nvme::TargetCommand;
@@ -41,15 +42,7 @@ impl AdminCommand {
 
     /// True if it changes projects, or what belongs to them.
     pub fn is_about_projects(&self) -> bool {
-        matches!(
-            self,
-            Self::AddProject { .. }
-                | Self::SetProjectQuota { .. }
-                | Self::RemoveProject { .. }
-                | Self::SetVolumeProject { .. }
-                | Self::AddProjectUser { .. }
-                | Self::SetUserProject { .. }
-        )
+        self.footprint().feature == Feature::Projects
     }
 
     fn described(&self) -> (&'static str, UserRole) {

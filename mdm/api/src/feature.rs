@@ -1,0 +1,82 @@
+//! Features, and what each needs of the daemons that take part.
+
+/// Something that a release has added to the managers' commands, or has changed in their effects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs)] // `mdm_core::rules` describes them
+pub enum Feature {
+    #[default]
+    First,
+    JoinTokens,
+    NumberedCertificates,
+    Transports,
+    Maintenance,
+    MappingAccess,
+    Snapshots,
+    AcceptedLoss,
+    AccessLimits,
+    KeptSettings,
+    PoolCopies,
+    ComparedCopies,
+    ReplacedDevices,
+    Rehearsals,
+    DiskIdentity,
+    ClearedErrors,
+    Mutes,
+    AddressRoles,
+    Hardware,
+    Jobs,
+    Projects,
+    Nvme,
+    Replication,
+    ThickVolumes,
+    Compression,
+    KeptCopies,
+}
+
+impl Feature {
+    /// Its log rules, its control version, and its first release. Each new feature takes the next number of log rules.
+    const fn needs(self) -> (u16, u16, [u32; 2]) {
+        use Feature::*;
+        match self {
+            First => (0, 1, [0, 1]),
+            JoinTokens | NumberedCertificates | Transports => (1, 1, [0, 1]),
+            Maintenance => (2, 1, [0, 1]),
+            MappingAccess => (3, 4, [0, 1]),
+            Snapshots => (4, 5, [0, 1]),
+            AcceptedLoss => (6, 1, [0, 1]),
+            AccessLimits | KeptSettings | PoolCopies | ComparedCopies | ReplacedDevices | Rehearsals => (7, 7, [0, 2]),
+            DiskIdentity | ClearedErrors | Mutes | AddressRoles | Hardware | Jobs | Projects | Nvme | Replication
+            | ThickVolumes | Compression => (8, 9, [0, 3]),
+            KeptCopies => (9, 10, [0, 4]),
+        }
+    }
+
+    /// The rules that all managers must know before it enters their log.
+    pub const fn log_rules(self) -> u16 {
+        self.needs().0
+    }
+
+    /// The version of the control protocol that can carry it.
+    pub const fn control_version(self) -> u16 {
+        self.needs().1
+    }
+
+    /// True if this version, such as `0.2.0`, is older than the feature.
+    pub fn is_missing_in(self, version: &str) -> bool {
+        let numbers: Option<Vec<u32>> = version.split('.').take(2).map(|number| number.parse().ok()).collect();
+        numbers.is_some_and(|numbers| numbers[..] < self.needs().2[..])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        for (version, is_old) in [("0.2.0", true), ("0.2.1", true), ("0.3.0", false), ("0.10.0", false), ("x", false)] {
+            assert_eq!(Feature::Jobs.is_missing_in(version), is_old, "{version}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The labels that have a meaning for the system.
+
+use crate::footprint::Use;
+use crate::model::{KEY_LABEL, LOCK_LABEL};
+use crate::policy::{CONTAINER_POLICY_LABELS, POLICY_SNAPSHOT_LABEL};
+
+/// What a label may be set to. The leader checks new values. Stored ones are never checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Values {
+    /// Any text.
+    Any,
+    /// Seconds since 1970, or `+SECONDS` from now.
+    Time,
+    /// Names of policies, with commas between them.
+    Policies,
+}
+
+/// What holds for a label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Label {
+    /// Its allowed values.
+    pub values: Values,
+    /// What a change of it does to its volume.
+    pub change: Use,
+    /// False if a volume could take part in the moves and restores of other projects with it, or escape the quota.
+    pub is_for_projects: bool,
+}
+
+const ORDINARY: Label = Label { values: Values::Any, change: Use::Label, is_for_projects: true };
+const INTERNAL: Label = Label { is_for_projects: false, ..ORDINARY };
+
+/// A key that ends in a dot stands for all that begin with it.
+const RESERVED: &[(&str, Label)] = &[
+    (KEY_LABEL, Label { change: Use::SetKey, ..ORDINARY }),
+    (LOCK_LABEL, Label { values: Values::Time, change: Use::Lock, ..ORDINARY }),
+    (CONTAINER_POLICY_LABELS[0], Label { values: Values::Policies, ..ORDINARY }),
+    (CONTAINER_POLICY_LABELS[1], Label { values: Values::Policies, ..ORDINARY }),
+    (POLICY_SNAPSHOT_LABEL, INTERNAL),
+    ("move.", INTERNAL),
+    ("backup.", Label { change: Use::LabelBackup, ..INTERNAL }),
+];
+
+impl Label {
+    /// What holds for the label with this key.
+    pub fn of(key: &str) -> Self {
+        let is_meant = |own: &str| own == key || own.ends_with('.') && key.starts_with(own);
+        RESERVED.iter().find(|(own, _)| is_meant(own)).map_or(ORDINARY, |(_, label)| *label)
+    }
+}

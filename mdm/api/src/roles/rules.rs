@@ -1,0 +1,130 @@
+//! Every role against every use. No match here has a `_` arm, so a new role or use does not compile without its rules.
+//!
+//! The log decides by these rules, so a cell may change only from new log rules on. Every role allows `Unmap` (P8).
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::{Actor, Attempt, VolumeRole};
+use crate::footprint::Use::*;
+use crate::model::{AccessMode, SdcKind};
+
+impl VolumeRole<'_> {
+    /// Who gives the role. It does not hinder them.
+    pub(super) fn owner(self) -> Option<Actor> {
+        match self {
+            Self::UsedByJob(job) | Self::Temporary { job, .. } | Self::Leftover(job) | Self::Moving { job, .. } => {
+                Some(Actor::Job(job))
+            }
+            Self::Closed { group, .. } | Self::Member(group) | Self::Cut(group) => Some(Actor::Group(group.id)),
+            Self::MovingByTool(_)
+            | Self::Namespace(_)
+            | Self::Reserved
+            | Self::BackupBase(_)
+            | Self::Locked(_)
+            | Self::Snapshot => None,
+        }
+    }
+
+    pub(super) fn allows(self, attempt: Attempt) -> bool {
+        let usage = attempt.usage;
+        match self {
+            Self::UsedByJob(_) => match usage {
+                Map(_) => false,
+                Snapshot | RestoreFrom | Overwrite | Backup | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
+            },
+            Self::Temporary { is_needed, .. } => match usage {
+                Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
+                | Move | Flatten | JoinGroup | Map(_) | SetAccess(_) | Rename | Label | Lock | SetKey | LabelBackup => {
+                    false
+                }
+                Remove => !is_needed,
+                Limit | Unmap | MakeThick | MakeThin | MoveAlong | Switch | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
+            },
+            Self::Leftover(_) => match usage {
+                Backup | Move | Flatten | JoinGroup => false,
+                Snapshot | RestoreFrom | Overwrite | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | SetProject | Remove | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+            Self::Moving { takes_host, .. } => match usage {
+                Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
+                | Move | Flatten | JoinGroup | Remove => false,
+                Map(_) => takes_host,
+                SetAccess(_) | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+            Self::MovingByTool(_) => match usage {
+                Snapshot | RestoreFrom | Backup | AllowWrites | ForbidWrites | Resize | Remove => false,
+                Map(access) | SetAccess(access) => access == AccessMode::ReadOnly,
+                Overwrite | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | SetProject | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
+            },
+            Self::Namespace(_) => match usage {
+                // Two targets would serve different content for a moment.
+                SetKey => false,
+                // Only a data client can switch an open volume over.
+                Switch => false,
+                Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | LabelBackup | MakeThick | MakeThin | SetProject
+                | Remove | Move | Flatten | MoveAlong | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+            Self::Reserved => match usage {
+                Map(_) => attempt.client.is_none_or(|kind| kind == SdcKind::NvmeHost),
+                Snapshot | RestoreFrom | Overwrite | Backup | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
+            },
+            Self::Closed { group, .. } => match usage {
+                RestoreFrom | Overwrite | Backup | Map(_) | AllowWrites | ForbidWrites | Resize | Label | SetKey
+                | LabelBackup | Move | Flatten | MoveAlong => false,
+                // During a switchover it still has whole data, and its policy must not fail.
+                Snapshot => attempt.actor == Actor::Policy && !group.role.is_target(),
+                // These belong to this system, and prepare a failover.
+                Rename | SetProject | MakeThick | MakeThin | AttachPolicy | DetachPolicy => true,
+                SetAccess(_) | Limit | Unmap | Lock | Remove | Switch | JoinGroup | LeaveGroup => true,
+            },
+            Self::Member(group) => match usage {
+                Remove => false,
+                // A move takes the cuts along, so none may be in transit.
+                Move | Flatten | MoveAlong => group.pause.is_some(),
+                Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | SetProject | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+            Self::Cut(_) => match usage {
+                Overwrite | AllowWrites | ForbidWrites | Resize | Label | SetKey | LabelBackup | Remove | Flatten => {
+                    false
+                }
+                Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | Rename | Lock | MakeThick
+                | MakeThin | SetProject | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
+            },
+            Self::BackupBase(_) => match usage {
+                // The next backup then reads the whole volume.
+                Remove => true,
+                Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
+                | SetProject | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
+            },
+            Self::Locked(_) => match usage {
+                AllowWrites | Remove => false,
+                Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites
+                | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move
+                | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+            Self::Snapshot => match usage {
+                MakeThick | JoinGroup => false,
+                Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | SetProject
+                | Remove | Move | Flatten | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+        }
+    }
+}
