@@ -5,38 +5,85 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::address::{AddressChange, host_of};
 use mdm_api::command::{AdminCommand as Admin, DaemonCommand as Daemon, ObjectRef};
 use mdm_api::control::{JoinRole, PeerRole};
 use mdm_api::disk::DeviceGrowth;
+use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{MdmId, VtreeId};
+use mdm_api::feature::Feature;
+use mdm_api::footprint::Footprint;
+use mdm_api::ids::MdmId;
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
-use mdm_api::job::JobOrder;
-use mdm_api::model::{AccessMode, Device, DeviceState, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
-use mdm_api::nvme::{NvmeCommand, TargetChange, check_nqn};
-use mdm_api::policy::PolicyChange;
+use mdm_api::model::{Device, DeviceState, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
+use mdm_api::roles::VolumeRole;
 use mdm_api::task::TaskEvent;
-use mdm_api::text::steers;
 
-use crate::apply::lock;
+use crate::alerts::named;
 use crate::command::NewToken;
 use crate::limits::STATE_BYTES_FULL;
 use crate::{Observed, State};
 
 mod jobs;
 mod removal;
+mod texts;
 
 pub use jobs::meets_policy;
 pub(crate) use removal::devices_removed;
+pub use texts::is_password_hash;
+use texts::{check_name, check_text, printable};
+
+/// What the leader knows besides the state.
+pub trait Leader {
+    /// What it has heard of the daemons.
+    fn observed(&self) -> &Observed;
+    /// The members that it hears, itself included.
+    fn connected(&self, now: Nanos) -> BTreeSet<MdmId>;
+    /// Refuses to take a server out of service that the others cannot do without.
+    fn check_stop(&self, now: Nanos, sds: &ObjectRef) -> Result<(), CommandError>;
+}
+
+/// The circumstances of a request.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Circumstances<'a> {
+    pub request_id: u128,
+    /// The project that the caller is limited to.
+    pub project: Option<&'a str>,
+    pub now: Nanos,
+    /// Seconds since 1970.
+    pub now_s: u64,
+    /// The size of the state when it was last saved.
+    pub saved_bytes: usize,
+}
+
+/// All checks of an administrator's command: the command as it is logged, or why it is not.
+pub fn admit(
+    state: &State,
+    leader: &dyn Leader,
+    circumstances: Circumstances<'_>,
+    command: Admin,
+) -> Result<Admin, CommandError> {
+    let Circumstances { request_id, project, now, now_s, saved_bytes } = circumstances;
+    let observed = leader.observed();
+    // The volume of a repeated command may have been renamed or removed by it.
+    if !state.remembers(request_id) {
+        // This comes first. The other checks could name the volumes of other projects.
+        project.map_or(Ok(()), |project| crate::projects::check_command(state, project, &command))?;
+        crate::replication::admit(state, observed, now, &command)?;
+    }
+    let command = person(state, &leader.connected(now), now_s, command)?;
+    let command = growth(state, saved_bytes, command)?;
+    command.footprint().stopped_server.map_or(Ok(()), |sds| leader.check_stop(now, sds))?;
+    let command = crate::nvme::admit(state, observed, now, command)?;
+    by_servers(state, observed, command)
+}
 
 /// A person's command as it is logged, or why it is not. `connected`: the members that are heard, the leader included; `now_s`: what
 /// time it is.
 pub fn person(state: &State, connected: &BTreeSet<MdmId>, now_s: u64, command: Admin) -> Result<Admin, CommandError> {
-    check_texts(&command)?;
-    lock::check_span(&command, now_s)?;
-    check_unmoved(state, &command)?;
-    jobs::check_policy_names(state, &command)?;
+    let footprint = command.footprint();
+    texts::check(state, &footprint, now_s)?;
+    check_unmoved(state, &footprint)?;
     let client = |sdc: ObjectRef| match state.find_sdc(&sdc) {
         Ok(_) => sdc,
         Err(_) => state.sdc_by_ip(&sdc.0).map_or(sdc, |found| ObjectRef(found.to_string())),
@@ -88,22 +135,12 @@ pub fn person(state: &State, connected: &BTreeSet<MdmId>, now_s: u64, command: A
 /// Refuses what would make a state larger that hardly fits in a snapshot any more. `saved_bytes`: its size when it was last saved.
 /// Everything else has bounds of its own that are far below.
 pub fn growth(state: &State, saved_bytes: usize, command: Admin) -> Result<Admin, CommandError> {
-    let grows = match &command {
-        Admin::AddStoragePool { .. }
-        | Admin::AddStoragePoolOfMedia { .. }
-        | Admin::AddVolume { .. }
-        | Admin::AddThickVolume { .. }
-        | Admin::AddSnapshots { .. }
-        | Admin::MapVolume { .. }
-        | Admin::AddPolicy { .. }
-        | Admin::StartJob { order: JobOrder::Restore { .. }, .. }
-        | Admin::RestoreVolume { keep: Some(_), .. } => true,
-        Admin::LabelVolume { volume, key, value } => {
-            !value.is_empty() && state.find_volume(volume).is_ok_and(|volume| !volume.labels.contains_key(key))
-        }
-        _ => false,
+    let footprint = command.footprint();
+    let gets_label = |volume: &Volume| {
+        footprint.labels.iter().any(|(key, value)| !value.is_empty() && !volume.labels.contains_key(*key))
     };
-    if !grows || saved_bytes < STATE_BYTES_FULL {
+    let grows = || footprint.adds_metadata || state.used_volumes(&footprint).iter().any(|(own, _)| gets_label(own));
+    if saved_bytes < STATE_BYTES_FULL || !grows() {
         return Ok(command);
     }
     let message = format!("The metadata has reached its maximum size ({} MiB)", saved_bytes >> 20);
@@ -121,16 +158,14 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
         let to = state.find_device(&device).ok().map(|found| possible_growth(state, observed, found)).transpose()?;
         return Ok(Admin::GrowDevice { device, to });
     }
-    crate::capacity::check_servers(state, observed, &command)?;
-    jobs::check_move(state, observed, &command)?;
+    let footprint = command.footprint();
+    check_server_feature(state, observed, &footprint)?;
+    jobs::check_move(state, observed, &footprint)?;
     removal::check_room(state, observed, &command)?;
     removal::check_leftovers(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
     removal::check_fault_set(state, observed, &command)?;
-    if matches!(
-        command,
-        Admin::AddSnapshots { .. } | Admin::RestoreVolume { .. } | Admin::StartJob { .. } | Admin::AddPolicy { .. }
-    ) {
+    if footprint.needs_snapshots {
         let old = state.sds().values().filter(|sds| observed.lacks_snapshots(sds.id));
         let old: Vec<&str> = old.map(|sds| sds.name.as_str()).collect();
         if !old.is_empty() {
@@ -140,7 +175,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     }
     if let Admin::ClearDeviceError { device } = &command
         && let Some(sds) = state.find_device(device).ok().and_then(|device| state.sds().get(&device.sds))
-        && observed.versions.is_before_0_3(PeerRole::Sds(sds.id))
+        && observed.versions.lacks(PeerRole::Sds(sds.id), Feature::ClearedErrors)
     {
         let message = format!("SDS '{}' runs a release without `clear-error`", sds.name);
         return refuse(ErrorCode::Unavailable, message, "upgrade it, then try again");
@@ -163,6 +198,17 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
         return refuse(ErrorCode::Unavailable, message, "upgrade it, then try again");
     }
     Ok(command)
+}
+
+fn check_server_feature(state: &State, observed: &Observed, footprint: &Footprint<'_>) -> Result<(), CommandError> {
+    let Some((feature, name)) = footprint.server_feature else { return Ok(()) };
+    let old = state.sds().values().filter(|sds| observed.versions.lacks(PeerRole::Sds(sds.id), feature));
+    let old = named(old.map(|sds| &sds.name));
+    if old.is_empty() {
+        return Ok(());
+    }
+    let message = format!("These data servers run a release without {name}: {old}");
+    refuse(ErrorCode::WrongState, message, "upgrade them, then try again")
 }
 
 fn possible_growth(state: &State, observed: &Observed, device: &Device) -> Result<DeviceGrowth, CommandError> {
@@ -287,159 +333,17 @@ fn leave_majority(state: &State, connected: &BTreeSet<MdmId>, member: &Mdm) -> R
 }
 
 /// While `scli` 0.2.0 moves the volumes of a tree, only the writes of their client change them.
-fn check_unmoved(state: &State, command: &Admin) -> Result<(), CommandError> {
-    let changed = match command {
-        Admin::AddSnapshots { snapshots, .. } => snapshots.iter().map(|snapshot| &snapshot.volume).collect(),
-        Admin::RestoreVolume { snapshot: volume, .. }
-        | Admin::ResizeVolume { volume, .. }
-        | Admin::RemoveVolume { volume, .. }
-        | Admin::SetAccessLimit { volume, .. }
-        | Admin::MapVolume { volume, access: AccessMode::ReadWrite, .. }
-        | Admin::StartJob { order: JobOrder::Backup { volume, .. }, .. }
-        | Admin::SetMappingAccess { volume, access: AccessMode::ReadWrite, .. } => vec![volume],
-        _ => return Ok(()),
-    };
-    let is_for = |copy: &&Volume, tree: VtreeId| {
-        copy.job.is_none() && copy.labels.get(MOVE_LABEL).is_some_and(|of| *of == tree.to_string())
-    };
-    for volume in changed.into_iter().filter_map(|volume| state.find_volume(volume).ok()) {
-        if let Some(copy) = state.volumes().values().find(|copy| !copy.removing && is_for(copy, volume.vtree)) {
-            let message = format!("Volume '{}' is being moved", volume.name);
-            let remedy = format!(
-                "wait for it to finish; if it was interrupted, run `scli volume move` with --cancel (it removes '{}')",
-                copy.name
-            );
-            return refuse(ErrorCode::Busy, message, remedy);
+fn check_unmoved(state: &State, footprint: &Footprint<'_>) -> Result<(), CommandError> {
+    for (volume, usage) in state.used_volumes(footprint) {
+        // The search takes long, so it is left out where the role would allow the use.
+        if state.check_roles([VolumeRole::MovingByTool(volume)], volume, usage).is_err() {
+            let tree = volume.vtree.to_string();
+            let is_target =
+                |copy: &&Volume| !copy.removing && copy.job.is_none() && copy.labels.get(MOVE_LABEL) == Some(&tree);
+            state.check_roles(state.volumes().values().find(is_target).map(VolumeRole::MovingByTool), volume, usage)?;
         }
     }
     Ok(())
-}
-
-fn check_texts(command: &Admin) -> Result<(), CommandError> {
-    match command {
-        Admin::RenameSystem { name }
-        | Admin::RenameMdm { name, .. }
-        | Admin::AddProtectionDomain { name }
-        | Admin::AddProtectionDomainWith { name, .. }
-        | Admin::RenameProtectionDomain { name, .. }
-        | Admin::AddFaultSet { name, .. }
-        | Admin::RenameFaultSet { name, .. }
-        | Admin::AddStoragePool { name, .. }
-        | Admin::AddStoragePoolOfMedia { name, .. }
-        | Admin::RenameStoragePool { name, .. }
-        | Admin::RenameSds { name, .. }
-        | Admin::RenameDevice { name, .. }
-        | Admin::RenameSdc { name, .. }
-        | Admin::AddProject { name, .. }
-        | Admin::Nvme(
-            NvmeCommand::AddTarget { name, .. } | NvmeCommand::ChangeTarget { change: TargetChange::Rename(name), .. },
-        )
-        | Admin::RenameVolume { name, .. } => check_name(name),
-        Admin::AddUser { name, password_hash, .. } | Admin::AddProjectUser { name, password_hash, .. } => {
-            check_name(name)?;
-            check_hash(password_hash)
-        }
-        Admin::Nvme(NvmeCommand::AddHost { name, nqn, .. }) => {
-            check_nqn(nqn).and(name.as_deref().map_or(Ok(()), check_name))
-        }
-        Admin::SetPassword { password_hash, .. } => check_hash(password_hash),
-        Admin::AddMdm { name, address, peer_address, .. } => {
-            check_name(name)?;
-            check_text("address", address)?;
-            check_text("address", peer_address)
-        }
-        Admin::AddSds { name, addresses, .. } => {
-            check_name(name)?;
-            addresses.iter().try_for_each(|address| check_text("address", address))
-        }
-        Admin::AddSdsWithRoles { name, addresses, .. } => {
-            check_name(name)?;
-            addresses.iter().try_for_each(|(address, _)| check_text("address", address))
-        }
-        Admin::ChangeSdsAddress { address, change: AddressChange::Add(_), .. } if is_wildcard(address) => {
-            let message = format!("Other hosts cannot connect to {address}");
-            refuse(ErrorCode::InvalidArgument, message, "give one of the addresses that `ip address` shows on its host")
-        }
-        Admin::ChangeSdsAddress { address, .. } => check_text("address", address),
-        Admin::ReplaceDevice { path, .. } | Admin::EraseAndReplaceDevice { path, .. } => check_text("path", path),
-        Admin::AddDevice { name, path, .. } | Admin::EraseAndAddDevice { name, path, .. } => {
-            name.as_deref().map_or(Ok(()), check_name)?;
-            check_text("path", path)
-        }
-        Admin::AddSdc { name, .. } => name.as_deref().map_or(Ok(()), check_name),
-        Admin::AddVolume { name, labels, .. } | Admin::AddThickVolume { name, labels, .. } => {
-            check_name(name)?;
-            labels.values().try_for_each(|value| check_text("label", value))
-        }
-        Admin::MuteAlert { code, object, .. } | Admin::UnmuteAlert { code, object } => {
-            check_text("code", code)?;
-            object.as_deref().map_or(Ok(()), |object| check_text("object", object))
-        }
-        Admin::LabelVolume { value, .. } => check_text("label", value),
-        Admin::AddSnapshots { snapshots, .. } => snapshots.iter().try_for_each(|snapshot| {
-            check_name(&snapshot.name)?;
-            snapshot.labels.values().try_for_each(|value| check_text("label", value))
-        }),
-        Admin::RestoreVolume { keep, .. } => keep.as_deref().map_or(Ok(()), check_name),
-        Admin::StartJob { order: JobOrder::Backup { store, .. }, .. } => check_text("store", store),
-        Admin::StartJob { order: JobOrder::Restore { name, store, backup, labels, .. }, .. } => {
-            check_name(name)?;
-            check_text("store", store)?;
-            check_text("backup", backup)?;
-            labels.values().try_for_each(|value| check_text("label", value))
-        }
-        Admin::AddPolicy { settings, .. } => settings.label.iter().try_for_each(|label| check_text("label", label)),
-        Admin::ChangePolicy { change: PolicyChange::Set { label: Some(label), .. }, .. } => check_text("label", label),
-        _ => Ok(()),
-    }
-}
-
-/// Beyond [`crate::apply()`]'s rules: names become names of files and links.
-fn check_name(name: &str) -> Result<(), CommandError> {
-    match name {
-        "." | ".." => {
-            refuse(ErrorCode::NameInvalid, format!("'{name}' is not a valid name"), "include a letter or a digit")
-        }
-        _ => Ok(()),
-    }
-}
-
-/// How every password is hashed: argon2id with 19 MiB and 2 rounds. A check obeys the costs that a hash names, so one with
-/// others could take all memory of every manager.
-const PASSWORD_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
-
-/// True for a password's hash that costs what it should.
-pub fn is_password_hash(hash: &str) -> bool {
-    let parts = hash.strip_prefix(PASSWORD_HASH).and_then(|rest| rest.split_once('$'));
-    let is_base64 = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte));
-    parts.is_some_and(|(salt, hash)| {
-        (11..=64).contains(&salt.len()) && hash.len() == 43 && is_base64(salt) && is_base64(hash)
-    })
-}
-
-fn check_hash(hash: &str) -> Result<(), CommandError> {
-    if is_password_hash(hash) {
-        return Ok(());
-    }
-    let message = "Unsupported password hash".to_owned();
-    refuse(ErrorCode::InvalidArgument, message, "set the password with `scli` from this release")
-}
-
-/// What is shown on terminals moves no cursor there.
-fn is_wildcard(address: &str) -> bool {
-    [address, host_of(address)].iter().any(|host| ["0.0.0.0", "[::]"].contains(host)) || address == "::"
-}
-
-fn check_text(what: &str, text: &str) -> Result<(), CommandError> {
-    if text.chars().any(steers) {
-        let message = format!("The {what} {text:?} contains control characters");
-        return refuse(ErrorCode::InvalidArgument, message, "remove them");
-    }
-    Ok(())
-}
-
-fn printable(text: String) -> String {
-    text.chars().map(|c| if steers(c) { ' ' } else { c }).collect()
 }
 
 fn refuse<T>(code: ErrorCode, message: String, remedy: impl Into<String>) -> Result<T, CommandError> {
@@ -453,7 +357,9 @@ mod tests {
     use mdm_api::command::NewSnapshot;
     use mdm_api::limits::LOCK_S_MAX;
     use mdm_api::model::{LOCK_LABEL, MdmRole};
+    use mdm_api::text::steers;
 
+    use super::texts::PASSWORD_HASH;
     use super::*;
     use crate::command::LeaderCommand;
     use crate::testing::{GIB, World, code, id};

@@ -1,9 +1,8 @@
 //! What compression saves in a pool, and how much thick volumes may reserve there, from the reports of its devices.
 
 use mdm_api::capacity::{DeviceCapacity, Estimate, Packed, PoolCapacity};
-use mdm_api::command::{AdminCommand as Admin, DaemonCommand};
-use mdm_api::control::PeerRole;
-use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::command::DaemonCommand;
+use mdm_api::footprint::Use;
 use mdm_api::ids::StoragePoolId;
 use mdm_api::model::{StoragePool, Volume};
 use serde::{Deserialize, Serialize};
@@ -28,29 +27,24 @@ pub struct ThickRoom {
 
 /// The measurements for a command. Empty unless it may reserve space.
 pub fn thick_room(state: &State, observed: &Observed, command: &Command) -> Vec<ThickRoom> {
-    let may_reserve = match command {
-        Command::Admin(Admin::AddThickVolume { .. } | Admin::SetThick { .. }) => true,
-        Command::Admin(
-            Admin::ResizeVolume { .. }
-            | Admin::AddSnapshots { .. }
-            | Admin::RestoreVolume { .. }
-            | Admin::StartJob { .. }
-            | Admin::Replication(_),
-        )
-        | Command::Daemon(DaemonCommand::ReportTask { .. } | DaemonCommand::Replicator { .. })
-        | Command::Leader(
-            LeaderCommand::StepJob { .. } | LeaderCommand::StepPolicy { .. } | LeaderCommand::StepReplication { .. },
-        ) => state.volumes.thick().next().is_some(),
-        _ => false,
-    };
+    let footprint = if let Command::Admin(command) = command { command.footprint() } else { Default::default() };
+    let is_step = matches!(
+        command,
+        Command::Daemon(DaemonCommand::ReportTask { .. } | DaemonCommand::Replicator { .. })
+            | Command::Leader(
+                LeaderCommand::StepJob { .. }
+                    | LeaderCommand::StepPolicy { .. }
+                    | LeaderCommand::StepReplication { .. }
+            )
+    );
+    let may_grow = footprint.grows_reservations || is_step;
+    let may_reserve = footprint.adds_reservation || may_grow && state.volumes.thick().next().is_some();
     if !may_reserve {
         return Vec::new();
     }
     let survey = Survey::of(state, observed);
-    let converted = match command {
-        Command::Admin(Admin::SetThick { volume, .. }) => state.find_volume(volume).ok(),
-        _ => None,
-    };
+    let converted = footprint.volumes.iter().find(|subject| subject.usage == Use::MakeThick);
+    let converted = converted.and_then(|subject| state.find_subject(subject));
     let measure = |pool: &StoragePool| {
         // A new leader knows nothing of a device until its next heartbeat.
         let is_known = survey.in_pool(pool.id).all(|row| !row.is_fit || row.copies == 0 || row.report.is_some());
@@ -112,23 +106,6 @@ fn estimate(survey: &Survey<'_>, pool: &StoragePool) -> Option<Estimate> {
         sum.saving_bytes += own.saving_bytes;
     }
     Some(sum)
-}
-
-/// Earlier data servers would ignore the setting, and fill up sooner than the others.
-pub(crate) fn check_servers(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
-    let feature = match command {
-        Admin::AddThickVolume { .. } | Admin::SetThick { is_thick: true, .. } => "thick volumes",
-        Admin::ConfigureStoragePool { compress: Some(mdm_api::capacity::Compress::Cold), .. }
-        | Admin::EstimateCompression { .. } => "compression",
-        _ => return Ok(()),
-    };
-    let is_old = |sds| observed.versions.is_before_0_3(PeerRole::Sds(sds));
-    let old = Vec::from_iter(state.sds().values().filter(|sds| is_old(sds.id)).map(|sds| sds.name.as_str()));
-    if old.is_empty() {
-        return Ok(());
-    }
-    let message = format!("These data servers run a release without {feature}: {}", old.join(", "));
-    Err(CommandError::new(ErrorCode::WrongState, message, "upgrade them, then try again"))
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 
 use mdm_api::command::AdminCommand;
 use mdm_api::ids::StoragePoolId;
-use mdm_api::job::JobOrder;
 
 use crate::command::{Command, LeaderCommand};
 use crate::placement::Planner;
@@ -26,13 +25,7 @@ pub struct FirstTable {
 
 /// The pool to which the command adds a volume, if it is large and lacks groups.
 pub fn awaited_by(state: &State, command: &AdminCommand) -> Option<StoragePoolId> {
-    let storage_pool = match command {
-        AdminCommand::AddVolume { storage_pool, .. }
-        | AdminCommand::AddThickVolume { storage_pool, .. }
-        | AdminCommand::StartJob { order: JobOrder::Restore { storage_pool, .. }, .. } => storage_pool.as_ref(),
-        AdminCommand::StartJob { order: JobOrder::Move { storage_pool, .. }, .. } => Some(storage_pool),
-        _ => return None,
-    };
+    let storage_pool = command.footprint().new_volume?;
     let pool = state.find_pool_or_only(storage_pool, |_| true).ok()?;
     let lacking = (pool.pg_count as usize).saturating_sub(state.pgs.count_in(pool.id));
     (pool.pg_count as usize > PART_GROUPS && lacking > 0 && state.log_rules() >= LARGE_SYSTEMS).then_some(pool.id)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{DeviceId, PgId, VtreeId};
 use mdm_api::remedy::Remedy;
 
@@ -49,7 +50,7 @@ pub(crate) fn check_dispensable(
 pub(crate) fn holds_up_removal(state: &State, observed: &Observed, device: DeviceId) -> bool {
     let will_be_checked = |record: &PgRecord| {
         let server = record.config.primary.and_then(|primary| state.sds_of(primary));
-        !server.is_some_and(|sds| observed.versions.is_before_0_4(PeerRole::Sds(sds.id)))
+        !server.is_some_and(|sds| observed.versions.lacks(PeerRole::Sds(sds.id), Feature::KeptCopies))
     };
     is_needed(state, observed, device)
         || observed.responds(state, device) && state.pgs.keeping(device).any(will_be_checked)

@@ -4,8 +4,9 @@
 //! Always true: the log holds nothing that a member of the group cannot read, and all members apply it alike, since what is
 //! new counts only from the entry on that brings its number in force ([`State::log_rules`](crate::State::log_rules)).
 
-use mdm_api::command::{AdminCommand, DaemonCommand};
+use mdm_api::command::DaemonCommand;
 use mdm_api::control::JoinRole;
+use mdm_api::feature::Feature;
 use mdm_api::invite::Invited;
 
 use crate::command::{Command, LeaderCommand, NewToken, PgUpdate, PgUpdateKind};
@@ -17,27 +18,27 @@ pub const RETURNING_DEVICES: u16 = 1;
 /// Changes are recorded in the audit log, and a logout applies on every member.
 pub const AUDIT: u16 = 1;
 /// Certificates have numbers, keys of data servers and the authority are replaced.
-pub const NUMBERED_CERTIFICATES: u16 = 1;
+pub const NUMBERED_CERTIFICATES: u16 = Feature::NumberedCertificates.log_rules();
 
 /// A join token names the daemons that it is for, and no other host can take the identity of one that has joined.
-pub const JOIN_TOKENS: u16 = 1;
+pub const JOIN_TOKENS: u16 = Feature::JoinTokens.log_rules();
 
 /// Data servers are taken out for maintenance.
-pub const MAINTENANCE: u16 = 2;
+pub const MAINTENANCE: u16 = Feature::Maintenance.log_rules();
 
 /// Events are written down, and lines of the audit have numbers.
 pub const EVENTS: u16 = 3;
 /// The access of a mapping is changed.
-pub const MAPPING_ACCESS: u16 = 3;
+pub const MAPPING_ACCESS: u16 = Feature::MappingAccess.log_rules();
 
 /// Volumes have snapshots.
-pub const SNAPSHOTS: u16 = 4;
+pub const SNAPSHOTS: u16 = Feature::Snapshots.log_rules();
 
 /// Volumes move to other pools.
 pub const MOVES: u16 = 5;
 
 /// What the only copy left does not have is given up in so many words, and it leads although it is in doubt.
-pub const GIVEN_UP: u16 = 6;
+pub const GIVEN_UP: u16 = Feature::AcceptedLoss.log_rules();
 /// The line of a device that its server could not use says so.
 pub const REFUSED_DEVICES: u16 = 6;
 
@@ -50,19 +51,19 @@ pub const STALLED_DEVICES: u16 = 7;
 /// A SuperUser can end the lock of a snapshot earlier.
 pub const SHORTER_LOCKS: u16 = 7;
 /// Volumes are limited to reading, and mappings remember whether they may write again.
-pub const ACCESS_LIMITS: u16 = 7;
+pub const ACCESS_LIMITS: u16 = Feature::AccessLimits.log_rules();
 /// Automatic names of snapshots number upwards.
 pub const NUMBERED_SNAPSHOTS: u16 = 7;
 /// Protection domains keep settings that change nothing here.
-pub const KEPT_SETTINGS: u16 = 7;
+pub const KEPT_SETTINGS: u16 = Feature::KeptSettings.log_rules();
 /// The number of copies of a pool can be changed, and how fast they are made.
-pub const POOL_COPIES: u16 = 7;
+pub const POOL_COPIES: u16 = Feature::PoolCopies.log_rules();
 /// Copies are compared with each other.
-pub const COMPARED_COPIES: u16 = 7;
+pub const COMPARED_COPIES: u16 = Feature::ComparedCopies.log_rules();
 /// A device takes the place of another one, and one that is being removed can stay.
-pub const REPLACED_DEVICES: u16 = 7;
+pub const REPLACED_DEVICES: u16 = Feature::ReplacedDevices.log_rules();
 /// Data servers rehearse failures.
-pub const REHEARSALS: u16 = 7;
+pub const REHEARSALS: u16 = Feature::Rehearsals.log_rules();
 /// Planned replacements are called off that nobody needs any more.
 pub const MOOT_REPLACEMENTS: u16 = 7;
 /// Devices have labels.
@@ -73,22 +74,22 @@ pub const CSI_LABELS: u16 = 7;
 pub const LARGE_SYSTEMS: u16 = 7;
 
 /// A disk with data is erased on request, and devices record the WWN of their disks.
-pub const DISK_IDENTITY: u16 = 8;
+pub const DISK_IDENTITY: u16 = Feature::DiskIdentity.log_rules();
 
 /// The rules that release 0.3.0 adds. They come with version 7 of the stored state.
 pub const RELEASE_0_3: u16 = 8;
 /// A failed device returns if its error is cleared, or if data waits for it.
-pub const CLEARED_ERRORS: u16 = RELEASE_0_3;
+pub const CLEARED_ERRORS: u16 = Feature::ClearedErrors.log_rules();
 /// Alerts can be muted.
-pub const MUTES: u16 = RELEASE_0_3;
+pub const MUTES: u16 = Feature::Mutes.log_rules();
 /// Events are sent by mail.
 pub const MAIL: u16 = RELEASE_0_3;
 /// Slow devices are marked.
 pub const SLOW_DEVICES: u16 = RELEASE_0_3;
 /// The addresses of a data server have roles and can be changed. Its start keeps those that it does not report.
-pub const ADDRESS_ROLES: u16 = RELEASE_0_3;
+pub const ADDRESS_ROLES: u16 = Feature::AddressRoles.log_rules();
 /// Pools have settings for their disks, devices grow, and data servers change their fault set.
-pub const HARDWARE: u16 = RELEASE_0_3;
+pub const HARDWARE: u16 = Feature::Hardware.log_rules();
 /// Followers relay the reports of hanging requests to the leader.
 pub const RELAYED_REPORTS: u16 = RELEASE_0_3;
 /// A manager tells the others that its disk hangs.
@@ -104,120 +105,85 @@ pub const NEW_COPIES: u16 = 8;
 /// Volumes stop listing ancestors whose data was merged into an older one.
 pub const EMPTIED_BRANCHES: u16 = 8;
 /// Moves, backups and restores are jobs, and policies take snapshots and backups.
-pub const JOBS: u16 = RELEASE_0_3;
+pub const JOBS: u16 = Feature::Jobs.log_rules();
 /// Volumes and accounts belong to projects.
-pub const PROJECTS: u16 = RELEASE_0_3;
+pub const PROJECTS: u16 = Feature::Projects.log_rules();
 /// There are NVMe targets and hosts.
-pub const NVME: u16 = RELEASE_0_3;
+pub const NVME: u16 = Feature::Nvme.log_rules();
 /// Volumes are replicated to other systems.
-pub const REPLICATION: u16 = RELEASE_0_3;
+pub const REPLICATION: u16 = Feature::Replication.log_rules();
 /// Pools compress data, and volumes can be thick.
-pub const CAPACITY: u16 = RELEASE_0_3;
+pub const CAPACITY: u16 = Feature::ThickVolumes.log_rules();
 /// Groups keep the copies of former members, and people decide what a disaster has left open. These rules come with
 /// version 8 of the stored state.
-pub const KEPT_COPIES: u16 = 9;
+pub const KEPT_COPIES: u16 = Feature::KeptCopies.log_rules();
 
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
     pub fn since(&self) -> u16 {
         match self {
-            Self::Leader(LeaderCommand::UpdatePgs(updates)) => {
-                let since = |update: &PgUpdate| match update.kind {
-                    PgUpdateKind::DropLearnersBefore { .. } => GIVEN_UP,
-                    PgUpdateKind::ForgetReplacement => MOOT_REPLACEMENTS,
-                    PgUpdateKind::ReplacePrimary { .. } | PgUpdateKind::SetAside { .. } => 1,
-                    _ => 0,
-                };
-                updates.iter().map(since).max().unwrap_or_default()
-            }
-            Self::Leader(LeaderCommand::RaiseLogRules { rules }) => *rules,
-            Self::Admin(AdminCommand::Replication(_))
-            | Self::Daemon(DaemonCommand::Replicator { .. })
-            | Self::Leader(
-                LeaderCommand::StepReplication { .. }
-                | LeaderCommand::AssignReplicator { .. }
-                | LeaderCommand::GiveUpCut { .. }
-                | LeaderCommand::GuardGroups
-                | LeaderCommand::AddJoinToken(NewToken { invited: Invited::Replicator, .. })
-                | LeaderCommand::Join { role: JoinRole::Replicator { .. }, .. },
-            ) => REPLICATION,
-            Self::Admin(AdminCommand::Recovery(_)) => KEPT_COPIES,
-            Self::Daemon(DaemonCommand::ChangePg(change)) if change.kind.is_about_kept_copies() => KEPT_COPIES,
-            Self::Leader(LeaderCommand::EndSession { .. }) => AUDIT,
-            Self::Leader(LeaderCommand::KeepTaskSession { .. }) => TASK_SESSIONS,
-            Self::Leader(LeaderCommand::AddJoinToken(_) | LeaderCommand::Join { .. })
-            | Self::Admin(
-                AdminCommand::RemoveJoinToken { .. } | AdminCommand::ResetSds { .. } | AdminCommand::ResetSdc { .. },
-            ) => JOIN_TOKENS,
-            Self::Leader(
-                LeaderCommand::GiveCertificate { .. }
-                | LeaderCommand::CertificateHeld { .. }
-                | LeaderCommand::RotateDomainKey { .. }
-                | LeaderCommand::DropDomainKeys(_)
-                | LeaderCommand::AuthorityRotated,
-            )
-            | Self::Admin(
-                AdminCommand::RotateDomainKey { .. }
-                | AdminCommand::RotateAuthority { .. }
-                | AdminCommand::DropFormerAuthority,
-            ) => NUMBERED_CERTIFICATES,
-            Self::Admin(AdminCommand::AddProtectionDomainWith { .. } | AdminCommand::SetTransport { .. }) => 1,
-            Self::Leader(LeaderCommand::MaintenanceOver(_))
-            | Self::Admin(AdminCommand::MaintainSds { .. } | AdminCommand::EndMaintenance { .. }) => MAINTENANCE,
-            Self::Leader(LeaderCommand::EntriesSent { to: Receiver::Mail, .. }) => MAIL,
-            Self::Leader(LeaderCommand::NoteAlerts { .. } | LeaderCommand::EntriesSent { .. }) => EVENTS,
-            Self::Admin(AdminCommand::SetMappingAccess { .. }) => MAPPING_ACCESS,
-            Self::Leader(LeaderCommand::SnapshotsComplete { .. } | LeaderCommand::SnapshotsAbandoned { .. })
-            | Self::Admin(AdminCommand::AddSnapshots { .. } | AdminCommand::RestoreVolume { .. }) => SNAPSHOTS,
-            Self::Admin(AdminCommand::RehearseFailure { .. }) => REHEARSALS,
-            Self::Admin(AdminCommand::ClearDeviceError { .. }) => CLEARED_ERRORS,
-            Self::Daemon(DaemonCommand::MoveVolumes { .. }) => MOVES,
-            Self::Admin(AdminCommand::EraseAndAddDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. }) => {
-                DISK_IDENTITY
-            }
-            Self::Admin(AdminCommand::AddSdsWithRoles { .. } | AdminCommand::ChangeSdsAddress { .. }) => ADDRESS_ROLES,
-            Self::Admin(AdminCommand::AddStoragePoolOfMedia { .. } | AdminCommand::ConfigureStoragePool { .. }) => {
-                HARDWARE
-            }
-            Self::Admin(AdminCommand::GrowDevice { .. } | AdminCommand::SetFaultSet { .. })
-            | Self::Daemon(DaemonCommand::DeviceGrown { .. }) => HARDWARE,
-            Self::Admin(
-                AdminCommand::AddThickVolume { .. }
-                | AdminCommand::SetThick { .. }
-                | AdminCommand::EstimateCompression { .. },
-            ) => CAPACITY,
-            Self::Admin(AdminCommand::AcceptLoss { .. }) => GIVEN_UP,
-            Self::Leader(LeaderCommand::BranchesEmptied { .. }) => EMPTIED_BRANCHES,
-            Self::Leader(LeaderCommand::AddGroups { .. }) => LARGE_SYSTEMS,
-            Self::Leader(LeaderCommand::DevicesStalled { .. }) => STALLED_DEVICES,
-            Self::Leader(LeaderCommand::MarkSlowDevices(_)) => SLOW_DEVICES,
-            Self::Admin(AdminCommand::SetAccessLimit { .. }) => ACCESS_LIMITS,
-            Self::Admin(AdminCommand::KeepSettings { .. }) => KEPT_SETTINGS,
-            Self::Admin(AdminCommand::MuteAlert { .. } | AdminCommand::UnmuteAlert { .. }) => MUTES,
-            Self::Leader(LeaderCommand::CopiesComplete(_) | LeaderCommand::PausesOver(_))
-            | Self::Admin(AdminCommand::SetStoragePool { .. }) => POOL_COPIES,
-            Self::Leader(LeaderCommand::CompareCopies(_) | LeaderCommand::CopiesCompared { .. })
-            | Self::Admin(AdminCommand::VerifyStoragePool { .. } | AdminCommand::RecopyDevice { .. }) => {
-                COMPARED_COPIES
-            }
-            Self::Leader(LeaderCommand::DevicesReplaced(_))
-            | Self::Admin(AdminCommand::ReplaceDevice { .. } | AdminCommand::KeepDevice { .. }) => REPLACED_DEVICES,
-            Self::Admin(
-                AdminCommand::StartJob { .. }
-                | AdminCommand::CancelJob { .. }
-                | AdminCommand::AllowJobs { .. }
-                | AdminCommand::AddPolicy { .. }
-                | AdminCommand::ChangePolicy { .. },
-            )
-            | Self::Daemon(DaemonCommand::ReportTask { .. })
-            | Self::Leader(
-                LeaderCommand::StepJob { .. }
-                | LeaderCommand::CleanUpAfterJobs { .. }
-                | LeaderCommand::StepPolicy { .. },
-            ) => JOBS,
-            Self::Admin(command) if command.is_about_projects() => PROJECTS,
-            Self::Admin(AdminCommand::Nvme(_)) | Self::Daemon(DaemonCommand::Target { .. }) => NVME,
-            _ => 0,
+            Self::CreateSystem(_) => 0,
+            Self::Admin(command) => command.footprint().feature.log_rules(),
+            Self::Daemon(command) => of_daemon(command),
+            Self::Leader(command) => of_leader(command),
         }
+    }
+}
+
+fn of_daemon(command: &DaemonCommand) -> u16 {
+    use DaemonCommand::*;
+    match command {
+        ChangePg(change) if change.kind.is_about_kept_copies() => KEPT_COPIES,
+        Replicator { .. } => REPLICATION,
+        Target { .. } => NVME,
+        ReportTask { .. } => JOBS,
+        DeviceGrown { .. } => HARDWARE,
+        MoveVolumes { .. } => MOVES,
+        RegisterSds { .. } | RegisterSdc { .. } | OpenMapping { .. } | ChangePg(_) => 0,
+        PresentDevice { .. } | DeviceReady { .. } | DeviceRefused { .. } | DeviceFailed { .. } => 0,
+    }
+}
+
+fn of_leader(command: &LeaderCommand) -> u16 {
+    use LeaderCommand::*;
+    match command {
+        UpdatePgs(updates) => {
+            let since = |update: &PgUpdate| match update.kind {
+                PgUpdateKind::DropLearnersBefore { .. } => GIVEN_UP,
+                PgUpdateKind::ForgetReplacement => MOOT_REPLACEMENTS,
+                PgUpdateKind::ReplacePrimary { .. } | PgUpdateKind::SetAside { .. } => 1,
+                _ => 0,
+            };
+            updates.iter().map(since).max().unwrap_or_default()
+        }
+        RaiseLogRules { rules } => *rules,
+        StepReplication { .. }
+        | AssignReplicator { .. }
+        | GiveUpCut { .. }
+        | GuardGroups
+        | AddJoinToken(NewToken { invited: Invited::Replicator, .. })
+        | Join { role: JoinRole::Replicator { .. }, .. } => REPLICATION,
+        EndSession { .. } => AUDIT,
+        KeepTaskSession { .. } => TASK_SESSIONS,
+        AddJoinToken(_) | Join { .. } => JOIN_TOKENS,
+        GiveCertificate { .. }
+        | CertificateHeld { .. }
+        | RotateDomainKey { .. }
+        | DropDomainKeys(_)
+        | AuthorityRotated => NUMBERED_CERTIFICATES,
+        MaintenanceOver(_) => MAINTENANCE,
+        EntriesSent { to: Receiver::Mail, .. } => MAIL,
+        NoteAlerts { .. } | EntriesSent { .. } => EVENTS,
+        SnapshotsComplete { .. } | SnapshotsAbandoned { .. } => SNAPSHOTS,
+        BranchesEmptied { .. } => EMPTIED_BRANCHES,
+        AddGroups { .. } => LARGE_SYSTEMS,
+        DevicesStalled { .. } => STALLED_DEVICES,
+        MarkSlowDevices(_) => SLOW_DEVICES,
+        CopiesComplete(_) | PausesOver(_) => POOL_COPIES,
+        CompareCopies(_) | CopiesCompared { .. } => COMPARED_COPIES,
+        DevicesReplaced(_) => REPLACED_DEVICES,
+        StepJob { .. } | CleanUpAfterJobs { .. } | StepPolicy { .. } => JOBS,
+        SdsDown { .. } | SdsUp { .. } | PgsActive(_) | FencesDone(_) | VolumesDropped(_) | DevicesDrained(_) => 0,
+        SetMdmVoter { .. } | SetMdmAddresses { .. } | SetJoinToken { .. } => 0,
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::control::PeerRole;
 use mdm_api::epoch::Nanos;
+use mdm_api::feature::Feature;
 use mdm_api::release::DaemonVersion;
 
 use crate::state::State;
@@ -46,14 +47,9 @@ impl Versions {
         self.of.get(&daemon).map(String::as_str)
     }
 
-    /// True if the daemon is known to run a release before 0.3.0.
-    pub(crate) fn is_before_0_3(&self, daemon: PeerRole) -> bool {
-        matches!(self.of(daemon), Some("0.1.0" | "0.2.0"))
-    }
-
-    /// The same for 0.4.0.
-    pub(crate) fn is_before_0_4(&self, daemon: PeerRole) -> bool {
-        self.is_before_0_3(daemon) || self.of(daemon) == Some("0.3.0")
+    /// True if the daemon is known to run a release without the feature.
+    pub(crate) fn lacks(&self, daemon: PeerRole, feature: Feature) -> bool {
+        self.of(daemon).is_some_and(|version| feature.is_missing_in(version))
     }
 }
 

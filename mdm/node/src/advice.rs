@@ -1,13 +1,16 @@
 //! The leader's answers to `scli can`, and the commands that depend on them.
 
+use std::collections::BTreeSet;
+
 use mdm_api::advice::{Advice, Question};
-use mdm_api::command::AdminCommand;
 use mdm_api::command::ObjectRef;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::CommandError;
+use mdm_api::ids::MdmId;
 use mdm_api::latency::Explanation;
 use mdm_core::advice::{advise, check_stop};
 use mdm_core::why_slow;
+use mdm_core::{Observed, admit};
 
 use crate::node::Node;
 
@@ -21,14 +24,18 @@ impl Node {
     pub fn advise(&self, now: Nanos, wall_s: u64, question: &Question) -> Result<Advice, CommandError> {
         self.with_view(now, |view| advise(&self.state, view, wall_s, question))
     }
+}
 
-    /// Refuses to take a server out of service that the others cannot do without.
-    pub(crate) fn admit_stop(&self, now: Nanos, command: AdminCommand) -> Result<AdminCommand, CommandError> {
-        if let AdminCommand::MaintainSds { sds, protected: false, .. } | AdminCommand::RehearseFailure { sds } =
-            &command
-        {
-            self.with_view(now, |view| check_stop(&self.state, view, sds))?;
-        }
-        Ok(command)
+impl admit::Leader for Node {
+    fn observed(&self) -> &Observed {
+        &self.observed
+    }
+
+    fn connected(&self, now: Nanos) -> BTreeSet<MdmId> {
+        self.connected_members(now)
+    }
+
+    fn check_stop(&self, now: Nanos, sds: &ObjectRef) -> Result<(), CommandError> {
+        self.with_view(now, |view| check_stop(&self.state, view, sds))
     }
 }

@@ -14,9 +14,9 @@ use mdm_core::command::LeaderCommand;
 use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
-use mdm_core::replication::{self, Replicators};
+use mdm_core::replication::Replicators;
 use mdm_core::view::volumes_since;
-use mdm_core::{Command, LogEntry, admit, jobs, mutes, nvme, projects};
+use mdm_core::{Command, LogEntry, admit, jobs, mutes, projects};
 use mdm_raft::DropReason;
 
 use crate::action::Action;
@@ -208,23 +208,13 @@ impl Node {
             Request::CertificateHeld => self.certificate_held(clock, key, peer, out),
             Request::RenewCertificate { csr_pem } => self.renew_certificate(clock, key, peer, csr_pem),
             Request::Admin { request_id, command } => {
-                let saved_bytes = self.state_bytes(clock.now);
-                let connected = self.connected_members(clock.now);
-                let admitted = self.demand_scope(key, request_id, &command);
-                let admitted = admitted.and_then(|()| {
-                    if self.state.remembers(request_id) {
-                        Ok(())
-                    } else {
-                        replication::admit(&self.state, &self.observed, clock.now, &command)
-                    }
-                });
-                let admitted =
-                    admitted.and_then(|()| admit::person(&self.state, &connected, clock.wall_s, command.clone()));
-                let admitted = admitted.and_then(|command| admit::growth(&self.state, saved_bytes, command));
-                let admitted = admitted.and_then(|command| self.admit_stop(clock.now, command));
-                let admitted =
-                    admitted.and_then(|command| nvme::admit(&self.state, &self.observed, clock.now, command));
-                match admitted.and_then(|command| admit::by_servers(&self.state, &self.observed, command)) {
+                let mut circumstances = admit::Circumstances::default();
+                circumstances.saved_bytes = self.state_bytes(clock.now);
+                circumstances.request_id = request_id;
+                circumstances.project = self.scope(key);
+                circumstances.now = clock.now;
+                circumstances.now_s = clock.wall_s;
+                match admit::admit(&self.state, self, circumstances, command.clone()) {
                     Ok(command) => {
                         for step in appoint::before_removal(&self.state, &self.observed, &command) {
                             self.propose(clock, 0, step, Purpose::Unasked);

@@ -1,6 +1,6 @@
 //! Requests of accounts that are limited to a project. [`mdm_core::projects`] has the rules.
 
-use mdm_api::command::{AdminCommand, SystemView};
+use mdm_api::command::SystemView;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::CommandError;
 use mdm_api::model::Volume;
@@ -46,21 +46,5 @@ impl Node {
             Some(project) => projects::restrict(&self.state, project, view),
             None => view,
         })
-    }
-
-    /// The leader's first check of a command. The others could name the volumes of other projects.
-    pub(crate) fn demand_scope(
-        &self,
-        key: RequestKey,
-        request_id: u128,
-        command: &AdminCommand,
-    ) -> Result<(), CommandError> {
-        match self.scope(key) {
-            // The volume of a repeated command may have been renamed or removed by it.
-            Some(project) if !self.state.remembers(request_id) => {
-                projects::check_command(&self.state, project, command)
-            }
-            _ => Ok(()),
-        }
     }
 }

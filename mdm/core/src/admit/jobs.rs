@@ -1,14 +1,11 @@
-//! The leader's checks of new jobs, and of the policies that containers name.
+//! The leader's checks of new jobs, and of commands that meet a policy's snapshot.
 
-use std::collections::BTreeMap;
-
-use mdm_api::command::{AdminCommand as Admin, ObjectRef};
+use mdm_api::command::AdminCommand as Admin;
 use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::job::JobOrder;
+use mdm_api::feature::Feature;
+use mdm_api::footprint::{Footprint, Use};
 use mdm_api::model::Volume;
-use mdm_api::policy::CONTAINER_POLICY_LABELS;
-use mdm_api::replication::{GroupChange, ReplicationCommand};
 use mdm_api::text::size;
 
 use super::refuse;
@@ -18,35 +15,13 @@ use crate::survey::Survey;
 use crate::volume_use::volume_use;
 use crate::{Observed, State};
 
-/// A misspelt option `policy` would leave a volume without snapshots or backups.
-pub(super) fn check_policy_names(state: &State, command: &Admin) -> Result<(), CommandError> {
-    let check = |key: &str, names: &str| {
-        let names = names.split(',').filter(|name| !name.is_empty() && CONTAINER_POLICY_LABELS.contains(&key));
-        let mut unknown = names.filter(|name| state.policies.values().all(|record| record.policy.name != *name));
-        unknown.next().map_or(Ok(()), |name| {
-            refuse(ErrorCode::InvalidArgument, format!("There is no policy '{name}'"), "`scli policy list` shows all")
-        })
-    };
-    let check_all = |labels: &BTreeMap<String, String>| labels.iter().try_for_each(|(key, value)| check(key, value));
-    match command {
-        Admin::AddVolume { labels, .. } | Admin::AddThickVolume { labels, .. } => check_all(labels),
-        Admin::AddSnapshots { snapshots, .. } => snapshots.iter().try_for_each(|snapshot| check_all(&snapshot.labels)),
-        Admin::LabelVolume { key, value, .. } => check(key, value),
-        _ => Ok(()),
-    }
-}
-
 /// Refuses a move that the volume's client cannot complete, or for which the pool has no space.
-pub(super) fn check_move(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
-    let (volume, pool): (_, Option<&ObjectRef>) = match command {
-        Admin::StartJob { order: JobOrder::Move { volume, storage_pool }, .. } => (volume, Some(storage_pool)),
-        Admin::StartJob { order: JobOrder::Flatten { volume }, .. } => (volume, None),
-        _ => return Ok(()),
-    };
-    let Some(volume) = state.find_volume(volume).ok().filter(|own| state.move_of(own.id).is_none()) else {
-        return Ok(());
-    };
-    let is_old = |sdc: &_| observed.versions.is_before_0_3(PeerRole::Sdc(*sdc));
+pub(super) fn check_move(state: &State, observed: &Observed, footprint: &Footprint<'_>) -> Result<(), CommandError> {
+    let moved = footprint.volumes.iter().find(|subject| matches!(subject.usage, Use::Move | Use::Flatten));
+    let moved = moved.and_then(|subject| state.find_subject(subject));
+    let Some(volume) = moved.filter(|own| state.move_of(own.id).is_none()) else { return Ok(()) };
+    let pool = footprint.new_volume.flatten();
+    let is_old = |sdc: &_| observed.versions.lacks(PeerRole::Sdc(*sdc), Feature::Jobs);
     if let Some(sdc) = state.users_of(volume.id).find(is_old).and_then(|sdc| state.sdcs.get(&sdc)) {
         let message = format!("SDC '{}' has the volume, and runs a release without jobs", client_name(sdc));
         return refuse(ErrorCode::WrongState, message, "upgrade it, then try again");
@@ -77,26 +52,20 @@ pub(super) fn check_move(state: &State, observed: &Observed, command: &Admin) ->
 /// True if the command would be refused because a policy or a replication group is taking a snapshot of its volume. Users cannot foresee
 /// that, so the leader lets it wait. `is_stepping`: the leader's last steps are not applied yet.
 pub fn meets_policy(state: &State, command: &Admin, is_stepping: bool) -> bool {
-    let named: Vec<&ObjectRef> = match command {
-        _ if state.policies.is_empty() && state.groups().is_empty() => return false,
-        Admin::Replication(ReplicationCommand::ChangeGroup { group, change: GroupChange::Test { .. } }) => {
-            return state
-                .find_group(group)
-                .is_ok_and(|group| is_stepping || crate::replication::plan::is_busy(state, group));
-        }
-        Admin::MapVolume { volume, .. }
-        | Admin::StartJob {
-            order: JobOrder::Move { volume, .. } | JobOrder::Flatten { volume } | JobOrder::Backup { volume, .. },
-            ..
-        } => vec![volume],
-        Admin::AddSnapshots { snapshots, .. } => snapshots.iter().map(|snapshot| &snapshot.volume).collect(),
-        Admin::RestoreVolume { volume, snapshot, .. } => volume.iter().chain([snapshot]).collect(),
-        _ => return false,
-    };
+    if state.policies.is_empty() && state.groups().is_empty() {
+        return false;
+    }
+    let footprint = command.footprint();
+    if let Some(group) = footprint.cloned_group {
+        return state
+            .find_group(group)
+            .is_ok_and(|group| is_stepping || crate::replication::plan::is_busy(state, group));
+    }
+    let named = footprint.volumes.iter().filter(|subject| subject.usage.waits_for_snapshots());
     let is_queued = |id| state.policies.values().any(|record| record.queue.iter().any(|queued| queued.volume == id));
     let is_busy =
         |volume: &Volume| volume.cut.is_some() || is_stepping && (is_queued(volume.id) || volume.replica.is_some());
     let source = |volume: &Volume| state.volumes.get(&volume.snapshot_origin()?.volume);
-    let mut volumes = named.into_iter().filter_map(|volume| state.find_volume(volume).ok());
+    let mut volumes = named.filter_map(|subject| state.find_subject(subject));
     volumes.any(|volume| is_busy(volume) || source(volume).is_some_and(is_busy))
 }

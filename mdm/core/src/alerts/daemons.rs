@@ -4,10 +4,11 @@ use mdm_api::command::{Alert, Severity};
 use mdm_api::control::PeerRole;
 use mdm_api::model::Sds;
 use mdm_api::remedy::Remedy;
+use mdm_api::roles::span;
 
 use super::remedies::Daemon;
 use super::{LeaderView, Problem, alert, named};
-use crate::apply::lock::span;
+
 use crate::assessment::Facts;
 use crate::state::State;
 

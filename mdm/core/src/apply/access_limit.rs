@@ -8,7 +8,6 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{AccessMode, LOCK_LABEL, Origin};
 
-use super::lock::check_unlocked;
 use super::mapping::change_access;
 use super::object;
 use crate::state::State;
@@ -16,11 +15,10 @@ use crate::state::State;
 impl State {
     /// Makes a volume read-only for all clients, or lifts that limit. Clients whose access changes reopen it, as after
     /// [`Self::set_mapping_access`].
-    pub(super) fn set_access_limit(&mut self, volume: &ObjectRef, access: AccessMode, at_s: u64) -> CommandResult {
+    pub(super) fn set_access_limit(&mut self, volume: &ObjectRef, access: AccessMode) -> CommandResult {
         let found = self.find_open_volume(volume)?;
         let (id, is_limited) = (found.id, access == AccessMode::ReadOnly);
         if found.is_read_only() != is_limited {
-            check_unlocked(found, at_s)?;
             self.change_limit(id, access);
         }
         // A retry after a timeout waits for the same fences.

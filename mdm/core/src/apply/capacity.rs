@@ -57,10 +57,6 @@ impl State {
         if volume.is_thick == is_thick {
             return object(id.0);
         }
-        if is_thick && volume.snapshot_origin().is_some() {
-            let message = format!("'{}' is a snapshot, and snapshots are always thin", volume.name);
-            return refuse(ErrorCode::WrongState, message, "clone it, and make the clone thick");
-        }
         if is_thick {
             // Servers count the space of volumes with a delay.
             self.check_reservation(volume.pool, volume.size_bytes, &[]).map_err(|mut error| {

@@ -4,8 +4,10 @@
 
 use mdm_api::command::AdminCommand;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::limits::{LOCK_NOTICE_S, LOCK_S_MAX};
 use mdm_api::model::{LOCK_LABEL, Volume};
+use mdm_api::roles::{self, Actor, Attempt, span};
 
 use super::refuse;
 use crate::state::State;
@@ -18,23 +20,9 @@ fn end(value: &str, now_s: u64) -> Option<u64> {
     }
 }
 
-/// Refuses to remove a locked snapshot, or to give it another content.
+/// Refuses to remove a locked snapshot. That holds for all actors, and under all log rules.
 pub(super) fn check_unlocked(volume: &Volume, at_s: u64) -> Result<(), CommandError> {
-    let Some(left_s) = volume.locked_until().and_then(|until| until.checked_sub(at_s)).filter(|left_s| *left_s > 0)
-    else {
-        return Ok(());
-    };
-    let remedy = if left_s > LOCK_NOTICE_S {
-        format!(
-            "a SuperUser can end the lock in {}: `scli volume label {} --key {LOCK_LABEL} --value +{LOCK_NOTICE_S}`",
-            span(LOCK_NOTICE_S),
-            volume.name
-        )
-    } else {
-        "wait until the lock expires".to_owned()
-    };
-    let message = format!("The snapshot '{}' is locked for another {}", volume.name, span(left_s));
-    refuse(ErrorCode::PermissionDenied, message, remedy)
+    roles::check(roles::lock_role(volume, at_s), volume, Attempt::new(Actor::User, Use::Remove, 0))
 }
 
 /// The value of a lock as it is kept.
@@ -71,27 +59,10 @@ impl State {
 }
 
 /// Refuses to lock a snapshot for longer than anybody can mean.
-pub(crate) fn check_span(command: &AdminCommand, now_s: u64) -> Result<(), CommandError> {
-    let is_too_long = |value: &String| end(value, now_s).is_some_and(|end| end > now_s.saturating_add(LOCK_S_MAX));
-    let too_long = match command {
-        AdminCommand::LabelVolume { key, value, .. } => key == LOCK_LABEL && is_too_long(value),
-        AdminCommand::AddSnapshots { snapshots, .. } => {
-            snapshots.iter().filter_map(|snapshot| snapshot.labels.get(LOCK_LABEL)).any(is_too_long)
-        }
-        _ => false,
-    };
-    if too_long {
+pub(crate) fn check_span(value: &str, now_s: u64) -> Result<(), CommandError> {
+    if end(value, now_s).is_some_and(|end| end > now_s.saturating_add(LOCK_S_MAX)) {
         let message = format!("A snapshot can be locked for at most {}", span(LOCK_S_MAX));
         return refuse(ErrorCode::InvalidArgument, message, "give a shorter time, such as 30d");
     }
     Ok(())
-}
-
-/// In words.
-pub(crate) fn span(seconds: u64) -> String {
-    match seconds / 3600 {
-        0 => format!("{} min", seconds.div_ceil(60)),
-        hours @ 1..48 => format!("{hours} h"),
-        hours => format!("{} days", hours / 24),
-    }
 }

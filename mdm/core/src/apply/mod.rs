@@ -44,6 +44,7 @@ mod snapshot;
 mod system;
 mod token;
 mod user;
+mod uses;
 mod volume;
 
 #[cfg(test)]
@@ -53,6 +54,7 @@ use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, DaemonCommand
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::health::Media;
 use mdm_api::model::Transport;
+use mdm_api::roles::Actor;
 
 use crate::command::{Applied, Command, Effect, LogEntry};
 use crate::limits::{RECENT_ADMIN_MAX, RECENT_DAEMON_MAX};
@@ -173,13 +175,12 @@ fn dispatch(state: &mut State, command: &Command, context: &mut Context<'_>) -> 
 
 fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -> CommandResult {
     use AdminCommand as A;
+    let footprint = command.footprint();
     if let Some(project) = context.project {
         projects::check_command(state, project, command)?;
-        projects::check_quota(state, project, command)?;
+        projects::check_quota(state, project, &footprint)?;
     }
-    state.check_job_locks(command)?;
-    state.check_nvme_use(command)?;
-    state.check_replication_locks(command, context.project)?;
+    state.check_footprint(&footprint, state.repeated_job(command).map_or(Actor::User, Actor::Job), context)?;
     match command {
         A::RenameSystem { name } => state.rename_system(name),
         A::AddMdm { name, role, address, peer_address, store_id } => {
@@ -214,7 +215,10 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             Ok(done)
         }
         A::VerifyStoragePool { storage_pool } => state.verify_pool(storage_pool, context.at_s),
-        A::RemoveStoragePool { storage_pool } => state.remove_pool(storage_pool),
+        A::RemoveStoragePool { storage_pool } => {
+            state.check_no_landing(storage_pool)?;
+            state.remove_pool(storage_pool)
+        }
         A::AddSds { name, protection_domain, fault_set, addresses } => {
             state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), (addresses, &[]))
         }
@@ -292,7 +296,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RestoreVolume { volume, snapshot, keep } => {
             state.restore_volume(volume.as_ref(), snapshot, keep.as_deref(), context.at_s)
         }
-        A::SetAccessLimit { volume, access } => state.set_access_limit(volume, *access, context.at_s),
+        A::SetAccessLimit { volume, access } => state.set_access_limit(volume, *access),
         A::MuteAlert { code, object, for_s, found } => {
             state.mute_alert(code, object.as_deref(), found, *for_s, context.at_s)
         }

@@ -1,8 +1,11 @@
 //! Tests of the commands that reserve space, against the leader's measurements.
 
+use mdm_api::command::AdminCommand as Admin;
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot};
+use mdm_api::control::PeerRole;
 use mdm_api::control::{DeviceReport, LayerUse};
 use mdm_api::epoch::Nanos;
+use mdm_api::error::ErrorCode;
 
 use super::*;
 use crate::LogEntry;

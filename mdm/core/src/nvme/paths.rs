@@ -224,7 +224,6 @@ pub fn admit(
     let AdminCommand::Nvme(nvme) = &command else { return Ok(command) };
     let paths = Paths::of(state, observed, now);
     match nvme {
-        NvmeCommand::AddTarget { .. } | NvmeCommand::AddHost { .. } => check_servers(state, observed)?,
         NvmeCommand::ChangeTarget {
             sdt,
             change: TargetChange::StartMaintenance { force: false } | TargetChange::Remove { force: false },
@@ -242,15 +241,4 @@ pub fn admit(
         _ => {}
     }
     Ok(command)
-}
-
-/// Earlier data servers can read neither the new objects of the map nor the tickets of targets.
-fn check_servers(state: &State, observed: &Observed) -> Result<(), CommandError> {
-    let is_old = |sds| observed.versions.is_before_0_3(PeerRole::Sds(sds));
-    let old = named(state.sds().values().filter(|sds| is_old(sds.id)).map(|sds| &sds.name));
-    if old.is_empty() {
-        return Ok(());
-    }
-    let message = format!("These data servers run a release without NVMe: {old}");
-    Err(CommandError::new(ErrorCode::WrongState, message, "upgrade them, then try again"))
 }

@@ -6,6 +6,7 @@ use mdm_api::command::AdminCommand;
 use mdm_api::control::PeerRole;
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{PeerId, SdcId, StoragePoolId, VolumeId};
 use mdm_api::replication::{
     Briefing, Contact, Cut, Group, GroupChange, Peer, PeerBriefing, Progress, ReceivedVolume, ReplicationCommand,
@@ -242,7 +243,7 @@ pub fn admit(state: &State, observed: &Observed, now: Nanos, command: &AdminComm
         AdminCommand::Replication(ReplicationCommand::AddPeer { .. }) => {
             let is_old = |sds| {
                 observed.versions.of(PeerRole::Sds(sds)).is_none()
-                    || observed.versions.is_before_0_3(PeerRole::Sds(sds))
+                    || observed.versions.lacks(PeerRole::Sds(sds), Feature::Replication)
             };
             let old = state.sds().values().filter(|sds| sds.incarnation.is_some() && is_old(sds.id));
             match crate::alerts::named(old.map(|sds| &sds.name)) {

@@ -1,6 +1,5 @@
 //! Jobs: the steps of the leader, the events of runners, outcomes, and cleanup.
 
-mod locks;
 mod start;
 
 use std::collections::BTreeMap;

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
+use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{JobId, PolicyId, SdcId, StoragePoolId, VolumeId};
 use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL, JobOrder, RESTORING_LABEL, is_url};
 use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, Volume, source_label};
 use mdm_api::policy::Policy;
 use mdm_api::project::BACKUP_PROJECT_LABEL;
+use mdm_api::roles::{VolumeRole, busy};
 use mdm_api::text::moment;
 
-use super::locks::busy;
 use crate::alerts::named;
 use crate::alerts::remedies::client_name;
 use crate::apply::name::check_name;
@@ -48,6 +49,12 @@ impl State {
             None => self.start_new_job(order, start)?,
         };
         object(id.0)
+    }
+
+    /// The job whose order the command repeats.
+    pub(in crate::apply) fn repeated_job(&self, command: &AdminCommand) -> Option<JobId> {
+        let AdminCommand::StartJob { order, .. } = command else { return None };
+        self.running_job_with(order)
     }
 
     fn running_job_with(&self, order: &JobOrder) -> Option<JobId> {
@@ -163,7 +170,6 @@ impl State {
         start: Start,
     ) -> Result<JobId, CommandError> {
         let volume = self.find_calm_volume(volume)?.clone();
-        self.check_unlocked_by_jobs(&volume)?;
         let pool = self.find_pool(&id_ref(to.unwrap_or(volume.pool)))?.clone();
         if to == Some(volume.pool) {
             return refuse(
@@ -244,9 +250,9 @@ impl State {
     }
 
     fn check_parts(&self, volume: &Volume, parts: &[Part], start: &Start) -> Result<(), CommandError> {
-        // Only a data client can switch an open volume over.
-        let mut moved = parts.iter().filter_map(|part| self.volumes.get(&part.volume));
-        moved.try_for_each(|part| self.check_no_nvme_host(part))?;
+        for part in parts.iter().filter_map(|part| self.volumes.get(&part.volume)) {
+            self.check_roles(self.nvme_hosts_of(part.id).map(VolumeRole::Namespace), part, Use::Switch)?;
+        }
         let users: BTreeSet<SdcId> = parts.iter().flat_map(|part| self.users_of(part.volume)).collect();
         if users.len() > 1 {
             let names = named(users.iter().filter_map(|sdc| self.sdcs.get(sdc)).map(client_name));
@@ -308,7 +314,7 @@ impl State {
         start: Start,
     ) -> Result<JobId, CommandError> {
         let volume = self.find_open_volume(volume)?.clone();
-        self.check_unlocked_by_jobs(&volume)?;
+        self.check_job_roles(&volume, Use::Backup)?;
         check_label(BACKUP_STORE_LABEL, store)?;
         if store.is_empty() || keep == Some(0) {
             return refuse(

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::command::{AdminCommand as Admin, CommandAnswer, CommandResult, ObjectRef};
+use mdm_api::command::{CommandAnswer, CommandResult};
 use mdm_api::epoch::AttachGeneration;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{SdcId, SdtId, VolumeId};
 use mdm_api::map::MapKey;
-use mdm_api::model::{AccessMode, KEY_LABEL, Mapping, Volume};
+use mdm_api::model::{AccessMode, KEY_LABEL, Mapping, Sdc, SdcKind, Volume};
 use mdm_api::nvme::{NSID_MAX, Namespace, Opening, Refusal, ReservationAction, VOLUMES_PER_HOST_MAX};
 
-use crate::alerts::remedies::client_name;
 use crate::apply::{done, refuse};
 use crate::state::State;
 
@@ -18,30 +18,17 @@ use crate::state::State;
 const NSID_KEPT_S: u64 = 24 * 3600;
 
 impl State {
-    /// Refuses a command on a volume that NVMe hosts or their reservations do not allow.
-    pub(in crate::apply) fn check_nvme_use(&self, command: &Admin) -> Result<(), CommandError> {
-        let found = |volume: &ObjectRef, sdc: &ObjectRef| self.find_volume(volume).ok().zip(self.find_sdc(sdc).ok());
-        match command {
-            Admin::MapVolume { volume, sdc, access, .. } => {
-                let Some((volume, sdc)) = found(volume, sdc) else { return Ok(()) };
-                self.check_one_writer(volume, sdc.id, *access)?;
-                if sdc.nvme.is_some() { self.check_room_at_host(volume, sdc.id) } else { self.check_unreserved(volume) }
-            }
-            Admin::SetMappingAccess { volume, sdc, access } => {
-                found(volume, sdc).map_or(Ok(()), |(volume, sdc)| self.check_one_writer(volume, sdc.id, *access))
-            }
-            // Two targets would serve different content for a moment.
-            Admin::LabelVolume { volume, key, .. } if key == KEY_LABEL => {
-                self.find_volume(volume).map_or(Ok(()), |volume| self.check_no_nvme_host(volume))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    pub(in crate::apply) fn check_no_nvme_host(&self, volume: &Volume) -> Result<(), CommandError> {
-        let Some(host) = self.nvme_hosts_of(volume.id).next() else { return Ok(()) };
-        let message = format!("Volume '{}' is mapped to the NVMe host '{}'", volume.name, client_name(host));
-        refuse(ErrorCode::VolumeMapped, message, "unmap it first")
+    /// Refuses access for a client that NVMe targets could not serve, or that would disturb them.
+    pub(in crate::apply) fn check_nvme_access(
+        &self,
+        volume: &Volume,
+        sdc: &Sdc,
+        usage: Use,
+    ) -> Result<(), CommandError> {
+        let (Use::Map(access) | Use::SetAccess(access)) = usage else { return Ok(()) };
+        self.check_one_writer(volume, sdc.id, access)?;
+        let is_new_namespace = usage == Use::Map(access) && sdc.kind() == SdcKind::NvmeHost;
+        if is_new_namespace { self.check_room_at_host(volume, sdc.id) } else { Ok(()) }
     }
 
     /// Targets merge the parts of encrypted blocks themselves, so two writers could undo each other's writes.
@@ -66,18 +53,6 @@ impl State {
         if mapped.count() >= VOLUMES_PER_HOST_MAX {
             let message = format!("An NVMe host has at most {VOLUMES_PER_HOST_MAX} volumes");
             return refuse(ErrorCode::TooMany, message, "unmap one first");
-        }
-        Ok(())
-    }
-
-    fn check_unreserved(&self, volume: &Volume) -> Result<(), CommandError> {
-        if self.nvme.namespaces.get(&volume.id).is_some_and(|namespace| namespace.reservation.held.is_some()) {
-            let message = format!("An NVMe host has reserved volume '{}', and data clients ignore that", volume.name);
-            return refuse(
-                ErrorCode::MappedElsewhere,
-                message,
-                "release the reservation on the host, or unmap the host",
-            );
         }
         Ok(())
     }

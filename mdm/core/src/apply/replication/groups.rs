@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{GroupId, PeerId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, Volume};
@@ -202,9 +203,8 @@ impl State {
         let mut added: Vec<Volume> = Vec::new();
         for reference in volumes {
             let volume = self.find_open_volume(reference)?;
-            self.check_unlocked_by_jobs(volume)?;
+
             let problem = match volume {
-                _ if volume.snapshot_origin().is_some() => "is a snapshot",
                 _ if volume.replica.is_some() => "belongs to a replication group already",
                 _ if added.iter().any(|other| other.id == volume.id) => "is given twice",
                 _ => {
@@ -314,7 +314,7 @@ impl State {
             return refuse(ErrorCode::WrongState, message, "no action is needed");
         }
         for clone in clones.iter().map(|id| &self.volumes[id]) {
-            self.check_unlocked_by_jobs(clone)?;
+            self.check_job_roles(clone, Use::Remove)?;
             lock::check_unlocked(clone, at_s)?;
             if let Some(mapping) = self.mappings_of(clone.id).next() {
                 let message = format!("Volume is mapped: '{}' to {}", clone.name, self.client_title(mapping.sdc));

@@ -1,6 +1,7 @@
 //! Changes of the roles: failover, switchover, following, and the end of a group. `tests/model` has a model of these rules.
 
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::GroupId;
 use mdm_api::map::MapKey;
 use mdm_api::mutants::{self, Mutant};
@@ -312,7 +313,7 @@ impl State {
     }
 
     pub(super) fn check_no_jobs(&self, group: &Group) -> Result<(), CommandError> {
-        self.member_volumes(group).try_for_each(|volume| self.check_unlocked_by_jobs(volume))?;
+        self.member_volumes(group).try_for_each(|volume| self.check_job_roles(volume, Use::Overwrite))?;
         match self.active_jobs().find(|job| group.members.iter().any(|member| member.volume == job.volume)) {
             Some(job) => refuse(
                 ErrorCode::Busy,
