@@ -10,58 +10,53 @@
 //!  people, daemons ----> LogEntry --(Raft)--> apply(State, entry) -> Applied{result, effects}
 //!  heartbeats ---------> Observed ---> detector, reconcilers ---> Command ---> LogEntry ...
 //! ```
+//!
+//! The crate has four floors: `replicated`, `observed`, `planning` and `answers`. Each imports only from those before it.
 
-pub mod admit;
-pub mod advice;
-mod affected;
-pub mod alerts;
-pub mod apply;
-pub mod assessment;
-pub mod audit;
-mod blank_disks;
-pub mod capacity;
-pub mod command;
-pub mod detector;
-pub mod events;
-pub mod first_table;
-mod growth;
-mod healing;
-pub mod jobs;
-mod kept;
-pub mod latencies;
-pub mod limits;
-pub mod mutes;
-pub mod nvme;
+mod answers;
 pub mod observed;
-mod pace;
-pub mod placement;
-pub mod places;
-pub mod policies;
-pub mod projects;
+mod planning;
+mod replicated;
+
 #[cfg(test)]
 mod random_tests;
-pub mod reconcile;
 #[cfg(test)]
 mod released;
-pub mod renewals;
-pub mod replication;
-pub mod rescue;
-mod room;
-pub mod rules;
-mod slowness;
-pub mod state;
-mod survey;
 #[cfg(test)]
 mod testing;
-pub mod versions;
-pub mod view;
 #[cfg(test)]
 mod volume_table;
-mod volume_use;
-pub mod waits;
-pub mod why_slow;
 
-pub use apply::apply;
-pub use command::{Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind};
+pub use answers::{admit, advice, alerts, assessment, places, view, why_slow};
 pub use observed::Observed;
-pub use state::State;
+pub use observed::{capacity, latencies, renewals, versions, waits};
+pub use planning::{detector, first_table, reconcile, rescue};
+pub use replicated::apply::apply;
+pub use replicated::command::{Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind};
+pub use replicated::state::State;
+pub use replicated::{apply, audit, command, events, limits, mutes, placement, policies, rules, state};
+
+/// Moves, backups and restores.
+pub mod jobs {
+    pub use crate::answers::jobs::find_view;
+    pub use crate::observed::runners::Runners;
+    pub use crate::replicated::jobs::{JobAction, Runner, SnapshotUse};
+}
+
+/// NVMe targets and hosts.
+pub mod nvme {
+    pub use crate::observed::nvme::{Targets, admit};
+}
+
+/// What an account with a project may ask, and sees.
+pub mod projects {
+    pub use crate::answers::projects::{restrict, volumes_since};
+    pub use crate::replicated::projects::{check_command, check_query};
+}
+
+/// Replication to a second system.
+pub mod replication {
+    pub use crate::answers::replication::{groups, outcome};
+    pub use crate::observed::replicators::{Replicators, admit};
+    pub use crate::replicated::replication::plan::Step;
+}

@@ -9,8 +9,8 @@ use mdm_api::map::MapView;
 use mdm_api::model::{DeviceState, RebuildSpeed};
 use proptest::prelude::*;
 
-use crate::command::{LeaderCommand, PgUpdate, PgUpdateKind};
-use crate::state::State;
+use crate::replicated::command::{LeaderCommand, PgUpdate, PgUpdateKind};
+use crate::replicated::state::State;
 use crate::testing::{Follower, GIB, Live, World, id};
 
 #[derive(Clone, Debug)]
@@ -364,7 +364,7 @@ proptest! {
                 continue;
             }
             prop_assert!(record.config.primary.is_some(), "unavailable: {:?}", record);
-            let table = crate::placement::slots(&live.world.state, pg.pool);
+            let table = crate::replicated::placement::slots(&live.world.state, pg.pool);
             let units: std::collections::BTreeSet<_> = table.values().map(|slot| slot.unit).collect();
             if units.len() >= usize::from(copies) {
                 let staying = live.world.state.staying_isr(record).count();

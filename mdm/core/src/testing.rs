@@ -16,12 +16,12 @@ use mdm_api::map_parts::joined;
 use mdm_api::model::{AccessMode, DeviceState, Limits};
 use mdm_api::timing::Timing;
 
-use crate::command::{Command, CreateSystem, LeaderCommand, LogEntry};
+use crate::answers::view::{PgHealth, pg_health};
 use crate::observed::Observed;
-use crate::reconcile::{self, Reconcilers};
-use crate::state::State;
-use crate::state::{Deltas, Devices, Groups, PgRecord};
-use crate::view::{PgHealth, pg_health};
+use crate::planning::reconcile;
+use crate::planning::reconcile::Reconcilers;
+use crate::replicated::command::{Command, CreateSystem, LeaderCommand, LogEntry};
+use crate::replicated::state::{Deltas, Devices, Groups, PgRecord, State};
 
 pub(crate) const GIB: u64 = 1 << 30;
 

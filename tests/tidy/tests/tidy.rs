@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 use tidy::manifest::Workspace;
 use tidy::modules::{Source, sources};
 use tidy::rules::{
-    code, configuration, features, layers, layout, links, members, metrics, purity, readme, release, text, unsafety,
+    code, configuration, features, floors, layers, layout, links, members, metrics, purity, readme, release, text,
+    unsafety,
 };
 use tidy::tree::Tree;
 use tidy::violation::Violation;
@@ -52,6 +53,11 @@ mod tree_keeps_its_rules {
     #[test]
     fn pure_crates_depend_on_no_runtime() {
         none(&purity::manifests(&Workspace::of(tree())));
+    }
+
+    #[test]
+    fn no_import_of_the_managers_runs_upwards() {
+        none(&of_sources(tree(), |sources| floors::imports(sources.iter().copied())));
     }
 
     #[test]
@@ -246,6 +252,21 @@ mod each_rule_can_fire {
         let found = of_sources(&tree, |sources| purity::sources(sources.iter().copied()));
         let core = "mdm/core/src/lib.rs";
         fires(&found, &[(core, 2), (core, 2), (core, 4), (core, 5), (core, 9), ("sdc/api/src/other.rs", 2)]);
+    }
+
+    #[test]
+    fn import_from_a_higher_floor() {
+        let file = "mdm/core/src/observed/mod.rs";
+        let source = "use crate::{State, answers::view};\nuse super::planning;\nuse crate::alerts;\n\
+            use crate::replicated::state;\n#[cfg(test)]\nmod tests { use crate::answers; }\n";
+        let tree = Tree::of(&[
+            ("mdm/core/Cargo.toml", &package("mdm-core", "")),
+            ("mdm/core/src/lib.rs", "mod loose;\nmod observed;\n"),
+            ("mdm/core/src/loose.rs", ""),
+            (file, source),
+        ]);
+        let found = of_sources(&tree, |sources| floors::imports(sources.iter().copied()));
+        fires(&found, &[("mdm/core/src/loose.rs", 1), (file, 1), (file, 2), (file, 3)]);
     }
 
     #[test]

@@ -8,10 +8,10 @@ use mdm_api::ids::{ProcessIncarnation, SdsId};
 use mdm_api::model::Sds;
 
 use super::Observed;
-use crate::reconcile::slow::EVACUATE_PERCENT;
-use crate::room::{data_bytes, fits};
-use crate::state::{PgRecord, State};
-use crate::survey::Survey;
+use crate::observed::room::{data_bytes, fits};
+use crate::observed::survey::Survey;
+use crate::replicated::limits::EVACUATE_PERCENT;
+use crate::replicated::state::{PgRecord, State};
 
 /// A server flaps from this outage on, if each came soon after the return from the one before.
 const FLAPPING_FROM: u32 = 3;

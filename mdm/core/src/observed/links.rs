@@ -11,8 +11,8 @@ use mdm_api::epoch::Nanos;
 use mdm_api::ids::SdsId;
 
 use super::{Complaint, Observed};
-use crate::limits::CUT_OFF_KEPT_MS;
-use crate::state::State;
+use crate::replicated::limits::CUT_OFF_KEPT_MS;
+use crate::replicated::state::State;
 
 /// A link is broken if both ends have said so for this long without a break, and lately.
 const BROKEN_AFTER_MS: u64 = 3000;

@@ -6,10 +6,11 @@ use mdm_api::control::DeviceReport;
 use mdm_api::ids::StoragePoolId;
 use mdm_api::model::{StoragePool, Volume};
 
-use super::records::{self, text};
-use super::{Golden, commands, variant};
-use crate::capacity::ThickRoom;
-use crate::{Command, LogEntry, rules};
+use super::records::text;
+use super::{Golden, commands, records, variant};
+use crate::replicated::command::ThickRoom;
+use crate::replicated::rules;
+use crate::{Command, LogEntry};
 
 #[test]
 fn compression_and_thick_volumes_are_read_and_written_as_they_were_released() {

@@ -21,11 +21,11 @@ use mdm_api::model::{AccessMode, MdmRole, Transport, UserRole};
 use mdm_api::slow::SlowStage;
 
 use super::records::{PG, limits, system, text};
-use crate::command::SlowChange;
-use crate::command::{
-    Command, CreateSystem, FenceDone, LeaderCommand as Leader, LogEntry, NewToken, PgUpdate, PgUpdateKind, TaskSession,
+use crate::replicated::command::{
+    Command, CreateSystem, FenceDone, LeaderCommand as Leader, LogEntry, NewToken, PgUpdate, PgUpdateKind, SlowChange,
+    TaskSession,
 };
-use crate::events::Receiver;
+use crate::replicated::events::Receiver;
 
 const GROWTH: DeviceGrowth = DeviceGrowth { disk_bytes: 1 << 41, size_bytes: 1 << 40 };
 

@@ -15,9 +15,9 @@ use mdm_api::task::{
 
 use super::records::text;
 use crate::State;
-use crate::command::{Command, LeaderCommand as Leader};
-use crate::jobs::{Backup, Details, Job, JobAction, Move, Outcome, Part, Restore, Runner, SnapshotUse};
-use crate::policies::{PolicyAction, PolicyRecord, Queued};
+use crate::replicated::command::{Command, LeaderCommand as Leader};
+use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Outcome, Part, Restore, Runner, SnapshotUse};
+use crate::replicated::policies::{PolicyAction, PolicyRecord, Queued};
 
 const JOB: JobId = JobId(30);
 const POLICY: PolicyId = PolicyId(31);

@@ -28,7 +28,8 @@ use mdm_api::recollection::{CopyContent, CopyReport, Led, Recollection};
 use mdm_api::ticket::Credential;
 use mdm_api::usage::{Latency, ObjectUsage, Totals, Usage};
 
-use super::records::{self, PG, text};
+use super::records;
+use super::records::{PG, text};
 
 const CODES: [E; 40] = [
     E::NotFound,

@@ -33,8 +33,8 @@ use mdm_api::msgpack;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::command::PgUpdateKind;
-use crate::state::Trust;
+use crate::replicated::command::PgUpdateKind;
+use crate::replicated::state::Trust;
 
 /// Recorded bytes, by name: printable ones as they are, the others as `\xNN`.
 struct Golden {
@@ -140,12 +140,12 @@ fn log_entries_are_read_and_written_as_they_were_released() {
         golden.check(&name_of(&entry.command), &entry);
     }
     for variants in jobs::commands() {
-        assert!(variants.iter().all(|command| command.since() == crate::rules::JOBS), "{variants:?}");
+        assert!(variants.iter().all(|command| command.since() == crate::replicated::rules::JOBS), "{variants:?}");
         golden.check(&name_of(&variants[0]), &variants);
     }
     golden.check("By", &commands::asked());
     let (storage_pool, rebuild) = (ObjectRef::from("pool"), Some(RebuildSpeed::Paused));
-    golden.check("Receiver.Mail", &crate::events::Receiver::Mail);
+    golden.check("Receiver.Mail", &crate::replicated::events::Receiver::Mail);
     golden.check("AddressChanges", &vec![AddressChange::SetRole(AddressRole::All), AddressChange::Remove]);
     golden.check("ForgetReplacement", &PgUpdateKind::ForgetReplacement);
     golden.check("SetRebuild", &AdminCommand::SetStoragePool { storage_pool, copies: 0, min_isr: 0, rebuild });
@@ -183,7 +183,7 @@ fn the_state_is_read_and_written_as_it_was_released() {
     let copying = state::full()
         .pgs()
         .values()
-        .map(|record| crate::state::PgRecord {
+        .map(|record| crate::replicated::state::PgRecord {
             new_copies: record.config.learners.iter().copied().collect(),
             ..record.clone()
         })

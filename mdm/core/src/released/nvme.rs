@@ -15,9 +15,9 @@ use mdm_api::nvme::{
     TargetState, TargetView,
 };
 
-use super::records::{self, text};
-use super::{Golden, messages, variant};
-use crate::nvme::NvmeState;
+use super::records::text;
+use super::{Golden, messages, records, variant};
+use crate::replicated::nvme::NvmeState;
 use crate::{Command, State};
 
 const SDT: SdtId = SdtId(41);
@@ -87,7 +87,7 @@ fn nvme_commands_are_read_and_written_as_they_were_released() {
         of_targets.map(|command| (variant(&command), Command::Daemon(DaemonCommand::Target { sdt: SDT, command })));
     for (name, command) in of_admins.into_iter().chain(of_targets) {
         golden.check(&name, &command);
-        assert_eq!(command.since(), crate::rules::NVME);
+        assert_eq!(command.since(), crate::replicated::rules::NVME);
     }
 }
 

@@ -7,10 +7,11 @@ use mdm_api::ids::{ProjectId, VolumeId};
 use mdm_api::model::{User, UserRole, Volume};
 use mdm_api::project::{Amount, ProjectView};
 
-use super::records::{self, text};
-use super::{Golden, commands, variant};
-use crate::projects::Project;
-use crate::{Command, LogEntry, State, rules};
+use super::records::text;
+use super::{Golden, commands, records, variant};
+use crate::replicated::projects::Project;
+use crate::replicated::rules;
+use crate::{Command, LogEntry, State};
 
 const QUOTA: Amount = Amount { bytes: 1 << 40, volumes: 100 };
 

@@ -8,7 +8,8 @@ use mdm_api::recollection::RescueNotes;
 use mdm_api::recovery::{Leftovers, RecoveryCommand};
 
 use super::{Golden, state};
-use crate::{Command, rules};
+use crate::Command;
+use crate::replicated::rules;
 
 #[test]
 fn kept_copies_and_recovery_commands_are_read_and_written_as_they_were_released() {

@@ -15,10 +15,10 @@ use mdm_api::replication::{
 };
 use mdm_api::task::TaskVolume;
 
-use super::records::{self, text};
-use super::{Golden, variant};
-use crate::command::LeaderCommand;
-use crate::replication::{ReplicationState, Step};
+use super::records::text;
+use super::{Golden, records, variant};
+use crate::replicated::command::LeaderCommand;
+use crate::replicated::replication::{ReplicationState, Step};
 use crate::{Command, State};
 
 const GROUP: GroupId = GroupId(21);
@@ -168,7 +168,7 @@ fn replication_commands_are_read_and_written_as_they_were_released() {
     let of_leaders = of_leaders.map(|command| (variant(&command), Command::Leader(command)));
     for (name, command) in of_admins.into_iter().chain(of_replicators).chain(of_leaders) {
         golden.check(&name, &command);
-        assert_eq!(command.since(), crate::rules::REPLICATION);
+        assert_eq!(command.since(), crate::replicated::rules::REPLICATION);
     }
 }
 

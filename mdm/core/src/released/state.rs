@@ -9,11 +9,12 @@ use mdm_api::epoch::Revision;
 use mdm_api::ids::DeviceId;
 
 use super::messages::answers;
-use super::records::{self, PG, text};
-use crate::apply::copies::Growing;
-use crate::events::{Events, Receiver};
-use crate::mutes::{MuteRecord, Mutes};
-use crate::state::{
+use super::records;
+use super::records::{PG, text};
+use crate::replicated::apply::copies::Growing;
+use crate::replicated::events::{Events, Receiver};
+use crate::replicated::mutes::{MuteRecord, Mutes};
+use crate::replicated::state::{
     Appointment, Changes, Devices, Given, IdAllocator, JoinStatus, JoinToken, PgRecord, Recent, Registration,
     Replacement, State, SystemRecord, Trust, UserRecord,
 };

@@ -10,8 +10,8 @@ use mdm_api::policy::{PolicyChange, PolicySettings};
 use mdm_api::replication::ReplicationCommand;
 
 use super::kinds::Case;
-use crate::jobs::Runner;
-use crate::policies::PolicyAction;
+use crate::replicated::jobs::Runner;
+use crate::replicated::policies::PolicyAction;
 use crate::testing::{GIB, id};
 use crate::{Command, LeaderCommand};
 

@@ -10,8 +10,8 @@ use mdm_api::nvme::{NvmeCommand, ReservationType};
 use mdm_api::replication::{GroupChange, Part, ReplicationCommand};
 
 use super::commands::{add_policy, backup, flatten, label, map, move_away};
-use crate::jobs::site::{START_S, Site};
-use crate::replication::tests::worlds;
+use crate::replicated::jobs::site::{START_S, Site};
+use crate::replicated::replication::tests::worlds;
 use crate::testing::{GIB, World, id};
 use crate::{Command, LeaderCommand, LogEntry, State};
 

@@ -8,15 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::AdminCommand;
 use mdm_api::error::CommandError;
 
-use crate::limits::STATE_BYTES_FULL;
-use crate::rules::RELEASE_0_3;
-use crate::{Command, Observed, admit};
+use crate::answers::admit;
+use crate::replicated::limits::STATE_BYTES_FULL;
+use crate::replicated::rules::RELEASE_0_3;
+use crate::{Command, Observed};
 use kinds::Case;
 
 fn admitted(case: &Case, saved_bytes: usize, command: AdminCommand) -> Result<AdminCommand, CommandError> {
     let observed = Observed::default();
     if let Some(project) = case.project {
-        crate::projects::check_command(&case.state, project, &command)?;
+        crate::replicated::projects::check_command(&case.state, project, &command)?;
     }
     let command = admit::person(&case.state, &BTreeSet::new(), kinds::NOW_S, command)?;
     admit::by_servers(&case.state, &observed, admit::growth(&case.state, saved_bytes, command)?)

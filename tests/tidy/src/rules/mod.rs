@@ -3,6 +3,7 @@
 pub mod code;
 pub mod configuration;
 pub mod features;
+pub mod floors;
 pub mod layers;
 pub mod layout;
 pub mod links;

@@ -1,0 +1,71 @@
+//! The leader's checks of new jobs, and of commands that meet a policy's snapshot.
+
+use mdm_api::command::AdminCommand as Admin;
+use mdm_api::control::PeerRole;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
+use mdm_api::footprint::{Footprint, Use};
+use mdm_api::model::Volume;
+use mdm_api::text::size;
+
+use super::refuse;
+use crate::observed::room::room;
+use crate::observed::survey::Survey;
+use crate::observed::volume_use::volume_use;
+use crate::replicated::names::client_name;
+use crate::{Observed, State};
+
+/// Refuses a move that the volume's client cannot complete, or for which the pool has no space.
+pub(super) fn check_move(state: &State, observed: &Observed, footprint: &Footprint<'_>) -> Result<(), CommandError> {
+    let moved = footprint.volumes.iter().find(|subject| matches!(subject.usage, Use::Move | Use::Flatten));
+    let moved = moved.and_then(|subject| state.find_subject(subject));
+    let Some(volume) = moved.filter(|own| state.move_of(own.id).is_none()) else { return Ok(()) };
+    let pool = footprint.new_volume.flatten();
+    let is_old = |sdc: &_| observed.versions.lacks(PeerRole::Sdc(*sdc), Feature::Jobs);
+    if let Some(sdc) = state.users_of(volume.id).find(is_old).and_then(|sdc| state.sdcs.get(&sdc)) {
+        let message = format!("SDC '{}' has the volume, and runs a release without jobs", client_name(sdc));
+        return refuse(ErrorCode::WrongState, message, "upgrade it, then try again");
+    }
+    let Some(pool) = pool.and_then(|pool| state.find_pool(pool).ok()).filter(|pool| pool.id != volume.pool) else {
+        return Ok(());
+    };
+    let room = room(&Survey::of(state, observed), pool);
+    let needed =
+        volume_use(state, observed).into_iter().find(|own| own.volume == volume.id).map_or(0, |own| own.tree_bytes);
+    let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree);
+    let reserved: u64 = thick.map(|own| own.size_bytes).sum();
+    let needed = needed + reserved;
+    // The log refuses a pool without devices, in better words.
+    if room.capacity_bytes > 0 && needed > room.free_bytes {
+        let (name, free) = (&pool.name, size(room.free_bytes));
+        let message = format!("The move needs {}, but storage pool '{name}' has {free} free", size(needed));
+        let remedy = if reserved > 0 {
+            "a thick volume needs space for its data and for its size: make it thin for the move, or add devices to that pool"
+        } else {
+            "add devices to that pool, or remove snapshots of the volume"
+        };
+        return refuse(ErrorCode::VolumeTooLarge, message, remedy);
+    }
+    Ok(())
+}
+
+/// True if the command would be refused because a policy or a replication group is taking a snapshot of its volume. Users cannot foresee
+/// that, so the leader lets it wait. `is_stepping`: the leader's last steps are not applied yet.
+pub fn meets_policy(state: &State, command: &Admin, is_stepping: bool) -> bool {
+    if state.policies.is_empty() && state.groups().is_empty() {
+        return false;
+    }
+    let footprint = command.footprint();
+    if let Some(group) = footprint.cloned_group {
+        return state
+            .find_group(group)
+            .is_ok_and(|group| is_stepping || crate::replicated::replication::plan::is_busy(state, group));
+    }
+    let named = footprint.volumes.iter().filter(|subject| subject.usage.waits_for_snapshots());
+    let is_queued = |id| state.policies.values().any(|record| record.queue.iter().any(|queued| queued.volume == id));
+    let is_busy =
+        |volume: &Volume| volume.cut.is_some() || is_stepping && (is_queued(volume.id) || volume.replica.is_some());
+    let source = |volume: &Volume| state.volumes.get(&volume.snapshot_origin()?.volume);
+    let mut volumes = named.filter_map(|subject| state.find_subject(subject));
+    volumes.any(|volume| is_busy(volume) || source(volume).is_some_and(is_busy))
+}

@@ -1,0 +1,319 @@
+//! Answers to people who ask before they stop, remove or lose something. They come from the facts of the assessment and from the checks
+//! of the commands themselves, so an answer and what then happens agree.
+
+mod parts;
+mod stop;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::advice::{Advice, Finding, Plan, Question};
+use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{DeviceId, MdmId, StoragePoolId};
+use mdm_api::remedy::{Condition, Remedy};
+use mdm_api::text::{sentence, size};
+
+use crate::answers::admit;
+use crate::answers::alerts::{LeaderView, remedies};
+use crate::answers::assessment::{Facts, PoolFacts};
+use crate::observed::room::fits;
+use crate::observed::survey::Survey;
+use crate::replicated::affected::volumes_in;
+use crate::replicated::apply::apply;
+use crate::replicated::command::{Command, LogEntry};
+use crate::replicated::names::named;
+use crate::replicated::state::{FaultUnit, PgRecord, State};
+use parts::Parts;
+
+/// Answers a question. `now_s`: what time it is.
+pub fn advise(state: &State, view: &LeaderView<'_>, now_s: u64, question: &Question) -> Result<Advice, CommandError> {
+    let survey = Survey::of(state, view.observed);
+    let facts = Facts::of(state, view, &survey);
+    let (mut parts, mut names) = (Parts::default(), Vec::new());
+    for ObjectRef(text) in &question.objects {
+        let (before, own) = (parts.clone(), Parts::meant(state, &facts.hosts, question.plan, text)?);
+        parts.extend(own.clone());
+        // A host stands for its daemons.
+        if parts != before {
+            names.retain(|_| parts != own);
+            names.push(text.as_str());
+        }
+    }
+    let asked = Asked::new(&facts, parts, names.join(", "));
+    Ok(match question.plan {
+        Plan::Stop => asked.stop(),
+        Plan::Remove => asked.remove(now_s),
+        Plan::Lose => asked.lose(),
+    })
+}
+
+/// Refuses maintenance and rehearsals for a server that `scli can stop` would refuse. These commands check the state themselves, but
+/// only the leader knows of stalled devices and broken links.
+pub fn check_stop(state: &State, view: &LeaderView<'_>, sds: &ObjectRef) -> Result<(), CommandError> {
+    let Ok(sds) = state.find_sds(sds) else { return Ok(()) };
+    if sds.maintenance.is_some() || state.check_copies_beside(sds).is_err() {
+        return Ok(());
+    }
+    let survey = Survey::of(state, view.observed);
+    let facts = Facts::of(state, view, &survey);
+    let parts = Parts { servers: BTreeSet::from([sds.id]), ..Parts::default() };
+    let asked = Asked::new(&facts, parts, format!("SDS '{}'", sds.name));
+    asked.check_copies(&asked.stopped_groups())
+}
+
+/// Data that loses copies: bytes, each counted once, however many copies there are.
+#[derive(Default)]
+struct Thinned {
+    /// With one copy left.
+    alone: u64,
+    /// With fewer copies than their pool keeps, those with one copy included.
+    all: u64,
+}
+
+struct Asked<'a> {
+    facts: &'a Facts<'a>,
+    parts: Parts,
+    /// Those of the servers included.
+    devices: BTreeSet<DeviceId>,
+    /// As they were typed.
+    names: String,
+}
+
+impl<'a> Asked<'a> {
+    fn new(facts: &'a Facts<'a>, parts: Parts, names: String) -> Self {
+        Self { facts, devices: parts.all_devices(facts.state), parts, names }
+    }
+
+    /// The groups that name one of the devices.
+    fn groups(&self) -> impl Iterator<Item = &'a PgRecord> {
+        let state = self.facts.state;
+        state.pgs_naming(&self.devices).into_iter().map(move |pg| &state.pgs()[&pg])
+    }
+
+    /// How many in-sync copies of a group are on the devices.
+    fn copies_in(&self, record: &PgRecord) -> usize {
+        self.facts.state.spread(record.config.isr.iter().copied().filter(|device| self.devices.contains(device)))
+    }
+
+    fn volumes_in(&self, groups: &[&PgRecord]) -> String {
+        let groups = groups.iter().map(|record| record.config.pg).collect();
+        named(volumes_in(self.facts.state, &groups).map(|volume| &volume.name))
+    }
+
+    /// What gives these groups their other copies back.
+    fn remedy_for(&self, groups: &[&PgRecord]) -> String {
+        let mut found = BTreeSet::from([Remedy::Wait { until: Condition::Copied }]);
+        for record in groups {
+            let others = record.config.isr.iter().filter(|device| !self.devices.contains(device));
+            found.extend(others.filter_map(|device| self.facts.doubt(record, *device)));
+        }
+        for affected in self.facts.pools.iter().flat_map(|pool| [&pool.unserved, &pool.lacking]) {
+            if groups.iter().any(|record| affected.groups.contains(&record.config.pg)) {
+                found.extend(&affected.remedies);
+            }
+        }
+        format!("{}. Then try again", remedies::text(self.facts.state, &remedies::best(&found)))
+    }
+
+    fn lose(&self) -> Advice {
+        let (state, names) = (self.facts.state, &self.names);
+        let is_lost = |record: &&PgRecord| {
+            let mut others = record.config.isr.iter().copied().filter(|device| !self.devices.contains(device));
+            let works = |device| state.can_lead(record, device) && self.facts.view.observed.responds(state, device);
+            self.copies_in(record) > 0 && !others.any(works)
+        };
+        let lost: Vec<&PgRecord> = self.groups().filter(is_lost).collect();
+        let volumes = self.volumes_in(&lost);
+        if !volumes.is_empty() {
+            let has_all = |record: &&PgRecord| {
+                let pool = state.storage_pools().get(&record.config.pg.pool);
+                pool.is_some_and(|pool| self.copies_in(record) >= usize::from(pool.copies))
+            };
+            let remedy = if lost.iter().any(has_all) {
+                "keep a backup. To retire servers or disks, remove them: that moves their data first".to_owned()
+            } else {
+                self.remedy_for(&lost)
+            };
+            let reason = format!("{} placement groups have no other working copy that is in sync", lost.len());
+            let error = CommandError::new(ErrorCode::WrongState, reason, remedy);
+            return refused(format!("Parts of the volumes {volumes} would be lost with {names}."), &error);
+        }
+        if let Err(error) = self.check_kept_copies() {
+            return refused(format!("Data may be lost with {names}."), &error);
+        }
+        if let Err(error) = self.check_majority() {
+            return refused(format!("Without {names} the metadata managers have no majority."), &error);
+        }
+        let mut findings: Vec<Finding> = self.neighbours().into_iter().collect();
+        findings.extend(self.rebuild(Plan::Lose, self.thinned().all));
+        if let Err(error) = self.check_copies(&self.stopped_groups()) {
+            findings.push(Finding::new("Until then", format!("{}, so their writes would hang.", error.message)));
+        }
+        findings.extend(self.managers_left());
+        Advice { may: true, message: format!("No data is lost with {names}."), findings }
+    }
+
+    fn check_kept_copies(&self) -> Result<(), CommandError> {
+        admit::check_dispensable(self.facts.state, self.facts.view.observed, &self.devices)
+    }
+
+    /// Does it to a copy of the state.
+    fn remove(&self, now_s: u64) -> Advice {
+        let servers = self.parts.servers.iter().map(|sds| AdminCommand::RemoveSds {
+            sds: ObjectRef(sds.to_string()),
+            force: false,
+            accept_loss: Vec::new(),
+        });
+        let devices = self.parts.devices.iter().map(|device| AdminCommand::RemoveDevice {
+            device: ObjectRef(device.to_string()),
+            force: false,
+            accept_loss: Vec::new(),
+        });
+        let managers =
+            self.parts.managers.iter().map(|mdm| AdminCommand::RemoveMdm { mdm: ObjectRef(mdm.to_string()) });
+        let clients = self.parts.clients.iter().map(|sdc| AdminCommand::RemoveSdc { sdc: ObjectRef(sdc.to_string()) });
+        let connected = self.facts.view.cluster.members.iter().filter(|member| member.connected);
+        let connected: BTreeSet<MdmId> = connected.map(|member| member.mdm.id).collect();
+        let mut trial = self.facts.state.clone();
+        let mut attempt = |command| {
+            let command = admit::person(&trial, &connected, now_s, command)?;
+            let command = Command::Admin(admit::by_servers(&trial, self.facts.view.observed, command)?);
+            apply(
+                &mut trial,
+                &LogEntry {
+                    request_id: 0,
+                    at_s: now_s,
+                    random: [0; 32],
+                    command,
+                    by: None,
+                    project: None,
+                    thick_room: Vec::new(),
+                },
+            )
+            .result
+        };
+        for command in servers.chain(devices).chain(managers).chain(clients) {
+            if let Err(error) = attempt(command) {
+                return refused(format!("{} cannot be removed now.", self.names), &error);
+            }
+        }
+        if let Err(error) = self.check_kept_copies().and_then(|()| self.check_targets()) {
+            return refused(format!("The removal of {} would not finish now.", self.names), &error);
+        }
+        let survey = self.facts.survey;
+        let holding = self.devices.iter().filter(|device| self.facts.state.pgs.holdings().contains_key(device));
+        let moved = holding.filter_map(|device| survey.report(*device)).map(|report| report.used_bytes).sum();
+        let data = match moved {
+            0 => "There is no data to move.".to_owned(),
+            bytes => format!("About {} are moved to other devices first.", size(bytes)),
+        };
+        let findings = if self.devices.is_empty() { Vec::new() } else { vec![Finding::new("Data", data)] };
+        Advice { may: true, message: format!("You can remove {}.", self.names), findings }
+    }
+
+    /// A pool whose copies on the devices would not fit on the others that work now, and how much data fits there.
+    fn crowded_pool(&self) -> Option<(&PoolFacts<'a>, u64)> {
+        let facts = self.facts;
+        let pools: BTreeSet<StoragePoolId> = self.groups().map(|record| record.config.pg.pool).collect();
+        let stays = |device| {
+            !self.devices.contains(&device)
+                && !facts.causes.devices.contains_key(&device)
+                && !facts.state.is_in_maintenance(device)
+        };
+        let used = facts.pools.iter().filter(|own| pools.contains(&own.pool.id));
+        let used = used.filter(|own| facts.state.volumes().values().any(|volume| volume.pool == own.pool.id));
+        used.map(|own| (own, fits(facts.state, own.pool, stays)))
+            .find(|(own, room)| *room == 0 || own.data_bytes > *room)
+    }
+
+    /// The remedy if a group could place the copy that it loses only behind broken links.
+    fn blocking_link(&self) -> Option<Remedy> {
+        let (state, causes) = (self.facts.state, &self.facts.causes);
+        causes.broken_links.first()?;
+        let stays = |device: &DeviceId| !self.devices.contains(device) && !causes.devices.contains_key(device);
+        let units_of = |own: &PoolFacts<'_>| {
+            let devices = self.facts.survey.in_pool(own.pool.id).map(|row| row.id).filter(stays);
+            (own.pool.id, devices.filter_map(|device| state.fault_unit(device)).collect())
+        };
+        let units: BTreeMap<StoragePoolId, BTreeSet<FaultUnit>> = self.facts.pools.iter().map(units_of).collect();
+        self.groups().find_map(|record| {
+            let kept: Vec<DeviceId> = record.config.isr.iter().copied().filter(stays).collect();
+            let is_free = |unit: &&FaultUnit| kept.iter().all(|device| state.fault_unit(*device) != Some(**unit));
+            causes.link_to_all(state, &kept, units.get(&record.config.pg.pool)?.iter().filter(is_free).copied())
+        })
+    }
+
+    /// The command accepts a removal that has to wait for other servers.
+    fn check_targets(&self) -> Result<(), CommandError> {
+        let is_unserved =
+            |record: &&PgRecord| self.facts.pools.iter().any(|own| own.unserved.groups.contains(&record.config.pg));
+        let unserved: Vec<&PgRecord> = self.groups().filter(is_unserved).collect();
+        if !unserved.is_empty() {
+            let message = format!("{} placement groups are unavailable, so their data cannot be moved", unserved.len());
+            return Err(CommandError::new(ErrorCode::WrongState, message, self.remedy_for(&unserved)));
+        }
+        if let Some(link) = self.blocking_link() {
+            let message = "The data servers that would keep its copies cannot reach each other";
+            return Err(CommandError::new(ErrorCode::WrongState, message, remedies::text(self.facts.state, &[link])));
+        }
+        let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
+        let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
+        let found = others.filter_map(|row| self.facts.causes.outage(row)).chain([own.more_space()]).collect();
+        let message = format!("The other working devices of storage pool '{}' cannot hold all copies", own.pool.name);
+        Err(CommandError::new(
+            ErrorCode::WrongState,
+            message,
+            remedies::text(self.facts.state, &remedies::best(&found)),
+        ))
+    }
+
+    fn rebuild(&self, plan: Plan, bytes: u64) -> Option<Finding> {
+        let is_announced = self.devices.iter().all(|device| self.facts.state.is_in_maintenance(*device));
+        let (first, then) = match plan {
+            _ if is_announced => {
+                ("Nothing is copied while it is in maintenance mode. ", "If it stays off longer, about")
+            }
+            Plan::Stop => ("If it is back within a minute, nothing is copied. ", "Otherwise about"),
+            _ => ("", "About"),
+        };
+        let text = match self.crowded_pool() {
+            None if self.blocking_link().is_some() => {
+                format!("{first}Not all copies can be rebuilt while the other data servers cannot reach each other.")
+            }
+            None => format!("{first}{then} {} are copied to other devices.", size(bytes)),
+            Some((_, 0)) => "Too few other servers are left to rebuild the copies.".to_owned(),
+            Some((own, _)) => {
+                format!("{first}Storage pool {} has too little space to rebuild all copies.", own.pool.name)
+            }
+        };
+        (bytes > 0).then(|| Finding::new("Rebuild", text))
+    }
+
+    /// Data that has fewer copies without the devices, by the average group of each pool.
+    fn thinned(&self) -> Thinned {
+        let state = self.facts.state;
+        let mut groups: BTreeMap<StoragePoolId, Vec<usize>> = BTreeMap::new();
+        for record in self.groups().filter(|record| self.copies_in(record) > 0) {
+            let others = record.config.isr.iter().copied().filter(|device| !self.devices.contains(device));
+            let left = state.spread(others.filter(|device| state.can_lead(record, *device)));
+            groups.entry(record.config.pg.pool).or_default().push(left);
+        }
+        let mut thinned = Thinned::default();
+        for (own, left) in self.facts.pools.iter().filter_map(|own| Some((own, groups.get(&own.pool.id)?))) {
+            let below = |copies: u8| own.bytes_in(left.iter().filter(|left| **left < copies.into()).count() as u64);
+            thinned.alone += below(2);
+            thinned.all += below(own.pool.copies);
+        }
+        thinned
+    }
+}
+
+fn refused(message: String, error: &CommandError) -> Advice {
+    let mut findings = vec![Finding::new("Reason", sentence(&error.message))];
+    if !error.remedy.is_empty() {
+        findings.push(Finding::new("What to do", sentence(&error.remedy)));
+    }
+    Advice { may: false, message, findings }
+}

@@ -1,0 +1,105 @@
+//! Alerts about disks, data servers and pools that are slow.
+
+use std::collections::BTreeSet;
+
+use mdm_api::command::Severity;
+use mdm_api::remedy::{Condition, Remedy};
+use mdm_api::slow::SlowStage;
+use mdm_api::text::{milliseconds, span};
+
+use super::remedies::{best, device_title};
+use super::{Problem, alert};
+use crate::answers::assessment::Facts;
+use crate::observed::slowness::{Evidence, Track, WINDOW_S};
+use crate::observed::survey::Row;
+use crate::planning::reconcile::slow::{EVACUATE_AFTER_S, can_evacuate, recovery_s};
+
+/// After so many fast windows, an operator is offered to end the mark early.
+const FAST_WINDOWS_MIN: u64 = 3;
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
+    let slowness = &facts.view.observed.slowness;
+    let lasting = slowness.suspects().filter(|(_, track)| track.is_lastingly_slow()).map(|(device, _)| device);
+    let marked = facts.state.devices.briefs().iter().filter(|device| device.is_slow).map(|device| device.id);
+    let slow: BTreeSet<_> = lasting.chain(marked).collect();
+    let slow = slow.iter().filter_map(|device| facts.survey.row(*device));
+    // Other alerts cover the devices that do not work at all.
+    let working = slow.filter(|row| row.is_fit && !facts.causes.broken_devices.contains(&row.id));
+    let mut objects = BTreeSet::new();
+    let of_devices = working
+        .filter_map(|row| of_device(facts, row, &slowness.track(row.id).copied().unwrap_or_default()))
+        .filter(|problem| objects.insert(problem.alert.object.clone()));
+    let of_pools = facts.pools.iter().filter_map(|own| {
+        let latency = milliseconds(slowness.pool_latency_us(own.pool.id)?);
+        let message = format!("Most of its disks take {latency} or more for an operation, so its volumes are slow");
+        let remedy = "check what the disks share: controllers, firmware, cooling, or a hypervisor and its limits";
+        let object = format!("storage pool {}", own.pool.name);
+        Some(Problem::from(alert(Severity::Warning, "pool_slow", object, message, remedy.to_owned())))
+    });
+    of_devices.chain(of_pools).collect()
+}
+
+fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem> {
+    let (state, sds) = (facts.state, row.sds?);
+    let (code, object) = match track.evidence {
+        Some(Evidence::Server { .. }) => ("sds_slow", format!("SDS {}", sds.name)),
+        _ => ("device_slow", device_title(state, row.id)),
+    };
+    let fast_s = track.fast_windows * WINDOW_S;
+    let (finding, remedies) = match track.evidence.filter(|_| track.is_slow_now()) {
+        Some(Evidence::Disk { latency_us, peer_latency_us }) => {
+            let (own, peer) = (milliseconds(latency_us), milliseconds(peer_latency_us));
+            (format!("An operation takes {own}, and {peer} on other disks of its pool"), replacement(facts, row))
+        }
+        Some(Evidence::Server { round_trip_us }) => {
+            let finding = format!("It takes {} to answer other servers", milliseconds(round_trip_us));
+            (finding, vec![Remedy::CheckServer { sds: sds.id }])
+        }
+        None if track.fast_windows >= FAST_WINDOWS_MIN => {
+            let left = span(recovery_s(row.device.slow).saturating_sub(fast_s).max(WINDOW_S));
+            let finding = format!(
+                "It was slow, and has kept up with its peers for {}. It returns to normal use in {left}",
+                span(fast_s)
+            );
+            (finding, vec![Remedy::ClearError { device: row.id }])
+        }
+        None => ("It was slow, and is being measured".to_owned(), vec![Remedy::Wait { until: Condition::Measured }]),
+    };
+    let message = format!("{finding}. {}", consequence(facts, row)?);
+    Some(Problem::new(state, Severity::Warning, code, object, message, remedies))
+}
+
+/// A device that is already being emptied waits for whatever its pool waits for.
+pub(super) fn replacement(facts: &Facts<'_>, row: &Row<'_>) -> Vec<Remedy> {
+    let remedy = facts.causes.replacement(facts.state, facts.view.observed, row.device);
+    let lacking = facts.pools.iter().find(|own| own.pool.id == row.device.pool).map(|own| &own.lacking.remedies);
+    match lacking.filter(|lacking| !lacking.is_empty()) {
+        Some(lacking) if matches!(remedy, Remedy::Wait { .. }) => best(lacking),
+        _ => vec![remedy],
+    }
+}
+
+fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {
+    let (state, mark) = (facts.state, row.device.slow);
+    let pool = state.storage_pools().get(&row.device.pool)?;
+    let effect = if mark.is_set() && pool.copies > 1 {
+        "Other copies serve the reads, but writes wait for it"
+    } else {
+        "Reads and writes wait for it"
+    };
+    let is_another_marked = || facts.survey.in_pool(pool.id).any(|other| other.is_fit && other.device.slow.is_set());
+    let has_space = || can_evacuate(state, facts.survey, pool, mark, |_| true);
+    let has_space_now = || can_evacuate(state, facts.survey, pool, mark, |id| facts.view.observed.is_well(state, id));
+    Some(match mark.stage {
+        _ if row.copies == 0 => "It holds no data".to_owned(),
+        None if is_another_marked() => format!(
+            "{effect}: a pool avoids only one server or fault set at a time. If the other has recovered, end its mark with \
+             `scli device clear-error`"
+        ),
+        None => effect.to_owned(),
+        Some(SlowStage::Evacuated) => format!("{effect} until its copies have moved to other devices"),
+        Some(_) if has_space_now() => format!("{effect}. Its copies move after {} of slowness", span(EVACUATE_AFTER_S)),
+        Some(_) if has_space() => format!("{effect}. Its copies stay until the other devices of its pool work again"),
+        Some(_) => format!("{effect}. Its copies stay, because no other device can take them"),
+    })
+}

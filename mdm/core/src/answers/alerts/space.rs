@@ -1,0 +1,172 @@
+//! Alerts about the space that is left in a pool.
+
+use mdm_api::advice::Healing;
+use mdm_api::command::Severity;
+use mdm_api::ids::StoragePoolId;
+use mdm_api::model::Volume;
+use mdm_api::remedy::Remedy;
+use mdm_api::text::size;
+
+use super::Problem;
+use super::remedies::FREE_SPACE;
+use crate::answers::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts};
+use crate::observed::healing;
+use crate::replicated::state::FaultUnit;
+
+/// Percent of a pool in use that deserve a word, and that are nearly too late.
+const FILLING_PERCENT: u64 = 80;
+const NEARLY_FULL_PERCENT: u64 = 90;
+/// From here on it counts that more was promised than there is.
+const PROMISES_PERCENT: u64 = 50;
+const OVERPROMISED: &str = "pool_overpromised";
+/// The warning about a chunk table comes early, because the merges that free it can take days.
+const TABLE_FILLING_PERCENT: u64 = 60;
+/// Advised devices bring the chunk tables down to this level.
+const TABLE_ADVISED_PERCENT: u64 = 50;
+const FREE_TABLE: &str = "Or remove snapshots (`scli snapshot remove`) or volumes, which frees the chunk table";
+
+pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
+    // A pool that is nearly full, or that has lost copies already, needs no warning about the next failure.
+    let fullness = fullness(facts, own);
+    let is_covered =
+        fullness.as_ref().is_some_and(|problem| problem.alert.code != OVERPROMISED) || !own.degraded.groups.is_empty();
+    let healing = if is_covered { None } else { healing(facts, own) };
+    let problems =
+        fullness.into_iter().chain(healing).chain(overcommitment(facts, own)).chain(filling_table(facts, own));
+    problems.map(|problem| mention_reservations(own, problem)).collect()
+}
+
+/// The usual advice to discard does not help with thick volumes.
+fn mention_reservations(own: &PoolFacts<'_>, problem: Problem) -> Problem {
+    if own.capacity.thick_bytes == 0 || !problem.remedies.iter().any(|it| matches!(it, Remedy::AddSpace { .. })) {
+        return problem;
+    }
+    problem.note("A thick volume frees its unused space only if it becomes thin (`scli volume set-provisioning`)")
+}
+
+/// Commands do not reserve more than there is. A failover, a move or a returning copy can.
+fn overcommitment(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let working = facts.survey.in_pool(own.pool.id).filter(|row| row.is_fit && row.copies > row.new_copies);
+    working.filter_map(|row| row.report).find(|report| report.capacity.is_overcommitted)?;
+    let message = "A device has less free space than its thick volumes reserve: their writes can hang too".to_owned();
+    let (object, remedies) = (format!("storage pool {}", own.pool.name), own.relief(facts, own.more_space()));
+    Some(Problem::new(facts.state, Severity::Critical, "reservation_short", object, message, remedies))
+}
+
+/// After a failure there would be no room for all copies. Where there are only as many servers as copies, that is so by choice.
+fn healing(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let (state, pool) = (facts.state, own.pool);
+    let Some(Healing::NeedsBytes(bytes)) = healing::healing(facts.survey, pool) else { return None };
+    let unit = match healing::largest_unit(facts.survey, pool)? {
+        FaultUnit::Sds(id) => format!("SDS {}", state.sds().get(&id)?.name),
+        FaultUnit::FaultSet(id) => format!("fault set {}", state.fault_sets().get(&id)?.name),
+    };
+    let message = format!("If {unit} fails, the other servers do not have enough free space for its copies");
+    let remedy = Remedy::AddSpace { pool: pool.id, bytes: bytes.max(ADVISED_BYTES_MIN) };
+    let object = format!("storage pool {}", pool.name);
+    Some(Problem::new(state, Severity::Warning, "pool_cannot_heal", object, message, vec![remedy]))
+}
+
+fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let (state, pool) = (facts.state, own.pool);
+    let places = table_percent(facts, pool.id);
+    let space =
+        if places >= FILLING_PERCENT { own.more_space().max(more_table(own, places)) } else { own.more_space() };
+    let problem = |severity, code, message| {
+        Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, own.relief(facts, space))
+    };
+    let full = own.full_devices.len();
+    let writes =
+        if own.capacity.thick_bytes > 0 && own.overcommitted.is_empty() { "writes to thin volumes" } else { "writes" };
+    if full > 0 {
+        let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
+        let mut message = format!("{devices} full: {writes} hang until space is free");
+        if places >= FILLING_PERCENT {
+            message += &format!(". A device has used {places} % of its chunk table");
+        }
+        return Some(problem(Severity::Critical, "pool_full", message));
+    }
+    if places >= FILLING_PERCENT {
+        let severity = if places >= NEARLY_FULL_PERCENT { Severity::Critical } else { Severity::Warning };
+        return Some(problem(severity, "pool_nearly_full", table_message(places)));
+    }
+    let percent = own.room.used_percent();
+    if percent < PROMISES_PERCENT || !own.has_thin_volumes {
+        return None;
+    }
+    let is_promise = |v: &&Volume| v.pool == pool.id && !v.removing && !v.is_copy(|id| state.volumes().get(&id));
+    let promised: u64 = state.volumes().values().filter(is_promise).map(|v| v.size_bytes).sum();
+    let promises = promised.saturating_mul(100) / own.room.capacity_bytes.max(1);
+    let (severity, code) = match percent {
+        NEARLY_FULL_PERCENT.. => (Severity::Critical, "pool_nearly_full"),
+        FILLING_PERCENT.. => (Severity::Warning, "pool_nearly_full"),
+        _ if promises > 100 => (Severity::Warning, OVERPROMISED),
+        _ => return None,
+    };
+    let outgrow = if promises > 100 {
+        format!(", and its volumes are provisioned to {promises} % of its capacity")
+    } else {
+        String::new()
+    };
+    let mut message = format!("{percent} % full{outgrow}; when it is full, {writes} hang");
+    let packed = own.capacity.packed;
+    if packed.saved_bytes() > 0 {
+        let [now, plain] = [packed.bytes, packed.unpacked_bytes].map(|bytes| size(bytes / u64::from(pool.copies)));
+        message += &format!(". Its compressed data takes {now}, and {plain} once it is overwritten");
+    }
+    if code != OVERPROMISED {
+        return Some(problem(severity, code, message));
+    }
+    // The alert ends when all volumes fit, or when less than half of the pool is used.
+    let wanted = promised.min(own.room.used_bytes() / (PROMISES_PERCENT - 5) * 100);
+    let remedies = own.relief(facts, own.space_for(wanted));
+    Some(Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, remedies))
+}
+
+/// Where a pool needs space, disks that have grown are the quickest way to get it.
+pub(super) fn mention_growth(facts: &Facts<'_>, problem: Problem) -> Problem {
+    let Some(Remedy::AddSpace { pool, .. }) = problem.remedies.first() else { return problem };
+    if facts.survey.in_pool(*pool).any(|row| row.report.is_some_and(|report| report.can_grow.is_some())) {
+        problem
+            .note("Some of its disks have grown: `scli device list` shows them, and `scli device grow` uses that space")
+    } else {
+        problem
+    }
+}
+
+/// The use of the pool's fullest chunk table. The last report of a disconnected server is outdated.
+fn table_percent(facts: &Facts<'_>, pool: StoragePoolId) -> u64 {
+    let reports = facts.survey.in_pool(pool).filter(|row| row.is_fit).filter_map(|row| row.report);
+    reports.map(|report| report.places_percent).max().unwrap_or_default()
+}
+
+fn table_message(percent: u64) -> String {
+    format!("A device has used {percent} % of its chunk table: when that is full, writes hang")
+}
+
+/// The size of a chunk table follows the size of its device.
+fn more_table(own: &PoolFacts<'_>, percent: u64) -> Remedy {
+    own.space_for(own.room.capacity_bytes / TABLE_ADVISED_PERCENT * percent.min(100))
+}
+
+/// The early warning. [`fullness`] takes over from it.
+fn filling_table(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let percent = table_percent(facts, own.pool.id);
+    (TABLE_FILLING_PERCENT..FILLING_PERCENT).contains(&percent).then(|| {
+        let object = format!("storage pool {}", own.pool.name);
+        let remedies = own.relief(facts, more_table(own, percent));
+        Problem::new(facts.state, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies)
+    })
+}
+
+/// A trim under a snapshot takes entries of the chunk table, so no alert advises it while these are short.
+pub(super) fn spare_chunk_table(facts: &Facts<'_>, mut problem: Problem) -> Problem {
+    let lacks_entries = |remedy: &Remedy| match remedy {
+        Remedy::AddSpace { pool, .. } => table_percent(facts, *pool) >= TABLE_FILLING_PERCENT,
+        _ => false,
+    };
+    if problem.remedies.iter().any(lacks_entries) {
+        problem.alert.remedy = problem.alert.remedy.replace(FREE_SPACE, FREE_TABLE);
+    }
+    problem
+}

@@ -1,0 +1,146 @@
+//! The system without some of its parts. `scli can stop`, `scli can lose` and the line "Failures" of `scli status` share this evaluation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::assessment::CRITICAL_HOSTS_MAX;
+use mdm_api::control::PeerRole;
+use mdm_api::ids::{DeviceId, MdmId};
+use mdm_api::mutants::{self, Mutant};
+use mdm_api::remedy::{Condition, Remedy};
+
+use super::Facts;
+use super::hosts::Host;
+use crate::replicated::state::PgRecord;
+
+/// The metadata managers that vote, and those of them that run.
+#[derive(Clone, Copy)]
+pub(crate) struct Majority {
+    pub(crate) all: usize,
+    pub(crate) running: usize,
+}
+
+impl Majority {
+    /// How many more can fail. `None`: there is no majority.
+    pub(crate) fn spare(self) -> Option<usize> {
+        self.running.checked_sub(self.all / 2 + 1)
+    }
+}
+
+impl<'a> Facts<'a> {
+    pub(crate) fn majority_without(&self, is_leaving: impl Fn(&MdmId) -> bool) -> Majority {
+        let voters = self.view.cluster.members.iter().filter(|member| member.mdm.voter);
+        let running = voters.clone().filter(|member| member.connected && !is_leaving(&member.mdm.id));
+        Majority { running: running.count(), all: voters.count() }
+    }
+
+    /// What brings back a manager that counts as disconnected.
+    pub(crate) fn manager_comeback(&self, mdm: MdmId) -> Remedy {
+        if self.view.stalled_managers.contains(&mdm) {
+            Remedy::RepairManagerDisk { mdm }
+        } else {
+            Remedy::Start { daemon: PeerRole::Mdm(mdm) }
+        }
+    }
+
+    /// The remedy if a client cannot reach the server of the device.
+    fn cut_from_client(&self, device: DeviceId) -> Option<Remedy> {
+        let sds = self.hangs.first().and_then(|_| self.state.sds_of(device))?.id;
+        let hang = self.hangs.iter().find(|hang| hang.unreachable.contains(&sds))?;
+        Some(Remedy::FixLink { from: hang.requester, to: PeerRole::Sds(sds) })
+    }
+
+    /// Why an in-sync member cannot be relied on to carry its group.
+    pub(crate) fn doubt(&self, record: &PgRecord, device: DeviceId) -> Option<Remedy> {
+        let sds = self.state.sds_of(device)?;
+        let is_unsure = record.suspects.contains(&device) || record.uncertain.contains_key(&device);
+        (self.causes.devices.get(&device).copied())
+            .or_else(|| self.causes.unheard.get(&sds.id).copied())
+            .or_else(|| self.causes.stopping.get(&sds.id).copied())
+            .or_else(|| self.causes.unsteady(sds.id))
+            .or_else(|| sds.maintenance.map(|_| Remedy::EndMaintenance { sds: sds.id }))
+            .or_else(|| record.config.isr.iter().find_map(|other| self.causes.link(self.state, device, *other)))
+            .or_else(|| self.cut_from_client(device))
+            .or(is_unsure.then_some(Remedy::Wait { until: Condition::FailedOver }))
+    }
+
+    /// True if the group can still be read and written without some devices, or has no copy on them.
+    pub(crate) fn survives(&self, record: &PgRecord, is_leaving: &dyn Fn(DeviceId) -> bool) -> bool {
+        let isr = record.config.isr.iter().copied();
+        let pool = self.state.storage_pools().get(&record.config.pg.pool);
+        let needed = pool.filter(|_| !mutants::is_on(Mutant::StopBelowMinimum)).map_or(1, |pool| pool.min_isr.max(1));
+        let left = isr.clone().filter(|device| !is_leaving(*device) && self.doubt(record, *device).is_none());
+        // Any member that stays can become the next primary.
+        let may_lose_client = || {
+            record.config.primary.is_some_and(is_leaving)
+                && isr.clone().any(|device| !is_leaving(device) && self.cut_from_client(device).is_some())
+        };
+        !isr.clone().any(is_leaving) || self.state.spread(left) >= usize::from(needed) && !may_lose_client()
+    }
+
+    /// The groups that depend on a server which sends no heartbeats. Only its leases with other servers delay its being declared dead,
+    /// so the stop of any server can stop these groups.
+    pub(crate) fn groups_of_unheard(&self) -> impl Iterator<Item = &'a PgRecord> {
+        let is_unheard =
+            |device| self.state.sds_of(device).is_some_and(|sds| self.causes.unheard.contains_key(&sds.id));
+        let troubled = if self.causes.unheard.is_empty() { &[][..] } else { &self.troubled };
+        troubled.iter().copied().filter(move |record| !self.survives(record, &is_unheard))
+    }
+
+    fn is_on(&self, host: &Host<'_>, device: DeviceId) -> bool {
+        self.state.devices().get(&device).is_some_and(|device| host.servers.contains(&device.sds))
+    }
+
+    /// The groups that have two of their copies on a host. A group may come more than once.
+    pub(crate) fn doubled_on(&self, host: &Host<'_>) -> impl Iterator<Item = &'a PgRecord> {
+        let state = self.state;
+        let mut pools: BTreeMap<_, Vec<DeviceId>> = BTreeMap::new();
+        for device in host.servers.iter().filter(|_| host.servers.len() > 1).flat_map(|sds| state.devices.of(*sds)) {
+            pools.entry(device.pool).or_default().push(device.id);
+        }
+        let devices = pools.into_values().filter(|devices| state.spread(devices.iter().copied()) > 1).flatten();
+        devices.flat_map(|device| state.pgs.naming(device)).filter(move |record| {
+            state.spread(record.config.isr.iter().copied().filter(|device| self.is_on(host, *device))) > 1
+        })
+    }
+
+    /// Some hosts whose failure would stop volumes; none if there is no such host. Groups without any trouble are visited only where
+    /// the pool's settings or the hosts leave them no margin.
+    pub(super) fn critical_hosts(&self) -> Vec<String> {
+        let state = self.state;
+        let stops = |host: &Host<'_>, record: &PgRecord| !self.survives(record, &|device| self.is_on(host, device));
+        // Without a majority, no group can go on without a member.
+        let ends_failover = |host: &Host<'_>| {
+            let mut devices = host.servers.iter().flat_map(|sds| state.devices.of(*sds));
+            !host.managers.is_empty()
+                && self.majority_without(|mdm| host.managers.contains(mdm)).spare().is_none()
+                && devices.any(|device| state.pgs.holdings().get(&device.id).is_some_and(|held| held.in_sync() > 0))
+        };
+        let needs_witnesses = self.groups_of_unheard().next().is_some();
+        let is_witness = |host: &Host<'_>| needs_witnesses && host.servers.iter().any(|sds| state.sds()[sds].connected);
+        let has_last_path = |host: &Host<'_>| {
+            let own: BTreeSet<_> = state.targets().values().filter(|sdt| host.runs(sdt)).map(|sdt| sdt.id).collect();
+            !own.is_empty() && self.paths().check_stop(&own).is_err()
+        };
+        let by_layout = self.hosts.all.iter();
+        let by_layout = by_layout.filter(|host| {
+            is_witness(host)
+                || ends_failover(host)
+                || has_last_path(host)
+                || self.doubled_on(host).any(|r| stops(host, r))
+        });
+        let mut found: BTreeSet<&str> = by_layout.map(Host::label).take(CRITICAL_HOSTS_MAX).collect();
+        let strict = state.storage_pools().values().filter(|pool| pool.min_isr >= pool.copies);
+        let groups = self.troubled.iter().copied().chain(strict.flat_map(|pool| state.pgs_of(pool.id)));
+        for (record, device) in groups.flat_map(|record| record.config.isr.iter().map(move |id| (record, *id))) {
+            if found.len() == CRITICAL_HOSTS_MAX {
+                break;
+            }
+            let running = state.sds_of(device).filter(|sds| sds.connected || self.causes.is_unmanaged(device));
+            let host = running.and_then(|sds| self.hosts.of_server(sds.id));
+            if let Some(host) = host.filter(|host| !found.contains(host.label()) && stops(host, record)) {
+                found.insert(host.label());
+            }
+        }
+        found.into_iter().map(str::to_owned).collect()
+    }
+}

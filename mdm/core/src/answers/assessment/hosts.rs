@@ -1,0 +1,85 @@
+//! Which data servers and metadata managers fail together, because they run on one host.
+//!
+//! Hosts are not stored. Daemons share a host if they have an address or their name in common.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::address::{host_of, is_localhost};
+use mdm_api::ids::{MdmId, SdsId};
+use mdm_api::nvme::Target;
+
+use crate::replicated::state::State;
+
+#[derive(Debug, Default)]
+pub(crate) struct Host<'a> {
+    /// That of its first data server, or else of its first manager.
+    pub(crate) name: &'a str,
+    /// Without ports.
+    pub(crate) addresses: Vec<&'a str>,
+    pub(crate) servers: Vec<SdsId>,
+    pub(crate) managers: Vec<MdmId>,
+}
+
+impl<'a> Host<'a> {
+    /// A word for the whole host: its address, if its name would mean only one of its data servers.
+    pub(crate) fn label(&self) -> &'a str {
+        self.addresses.first().filter(|_| self.servers.len() > 1).unwrap_or(&self.name)
+    }
+
+    /// True if the NVMe target has this host's name or one of its addresses.
+    pub(crate) fn runs(&self, target: &Target) -> bool {
+        let is_own = |ip: String| self.addresses.iter().any(|address| address.trim_matches(['[', ']']) == ip);
+        target.name == self.name || target.ips.iter().any(|(ip, _)| is_own(ip.to_string()))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Hosts<'a> {
+    pub(crate) all: Vec<Host<'a>>,
+    /// All daemons have one address, as in a trial system. Each then stands for a host.
+    pub(crate) is_single: bool,
+    /// Places in `all`.
+    by_server: BTreeMap<SdsId, usize>,
+    by_address: BTreeMap<&'a str, usize>,
+}
+
+impl<'a> Hosts<'a> {
+    pub(crate) fn of(state: &'a State) -> Self {
+        let of_servers = state.sds().values().filter_map(|sds| sds.addresses.first());
+        let mut all = of_servers.chain(state.mdms().values().map(|mdm| &mdm.address)).map(|address| host_of(address));
+        let first = all.next();
+        let mut hosts = Self { is_single: all.all(|host| Some(host) == first), ..Self::default() };
+        for sds in state.sds().values() {
+            let at = hosts.place(None, &sds.name, &sds.addresses);
+            hosts.all[at].servers.push(sds.id);
+            hosts.by_server.insert(sds.id, at);
+        }
+        for mdm in state.mdms().values() {
+            let namesake = state.sds_by_name(&mdm.name).map(|sds| hosts.by_server[&sds.id]);
+            let at = hosts.place(namesake, &mdm.name, [&mdm.address, &mdm.peer_address]);
+            hosts.all[at].managers.push(mdm.id);
+        }
+        hosts
+    }
+
+    /// Finds or adds the host of a daemon.
+    fn place(&mut self, known: Option<usize>, name: &'a str, addresses: impl IntoIterator<Item = &'a String>) -> usize {
+        let addresses = addresses.into_iter().map(|address| host_of(address));
+        let addresses: BTreeSet<&str> = addresses.filter(|host| !self.is_single && !is_localhost(host)).collect();
+        let known = known.or_else(|| addresses.iter().find_map(|address| self.by_address.get(address).copied()));
+        let at = known.unwrap_or(self.all.len());
+        if known.is_none() {
+            self.all.push(Host { name, ..Host::default() });
+        }
+        for address in addresses {
+            if self.by_address.insert(address, at) != Some(at) {
+                self.all[at].addresses.push(address);
+            }
+        }
+        at
+    }
+
+    pub(crate) fn of_server(&self, sds: SdsId) -> Option<&Host<'a>> {
+        self.by_server.get(&sds).map(|at| &self.all[*at])
+    }
+}

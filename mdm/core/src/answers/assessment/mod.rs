@@ -1,0 +1,201 @@
+//! The one assessment of the system: which volumes work, why others do not, what may fail, and what is being copied.
+//!
+//! A pure function of the state and of the leader's observations. Alerts, answers to `scli can` and the [`Assessment`] that tools show
+//! are made from the same facts. The simulator checks them against what clients experience (S1 to S9 in docs/simulation.md).
+
+mod causes;
+mod failures;
+pub(crate) mod hosts;
+mod nvme;
+mod pools;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::assessment::{Assessment, Impact, Safety};
+use mdm_api::backlog::Backlog;
+use mdm_api::command::Alert;
+use mdm_api::control::DeviceReport;
+use mdm_api::ids::{DeviceId, SdcId, SdtId, VolumeId};
+use mdm_api::model::Volume;
+
+use crate::answers::alerts;
+use crate::answers::alerts::LeaderView;
+use crate::observed::survey::Survey;
+use crate::observed::waits::Hang;
+use crate::replicated::affected::volumes_in;
+use crate::replicated::state::{PgRecord, State, of_pool};
+
+pub(crate) use causes::{Causes, fix_link};
+use hosts::Hosts;
+pub(crate) use pools::{ADVISED_BYTES_MIN, PoolFacts};
+
+/// The result of one assessment.
+pub struct Report {
+    /// Every alert, the most severe first.
+    pub all_alerts: Vec<Alert>,
+    /// What lists show.
+    pub summary: Summary,
+}
+
+/// The alerts, with repeated ones summed up, and the facts that belong to them.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    pub alerts: Vec<Alert>,
+    pub assessment: Assessment,
+}
+
+/// Assesses the system.
+pub fn assess(state: &State, view: &LeaderView<'_>) -> Report {
+    Facts::of(state, view, &Survey::of(state, view.observed)).report()
+}
+
+/// All that is known, without any text.
+pub(crate) struct Facts<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) view: &'a LeaderView<'a>,
+    pub(crate) survey: &'a Survey<'a>,
+    pub(crate) hosts: Hosts<'a>,
+    pub(crate) causes: Causes,
+    pub(crate) pools: Vec<PoolFacts<'a>>,
+    /// The volumes that do not work.
+    pub(crate) volumes: BTreeMap<VolumeId, Impact>,
+    /// Requests that hang at clients, for a reason that the pools do not show.
+    pub(crate) hangs: Vec<Hang>,
+    /// NVMe hosts without a working target, each with a target that it has used, and its volumes.
+    pub(crate) pathless: BTreeMap<SdcId, (SdtId, Vec<VolumeId>)>,
+    /// The volumes of NVMe hosts that none of their targets can decrypt.
+    pub(crate) locked: BTreeSet<(SdcId, VolumeId)>,
+    /// Devices with blocks that no copy has, how many, and the volumes that show them.
+    pub(crate) lost_blocks: BTreeMap<DeviceId, (u64, Vec<&'a Volume>)>,
+    /// All other groups have their copies in sync, on devices without any trouble.
+    troubled: Vec<&'a PgRecord>,
+}
+
+impl<'a> Facts<'a> {
+    pub(crate) fn of(state: &'a State, view: &'a LeaderView<'a>, survey: &'a Survey<'a>) -> Self {
+        let hangs = view.observed.waits.hangs(state, view.observed, view.now);
+        let causes = Causes::of(state, view, survey);
+        let ends = causes.broken_links.iter().flat_map(|(from, to)| [from, to]);
+        let cut_off: BTreeSet<_> = ends
+            .chain(causes.unheard.keys())
+            .chain(causes.stopping.keys())
+            .chain(causes.flapping.keys())
+            .copied()
+            .collect();
+        let unsound = survey.all().iter().filter(|row| {
+            !row.is_fit
+                || row.slot.is_none()
+                || row.report.is_some_and(|report| report.full || report.problem.is_some())
+                || row.sds.is_some_and(|sds| sds.maintenance.is_some() || cut_off.contains(&sds.id))
+        });
+        let mut facts = Self {
+            state,
+            view,
+            survey,
+            hosts: Hosts::of(state),
+            causes,
+            pools: Vec::new(),
+            volumes: BTreeMap::new(),
+            hangs,
+            pathless: BTreeMap::new(),
+            locked: BTreeSet::new(),
+            lost_blocks: BTreeMap::new(),
+            troubled: state.busy_pgs_or_naming(unsound.map(|row| row.id)),
+        };
+        let pools = state.storage_pools().values();
+        facts.pools = pools.map(|pool| PoolFacts::of(&facts, pool, of_pool(&facts.troubled, pool.id))).collect();
+        facts.find_volumes();
+        facts
+    }
+
+    fn find_volumes(&mut self) {
+        let state = self.state;
+        for pool in &self.pools {
+            let thin = volumes_in(state, &pool.full).filter(|volume| !volume.is_thick);
+            self.volumes.extend(thin.map(|volume| (volume.id, Impact::WritesHang)));
+            for (groups, impact) in [
+                (&pool.overcommitted, Impact::WritesHang),
+                (&pool.read_only.groups, Impact::WritesHang),
+                (&pool.unserved.groups, Impact::Hangs),
+            ] {
+                self.volumes.extend(volumes_in(state, groups).map(|volume| (volume.id, impact)));
+            }
+        }
+        self.find_unopened();
+        self.hangs.retain(|hang| !hang.unreachable.is_empty() || !self.volumes.contains_key(&hang.volume));
+        for hang in &self.hangs {
+            self.volumes.entry(hang.volume).or_insert(Impact::HangsAtClient);
+        }
+        self.find_pathless();
+        for row in self.survey.all().iter().filter(|row| row.is_fit && row.copies > 0) {
+            let Some(report) = row.report.filter(|report| report.lost_blocks > 0) else { continue };
+            let volumes = state.volumes().values().filter(|volume| volume.pool == row.device.pool && !volume.removing);
+            let volumes: Vec<&Volume> = volumes.filter(|volume| shows_lost_blocks(volume, report)).collect();
+            for volume in &volumes {
+                self.volumes.entry(volume.id).or_insert(Impact::ReadsFail);
+            }
+            if !volumes.is_empty() {
+                self.lost_blocks.insert(row.id, (report.lost_blocks, volumes));
+            }
+        }
+    }
+
+    /// A client can open a volume only after all primaries of its pool have confirmed the fence. A server confirms it for all its groups
+    /// at once, so one stalled primary also delays the server's other pools.
+    fn find_unopened(&mut self) {
+        let state = self.state;
+        for own in &mut self.pools {
+            let servers = own.stalled_primaries.iter().filter_map(|device| state.sds_of(*device));
+            let mut stuck: BTreeSet<_> = servers.flat_map(|sds| state.devices.of(sds.id)).map(|one| one.pool).collect();
+            stuck.extend(own.unserved.groups.first().map(|pg| pg.pool));
+            if stuck.is_empty() {
+                continue;
+            }
+            let opening = state.mappings().values().filter(|mapping| !mapping.fenced && !mapping.revoked);
+            for volume in opening.filter_map(|mapping| state.volumes().get(&mapping.volume)) {
+                if stuck.contains(&volume.pool) && self.volumes.insert(volume.id, Impact::Hangs) != Some(Impact::Hangs)
+                {
+                    own.unopened.insert(volume.id);
+                }
+            }
+        }
+    }
+
+    fn safety(&self) -> Safety {
+        let mut unheard = self.causes.unheard.keys().flat_map(|sds| self.state.devices.of(*sds));
+        let least = if !self.volumes.is_empty() {
+            Safety::Unavailable
+        } else if unheard.any(|device| self.state.pgs.naming(device.id).next().is_some())
+            || crate::observed::kept::has_newer_copies(self.state)
+        {
+            Safety::AtRisk
+        } else {
+            Safety::Safe
+        };
+        self.pools.iter().map(PoolFacts::safety).fold(least, Safety::max)
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let problems = alerts::problems(self);
+        let (alerts, remedies) = alerts::listed(&problems).into_iter().map(|one| (one.alert, one.remedies)).unzip();
+        let mut assessment = Assessment::default();
+        assessment.safety = self.safety();
+        assessment.volumes = self.volumes.iter().map(|(volume, impact)| (*volume, *impact)).collect();
+        assessment.pools = self.pools.iter().map(PoolFacts::assessment).collect();
+        if assessment.safety != Safety::Unavailable {
+            assessment.critical_hosts = self.critical_hosts();
+        }
+        assessment.is_single_host = self.hosts.is_single;
+        assessment.remedies = remedies;
+        let backlogs = self.view.observed.connected_records(self.state).map(|(_, last)| last.heartbeat.backlog);
+        assessment.backlog = backlogs.fold(Backlog::default(), Backlog::plus);
+        let all_alerts = problems.into_iter().map(|problem| problem.alert).collect();
+        Report { all_alerts, summary: Summary { alerts, assessment } }
+    }
+}
+
+/// Servers before release 0.3.0 name no layers, so any volume of the pool may be meant.
+fn shows_lost_blocks(volume: &Volume, report: &DeviceReport) -> bool {
+    report.lost_in.is_empty()
+        || report.lost_in.iter().any(|(tree, layer)| volume.vtree == *tree && volume.shows(*layer))
+}

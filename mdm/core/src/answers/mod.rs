@@ -1,0 +1,12 @@
+//! The top floor: what the leader tells people, in views, alerts, advice and refusals.
+
+pub mod admit;
+pub mod advice;
+pub mod alerts;
+pub mod assessment;
+pub(crate) mod jobs;
+pub mod places;
+pub(crate) mod projects;
+pub(crate) mod replication;
+pub mod view;
+pub mod why_slow;

@@ -1,0 +1,105 @@
+//! All devices with what is known of each, gathered in one pass. Alerts and lists read this instead of looking each device up again
+//! and again.
+
+use std::collections::BTreeMap;
+
+use mdm_api::control::DeviceReport;
+use mdm_api::health::DiskHealth;
+use mdm_api::ids::{DeviceId, StoragePoolId};
+use mdm_api::model::{Device, Sds};
+
+use crate::observed::Observed;
+use crate::replicated::placement::Slot;
+use crate::replicated::state::{Brief, State, is_fit};
+
+/// One device.
+#[derive(Clone, Copy)]
+pub(crate) struct Row<'a> {
+    pub(crate) id: DeviceId,
+    pub(crate) device: &'a Device,
+    pub(crate) sds: Option<&'a Sds>,
+    /// What its own server has last said of it.
+    pub(crate) report: Option<&'a DeviceReport>,
+    /// As in [`crate::replicated::placement::slots`].
+    pub(crate) slot: Option<Slot>,
+    pub(crate) is_fit: bool,
+    /// How many groups it has a copy of, or is getting one.
+    pub(crate) copies: u64,
+    /// The same without the copies that are being moved away.
+    pub(crate) load: u64,
+    /// Those of `copies` that were never complete.
+    pub(crate) new_copies: u64,
+    /// Copies of groups that it has left.
+    pub(crate) kept: u64,
+}
+
+impl<'a> Row<'a> {
+    pub(crate) fn health(&self) -> Option<&'a DiskHealth> {
+        self.report?.health.as_deref()
+    }
+}
+
+pub(crate) struct Survey<'a> {
+    /// In order of ids.
+    all: Vec<Row<'a>>,
+    /// Places in `all`.
+    by_pool: BTreeMap<StoragePoolId, Vec<usize>>,
+}
+
+impl<'a> Survey<'a> {
+    pub(crate) fn of(state: &'a State, observed: &'a Observed) -> Self {
+        let mut last = None;
+        Self::with(state, |device| {
+            if last.is_none_or(|(sds, _)| sds != device.sds) {
+                last = Some((device.sds, observed.heartbeat_record(device.sds)));
+            }
+            last?.1?.heartbeat.devices.iter().find(|report| report.device == device.id)
+        })
+    }
+
+    /// `report` is asked for each device in turn.
+    pub(crate) fn with(state: &'a State, mut report: impl FnMut(&Brief) -> Option<&'a DeviceReport>) -> Self {
+        let mut survey = Self { all: Vec::with_capacity(state.devices().len()), by_pool: BTreeMap::new() };
+        let mut holdings = state.pgs.holdings().iter().peekable();
+        for (device, (brief, sds)) in state.devices().values().zip(state.devices_with_servers()) {
+            while holdings.next_if(|(id, _)| **id < brief.id).is_some() {}
+            let held = holdings.next_if(|(id, _)| **id == brief.id);
+            let (copies, load) = held.map_or((0, 0), |(_, held)| (held.groups.len() as u64, held.load()));
+            let new_copies = held.map_or(0, |(_, held)| held.new_copies());
+            let (slot, is_fit) = (Slot::of(brief, sds), is_fit(brief, sds));
+            survey.by_pool.entry(brief.pool).or_default().push(survey.all.len());
+            survey.all.push(Row {
+                id: brief.id,
+                device,
+                sds,
+                report: report(brief),
+                slot,
+                is_fit,
+                copies,
+                load,
+                new_copies,
+                kept: state.pgs.kept_count(brief.id),
+            });
+        }
+        survey
+    }
+
+    /// In order of ids.
+    pub(crate) fn all(&self) -> &[Row<'a>] {
+        &self.all
+    }
+
+    /// The devices of a pool, in order of ids.
+    pub(crate) fn in_pool(&self, pool: StoragePoolId) -> impl Iterator<Item = &Row<'a>> + Clone {
+        self.by_pool.get(&pool).map_or(&[][..], Vec::as_slice).iter().map(|place| &self.all[*place])
+    }
+
+    pub(crate) fn row(&self, device: DeviceId) -> Option<&Row<'a>> {
+        self.all.get(self.all.binary_search_by_key(&device, |row| row.id).ok()?)
+    }
+
+    /// What its server has last said of a device.
+    pub(crate) fn report(&self, device: DeviceId) -> Option<&'a DeviceReport> {
+        self.row(device)?.report
+    }
+}

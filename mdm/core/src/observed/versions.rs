@@ -1,0 +1,64 @@
+//! The version that each daemon has reported to this member. Not stored: daemons report it again when they connect.
+
+use std::collections::BTreeMap;
+
+use mdm_api::control::PeerRole;
+use mdm_api::epoch::Nanos;
+use mdm_api::feature::Feature;
+use mdm_api::release::DaemonVersion;
+
+use crate::replicated::state::State;
+
+/// One entry for each daemon. Those of removed daemons are dropped when they are the majority.
+#[derive(Clone, Debug, Default)]
+pub struct Versions {
+    of: BTreeMap<PeerRole, String>,
+    /// When a daemon last reported a version that it had not reported before.
+    changed_at: Nanos,
+}
+
+impl Versions {
+    /// A daemon has connected.
+    pub fn note(&mut self, state: &State, now: Nanos, daemon: PeerRole, version: String) {
+        if self.of.get(&daemon) == Some(&version) {
+            return;
+        }
+        if self.of.len() > 2 * (state.sds().len() + state.sdcs().len() + state.targets().len()) {
+            // A member that joins knows its own version before it has a state.
+            self.of.retain(|known, _| matches!(known, PeerRole::Mdm(_)) || is_in(state, *known));
+        }
+        self.of.insert(daemon, version);
+        self.changed_at = now;
+    }
+
+    /// For how long no daemon has changed its version, in milliseconds.
+    pub(crate) fn unchanged_ms(&self, now: Nanos) -> u64 {
+        now.ms_since(self.changed_at)
+    }
+
+    /// The versions of the system's daemons, ordered by daemon. Earlier tools cannot read a list with NVMe targets.
+    pub(crate) fn list(&self, state: &State) -> Vec<DaemonVersion> {
+        let known = self.of.iter().filter(|(daemon, _)| is_in(state, **daemon) && !matches!(daemon, PeerRole::Sdt(_)));
+        known.map(|(daemon, version)| DaemonVersion { daemon: *daemon, version: version.clone() }).collect()
+    }
+
+    /// The version of one daemon.
+    pub(crate) fn of(&self, daemon: PeerRole) -> Option<&str> {
+        self.of.get(&daemon).map(String::as_str)
+    }
+
+    /// True if the daemon is known to run a release without the feature.
+    pub(crate) fn lacks(&self, daemon: PeerRole, feature: Feature) -> bool {
+        self.of(daemon).is_some_and(|version| feature.is_missing_in(version))
+    }
+}
+
+fn is_in(state: &State, daemon: PeerRole) -> bool {
+    match daemon {
+        PeerRole::Mdm(id) => state.mdms().contains_key(&id),
+        PeerRole::Sds(id) => state.sds().contains_key(&id),
+        PeerRole::Sdc(id) => state.sdcs().contains_key(&id),
+        PeerRole::Sdt(id) => state.targets().contains_key(&id),
+        PeerRole::Tool | PeerRole::Joiner => false,
+    }
+}

@@ -1,0 +1,293 @@
+//! The next step of a job: a function of the state, and of which data clients have reported lately.
+
+use std::collections::BTreeSet;
+
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::{SdcId, VolumeId};
+use mdm_api::job::{BACKUP_UNFINISHED_LABEL, is_url};
+use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
+use mdm_api::policy::POLICY_BACKUP_LABEL;
+use mdm_api::project::BACKUP_PROJECT_LABEL;
+use mdm_api::task::{BackupTask, TaskVolume, VolumeCopy, Work};
+
+use crate::State;
+use crate::observed::runners::{Next, Runners};
+use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Part, Runner, SnapshotUse};
+use crate::replicated::names::{client_name, named};
+
+/// Jobs that one data client runs at a time. Each takes up to 50 MiB of its memory.
+const JOBS_PER_RUNNER_MAX: usize = 4;
+/// A snapshot that is abandoned has held writes for seconds, so it is not tried for ever.
+const LOST_SNAPSHOTS_MAX: u32 = 2;
+
+/// The planning of one pass.
+pub(crate) struct Planner<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) runners: &'a Runners,
+    pub(crate) now: Nanos,
+    /// The runner of each job, including those chosen in this pass.
+    assigned: Vec<SdcId>,
+}
+
+impl<'a> Planner<'a> {
+    pub(crate) fn new(state: &'a State, runners: &'a Runners, now: Nanos) -> Self {
+        let assigned = state.active_jobs().filter_map(|job| Some(job.runner?.sdc)).collect();
+        Self { state, runners, now, assigned }
+    }
+
+    /// For a job without an outcome. `is_fencing`: it still has mappings that it does not need.
+    pub(crate) fn next(&mut self, job: &Job, is_fencing: bool) -> Next {
+        let work = self.check_runner(job).and_then(|runner| {
+            if is_fencing {
+                return Err(Next::AwaitServers);
+            }
+            Steps { state: self.state, job, runner }.work()
+        });
+        work.map(Box::new).map_or_else(|next| next, Next::Run)
+    }
+
+    /// The job's runner, unless it needs another one.
+    fn check_runner(&mut self, job: &Job) -> Result<SdcId, Next> {
+        let candidates = self.candidates(job)?;
+        if let Some(runner) = job.runner {
+            let present = self.runners.offering(runner.sdc, job.store(), self.now);
+            let is_awaited = self.runners.is_awaited(runner.sdc, self.now);
+            return match present {
+                _ if !candidates.contains(&runner.sdc) => Err(Next::Act(JobAction::Assign(None))),
+                Some(present) if present == runner => Ok(runner.sdc),
+                None if is_awaited => Ok(runner.sdc),
+                // It has restarted, or is lost.
+                other => Err(Next::Act(JobAction::Assign(other))),
+            };
+        }
+        let key = job.store().and(self.key_of(job.volume));
+        let runner = self.choose(&candidates, job.store(), key, JOBS_PER_RUNNER_MAX)?;
+        Err(Next::Act(JobAction::Assign(Some(runner))))
+    }
+
+    /// The clients that may run the job, the best first. A runner reads the volume, so it needs a user's permission (P9).
+    fn candidates(&self, job: &Job) -> Result<Vec<SdcId>, Next> {
+        let state = self.state;
+        if job.store().is_some_and(is_url) {
+            return Ok(job.sdc.into_iter().filter(|sdc| state.sdcs.contains_key(sdc)).collect());
+        }
+        if job.parts().is_empty() {
+            return Ok(self.allowed(state.users_of(job.volume), job.sdc));
+        }
+        let live = job.parts().iter().filter(|part| part.is_live);
+        let users: BTreeSet<SdcId> = live.flat_map(|part| state.users_of(part.volume)).collect();
+        match users.len() {
+            count if count == 0 || job.step < job.parts().len() as u64 => Ok(self.allowed(users.into_iter(), job.sdc)),
+            // Only that client can pause their I/O.
+            1 => Ok(users.into_iter().collect()),
+            _ => Err(Next::Blocked {
+                reason: format!("its volumes are mapped to several data clients: {}", self.names(&users)),
+                remedy: "unmap them from all but one".to_owned(),
+            }),
+        }
+    }
+
+    /// A volume's users, a client that the requester named, and those that may run all jobs.
+    pub(crate) fn allowed(&self, users: impl Iterator<Item = SdcId>, named: Option<SdcId>) -> Vec<SdcId> {
+        let named = named.filter(|sdc| self.state.sdcs.contains_key(sdc));
+        users.chain(named).chain(self.state.job_runners.iter().copied()).collect()
+    }
+
+    /// The key that a backup or restore of the volume needs.
+    pub(crate) fn key_of(&self, volume: VolumeId) -> Option<&'a str> {
+        self.state.volumes.get(&volume)?.labels.get(KEY_LABEL).map(String::as_str)
+    }
+
+    /// The candidate with the fewest jobs, if it has fewer than `jobs_max`. If none has the key, any one fails with the remedy.
+    pub(crate) fn choose(
+        &mut self,
+        candidates: &[SdcId],
+        store: Option<&str>,
+        key: Option<&str>,
+        jobs_max: usize,
+    ) -> Result<Runner, Next> {
+        let present = candidates.iter().filter_map(|sdc| self.runners.offering(*sdc, store, self.now));
+        let load = |runner: &Runner| self.assigned.iter().filter(|sdc| **sdc == runner.sdc).count();
+        let lacks_key = |runner: &Runner| key.is_some_and(|key| !self.runners.has_key(runner.sdc, key));
+        match present.min_by_key(|runner| (lacks_key(runner), load(runner))) {
+            None => Err(self.without_runner(candidates, store)),
+            Some(runner) if load(&runner) >= jobs_max => Err(Next::Queue),
+            Some(runner) => {
+                self.assigned.push(runner.sdc);
+                Ok(runner)
+            }
+        }
+    }
+
+    fn without_runner(&self, candidates: &[SdcId], store: Option<&str>) -> Next {
+        let names = self.names(&candidates.iter().copied().collect());
+        let is_running = candidates.iter().any(|sdc| self.runners.offering(*sdc, None, self.now).is_some());
+        let (reason, remedy) = match store {
+            Some(url) if is_url(url) && (is_running || candidates.is_empty()) => (
+                format!("no data client has the credentials for {url} any more"),
+                "repeat the command that started it".to_owned(),
+            ),
+            _ if candidates.is_empty() => (
+                "the volume is not mapped, and no data client may run jobs for all volumes".to_owned(),
+                "allow one with `scli sdc allow-jobs CLIENT`".to_owned(),
+            ),
+            Some(name) if is_running => (
+                format!("no connected data client that may run it has the backup store {name}"),
+                format!(
+                    "add `[backup_stores.{name}]` to sdc.toml of a client that may run it ({names}), and restart that client{}",
+                    self.other_stores(candidates)
+                ),
+            ),
+            _ => (
+                format!("the data clients that may run it are disconnected or run an older release: {names}"),
+                "start or upgrade one of them".to_owned(),
+            ),
+        };
+        Next::Blocked { reason, remedy }
+    }
+
+    /// Helps with a mistyped name.
+    fn other_stores(&self, candidates: &[SdcId]) -> String {
+        let stores = candidates.iter().flat_map(|sdc| self.runners.stores(*sdc)).filter(|store| !is_url(store));
+        match BTreeSet::from_iter(stores) {
+            stores if stores.is_empty() => String::new(),
+            stores => format!(". Or use a store that they have: {}", named(stores.into_iter().cloned())),
+        }
+    }
+
+    fn names(&self, clients: &BTreeSet<SdcId>) -> String {
+        named(clients.iter().filter_map(|sdc| self.state.sdcs.get(sdc)).map(client_name))
+    }
+}
+
+/// The volumes that the job's current step may have mapped to its runner.
+pub(crate) fn needed_mappings(job: &Job) -> Vec<VolumeId> {
+    match &job.details {
+        _ if !job.is_active() => Vec::new(),
+        Details::Move(moving) => match moving.parts.get(job.step as usize) {
+            Some(part) => vec![part.first_source(), moving.work],
+            None => {
+                let live = moving.parts.iter().filter(|part| part.is_live);
+                live.flat_map(|part| [Some(part.volume), part.target]).flatten().collect()
+            }
+        },
+        Details::Backup(backup) => vec![backup.snapshot],
+        Details::Restore(_) => vec![job.volume],
+    }
+}
+
+impl Part {
+    /// What its step copies.
+    fn first_source(&self) -> VolumeId {
+        self.source.unwrap_or(self.volume)
+    }
+}
+
+/// Each method returns what must happen first as its error.
+struct Steps<'a> {
+    state: &'a State,
+    job: &'a Job,
+    runner: SdcId,
+}
+
+impl<'a> Steps<'a> {
+    fn work(&self) -> Result<Work, Next> {
+        match &self.job.details {
+            Details::Move(moving) => self.moving(moving),
+            Details::Backup(backup) => self.backup(backup),
+            Details::Restore(restore) => Ok(Work::Restore {
+                store: restore.store.clone(),
+                backup: restore.backup.clone(),
+                volume: self.mapped(self.job.volume, AccessMode::ReadWrite)?,
+                position: self.job.position,
+            }),
+        }
+    }
+
+    fn moving(&self, moving: &Move) -> Result<Work, Next> {
+        let step = self.job.step;
+        let previous = step.checked_sub(1).and_then(|place| moving.parts.get(place as usize));
+        if let Some(previous) = previous {
+            self.snapshot(previous.copy, SnapshotUse::Copy(step - 1))?;
+        }
+        let Some(part) = moving.parts.get(step as usize) else { return self.switch(moving) };
+        if part.is_live {
+            self.snapshot(part.source, SnapshotUse::Source(step))?;
+        }
+        let from = self.mapped(part.first_source(), AccessMode::ReadOnly)?;
+        let to = self.mapped(moving.work, AccessMode::ReadWrite)?;
+        let copy = VolumeCopy { from, since: previous.map(Part::first_source), to };
+        Ok(Work::Copy { copy, position: self.job.position })
+    }
+
+    fn switch(&self, moving: &Move) -> Result<Work, Next> {
+        let copy = |(place, part): (u64, &Part)| {
+            let target = self.snapshot(part.target, SnapshotUse::Target(place))?;
+            let to = self.mapped(target.id, AccessMode::ReadWrite)?;
+            Ok(VolumeCopy { from: self.mapped(part.volume, AccessMode::ReadOnly)?, since: part.source, to })
+        };
+        let live = (0..).zip(&moving.parts).filter(|(_, part)| part.is_live);
+        live.map(copy).collect::<Result<_, _>>().map(Work::Switch)
+    }
+
+    fn backup(&self, backup: &Backup) -> Result<Work, Next> {
+        let snapshot = self.snapshot(Some(backup.snapshot), SnapshotUse::Backup)?;
+        // These describe one snapshot, and would be wrong on a restored volume.
+        let is_lasting = |key: &str| !key.starts_with("snapshot.") && !key.starts_with("backup.");
+        let Volume { labels, project, .. } = self.state.volumes.get(&self.job.volume).unwrap_or(snapshot).clone();
+        let project = project.map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name));
+        // A new volume may get the name of a removed one, whose backups must stay.
+        let policy = self.job.policy.map(|id| (POLICY_BACKUP_LABEL.to_owned(), format!("{id}/{}", self.job.volume)));
+        let unfinished = self.state.jobs.values().filter_map(|job| {
+            let Details::Backup(other) = &job.details else { return None };
+            self.state.volumes.get(&other.snapshot).filter(|own| !own.removing && own.job.is_some())
+        });
+        let is_complete = |id: &&VolumeId| {
+            let record = self.state.volumes.get(id);
+            record.is_some_and(|record| !record.removing && !record.labels.contains_key(BACKUP_UNFINISHED_LABEL))
+        };
+        Ok(Work::Backup(BackupTask {
+            store: backup.store.clone(),
+            snapshot: self.mapped(snapshot.id, AccessMode::ReadOnly)?,
+            name: self.job.volume_name.clone(),
+            labels: labels.into_iter().filter(|(key, _)| is_lasting(key)).chain(policy).chain(project).collect(),
+            earlier: backup.earlier.iter().filter(is_complete).copied().collect(),
+            unfinished: unfinished.map(|snapshot| snapshot.id).collect(),
+            keep: backup.keep,
+            is_used_store: backup.is_used_store,
+        }))
+    }
+
+    /// A snapshot of the job, once it is complete.
+    fn snapshot(&self, id: Option<VolumeId>, purpose: SnapshotUse) -> Result<&'a Volume, Next> {
+        match id.and_then(|id| self.state.volumes.get(&id)) {
+            Some(snapshot) if snapshot.cut.is_none() => Ok(snapshot),
+            Some(_) => Err(Next::AwaitServers),
+            None if id.is_some() && self.job.lost_snapshots >= LOST_SNAPSHOTS_MAX => {
+                Err(fail("no snapshot was taken: not all data servers responded in time"))
+            }
+            None => {
+                let source = self.job.snapshot_source(purpose).and_then(|source| self.state.volumes.get(&source));
+                let is_busy = source.is_some_and(|source| source.cut.is_some());
+                Err(if is_busy { Next::AwaitServers } else { Next::Act(JobAction::Snapshot(purpose)) })
+            }
+        }
+    }
+
+    /// A volume, once it is mapped to the runner and to nobody else.
+    fn mapped(&self, id: VolumeId, access: AccessMode) -> Result<TaskVolume, Next> {
+        let volume = self.state.volumes.get(&id).filter(|volume| !volume.removing);
+        let volume = volume.ok_or_else(|| fail("one of its volumes no longer exists"))?;
+        match self.state.mappings_of(id).collect::<Vec<_>>()[..] {
+            [] if volume.cut.is_none() => Err(Next::Act(JobAction::Map { volume: id, access })),
+            [mapping] if mapping.sdc == self.runner && !mapping.revoked => {
+                Ok(TaskVolume { id, mapped: mapping.mapped })
+            }
+            _ => Err(Next::AwaitServers),
+        }
+    }
+}
+
+fn fail(reason: &str) -> Next {
+    Next::Act(JobAction::Fail(reason.to_owned()))
+}

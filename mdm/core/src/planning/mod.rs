@@ -1,0 +1,8 @@
+//! The third floor: the commands that the leader proposes, and the state that a rescue builds.
+
+pub mod detector;
+pub mod first_table;
+pub(crate) mod jobs;
+pub mod reconcile;
+pub(crate) mod replication;
+pub mod rescue;

@@ -1,0 +1,100 @@
+//! The number of copies of a storage pool that is in use.
+//!
+//! Copies that are added are made one group after the other. Writes demand the new number of copies in sync only when every group has
+//! all of them: until then they would wait in groups that have fewer.
+
+use std::collections::BTreeSet;
+
+use mdm_api::command::{CommandResult, ObjectRef};
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::StoragePoolId;
+use mdm_api::map::MapKey;
+use serde::{Deserialize, Serialize};
+
+use super::{done, object, refuse};
+use crate::replicated::placement::slots;
+use crate::replicated::state::{FaultUnit, State};
+
+/// Copies that are being added to a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Growing {
+    /// How many each group had before.
+    pub(crate) from: u8,
+    /// `StoragePool::min_isr` when every group has all copies.
+    pub(crate) min_isr: u8,
+}
+
+/// How many copies must be in sync for writes: `asked`, or the default for that number of copies where it is 0.
+pub(super) fn min_isr_for(copies: u8, asked: u8) -> Result<u8, CommandError> {
+    if !(2..=3).contains(&copies) {
+        return refuse(ErrorCode::InvalidArgument, format!("A pool cannot keep {copies} copies"), "use 2 or 3");
+    }
+    // Two copies: ScaleIO's behaviour, one survivor serves and is rebuilt at once. Three: two must hold a write.
+    let min_isr = if asked == 0 { copies - 1 } else { asked };
+    if min_isr > copies {
+        return refuse(
+            ErrorCode::InvalidArgument,
+            format!("{copies} copies cannot have {min_isr} in sync"),
+            format!("use 1 to {copies}"),
+        );
+    }
+    Ok(min_isr)
+}
+
+impl State {
+    /// `copies` or `min_isr` 0: as it is, or the default for another number of copies.
+    pub(super) fn set_copies(&mut self, pool: &ObjectRef, copies: u8, min_isr: u8) -> CommandResult {
+        let record = self.find_pool(pool)?;
+        let (id, name, before, present) = (record.id, record.name.clone(), record.copies, record.min_isr);
+        let copies = if copies == 0 { before } else { copies };
+        let growing = self.growing.get(&id).copied();
+        let wanted = growing.map_or(present, |growing| growing.min_isr);
+        let min_isr = min_isr_for(copies, if min_isr == 0 && copies == before { wanted } else { min_isr })?;
+        let units: BTreeSet<FaultUnit> = slots(self, id).values().map(|slot| slot.unit).collect();
+        let has_groups = self.pgs_of(id).next().is_some();
+        if has_groups && copies > before && units.len() < usize::from(copies) {
+            return refuse(
+                ErrorCode::TooFewFaultUnits,
+                format!(
+                    "Storage pool '{name}' has devices in only {} fault sets or SDSs, too few for {copies} copies",
+                    units.len()
+                ),
+                "add devices on more servers first",
+            );
+        }
+        let is_growing = has_groups && (copies > before || growing.is_some() && copies == before);
+        if is_growing {
+            let from = growing.map_or(before, |growing| growing.from);
+            self.growing.insert(id, Growing { from, min_isr });
+        } else {
+            self.growing.remove(&id);
+        }
+        if let Some(record) = self.pools.get_mut(&id) {
+            record.copies = copies;
+            record.min_isr = if is_growing { min_isr.min(present) } else { min_isr };
+        }
+        self.touch(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    /// Every group has its copies: writes demand the new number.
+    pub(super) fn copies_complete(&mut self, pool: StoragePoolId) -> CommandResult {
+        if !self.has_all_copies_of(pool) {
+            return done();
+        }
+        let Some(growing) = self.growing.remove(&pool) else { return done() };
+        if let Some(record) = self.pools.get_mut(&pool).filter(|record| record.min_isr != growing.min_isr) {
+            record.min_isr = growing.min_isr;
+            self.touch(MapKey::StoragePool(pool));
+        }
+        done()
+    }
+
+    /// True if every group of the pool has all its copies in sync.
+    pub(crate) fn has_all_copies_of(&self, pool: StoragePoolId) -> bool {
+        let copies = self.pools.get(&pool).map_or(0, |pool| usize::from(pool.copies));
+        let mut unsettled = self.unsettled_pgs().into_iter().filter(|record| record.config.pg.pool == pool);
+        unsettled
+            .all(|record| self.count_copies(self.counted_isr(record).filter(|device| self.is_fit(*device))) >= copies)
+    }
+}

@@ -1,0 +1,94 @@
+//! The records of NVMe hosts, and their secrets.
+
+use mdm_api::command::{CommandResult, ObjectRef};
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{Guid, SdcId};
+use mdm_api::map::MapKey;
+use mdm_api::model::Sdc;
+use mdm_api::nvme::{HostSecrets, NvmeHost, Secret, check_nqn};
+
+use crate::replicated::apply::{object, refuse};
+use crate::replicated::names::client_name;
+use crate::replicated::state::State;
+
+impl State {
+    pub(super) fn add_nvme_host(&mut self, name: Option<&str>, host: NvmeHost) -> CommandResult {
+        check_nqn(&host.nqn)?;
+        let mut guid = Guid::default();
+        guid.0.copy_from_slice(&blake3::hash(host.nqn.as_bytes()).as_bytes()[..16]);
+        if let Some(other) = self.sdc_by_guid(guid) {
+            return refuse(
+                ErrorCode::NameInUse,
+                format!("The NVMe host '{}' already has this NQN", client_name(other)),
+                "if this host is a clone, give it an NQN of its own with `nvme gen-hostnqn`",
+            );
+        }
+        let id = self.new_sdc(guid, name, String::new())?;
+        self.edit_nvme_host(id, |record| *record = Some(host))
+    }
+
+    pub(super) fn limit_host_paths(
+        &mut self,
+        host: &ObjectRef,
+        targets: Option<u8>,
+        addresses: Option<u8>,
+    ) -> CommandResult {
+        self.edit_nvme_host(self.find_nvme_host(host)?.id, |record| {
+            if let Some(record) = record {
+                record.targets_max = targets.unwrap_or(record.targets_max);
+                record.addresses_max = addresses.unwrap_or(record.addresses_max);
+            }
+        })
+    }
+
+    fn edit_nvme_host(&mut self, id: SdcId, edit: impl FnOnce(&mut Option<NvmeHost>)) -> CommandResult {
+        if let Some(sdc) = self.sdcs.get_mut(&id) {
+            edit(&mut sdc.nvme);
+        }
+        self.touch(MapKey::Sdc(id));
+        object(id.0)
+    }
+
+    pub(super) fn set_host_secrets(
+        &mut self,
+        host: &ObjectRef,
+        of_host: Option<&Secret>,
+        of_targets: Option<&Secret>,
+    ) -> CommandResult {
+        let host = self.find_nvme_host(host)?.id;
+        of_host.into_iter().chain(of_targets).try_for_each(Secret::check)?;
+        match of_host {
+            Some(own) if of_targets.is_some_and(|other| other.key == own.key) => {
+                return refuse(
+                    ErrorCode::InvalidArgument,
+                    "The two secrets are equal",
+                    "create one for each direction",
+                );
+            }
+            Some(own) => {
+                self.nvme
+                    .secrets
+                    .insert(host, HostSecrets { host, of_host: own.clone(), of_targets: of_targets.cloned() });
+                self.touch(MapKey::HostSecrets(host));
+            }
+            None => self.forget_host_secrets(host),
+        }
+        object(host.0)
+    }
+
+    pub(in crate::replicated::apply) fn forget_host_secrets(&mut self, host: SdcId) {
+        if self.nvme.secrets.remove(&host).is_some() {
+            self.add_tombstone(MapKey::HostSecrets(host));
+        }
+    }
+
+    /// As [`Self::find_sdc`], for what needs a daemon on the client.
+    pub(crate) fn find_data_client(&self, reference: &ObjectRef) -> Result<&Sdc, CommandError> {
+        let sdc = self.find_sdc(reference)?;
+        if sdc.nvme.is_some() {
+            let message = format!("'{}' is an NVMe host, and this needs a data client", client_name(sdc));
+            return refuse(ErrorCode::InvalidArgument, message, "`scli sdc list` shows the data clients");
+        }
+        Ok(sdc)
+    }
+}

@@ -1,0 +1,271 @@
+//! Policies: the commands of users, and the steps of the leader.
+
+use std::collections::BTreeSet;
+
+use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{PolicyId, VolumeId};
+use mdm_api::limits::LOCK_S_MAX;
+use mdm_api::map::MapKey;
+use mdm_api::policy::{
+    EVERY_S_MAX, EVERY_S_MIN, KEEP_MAX, LEVELS_MAX, POLICY_SNAPSHOT_LABEL, Policy, PolicyChange, PolicySettings,
+};
+
+use super::name::{check_name, in_use};
+use super::volume::check_label;
+use super::{done, id_ref, object, refuse};
+use crate::replicated::limits::POLICIES_MAX;
+use crate::replicated::policies::{PolicyAction, PolicyRecord, Queued, expired, lifetime_runs, next_run_after};
+use crate::replicated::state::State;
+
+impl State {
+    pub(super) fn add_policy(
+        &mut self,
+        name: &str,
+        settings: &PolicySettings,
+        volumes: &[ObjectRef],
+        is_paused: bool,
+        at_s: u64,
+    ) -> CommandResult {
+        self.check_policy_name(name, None)?;
+        check_settings(settings)?;
+        self.check_count("policies", self.policies.len(), POLICIES_MAX, POLICIES_MAX)?;
+        let mut policy = Policy::default();
+        policy.attached =
+            volumes.iter().map(|volume| Ok(self.find_open_volume(volume)?.id)).collect::<Result<_, CommandError>>()?;
+        (policy.id, policy.name, policy.settings) = (PolicyId(self.ids.allocate()), name.to_owned(), settings.clone());
+        (policy.next_run_s, policy.is_paused) = (next_run_after(settings, at_s), is_paused);
+        let id = policy.id;
+        self.policies.insert(id, PolicyRecord { policy, ..PolicyRecord::default() });
+        object(id.0)
+    }
+
+    fn check_policy_name(&self, name: &str, own: Option<PolicyId>) -> Result<(), CommandError> {
+        check_name(name)?;
+        let is_taken = self.policies.iter().any(|(id, record)| record.policy.name == name && Some(*id) != own);
+        if is_taken { in_use("policy", name) } else { Ok(()) }
+    }
+
+    pub(super) fn change_policy(&mut self, policy: &ObjectRef, change: &PolicyChange, at_s: u64) -> CommandResult {
+        let id = self.find_policy(policy)?.id;
+        let mut record = self.policies[&id].clone();
+        let policy = &mut record.policy;
+        match change {
+            PolicyChange::Set { every_s, at_s: time_of_day, keep, label } => {
+                let settings = &mut policy.settings;
+                settings.every_s = every_s.unwrap_or(settings.every_s);
+                settings.at_s = time_of_day.unwrap_or(settings.at_s);
+                if !keep.is_empty() {
+                    settings.keep.clone_from(keep);
+                }
+                if let Some(label) = label {
+                    settings.label = Some(label.clone()).filter(|label| !label.is_empty());
+                }
+                check_settings(settings)?;
+                if every_s.or(*time_of_day).is_some() {
+                    policy.next_run_s = next_run_after(settings, at_s);
+                }
+            }
+            PolicyChange::Rename { name } => {
+                self.check_policy_name(name, Some(id))?;
+                if let Some(volume) = self.volumes.values().find(|own| policy.covers(own) && policy.is_named_by(own)) {
+                    let message = format!("Volume '{}' names the policy '{}' in its options", volume.name, policy.name);
+                    return refuse(ErrorCode::WrongState, message, "keep the name, or add another policy");
+                }
+                policy.name.clone_from(name);
+            }
+            PolicyChange::Pause => (policy.is_paused, record.queue, record.missed_s) = (true, Vec::new(), None),
+            PolicyChange::Resume if policy.is_paused => {
+                (policy.is_paused, policy.next_run_s) = (false, next_run_after(&policy.settings, at_s));
+            }
+            PolicyChange::Resume => {}
+            PolicyChange::Attach { volume } => drop(policy.attached.insert(self.find_open_volume(volume)?.id)),
+            PolicyChange::Detach { volume, remove_snapshots } => {
+                self.detach(policy, volume, *remove_snapshots, at_s)?
+            }
+            PolicyChange::Run => self.queue_volumes(&mut record, at_s),
+            PolicyChange::Remove => {
+                self.policies.remove(&id);
+                return object(id.0);
+            }
+        }
+        record.version += 1;
+        self.policies.insert(id, record);
+        object(id.0)
+    }
+
+    fn detach(
+        &mut self,
+        policy: &mut Policy,
+        volume: &ObjectRef,
+        remove_snapshots: bool,
+        at_s: u64,
+    ) -> Result<(), CommandError> {
+        let volume = self.find_volume(volume)?;
+        policy.attached.remove(&volume.id);
+        if policy.covers(volume) {
+            let message = format!("Policy '{}' selects volume '{}' by a label", policy.name, volume.name);
+            return refuse(
+                ErrorCode::WrongState,
+                message,
+                "see `scli volume show`; remove that label with `scli volume label`",
+            );
+        }
+        for (_, snapshot) in self.policy_snapshots(policy.id, volume.id) {
+            if !(remove_snapshots && self.remove_expired(snapshot, at_s))
+                && let Some(record) = self.volumes.get_mut(&snapshot)
+            {
+                record.labels.remove(POLICY_SNAPSHOT_LABEL);
+                self.touch(MapKey::Volume(snapshot));
+            }
+        }
+        Ok(())
+    }
+
+    /// False if the snapshot has to stay: it is mapped or locked, it is being moved, or a snapshot of it is being taken.
+    fn remove_expired(&mut self, snapshot: VolumeId, at_s: u64) -> bool {
+        let is_calm = self.volumes.get(&snapshot).is_some_and(|record| record.cut.is_none());
+        is_calm && self.move_of(snapshot).is_none() && self.remove_volume(&id_ref(snapshot), at_s).is_ok()
+    }
+
+    /// Begins a run. Volumes that still wait from the last one keep their places.
+    fn queue_volumes(&self, record: &mut PolicyRecord, at_s: u64) {
+        let covered = self.volumes.values().filter(|volume| record.policy.covers(volume));
+        let mut covered: BTreeSet<VolumeId> = covered.map(|volume| volume.id).collect();
+        record.policy.attached.retain(|volume| self.volumes.contains_key(volume));
+        record.failed.retain(|volume, _| covered.contains(volume));
+        record.queue.retain(|queued| covered.remove(&queued.volume));
+        for queued in record.taking.values() {
+            covered.remove(&queued.volume);
+        }
+        record.queue.extend(covered.into_iter().map(|volume| Queued { volume, is_retry: false }));
+        record.policy.last_run_s = Some(at_s);
+    }
+
+    pub(super) fn step_policy(
+        &mut self,
+        id: PolicyId,
+        version: u64,
+        action: &PolicyAction,
+        at_s: u64,
+    ) -> CommandResult {
+        let Some(mut record) = self.policies.get(&id).filter(|record| record.version == version).cloned() else {
+            return done();
+        };
+        match action {
+            PolicyAction::Begin { next_run_s, is_missed } => {
+                self.queue_volumes(&mut record, at_s);
+                (record.policy.next_run_s, record.missed_s) = (*next_run_s, is_missed.then_some(at_s));
+            }
+            PolicyAction::Snapshot(snapshots) => self.take_policy_snapshots(&mut record, snapshots, at_s),
+            PolicyAction::Settle => self.settle_snapshots(&mut record, at_s),
+            PolicyAction::Backup { volume, runner } => {
+                match self.start_policy_backup(&record.policy, *volume, *runner, at_s) {
+                    Err(error) if error.code == ErrorCode::Busy => {}
+                    started => {
+                        record.queue.retain(|queued| queued.volume != *volume);
+                        started.unwrap_or_else(|error| record.fail(*volume, error.to_string(), at_s));
+                    }
+                }
+            }
+            PolicyAction::Block(blocked) => {
+                blocked.iter().for_each(|(volume, why)| record.fail(*volume, why.clone(), at_s))
+            }
+            PolicyAction::Skip(volumes) => record.queue.retain(|queued| !volumes.contains(&queued.volume)),
+        }
+        record.version += 1;
+        self.policies.insert(id, record);
+        done()
+    }
+
+    /// Old snapshots of a volume expire only when it has a new one.
+    fn settle_snapshots(&mut self, record: &mut PolicyRecord, at_s: u64) {
+        for (snapshot, queued) in std::mem::take(&mut record.taking) {
+            match self.volumes.get(&snapshot).map(|snapshot| snapshot.cut) {
+                Some(None) => {
+                    record.failed.remove(&queued.volume);
+                    let snapshots = self.policy_snapshots(record.policy.id, queued.volume);
+                    // One that stays is tried again after the next run.
+                    for old in expired(&record.policy.settings.keep, &snapshots) {
+                        self.remove_expired(old, at_s);
+                    }
+                }
+                Some(Some(_)) => drop(record.taking.insert(snapshot, queued)),
+                None => record.retry(queued, "not all data servers confirmed the snapshot in time", at_s),
+            }
+        }
+    }
+
+    fn take_policy_snapshots(&mut self, record: &mut PolicyRecord, snapshots: &[NewSnapshot], at_s: u64) {
+        let sources: Vec<VolumeId> = snapshots.iter().filter_map(|snapshot| snapshot.volume.0.parse().ok()).collect();
+        let is_busy =
+            |id: &VolumeId| self.move_of(*id).is_some() || self.volumes.get(id).is_none_or(|own| own.cut.is_some());
+        // A user's command came first. The leader plans again.
+        if sources.iter().any(is_busy) {
+            return;
+        }
+        let batch: Vec<Queued> = record.queue.extract_if(.., |queued| sources.contains(&queued.volume)).collect();
+        match self.add_snapshots(snapshots, false, !record.policy.settings.is_writable, at_s) {
+            Ok(CommandAnswer::Snapshots { volumes, .. }) => {
+                let queued = |source| batch.iter().find(|queued| queued.volume == source).copied();
+                let taken = volumes.into_iter().zip(sources);
+                record.taking.extend(taken.filter_map(|(snapshot, source)| Some((snapshot, queued(source)?))));
+            }
+            other => {
+                let reason = other.err().map(|error| error.to_string()).unwrap_or_default();
+                batch.into_iter().for_each(|queued| record.retry(queued, &reason, at_s));
+            }
+        }
+    }
+}
+
+impl PolicyRecord {
+    fn retry(&mut self, queued: Queued, reason: &str, at_s: u64) {
+        if queued.is_retry {
+            self.fail(queued.volume, reason.to_owned(), at_s);
+        } else {
+            self.queue.push(Queued { is_retry: true, ..queued });
+        }
+    }
+
+    pub(super) fn fail(&mut self, volume: VolumeId, reason: String, at_s: u64) {
+        self.failed.insert(volume, reason);
+        (self.policy.failure_count, self.policy.last_failure_s) = (self.policy.failure_count + 1, Some(at_s));
+    }
+}
+
+fn check_settings(settings: &PolicySettings) -> Result<(), CommandError> {
+    let invalid = |message: &str, remedy: &str| refuse(ErrorCode::InvalidArgument, message, remedy);
+    let PolicySettings { every_s, at_s, keep, store, label, is_writable, is_locked, .. } = settings;
+    if !(EVERY_S_MIN..=EVERY_S_MAX).contains(every_s) || !every_s.is_multiple_of(60) || *at_s >= 24 * 3600 {
+        return invalid("The schedule is not valid", "give an interval of whole minutes, from 1min to 366d");
+    }
+    let total: u64 = keep.iter().copied().map(u64::from).sum();
+    if !(1..=LEVELS_MAX).contains(&keep.len()) || keep.contains(&0) || total > KEEP_MAX.into() {
+        let remedy = format!("keep at least 1 at each of 1 to {LEVELS_MAX} levels, and at most {KEEP_MAX} in all");
+        return invalid("The retention is not valid", &remedy);
+    }
+    if let Some(label) = label {
+        let (key, value) = label.split_once('=').unwrap_or((label, ""));
+        check_label(key, value)?;
+    }
+    if let Some(store) = store {
+        if check_name(store).is_err() {
+            return invalid(
+                "That is not the name of a backup store",
+                "give a name from `[backup_stores.NAME]` in sdc.toml, not a URL",
+            );
+        }
+        if keep.len() > 1 || *is_writable || *is_locked {
+            let remedy = "backups have one level of retention, and are neither locked nor writable; add a second policy for older ones";
+            return invalid("These settings are only for snapshots", remedy);
+        }
+    }
+    if *is_locked && *is_writable {
+        return invalid("A writable snapshot cannot be locked", "choose one of the two");
+    }
+    if *is_locked && lifetime_runs(keep, 0).saturating_mul(*every_s) > LOCK_S_MAX {
+        return invalid("A snapshot can be locked for at most 3650 days", "keep fewer snapshots");
+    }
+    Ok(())
+}

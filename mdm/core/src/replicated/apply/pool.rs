@@ -1,0 +1,195 @@
+//! Storage pools and the first table of their groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::command::{CommandResult, ObjectRef};
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::health::Media;
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
+use mdm_api::map::MapKey;
+use mdm_api::model::{RebuildSpeed, StoragePool};
+use mdm_api::placement::PLACEMENT_VERSION;
+
+use super::copies::min_isr_for;
+use super::name::{check_name, in_use};
+use super::{AFTER_THE_UPGRADE, done, object, refuse};
+use crate::replicated::limits::{FIRST_PG_COUNT_MAX, PGS_MAX, STORAGE_POOLS_MAX};
+use crate::replicated::placement::{Planner, Slot};
+use crate::replicated::rules::LARGE_SYSTEMS;
+use crate::replicated::state::{Appointment, PgRecord, State, is_fit};
+
+impl State {
+    pub(super) fn add_pool(
+        &mut self,
+        name: &str,
+        domain: Option<&ObjectRef>,
+        copies: u8,
+        min_isr: u8,
+        pg_count: u32,
+        media: Media,
+    ) -> CommandResult {
+        check_name(name)?;
+        let domain = self.find_domain_or_only(domain)?.id;
+        if self.pools.values().any(|pool| pool.protection_domain == domain && pool.name == name) {
+            return in_use("storage pool", name);
+        }
+        let min_isr = min_isr_for(copies, min_isr)?;
+        let pg_count = if pg_count == 0 { PG_COUNT_DEFAULT } else { pg_count };
+        if !pg_count.is_power_of_two() || pg_count > PG_COUNT_MAX {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                format!("A pool cannot have {pg_count} placement groups"),
+                format!("use a power of two up to {PG_COUNT_MAX}"),
+            );
+        }
+        if pg_count > FIRST_PG_COUNT_MAX && self.log_rules < LARGE_SYSTEMS {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                format!("A pool cannot have more than {FIRST_PG_COUNT_MAX} placement groups during an upgrade"),
+                AFTER_THE_UPGRADE,
+            );
+        }
+        let groups: u64 = self.pools.values().map(|pool| u64::from(pool.pg_count)).sum();
+        if self.pools.len() >= STORAGE_POOLS_MAX || groups + u64::from(pg_count) > PGS_MAX {
+            return refuse(
+                ErrorCode::TooMany,
+                "There are too many storage pools or placement groups",
+                "remove a pool, or use fewer placement groups",
+            );
+        }
+        let id = StoragePoolId(self.ids.allocate());
+        let pool = StoragePool {
+            id,
+            name: name.to_owned(),
+            protection_domain: domain,
+            copies,
+            min_isr,
+            pg_count,
+            placement_version: PLACEMENT_VERSION,
+            speed: RebuildSpeed::default(),
+            paused_until_s: None,
+            comparing: None,
+            media,
+            discard_off: false,
+            compression: Default::default(),
+        };
+        self.pools.insert(id, pool);
+        self.touch(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    pub(super) fn set_disk_settings(
+        &mut self,
+        pool: &ObjectRef,
+        media: Option<Media>,
+        discard: Option<bool>,
+    ) -> CommandResult {
+        let id = self.find_pool(pool)?.id;
+        if let Some(pool) = self.pools.get_mut(&id) {
+            pool.media = media.unwrap_or(pool.media);
+            pool.discard_off = discard.map_or(pool.discard_off, |is_on| !is_on);
+        }
+        self.touch(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    pub(super) fn rename_pool(&mut self, pool: &ObjectRef, name: &str) -> CommandResult {
+        let (id, domain) = self.find_pool(pool).map(|pool| (pool.id, pool.protection_domain))?;
+        check_name(name)?;
+        let same = |pool: &StoragePool| pool.id != id && pool.protection_domain == domain && pool.name == name;
+        if self.pools.values().any(same) {
+            return in_use("storage pool", name);
+        }
+        if let Some(pool) = self.pools.get_mut(&id) {
+            pool.name = name.to_owned();
+        }
+        self.touch(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    pub(super) fn remove_pool(&mut self, pool: &ObjectRef) -> CommandResult {
+        let pool = self.find_pool(pool)?;
+        let (id, name) = (pool.id, pool.name.clone());
+        let volumes = self.volumes.values().filter(|volume| volume.pool == id).count();
+        let devices = self.devices.values().filter(|device| device.pool == id).count();
+        if volumes + devices > 0 {
+            return refuse(
+                ErrorCode::StoragePoolNotEmpty,
+                format!("Storage pool '{name}' has {volumes} volumes and {devices} devices"),
+                "remove them first",
+            );
+        }
+        self.discard_table(id);
+        self.pools.remove(&id);
+        self.growing.remove(&id);
+        self.comparisons.remove(&id);
+        self.add_tombstone(MapKey::StoragePool(id));
+        object(id.0)
+    }
+
+    /// The devices that a pool's first table may use.
+    pub(crate) fn ready_slots(&self, pool: StoragePoolId) -> BTreeMap<DeviceId, Slot> {
+        let own = self.devices_with_servers().filter(|(device, sds)| device.pool == pool && is_fit(device, *sds));
+        own.filter_map(|(device, sds)| Some((device.id, Slot::of(device, sds)?))).collect()
+    }
+
+    /// The members of the groups that a pool lacks, chosen at its first volume: by then the devices are there, and nothing has to be
+    /// moved. A refusal says how many devices are missing.
+    pub(super) fn plan_table(&self, pool: StoragePoolId) -> Result<Vec<Vec<DeviceId>>, CommandError> {
+        let made = self.pgs.count_in(pool);
+        let Some(record) = self.pools.get(&pool).filter(|record| made < record.pg_count as usize) else {
+            return Ok(Vec::new());
+        };
+        let copies = usize::from(record.copies);
+        Planner::new(&self.ready_slots(pool), copies, record.pg_count).map(|table| table.skip(made).collect()).map_err(|units| {
+            CommandError::new(
+                ErrorCode::TooFewFaultUnits,
+                format!(
+                    "Storage pool '{}' needs devices in {copies} different fault sets or SDSs, but only {units} have connected devices",
+                    record.name
+                ),
+                format!(
+                    "add devices in {} more fault sets or SDSs with `scli device add`, and start their SDSs",
+                    copies - units
+                ),
+            )
+        })
+    }
+
+    /// Makes the groups that were planned, after those that the pool has.
+    pub(super) fn make_table(&mut self, pool: StoragePoolId, table: &[Vec<DeviceId>]) {
+        let (revision, made) = (self.next_revision(), self.pgs.count_in(pool) as u32);
+        for (index, members) in (made..).zip(table) {
+            let (pg, device) = (PgId { pool, index }, members[0]);
+            let incarnation = self.sds_of(device).and_then(|sds| sds.incarnation).expect("a fit device has a process");
+            self.pgs.put(PgRecord::fresh(pg, members, Appointment { device, incarnation }, revision));
+            self.touch(MapKey::Pg(pg));
+        }
+    }
+
+    /// Makes a part of a large table, unless the pool or its devices have changed since the leader planned it.
+    pub(super) fn add_groups(&mut self, pool: StoragePoolId, first: u32, table: &[Vec<DeviceId>]) -> CommandResult {
+        let Some(record) = self.pools.get(&pool) else { return done() };
+        let ready = self.ready_slots(pool);
+        let is_apart = |members: &Vec<DeviceId>| {
+            let units: BTreeSet<_> = members.iter().filter_map(|device| Some(ready.get(device)?.unit)).collect();
+            units.len() == members.len() && units.len() == usize::from(record.copies)
+        };
+        let is_next =
+            self.pgs.count_in(pool) == first as usize && first as usize + table.len() <= record.pg_count as usize;
+        if is_next && table.iter().all(is_apart) {
+            self.make_table(pool, table);
+        }
+        done()
+    }
+
+    /// Drops the groups of a pool that has no volumes: there is nothing in them.
+    pub(super) fn discard_table(&mut self, pool: StoragePoolId) {
+        let groups: Vec<PgId> = self.pgs_of(pool).map(|record| record.config.pg).collect();
+        for pg in groups {
+            self.pgs.remove(pg);
+            self.add_tombstone(MapKey::Pg(pg));
+        }
+    }
+}

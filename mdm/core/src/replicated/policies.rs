@@ -1,0 +1,150 @@
+//! Policies as the state keeps them, and their arithmetic: when the next run is due, and which snapshots expire.
+//!
+//! Always true: retention counts snapshots and never looks at a clock, so a wrong clock or an outage removes nothing. A volume waits
+//! at most once in a policy's queue, so runs that were missed are not made up for.
+
+use std::collections::BTreeMap;
+
+use mdm_api::command::{NewSnapshot, ObjectRef};
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{PolicyId, VolumeId};
+use mdm_api::limits::LOCK_S_MAX;
+use mdm_api::model::Volume;
+use mdm_api::policy::{Policy, PolicySettings, PolicyView, policy_of_snapshot};
+use serde::{Deserialize, Serialize};
+
+use crate::State;
+use crate::replicated::jobs::Runner;
+
+/// Midnight of the first Sunday of 1970.
+const FIRST_SUNDAY_S: u64 = 3 * 24 * 3600;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PolicyRecord {
+    pub(crate) policy: Policy,
+    /// The leader's steps are compare-and-set on it.
+    pub(crate) version: u64,
+    /// The volumes whose snapshot or backup has not begun, in order.
+    pub(crate) queue: Vec<Queued>,
+    /// Incomplete snapshots, each with its place in the queue.
+    pub(crate) taking: BTreeMap<VolumeId, Queued>,
+    /// Why the last snapshot or backup of a volume failed.
+    pub(crate) failed: BTreeMap<VolumeId, String>,
+    /// When the current run began, if the one before was missed.
+    pub(crate) missed_s: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Queued {
+    pub(crate) volume: VolumeId,
+    /// Its snapshot has failed once. It is tried alone, so that it does not fail with other volumes.
+    pub(crate) is_retry: bool,
+}
+
+/// A step that the leader takes for a policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PolicyAction {
+    /// Queues all its volumes.
+    Begin {
+        next_run_s: u64,
+        is_missed: bool,
+    },
+    /// Takes these snapshots at one moment.
+    Snapshot(Vec<NewSnapshot>),
+    /// Records the snapshots that are complete or were abandoned, and removes expired ones.
+    Settle,
+    Backup {
+        volume: VolumeId,
+        runner: Runner,
+    },
+    /// These volumes stay in the queue, but something prevents their turn.
+    Block(Vec<(VolumeId, String)>),
+    /// The policy no longer covers these volumes.
+    Skip(Vec<VolumeId>),
+}
+
+/// The first scheduled time after this one.
+pub(crate) fn next_run_after(settings: &PolicySettings, time_s: u64) -> u64 {
+    let phase = (FIRST_SUNDAY_S + settings.at_s) % settings.every_s;
+    let elapsed = (time_s % settings.every_s + settings.every_s - phase) % settings.every_s;
+    time_s.saturating_add(settings.every_s - elapsed)
+}
+
+/// For each level of retention: how many snapshots it keeps, and that it takes those whose numbers are multiples of the second.
+fn levels(keep: &[u32]) -> impl Iterator<Item = (u64, u64)> {
+    keep.iter().scan(1, |stride: &mut u64, count| {
+        let count = u64::from(*count);
+        Some((count, std::mem::replace(stride, stride.saturating_mul(count))))
+    })
+}
+
+/// For how many runs the snapshot of this number is kept.
+pub(crate) fn lifetime_runs(keep: &[u32], number: u64) -> u64 {
+    let reached = levels(keep).take_while(|(_, stride)| number.is_multiple_of(*stride));
+    reached.fold(0, |runs, (count, stride)| runs.saturating_add(count.saturating_mul(stride)))
+}
+
+/// For how many seconds a new snapshot is locked: until the scheduled run that removes it.
+pub(crate) fn lock_s(policy: &Policy, number: u64, now_s: u64) -> u64 {
+    let PolicySettings { every_s, keep, .. } = &policy.settings;
+    // The schedule is stale if the policy is paused, or the clock has jumped.
+    let first_s = policy.next_run_s.checked_sub(now_s).filter(|left_s| (1..=2 * every_s).contains(left_s));
+    LOCK_S_MAX.min(first_s.unwrap_or(*every_s) + (lifetime_runs(keep, number) - 1) * every_s)
+}
+
+/// Which of one volume's snapshots have expired. They come with their numbers, the newest first.
+pub(crate) fn expired(keep: &[u32], snapshots: &[(u64, VolumeId)]) -> Vec<VolumeId> {
+    let mut places = levels(keep).flat_map(|(count, stride)| (0..count).map(move |_| stride)).peekable();
+    let has_expired =
+        |(number, _): &&(u64, VolumeId)| places.next_if(|stride| number.is_multiple_of(*stride)).is_none();
+    snapshots.iter().filter(has_expired).map(|(_, snapshot)| *snapshot).collect()
+}
+
+impl State {
+    pub(crate) fn find_policy(&self, reference: &ObjectRef) -> Result<&Policy, CommandError> {
+        let by_id = reference.0.parse().ok().and_then(|id| self.policies.get(&id));
+        let found = by_id.or_else(|| self.policies.values().find(|record| record.policy.name == reference.0));
+        found.map(|record| &record.policy).ok_or_else(|| {
+            let message = format!("Could not find the policy '{}'", reference.0);
+            CommandError::new(ErrorCode::NotFound, message, "`scli policy list` shows all")
+        })
+    }
+
+    /// The snapshots that a policy has taken of a volume, with their numbers, the newest first.
+    pub(crate) fn policy_snapshots(&self, policy: PolicyId, volume: VolumeId) -> Vec<(u64, VolumeId)> {
+        let numbered = |snapshot: &Volume| {
+            policy_of_snapshot(snapshot).filter(|(of, _)| *of == policy).map(|(_, number)| (number, snapshot.id))
+        };
+        let snapshots =
+            self.volumes.copies_of(volume).filter(|copy| !copy.removing && copy.snapshot_origin().is_some());
+        let mut found = Vec::from_iter(snapshots.filter_map(numbered));
+        found.sort_unstable_by(|one, other| other.cmp(one));
+        found
+    }
+
+    /// The volumes of a policy whose last run failed, and why.
+    pub(crate) fn policy_failures<'a>(
+        &'a self,
+        record: &'a PolicyRecord,
+    ) -> impl Iterator<Item = (&'a Volume, &'a str)> {
+        let failed = record.failed.iter().filter_map(|(id, reason)| Some((self.volumes.get(id)?, reason.as_str())));
+        failed.filter(|(volume, _)| record.policy.covers(volume))
+    }
+
+    pub(crate) fn policy_views(&self) -> Vec<PolicyView> {
+        let view = |record: &PolicyRecord| {
+            let jobs = self.active_jobs().filter(|job| job.policy == Some(record.policy.id)).count();
+            let mut view = PolicyView::default();
+            view.policy = record.policy.clone();
+            view.pending = (record.queue.len() + record.taking.len() + jobs) as u64;
+            let mut failures = self.policy_failures(record).peekable();
+            view.error = failures.peek().map(|(volume, why)| format!("{}: {why}", volume.name));
+            view.failed = failures.count() as u64;
+            view
+        };
+        self.policies.values().map(view).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;
