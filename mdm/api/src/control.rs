@@ -29,6 +29,7 @@ use crate::disk::{BlankDisk, DeviceGrowth};
 use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
 use crate::event::TestReport;
+use crate::feature::Feature;
 use crate::health::DiskHealth;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SdtId, SystemId, VolumeId, VtreeId};
 use crate::invite::{Invited, TokenOrder};
@@ -55,9 +56,9 @@ pub const PACKED_SINCE_VERSION: u16 = 8;
 /// The oldest that is still spoken.
 pub const CONTROL_VERSION_MIN: u16 = 1;
 
-/// By which rules this release reads and applies entries of the managers' log. Grows with each release that adds kinds of
+/// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds of
 /// entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = 9;
+pub const LOG_RULES: u16 = Feature::CheckedSteps.log_rules();
 
 /// Who a peer says it is; its certificate must say the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 /// Something that a release has added to the managers' commands, or has changed in their effects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[allow(missing_docs)] // `mdm_core::rules` describes them
+#[allow(missing_docs)] // `mdm_core::rules` describes the others
 pub enum Feature {
     #[default]
     First,
@@ -32,6 +32,8 @@ pub enum Feature {
     ThickVolumes,
     Compression,
     KeptCopies,
+    /// The roles of a volume hold for the steps of jobs, policies and replication groups.
+    CheckedSteps,
 }
 
 impl Feature {
@@ -49,6 +51,7 @@ impl Feature {
             DiskIdentity | ClearedErrors | Mutes | AddressRoles | Hardware | Jobs | Projects | Nvme | Replication
             | ThickVolumes | Compression => (8, 9, [0, 3]),
             KeptCopies => (9, 10, [0, 4]),
+            CheckedSteps => (10, 1, [0, 4]),
         }
     }
 

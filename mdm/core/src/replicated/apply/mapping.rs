@@ -7,9 +7,11 @@
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::epoch::{AttachGeneration, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{AccessMode, Limits, Mapping, Volume};
+use mdm_api::roles::Actor;
 
 use super::{done, refuse};
 use crate::replicated::command::FenceDone;
@@ -20,14 +22,15 @@ use crate::replicated::state::State;
 impl State {
     pub(super) fn map_volume(
         &mut self,
+        actor: Actor,
         volume: &ObjectRef,
         sdc: &ObjectRef,
-        access: AccessMode,
-        limits: Limits,
+        (access, limits): (AccessMode, Limits),
         allow_multiple: bool,
         at_s: u64,
     ) -> CommandResult {
         let volume = self.find_calm_volume(volume)?;
+        self.check_step(actor, volume, Use::Map(access), at_s)?;
         // Mapped as usual, it is read.
         let is_limited = volume.is_read_only() && access == AccessMode::ReadWrite;
         let access = if is_limited { AccessMode::ReadOnly } else { access };

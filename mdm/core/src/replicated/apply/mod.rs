@@ -267,11 +267,11 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         }
         A::LabelVolume { volume, key, value } => state.label_volume(volume, key, value, context.at_s),
         A::SetThick { volume, is_thick } => state.set_thick(volume, *is_thick),
-        A::RenameVolume { volume, name } => state.rename_volume(volume, name),
-        A::ResizeVolume { volume, size_bytes } => state.resize_volume(volume, *size_bytes),
-        A::RemoveVolume { volume, .. } => state.remove_volume(volume, context.at_s),
+        A::RenameVolume { volume, name } => state.rename_volume(Actor::User, volume, name, context.at_s),
+        A::ResizeVolume { volume, size_bytes } => state.resize_volume(Actor::User, volume, *size_bytes, context.at_s),
+        A::RemoveVolume { volume, .. } => state.remove_volume(Actor::User, volume, context.at_s),
         A::MapVolume { volume, sdc, access, limits, allow_multiple } => {
-            state.map_volume(volume, sdc, *access, *limits, *allow_multiple, context.at_s)
+            state.map_volume(Actor::User, volume, sdc, (*access, *limits), *allow_multiple, context.at_s)
         }
         A::UnmapVolume { volume, sdc } => state.unmap_volume(volume, sdc.as_ref(), context.at_s),
         A::SetMappingLimits { volume, sdc, limits } => state.set_mapping_limits(volume, sdc, *limits),
@@ -291,7 +291,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::RehearseFailure { sds } => state.rehearse_failure(sds, context.at_s),
         A::SetMappingAccess { volume, sdc, access } => state.set_mapping_access(volume, sdc, *access),
         A::AddSnapshots { snapshots, is_clone, is_read_only } => {
-            state.add_snapshots(snapshots, *is_clone, *is_read_only, context.at_s)
+            state.add_snapshots(Actor::User, snapshots, *is_clone, *is_read_only, context.at_s)
         }
         A::RestoreVolume { volume, snapshot, keep } => {
             state.restore_volume(volume.as_ref(), snapshot, keep.as_deref(), context.at_s)

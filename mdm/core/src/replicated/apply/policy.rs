@@ -10,6 +10,7 @@ use mdm_api::map::MapKey;
 use mdm_api::policy::{
     EVERY_S_MAX, EVERY_S_MIN, KEEP_MAX, LEVELS_MAX, POLICY_SNAPSHOT_LABEL, Policy, PolicyChange, PolicySettings,
 };
+use mdm_api::roles::Actor;
 
 use super::name::{check_name, in_use};
 use super::volume::check_label;
@@ -125,7 +126,9 @@ impl State {
     /// False if the snapshot has to stay: it is mapped or locked, it is being moved, or a snapshot of it is being taken.
     fn remove_expired(&mut self, snapshot: VolumeId, at_s: u64) -> bool {
         let is_calm = self.volumes.get(&snapshot).is_some_and(|record| record.cut.is_none());
-        is_calm && self.move_of(snapshot).is_none() && self.remove_volume(&id_ref(snapshot), at_s).is_ok()
+        is_calm
+            && self.move_of(snapshot).is_none()
+            && self.remove_volume(Actor::Policy, &id_ref(snapshot), at_s).is_ok()
     }
 
     /// Begins a run. Volumes that still wait from the last one keep their places.
@@ -205,7 +208,7 @@ impl State {
             return;
         }
         let batch: Vec<Queued> = record.queue.extract_if(.., |queued| sources.contains(&queued.volume)).collect();
-        match self.add_snapshots(snapshots, false, !record.policy.settings.is_writable, at_s) {
+        match self.add_snapshots(Actor::Policy, snapshots, false, !record.policy.settings.is_writable, at_s) {
             Ok(CommandAnswer::Snapshots { volumes, .. }) => {
                 let queued = |source| batch.iter().find(|queued| queued.volume == source).copied();
                 let taken = volumes.into_iter().zip(sources);

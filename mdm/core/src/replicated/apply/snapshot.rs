@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::epoch::{Revision, SnapSeq};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{VolumeId, VtreeId};
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::map::MapKey;
@@ -21,6 +22,7 @@ use mdm_api::model::{
     SERIES_LABEL, Volume,
 };
 use mdm_api::policy::POLICY_SNAPSHOT_LABEL;
+use mdm_api::roles::Actor;
 
 use super::lock::lock;
 use super::mapping::read_only;
@@ -48,6 +50,7 @@ impl State {
     /// Takes snapshots of volumes, all as of one moment.
     pub(super) fn add_snapshots(
         &mut self,
+        actor: Actor,
         snapshots: &[NewSnapshot],
         is_clone: bool,
         is_read_only: bool,
@@ -70,6 +73,7 @@ impl State {
         let free = self.free_next_names(snapshots);
         for snapshot in snapshots {
             let source = self.find_calm_volume(&snapshot.volume)?.clone();
+            self.check_step(actor, &source, Use::Snapshot, at_s)?;
             snapshot.labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
             let mut labels = self.labels_of_copy(&source, &snapshot.labels);
             check_label_count(labels.len())?;
@@ -264,7 +268,7 @@ impl State {
             all.sort_unstable_by(|one, other| other.cmp(one));
             for (_, id) in all.into_iter().skip(keep) {
                 // One that is mapped or locked stays, and goes another time.
-                let _stays = self.remove_volume(&ObjectRef(id.to_string()), at_s);
+                let _stays = self.remove_volume(Actor::Policy, &ObjectRef(id.to_string()), at_s);
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Asks the roles of volumes before a command or a step of the system uses them. The rules are in [`mdm_api::roles`].
 
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::{Footprint, Subject, Use};
 use mdm_api::ids::{GroupId, JobId, VolumeId};
 use mdm_api::model::{Sdc, SdcKind, Volume};
@@ -61,6 +62,14 @@ impl State {
             Use::Flatten => tree.filter(|other| other.origin.is_some()).map(|other| (other, Use::MoveAlong)).collect(),
             _ => Vec::new(),
         }
+    }
+
+    /// Refuses a step of the system that a role of the volume does not allow. A user's footprint was checked before.
+    pub(super) fn check_step(&self, actor: Actor, volume: &Volume, usage: Use, at_s: u64) -> Result<(), CommandError> {
+        if actor == Actor::User || self.log_rules < Feature::CheckedSteps.log_rules() {
+            return Ok(());
+        }
+        roles::check(roles::roles(self, volume, at_s), volume, Attempt::new(actor, usage, self.log_rules))
     }
 
     /// Refuses what one of these roles of the volume refuses to users.

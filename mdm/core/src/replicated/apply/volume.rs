@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::epoch::SnapSeq;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{StoragePoolId, VolumeId, VtreeId};
 use mdm_api::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, VOLUME_BYTES_MAX, VOLUME_GRANULE_BYTES};
 use mdm_api::map::MapKey;
 use mdm_api::model::{LOCK_LABEL, Volume};
+use mdm_api::roles::Actor;
 
 use super::name::check_name;
 use super::{done, lock, object, refuse};
@@ -71,8 +73,10 @@ impl State {
         Ok(CommandAnswer::Volume { id, size_bytes })
     }
 
-    pub(super) fn rename_volume(&mut self, volume: &ObjectRef, name: &str) -> CommandResult {
-        let id = self.find_open_volume(volume)?.id;
+    pub(super) fn rename_volume(&mut self, actor: Actor, volume: &ObjectRef, name: &str, at_s: u64) -> CommandResult {
+        let volume = self.find_open_volume(volume)?;
+        self.check_step(actor, volume, Use::Rename, at_s)?;
+        let id = volume.id;
         check_name(name)?;
         self.check_volume_name(name, Some(id))?;
         if let Some(volume) = self.volumes.get_mut(&id) {
@@ -105,8 +109,15 @@ impl State {
         object(id.0)
     }
 
-    pub(super) fn resize_volume(&mut self, volume: &ObjectRef, size_bytes: u64) -> CommandResult {
+    pub(super) fn resize_volume(
+        &mut self,
+        actor: Actor,
+        volume: &ObjectRef,
+        size_bytes: u64,
+        at_s: u64,
+    ) -> CommandResult {
         let volume = self.find_open_volume(volume)?;
+        self.check_step(actor, volume, Use::Resize, at_s)?;
         let (id, pool, before) = (volume.id, volume.pool, volume.size_bytes);
         let size_bytes = round_up(size_bytes)?;
         if size_bytes < before {
@@ -130,12 +141,13 @@ impl State {
     }
 
     /// Nobody can open it from now on; it is gone when every primary has dropped its chunks.
-    pub(super) fn remove_volume(&mut self, volume: &ObjectRef, at_s: u64) -> CommandResult {
+    pub(super) fn remove_volume(&mut self, actor: Actor, volume: &ObjectRef, at_s: u64) -> CommandResult {
         let volume = self.find_volume(volume)?;
         let (id, name) = (volume.id, volume.name.clone());
         if volume.removing {
             return object(id.0);
         }
+        self.check_step(actor, volume, Use::Remove, at_s)?;
         lock::check_unlocked(volume, at_s)?;
         let mut waiting = false;
         for mapping in self.mappings_of(id) {

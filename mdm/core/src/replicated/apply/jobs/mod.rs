@@ -12,6 +12,7 @@ use mdm_api::job::{BACKUP_UNFINISHED_LABEL, RESTORING_LABEL};
 use mdm_api::map::MapKey;
 use mdm_api::model::{AccessMode, Limits, Volume};
 use mdm_api::project::BACKUP_PROJECT_LABEL;
+use mdm_api::roles::Actor;
 use mdm_api::task::{NOTES_MAX, TaskEvent, TaskId};
 
 use super::name::clip;
@@ -85,7 +86,16 @@ impl State {
     fn map_to_runner(&mut self, job: &Job, volume: VolumeId, access: AccessMode) {
         let Some(Runner { sdc, .. }) = job.runner else { return };
         // If a user's command came first, the leader plans again.
-        if self.map_volume(&id_ref(volume), &id_ref(sdc), access, Limits::default(), false, job.created_s).is_ok()
+        if self
+            .map_volume(
+                Actor::Job(job.id),
+                &id_ref(volume),
+                &id_ref(sdc),
+                (access, Limits::default()),
+                false,
+                job.created_s,
+            )
+            .is_ok()
             && let Some(mapping) = self.mappings.get_mut(&(volume, sdc))
         {
             mapping.job = Some(job.id);
@@ -96,7 +106,7 @@ impl State {
         let Some(source) = job.snapshot_source(purpose) else { return Ok(()) };
         let (id, is_repeated) = match (&mut job.details, purpose) {
             (Details::Backup(backup), _) => {
-                backup.snapshot = self.take_backup_snapshot(source, &backup.store, at_s)?;
+                backup.snapshot = self.take_backup_snapshot(Actor::Job(job.id), source, &backup.store, at_s)?;
                 (backup.snapshot, true)
             }
             (
@@ -109,7 +119,8 @@ impl State {
                     name: self.temporary_name("moving"),
                     labels: BTreeMap::new(),
                 };
-                let id = self.take_snapshot(snapshot, !matches!(purpose, SnapshotUse::Target(_)), at_s)?;
+                let id =
+                    self.take_snapshot(Actor::Job(job.id), snapshot, !matches!(purpose, SnapshotUse::Target(_)), at_s)?;
                 let slot = match purpose {
                     SnapshotUse::Source(_) => &mut part.source,
                     SnapshotUse::Copy(_) => &mut part.copy,
@@ -126,11 +137,12 @@ impl State {
 
     fn take_snapshot(
         &mut self,
+        actor: Actor,
         snapshot: NewSnapshot,
         is_read_only: bool,
         at_s: u64,
     ) -> Result<VolumeId, CommandError> {
-        match self.add_snapshots(&[snapshot], false, is_read_only, at_s)? {
+        match self.add_snapshots(actor, &[snapshot], false, is_read_only, at_s)? {
             CommandAnswer::Snapshots { volumes, .. } if !volumes.is_empty() => Ok(volumes[0]),
             _ => refuse(ErrorCode::Internal, "No snapshot was taken", ""),
         }
@@ -172,9 +184,9 @@ impl State {
                 }
                 Ok(())
             }
-            (TaskEvent::Copied, Details::Restore(_)) => self.complete_restore(job),
+            (TaskEvent::Copied, Details::Restore(_)) => self.complete_restore(job, at_s),
             (TaskEvent::Grow { size_bytes }, Details::Restore(_)) => {
-                match self.resize_volume(&id_ref(job.volume), *size_bytes) {
+                match self.resize_volume(Actor::Job(job.id), &id_ref(job.volume), *size_bytes, at_s) {
                     Ok(_) => return self.restart(job, "its volume was too small", at_s),
                     Err(error) => Err(error),
                 }
@@ -208,9 +220,9 @@ impl State {
     }
 
     /// The volume gets its name and labels.
-    fn complete_restore(&mut self, job: &Job) -> Result<(), CommandError> {
+    fn complete_restore(&mut self, job: &Job, at_s: u64) -> Result<(), CommandError> {
         let Details::Restore(restore) = &job.details else { return Ok(()) };
-        self.rename_volume(&id_ref(job.volume), &job.volume_name)?;
+        self.rename_volume(Actor::Job(job.id), &id_ref(job.volume), &job.volume_name, at_s)?;
         let mut labels = restore.labels.clone();
         let project = labels.remove(BACKUP_PROJECT_LABEL).filter(|name| self.projects.contains_key(name));
         self.change_volume(job.volume, |volume| {
@@ -341,7 +353,7 @@ impl State {
             let is_unused = self.volumes.get(&id).is_some_and(|volume| volume.job == Some(job))
                 && self.mappings_of(id).next().is_none();
             // A locked snapshot becomes an ordinary one.
-            if is_unused && self.remove_volume(&id_ref(id), at_s).is_err() {
+            if is_unused && self.remove_volume(Actor::Job(job), &id_ref(id), at_s).is_err() {
                 self.change_volume(id, |volume| volume.job = None);
             }
         }

@@ -10,7 +10,7 @@ use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL, JobOrder, RESTOR
 use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, Volume, source_label};
 use mdm_api::policy::Policy;
 use mdm_api::project::BACKUP_PROJECT_LABEL;
-use mdm_api::roles::{VolumeRole, busy};
+use mdm_api::roles::{Actor, VolumeRole, busy};
 use mdm_api::text::moment;
 
 use crate::replicated::apply::name::check_name;
@@ -314,6 +314,8 @@ impl State {
     ) -> Result<JobId, CommandError> {
         let volume = self.find_open_volume(volume)?.clone();
         self.check_job_roles(&volume, Use::Backup)?;
+        let actor = if start.policy.is_some() { Actor::Policy } else { Actor::User };
+        self.check_step(actor, &volume, Use::Backup, start.at_s)?;
         check_label(BACKUP_STORE_LABEL, store)?;
         if store.is_empty() || keep == Some(0) {
             return refuse(
@@ -348,7 +350,7 @@ impl State {
         }));
         let begun = begun.map(|snapshot| snapshot.id);
         let earlier = kept.iter().map(|snapshot| snapshot.id).filter(|id| Some(*id) != begun).collect();
-        let snapshot = begun.map_or_else(|| self.take_backup_snapshot(volume.id, store, start.at_s), Ok)?;
+        let snapshot = begun.map_or_else(|| self.take_backup_snapshot(actor, volume.id, store, start.at_s), Ok)?;
         let store = store.to_owned();
         let backup = Backup { store, keep, is_used_store, snapshot, earlier, id: None, written_bytes: 0, notes };
         Ok(self.add_job((volume.id, &volume.name), snapshot, Details::Backup(backup), start))
@@ -362,6 +364,7 @@ impl State {
 
     pub(super) fn take_backup_snapshot(
         &mut self,
+        actor: Actor,
         volume: VolumeId,
         store: &str,
         at_s: u64,
@@ -371,7 +374,7 @@ impl State {
             (BACKUP_UNFINISHED_LABEL.to_owned(), "yes".to_owned()),
             (source_label(BACKUP_STORE_LABEL), volume.to_string()),
         ]);
-        self.take_snapshot(NewSnapshot { volume: id_ref(volume), name: String::new(), labels }, true, at_s)
+        self.take_snapshot(actor, NewSnapshot { volume: id_ref(volume), name: String::new(), labels }, true, at_s)
     }
 
     fn start_restore(
@@ -393,7 +396,9 @@ impl State {
             Some(complete) if is_of_backup(complete) && complete.job.is_none() && !name.starts_with(RESTORING) => {
                 let volume = complete.id;
                 let id = self.add_job((volume, name), volume, Details::Restore(restore), start);
-                self.with_job(id, |state, job| job.outcome = state.complete_restore(job).ok().map(|()| Outcome::Done));
+                self.with_job(id, |state, job| {
+                    job.outcome = state.complete_restore(job, at_s).ok().map(|()| Outcome::Done)
+                });
                 return Ok(id);
             }
             None if !is_promised => {}

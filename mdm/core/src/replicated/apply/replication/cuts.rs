@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{CommandAnswer, NewSnapshot};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::footprint::Use;
 use mdm_api::ids::{GroupId, JobId, VolumeId};
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::{CSI_NAME_LABEL, DOCKER_NAME_LABEL, KEY_LABEL, LOCK_LABEL, Volume};
 use mdm_api::replication::{Content, Cut, CutId, Group, Member, MemberKey, OfferedVolume, Part, Replica, Role};
+use mdm_api::roles::Actor;
 
 use crate::replicated::apply::{id_ref, lock, refuse};
 use crate::replicated::state::State;
@@ -82,6 +84,7 @@ impl State {
     /// Read-only snapshots of these volumes, all as of one moment.
     pub(super) fn snapshot_members(
         &mut self,
+        actor: Actor,
         volumes: &[VolumeId],
         suffix: &str,
         at_s: u64,
@@ -92,7 +95,7 @@ impl State {
             let name = self.free_name(&self.find_volume(&id_ref(id))?.name, suffix, &mut names);
             snapshots.push(NewSnapshot { volume: id_ref(id), name, labels: Labels::new() });
         }
-        match self.add_snapshots(&snapshots, false, true, at_s)? {
+        match self.add_snapshots(actor, &snapshots, false, true, at_s)? {
             CommandAnswer::Snapshots { volumes, .. } => Ok(volumes),
             _ => refuse(ErrorCode::Internal, "No snapshot was taken", ""),
         }
@@ -107,7 +110,8 @@ impl State {
         at_s: u64,
     ) -> Result<(), CommandError> {
         let volumes = Vec::from_iter(members.iter().filter_map(|own| Some(group.member(own.key)?.volume)));
-        let snapshots = self.snapshot_members(&volumes, &format!("cut{}", cut.id.number), at_s)?;
+        let snapshots =
+            self.snapshot_members(Actor::Group(group.id), &volumes, &format!("cut{}", cut.id.number), at_s)?;
         let kept_s = u64::from(group.settings.keep) * group.settings.period_s;
         let locked_until = (group.role.is_target() && group.settings.keep > 1).then_some(at_s + kept_s);
         for (OfferedVolume { key, labels, project, .. }, id) in members.into_iter().zip(snapshots) {
@@ -164,7 +168,7 @@ impl State {
     /// Gives up the cut whose snapshots are not complete. It is taken again.
     pub(super) fn forget_cut(&mut self, group: &mut Group, at_s: u64) {
         let Some(cut) = group.taking.take() else { return };
-        cut.snapshots.values().for_each(|id| self.discard_snapshot(*id, false, at_s));
+        cut.snapshots.values().for_each(|id| self.discard_snapshot(Actor::Group(group.id), *id, false, at_s));
         retake(group, cut.id);
     }
 
@@ -179,7 +183,9 @@ impl State {
 
     pub(super) fn drop_cut(&mut self, group: &mut Group, id: CutId, at_s: u64) {
         for cut in Vec::from_iter(group.cuts.extract_if(.., |cut| cut.id == id)) {
-            cut.snapshots.values().for_each(|snapshot| self.discard_snapshot(*snapshot, cut.is_kept, at_s));
+            cut.snapshots
+                .values()
+                .for_each(|snapshot| self.discard_snapshot(Actor::Group(group.id), *snapshot, cut.is_kept, at_s));
         }
     }
 
@@ -190,19 +196,23 @@ impl State {
         }
         for cut in &mut group.cuts {
             cut.lost.retain(|(own, _)| *own != key);
-            cut.snapshots.remove(&key).into_iter().for_each(|id| self.discard_snapshot(id, cut.is_kept, at_s));
+            cut.snapshots
+                .remove(&key)
+                .into_iter()
+                .for_each(|id| self.discard_snapshot(Actor::Group(group.id), id, cut.is_kept, at_s));
         }
     }
 
     /// Removes the snapshot of a cut. One that is kept, locked or in use becomes an ordinary snapshot.
-    fn discard_snapshot(&mut self, id: VolumeId, is_kept: bool, at_s: u64) {
+    fn discard_snapshot(&mut self, actor: Actor, id: VolumeId, is_kept: bool, at_s: u64) {
         let Some(snapshot) = self.volumes.get(&id) else { return };
         let is_used = self.host_mappings(id).next().is_some() || self.active_jobs().any(|job| job.volume == id);
-        let stays = is_kept || is_used || lock::check_unlocked(snapshot, at_s).is_err();
+        let is_held = self.check_step(actor, snapshot, Use::Remove, at_s).is_err();
+        let stays = is_kept || is_used || is_held || lock::check_unlocked(snapshot, at_s).is_err();
         let project =
             snapshot.origin.and_then(|origin| self.volumes.get(&origin.volume)?.project.clone()).filter(|_| stays);
         // The leader removes the volumes of an unknown job once their mappings are fenced.
-        let job = (!stays && self.remove_volume(&id_ref(id), at_s).is_err()).then(|| JobId(self.ids.allocate()));
+        let job = (!stays && self.remove_volume(actor, &id_ref(id), at_s).is_err()).then(|| JobId(self.ids.allocate()));
         self.change_volume(id, |snapshot| {
             (snapshot.job, snapshot.project) = (job, project);
             snapshot.replica.take_if(|_| stays);

@@ -13,6 +13,7 @@ use mdm_api::replication::{
     Content, GROUPS_MAX, Goal, Group, GroupChange, KEEP_MAX, MEMBERS_MAX, Member, MemberInfo, MemberKey, PERIOD_S_MAX,
     PERIOD_S_MIN, Part, Pause, Role, Settings, SettingsChange,
 };
+use mdm_api::roles::Actor;
 
 use super::cuts::chosen_cut;
 use crate::replicated::apply::name::{check_name, in_use};
@@ -291,7 +292,7 @@ impl State {
                 labels,
             });
         }
-        let answer = self.add_snapshots(&snapshots, true, false, at_s)?;
+        let answer = self.add_snapshots(Actor::Group(group.id), &snapshots, true, false, at_s)?;
         if let CommandAnswer::Snapshots { volumes, .. } = &answer {
             for (id, project) in volumes.iter().zip(projects) {
                 self.mark(*id, group.id, Some(Part::Test));
@@ -321,7 +322,7 @@ impl State {
                 return refuse(ErrorCode::VolumeMapped, message, "stop its users, and unmap it");
             }
         }
-        clones.into_iter().try_for_each(|id| self.remove_volume(&id_ref(id), at_s).map(drop))
+        clones.into_iter().try_for_each(|id| self.remove_volume(Actor::Group(group.id), &id_ref(id), at_s).map(drop))
     }
 }
 

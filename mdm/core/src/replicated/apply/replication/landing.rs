@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use mdm_api::command::CommandAnswer;
 use mdm_api::error::CommandError;
+use mdm_api::footprint::Use;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::KEY_LABEL;
 use mdm_api::mutants::{self, Mutant};
@@ -12,6 +13,7 @@ use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::replication::{
     Checkpoint, Content, Cut, CutId, Group, Landing, Member, MemberKey, Method, Part, VolumePlan,
 };
+use mdm_api::roles::Actor;
 use mdm_api::text::moment;
 
 use super::cuts::{Labels, NAME_LABELS};
@@ -31,7 +33,7 @@ impl State {
         let unsaved = Vec::from_iter(group.members.iter_mut().filter(|member| member.content == Content::Unsaved));
         let volumes = Vec::from_iter(unsaved.iter().map(|member| member.volume));
         let date = moment(at_s)[..10].replace('-', "");
-        let snapshots = self.snapshot_members(&volumes, &format!("before-{date}"), at_s)?;
+        let snapshots = self.snapshot_members(Actor::Group(group.id), &volumes, &format!("before-{date}"), at_s)?;
         unsaved.into_iter().zip(snapshots).for_each(|(member, id)| member.content = Content::Saving(id));
         Ok(())
     }
@@ -98,11 +100,11 @@ impl State {
     ) -> Result<(), CommandError> {
         let Some(volume) = group.member(key).map(|member| member.volume) else { return Ok(()) };
         let Some((cut, snapshot)) = cut.and_then(|id| Some((id, *group.cut(id)?.snapshots.get(&key)?))) else {
-            self.remove_volume(&id_ref(volume), at_s)?;
+            self.remove_volume(Actor::Group(group.id), &id_ref(volume), at_s)?;
             self.detach_member(group, key, at_s);
             return Ok(());
         };
-        self.restore_member(group, key, (cut, snapshot), place)?;
+        self.restore_member(group, key, (cut, snapshot), place, at_s)?;
         let (mut labels, project) = (self.labels_of_cut(snapshot), self.project_after(volume, snapshot));
         labels.retain(|key, value| {
             !NAME_LABELS.contains(&key.as_str())
@@ -124,11 +126,14 @@ impl State {
         key: MemberKey,
         (cut, snapshot): (CutId, VolumeId),
         place: usize,
+        at_s: u64,
     ) -> Result<(), CommandError> {
         let Some(member) = group.members.iter_mut().find(|member| member.info.key == key) else { return Ok(()) };
         if member.content != Content::Cut(cut) {
             let from = self.find_open_volume(&id_ref(snapshot))?.clone();
             check_depth(&from)?;
+            let volume = self.find_volume(&id_ref(member.volume))?;
+            self.check_step(Actor::Group(group.id), volume, Use::Overwrite, at_s)?;
             self.restore_layers(member.volume, &from, place);
             member.content = Content::Cut(cut);
         }
@@ -136,7 +141,7 @@ impl State {
     }
 
     /// I36: each volume equals the base before its first write, or is compared.
-    pub(super) fn begin_landing(&mut self, group: &mut Group) -> Result<(), CommandError> {
+    pub(super) fn begin_landing(&mut self, group: &mut Group, at_s: u64) -> Result<(), CommandError> {
         let Some((source, offer)) = group.source().and_then(|source| Some((source.clone(), source.offer.clone()?)))
         else {
             return Ok(());
@@ -155,7 +160,7 @@ impl State {
             let method = match base.as_ref().and_then(|base| Some((base, *base.snapshots.get(&key)?))) {
                 Some((base, snapshot)) => {
                     if !mutants::is_on(Mutant::LandWithoutRestore) {
-                        self.restore_member(group, key, (base.id, snapshot), place)?;
+                        self.restore_member(group, key, (base.id, snapshot), place, at_s)?;
                     }
                     checked =
                         if is_verified { 0..chunks } else { due_chunks(group, chunks, base.taken_s..offer.taken_s) };
@@ -170,7 +175,7 @@ impl State {
             };
             if self.find_volume(&id_ref(member.volume))?.size_bytes < offered.size_bytes {
                 set_content(group, key, if method == Method::Everything { Content::Empty } else { Content::Unknown });
-                self.resize_volume(&id_ref(member.volume), offered.size_bytes)?;
+                self.resize_volume(Actor::Group(group.id), &id_ref(member.volume), offered.size_bytes, at_s)?;
             }
             volumes.push(VolumePlan { offered, method, checked, lost });
         }

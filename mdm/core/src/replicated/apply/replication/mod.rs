@@ -21,6 +21,7 @@ use mdm_api::mutants::{self, Mutant};
 use mdm_api::replication::{
     Content, CutId, Group, LOST_BLOCKS_MAX, Pause, ReplicationCommand, ReplicatorCommand, TransferEvent, TransferId,
 };
+use mdm_api::roles::Actor;
 
 use super::name::clip;
 use super::{Context, done, id_ref, refuse};
@@ -139,7 +140,7 @@ impl State {
             Step::ConfirmSaved => self.confirm_saved(group),
             Step::AddMember(key) => return self.add_landing_volume(group, key, at_s),
             Step::ReleaseMember(key) => return self.release_member(group, key, at_s),
-            Step::BeginLanding => return self.begin_landing(group),
+            Step::BeginLanding => return self.begin_landing(group, at_s),
             Step::TakeLanded => return self.take_landed_cut(group, at_s),
             Step::TakeOver => return self.take_over(group, at_s),
             Step::DropRequest => group.request = None,
@@ -151,7 +152,10 @@ impl State {
     fn begin_transfer(&mut self, group: &mut Group, at_s: u64) -> Result<(), CommandError> {
         let (Some((volumes, access)), Some((sdc, _))) = (transfer_volumes(group), group.runner) else { return Ok(()) };
         group.generation += 1;
-        let map = |id: &_| self.map_volume(&id_ref(id), &id_ref(sdc), access, Limits::default(), true, at_s).map(drop);
+        let map = |id: &_| {
+            self.map_volume(Actor::Group(group.id), &id_ref(id), &id_ref(sdc), (access, Limits::default()), true, at_s)
+                .map(drop)
+        };
         volumes.iter().try_for_each(map)
     }
 
