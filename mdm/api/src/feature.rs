@@ -34,6 +34,8 @@ pub enum Feature {
     KeptCopies,
     /// The roles of a volume hold for the steps of jobs, policies and replication groups.
     CheckedSteps,
+    /// Users cannot change the base of a backup.
+    GuardedBackupBases,
 }
 
 impl Feature {
@@ -52,6 +54,7 @@ impl Feature {
             | ThickVolumes | Compression => (8, 9, [0, 3]),
             KeptCopies => (9, 10, [0, 4]),
             CheckedSteps => (10, 1, [0, 4]),
+            GuardedBackupBases => (11, 1, [0, 4]),
         }
     }
 

@@ -5,6 +5,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use super::{Actor, Attempt, VolumeRole};
+use crate::feature::Feature;
 use crate::footprint::Use::*;
 use crate::model::{AccessMode, SdcKind};
 
@@ -27,6 +28,7 @@ impl VolumeRole<'_> {
 
     pub(super) fn allows(self, attempt: Attempt) -> bool {
         let usage = attempt.usage;
+        let is_before = |feature: Feature| attempt.log_rules < feature.log_rules();
         match self {
             Self::UsedByJob(_) => match usage {
                 Map(_) => false,
@@ -106,12 +108,12 @@ impl VolumeRole<'_> {
                 | DetachPolicy => true,
             },
             Self::BackupBase(_) => match usage {
+                Overwrite | AllowWrites | Resize | LabelBackup | Flatten => is_before(Feature::GuardedBackupBases),
                 // The next backup then reads the whole volume.
                 Remove => true,
-                Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
-                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
-                | DetachPolicy => true,
+                Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites | Rename
+                | Label | Lock | SetKey | MakeThick | MakeThin | SetProject | Move | MoveAlong | Switch | JoinGroup
+                | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Locked(_) => match usage {
                 AllowWrites | Remove => false,
