@@ -36,6 +36,8 @@ pub enum Feature {
     CheckedSteps,
     /// Users cannot change the base of a backup.
     GuardedBackupBases,
+    /// The volumes of jobs cannot become thick, and those of lost jobs cannot be used.
+    GuardedJobVolumes,
 }
 
 impl Feature {
@@ -55,6 +57,7 @@ impl Feature {
             KeptCopies => (9, 10, [0, 4]),
             CheckedSteps => (10, 1, [0, 4]),
             GuardedBackupBases => (11, 1, [0, 4]),
+            GuardedJobVolumes => (12, 1, [0, 4]),
         }
     }
 

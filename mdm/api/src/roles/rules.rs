@@ -43,21 +43,25 @@ impl VolumeRole<'_> {
                     false
                 }
                 Remove => !is_needed,
-                Limit | Unmap | MakeThick | MakeThin | MoveAlong | Switch | LeaveGroup | AttachPolicy
-                | DetachPolicy => true,
+                MakeThick | AttachPolicy => is_before(Feature::GuardedJobVolumes),
+                Limit | Unmap | MakeThin | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
             },
             Self::Leftover(_) => match usage {
                 Backup | Move | Flatten | JoinGroup => false,
-                Snapshot | RestoreFrom | Overwrite | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
-                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Remove | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Map(_)
+                | SetAccess(_) | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | AttachPolicy => {
+                    is_before(Feature::GuardedJobVolumes)
+                }
+                Limit | Unmap | MakeThin | Remove | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
             },
             Self::Moving { takes_host, .. } => match usage {
                 Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
                 | Move | Flatten | JoinGroup | Remove => false,
                 Map(_) => takes_host,
-                SetAccess(_) | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                // The space of the new pool was checked when the move began.
+                MakeThick => is_before(Feature::GuardedJobVolumes),
+                SetAccess(_) | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | MoveAlong
+                | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::MovingByTool(_) => match usage {
                 Snapshot | RestoreFrom | Backup | AllowWrites | ForbidWrites | Resize | Remove => false,
