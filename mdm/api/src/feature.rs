@@ -38,6 +38,8 @@ pub enum Feature {
     GuardedBackupBases,
     /// The volumes of jobs cannot become thick, and those of lost jobs cannot be used.
     GuardedJobVolumes,
+    /// A cut cannot be renamed, or given to a project or a policy.
+    GuardedCuts,
 }
 
 impl Feature {
@@ -58,6 +60,7 @@ impl Feature {
             CheckedSteps => (10, 1, [0, 4]),
             GuardedBackupBases => (11, 1, [0, 4]),
             GuardedJobVolumes => (12, 1, [0, 4]),
+            GuardedCuts => (13, 1, [0, 4]),
         }
     }
 

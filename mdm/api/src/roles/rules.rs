@@ -107,9 +107,9 @@ impl VolumeRole<'_> {
                 Overwrite | AllowWrites | ForbidWrites | Resize | Label | SetKey | LabelBackup | Remove | Flatten => {
                     false
                 }
-                Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | Rename | Lock | MakeThick
-                | MakeThin | SetProject | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
-                | DetachPolicy => true,
+                Rename | SetProject | AttachPolicy => is_before(Feature::GuardedCuts),
+                Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | Lock | MakeThick
+                | MakeThin | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | DetachPolicy => true,
             },
             Self::BackupBase(_) => match usage {
                 Overwrite | AllowWrites | Resize | LabelBackup | Flatten => is_before(Feature::GuardedBackupBases),
