@@ -40,6 +40,8 @@ pub enum Feature {
     GuardedJobVolumes,
     /// A cut cannot be renamed, or given to a project or a policy.
     GuardedCuts,
+    /// A locked snapshot cannot be resized.
+    LockedSizes,
 }
 
 impl Feature {
@@ -61,6 +63,7 @@ impl Feature {
             GuardedBackupBases => (11, 1, [0, 4]),
             GuardedJobVolumes => (12, 1, [0, 4]),
             GuardedCuts => (13, 1, [0, 4]),
+            LockedSizes => (14, 1, [0, 4]),
         }
     }
 

@@ -121,9 +121,10 @@ impl VolumeRole<'_> {
             },
             Self::Locked(_) => match usage {
                 AllowWrites | Remove => false,
+                Resize => is_before(Feature::LockedSizes),
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites
-                | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move
-                | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move | Flatten
+                | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Snapshot => match usage {
                 MakeThick | JoinGroup => false,
