@@ -1,7 +1,7 @@
 //! The labels that have a meaning for the system.
 
 use crate::footprint::Use;
-use crate::model::{KEY_LABEL, LOCK_LABEL};
+use crate::model::{KEY_LABEL, LOCK_LABEL, SERIES_KEEP_LABEL, WHEN_FULL_FAIL, WHEN_FULL_LABEL};
 use crate::policy::{CONTAINER_POLICY_LABELS, POLICY_SNAPSHOT_LABEL};
 
 /// What a label may be set to. The leader checks new values. Stored ones are never checked.
@@ -10,6 +10,10 @@ use crate::policy::{CONTAINER_POLICY_LABELS, POLICY_SNAPSHOT_LABEL};
 pub enum Values {
     /// Any text.
     Any,
+    /// One of these words.
+    OneOf(&'static [&'static str]),
+    /// A whole number above 0.
+    Count,
     /// Seconds since 1970, or `+SECONDS` from now.
     Time,
     /// Names of policies, with commas between them.
@@ -37,6 +41,8 @@ const RESERVED: &[(&str, Label)] = &[
     (LOCK_LABEL, Label { values: Values::Time, change: Use::Lock, ..ORDINARY }),
     (CONTAINER_POLICY_LABELS[0], Label { values: Values::Policies, ..ORDINARY }),
     (CONTAINER_POLICY_LABELS[1], Label { values: Values::Policies, ..ORDINARY }),
+    (WHEN_FULL_LABEL, Label { values: Values::OneOf(&[WHEN_FULL_FAIL, "wait"]), ..ORDINARY }),
+    (SERIES_KEEP_LABEL, Label { values: Values::Count, ..ORDINARY }),
     (POLICY_SNAPSHOT_LABEL, INTERNAL),
     ("move.", INTERNAL),
     ("backup.", Label { change: Use::LabelBackup, ..INTERNAL }),

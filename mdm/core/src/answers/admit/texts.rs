@@ -1,5 +1,7 @@
 //! The leader's checks of the names, labels and other texts that a command stores.
 
+use std::num::NonZeroUsize;
+
 use mdm_api::address::host_of;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::footprint::Footprint;
@@ -29,7 +31,15 @@ pub(super) fn check(state: &State, footprint: &Footprint<'_>, now_s: u64) -> Res
 
 fn check_label(state: &State, key: &str, value: &str, now_s: u64) -> Result<(), CommandError> {
     check_text("label", value)?;
+    let invalid = |remedy: String| {
+        refuse(ErrorCode::InvalidArgument, format!("'{value}' is not a valid value for label '{key}'"), remedy)
+    };
     match Label::of(key).values {
+        _ if value.is_empty() => Ok(()),
+        Values::OneOf(words) if !words.contains(&value) => {
+            invalid(format!("give {}, in lower case", words.join(" or ")))
+        }
+        Values::Count if value.parse::<NonZeroUsize>().is_err() => invalid("give a whole number above 0".to_owned()),
         Values::Time => lock::check_span(value, now_s),
         Values::Policies => check_policy_names(state, value),
         _ => Ok(()),
