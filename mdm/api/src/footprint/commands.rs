@@ -71,8 +71,8 @@ impl AdminCommand {
             Self::StartJob { order, .. } => of_job(order),
             Self::CancelJob { .. } => of(Jobs),
             Self::AllowJobs { sdc, .. } => of(Jobs).client(sdc),
-            Self::AddPolicy { settings, volumes, .. } => {
-                let policy = of(Jobs).uses(Use::AttachPolicy, volumes).texts("label", &settings.label);
+            Self::AddPolicy { name, settings, volumes, .. } => {
+                let policy = of(Jobs).names([name]).uses(Use::AttachPolicy, volumes).texts("label", &settings.label);
                 Footprint { needs_snapshots: true, ..policy.adds_metadata() }
             }
             Self::ChangePolicy { change, .. } => of_policy(change),
@@ -183,7 +183,7 @@ fn of_policy(change: &PolicyChange) -> Footprint<'_> {
     let policy = Footprint::of(Feature::Jobs);
     match change {
         PolicyChange::Set { label, .. } => policy.texts("label", label),
-        PolicyChange::Rename { .. } => policy,
+        PolicyChange::Rename { name } => policy.names([name]),
         PolicyChange::Attach { volume } => policy.uses(Use::AttachPolicy, [volume]),
         PolicyChange::Detach { volume, .. } => policy.uses(Use::DetachPolicy, [volume]),
         PolicyChange::Pause | PolicyChange::Resume | PolicyChange::Run | PolicyChange::Remove => policy,
@@ -212,12 +212,12 @@ fn of_replication(command: &ReplicationCommand) -> Footprint<'_> {
     use GroupChange::*;
     let replication = Footprint { grows_reservations: true, ..Footprint::of(Feature::Replication) };
     match command {
-        ReplicationCommand::AddPeer { .. } => replication,
-        ReplicationCommand::SetPeer { .. } => replication,
+        ReplicationCommand::AddPeer { name, addresses, .. } => replication.names([name]).texts("address", addresses),
+        ReplicationCommand::SetPeer { addresses, .. } => replication.texts("address", addresses),
         ReplicationCommand::RemovePeer { .. } => replication,
-        ReplicationCommand::AddGroup { volumes, .. } => replication.uses(Use::JoinGroup, volumes),
+        ReplicationCommand::AddGroup { name, volumes, .. } => replication.names([name]).uses(Use::JoinGroup, volumes),
         ReplicationCommand::ChangeGroup { group, change } => match change {
-            Rename(_) => replication,
+            Rename(name) => replication.names([name]),
             AddVolumes(volumes) => replication.uses(Use::JoinGroup, volumes),
             RemoveVolume(volume) => replication.uses(Use::LeaveGroup, [volume]),
             Test { .. } => Footprint { cloned_group: Some(group), ..replication },

@@ -44,7 +44,7 @@ pub(super) fn add_policy(name: &str, store: Option<&str>, volumes: Vec<ObjectRef
     Admin::AddPolicy { name: name.to_owned(), settings, volumes, is_paused: false }
 }
 
-fn add_group(name: &str, volume: ObjectRef) -> Admin {
+pub(super) fn add_group(name: &str, volume: ObjectRef) -> Admin {
     Admin::Replication(ReplicationCommand::AddGroup {
         name: name.to_owned(),
         peer: Some("far".into()),

@@ -66,3 +66,11 @@ fn entries_of_release_0_3_replay_as_before() {
     };
     compare("volume_entries_0_3.txt", &String::from_iter(kinds::all().into_iter().map(replayed)));
 }
+
+#[test]
+fn policies_and_groups_cannot_have_the_name_of_a_folder() {
+    let (_, plain) = &kinds::all()[0];
+    for command in [commands::add_policy("..", None, Vec::new()), commands::add_group("..", "db".into())] {
+        assert_eq!(admitted(plain, 0, command).unwrap_err().message, "'..' is not a valid name");
+    }
+}
