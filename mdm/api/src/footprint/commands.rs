@@ -165,8 +165,11 @@ fn thick<'a>() -> Footprint<'a> {
 fn of_job(order: &JobOrder) -> Footprint<'_> {
     let job = Footprint::of(Feature::Jobs).takes_snapshots();
     match order {
-        JobOrder::Move { volume, storage_pool } => job.uses(Use::Move, [volume]).new_volume(Some(storage_pool), 0),
-        JobOrder::Flatten { volume } => job.uses(Use::Flatten, [volume]),
+        JobOrder::Move { volume, storage_pool } => {
+            job.uses(Use::Move, [volume]).new_volume(Some(storage_pool), 0).adds_metadata()
+        }
+        JobOrder::Flatten { volume } => job.uses(Use::Flatten, [volume]).adds_metadata(),
+        // A backup must stay possible when the metadata is full. Its snapshot replaces that of the last one.
         JobOrder::Backup { volume, store, .. } => job.uses(Use::Backup, [volume]).texts("store", [store]),
         // Its labels were stored before, so any value is allowed.
         JobOrder::Restore { name, storage_pool, store, backup, volume_bytes, labels } => job
@@ -215,12 +218,14 @@ fn of_replication(command: &ReplicationCommand) -> Footprint<'_> {
         ReplicationCommand::AddPeer { name, addresses, .. } => replication.names([name]).texts("address", addresses),
         ReplicationCommand::SetPeer { addresses, .. } => replication.texts("address", addresses),
         ReplicationCommand::RemovePeer { .. } => replication,
-        ReplicationCommand::AddGroup { name, volumes, .. } => replication.names([name]).uses(Use::JoinGroup, volumes),
+        ReplicationCommand::AddGroup { name, volumes, .. } => {
+            replication.names([name]).uses(Use::JoinGroup, volumes).adds_metadata()
+        }
         ReplicationCommand::ChangeGroup { group, change } => match change {
             Rename(name) => replication.names([name]),
-            AddVolumes(volumes) => replication.uses(Use::JoinGroup, volumes),
+            AddVolumes(volumes) => replication.uses(Use::JoinGroup, volumes).adds_metadata(),
             RemoveVolume(volume) => replication.uses(Use::LeaveGroup, [volume]),
-            Test { .. } => Footprint { cloned_group: Some(group), ..replication },
+            Test { .. } => Footprint { cloned_group: Some(group), ..replication.adds_metadata() },
             // What these do to volumes are steps of the group.
             Set(_) | Pause { .. } | Resume | Freeze | Unfreeze | Sync | Verify | EndTest | Open | Remove => replication,
             Failover { .. } | GiveBack { .. } | Switchover { .. } | CancelSwitchover | Follow { .. } => replication,
