@@ -92,6 +92,11 @@ impl Runners {
         self.reports.get(&sdc).is_some_and(|(_, report)| report.keys.iter().any(|own| own == key))
     }
 
+    /// True if the client has listed its keys, and this is not among them.
+    pub(crate) fn lacks_key(&self, sdc: SdcId, key: &str) -> bool {
+        self.reports.contains_key(&sdc) && !self.has_key(sdc, key)
+    }
+
     /// True if this leader is too new to have heard from all clients.
     pub(crate) fn is_new(&self, now: Nanos) -> bool {
         now.ms_since(self.since) < LOST_MS

@@ -7,10 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::AdminCommand;
 use mdm_api::error::CommandError;
+use mdm_api::model::KEY_LABEL;
 
 use crate::answers::admit;
+use crate::replicated::jobs::site::Site;
 use crate::replicated::limits::STATE_BYTES_FULL;
 use crate::replicated::rules::RELEASE_0_3;
+use crate::testing::id;
 use crate::{Command, Observed};
 use kinds::Case;
 
@@ -73,4 +76,18 @@ fn policies_and_groups_cannot_have_the_name_of_a_folder() {
     for command in [commands::add_policy("..", None, Vec::new()), commands::add_group("..", "db".into())] {
         assert_eq!(admitted(plain, 0, command).unwrap_err().message, "'..' is not a valid name");
     }
+}
+
+#[test]
+fn a_mapped_volume_gets_only_a_key_that_its_client_has() {
+    let mut site = Site::new();
+    let set = |site: &Site, key| {
+        admit::by_servers(site.state(), &site.live.observed, commands::label("db".into(), KEY_LABEL, key))
+    };
+    assert!(set(&site, "main").unwrap_err().message.contains("has no key 'main'"));
+    assert!(set(&site, "").is_ok());
+    site.admin(AdminCommand::UnmapVolume { volume: "db".into(), sdc: None }).unwrap();
+    assert!(set(&site, "other").is_ok());
+    site.admin(commands::map("db".into(), &id(site.clients[1].0).0)).unwrap();
+    assert!(set(&site, "main").is_ok());
 }

@@ -5,7 +5,7 @@ use mdm_api::control::PeerRole;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
 use mdm_api::footprint::{Footprint, Use};
-use mdm_api::model::Volume;
+use mdm_api::model::{KEY_LABEL, Volume};
 use mdm_api::text::size;
 
 use super::refuse;
@@ -47,6 +47,19 @@ pub(super) fn check_move(state: &State, observed: &Observed, footprint: &Footpri
         return refuse(ErrorCode::VolumeTooLarge, message, remedy);
     }
     Ok(())
+}
+
+/// Refuses a key that a data client of the volume does not have. It could not open the volume again.
+pub(super) fn check_key(state: &State, observed: &Observed, footprint: &Footprint<'_>) -> Result<(), CommandError> {
+    let ([subject], [(KEY_LABEL, key)]) = (&footprint.volumes[..], &footprint.labels[..]) else { return Ok(()) };
+    let is_new_key = subject.usage == Use::SetKey && !key.is_empty();
+    let Some(volume) = state.find_subject(subject).filter(|_| is_new_key) else { return Ok(()) };
+    let lacking = state.users_of(volume.id).find(|sdc| observed.runners.lacks_key(*sdc, key));
+    lacking.and_then(|sdc| state.sdcs.get(&sdc)).map_or(Ok(()), |sdc| {
+        let message =
+            format!("Volume '{}' is mapped to SDC '{}', which has no key '{key}'", volume.name, client_name(sdc));
+        refuse(ErrorCode::VolumeMapped, message, "name a key from its sdc.toml, or unmap the volume first")
+    })
 }
 
 /// True if the command would be refused because a policy or a replication group is taking a snapshot of its volume. Users cannot foresee

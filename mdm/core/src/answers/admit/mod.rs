@@ -161,6 +161,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     let footprint = command.footprint();
     check_server_feature(state, observed, &footprint)?;
     jobs::check_move(state, observed, &footprint)?;
+    jobs::check_key(state, observed, &footprint)?;
     removal::check_room(state, observed, &command)?;
     removal::check_leftovers(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
