@@ -27,7 +27,7 @@ const PROGRAMS: &[(&str, &str, usize)] = &[
     ("sds", "sds/src/", 1),
     ("sdc", "sdc/src/", 1),
     ("sdt", "sdc/sdt/", 1),
-    ("replicator", "tools/replicator/", 1),
+    ("replicator", "sdc/replicator/", 1),
 ];
 
 /// The table that verbs of the command line come from.

@@ -56,7 +56,7 @@ pub const PLACES: &[Place] = &[
     place("sdc-nvme", "sdc/nvme", Kind::Pure(&[]), &["mdm-api", "sdc-client"]),
     place(
         "replicator-core",
-        "tools/replicator/core",
+        "sdc/replicator/core",
         Kind::Pure(&[]),
         &["mdm-api", "sds-api", "sdc-api", "sdc-client"],
     ),
@@ -156,7 +156,7 @@ pub const PLACES: &[Place] = &[
     ),
     place(
         "replicator",
-        "tools/replicator",
+        "sdc/replicator",
         Kind::Shell,
         &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "sdc-client", "sdc-volume", "replicator-core", "daemon"],
     ),
