@@ -23,6 +23,7 @@ mod list;
 mod login;
 mod mutes;
 mod object;
+mod offers;
 mod overview;
 mod page;
 mod remedies;

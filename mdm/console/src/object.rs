@@ -9,6 +9,7 @@ use crate::chart::performance;
 use crate::frame::Content;
 use crate::history::Range;
 use crate::list::value;
+use crate::offers::applies;
 use crate::page::is_action;
 use crate::seen::Seen;
 use crate::widgets::{actions, fact, plain_panel, problems, tag};
@@ -83,6 +84,8 @@ pub fn content(seen: &Seen<'_>, noun: &str, id: &str, range: Range) -> Content {
             && (verb.noun, verb.verb) != ("replication", "add")
             && !own.offered.contains(&verb.verb)
     });
+    let volume = seen.view.volumes.iter().find(|one| noun == "volume" && one.id.0 == number);
+    let verbs = verbs.filter(|verb| volume.is_none_or(|volume| applies(seen, volume, verb.verb)));
     let verbs: Vec<_> = verbs.map(|verb| (verb, links::form_for(verb, id))).collect();
     let actions = html! { @if !verbs.is_empty() { (plain_panel("Other actions", &actions(verbs))) } };
     let host = if noun == "host" { hosts::of(seen.view, SdsId(number)) } else { None };

@@ -11,6 +11,7 @@ use mdm_view::rows::{date, size};
 
 use crate::hardware::pool_state;
 use crate::object::Sheet;
+use crate::offers::applies;
 use crate::seen::Seen;
 use crate::widgets::{Tone, action, bar, button, fact, panel, percent, plain_panel, tag};
 use crate::words::{count, number};
@@ -83,11 +84,11 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
     let is_snapshot = volume.snapshot_origin().is_some();
     let tools = html! {
         @if is_snapshot {
-            (action(seen, "volume", "clone", id, "main")) (action(seen, "snapshot", "restore", id, ""))
+            (offer(seen, "volume", "clone", volume, "main")) (offer(seen, "snapshot", "restore", volume, ""))
         } @else {
-            (action(seen, "snapshot", "add", id, "main")) (action(seen, "volume", "resize", id, ""))
+            (offer(seen, "snapshot", "add", volume, "main")) (offer(seen, "volume", "resize", volume, ""))
         }
-        (action(seen, "volume", "map", id, ""))
+        (offer(seen, "volume", "map", volume, ""))
     };
     let latency = html! { @if let Some(found) = seen.answers.latency.as_ref().filter(|_| is_mapped) { (latency::of_volume(view, found)) } };
     let free = html! { span { (size(volume.size_bytes.saturating_sub(own + shared))) " free" } };
@@ -108,6 +109,11 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
         },
         ..Sheet::default()
     }
+}
+
+/// The button of an action, if that applies to the volume.
+fn offer(seen: &Seen<'_>, noun: &str, verb: &str, volume: &Volume, class: &str) -> Markup {
+    html! { @if applies(seen, volume, verb) { (action(seen, noun, verb, volume.id, class)) } }
 }
 
 fn limits(Limits { iops, bandwidth_bytes_per_s }: Limits) -> String {
@@ -172,8 +178,8 @@ fn tree(seen: &Seen<'_>, volume: &Volume, children: &BTreeMap<VolumeId, Vec<&Vol
                             td.more { (date(copy.created_s)) }
                             td.n.more { (size(used(seen.view, copy.id).0)) }
                             td.n { @if is_snapshot {
-                                (action(seen, "volume", "clone", copy.id, "small")) (action(seen, "snapshot", "restore", copy.id, "small more"))
-                                (action(seen, "snapshot", "remove", copy.id, "small more"))
+                                (offer(seen, "volume", "clone", copy, "small")) (offer(seen, "snapshot", "restore", copy, "small more"))
+                                (offer(seen, "snapshot", "remove", copy, "small more"))
                             } }
                         }
                     }
