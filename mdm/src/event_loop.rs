@@ -278,7 +278,12 @@ impl EventLoop {
                         }
                     });
                 }
-                Action::Save(order) => self.save(order),
+                Action::Save(order) => {
+                    self.encode_state(move || Event::Saved { index: order.index, state: order.run() })
+                }
+                Action::Digest(order) => {
+                    self.encode_state(move || Event::Digested { index: order.index, digest: order.digest() })
+                }
                 Action::Sign(order) => self.sign(*order),
                 Action::MakeAuthority { key, request_id, number, certificate_pem, key_pem } => {
                     let present = Authority { certificate_pem, key_pem, cross_pem: String::new() };
@@ -337,11 +342,11 @@ impl EventLoop {
     }
 
     /// Encodes the state on a thread for blocking work.
-    fn save(&self, order: SaveOrder) {
-        let (index, inbox) = (order.index, self.self_inbox.clone());
+    fn encode_state(&self, work: impl FnOnce() -> Event + Send + 'static) {
+        let inbox = self.self_inbox.clone();
         tokio::spawn(async move {
-            let input = match tokio::task::spawn_blocking(move || order.run()).await {
-                Ok(state) => Input::Event(Event::Saved { index, state }),
+            let input = match tokio::task::spawn_blocking(work).await {
+                Ok(event) => Input::Event(event),
                 Err(error) => Input::SaveFailed(error),
             };
             if inbox.send(input).await.is_err() {

@@ -42,6 +42,8 @@ pub enum Feature {
     GuardedCuts,
     /// A locked snapshot cannot be resized.
     LockedSizes,
+    /// Managers compare digests of their states.
+    StateDigests,
 }
 
 impl Feature {
@@ -64,6 +66,7 @@ impl Feature {
             GuardedJobVolumes => (12, 1, [0, 4]),
             GuardedCuts => (13, 1, [0, 4]),
             LockedSizes => (14, 1, [0, 4]),
+            StateDigests => (15, 1, [0, 4]),
         }
     }
 

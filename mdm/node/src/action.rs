@@ -88,6 +88,8 @@ pub enum Action {
     PushParts { connection: ConnectionId, parts: Parts, rest: MapDelta },
     /// Run the order on another thread; then [`crate::Event::Saved`].
     Save(SaveOrder),
+    /// Call [`SaveOrder::digest`] on another thread; then [`crate::Event::Digested`].
+    Digest(SaveOrder),
     /// End a connection with a reason.
     Close {
         connection: ConnectionId,
@@ -179,6 +181,7 @@ impl std::fmt::Debug for Action {
             Self::HeartbeatAck { connection, revision, .. } => write!(f, "HeartbeatAck({connection:?}, {revision})"),
             Self::Push { connection, delta } => write!(f, "Push({connection:?}, {} to {})", delta.from, delta.to),
             Self::PushParts { connection, rest, .. } => write!(f, "Push({connection:?}, {} to {})", rest.from, rest.to),
+            Self::Digest(order) => write!(f, "Digest({})", order.index),
             Self::Save(order) => write!(f, "Save({})", order.index),
             Self::Close { connection, error } => write!(f, "Close({connection:?}, {error:?})"),
             Self::CheckPassword { key, .. } => write!(f, "CheckPassword({key:?})"),

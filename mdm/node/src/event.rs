@@ -116,6 +116,8 @@ pub enum Event {
     PushWritten(ConnectionId),
     /// The result of a [`crate::SaveOrder`].
     Saved { index: u64, state: Bytes },
+    /// The result of [`crate::SaveOrder::digest`].
+    Digested { index: u64, digest: [u8; 32] },
     /// The answer to [`crate::Action::CheckPassword`].
     PasswordChecked {
         /// The login.

@@ -28,6 +28,7 @@ mod certify;
 mod commit;
 mod connections;
 mod deferred;
+mod digests;
 mod event;
 mod events;
 mod followers;

@@ -22,6 +22,7 @@ use crate::authorise::not_yours;
 use crate::certify::demand_part;
 use crate::connections::Connections;
 use crate::deferred::{Decided, Deferred};
+use crate::digests::{DigestReport, Digests};
 use crate::event::{Clock, ConnectionId, Event, RequestKey};
 use crate::followers::Followers;
 use crate::held::Held;
@@ -115,6 +116,7 @@ pub struct Node {
     /// When other members were last heard of here.
     pub(crate) members_seen: BTreeMap<MdmId, Nanos>,
     pub(crate) stalls: Stalls,
+    pub(crate) digests: Digests,
     /// The state changed in this step.
     pub(crate) has_applied: bool,
     /// Time of the last check for connected peers that are no longer admitted.
@@ -251,6 +253,7 @@ impl Node {
             time: Time::default(),
             members_seen: BTreeMap::new(),
             stalls: Stalls::default(),
+            digests: Digests::default(),
             has_applied: false,
             checked_at: Nanos(0),
             receivers: Vec::new(),
@@ -296,6 +299,7 @@ impl Node {
             Event::Heartbeat { connection, heartbeat } => self.heartbeat(clock, connection, *heartbeat, out),
             Event::Follow { connection, view, have } => self.follow(clock, connection, view, have, out),
             Event::PushWritten(connection) => self.followers.written(connection, &self.state),
+            Event::Digested { index, digest } => self.digested(index, digest, out),
             Event::Saved { index, state } => self.saved(clock, index, state, out),
             Event::PasswordChecked { key, user, right } => self.password_checked(clock, key, user, right, out),
             Event::DirectoryAnswered { key, answer } => self.directory_answered(clock, key, answer, out),
@@ -319,6 +323,8 @@ impl Node {
             self.time_told(from, report, clock.now, out);
         } else if let Some((sdc, waiting)) = RelayedReport::decode(&bytes) {
             self.observed.waits.note(&self.state, sdc, waiting, clock.now);
+        } else if let Some(report) = DigestReport::decode(&bytes) {
+            self.digest_told(from, report, out);
         } else if StallReport::decode(&bytes).is_some() {
             self.stalls.note(from, clock.now);
         } else {
@@ -330,6 +336,7 @@ impl Node {
         self.raft_event(clock, RaftEvent::Tick);
         self.drain(clock, out);
         self.report_stall(clock.now, out);
+        self.compare_states(clock.now, out);
         self.keep_time(clock.now, out);
         let clock = self.corrected(clock);
         self.lead(clock, out);

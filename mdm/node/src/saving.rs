@@ -41,6 +41,18 @@ impl Sources {
     pub(crate) fn order(&self, index: u64) -> SaveOrder {
         SaveOrder { index, sources: self.clone() }
     }
+
+    /// The last entry that has changed the state.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.applied.last().map_or(self.saved_through, |(index, _)| *index)
+    }
+
+    /// The order for an earlier state. `None` if that entry is not applied yet, or a later state was saved.
+    pub(crate) fn order_through(&self, index: u64) -> Option<SaveOrder> {
+        let mut order = (self.saved_through..=self.last_index()).contains(&index).then(|| self.order(index))?;
+        order.sources.applied.retain(|(at, _)| *at <= index);
+        Some(order)
+    }
 }
 
 /// Work for another thread. It holds secrets.
@@ -57,6 +69,15 @@ impl SaveOrder {
     /// # Panics
     /// If the sources cannot be decoded. The member has decoded them before.
     pub fn run(self) -> Bytes {
+        Bytes::from(self.state().to_bytes())
+    }
+
+    /// The digest of that state, for [`crate::Event::Digested`]. It takes as long, and panics alike.
+    pub fn digest(self) -> [u8; 32] {
+        self.state().into_digest_without_texts()
+    }
+
+    fn state(self) -> State {
         let decoded = |bytes: Bytes| State::from_bytes(&bytes).expect("the member has decoded or encoded this state");
         let mut state = self.sources.saved.map_or_else(State::default, decoded);
         for (_, entry) in self.sources.applied {
@@ -64,6 +85,6 @@ impl SaveOrder {
             // The member has dealt with the result. A refused command counts too: it is audited.
             drop(mdm_core::apply(&mut state, &entry));
         }
-        Bytes::from(state.to_bytes())
+        state
     }
 }

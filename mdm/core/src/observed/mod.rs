@@ -164,6 +164,8 @@ pub struct Observed {
     looked_before: Nanos,
     /// What others began that led before: up to this revision. None before the first look.
     others_through: Option<Revision>,
+    /// The digests of the members' states at one entry of the log. Only a leader has them.
+    pub state_digests: BTreeMap<MdmId, [u8; 32]>,
 }
 
 impl Observed {

@@ -50,6 +50,8 @@ pub struct World {
     pub hold_pushes: bool,
     /// Members of another release, and by which rules they read the log.
     pub rules_of: BTreeMap<MdmId, u16>,
+    /// The member whose state has another digest.
+    pub diverged: Option<MdmId>,
     /// Members whose wall clocks are wrong: ahead by so many seconds, or behind.
     pub ahead_s: BTreeMap<MdmId, i64>,
     /// How long the shell takes to check a password; 0: it is checked at once.
@@ -101,6 +103,7 @@ impl World {
             got: BTreeMap::new(),
             hold_pushes: false,
             rules_of: BTreeMap::new(),
+            diverged: None,
             ahead_s: BTreeMap::new(),
             check_ms: 0,
             has_left: BTreeSet::new(),
@@ -278,6 +281,11 @@ impl World {
                     self.give(id, key.connection, Got::Answer(key.id, result));
                 }
                 Action::HeartbeatAck { connection, .. } => self.give(id, connection, Got::Ack),
+                Action::Digest(order) => {
+                    let index = order.index;
+                    let digest = if self.diverged == Some(id) { [0; 32] } else { order.digest() };
+                    self.step(id, Event::Digested { index, digest });
+                }
                 Action::Save(order) => self.step(id, Event::Saved { index: order.index, state: order.run() }),
                 Action::Push { connection, delta } => self.push(id, connection, delta),
                 Action::PushParts { connection, parts, rest } => self.push(id, connection, joined(&parts, rest)),

@@ -252,6 +252,9 @@ impl MdmHost {
                     let takes = (150_000 + self.rng.around(150_000)) * self.slowness;
                     core.later(self.node, takes, Input::Files);
                 }
+                Action::Digest(order) => {
+                    self.step(core, Event::Digested { index: order.index, digest: order.digest() })
+                }
                 Action::Save(order) => self.save(core, order),
                 Action::SendPeer { to, bytes, is_snapshot } => self.send_peer(core, to, bytes, is_snapshot),
                 Action::Peers(peers) => self.peers = peers.into_iter().map(|(id, _)| id).collect(),

@@ -8,6 +8,7 @@ mod comparison;
 mod daemons;
 mod delivery;
 mod devices;
+mod divergence;
 mod group_count;
 mod groups;
 mod health;
@@ -160,6 +161,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(replication::check(state, view));
     manual.extend(jobs::check(state, view));
     manual.extend(delivery::check(state, view));
+    manual.extend(divergence::check(state, view));
     manual.extend(upgrade::check(state, view));
     manual.extend(layout::check(facts));
     manual.extend(group_count::check(state, facts.survey));

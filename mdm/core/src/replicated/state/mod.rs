@@ -33,6 +33,7 @@ use crate::replicated::replication::ReplicationState;
 mod changes;
 mod delta;
 mod devices;
+mod digest;
 mod groups;
 mod id_allocator;
 mod pg;
