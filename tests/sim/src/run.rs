@@ -252,7 +252,7 @@ impl World {
     }
 
     /// True if a group has depended on damaged devices alone, or its last copy is on a device that has failed.
-    fn has_lost_groups(&self) -> bool {
+    pub(crate) fn has_lost_groups(&self) -> bool {
         let has_failed = |device: &DeviceId| self.device_state(*device) == Some(DeviceState::Failed);
         let is_lost = |state: &mdm_core::State| state.pgs().values().any(|pg| pg.config.isr.iter().all(has_failed));
         !self.core.watch.exposed.is_empty() || self.state().is_some_and(is_lost)

@@ -59,7 +59,7 @@ impl World {
             while let Err(text) = cluster::command(self, limit(volume, AccessMode::ReadWrite)) {
                 match self.core.now > end || self.core.watch.failure.is_some() {
                     // A group without a good copy confirms no fence.
-                    true if !self.core.watch.exposed.is_empty() => break,
+                    true if self.has_lost_groups() => break,
                     true => return Err(format!("liveness: {text}")),
                     false => self.run_for(SECOND / 2),
                 }
