@@ -6,7 +6,7 @@ use mdm_api::command::{Alert, DeviceView, SdcView, StoragePoolView, SystemView, 
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{Guid, ProtectionDomainId, SdcId, StoragePoolId, VolumeId, VtreeId};
 use mdm_api::job::JobState;
-use mdm_api::model::{FaultSet, Mapping, ProtectionDomain, Sds, User, Volume};
+use mdm_api::model::{FaultSet, Mapping, ProtectionDomain, SdcKind, Sds, User, Volume};
 use mdm_api::nvme::{HostPath, TargetView};
 use mdm_api::policy::Policy;
 use mdm_api::replication::{GroupView, Member, PeerView};
@@ -196,7 +196,9 @@ impl<'a> Site<'a> {
             Kind::StoragePool => view.storage_pools.iter().map(Object::Pool).collect(),
             Kind::Sds => view.sds.iter().map(Object::Sds).collect(),
             Kind::Device => view.devices.iter().map(Object::Device).collect(),
-            Kind::Sdc => view.sdcs.iter().filter(|client| !client.sdc.is_replicator).map(Object::Sdc).collect(),
+            Kind::Sdc => {
+                view.sdcs.iter().filter(|client| client.sdc.kind() != SdcKind::Replicator).map(Object::Sdc).collect()
+            }
             Kind::Volume => volumes().map(Object::Volume).collect(),
             Kind::VTree => {
                 // By its first volume that is still there.
@@ -207,7 +209,9 @@ impl<'a> Site<'a> {
             Kind::Alert => view.alerts.iter().map(Object::Alert).collect(),
             Kind::SnapshotPolicy => self.snapshot_policies().map(Object::Policy).collect(),
             Kind::Sdt => view.nvme.targets.iter().map(Object::Sdt).collect(),
-            Kind::Host => view.sdcs.iter().filter(|client| client.sdc.nvme.is_some()).map(Object::Sdc).collect(),
+            Kind::Host => {
+                view.sdcs.iter().filter(|client| client.sdc.kind() == SdcKind::NvmeHost).map(Object::Sdc).collect()
+            }
             Kind::NvmeController => view.nvme.paths.iter().map(Object::Controller).collect(),
             Kind::PeerMdm => view.replication.peers.iter().map(Object::Peer).collect(),
             Kind::ReplicationConsistencyGroup => view.replication.groups.iter().map(Object::Group).collect(),

@@ -13,7 +13,9 @@ use mdm_api::health::Media;
 use mdm_api::ids::SdsId;
 use mdm_api::invite::TokenView;
 use mdm_api::io::{IoRate, RATE_S};
-use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, Sds, StoragePool, User, Volume};
+use mdm_api::model::{
+    AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, SdcKind, Sds, StoragePool, User, Volume,
+};
 use mdm_api::places::Place;
 use mdm_api::project::ProjectView;
 use mdm_api::replication::Part;
@@ -425,7 +427,7 @@ pub fn device_state(view: &SystemView, device: &DeviceView) -> &'static str {
 }
 
 fn clients(view: &SystemView) -> Vec<Row> {
-    let rows = view.sdcs.iter().filter(|c| c.sdc.nvme.is_none()).map(|c| {
+    let rows = view.sdcs.iter().filter(|c| c.sdc.kind() != SdcKind::NvmeHost).map(|c| {
         let mapped = view.mappings.iter().filter(|m| m.sdc == c.sdc.id && !m.revoked).count();
         let mut row = Row(vec![
             ("id", id(c.sdc.id)),
@@ -439,7 +441,7 @@ fn clients(view: &SystemView) -> Vec<Row> {
         row.0.extend(rates(IoRate::of(view.io.iter().filter(|recent| recent.sdc == c.sdc.id))));
         row.0.push(version(view, PeerRole::Sdc(c.sdc.id)));
         row.0.push(("runs_all_jobs", json!(view.job_runners.contains(&c.sdc.id))));
-        row.0.push(("kind", json!(c.sdc.is_replicator.then_some("replicator"))));
+        row.0.push(("kind", json!((c.sdc.kind() == SdcKind::Replicator).then_some("replicator"))));
         row
     });
     rows.collect()

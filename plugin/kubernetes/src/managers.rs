@@ -10,7 +10,7 @@ use mdm_api::command::{AdminCommand, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::ErrorCode;
 use mdm_api::invite::{Invited, TokenOrder};
-use mdm_api::model::{CSI_NAME_LABEL, DeviceState, Sds, UserRole, Volume};
+use mdm_api::model::{CSI_NAME_LABEL, DeviceState, SdcKind, Sds, UserRole, Volume};
 use mdm_api::project::Amount;
 use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
 use mdm_net::clock::random;
@@ -152,7 +152,7 @@ fn system(view: &SystemView) -> System {
         ..Daemon::default()
     });
     let servers = view.sds.iter().map(|sds| Daemon { version: version(PeerRole::Sds(sds.id)), ..server(view, sds) });
-    let clients = view.sdcs.iter().filter(|client| client.sdc.nvme.is_none()).map(|client| Daemon {
+    let clients = view.sdcs.iter().filter(|client| client.sdc.kind() != SdcKind::NvmeHost).map(|client| Daemon {
         program: Role::Client.program(),
         id: client.sdc.id.to_string(),
         name: client.sdc.name.clone().unwrap_or_default(),

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use mdm_api::command::SystemView;
-use mdm_api::model::{Mapping, Volume};
+use mdm_api::model::{Mapping, SdcKind, Volume};
 use mdm_api::verbs::Verb;
 use mdm_view::rows::{date, size};
 
@@ -72,7 +72,7 @@ pub fn of(seen: &Seen<'_>, verb: &Verb, given: &Typed, targets: &[&str]) -> Mark
             ("system", "drop-former-authority") => {
                 li { "Daemons that were off since the authority was replaced are shut out. These are disconnected now: "
                     (count(view.sds.iter().filter(|sds| !sds.connected).count(), "sds")) ", "
-                    (count(view.sdcs.iter().filter(|client| !client.connected && client.sdc.nvme.is_none()).count(), "sdc")) "." }
+                    (count(view.sdcs.iter().filter(|client| !client.connected && client.sdc.kind() != SdcKind::NvmeHost).count(), "sdc")) "." }
                 @for mapping in mapped(view, is_off) { (loses(mapping)) }
             }
             ("system", "rotate-authority") => li { "All volumes stay in use. Browsers and tools need the new authority's certificate." },

@@ -3,6 +3,7 @@
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::GroupId;
+use mdm_api::model::SdcKind;
 use mdm_api::replication::{
     Content, Goal, Group, GroupState, GroupView, Pause, PeerView, RecoveryPoint, ReplicationView, Role,
 };
@@ -20,7 +21,7 @@ pub(crate) fn view(state: &State, replicators: &Replicators, now: Nanos, time_s:
         view.peers.push(own);
     }
     view.groups = state.groups().values().map(|group| group_view(state, replicators, group, now, time_s)).collect();
-    if state.sdcs.values().any(|sdc| sdc.is_replicator) {
+    if state.sdcs.values().any(|sdc| sdc.kind() == SdcKind::Replicator) {
         view.authority_pem = state.trusted_authorities_pem();
     }
     view

@@ -12,7 +12,7 @@ use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, MdmId, PgId, SdcId, SdsId, VolumeId};
 use mdm_api::map::MapKey;
-use mdm_api::model::{DeviceState, StoragePool, User, Volume};
+use mdm_api::model::{DeviceState, SdcKind, StoragePool, User, Volume};
 use mdm_api::placement::CHUNK_BYTES;
 
 use crate::answers::alerts::LeaderView;
@@ -156,7 +156,7 @@ pub fn assessed_view(
     let nvme_hosts: BTreeSet<SdcId> = nvme.paths.iter().map(|path| path.host).collect();
     let sdc = |sdc: &mdm_api::model::Sdc| {
         // An NVMe host is silent whenever its targets are down. Plugins must not take its volumes for that.
-        if sdc.nvme.is_some() {
+        if sdc.kind() == SdcKind::NvmeHost {
             return SdcView { connected: nvme_hosts.contains(&sdc.id), silent_ms: 0, sdc: sdc.clone() };
         }
         let silent_ms = clients.silent_ms.get(&sdc.id).copied().unwrap_or(0);

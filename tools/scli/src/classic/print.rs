@@ -6,7 +6,7 @@ use daemon::printing::printable;
 use mdm_api::address::AddressRole;
 use mdm_api::command::{ClusterView, MdmView, SystemView};
 use mdm_api::io::{IoCount, IoRate, RATE_S};
-use mdm_api::model::{MdmRole, Sds, Volume};
+use mdm_api::model::{MdmRole, SdcKind, Sds, Volume};
 use serde_json::Value;
 
 /// What is shown as the version: the product's own, in ScaleIO's shape.
@@ -157,7 +157,7 @@ pub fn query_all_sds(view: &SystemView) -> String {
 
 /// `--query_all_sdc`
 pub fn query_all_sdc(view: &SystemView) -> String {
-    let clients = || view.sdcs.iter().filter(|client| client.sdc.nvme.is_none());
+    let clients = || view.sdcs.iter().filter(|client| client.sdc.kind() != SdcKind::NvmeHost);
     let mut text =
         format!("MDM restricted SDC mode: Disabled\nQuery all SDC returned {} SDC nodes.\n", clients().count());
     for client in clients() {

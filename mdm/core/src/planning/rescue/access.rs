@@ -1,5 +1,7 @@
 //! Certificates and join tokens after a rescue: nothing that was revoked returns, and no valid daemon is locked out.
 
+use mdm_api::model::SdcKind;
+
 use super::Rescue;
 use crate::replicated::state::{Given, JoinStatus, State, UNNUMBERED};
 
@@ -43,7 +45,7 @@ impl Rescue {
     /// The authority is new. The servers that were heard have certificates without numbers; all other daemons must join again.
     fn let_all_join(&self, state: &mut State) {
         let servers = state.sds.keys().filter(|sds| !self.told.contains_key(sds)).map(|sds| sds.0);
-        let clients = state.sdcs.values().filter(|sdc| sdc.nvme.is_none()).map(|sdc| sdc.id.0);
+        let clients = state.sdcs.values().filter(|sdc| sdc.kind() != SdcKind::NvmeHost).map(|sdc| sdc.id.0);
         let targets = state.nvme.targets.keys().map(|sdt| sdt.0);
         state.join_status.extend(servers.chain(clients).chain(targets).map(|id| (id, JoinStatus::Reset)));
         if let Some(notes) = state.system.as_mut().and_then(|record| record.system.rescue_notes.as_mut()) {

@@ -1,6 +1,6 @@
 //! What a rescue loses of the managers' state, and how access stays closed meanwhile.
 
-use mdm_api::model::Sdc;
+use mdm_api::model::{Sdc, SdcKind};
 use mdm_api::nvme::{HostSecrets, Secret};
 
 use super::Rescue;
@@ -115,7 +115,7 @@ impl Rescue {
     /// The NVMe hosts that may have a secret which this manager does not know.
     fn hosts_without_secrets(&self) -> impl Iterator<Item = &Sdc> {
         let set_at = |state: &State, host| Some(state.rescue_notes()?.secrets.as_ref()?.get(&host).copied());
-        let hosts = self.state.sdcs.values().filter(|sdc| sdc.nvme.is_some());
+        let hosts = self.state.sdcs.values().filter(|sdc| sdc.kind() == SdcKind::NvmeHost);
         hosts.filter(move |host| match set_at(&self.state, host.id) {
             Some(newest) => newest.is_some() && newest != set_at(&self.log.end, host.id).flatten(),
             // The map of an earlier release does not say which hosts have one.

@@ -4,7 +4,7 @@ use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{Guid, SdcId};
 use mdm_api::map::MapKey;
-use mdm_api::model::Sdc;
+use mdm_api::model::{Sdc, SdcKind};
 
 use super::name::{check_name, check_text, in_use};
 use super::{id_ref, object, refuse};
@@ -113,7 +113,7 @@ impl State {
         let mapped = self.mappings.keys().filter(|(_, mapped)| *mapped == id).count();
         if mapped > 0 {
             let name = sdc.name.clone().unwrap_or_else(|| id.to_string());
-            let kind = if sdc.nvme.is_some() { "NVMe host" } else { "SDC" };
+            let kind = if sdc.kind() == SdcKind::NvmeHost { "NVMe host" } else { "SDC" };
             return refuse(
                 ErrorCode::SdcHasMappings,
                 format!("{kind} '{name}' has {mapped} mapped volumes"),

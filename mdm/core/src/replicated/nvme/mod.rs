@@ -9,7 +9,7 @@ use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, SdtId, VolumeId};
 use mdm_api::map::{MapKey, MapObject};
-use mdm_api::model::{Mapping, Sdc};
+use mdm_api::model::{Mapping, Sdc, SdcKind};
 use mdm_api::nvme::{HostSecrets, Namespace, Target};
 use serde::{Deserialize, Serialize};
 
@@ -69,12 +69,12 @@ impl State {
 
     /// True if the client is an NVMe host.
     pub fn is_nvme_host(&self, sdc: SdcId) -> bool {
-        self.sdcs.get(&sdc).is_some_and(|sdc| sdc.nvme.is_some())
+        self.sdcs.get(&sdc).is_some_and(|sdc| sdc.kind() == SdcKind::NvmeHost)
     }
 
     /// A client in a refusal: a data client as ScaleIO names it.
     pub(crate) fn client_title(&self, id: SdcId) -> String {
-        match self.sdcs.get(&id).filter(|sdc| sdc.nvme.is_some()) {
+        match self.sdcs.get(&id).filter(|sdc| sdc.kind() == SdcKind::NvmeHost) {
             Some(host) => format!("NVMe host '{}'", crate::replicated::names::client_name(host)),
             None => format!("SDC {id}"),
         }
@@ -94,7 +94,9 @@ impl State {
 
     /// The NVMe hosts to which a volume is mapped.
     pub(crate) fn nvme_hosts_of(&self, volume: VolumeId) -> impl Iterator<Item = &Sdc> {
-        self.mappings_of(volume).filter_map(|mapping| self.sdcs.get(&mapping.sdc)).filter(|sdc| sdc.nvme.is_some())
+        self.mappings_of(volume)
+            .filter_map(|mapping| self.sdcs.get(&mapping.sdc))
+            .filter(|sdc| sdc.kind() == SdcKind::NvmeHost)
     }
 
     /// The mappings of NVMe hosts that are not being taken away.
@@ -118,7 +120,7 @@ impl State {
     }
 
     pub(crate) fn find_nvme_host(&self, reference: &ObjectRef) -> Result<&Sdc, CommandError> {
-        self.find_sdc(reference).ok().filter(|sdc| sdc.nvme.is_some()).ok_or_else(|| {
+        self.find_sdc(reference).ok().filter(|sdc| sdc.kind() == SdcKind::NvmeHost).ok_or_else(|| {
             let message = format!("Could not find the NVMe host '{}'", reference.0);
             CommandError::new(ErrorCode::SdcNotFound, message, "`scli nvme-host list` shows all")
         })

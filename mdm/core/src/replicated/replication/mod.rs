@@ -10,7 +10,7 @@ use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{GroupId, PeerId, SdcId, VolumeId};
 use mdm_api::map::{MapKey, MapObject};
-use mdm_api::model::{Mapping, Volume};
+use mdm_api::model::{Mapping, SdcKind, Volume};
 use mdm_api::replication::{Cut, CutId, Group, Offer, OfferedVolume, Peer, RecoveryPoint, Summary};
 pub use plan::Step;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ impl State {
 
     /// True if the data client is a replicator.
     pub fn is_replicator(&self, sdc: SdcId) -> bool {
-        self.sdcs.get(&sdc).is_some_and(|sdc| sdc.is_replicator)
+        self.sdcs.get(&sdc).is_some_and(|sdc| sdc.kind() == SdcKind::Replicator)
     }
 
     pub(crate) fn find_group(&self, reference: &ObjectRef) -> Result<&Group, CommandError> {

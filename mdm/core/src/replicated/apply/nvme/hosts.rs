@@ -4,7 +4,7 @@ use mdm_api::command::{CommandResult, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{Guid, SdcId};
 use mdm_api::map::MapKey;
-use mdm_api::model::Sdc;
+use mdm_api::model::{Sdc, SdcKind};
 use mdm_api::nvme::{HostSecrets, NvmeHost, Secret, check_nqn};
 
 use crate::replicated::apply::{object, refuse};
@@ -85,7 +85,7 @@ impl State {
     /// As [`Self::find_sdc`], for what needs a daemon on the client.
     pub(crate) fn find_data_client(&self, reference: &ObjectRef) -> Result<&Sdc, CommandError> {
         let sdc = self.find_sdc(reference)?;
-        if sdc.nvme.is_some() {
+        if sdc.kind() == SdcKind::NvmeHost {
             let message = format!("'{}' is an NVMe host, and this needs a data client", client_name(sdc));
             return refuse(ErrorCode::InvalidArgument, message, "`scli sdc list` shows the data clients");
         }
