@@ -19,6 +19,9 @@ use crate::document::{Action, EVERY_HOST, Step};
 use crate::init::Init;
 use crate::shell;
 
+/// Where the installation guide expects the source tree.
+pub const SOURCE_TREE: &str = "/usr/local/src/ashlar";
+
 /// Folders that every host has for itself, as a layer over this machine's.
 const OWN_FOLDERS: [&str; 3] = ["/etc", "/var", "/usr/local"];
 
@@ -194,6 +197,8 @@ impl Hosts {
             "mkdir -p /usr/local/bin\nmkdir -p /run/programs\nmount --bind {} /run/programs\n",
             programs.display()
         ));
+        let root = crate::programs::root().canonicalize().context("cannot find the source tree")?;
+        script.push_str(&format!("mkdir -p {SOURCE_TREE}\nmount --bind -o ro {} {SOURCE_TREE}\n", root.display()));
         script.push_str("mkdir -p /etc/systemd/system\n");
         script.push_str(&format!("echo {name} >/run/host/name\n"));
         self.type_on(name, &script).map(drop)

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster::document::Action;
-use cluster::hosts::Hosts;
+use cluster::hosts::{Hosts, SOURCE_TREE};
 use cluster::{document, programs, shell};
 
 #[test]
@@ -69,31 +69,28 @@ fn a_manager_that_was_made_as_root_goes_on_as_its_own_user_wherever_it_lives() {
 }
 
 #[test]
-fn the_guide_has_the_units_of_the_packages() {
+fn the_guide_installs_the_units_of_the_packages() {
     let guide = std::fs::read_to_string(programs::root().join("docs").join("install.md")).unwrap();
-    let settings = |text: &str| -> Vec<String> {
-        let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        lines.map(|line| line.replace("/usr/local/bin/", "/usr/bin/")).collect()
-    };
-    let mut units = 0;
-    for step in document::steps(&guide).unwrap() {
-        let Action::Write { path, text } = step.action else { continue };
-        let packaged = match path.rsplit_once('/') {
-            Some(("/etc/systemd/system", unit)) => {
-                let daemon = match unit.trim_start_matches("ashlar-").trim_end_matches(".service") {
-                    "volumes" => "sdc",
-                    "sds-health" | "sds-health.timer" => "sds",
-                    daemon => daemon,
-                };
-                programs::root().join(daemon).join("systemd").join(unit)
-            }
-            Some(("/etc/udev/rules.d", rules)) => programs::root().join("sdc").join("udev").join(rules),
-            _ => continue,
-        };
-        assert_eq!(settings(&text), settings(&std::fs::read_to_string(packaged).unwrap()), "{path}");
-        units += 1;
+    let block = document::steps(&guide).unwrap().into_iter().find_map(|step| match step.action {
+        Action::Type(lines) if lines.contains(SOURCE_TREE) => Some(lines),
+        _ => None,
+    });
+    let etc = tempfile::tempdir().unwrap();
+    let script = block.unwrap().replace(SOURCE_TREE, ".").replace("/etc/", &format!("{}/", etc.path().display()));
+    shell::run(Command::new("bash").args(["-ec", &script]).current_dir(programs::root())).unwrap();
+    for (from, to, name) in [
+        ("mdm/systemd", "systemd/system", "ashlar-mdm.service"),
+        ("sds/systemd", "systemd/system", "ashlar-sds.service"),
+        ("sds/systemd", "systemd/system", "ashlar-sds-health.service"),
+        ("sds/systemd", "systemd/system", "ashlar-sds-health.timer"),
+        ("sdc/systemd", "systemd/system", "ashlar-sdc.service"),
+        ("sdc/systemd", "systemd/system", "ashlar-volumes.service"),
+        ("sdc/udev", "udev/rules.d", "60-ashlar.rules"),
+    ] {
+        let packaged = std::fs::read_to_string(programs::root().join(from).join(name)).unwrap();
+        let installed = std::fs::read_to_string(etc.path().join(to).join(name)).unwrap();
+        assert_eq!(installed, packaged.replace("/usr/bin/", "/usr/local/bin/"), "{name}");
     }
-    assert_eq!(units, 7);
 }
 
 #[test]
