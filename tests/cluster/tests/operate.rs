@@ -130,10 +130,12 @@ fn everything_that_the_guide_says_is_carried_out_while_a_volume_is_in_use() {
             panic!("{what}: {error:#}\nthe volume is let go: {released:?}");
         })
     };
-    for name in ["install.md", "operate.md"] {
+    for name in ["install.md", "operate.md", "security.md"] {
         let guide = std::fs::read_to_string(programs::root().join("docs").join(name)).unwrap();
-        if name == "operate.md" {
+        if name != "install.md" {
             assert!(document::for_people(&guide).is_empty(), "nobody carries out these lines");
+        }
+        if name == "operate.md" {
             demand("a volume", hosts.type_on("host1", USE));
         }
         for step in &document::steps(&guide).unwrap() {
