@@ -1,5 +1,6 @@
 //! Every request to a metadata manager, by every kind of caller. What comes out stands in `docs/security.md`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, Query};
@@ -99,12 +100,12 @@ impl Site {
         Self { accounts, sds, sdc, replicator, sdt, secret }
     }
 
-    /// One of each: all that `scli` asks, and what only programs say.
-    fn requests(&mut self, caller: Caller) -> Vec<Request> {
+    /// One of each: all that `scli` asks, and what only programs say. Commands come with their noun.
+    fn requests(&mut self, caller: Caller) -> Vec<(Option<&'static str>, Request)> {
         let (guid, sdc) =
             if caller == Caller::Replicator { (REPLICATOR_GUID, self.replicator) } else { (GUID, self.sdc) };
         let removed = ReplicatorCommand::Removed { peer: PeerId(1), group: GroupId(2) };
-        let people = VERBS.iter().map(|verb| self.accounts.request(verb)).collect::<Vec<_>>();
+        let people = VERBS.iter().map(|verb| (verb.noun, self.accounts.request(verb))).collect::<Vec<_>>();
         let register_sds =
             DaemonCommand::RegisterSds { sds: self.sds, nonce: 5, addresses: Vec::new(), devices: Vec::new() };
         let register_sdc = DaemonCommand::RegisterSdc { guid, name: None, address: "host".to_owned(), ip: None };
@@ -124,10 +125,12 @@ impl Site {
         // A verb with all its options asks for the end of a maintenance, and the last one is part of a longer command.
         let maintain = AdminCommand::MaintainSds { sds: "sds1".into(), for_s: 60, protected: false };
         let rehearse = AdminCommand::RehearseFailure { sds: "sds1".into() };
+        let commands = [
+            ("protection-domain", Request::Admin { request_id: 900, command: keep }),
+            ("sds", Request::Admin { request_id: 903, command: maintain }),
+            ("sds", Request::Admin { request_id: 904, command: rehearse }),
+        ];
         let programs = [
-            Request::Admin { request_id: 900, command: keep },
-            Request::Admin { request_id: 903, command: maintain },
-            Request::Admin { request_id: 904, command: rehearse },
             Request::Login { user: "admin".to_owned(), password: "right".to_owned() },
             Request::BeginTask,
             Request::Logout,
@@ -151,7 +154,12 @@ impl Site {
             Request::RenewCertificate { csr_pem: "csr".to_owned() },
             Request::OnBehalf { token, address: String::new(), request: Box::new(Request::Query(Query::System)) },
         ];
-        people.into_iter().chain(programs).collect()
+        people
+            .into_iter()
+            .chain(commands)
+            .map(|(noun, request)| (matches!(request, Request::Admin { .. }).then_some(noun), request))
+            .chain(programs.map(|request| (None, request)))
+            .collect()
     }
 
     fn may(&mut self, caller: Caller, request: Request) -> bool {
@@ -219,10 +227,12 @@ Request::Daemon { .. } => "report of its own devices and groups",
 fn every_caller_may_ask_what_the_manual_says_and_nothing_else() {
     let callers = Caller::all();
     let mut rows: Vec<(String, Vec<bool>)> = Vec::new();
+    let mut nouns = BTreeMap::new();
     for (place, caller) in callers.iter().copied().enumerate() {
         let mut site = Site::new();
-        for request in site.requests(caller) {
+        for (noun, request) in site.requests(caller) {
             let name = name(&request);
+            nouns.entry(name.clone()).or_insert(noun);
             let may = site.may(caller, request);
             match rows.iter_mut().find(|(known, _)| *known == name) {
                 Some((_, allowed)) if allowed.len() > place => assert_eq!(allowed[place], may, "{name}: one of two"),
@@ -231,19 +241,22 @@ fn every_caller_may_ask_what_the_manual_says_and_nothing_else() {
             }
         }
     }
-    // Requests with equal rights share a line.
-    let mut lines: Vec<(Vec<bool>, Vec<String>)> = Vec::new();
+    // Requests with the same noun and equal rights share a line.
+    let mut lines: Vec<(Option<&str>, Vec<bool>, Vec<String>)> = Vec::new();
     for (name, allowed) in rows {
-        match lines.iter_mut().find(|(known, _)| *known == allowed) {
-            Some((_, names)) => names.push(name),
-            None => lines.push((allowed, vec![name])),
+        let noun = nouns[&name];
+        match lines.iter_mut().find(|(of, known, _)| *of == noun && *known == allowed) {
+            Some((_, _, names)) => names.push(name),
+            None => lines.push((noun, allowed, vec![name])),
         }
     }
+    lines.sort_by_key(|(noun, ..)| *noun);
     let titles: Vec<String> = callers.iter().map(|caller| caller.title()).collect();
-    let mut table = format!("| | {} |\n|---|{}\n", titles.join(" | "), ":-:|".repeat(titles.len()));
-    for (allowed, names) in lines {
+    let mut table =
+        format!("| object | requests | {} |\n|---|---|{}\n", titles.join(" | "), ":-:|".repeat(titles.len()));
+    for (noun, allowed, names) in lines {
         let marks: Vec<&str> = allowed.into_iter().map(|may| if may { "yes" } else { "" }).collect();
-        table.push_str(&format!("| {} | {} |\n", names.join(", "), marks.join(" | ")));
+        table.push_str(&format!("| {} | {} | {} |\n", noun.unwrap_or_default(), names.join(", "), marks.join(" | ")));
     }
     let table = table.replace("|  |", "| |").replace("|  |", "| |");
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md");
