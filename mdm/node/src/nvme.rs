@@ -4,7 +4,6 @@ use mdm_api::control::{PeerRole, Response};
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdtId, VolumeId};
-use mdm_api::io::IoReport;
 use mdm_api::nvme::{HostReport, TargetReport};
 
 use crate::action::Action;
@@ -21,22 +20,15 @@ impl Node {
         mut report: TargetReport,
         out: &mut Vec<Action>,
     ) {
-        for HostReport { host, mut io } in std::mem::take(&mut report.hosts) {
-            if self.state.is_nvme_host(host) {
-                let unserved = std::mem::take(&mut io.unserved);
-                if !unserved.is_empty() {
-                    report.hosts.push(HostReport { host, io: IoReport { unserved, ..IoReport::default() } });
-                }
-                self.observed.waits.note_from(
-                    &self.state,
-                    PeerRole::Sdt(sdt),
-                    host,
-                    std::mem::take(&mut io.waiting),
-                    now,
-                );
-                self.observed.latencies.note_client(&self.state, host, &io.times, now);
-                self.recent_io.note(&self.state, host, io, now);
-            }
+        report.hosts.retain(|own| self.state.is_nvme_host(own.host));
+        for HostReport { host, io: reported } in &mut report.hosts {
+            let host = *host;
+            let mut io = std::mem::take(reported);
+            // These stay for the record of the target.
+            reported.unserved = std::mem::take(&mut io.unserved);
+            self.observed.waits.note_from(&self.state, PeerRole::Sdt(sdt), host, std::mem::take(&mut io.waiting), now);
+            self.observed.latencies.note_client(&self.state, host, &io.times, now);
+            self.recent_io.note(&self.state, host, io, now);
         }
         self.observed.targets.note(&self.state, sdt, report, now);
         self.answer_ok(key, Response::Noted, out);
