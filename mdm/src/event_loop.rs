@@ -19,7 +19,7 @@ use mdm_api::release;
 use mdm_client::pki::{Authority, Terms};
 use mdm_client::token::JoinToken;
 use mdm_client::{pki, token};
-use mdm_node::{Action, Certificate, ConnectionId, Event, Node, Notice, RequestKey, SaveOrder, SignOrder};
+use mdm_node::{Action, Certificate, ConnectionId, Event, Node, Notice, RequestKey, SignOrder};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -56,6 +56,7 @@ impl From<&str> for ObjectRef {
 /// A change that people ask for. `Option<ObjectRef>` parents may be left out where there is only one to choose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)] // fields are named by their meaning; sizes are bytes
+#[non_exhaustive]
 pub enum AdminCommand {
     RenameSystem {
         name: String,

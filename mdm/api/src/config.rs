@@ -36,6 +36,15 @@ pub struct PgConfig {
     /// False again once it does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rest_given_up: bool,
+    /// All that releases since 0.4.0 have added.
+    #[serde(default, skip_serializing_if = "crate::capacity::is_default")]
+    pub extra: PgConfigExtra,
+}
+
+/// The part of a [`PgConfig`] that may grow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PgConfigExtra {
     /// Former members whose copies must not be deleted yet (I46). Sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<KeptCopy>,
@@ -62,29 +71,29 @@ impl PgConfig {
 
     /// True if the device is a former member whose copy stays.
     pub fn keeps(&self, device: DeviceId) -> bool {
-        self.kept.iter().any(|kept| kept.device == device)
+        self.extra.kept.iter().any(|kept| kept.device == device)
     }
 
     /// True if the device cannot become a learner, because that would overwrite a newer copy.
     pub fn keeps_newer(&self, device: DeviceId) -> bool {
-        self.kept.contains(&KeptCopy { device, is_newer: true })
+        self.extra.kept.contains(&KeptCopy { device, is_newer: true })
     }
 
     /// Keeps the copy of a device that is no member.
     pub fn keep(&mut self, device: DeviceId, is_newer: bool) {
         self.release(device);
-        self.kept.push(KeptCopy { device, is_newer });
-        self.kept.sort_unstable();
+        self.extra.kept.push(KeptCopy { device, is_newer });
+        self.extra.kept.sort_unstable();
     }
 
     /// Takes a device off the list of kept copies.
     pub fn release(&mut self, device: DeviceId) {
-        self.kept.retain(|kept| kept.device != device);
+        self.extra.kept.retain(|kept| kept.device != device);
     }
 
     /// The members, and then the devices with kept copies.
     pub fn holders(&self) -> impl Iterator<Item = DeviceId> {
-        self.isr.iter().chain(&self.learners).copied().chain(self.kept.iter().map(|kept| kept.device))
+        self.isr.iter().chain(&self.learners).copied().chain(self.extra.kept.iter().map(|kept| kept.device))
     }
 
     /// What every configuration satisfies. The text names the first violation.
@@ -108,7 +117,7 @@ impl PgConfig {
         if self.learners.iter().any(|learner| self.isr.contains(learner)) {
             return Err("a copy that is catching up is listed as in sync (invariant I3)");
         }
-        if self.kept.iter().any(|kept| self.names(kept.device)) {
+        if self.extra.kept.iter().any(|kept| self.names(kept.device)) {
             return Err("a member is listed as a former member");
         }
         if !sorted(&self.isr) || !sorted(&self.learners) {
@@ -145,6 +154,7 @@ pub struct PgChange {
 
 /// What may be asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum PgChangeKind {
     /// Drop an in-sync replica that does not acknowledge; it becomes a learner (I9).
     RemoveIsr(DeviceId),
@@ -183,8 +193,7 @@ mod tests {
             previous_certified_dead: false,
             transfer_target: Some(DeviceId(2)),
             rest_given_up: false,
-            kept: Vec::new(),
-            loss_accepted: Default::default(),
+            extra: Default::default(),
         };
         assert_eq!(good.check(), Ok(()));
         assert!(PgConfig { rest_given_up: true, ..good.clone() }.check().is_err());

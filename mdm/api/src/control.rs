@@ -56,8 +56,8 @@ pub const PACKED_SINCE_VERSION: u16 = 8;
 /// The oldest that is still spoken.
 pub const CONTROL_VERSION_MIN: u16 = 1;
 
-/// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds of
-/// entries or applies one otherwise; a group goes by rules that all of its members know.
+/// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds
+/// of entries or applies one otherwise; a group goes by rules that all of its members know.
 pub const LOG_RULES: u16 = Feature::StateDigests.log_rules();
 
 /// Who a peer says it is; its certificate must say the same.
@@ -419,6 +419,15 @@ pub struct Heartbeat {
     /// It was told to stop, and is emptying its journals.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopping: bool,
+    /// All that releases since 0.4.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: HeartbeatExtra,
+}
+
+/// The part of a [`Heartbeat`] that may grow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HeartbeatExtra {
     /// Its chunk layers that wait to be merged or deleted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backlog: Backlog,

@@ -1,5 +1,7 @@
 //! Features, and what each needs of the daemons that take part.
 
+#![allow(clippy::enum_glob_use)] // these matches are tables
+
 /// Something that a release has added to the managers' commands, or has changed in their effects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -6,6 +6,7 @@
 
 /// A way to be wrong. Each stands in the code at the one place that it breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Mutant {
     /// I8: a secondary acknowledges what is still on its way into the journal.
     AcknowledgeBeforeDurable,

@@ -32,6 +32,15 @@ pub struct Recollection {
     /// The layers on its open devices. Release 0.2.0 does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layers: Option<Vec<LayerReport>>,
+    /// All that releases since 0.4.0 have added.
+    #[serde(default, skip_serializing_if = "crate::capacity::is_default")]
+    pub extra: RecollectionExtra,
+}
+
+/// The part of a [`Recollection`] that may grow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecollectionExtra {
     /// Its open devices, as it would present them to a manager. Releases before 0.4.0 do not report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub openings: Vec<PresentedDevice>,

@@ -11,7 +11,8 @@
 //!  heartbeats ---------> Observed ---> detector, reconcilers ---> Command ---> LogEntry ...
 //! ```
 //!
-//! The crate has four floors: `replicated`, `observed`, `planning` and `answers`. Each imports only from those before it.
+//! The crate has four floors: `replicated`, `observed`, `planning` and `answers`. Each imports only from those before
+//! it.
 
 mod answers;
 pub mod observed;

@@ -300,9 +300,7 @@ impl World {
             latencies: None,
             opening: Vec::new(),
             is_stopping: false,
-            backlog: Default::default(),
-            memory: Default::default(),
-            leftovers: Default::default(),
+            extra: Default::default(),
             layers: None,
         }
     }
@@ -471,7 +469,7 @@ impl Live {
             };
             let answers = |learner: &DeviceId| is_alive(*learner) && is_reached(*learner) && !stuck.contains(learner);
             let ready = config.learners.iter().copied().find(|learner| self.resync && answers(learner));
-            let checked = config.kept.iter().find(|kept| !kept.is_newer && is_alive(kept.device));
+            let checked = config.extra.kept.iter().find(|kept| !kept.is_newer && is_alive(kept.device));
             if config.transfer_target.is_some() {
                 self.world.change(pg, PgChangeKind::HandOver).unwrap();
             } else if let Some(device) = lost {

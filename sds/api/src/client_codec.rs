@@ -475,8 +475,7 @@ fn get_config(input: &mut &[u8]) -> Result<PgConfig, ClientDecodeError> {
         previous_certified_dead: get_flag(input)?,
         transfer_target: get_device(input)?,
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
     };
     // A configuration that no metadata manager makes is not one.
     config.check().map_err(|_| ClientDecodeError::BadCount)?;

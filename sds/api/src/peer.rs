@@ -160,6 +160,7 @@ pub(crate) fn blocks_match(checksums: &[u32], data: &[Bytes], count: usize, fits
 
 /// A message between replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum PeerBody {
     /// "I am the primary of this term: promise it and tell me what you have."
     Activate {

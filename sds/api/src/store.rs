@@ -15,6 +15,7 @@ pub struct Token(pub u64);
 
 /// What a store is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Request {
     /// Journal entries. Done when they, and all entries of these placement groups before them, are durable. Entries of one
     /// placement group come in ascending order. All of the request or nothing is accepted.

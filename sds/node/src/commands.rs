@@ -263,8 +263,7 @@ mod tests {
             previous_certified_dead: false,
             transfer_target: None,
             rest_given_up: false,
-            kept: Vec::new(),
-            loss_accepted: Default::default(),
+            extra: Default::default(),
         };
         let groups = 0..3 * PROPOSALS_MAX;
         let changed = groups.clone().map(|index| MapObject::Pg(config(index))).collect();

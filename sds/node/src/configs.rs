@@ -199,7 +199,7 @@ impl Node {
                 |own: &model::Device| own.opened_by == Some(at.incarnation) && own.state != DeviceState::Failed;
             !at.is_down && self.map.device(at.device).is_some_and(is_open)
         };
-        let former = config.kept.iter().filter_map(|kept| location(&kept.device)).filter(is_present);
+        let former = config.extra.kept.iter().filter_map(|kept| location(&kept.device)).filter(is_present);
         let locations = config.isr.iter().chain(&config.learners).filter_map(location).chain(former).collect();
         Some(GroupConfig { config, min_isr, urgency, locations })
     }

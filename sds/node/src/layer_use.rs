@@ -1,4 +1,5 @@
-//! Space used by each layer: summed over the groups of each device in batches, and reported for the whole server in batches of layers.
+//! Space used by each layer: summed over the groups of each device in batches, and reported for the whole server in
+//! batches of layers.
 //!
 //! Managers add up the reports and divide by the pool's number of copies. So only in-sync copies count, and each counts for more while
 //! others of its group are missing.

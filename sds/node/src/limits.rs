@@ -42,7 +42,8 @@ pub const LOADS_IN_FLIGHT: usize = 32;
 pub const LOAD_TRIES: u32 = 5;
 /// Memory for committed entries that are kept for replicas that come back soon, over all groups.
 pub const RETAINED_BYTES: usize = 64 << 20;
-/// Batches of copies under way for each open device of a pool while no client is served (ScaleIO's default is one or two).
+/// Batches of copies under way for each open device of a pool while no client is served (ScaleIO's default is one or
+/// two).
 pub const RESYNC_SLOTS_IDLE: u32 = 2;
 /// Time for copies that is saved up at most.
 pub const RESYNC_BURST_MS: u64 = 20;

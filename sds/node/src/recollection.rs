@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::{DeviceId, PgId, VtreeId};
-use mdm_api::recollection::{CopyContent, CopyReport, LayerReport, Recollection};
+use mdm_api::recollection::{CopyContent, CopyReport, LayerReport, Recollection, RecollectionExtra};
 use sds_replica::{Identity, Recovered, Replica};
 
 use crate::devices::Device;
@@ -18,6 +18,10 @@ impl Node {
         });
         let is_open = |device: DeviceId| self.devices.get(&device).and_then(Device::open).is_some();
         let begun = self.groups.iter().filter(|(_, device, _)| is_open(*device));
+        let mut extra = RecollectionExtra::default();
+        extra.openings = self.presented_devices();
+        extra.has_met_manager =
+            self.incarnation().is_some() || self.map.revision().0 > 0 || self.peers.was_acknowledged;
         Recollection {
             sds: self.settings.sds,
             incarnation: self.incarnation(),
@@ -28,8 +32,7 @@ impl Node {
             wall_s: 0,
             led: None,
             layers: Some(self.report_layers()),
-            openings: self.presented_devices(),
-            has_met_manager: self.incarnation().is_some() || self.map.revision().0 > 0 || self.peers.was_acknowledged,
+            extra,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reports of a server: heartbeats for the metadata manager, and metrics.
 
 use mdm_api::backlog::Backlog;
-use mdm_api::control::{DeviceReport, Heartbeat, LOST_LAYERS_MAX, ResyncReport, TailReport};
+use mdm_api::control::{DeviceReport, Heartbeat, HeartbeatExtra, LOST_LAYERS_MAX, ResyncReport, TailReport};
 use mdm_api::epoch::Nanos;
 use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, PgId};
@@ -207,6 +207,10 @@ impl Node {
 
     /// What is reported to every MDM, every `heartbeat_ms`.
     pub fn heartbeat(&self, now: Nanos) -> Heartbeat {
+        let mut extra = HeartbeatExtra::default();
+        extra.backlog = self.backlog();
+        extra.memory = self.memory.report;
+        extra.leftovers = self.leftovers();
         let mut heartbeat = Heartbeat {
             sds: self.settings.sds,
             incarnation: self.incarnation(),
@@ -230,9 +234,7 @@ impl Node {
             opening: self.devices.iter().filter(|(_, slot)| slot.is_opening(now)).map(|(id, _)| *id).collect(),
             latencies: self.latencies.report.clone(),
             is_stopping: self.is_stopping,
-            backlog: self.backlog(),
-            memory: self.memory.report,
-            leftovers: self.leftovers(),
+            extra,
         };
         for (pg, device, group) in self.groups.reported() {
             let status = group.replica.status();

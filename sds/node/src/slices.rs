@@ -1,4 +1,5 @@
-//! Gives slices of work to the devices, one at a time (I45). A turn has at most one slice, however many devices there are.
+//! Gives slices of work to the devices, one at a time (I45). A turn has at most one slice, however many devices there
+//! are.
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;

@@ -695,6 +695,7 @@ pub(crate) fn is_for_clients(request: &Request) -> bool {
 }
 
 /// True for what leaves a record in the journal, whose order within a group matters.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn is_journaled(request: &Request) -> bool {
     match request {
         Request::Append { .. }
@@ -719,6 +720,7 @@ fn is_journaled(request: &Request) -> bool {
         | Request::ClearVerdict
         | Request::DoubtsSaved
         | Request::Checkpoint => false,
+        _ => unreachable!("clippy demands an arm for each variant"),
     }
 }
 

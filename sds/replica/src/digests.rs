@@ -1,7 +1,7 @@
 //! Digests of the own copy, for a comparison that this replica leads or another one does.
 //!
-//! The store gives them a page of layers at a time, from metadata alone. A replica hands over those of one question at a time: a newer one
-//! takes the place of an older one.
+//! The store gives them a page of layers at a time, from metadata alone. A replica hands over those of one question at
+//! a time: a newer one takes the place of an older one.
 
 use std::collections::BTreeSet;
 

@@ -447,6 +447,7 @@ impl Replica {
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn on_peer(&mut self, cx: &mut Cx<'_>, message: PeerMessage) {
         let for_me = message.pg == self.me.pg
             && message.to == self.me.device
@@ -485,6 +486,7 @@ impl Replica {
             | PeerBody::ChunkVersions { .. }
             | PeerBody::Digests { .. }
             | PeerBody::Blocks { .. } => self.on_member_message(cx, message),
+            _ => unreachable!("clippy demands an arm for each variant"),
         }
     }
 

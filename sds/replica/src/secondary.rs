@@ -113,6 +113,7 @@ impl Replica {
             }
             return;
         }
+        #[deny(clippy::wildcard_enum_match_arm)]
         match body {
             // The primary asks again; until then the map may have come.
             PeerBody::Activate { .. } if self.epoch() < epoch => self.want_map(cx, epoch),
@@ -176,6 +177,7 @@ impl Replica {
             | PeerBody::AskKept { .. }
             | PeerBody::FetchSpare { .. }
             | PeerBody::Blocks { .. } => {}
+            _ => unreachable!("clippy demands an arm for each variant"),
         }
     }
 

@@ -23,8 +23,8 @@
 //!
 //! Lists and removals follow the amount of stored data, so they are done in slices: `slice`, `backpressure`.
 //!
-//! Memory: about 240 bytes for each chunk layer with data, a cache of their checksums, 48 bytes for each frame in the ring,
-//! the headers of the entries in it, and the payload of those that wait to be applied up to a cap.
+//! Memory: about 240 bytes for each chunk layer with data, a cache of their checksums, 48 bytes for each frame in the
+//! ring, the headers of the entries in it, and the payload of those that wait to be applied up to a cap.
 
 pub mod action;
 mod alloc;

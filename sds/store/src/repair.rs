@@ -148,7 +148,8 @@ impl Store {
     }
 
     /// The repair of a packed block needs a unit that nobody has reserved. If there is none, it is served from memory
-    /// until it would fill the journal and stop the device. Then the block is bad again, and is fetched at its next read.
+    /// until it would fill the journal and stop the device. Then the block is bad again, and is fetched at its next
+    /// read.
     pub(crate) fn give_up_repairs_without_space(&mut self, slot: u32) {
         let Some(plain) = self.layers.at(slot).map(|layer| layer.plain()) else { return };
         if self.journal.used() > self.journal.ring_bytes() / 2 {

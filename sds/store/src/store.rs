@@ -212,6 +212,7 @@ impl Store {
         self.branches = branches;
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn request(&mut self, token: Token, request: Request, out: &mut Vec<Action>) {
         let result = match request {
             Request::Append { entries } => self.append(token, entries, out),
@@ -273,6 +274,7 @@ impl Store {
                 self.drains.push(token);
                 Ok(None)
             }
+            _ => unreachable!("clippy demands an arm for each variant"),
         };
         match result {
             Ok(None) => {}

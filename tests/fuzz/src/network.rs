@@ -147,8 +147,7 @@ fn replies() -> Vec<ClientReply> {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
     };
     let results = [
         Ok(ClientAnswer::Data { checksums: piece_checksums(0, [&data]), data: vec![data] }),

@@ -282,7 +282,7 @@ impl World {
 
     fn are_kept_copies_gone(&self) -> bool {
         self.state().is_some_and(|state| {
-            state.pgs().values().flat_map(|record| &record.config.kept).all(|kept| !state.is_fit(kept.device))
+            state.pgs().values().flat_map(|record| &record.config.extra.kept).all(|kept| !state.is_fit(kept.device))
         })
     }
 

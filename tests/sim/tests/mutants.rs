@@ -3,7 +3,7 @@
 //! `tests/run long` runs it, and so does `cargo test --release -p sim --features mutants --test mutants -- --ignored --nocapture`.
 //! `MUTANT=name` runs one, `MUTANT=replication` those of replication,
 //! `FIRST_SEED=n` begins elsewhere,
-//! `TRACE=1` prints what happens. The table that it prints stands in `docs/simulation.md`.
+//! `TRACE=1` prints what happens.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

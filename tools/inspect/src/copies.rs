@@ -98,8 +98,7 @@ mod tests {
             previous_certified_dead: false,
             transfer_target: None,
             rest_given_up: false,
-            kept: Vec::new(),
-            loss_accepted: Default::default(),
+            extra: Default::default(),
         }
     }
 

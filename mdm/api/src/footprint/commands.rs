@@ -1,6 +1,7 @@
 //! The footprint of every command. No match here has a `_` arm, so a new command does not compile without one.
 
 #![deny(clippy::wildcard_enum_match_arm)]
+#![allow(clippy::enum_glob_use)] // these matches are tables
 
 use super::{Footprint, Subject, Use};
 use crate::address::AddressChange;

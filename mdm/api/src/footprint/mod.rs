@@ -1,5 +1,7 @@
 //! What a command does, as far as other features must know it. Their checks read this, and keep no lists of commands.
 
+#![allow(clippy::enum_glob_use)] // these matches are tables
+
 mod commands;
 
 use std::collections::BTreeMap;

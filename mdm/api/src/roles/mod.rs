@@ -1,4 +1,5 @@
-//! The roles of a volume, and what each role allows. The managers decide by them, and the console offers actions by them.
+//! The roles of a volume, and what each role allows. The managers decide by them, and the console offers actions by
+//! them.
 
 mod refusals;
 mod rules;

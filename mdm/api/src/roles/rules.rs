@@ -3,6 +3,7 @@
 //! The log decides by these rules, so a cell may change only from new log rules on. Every role allows `Unmap` (P8).
 
 #![deny(clippy::wildcard_enum_match_arm)]
+#![allow(clippy::enum_glob_use)] // these matches are tables
 
 use super::{Actor, Attempt, VolumeRole};
 use crate::feature::Feature;

@@ -69,7 +69,7 @@ fn explain_finished(state: &State, observed: &Observed, volume: &Volume, now: Na
 
 /// Sentences about the server of the volume's pool that would gain most from a larger checksum cache.
 fn small_cache(state: &State, observed: &Observed, volume: &Volume) -> Option<String> {
-    let reports = observed.connected_records(state).map(|(sds, last)| (sds, last.heartbeat.memory));
+    let reports = observed.connected_records(state).map(|(sds, last)| (sds, last.heartbeat.extra.memory));
     let short = reports.filter(|(sds, memory)| {
         let misses_often = memory.cache_miss_percent >= CACHE_MISS_PERCENT;
         let is_small = memory.cache_bytes < memory.cache_wanted_bytes;
@@ -253,9 +253,9 @@ mod tests {
             let volumes = vec![(measured.volume, ReadWrite { reads, ..Default::default() })];
             let mut heartbeat = measured.world.heartbeat(*state.sds().keys().next().unwrap());
             heartbeat.latencies = Some(LatencyReport { volumes, disks: Vec::new() });
-            heartbeat.memory.cache_bytes = GIB;
-            heartbeat.memory.cache_wanted_bytes = wanted_bytes;
-            heartbeat.memory.cache_miss_percent = miss_percent;
+            heartbeat.extra.memory.cache_bytes = GIB;
+            heartbeat.extra.memory.cache_wanted_bytes = wanted_bytes;
+            heartbeat.extra.memory.cache_miss_percent = miss_percent;
             measured.observed.heartbeat(Nanos(0), heartbeat, 1200);
             let message = measured.after(0).message;
             assert_eq!(message.contains("1 GiB of 4 GiB: raise `memory_budget_mib`"), is_named, "{message}");

@@ -11,7 +11,11 @@ use crate::replicated::state::{PgRecord, State};
 
 /// The groups whose primaries report lost blocks.
 pub(crate) fn groups_with_lost_blocks(state: &State, observed: &Observed) -> BTreeSet<PgId> {
-    observed.connected_records(state).flat_map(|(_, last)| &last.heartbeat.leftovers.damaged_groups).copied().collect()
+    observed
+        .connected_records(state)
+        .flat_map(|(_, last)| &last.heartbeat.extra.leftovers.damaged_groups)
+        .copied()
+        .collect()
 }
 
 /// True if some acknowledged writes are only in a copy that is set aside.
@@ -40,7 +44,9 @@ pub(crate) fn holds_up_removal(state: &State, observed: &Observed, device: Devic
 /// The trees that have no volume and may be somebody's data, with their bytes.
 pub(crate) fn orphans(state: &State, observed: &Observed) -> BTreeMap<VtreeId, u64> {
     let mut orphans: BTreeMap<VtreeId, u64> = BTreeMap::new();
-    for (vtree, bytes) in observed.connected_records(state).flat_map(|(_, last)| &last.heartbeat.leftovers.orphans) {
+    for (vtree, bytes) in
+        observed.connected_records(state).flat_map(|(_, last)| &last.heartbeat.extra.leftovers.orphans)
+    {
         orphans.entry(*vtree).and_modify(|sum| *sum = sum.saturating_add(*bytes)).or_insert(*bytes);
     }
     orphans.retain(|vtree, _| state.rescue_notes().is_none_or(|notes| !notes.freed_trees.contains(vtree)));

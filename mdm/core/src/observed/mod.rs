@@ -223,7 +223,7 @@ impl Observed {
                 clock_apart_s: None,
                 counted_at: now,
                 has_problem,
-                backlog_lows: BacklogLows::new(now, heartbeat.backlog.layers()),
+                backlog_lows: BacklogLows::new(now, heartbeat.extra.backlog.layers()),
                 heartbeat,
             };
             self.heartbeats.insert(fresh.heartbeat.sds, fresh);
@@ -243,7 +243,7 @@ impl Observed {
             self.growth.count(now, &heartbeat.devices);
         }
         last.has_problem = has_problem;
-        last.backlog_lows.note(now, heartbeat.backlog.layers());
+        last.backlog_lows.note(now, heartbeat.extra.backlog.layers());
         self.paces.count(now, &last.heartbeat.resync, &heartbeat.resync);
         last.at = now;
         last.reset_at = None;

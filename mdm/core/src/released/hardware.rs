@@ -45,12 +45,12 @@ fn health() -> DiskHealth {
 
 fn loaded() -> Heartbeat {
     let mut loaded = heartbeat();
-    loaded.backlog.merge_layers = 1;
-    loaded.backlog.removal_layers = 2;
-    loaded.memory.needed_bytes = 3;
-    loaded.memory.limit_bytes = 4;
-    loaded.memory.cache_bytes = 5;
-    loaded.memory.cache_wanted_bytes = 6;
-    loaded.memory.cache_miss_percent = 7;
+    loaded.extra.backlog.merge_layers = 1;
+    loaded.extra.backlog.removal_layers = 2;
+    loaded.extra.memory.needed_bytes = 3;
+    loaded.extra.memory.limit_bytes = 4;
+    loaded.extra.memory.cache_bytes = 5;
+    loaded.extra.memory.cache_wanted_bytes = 6;
+    loaded.extra.memory.cache_miss_percent = 7;
     loaded
 }

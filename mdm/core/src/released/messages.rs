@@ -206,9 +206,7 @@ pub(super) fn heartbeat() -> Heartbeat {
         latencies: None,
         opening: Vec::new(),
         is_stopping: false,
-        backlog: Default::default(),
-        memory: Default::default(),
-        leftovers: Default::default(),
+        extra: Default::default(),
     }
 }
 
@@ -348,8 +346,7 @@ fn recollection() -> Recollection {
         content,
     };
     Recollection {
-        openings: Vec::new(),
-        has_met_manager: false,
+        extra: Default::default(),
         sds: SdsId(6),
         incarnation: Some(ProcessIncarnation(21)),
         map: MapDelta { from: Revision(0), to: Revision(40), changed: records::objects(), removed: Vec::new() },

@@ -206,8 +206,7 @@ pub(super) fn pg() -> PgConfig {
         previous_certified_dead: true,
         transfer_target: Some(DeviceId(13)),
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
     }
 }
 

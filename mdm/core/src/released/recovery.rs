@@ -42,7 +42,7 @@ fn kept_copies_and_recovery_commands_are_read_and_written_as_they_were_released(
     let pg = *state.pgs().keys().next().unwrap();
     state.pgs.edit(pg, |record| {
         record.config.keep(DeviceId(99), true);
-        record.config.loss_accepted = Term(3);
+        record.config.extra.loss_accepted = Term(3);
     });
     golden.check("State", &state);
     assert_eq!(state.to_bytes()[0], 8);

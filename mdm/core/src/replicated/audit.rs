@@ -166,6 +166,7 @@ impl Subject<'_> {
     }
 
     /// What a command is about, and what else is worth knowing of it. Every new command has to say it here.
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn of(&self, command: &Admin) -> (Vec<AuditObject>, String) {
         let to = |name: &str| format!("new name {name}");
         let (objects, detail) = match command {
@@ -281,8 +282,10 @@ impl Subject<'_> {
             Admin::MapVolume { volume, sdc, access, .. } => {
                 (vec![self.volume(volume), self.sdc(sdc)], format!("{access:?}"))
             }
-            Admin::UnmapVolume { volume, sdc: Some(sdc) } => (vec![self.volume(volume), self.sdc(sdc)], String::new()),
-            Admin::UnmapVolume { volume, sdc: None } => (vec![self.volume(volume)], "from all".to_owned()),
+            Admin::UnmapVolume { volume, sdc } => match sdc {
+                Some(sdc) => (vec![self.volume(volume), self.sdc(sdc)], String::new()),
+                None => (vec![self.volume(volume)], "from all".to_owned()),
+            },
             Admin::SetMappingLimits { volume, sdc, limits } => {
                 let limit = |value| if value == LIMIT_AS_IT_IS { "as before".to_owned() } else { format!("{value}") };
                 let (iops, bandwidth) = (limit(limits.iops), limit(limits.bandwidth_bytes_per_s));
@@ -369,10 +372,12 @@ impl Subject<'_> {
                 RecoveryCommand::DropKeptCopies { device } => (vec![self.device(device)], String::new()),
                 RecoveryCommand::ResumePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
                 RecoveryCommand::FreeOrphan { tree } => (vec![object("tree", 0, &tree.0)], String::new()),
-                _ => (vec![self.system()], String::new()),
+                RecoveryCommand::AcknowledgeRescue => (vec![self.system()], String::new()),
+                _ => unreachable!("clippy demands an arm for each variant"),
             },
             Admin::Nvme(command) => self.nvme(command),
             Admin::Replication(command) => self.replication(command),
+            _ => unreachable!("clippy demands an arm for each variant"),
         };
         (objects, detail)
     }

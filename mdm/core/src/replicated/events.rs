@@ -1,6 +1,6 @@
 //! Events: what was wrong, from when until when, kept in the replicated state, the oldest forgotten first.
 //!
-//! The leader sees what is wrong ([`crate::answers::alerts`]) and writes down what has begun or ended since. Events and lines of the
+//! The leader sees what is wrong ([`crate::alerts`]) and writes down what has begun or ended since. Events and lines of the
 //! audit are counted together, so that a log server gets both in order, and each once, whoever leads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -4,6 +4,8 @@
 //! Always true: the log holds nothing that a member of the group cannot read, and all members apply it alike, since what is
 //! new counts only from the entry on that brings its number in force ([`State::log_rules`](crate::State::log_rules)).
 
+#![allow(clippy::enum_glob_use)] // these matches are tables
+
 use mdm_api::command::DaemonCommand;
 use mdm_api::control::JoinRole;
 use mdm_api::feature::Feature;

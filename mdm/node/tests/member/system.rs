@@ -282,9 +282,7 @@ pub fn heartbeat(sds: SdsId) -> Heartbeat {
         latencies: None,
         opening: Vec::new(),
         is_stopping: false,
-        backlog: Default::default(),
-        memory: Default::default(),
-        leftovers: Default::default(),
+        extra: Default::default(),
         layers: None,
     }
 }

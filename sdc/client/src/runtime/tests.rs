@@ -205,8 +205,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
             previous_certified_dead: false,
             transfer_target: None,
             rest_given_up: false,
-            kept: Vec::new(),
-            loss_accepted: Default::default(),
+            extra: Default::default(),
         })
     }));
     objects

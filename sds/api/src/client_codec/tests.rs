@@ -16,8 +16,7 @@ fn config() -> PgConfig {
         previous_certified_dead: true,
         transfer_target: Some(DeviceId(2)),
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
     }
 }
 

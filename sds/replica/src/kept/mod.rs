@@ -90,7 +90,7 @@ impl Replica {
     /// True if that copy has committed entries that this primary lacks, and nobody has given them up.
     pub(crate) fn is_newer(&self, tail: &Tail) -> bool {
         let Some(start) = tail.history.iter().rfind(|start| start.first <= tail.committed) else { return false };
-        let is_given_up = self.config.as_ref().is_some_and(|config| start.term <= config.loss_accepted);
+        let is_given_up = self.config.as_ref().is_some_and(|config| start.term <= config.extra.loss_accepted);
         let is_comparable = self.log.history().first().is_some_and(|oldest| oldest.term <= start.term);
         // A new primary has entries that it has not committed yet.
         let has_more = tail.committed > self.log.last().seq
@@ -106,7 +106,7 @@ impl Replica {
     }
 
     pub(crate) fn present_former_members(&self) -> impl Iterator<Item = DeviceId> {
-        let kept = self.config.iter().flat_map(|config| &config.kept).filter(|kept| !kept.is_newer);
+        let kept = self.config.iter().flat_map(|config| &config.extra.kept).filter(|kept| !kept.is_newer);
         let is_connected = |device: &DeviceId| self.peers.get(device).is_some_and(|peer| peer.connected);
         kept.map(|kept| kept.device).filter(|device| self.locations.contains_key(device)).filter(is_connected)
     }
@@ -186,3 +186,6 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,4 +1,5 @@
-//! Decides from the families of a group what a pass drops, and which layers it looks at. So its cost follows the change.
+//! Decides from the families of a group what a pass drops, and which layers it looks at. So its cost follows the
+//! change.
 //!
 //! Families that the same volumes show form a *class*. A class consists of *parts*: the families of one part were a
 //! class in the last pass, and have nothing left to merge with each other. Each chunk with something to merge has

@@ -127,8 +127,7 @@ fn led_by_another() -> PgConfig {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
         isr: vec![PRIMARY],
         learners: vec![OWN],
     }
@@ -241,8 +240,7 @@ fn the_only_copy_leads_in_doubt_if_the_rest_is_given_up_and_keeps_all_that_it_co
             isr: vec![OWN],
             learners: vec![],
             rest_given_up,
-            kept: Vec::new(),
-            loss_accepted: Default::default(),
+            extra: Default::default(),
             ..led_by_another()
         };
         let mut learner = Learner::new();

@@ -191,7 +191,8 @@ impl World {
         true
     }
 
-    /// True if the state has an opening of each disk on the new machine. Nothing else could show that the old one is old.
+    /// True if the state has an opening of each disk on the new machine. Nothing else could show that the old one is
+    /// old.
     fn knows_new_machine(&self, state: &State) -> bool {
         let Some((node, disks)) = &self.faults.old_machine else { return false };
         let mut own = self.core.directory.devices.iter().filter(|(_, (at, slot))| at == node && *slot < disks.len());

@@ -357,7 +357,7 @@ impl SdsHost {
             self.next_heartbeat = now.plus_ms(Timing::DEFAULT.heartbeat_ms);
             data_node.count_layers(now);
             let mut heartbeat = data_node.heartbeat(now);
-            core.marks.hit_if("I45", heartbeat.backlog.layers() > 0);
+            core.marks.hit_if("I45", heartbeat.extra.backlog.layers() > 0);
             core.marks.hit_if("I43", heartbeat.devices.iter().any(|device| device.capacity.packed.bytes > 0));
             core.marks
                 .hit_if("I44", heartbeat.devices.iter().any(|device| device.full && device.capacity.thick_bytes > 0));

@@ -62,7 +62,7 @@ impl Story {
     fn kept(&self) -> Result<Vec<String>, String> {
         let configs = self.world.state().ok_or("nobody leads")?.pgs().values().map(|record| &record.config);
         let name = |kept: &KeptCopy| self.device_name(kept.device) + if kept.is_newer { " (newer)" } else { "" };
-        let names = Vec::from_iter(configs.flat_map(|config| &config.kept).map(name));
+        let names = Vec::from_iter(configs.flat_map(|config| &config.extra.kept).map(name));
         Ok(vec![if names.is_empty() { "none".to_owned() } else { names.join(", ") }])
     }
 }

@@ -72,7 +72,7 @@ impl News {
 pub fn next_change(unfit: &BTreeSet<DeviceId>, config: &PgConfig, copies_end: bool) -> Option<PgChange> {
     let lost = config.isr.iter().copied().find(|device| unfit.contains(device)).map(PgChangeKind::RemoveIsr);
     let ready = config.learners.iter().copied().find(|device| copies_end && !unfit.contains(device));
-    let checked = config.kept.iter().map(|kept| kept.device).find(|device| copies_end && !unfit.contains(device));
+    let checked = config.extra.kept.iter().map(|kept| kept.device).find(|device| copies_end && !unfit.contains(device));
     let kind = config.transfer_target.map(|_| PgChangeKind::HandOver).or(lost).or(ready.map(PgChangeKind::AddIsr));
     let kind = kind.or(checked.map(PgChangeKind::Release))?;
     let (pg, epoch, incarnation) = (config.pg, config.epoch, config.primary_incarnation);
@@ -136,9 +136,7 @@ impl Server {
             latencies: None,
             opening: Vec::new(),
             is_stopping: false,
-            backlog: Default::default(),
-            memory: Default::default(),
-            leftovers: Default::default(),
+            extra: Default::default(),
             layers,
         }
     }

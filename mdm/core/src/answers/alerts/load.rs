@@ -14,7 +14,10 @@ const MEMORY_SHORT_PERCENT: u64 = 70;
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     let records = view.observed.connected_records(state);
-    records.flat_map(|(sds, last)| [memory(sds, &last.heartbeat.memory), backlog(state, sds, last)]).flatten().collect()
+    records
+        .flat_map(|(sds, last)| [memory(sds, &last.heartbeat.extra.memory), backlog(state, sds, last)])
+        .flatten()
+        .collect()
 }
 
 fn memory(sds: &Sds, report: &MemoryReport) -> Option<Alert> {
@@ -39,7 +42,7 @@ fn backlog(state: &State, sds: &Sds, last: &HeartbeatRecord) -> Option<Alert> {
     }
     let message = format!(
         "Its backlog keeps growing: about {} chunk layers wait to be merged or deleted, and still take space",
-        last.heartbeat.backlog.layers()
+        last.heartbeat.extra.backlog.layers()
     );
     let mut pools = state.devices.of(sds.id).filter_map(|device| state.storage_pools().get(&device.pool));
     let remedy = match pools.find(|pool| pool.rebuild_speed() != RebuildSpeed::Fast) {

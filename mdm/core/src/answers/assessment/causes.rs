@@ -155,7 +155,7 @@ fn lacks_memory(view: &LeaderView<'_>, row: &Row<'_>) -> bool {
         && view
             .observed
             .heartbeat_records()
-            .any(|(sds, last)| *sds == row.device.sds && is_short(&last.heartbeat.memory))
+            .any(|(sds, last)| *sds == row.device.sds && is_short(&last.heartbeat.extra.memory))
 }
 
 pub(crate) fn fix_link((from, to): (SdsId, SdsId)) -> Remedy {

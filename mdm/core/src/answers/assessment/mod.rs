@@ -187,7 +187,7 @@ impl<'a> Facts<'a> {
         }
         assessment.is_single_host = self.hosts.is_single;
         assessment.remedies = remedies;
-        let backlogs = self.view.observed.connected_records(self.state).map(|(_, last)| last.heartbeat.backlog);
+        let backlogs = self.view.observed.connected_records(self.state).map(|(_, last)| last.heartbeat.extra.backlog);
         assessment.backlog = backlogs.fold(Backlog::default(), Backlog::plus);
         let all_alerts = problems.into_iter().map(|problem| problem.alert).collect();
         Report { all_alerts, summary: Summary { alerts, assessment } }

@@ -192,7 +192,9 @@ impl<'a> PoolFacts<'a> {
         if record.config.learners.iter().any(|device| cause(*device).is_none() && has_space(*device)) {
             return None;
         }
-        if let Some(newer) = record.config.kept.iter().find(|kept| kept.is_newer && record.config.learners.is_empty()) {
+        if let Some(newer) =
+            record.config.extra.kept.iter().find(|kept| kept.is_newer && record.config.learners.is_empty())
+        {
             return Some(Remedy::DropKeptCopies { device: newer.device });
         }
         // A member that returns needs only the writes that it has missed. Nothing is rebuilt in place of one in maintenance.

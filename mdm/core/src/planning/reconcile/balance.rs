@@ -110,6 +110,6 @@ fn unpaused(state: &State) -> impl Iterator<Item = &StoragePool> {
 
 fn members<'a>(state: &'a State, pool: &StoragePool) -> impl Iterator<Item = (PgId, &'a [DeviceId])> + Clone {
     // A move could choose the device of a newer copy, and would be refused again and again.
-    let movable = state.pgs_of(pool.id).filter(|record| record.config.kept.iter().all(|kept| !kept.is_newer));
+    let movable = state.pgs_of(pool.id).filter(|record| record.config.extra.kept.iter().all(|kept| !kept.is_newer));
     movable.map(|record| (record.config.pg, record.config.isr.as_slice()))
 }

@@ -16,7 +16,8 @@ use super::Rescue;
 use crate::replicated::apply::copies::Growing;
 use crate::replicated::state::{Appointment, Changes, Devices, Groups, JoinStatus, PgRecord, State, Volumes};
 
-/// How far ids go on beyond the highest that was heard of: no process and no volume among those that are left was made later.
+/// How far ids go on beyond the highest that was heard of: no process and no volume among those that are left was made
+/// later.
 const IDS: u64 = 1 << 24;
 
 impl State {
@@ -322,7 +323,9 @@ fn leave_unled(record: &mut PgRecord, isr: Vec<DeviceId>, revision: Revision) {
     let mut learners: Vec<DeviceId> =
         before.isr.iter().chain(&before.learners).copied().filter(|device| !isr.contains(device)).collect();
     learners.sort_unstable();
-    let kept = before.kept.iter().copied().filter(|kept| !isr.contains(&kept.device)).collect();
+    let kept = before.extra.kept.iter().copied().filter(|kept| !isr.contains(&kept.device)).collect();
+    let mut extra = before.extra.clone();
+    extra.kept = kept;
     let config = PgConfig {
         pg: before.pg,
         epoch: Epoch(revision.0),
@@ -334,8 +337,7 @@ fn leave_unled(record: &mut PgRecord, isr: Vec<DeviceId>, revision: Revision) {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
-        kept,
-        loss_accepted: before.loss_accepted,
+        extra,
     };
     let suspects = std::mem::take(&mut record.suspects);
     *record = PgRecord { suspects, is_doubled: record.is_doubled, ..record_of(config) };

@@ -33,9 +33,10 @@ fn recollection(world: &World, sds: SdsId, seq: u64) -> Recollection {
         promised: config.term,
         content: CopyContent::Whole,
     });
+    let mut extra = mdm_api::recollection::RecollectionExtra::default();
+    extra.has_met_manager = true;
     Recollection {
-        openings: Vec::new(),
-        has_met_manager: true,
+        extra,
         sds,
         incarnation: state.sds()[&sds].incarnation,
         map: state.delta(MapView::Sds(sds), Revision(0)),
@@ -281,8 +282,7 @@ fn judged(is_led: bool, copies: &[CopyReport]) -> Judgement {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
     };
     judge(&config, is_led, copies, |device| device.0 < 9)
 }

@@ -39,13 +39,14 @@ impl Rescue {
     pub(super) fn outdated_in(&self, told: &Recollection) -> Vec<DeviceId> {
         let is_outdated = |opening: &&PresentedDevice| {
             self.state.devices.get(&opening.device).is_some_and(|record| {
-                let may_be_on_record =
-                    told.has_met_manager && told.incarnation.zip(record.opened_by).is_none_or(|(own, by)| own == by);
+                let may_be_on_record = told.extra.has_met_manager
+                    && told.incarnation.zip(record.opened_by).is_none_or(|(own, by)| own == by);
                 let expected = record.open_count + u64::from(!may_be_on_record);
                 record.sds != told.sds || record.incarnation != opening.incarnation || opening.open_count < expected
             })
         };
-        let outdated = told.openings.iter().filter(is_outdated).filter(|_| !mutants::is_on(Mutant::RescueBelievesAll));
+        let outdated =
+            told.extra.openings.iter().filter(is_outdated).filter(|_| !mutants::is_on(Mutant::RescueBelievesAll));
         outdated.map(|opening| opening.device).collect()
     }
 

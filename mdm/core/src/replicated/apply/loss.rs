@@ -116,8 +116,8 @@ impl State {
     /// Nothing is kept for the sake of what a person has given up.
     fn note_accepted(&self, record: &mut PgRecord) {
         if self.log_rules >= KEPT_COPIES {
-            record.config.loss_accepted = record.config.term;
-            record.config.kept.retain(|kept| kept.is_newer);
+            record.config.extra.loss_accepted = record.config.term;
+            record.config.extra.kept.retain(|kept| kept.is_newer);
         }
     }
 

@@ -173,6 +173,7 @@ fn dispatch(state: &mut State, command: &Command, context: &mut Context<'_>) -> 
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -> CommandResult {
     use AdminCommand as A;
     let footprint = command.footprint();
@@ -320,6 +321,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::Recovery(command) => state.recovery_command(command),
         A::Nvme(command) => state.nvme_command(command),
         A::Replication(command) => state.replication_command(command, context),
+        _ => unreachable!("clippy demands an arm for each variant"),
     }
 }
 

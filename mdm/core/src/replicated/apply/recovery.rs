@@ -29,7 +29,8 @@ impl State {
         }
     }
 
-    /// A learner, or a member that has just left the ISR, leaves its group. Its copy stays until the primary releases it.
+    /// A learner, or a member that has just left the ISR, leaves its group. Its copy stays until the primary releases
+    /// it.
     pub(super) fn retire(&self, record: &mut PgRecord, device: DeviceId) {
         record.drop_learner(device);
         if self.log_rules >= KEPT_COPIES && self.devices.contains_key(&device) && !record.config.names(device) {

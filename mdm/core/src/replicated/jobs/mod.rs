@@ -6,8 +6,9 @@
 //!                        └───────────────────────────────────┘
 //! ```
 //!
-//! `planning::jobs` gives the next step of a job from the state alone, so any leader continues it. Always true: every temporary volume and
-//! mapping names its job, and is removed once that job does not need it. An event of an earlier task changes nothing (I29).
+//! `planning::jobs` gives the next step of a job from the state alone, so any leader continues it. Always true: every
+//! temporary volume and mapping names its job, and is removed once that job does not need it. An event of an earlier
+//! task changes nothing (I29).
 
 #[cfg(test)]
 pub(crate) mod site;

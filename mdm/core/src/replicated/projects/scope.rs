@@ -39,7 +39,8 @@ pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<()
     footprint.labels.iter().try_for_each(|(key, _)| check_label(project, key))
 }
 
-/// Refuses a query that reaches beyond the project. The answers to the others are [restricted](crate::answers::projects::restrict).
+/// Refuses a query that reaches beyond the project. The answers to the others are
+/// [restricted](crate::projects::restrict).
 pub fn check_query(state: &State, project: &str, query: &Query) -> Result<(), CommandError> {
     match query {
         Query::System | Query::SystemSince(_) | Query::Cluster | Query::Scope | Query::Audit(_) => Ok(()),

@@ -133,7 +133,9 @@ impl Groups {
         Self {
             records: BTreeMap::new(),
             kept: sets(
-                configs().flat_map(|(_, config)| config.kept.iter().map(|kept| (kept.device, config.pg))).collect(),
+                configs()
+                    .flat_map(|(_, config)| config.extra.kept.iter().map(|kept| (kept.device, config.pg)))
+                    .collect(),
             ),
             holdings: members.chunk_by(|one, next| one.0 == next.0).map(holding).collect(),
             busy: configs().filter(|(record, _)| is_busy(record)).map(|(_, config)| config.pg).collect(),
@@ -174,7 +176,7 @@ impl Groups {
                 self.holdings.remove(&device);
             }
         }
-        for copy in &config.kept {
+        for copy in &config.extra.kept {
             let kept = self.kept.entry(copy.device).or_default();
             mark(kept);
             if kept.is_empty() {

@@ -85,8 +85,7 @@ impl PgRecord {
             previous_certified_dead: true,
             transfer_target: None,
             rest_given_up: false,
-            kept: Vec::new(),
-            loss_accepted: Default::default(),
+            extra: Default::default(),
         };
         Self {
             config,

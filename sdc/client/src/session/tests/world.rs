@@ -150,8 +150,7 @@ pub(super) fn config(pg: u32, primary: u64, epoch: u64) -> PgConfig {
         previous_certified_dead: false,
         transfer_target: None,
         rest_given_up: false,
-        kept: Vec::new(),
-        loss_accepted: Default::default(),
+        extra: Default::default(),
     }
 }
 

@@ -464,6 +464,7 @@ impl World {
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn command(&mut self, command: DaemonCommand) -> CommandAnswer {
         match command {
             DaemonCommand::RegisterSds { sds, devices, .. } => {
@@ -527,6 +528,7 @@ impl World {
                         }
                         PgChangeKind::AddIsr(device) => (&mut config.learners, &mut config.isr, device),
                         PgChangeKind::RemoveIsr(device) => (&mut config.isr, &mut config.learners, device),
+                        _ => unreachable!("clippy demands an arm for each variant"),
                     };
                     from.retain(|device| *device != moved);
                     to.push(moved);
@@ -574,8 +576,7 @@ impl World {
                 previous_certified_dead: false,
                 transfer_target: None,
                 rest_given_up: false,
-                kept: Vec::new(),
-                loss_accepted: Default::default(),
+                extra: Default::default(),
             }));
         }
         self.change(changed, vec![]);

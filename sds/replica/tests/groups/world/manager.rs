@@ -39,8 +39,7 @@ impl Manager {
                 previous_certified_dead: false,
                 transfer_target: None,
                 rest_given_up: false,
-                kept: Vec::new(),
-                loss_accepted: Default::default(),
+                extra: Default::default(),
             },
             revision: 1,
             registered: vec![ProcessIncarnation(0); nodes],
@@ -163,7 +162,7 @@ impl World {
                     config.transfer_target = config.transfer_target.filter(|target| *target != device);
                 }
             }),
-            PgChangeKind::Release(_) | PgChangeKind::KeepNewer(_) => panic!("no copy is set aside here: {change:?}"),
+
             PgChangeKind::HandOver => {
                 let target = self.manager.config.transfer_target;
                 let next = target.filter(|target| self.fit(*target)).unwrap_or(change.proposer);
@@ -175,6 +174,7 @@ impl World {
                     config.isr.push(device);
                 }
             }),
+            _ => panic!("no copy is set aside here: {change:?}"),
         }
         self.publish();
     }

@@ -154,6 +154,7 @@ impl Store {
     }
 
     /// Takes a request; an answer that needs no disk comes at once, the others when [`Store::write`] makes them durable.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn request(&mut self, token: Token, request: Request) -> Option<StoreDone> {
         let is_copy = matches!(request, Request::Install { .. });
         let is_record = is_copy
@@ -239,6 +240,7 @@ impl Store {
             | Request::Checkpoint => {
                 panic!("no replica asks this")
             }
+            _ => unreachable!("clippy demands an arm for each variant"),
         };
         self.live.take(&record);
         self.journal.push_back((token, record));

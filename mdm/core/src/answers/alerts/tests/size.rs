@@ -26,7 +26,7 @@ fn a_backlog_is_shown_at_once_and_is_an_alert_after_six_hours_of_growth() {
     let mut watch = Watch::new(3);
     for hour in 1..=7 {
         assert_eq!(watch.alerts(), []);
-        watch.hear_after(3_600_000, |heartbeat| heartbeat.backlog.merge_layers = hour * 5000);
+        watch.hear_after(3_600_000, |heartbeat| heartbeat.extra.backlog.merge_layers = hour * 5000);
         assert_eq!(watch.whole_view().assessment.unwrap().backlog.merge_layers, 3 * hour * 5000);
     }
     assert_eq!(watch.codes(), ["backlog_growing"; 3]);
@@ -42,8 +42,8 @@ fn a_server_warns_of_its_memory_before_it_would_refuse_a_device() {
         [(69, 100, None), (70, 100, Some(Severity::Warning)), (90, 100, Some(Severity::Critical)), (90, 0, None)];
     for (needed, limit, severity) in cases {
         watch.hear_after(150, |heartbeat| {
-            heartbeat.memory.needed_bytes = needed * GIB;
-            heartbeat.memory.limit_bytes = limit * GIB;
+            heartbeat.extra.memory.needed_bytes = needed * GIB;
+            heartbeat.extra.memory.limit_bytes = limit * GIB;
         });
         let found = watch.alerts().into_iter().find(|alert| alert.code == "sds_memory_short");
         assert_eq!(found.map(|alert| alert.severity), severity, "{needed} of {limit}");
@@ -55,8 +55,8 @@ fn a_disk_that_lacks_memory_is_not_to_be_replaced() {
     let mut watch = Watch::new(3);
     let device = watch.live.world.state.devices().values().next().unwrap().clone();
     watch.hear_after(150, |heartbeat| {
-        heartbeat.memory.needed_bytes = GIB;
-        heartbeat.memory.limit_bytes = GIB;
+        heartbeat.extra.memory.needed_bytes = GIB;
+        heartbeat.extra.memory.limit_bytes = GIB;
         let mut report = device_report(device.id, 0, 0);
         report.problem = Some("not enough memory for its index".to_owned());
         heartbeat.devices.extend((heartbeat.sds == device.sds).then_some(report));

@@ -45,8 +45,10 @@ fn a_disk_from_an_old_image_is_waited_for_or_becomes_suspect() {
             path: None,
             disk: None,
         };
-        let restarted = after_restart(recollection(&world, device.sds, 5));
-        rescue.hear(NOW, Recollection { openings: vec![opening], has_met_manager: false, ..restarted });
+        let mut restarted = after_restart(recollection(&world, device.sds, 5));
+        restarted.extra.openings = vec![opening];
+        restarted.extra.has_met_manager = false;
+        rescue.hear(NOW, restarted);
         rescue.obstacles(NOW, NOW_S)
     };
     let mut rescue = after_power_cut(&world, &own, &own, &[]);
