@@ -54,12 +54,7 @@ pub const PLACES: &[Place] = &[
     place("sds-store", "sds/store", Kind::Pure(&[]), &["mdm-api", "sds-api"]),
     place("sdc-client", "sdc/client", Kind::Pure(&["runtime"]), &["mdm-api", "mdm-net", "mdm-client", "sds-api"]),
     place("sdc-nvme", "sdc/nvme", Kind::Pure(&[]), &["mdm-api", "sdc-client"]),
-    place(
-        "replicator-core",
-        "sdc/replicator/core",
-        Kind::Pure(&[]),
-        &["mdm-api", "sds-api", "sdc-api", "sdc-client"],
-    ),
+    place("replicator-core", "sdc/replicator/core", Kind::Pure(&[]), &["mdm-api", "sds-api", "sdc-api", "sdc-client"]),
     // Compositions: what a daemon and the simulator both run.
     place("mdm-gateway", "mdm/gateway", Kind::Pure(&[]), &["mdm-api", "mdm-core"]),
     place("mdm-node", "mdm/node", Kind::Pure(&[]), &["mdm-api", "mdm-core", "mdm-raft"]),
