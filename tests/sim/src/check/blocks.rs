@@ -53,8 +53,14 @@ impl World {
         let Some(state) = self.state() else { return };
         // Other seeds lose a disk only while its groups have other copies.
         let is_dead = |slot: &Slot| self.core.plan.damage_anytime && slot.is_dead_for_good();
+        // A store may have written over its damage while there was no manager to ask for the groups.
+        let is_known_damaged = |device: &DeviceId| {
+            let is_suspect = state.devices().get(device).is_some_and(|own| own.suspect);
+            self.core.plan.damage_anytime && is_suspect && self.core.watch.last_copies.damaged_at.contains_key(device)
+        };
         let is_bad = |device: &DeviceId| {
-            self.slot_of(*device).is_none_or(|slot| !slot.disk.is_sound() || slot.is_lost || is_dead(slot))
+            is_known_damaged(device)
+                || self.slot_of(*device).is_none_or(|slot| !slot.disk.is_sound() || slot.is_lost || is_dead(slot))
         };
         let exposed = state.pgs().iter().filter(|(_, record)| record.config.isr.iter().all(is_bad));
         let exposed: Vec<PgId> = exposed.map(|(pg, _)| *pg).collect();

@@ -52,7 +52,7 @@ impl World {
                 }
                 continue;
             };
-            let remedy = self.next_disk(&view, remedy, &followed).unwrap_or(remedy);
+            let remedy = self.alternative(&view, remedy, &followed).unwrap_or(remedy);
             self.core.trace.line(self.core.now, || format!("the operator follows {remedy:?}: {:?}", view.alerts[0]));
             if self.is_hopeless(remedy, &followed) {
                 return Ok(false);
@@ -102,12 +102,13 @@ impl World {
         Err(self.wrong("S7: a daemon is stopped or a disk is dead, and no alert says so"))
     }
 
-    /// An operator who has found a disk erased goes on to the next disk that an alert names.
-    fn next_disk(&self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Option<Remedy> {
+    /// An operator who has found a disk erased goes on to the next disk that an alert names, or resumes the pool.
+    fn alternative(&self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Option<Remedy> {
         let Remedy::RepairDisk { device } = remedy else { return None };
         let is_erased = followed.contains(&remedy) && self.slot_of(device)?.is_lost;
         let mut all = (0..view.alerts.len()).flat_map(|alert| view.remedies(alert)).copied();
-        all.find(|other| is_erased && matches!(other, Remedy::RepairDisk { .. }) && !followed.contains(other))
+        let is_alternative = |other: &Remedy| matches!(other, Remedy::RepairDisk { .. } | Remedy::ResumePool { .. });
+        all.find(|other| is_erased && is_alternative(other) && !followed.contains(other))
     }
 
     /// True if the remedy needs a backup, or disks that faults have destroyed.
@@ -166,6 +167,10 @@ impl World {
             }
             Remedy::CheckServer { sds } => self.set_server_slowness(node_of(PeerRole::Sds(sds))?, 1),
             Remedy::Manual => self.follow_text(&view.alerts[0])?,
+            Remedy::ResumePool { .. } => {
+                let resume = self.resume_command();
+                command(self, resume)?;
+            }
             Remedy::Wait { .. } => {}
             _ => drop(command(self, remedy.command().ok_or("it has no command")?)?),
         }
