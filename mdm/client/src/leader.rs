@@ -8,6 +8,7 @@ use std::future::{Future, pending};
 use std::pin::Pin;
 use std::time::Duration;
 
+use mdm_api::command::QueryAnswer;
 use mdm_api::control::{self, ControlMessage, MdmAddress, Request, RequestError, Response};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::frame::FrameKind;
@@ -31,6 +32,7 @@ const UNANSWERED: Duration = Duration::from_millis(300);
 const PROBE_PERIOD: Duration = Duration::from_millis(100);
 /// The token of a session that is in use is sent again so often: it ends where nobody sees that it is used.
 const SHOW: Duration = Duration::from_secs(600);
+const NO_LEADER: &str = "no leader is known yet";
 
 /// Why a request has no answer.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -404,6 +406,12 @@ impl RequestTask {
                     self.backoff = Backoff::default();
                 }
                 match result {
+                    // This member may be cut off from a majority that has a leader. The next request tries another.
+                    Ok(response) if names_no_leader(&response) => {
+                        self.last_error = NO_LEADER.to_owned();
+                        drop(job.answer.send(Ok(*response)));
+                        return Err(());
+                    }
                     Ok(response) => drop(job.answer.send(Ok(*response))),
                     Err(RequestError::Refused(error)) if self.is_outdated(&error) => {
                         self.last_error = error.to_string();
@@ -412,7 +420,7 @@ impl RequestTask {
                     }
                     Err(RequestError::Refused(error)) => drop(job.answer.send(Err(ClientError::Refused(error)))),
                     Err(RequestError::NotLeader(leader)) => {
-                        self.last_error = "no leader is known yet".to_owned();
+                        self.last_error = NO_LEADER.to_owned();
                         self.hint = leader;
                         waiting.push(job);
                         return Err(());
@@ -442,6 +450,10 @@ impl RequestTask {
             }
         }
     }
+}
+
+fn names_no_leader(response: &Response) -> bool {
+    matches!(response, Response::Query(QueryAnswer::Cluster(cluster)) if cluster.leader.is_none())
 }
 
 fn too_old(address: &str) -> CommandError {
