@@ -56,9 +56,8 @@ fn a_backup_has_one_moment_of_a_volume_and_writes_only_what_has_changed() {
         let made = backup(system, &["add", "data", "--to", target])?;
         let full = written(&made)?;
         ensure!(full > 50 * 16_384, "{full} bytes of a full backup");
-        // Who had made it may have died before he could say so.
-        system.scli(&["volume", "label", "data-1", "--key", "backup.unfinished", "--value", "yes"])?;
-        ensure!(backup(system, &["add", "data", "--to", target])?["id"] == made["id"], "it is the same backup");
+        let refused = system.try_scli(&["volume", "set-access-limit", "data-1", "--access", "read-write"])?;
+        ensure!(String::from_utf8_lossy(&refused.stderr).contains("base of the next backup"), "{refused:?}");
         system.scli(&["volume", "map", "data-1", "--sdc", "sdc1", "--access", "read-only"])?;
         system.nbd("data-1")?;
         ensure!(differing(&data, "data-1")? == 0);

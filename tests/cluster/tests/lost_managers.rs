@@ -115,6 +115,8 @@ fn writes_survive_a_power_cut_with_the_loss_of_most_managers_and_then_of_all() {
         join(system, "sdc1")?;
         replace_block(system, 4, 5)?;
         system.scli(&["volume", "show", "next"])?;
+        system.scli(&["system", "acknowledge-rescue"])?;
+
         ["mdm2", "mdm3"].into_iter().try_for_each(|mdm| join(system, mdm))?;
         copies::identical(system, "demo")
     })
