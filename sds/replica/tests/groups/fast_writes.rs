@@ -13,7 +13,9 @@ use sds_replica::{Action, ClientRef, Condition, Event, FastWrites};
 
 use crate::world::{Options, World, device};
 
-const SEEDS: u64 = 5;
+const SEEDS: u64 = 6;
+/// In this seed nothing happens but writes and [`restart_member`].
+const RESTARTS: u64 = 5;
 /// The clients of the world use another tree.
 const TREE: VtreeId = VtreeId(9);
 const LAYER: LayerKey = LayerKey { chunk: ChunkId { vtree: TREE, index: 0 }, snap_seq: SnapSeq(0) };
@@ -67,19 +69,38 @@ fn disturb(world: &mut World, number: u64) {
     }
 }
 
+/// A member misses writes, and is copied to during further ones.
+fn restart_member(world: &mut World, number: u64) {
+    let Some(primary) = world.primary() else { return };
+    let member = (primary + 1) % world.options.nodes;
+    let is_out = !world.manager.config.isr.contains(&device(member));
+    if world.is_healthy() {
+        world.crash(member, 0);
+    } else if is_out && !world.nodes[member].up {
+        world.nodes[member].slow = true;
+        world.start(member);
+    }
+    world.step(primary, write(number, false));
+}
+
 type Step = (Vec<Action>, String);
 
 /// The steps of a seed. The run ends at the first that differs from `expected`.
 fn steps(seed: u64, fast_writes: FastWrites, expected: &[Step]) -> Vec<Step> {
-    // A primary without members has nobody to wait for, and here too few copies for writes.
-    let options = if seed == 0 { Options { min_isr: 2, ..Options::quiet(1) } } else { Options::drawn(seed) };
+    let options = match seed {
+        // A primary without members has nobody to wait for, and here too few copies for writes.
+        0 => Options { min_isr: 2, ..Options::quiet(1) },
+        RESTARTS => Options { retained_bytes: 0, ..Options::quiet(2) },
+        _ => Options::drawn(seed),
+    };
+    let act = if seed == RESTARTS { restart_member } else { disturb };
     let journal_share = if seed.is_multiple_of(2) { 24 << 10 } else { 8 << 20 };
     let mut world = World::new(seed, Options { fast_writes, journal_share, ..options });
     world.steps = Some(Vec::new());
     for number in (4..800).step_by(4) {
         let checked = world.steps.as_ref().map_or(0, Vec::len);
         world.run(20, |_| false);
-        disturb(&mut world, number);
+        act(&mut world, number);
         if world.steps.iter().flatten().zip(expected).skip(checked).any(|(step, expected)| step != expected) {
             break;
         }
@@ -92,7 +113,8 @@ fn the_short_path_equals_the_general_one_and_differs_without_any_of_its_conditio
     let seeds = random::cases(SEEDS);
     // It takes all seeds to show that each condition is needed.
     let mut unnoticed = if seeds == SEEDS { Condition::ALL.to_vec() } else { Vec::new() };
-    for seed in (SEEDS - seeds..SEEDS).rev() {
+    // A short run has the restarts, and a seed with faults.
+    for seed in (0..SEEDS).rev().take(seeds as usize + 1) {
         let general = steps(seed, FastWrites::Off, &[]);
         let short = steps(seed, FastWrites::On, &general);
         for (number, (short, general)) in short.iter().zip(&general).enumerate() {
