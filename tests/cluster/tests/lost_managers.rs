@@ -186,13 +186,15 @@ fn a_manager_that_missed_the_last_changes_goes_on_alone_and_nothing_that_was_wri
         for mdm in &lost {
             join(system, mdm)?;
         }
-        system.wait_healthy(TIMEOUT)?;
+        // The alert about the returned manager lasts a minute.
+        system.wait_healthy(2 * TIMEOUT)?;
         let expected = writer.finish()?;
         ensure!(!expected.has_failed() && expected.answered() > 0, "a write failed");
         expected.check(&system.nbd("demo")?)?;
         copies::identical(system, "demo")?;
         copies::alike_on_devices(system)?;
 
+        system.kill("all")?;
         let mut trees = Command::new(programs::path("inspect")?);
         trees
             .args(["trees", "--state"])
