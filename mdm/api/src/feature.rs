@@ -42,7 +42,7 @@ pub enum Feature {
     GuardedJobVolumes,
     /// A cut cannot be renamed, or given to a project or a policy.
     GuardedCuts,
-    /// A locked snapshot cannot be resized.
+    /// A locked snapshot cannot be resized or flattened.
     LockedSizes,
     /// Managers compare digests of their states.
     StateDigests,

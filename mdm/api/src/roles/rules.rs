@@ -122,9 +122,10 @@ impl VolumeRole<'_> {
             },
             Self::Locked(_) => match usage {
                 AllowWrites | Remove => false,
-                Resize => is_before(Feature::LockedSizes),
+                // A flattened snapshot can no longer restore its volume.
+                Resize | Flatten => is_before(Feature::LockedSizes),
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites
-                | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move | Flatten
+                | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move
                 | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Snapshot => match usage {

@@ -140,7 +140,13 @@ impl State {
         let volume = self.find_calm_volume(volume)?.clone();
         if volume.vtree != from.vtree || volume.id == from.id {
             let message = format!("'{}' is not a snapshot of the volume '{}'", from.name, volume.name);
-            return refuse(ErrorCode::InvalidArgument, message, "`scli snapshot list` shows them");
+            let is_flattened = from.origin.is_some_and(|origin| origin.volume == volume.id);
+            let remedy = if is_flattened {
+                "a flatten has separated the two: clone the snapshot, and use the clone"
+            } else {
+                "`scli snapshot list` shows them"
+            };
+            return refuse(ErrorCode::InvalidArgument, message, remedy);
         }
         if volume.is_read_only() {
             return read_only(&volume);
