@@ -13,8 +13,10 @@ pub fn applies(seen: &Seen<'_>, volume: &Volume, verb: &str) -> bool {
     match verb {
         "add" | "clone" => allows(Use::Snapshot),
         "restore" => {
-            let origin = volume.origin.and_then(|origin| tree.find(|other| other.id == origin.volume));
-            allows(Use::RestoreFrom) && origin.is_none_or(|origin| view.allows(origin, Use::Overwrite, seen.now_s))
+            let origin = volume.origin.and_then(|origin| crate::links::record(view, origin.volume));
+            let takes_it =
+                |origin: &Volume| origin.vtree == volume.vtree && view.allows(origin, Use::Overwrite, seen.now_s);
+            allows(Use::RestoreFrom) && origin.is_none_or(takes_it)
         }
         "flatten" => {
             let is_copy = volume.is_copy(|id| crate::links::record(view, id));
@@ -30,6 +32,7 @@ pub fn applies(seen: &Seen<'_>, volume: &Volume, verb: &str) -> bool {
         "set-access-limit" => allows(if volume.is_read_only() { Use::AllowWrites } else { Use::ForbidWrites }),
         "label" => allows(Use::Label) || volume.is_read_only() && allows(Use::Lock),
         "map" => allows(Use::Map(AccessMode::ReadOnly)),
+        "set-access" => allows(Use::SetAccess(AccessMode::ReadOnly)),
         "backup" => allows(Use::Backup),
         "resize" => allows(Use::Resize),
         "rename" => allows(Use::Rename),

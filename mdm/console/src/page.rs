@@ -48,7 +48,7 @@ pub fn is_action(verb: &Verb) -> bool {
     match verb.noun {
         "peer" => verb.verb == "remove",
         "replication" => !matches!(verb.verb, "list" | "show"),
-        _ => !matches!(verb.verb, "" | "list" | "show" | "where" | "volumes" | "test" | "set-secret"),
+        _ => !matches!(verb.verb, "" | "list" | "show" | "where" | "why-slow" | "volumes" | "test" | "set-secret"),
     }
 }
 
@@ -168,6 +168,28 @@ mod tests {
         );
         for nowhere in ["/list/nothing", "/do/volume/list", "/show/volume", "/../etc/passwd"] {
             assert!(Page::of(nowhere, "").is_none(), "{nowhere}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod action_tests {
+    use mdm_api::verbs::{Call, VERBS, Values};
+
+    use super::*;
+
+    #[test]
+    fn every_form_makes_a_call_that_the_gateway_carries_out() {
+        for verb in VERBS.iter().filter(|verb| is_action(verb)) {
+            let mut values = Values::default();
+            for argument in verb.compatible_arguments() {
+                values.set(argument.name, argument.kind.sample().to_owned());
+            }
+            let call = (verb.make)(&values).unwrap();
+            let is_change =
+                matches!(call, Call::Change(_) | Call::Account(_) | Call::JoinToken(_) | Call::MaintainHost(..));
+            let is_question = matches!(call, Call::May(_) | Call::MayStopHost(_));
+            assert!(is_change || is_question, "{} {}", verb.noun, verb.verb);
         }
     }
 }

@@ -143,7 +143,9 @@ pub fn mappings(seen: &Seen<'_>, noun: &str, is_wanted: impl Fn(&Mapping) -> boo
                                 ". Limits: " (limits(mapping.limits)) "."
                             }
                         }
-                        span { @for verb in &verbs { (button(verb, &format!("{}&sdc={}", links::form_for(verb, mapping.volume), mapping.sdc), "small")) } }
+                        @let volume = links::record(view, mapping.volume);
+                        @let verbs = verbs.iter().filter(|verb| volume.is_none_or(|own| applies(seen, own, verb.verb)));
+                        span { @for verb in verbs { (button(verb, &format!("{}&sdc={}", links::form_for(verb, mapping.volume), mapping.sdc), "small")) } }
                     }
                 }
             }

@@ -37,7 +37,7 @@ impl Records for SystemView {
     fn moving_job(&self, volume: &Volume) -> Option<(JobId, bool)> {
         let mut moves = self.active_jobs().filter(|job| job.vtree == Some(volume.vtree));
         let job = moves.find(|job| job.kind == JobKind::Move || job.volume == volume.id)?;
-        Some((job.id, self.mappings.iter().all(|mapping| mapping.volume != volume.id)))
+        Some((job.id, job.volume == volume.id && self.mappings.iter().all(|mapping| mapping.volume != volume.id)))
     }
 
     fn nvme_host(&self, volume: VolumeId) -> Option<&Sdc> {
