@@ -60,7 +60,8 @@ pub fn cell(key: &str, value: &Value) -> String {
         }
         Value::Object(fields) => {
             let text = |key: &str| fields.get(key).and_then(Value::as_str);
-            let name = printable(text("name").or_else(|| text("sdc")).unwrap_or("-")).into_owned();
+            let name = text("name").filter(|name| !name.is_empty());
+            let name = printable(name.or_else(|| text("sdc")).or_else(|| text("id")).unwrap_or("-")).into_owned();
             let bounds = match key {
                 "mapped_to" => bounds(fields),
                 "namespaces" => namespace_facts(fields),
