@@ -189,6 +189,8 @@ def a_policy_is_created_and_a_job_is_followed(console):
     assert console.text("h1") == "Flatten of volume copy", console.text()
     console.wait("the job is done", lambda: "Done" in console.text(".head"))
     console.check("job")
+    console.press("copy")
+    assert "Flatten" not in console.text("[aria-label='Other actions']"), "it shares no data any more"
     for noun in ["job", "policy"]:
         console.open(f"/list/{noun}")
         console.check(f"{noun}-list")
