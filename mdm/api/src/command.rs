@@ -41,6 +41,7 @@ use crate::recovery::RecoveryCommand;
 use crate::release::DaemonVersion;
 use crate::replication::{Goal, ReplicationCommand, ReplicationView, ReplicatorCommand};
 use crate::task::{TaskEvent, TaskId};
+use crate::trash::{TrashCommand, TrashView};
 
 /// How people name an object: 16 hex digits are tried as an id first, then as a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -478,6 +479,8 @@ pub enum AdminCommand {
     Replication(ReplicationCommand),
     /// A decision after a disaster.
     Recovery(RecoveryCommand),
+    /// About removed volumes that can be restored.
+    Trash(TrashCommand),
 }
 
 impl AdminCommand {
@@ -778,6 +781,19 @@ pub struct SystemView {
     /// Replication groups and peers.
     #[serde(default, skip_serializing_if = "ReplicationView::is_empty")]
     pub replication: ReplicationView,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: ViewExtra,
+}
+
+/// The newer fields of a [`SystemView`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ViewExtra {
+    /// See [`SystemView::trash`]. `None` until all managers know the trash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trash: Option<Vec<TrashView>>,
 }
 
 impl SystemView {

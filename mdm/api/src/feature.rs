@@ -46,6 +46,8 @@ pub enum Feature {
     LockedSizes,
     /// Managers compare digests of their states.
     StateDigests,
+    /// Removed volumes can be restored.
+    Trash,
 }
 
 impl Feature {
@@ -69,6 +71,7 @@ impl Feature {
             GuardedCuts => (13, 1, [0, 4]),
             LockedSizes => (14, 1, [0, 4]),
             StateDigests => (15, 1, [0, 4]),
+            Trash => (16, 10, [0, 4]),
         }
     }
 

@@ -63,5 +63,6 @@ pub mod task;
 pub mod text;
 pub mod ticket;
 pub mod timing;
+pub mod trash;
 pub mod usage;
 pub mod verbs;

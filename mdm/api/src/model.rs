@@ -19,6 +19,7 @@ use crate::nvme::NvmeHost;
 use crate::recollection::RescueNotes;
 use crate::replication::{Part, Replica};
 use crate::slow::SlowMark;
+use crate::trash::Trashed;
 
 /// The system itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -223,6 +224,19 @@ pub struct StoragePool {
     /// Which data is compressed, and when.
     #[serde(default, skip_serializing_if = "is_default")]
     pub compression: Compression,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: PoolExtra,
+}
+
+/// The newer fields of a [`StoragePool`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PoolExtra {
+    /// See [`StoragePool::trash_keep_s`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trash_keep_s: Option<u64>,
 }
 
 impl StoragePool {
@@ -471,6 +485,19 @@ pub struct Volume {
     /// Its pool reserves its whole size for the layer that it writes to. Its snapshots and clones are thin.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_thick: bool,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: VolumeExtra,
+}
+
+/// The newer fields of a [`Volume`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeExtra {
+    /// Set if it is in the trash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trashed: Option<Box<Trashed>>,
 }
 
 fn is_zero(number: &u64) -> bool {

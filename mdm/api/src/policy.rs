@@ -104,7 +104,7 @@ impl Policy {
             None => volume.labels.contains_key(selector),
         };
         let is_selected = || self.settings.label.as_ref().is_some_and(has) || self.is_named_by(volume);
-        !volume.removing
+        !volume.is_removed()
             && volume.job.is_none()
             && !volume.is_replica(Part::Landing)
             && !volume.is_replica(Part::Cut)

@@ -6,6 +6,7 @@ use crate::feature::Feature;
 use crate::invite::Invited;
 use crate::model::UserRole::{self, Administrator, Configure, Monitor, Security, SuperUser};
 use crate::nvme::TargetCommand;
+use crate::trash::TrashCommand;
 
 impl UserRole {
     /// Each role includes the ones before it, except that `Security` is about accounts only (and may look, as everybody may).
@@ -122,6 +123,10 @@ impl AdminCommand {
             Self::RemoveProject { .. } => ("remove_project", Administrator),
             Self::SetVolumeProject { .. } => ("set_volume_project", Administrator),
             Self::Nvme(command) => (command.name(), Administrator),
+            Self::Trash(TrashCommand::Put { .. }) => ("trash_volume", Configure),
+            Self::Trash(TrashCommand::Restore { .. }) => ("restore_from_trash", Configure),
+            Self::Trash(TrashCommand::Empty { .. }) => ("empty_trash", Configure),
+            Self::Trash(TrashCommand::KeepFor { .. }) => ("set_trash", Administrator),
             Self::Recovery(command) => (command.name(), Administrator),
             Self::Replication(command) => (command.name(), Administrator),
         }

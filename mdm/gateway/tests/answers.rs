@@ -59,6 +59,7 @@ fn volume(id: VolumeId, name: &str) -> Volume {
         content_root: None,
         replica: None,
         is_thick: false,
+        extra: Default::default(),
     }
 }
 
@@ -125,6 +126,7 @@ fn view() -> SystemView {
         media: Default::default(),
         discard_off: false,
         compression: Default::default(),
+        extra: Default::default(),
     };
     let sdc = Sdc {
         id: SdcId(9),
@@ -213,6 +215,7 @@ fn view() -> SystemView {
             io: DeviceIo { reads, writes: IoCount::default() },
         }],
         replication: Default::default(),
+        extra: Default::default(),
     }
 }
 

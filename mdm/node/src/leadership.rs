@@ -14,6 +14,7 @@ use mdm_core::alerts::LeaderView;
 use mdm_core::events::Receiver;
 use mdm_core::mutes::mark_summaries;
 use mdm_core::reconcile::jobs::JobReconciler;
+use mdm_core::reconcile::trash::Purger;
 use mdm_core::reconcile::{Reconcilers, comparison, maintenance, pause, trust};
 use mdm_core::replication::Replicators;
 use mdm_core::{Command, detector, view};
@@ -54,6 +55,7 @@ pub(crate) struct Leadership {
     reconciling: usize,
     /// The second in which it last checked whether comparisons are due.
     comparisons_checked_s: u64,
+    purger: Purger,
     changing_group: bool,
     /// Which of the steps for the group is tried next, and when.
     group_turn: usize,
@@ -71,6 +73,7 @@ impl Leadership {
             jobs: JobReconciler::default(),
             reconciling: 0,
             comparisons_checked_s: 0,
+            purger: Purger::default(),
             changing_group: false,
             group_turn: 0,
             group_at: now,
@@ -146,6 +149,7 @@ impl Node {
         let is_new_second = std::mem::replace(&mut leadership.comparisons_checked_s, clock.wall_s) != clock.wall_s;
         if is_new_second {
             commands.extend(comparison::begin(&self.state, clock.wall_s));
+            commands.extend(leadership.purger.propose(&self.state, &self.observed, self.saved_bytes, clock.wall_s));
         }
         commands.extend(comparison::end(&self.state, &self.observed, clock.now));
         commands.extend(leadership.jobs.propose(&self.state, &mut self.observed, clock.now, clock.wall_s));

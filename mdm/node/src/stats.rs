@@ -57,7 +57,7 @@ impl Node {
             revision: self.state.revision().0,
             members: self.state.mdms().len(),
             connected_sds: self.state.sds().values().filter(|sds| sds.connected).count(),
-            volumes: self.state.volumes().len(),
+            volumes: self.state.volume_count(),
             mappings: self.state.mappings().len(),
             connections: self.connections.len(),
             followers: self.followers.len(),

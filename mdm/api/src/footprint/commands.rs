@@ -15,6 +15,7 @@ use crate::nvme::{NvmeCommand, TargetChange};
 use crate::policy::PolicyChange;
 use crate::recovery::RecoveryCommand;
 use crate::replication::{GroupChange, ReplicationCommand};
+use crate::trash::TrashCommand;
 
 impl AdminCommand {
     /// What it does to volumes, what it creates and stores, and which feature it needs.
@@ -154,6 +155,7 @@ impl AdminCommand {
             Self::Nvme(command) => of_nvme(command),
             Self::Replication(command) => of_replication(command),
             Self::Recovery(command) => of_recovery(command),
+            Self::Trash(command) => of_trash(command),
         }
     }
 }
@@ -240,5 +242,18 @@ fn of_recovery(command: &RecoveryCommand) -> Footprint<'_> {
         | RecoveryCommand::ResumePool { .. }
         | RecoveryCommand::FreeOrphan { .. }
         | RecoveryCommand::AcknowledgeRescue => Footprint::of(Feature::KeptCopies),
+    }
+}
+
+fn of_trash(command: &TrashCommand) -> Footprint<'_> {
+    let trash = Footprint::of(Feature::Trash);
+    match command {
+        TrashCommand::Put { volume } => trash.uses(Use::Remove, [volume]).for_projects(),
+        // A volume in the trash has no roles. The effects check its project.
+        TrashCommand::Restore { name, as_thin, .. } => {
+            Footprint { adds_reservation: !as_thin, ..trash.names(name).for_projects() }
+        }
+        TrashCommand::Empty { .. } => trash.for_projects(),
+        TrashCommand::KeepFor { .. } => trash,
     }
 }

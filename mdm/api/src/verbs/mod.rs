@@ -13,6 +13,7 @@ mod projects;
 mod recovery;
 mod replication;
 mod table;
+mod trash;
 
 pub use arguments::{Argument, Kind, Values, parse_size, parse_span};
 
@@ -30,6 +31,7 @@ use crate::replication::ReplicationCommand;
 pub static VERBS: &[Verb] = &joined::<
     {
         table::VERBS.len()
+            + trash::VERBS.len()
             + recovery::VERBS.len()
             + jobs::VERBS.len()
             + nvme::VERBS.len()
@@ -39,6 +41,7 @@ pub static VERBS: &[Verb] = &joined::<
     },
 >([
     table::VERBS,
+    trash::VERBS,
     recovery::VERBS,
     nvme::VERBS,
     jobs::VERBS,
@@ -47,7 +50,7 @@ pub static VERBS: &[Verb] = &joined::<
     access::VERBS,
 ]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 7]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 8]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {
@@ -212,6 +215,7 @@ fn about_noun(noun: &str) -> &'static str {
         "nvme-host" => "NVMe hosts: hosts that use volumes over NVMe/TCP, without a data client",
         "volume" => "Volumes and their mappings to data clients and NVMe hosts",
         "snapshot" => "Snapshots and clones",
+        "trash" => "Removed volumes that can still be restored",
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",
         "peer" => "Peers: other systems with which volumes are replicated",

@@ -20,6 +20,7 @@ use crate::model::{
     AccessMode, LIMIT_AS_IT_IS, LOCK_LABEL, Limits, RebuildSpeed, SERIES_KEEP_LABEL, SERIES_LABEL, Transport,
 };
 use crate::places::PlacesOf;
+use crate::trash::TrashCommand;
 
 const DOMAIN: Argument =
     optional("protection-domain", Kind::Object, "Protection domain; optional if there is only one");
@@ -857,11 +858,21 @@ pub(super) const VERBS: &[Verb] = &[
         ..verb(
             "volume",
             "remove",
-            "Remove a volume and delete its data; cannot be undone. Its snapshots and clones stay",
-            &[target("volume", "The volume")],
+            "Remove a volume and delete its data; cannot be undone without --trash. Its snapshots and clones stay",
+            &[
+                target("volume", "The volume"),
+                optional("trash", Kind::Flag, "Keep it in the trash, from where it can be restored"),
+            ],
             CONFIGURE,
             &[E::VolumeNotFound, E::VolumeMapped],
-            |v| change(Admin::RemoveVolume { volume: v.object("volume"), only_snapshot: false }),
+            |v| {
+                let volume = v.object("volume");
+                change(if v.flag("trash") {
+                    Admin::Trash(TrashCommand::Put { volume })
+                } else {
+                    Admin::RemoveVolume { volume, only_snapshot: false }
+                })
+            },
         )
     },
     verb(

@@ -8,5 +8,6 @@ pub(crate) mod jobs;
 pub mod places;
 pub(crate) mod projects;
 pub(crate) mod replication;
+mod trash;
 pub mod view;
 pub mod why_slow;

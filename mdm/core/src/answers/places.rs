@@ -33,7 +33,7 @@ fn of_device(state: &State, device: &Device) -> Vec<Place> {
     };
     // Snapshots lie where their volumes do.
     let mut counted = BTreeMap::new();
-    let volumes = state.volumes().values().filter(|volume| volume.pool == pool.id && !volume.removing);
+    let volumes = state.volumes().values().filter(|volume| volume.pool == pool.id && !volume.is_removed());
     let all = volumes.map(|volume| {
         let chunks = counted.entry((volume.vtree, volume.size_bytes)).or_insert_with(|| count(volume));
         place(volume, device.id, *chunks)
@@ -113,7 +113,7 @@ mod tests {
         }
         let state = &world.state;
         for device in state.devices().values() {
-            let all = state.volumes().values().flat_map(|volume| of_volume(state, volume));
+            let all = state.volumes.listed().flat_map(|volume| of_volume(state, volume));
             assert_eq!(of_device(state, device), Vec::from_iter(all.filter(|place| place.device == device.id)));
         }
     }

@@ -2,6 +2,7 @@
 
 use mdm_api::assessment::{Assessment, Safety};
 use mdm_api::command::SystemView;
+use mdm_api::command::ViewExtra;
 use mdm_api::epoch::Revision;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::Volume;
@@ -32,8 +33,11 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
     for pool in &mut storage_pools {
         (pool.awaited, pool.comparison) = (Vec::new(), None);
     }
+    let mut extra = ViewExtra::default();
+    extra.trash = view.extra.trash.map(|trash| kept(trash, |one| one.project.as_deref() == Some(project)));
     SystemView {
         system,
+        extra,
         revision: view.revision,
         cluster: view.cluster,
         protection_domains: view.protection_domains,

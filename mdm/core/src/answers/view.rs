@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::Assessment;
 use mdm_api::capacity::PoolCapacity;
+use mdm_api::command::ViewExtra;
 use mdm_api::command::{
     Alert, ClusterView, DeviceView, Hardware, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView,
 };
@@ -118,8 +119,10 @@ pub fn volumes_since(state: &State, from: Revision) -> Option<(Vec<Volume>, Vec<
         _ => None,
     };
     let changed = state.changes.changed_since(from).filter_map(volume);
-    let changed = changed.filter_map(|id| state.volumes().get(&id).cloned()).collect();
-    Some((changed, state.changes.removed_since(from).filter_map(volume).collect()))
+    let changed = changed.filter_map(|id| state.volumes().get(&id).cloned());
+    let (trashed, changed): (Vec<Volume>, _) = changed.partition(Volume::is_trashed);
+    let removed = state.changes.removed_since(from).filter_map(volume);
+    Some((changed, removed.chain(trashed.iter().map(|volume| volume.id)).collect()))
 }
 
 /// Everything, with the volumes that are to be told.
@@ -147,7 +150,7 @@ fn since_s(state: &State, alerts: &[Alert]) -> Vec<u64> {
 pub fn assessed_view(
     state: &State,
     view: &LeaderView<'_>,
-    volumes: Vec<Volume>,
+    mut volumes: Vec<Volume>,
     recent: Option<Summary>,
 ) -> Option<SystemView> {
     let (observed, clients) = (view.observed, view.clients);
@@ -172,7 +175,15 @@ pub fn assessed_view(
     let unsettled = state.unsettled_pgs();
     let Summary { alerts, assessment } = recent.unwrap_or_else(|| Facts::of(state, view, &survey).report().summary);
     let pool = |pool: &StoragePool| pool_view(state, view, (&survey, of_pool(&unsettled, pool.id)), &assessment, pool);
+    let mut volume_use = volume_use(state, observed);
+    let mut extra = ViewExtra::default();
+    extra.trash = super::trash::views(state, &volume_use);
+    volumes.retain(|volume| !volume.is_trashed());
+    if state.volume_count() < state.volumes.len() {
+        volume_use.retain(|used| !state.volumes[&used.volume].is_trashed());
+    }
     Some(SystemView {
+        extra,
         system: state.system()?.system.clone(),
         revision: state.revision(),
         protection_domains: state.protection_domains().values().cloned().collect(),
@@ -190,7 +201,7 @@ pub fn assessed_view(
         io: Vec::new(), // known to the node
         device_io: Vec::new(),
         hour: Vec::new(),
-        volume_use: volume_use(state, observed),
+        volume_use,
         unavailable_volumes: assessment.volumes.iter().map(|(volume, _)| *volume).collect(),
         assessment: Some(assessment),
         versions: observed.versions.list(state),

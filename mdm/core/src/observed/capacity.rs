@@ -7,6 +7,7 @@ use mdm_api::model::{StoragePool, Volume};
 
 use crate::observed::room::{counted_once, room_beside_thin};
 use crate::observed::survey::{Row, Survey};
+use crate::observed::trash::trash_bytes;
 use crate::observed::volume_use::head_bytes;
 use crate::{Command, LeaderCommand, Observed, State};
 
@@ -48,6 +49,7 @@ pub fn thick_room(state: &State, observed: &Observed, command: &Command) -> Vec<
         let converted = converted.filter(|volume| volume.pool == pool.id);
         let free_bytes =
             room.free_bytes + converted.map_or(0, |volume| plain_bytes(state, observed, &survey, pool, volume));
+        let free_bytes = free_bytes + trash_bytes(state, observed, &survey, pool).min(room.used_bytes());
         let max_bytes = free_bytes.saturating_sub(released + room.capacity_bytes / UNRESERVED_PART);
         ThickRoom { pool: pool.id, max_bytes: Some(max_bytes), written_bytes }
     };

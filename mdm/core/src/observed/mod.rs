@@ -24,6 +24,7 @@ pub(crate) mod room;
 pub(crate) mod runners;
 pub(crate) mod slowness;
 pub(crate) mod survey;
+pub(crate) mod trash;
 pub mod versions;
 pub(crate) mod volume_use;
 pub mod waits;

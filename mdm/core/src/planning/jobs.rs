@@ -240,11 +240,11 @@ impl<'a> Steps<'a> {
         let policy = self.job.policy.map(|id| (POLICY_BACKUP_LABEL.to_owned(), format!("{id}/{}", self.job.volume)));
         let unfinished = self.state.jobs.values().filter_map(|job| {
             let Details::Backup(other) = &job.details else { return None };
-            self.state.volumes.get(&other.snapshot).filter(|own| !own.removing && own.job.is_some())
+            self.state.volumes.get(&other.snapshot).filter(|own| !own.is_removed() && own.job.is_some())
         });
         let is_complete = |id: &&VolumeId| {
             let record = self.state.volumes.get(id);
-            record.is_some_and(|record| !record.removing && !record.labels.contains_key(BACKUP_UNFINISHED_LABEL))
+            record.is_some_and(|record| !record.is_removed() && !record.labels.contains_key(BACKUP_UNFINISHED_LABEL))
         };
         Ok(Work::Backup(BackupTask {
             store: backup.store.clone(),
@@ -276,7 +276,7 @@ impl<'a> Steps<'a> {
 
     /// A volume, once it is mapped to the runner and to nobody else.
     fn mapped(&self, id: VolumeId, access: AccessMode) -> Result<TaskVolume, Next> {
-        let volume = self.state.volumes.get(&id).filter(|volume| !volume.removing);
+        let volume = self.state.volumes.get(&id).filter(|volume| !volume.is_removed());
         let volume = volume.ok_or_else(|| fail("one of its volumes no longer exists"))?;
         match self.state.mappings_of(id).collect::<Vec<_>>()[..] {
             [] if volume.cut.is_none() => Err(Next::Act(JobAction::Map { volume: id, access })),

@@ -162,6 +162,7 @@ fn system() -> Box<SystemView> {
         scope: None,
         nvme: Default::default(),
         replication: Default::default(),
+        extra: Default::default(),
     })
 }
 

@@ -18,6 +18,7 @@ mod records;
 mod recovery;
 mod replication;
 mod state;
+mod trash;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

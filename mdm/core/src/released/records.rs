@@ -70,6 +70,7 @@ pub(super) fn pool() -> StoragePool {
         media: Default::default(),
         discard_off: false,
         compression: Default::default(),
+        extra: Default::default(),
     }
 }
 
@@ -155,6 +156,7 @@ pub(super) fn volume() -> Volume {
         content_root: None,
         replica: None,
         is_thick: false,
+        extra: Default::default(),
     }
 }
 

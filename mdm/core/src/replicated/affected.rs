@@ -17,11 +17,11 @@ pub(crate) fn volumes_in<'a>(state: &'a State, groups: &'a BTreeSet<PgId>) -> im
     let volumes = (!pools.is_empty()).then(|| state.volumes().values()).into_iter().flatten();
     volumes.filter(move |volume| {
         let pool = pools.binary_search_by_key(&volume.pool, |pool| pool.id);
-        pool.is_ok_and(|place| !volume.removing && has_part_in(volume, pools[place], groups))
+        pool.is_ok_and(|place| !volume.is_removed() && has_part_in(volume, pools[place], groups))
     })
 }
 
-fn has_part_in(volume: &Volume, pool: &StoragePool, groups: &BTreeSet<PgId>) -> bool {
+pub(crate) fn has_part_in(volume: &Volume, pool: &StoragePool, groups: &BTreeSet<PgId>) -> bool {
     // As many chunks as there are groups visit every group once.
     let chunks = volume.size_bytes.div_ceil(CHUNK_BYTES);
     let lies_in = |chunk| PgId { pool: pool.id, index: pg_index(volume.vtree, chunk, pool.pg_count) };

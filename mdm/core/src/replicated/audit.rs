@@ -18,6 +18,7 @@ use mdm_api::policy::PolicyChange;
 use mdm_api::project::NO_PROJECT;
 use mdm_api::recovery::RecoveryCommand;
 use mdm_api::replication::{GroupChange, ReplicationCommand};
+use mdm_api::trash::TrashCommand;
 use serde::{Deserialize, Serialize};
 
 use crate::replicated::command::{Command, LeaderCommand, LogEntry, NewToken};
@@ -373,6 +374,18 @@ impl Subject<'_> {
                 RecoveryCommand::ResumePool { storage_pool } => (vec![self.pool(storage_pool)], String::new()),
                 RecoveryCommand::FreeOrphan { tree } => (vec![object("tree", 0, &tree.0)], String::new()),
                 RecoveryCommand::AcknowledgeRescue => (vec![self.system()], String::new()),
+                _ => unreachable!("clippy demands an arm for each variant"),
+            },
+            Admin::Trash(command) => match command {
+                TrashCommand::Put { volume } => (vec![self.volume(volume)], String::new()),
+                TrashCommand::Restore { volume, name, .. } => {
+                    (vec![object("volume", 0, &volume.0)], name.as_deref().map(to).unwrap_or_default())
+                }
+                TrashCommand::Empty { volume: Some(volume) } => (vec![object("volume", 0, &volume.0)], String::new()),
+                TrashCommand::Empty { volume: None } => (vec![self.system()], String::new()),
+                TrashCommand::KeepFor { storage_pool, keep_s } => {
+                    (vec![self.pool(storage_pool)], format!("{keep_s} s"))
+                }
                 _ => unreachable!("clippy demands an arm for each variant"),
             },
             Admin::Nvme(command) => self.nvme(command),

@@ -277,6 +277,23 @@ pub enum LeaderCommand {
     GiveUpCut { group: GroupId, cut: CutId },
     /// All managers were down, so the groups with a guard close their volumes.
     GuardGroups,
+    /// Deletes volumes in the trash. Each comes with the time of its removal.
+    PurgeTrash { volumes: Vec<(VolumeId, u64)>, reason: PurgeReason },
+}
+
+/// Why the system deletes volumes in the trash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PurgeReason {
+    Expired,
+    /// Their pool is short of space.
+    Space,
+    /// The trash has too many volumes, or the managers' state is too large.
+    Metadata,
+    /// The devices of their pool are removed.
+    NoDevices,
+    /// A person has accepted the loss of some of their data.
+    DataLost,
 }
 
 impl LeaderCommand {
@@ -323,6 +340,7 @@ impl LeaderCommand {
             Self::StepReplication { .. } => "step_replication",
             Self::AssignReplicator { .. } => "assign_replicator",
             Self::GiveUpCut { .. } => "give_up_cut",
+            Self::PurgeTrash { .. } => "purge_trash",
             Self::GuardGroups => "guard_groups",
         }
     }

@@ -120,3 +120,6 @@ pub const STALLED_MS: u64 = 1500;
 
 /// The copies of a slow device move away if they fill the other devices to at most this level.
 pub(crate) const EVACUATE_PERCENT: u64 = 75;
+
+/// Volumes in the trash. Every view lists them all.
+pub const TRASH_VOLUMES_MAX: usize = 4096;

@@ -116,7 +116,7 @@ impl State {
             policy_of_snapshot(snapshot).filter(|(of, _)| *of == policy).map(|(_, number)| (number, snapshot.id))
         };
         let snapshots =
-            self.volumes.copies_of(volume).filter(|copy| !copy.removing && copy.snapshot_origin().is_some());
+            self.volumes.copies_of(volume).filter(|copy| !copy.is_removed() && copy.snapshot_origin().is_some());
         let mut found = Vec::from_iter(snapshots.filter_map(numbered));
         found.sort_unstable_by(|one, other| other.cmp(one));
         found

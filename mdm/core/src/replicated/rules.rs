@@ -159,6 +159,7 @@ fn of_leader(command: &LeaderCommand) -> u16 {
             updates.iter().map(since).max().unwrap_or_default()
         }
         RaiseLogRules { rules } => *rules,
+        PurgeTrash { .. } => Feature::Trash.log_rules(),
         StepReplication { .. }
         | AssignReplicator { .. }
         | GiveUpCut { .. }

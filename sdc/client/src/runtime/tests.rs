@@ -111,6 +111,7 @@ fn volume_record(size_bytes: u64) -> Volume_ {
         content_root: None,
         replica: None,
         is_thick: false,
+        extra: Default::default(),
     }
 }
 
@@ -192,6 +193,7 @@ fn pool_objects(pool: StoragePoolId) -> Vec<MapObject> {
         media: Default::default(),
         discard_off: false,
         compression: Default::default(),
+        extra: Default::default(),
     })];
     objects.extend((0..PG_COUNT).map(|index| {
         MapObject::Pg(PgConfig {

@@ -397,6 +397,7 @@ mod tests {
                 media: Default::default(),
                 discard_off: false,
                 compression: Default::default(),
+                extra: Default::default(),
             },
             capacity_bytes: 0,
             used_bytes: 0,

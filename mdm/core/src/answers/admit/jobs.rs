@@ -11,6 +11,7 @@ use mdm_api::text::size;
 use super::refuse;
 use crate::observed::room::room;
 use crate::observed::survey::Survey;
+use crate::observed::trash::trash_bytes;
 use crate::observed::volume_use::volume_use;
 use crate::replicated::names::client_name;
 use crate::{Observed, State};
@@ -29,7 +30,9 @@ pub(super) fn check_move(state: &State, observed: &Observed, footprint: &Footpri
     let Some(pool) = pool.and_then(|pool| state.find_pool(pool).ok()).filter(|pool| pool.id != volume.pool) else {
         return Ok(());
     };
-    let room = room(&Survey::of(state, observed), pool);
+    let survey = Survey::of(state, observed);
+    let mut room = room(&survey, pool);
+    room.free_bytes += trash_bytes(state, observed, &survey, pool);
     let needed =
         volume_use(state, observed).into_iter().find(|own| own.volume == volume.id).map_or(0, |own| own.tree_bytes);
     let thick = state.volumes.thick().filter(|own| own.vtree == volume.vtree);

@@ -15,6 +15,7 @@ use super::refuse;
 use crate::answers::alerts::remedies::{device_title, text};
 use crate::observed::kept::is_needed;
 use crate::observed::survey::Survey;
+use crate::observed::trash::lasting_bytes;
 use crate::observed::{kept, room};
 use crate::replicated::affected::{devices_removed, volumes_in};
 use crate::replicated::names::named;
@@ -100,7 +101,7 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     };
     let Ok(pool) = state.find_pool(storage_pool).cloned() else { return Ok(()) };
     let survey = Survey::of(state, observed);
-    let (data, copies) = (room::data_bytes(&survey, &pool), *copies);
+    let (data, copies) = (lasting_bytes(state, observed, &survey, &pool), *copies);
     let wanted = StoragePool { copies, ..pool.clone() };
     let fits = room::fits(state, &wanted, |_| true);
     let capacity = room::holds(&slots(state, pool.id).into_values().collect::<Vec<_>>(), &wanted, Limit::Writes);
@@ -128,7 +129,7 @@ pub(super) fn check_fault_set(state: &State, observed: &Observed, command: &Admi
     let (Ok(sds), Ok(set)) = (state.find_sds(sds), state.find_fault_set(set)) else { return Ok(()) };
     let (changed, survey) = (state.with_fault_set(sds.id, Some(set.id)), Survey::of(state, observed));
     for pool in state.pools_on(sds.id) {
-        let (data, fits) = (room::data_bytes(&survey, pool), room::fits(&changed, pool, |_| true));
+        let (data, fits) = (lasting_bytes(state, observed, &survey, pool), room::fits(&changed, pool, |_| true));
         // With too few servers the command itself is refused.
         if fits > 0 && data > fits && fits < room::fits(state, pool, |_| true) {
             let message = format!(
@@ -169,10 +170,10 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
         let stays = |device: DeviceId| !leaving.contains(&device);
         // While one that stays is away, nobody can tell, and without volumes there is nothing to be moved.
         let is_known = slots(state, pool.id).into_keys().filter(|device| stays(*device)).all(is_there);
-        if !is_known || !state.volumes().values().any(|volume| volume.pool == pool.id) {
+        if !is_known || !state.volumes.listed().any(|volume| volume.pool == pool.id) {
             continue;
         }
-        let (data, room) = (room::data_bytes(&survey, pool), room::fits(state, pool, stays));
+        let (data, room) = (lasting_bytes(state, observed, &survey, pool), room::fits(state, pool, stays));
         // With too few other servers, protected maintenance is refused for that reason.
         if data > room && !(is_maintenance && room == 0) {
             let remedy = match room {

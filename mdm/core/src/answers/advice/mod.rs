@@ -223,7 +223,7 @@ impl<'a> Asked<'a> {
                 && !facts.state.is_in_maintenance(device)
         };
         let used = facts.pools.iter().filter(|own| pools.contains(&own.pool.id));
-        let used = used.filter(|own| facts.state.volumes().values().any(|volume| volume.pool == own.pool.id));
+        let used = used.filter(|own| facts.state.volumes.listed().any(|volume| volume.pool == own.pool.id));
         used.map(|own| (own, fits(facts.state, own.pool, stays)))
             .find(|(own, room)| *room == 0 || own.data_bytes > *room)
     }

@@ -33,7 +33,7 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     let healing = if is_covered { None } else { healing(facts, own) };
     let problems =
         fullness.into_iter().chain(healing).chain(overcommitment(facts, own)).chain(filling_table(facts, own));
-    problems.map(|problem| mention_reservations(own, problem)).collect()
+    problems.map(|problem| mention_trash(facts, own, mention_reservations(own, problem))).collect()
 }
 
 /// The usual advice to discard does not help with thick volumes.
@@ -42,6 +42,13 @@ fn mention_reservations(own: &PoolFacts<'_>, problem: Problem) -> Problem {
         return problem;
     }
     problem.note("A thick volume frees its unused space only if it becomes thin (`scli volume set-provisioning`)")
+}
+
+fn mention_trash(facts: &Facts<'_>, own: &PoolFacts<'_>, problem: Problem) -> Problem {
+    if facts.state.volumes.trash().all(|(volume, _)| volume.pool != own.pool.id) {
+        return problem;
+    }
+    problem.note("The trash gives its space back when the pool needs it, or at once with `scli trash empty`")
 }
 
 /// Commands do not reserve more than there is. A failover, a move or a returning copy can.
@@ -94,7 +101,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     if percent < PROMISES_PERCENT || !own.has_thin_volumes {
         return None;
     }
-    let is_promise = |v: &&Volume| v.pool == pool.id && !v.removing && !v.is_copy(|id| state.volumes().get(&id));
+    let is_promise = |v: &&Volume| v.pool == pool.id && !v.is_removed() && !v.is_copy(|id| state.volumes().get(&id));
     let promised: u64 = state.volumes().values().filter(is_promise).map(|v| v.size_bytes).sum();
     let promises = promised.saturating_mul(100) / own.room.capacity_bytes.max(1);
     let (severity, code) = match percent {

@@ -129,7 +129,8 @@ impl<'a> Facts<'a> {
         self.find_pathless();
         for row in self.survey.all().iter().filter(|row| row.is_fit && row.copies > 0) {
             let Some(report) = row.report.filter(|report| report.lost_blocks > 0) else { continue };
-            let volumes = state.volumes().values().filter(|volume| volume.pool == row.device.pool && !volume.removing);
+            let volumes =
+                state.volumes().values().filter(|volume| volume.pool == row.device.pool && !volume.is_removed());
             let volumes: Vec<&Volume> = volumes.filter(|volume| shows_lost_blocks(volume, report)).collect();
             for volume in &volumes {
                 self.volumes.entry(volume.id).or_insert(Impact::ReadsFail);

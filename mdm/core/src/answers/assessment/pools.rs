@@ -99,7 +99,7 @@ impl<'a> PoolFacts<'a> {
         };
         let differences = state.comparison(pool.id).into_iter().flat_map(|last| &last.differences);
         let capacity = crate::observed::capacity::of_pool(state, facts.survey, pool);
-        let is_thin = |volume: &Volume| volume.pool == pool.id && !volume.is_thick && !volume.removing;
+        let is_thin = |volume: &Volume| volume.pool == pool.id && !volume.is_thick && !volume.is_removed();
         let mut own = Self {
             pool,
             room: room(facts.survey, pool),

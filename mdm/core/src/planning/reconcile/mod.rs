@@ -24,6 +24,7 @@ pub mod snapshot;
 pub mod stalled;
 #[cfg(test)]
 mod tests;
+pub mod trash;
 pub mod trust;
 
 use std::collections::BTreeSet;

@@ -258,13 +258,29 @@ impl State {
         done()
     }
 
-    pub(super) fn remove_device(&mut self, device: &ObjectRef, force: bool) -> CommandResult {
+    pub(super) fn remove_device(&mut self, device: &ObjectRef, force: bool, at_s: u64) -> CommandResult {
         let id = self.find_device(device)?.id;
+        *self = self.without_devices(&BTreeSet::from([id]), force, at_s)?;
+        object(id.0)
+    }
+
+    /// The state after the removal of devices. If only the trash is in the way, it is deleted.
+    pub(super) fn without_devices(
+        &self,
+        devices: &BTreeSet<DeviceId>,
+        force: bool,
+        at_s: u64,
+    ) -> Result<Self, CommandError> {
         // All or nothing: tried on a copy.
         let mut trial = self.clone();
-        trial.remove_devices(&BTreeSet::from([id]), force)?;
-        *self = trial;
-        object(id.0)
+        if trial.remove_devices(devices, force).is_err() {
+            trial = self.clone();
+            for device in devices.iter().filter_map(|device| self.devices.get(device)) {
+                trial.forget_trash_of_unused_pool(device.pool, at_s);
+            }
+            trial.remove_devices(devices, force)?;
+        }
+        Ok(trial)
     }
 
     /// Begins to empty devices, or removes them at once where nothing hangs on them or `force` is given. The state may be

@@ -71,6 +71,7 @@ impl State {
                 self.assign_replicator(*group, *generation, *runner)
             }
             LeaderCommand::GiveUpCut { group, cut } => self.give_up_cut(*group, *cut, context.at_s),
+            LeaderCommand::PurgeTrash { volumes, reason } => self.purge_trash(volumes, *reason, context.at_s),
             LeaderCommand::GuardGroups => self.guard_groups(),
             LeaderCommand::StepPolicy { policy, version, action } => {
                 self.step_policy(*policy, *version, action, context.at_s)

@@ -26,6 +26,7 @@ impl State {
         let new = given_up.filter(|record| before.binary_search(&(record.config.pg, last_copies(record))).is_err());
         let lost: BTreeSet<PgId> = new.map(|record| record.config.pg).collect();
         self.note_replicated_loss(&lost.iter().map(|pg| pg.pool).collect(), at_s);
+        self.purge_damaged_trash(&lost, at_s);
         let volumes = named(volumes_in(self, &lost).map(|volume| &volume.name));
         if !volumes.is_empty() {
             let alert = Alert {

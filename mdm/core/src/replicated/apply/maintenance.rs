@@ -147,7 +147,7 @@ impl State {
     }
 
     fn volumes_in_words(&self, pool: StoragePoolId) -> String {
-        let names = self.volumes.values().filter(|volume| volume.pool == pool && !volume.removing);
+        let names = self.volumes.values().filter(|volume| volume.pool == pool && !volume.is_removed());
         let names = named(names.map(|volume| volume.name.clone()));
         if names.is_empty() { names } else { format!(" (volumes {names})") }
     }

@@ -43,6 +43,7 @@ mod slow;
 mod snapshot;
 mod system;
 mod token;
+mod trash;
 mod user;
 mod uses;
 mod volume;
@@ -218,7 +219,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::VerifyStoragePool { storage_pool } => state.verify_pool(storage_pool, context.at_s),
         A::RemoveStoragePool { storage_pool } => {
             state.check_no_landing(storage_pool)?;
-            state.remove_pool(storage_pool)
+            state.remove_pool(storage_pool, context.at_s)
         }
         A::AddSds { name, protection_domain, fault_set, addresses } => {
             state.add_sds(name, protection_domain.as_ref(), fault_set.as_ref(), (addresses, &[]))
@@ -230,7 +231,9 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::ChangeSdsAddress { sds, address, change } => state.change_sds_address(sds, address, *change),
         A::SetFaultSet { sds, fault_set } => state.set_fault_set(sds, fault_set.as_ref()),
         A::RenameSds { sds, name } => state.rename_sds(sds, name),
-        A::RemoveSds { sds, force, .. } => state.noting_loss(context.at_s, |state| state.remove_sds(sds, *force)),
+        A::RemoveSds { sds, force, .. } => {
+            state.noting_loss(context.at_s, |state| state.remove_sds(sds, *force, context.at_s))
+        }
         A::AddDevice { name, sds, storage_pool, path } => {
             state.add_device(name.as_deref(), sds, storage_pool.as_ref(), path)
         }
@@ -243,7 +246,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         }
         A::RenameDevice { device, name } => state.rename_device(device, name),
         A::RemoveDevice { device, force, .. } => {
-            state.noting_loss(context.at_s, |state| state.remove_device(device, *force))
+            state.noting_loss(context.at_s, |state| state.remove_device(device, *force, context.at_s))
         }
         A::ReplaceDevice { device, path } => state.replace_device(device, path),
         A::GrowDevice { device, to } => state.grow_device(device, *to),
@@ -318,6 +321,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_project_user(name, *role, password_hash, project)
         }
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
+        A::Trash(command) => state.trash_command(command, context),
         A::Recovery(command) => state.recovery_command(command),
         A::Nvme(command) => state.nvme_command(command),
         A::Replication(command) => state.replication_command(command, context),

@@ -73,6 +73,7 @@ impl State {
             media,
             discard_off: false,
             compression: Default::default(),
+            extra: Default::default(),
         };
         self.pools.insert(id, pool);
         self.touch(MapKey::StoragePool(id));
@@ -108,10 +109,10 @@ impl State {
         object(id.0)
     }
 
-    pub(super) fn remove_pool(&mut self, pool: &ObjectRef) -> CommandResult {
+    pub(super) fn remove_pool(&mut self, pool: &ObjectRef, at_s: u64) -> CommandResult {
         let pool = self.find_pool(pool)?;
         let (id, name) = (pool.id, pool.name.clone());
-        let volumes = self.volumes.values().filter(|volume| volume.pool == id).count();
+        let volumes = self.volumes.listed().filter(|volume| volume.pool == id).count();
         let devices = self.devices.values().filter(|device| device.pool == id).count();
         if volumes + devices > 0 {
             return refuse(
@@ -120,6 +121,7 @@ impl State {
                 "remove them first",
             );
         }
+        self.forget_trash_of_unused_pool(id, at_s);
         self.discard_table(id);
         self.pools.remove(&id);
         self.growing.remove(&id);

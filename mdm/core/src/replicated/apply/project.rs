@@ -43,7 +43,7 @@ impl State {
     pub(super) fn remove_project(&mut self, project: &ObjectRef) -> CommandResult {
         let (name, id) = self.find_project(project).map(|(name, project)| (name.clone(), project.id))?;
         let is_own = |project: &Option<String>| project.as_ref() == Some(&name);
-        if let Some(volume) = self.volumes.values().find(|volume| is_own(&volume.project)) {
+        if let Some(volume) = self.volumes.listed().find(|volume| is_own(&volume.project)) {
             let message = format!("Project '{name}' still has volumes, such as '{}'", volume.name);
             return refuse(ErrorCode::WrongState, message, "remove them, or move them with `scli volume set-project`");
         }
@@ -52,6 +52,7 @@ impl State {
             return refuse(ErrorCode::WrongState, message, "remove the user first");
         }
         // A later project of this name must not see them.
+        self.disown_trash(|volume| is_own(&volume.project));
         self.audit.forget_project(&name);
         self.projects.remove(&name);
         object(id.0)
@@ -64,7 +65,7 @@ impl State {
     pub(super) fn set_volume_project(&mut self, volume: &ObjectRef, project: Option<&ObjectRef>) -> CommandResult {
         let (id, vtree) = self.find_open_volume(volume).map(|volume| (volume.id, volume.vtree))?;
         let project = self.project_name(project)?;
-        let moved = self.volumes.values().filter(|other| other.vtree == vtree && other.project != project);
+        let moved = self.volumes.listed().filter(|other| other.vtree == vtree && other.project != project);
         let moved = Vec::from_iter(moved.filter(|other| !other.is_replica(Part::Cut)));
         if project.is_some() {
             self.check_docker_names(&moved, &project)?;
@@ -72,6 +73,7 @@ impl State {
         for volume in Vec::from_iter(moved.into_iter().map(|volume| volume.id)) {
             self.put_in_project(volume, project.clone());
         }
+        self.disown_trash(|other| other.vtree == vtree && other.project != project);
         object(id.0)
     }
 

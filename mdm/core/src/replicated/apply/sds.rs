@@ -79,12 +79,10 @@ impl State {
     }
 
     /// A server that has devices is emptied first, and goes with the last of them.
-    pub(super) fn remove_sds(&mut self, sds: &ObjectRef, force: bool) -> CommandResult {
+    pub(super) fn remove_sds(&mut self, sds: &ObjectRef, force: bool, at_s: u64) -> CommandResult {
         let id = self.find_sds(sds)?.id;
         let devices: BTreeSet<DeviceId> = self.devices_of(id).into_iter().collect();
-        // All or nothing: tried on a copy.
-        let mut trial = self.clone();
-        trial.remove_devices(&devices, force)?;
+        let mut trial = self.without_devices(&devices, force, at_s)?;
         if let Some(registration) = trial.registrations.get_mut(&id) {
             registration.removing = true;
         }

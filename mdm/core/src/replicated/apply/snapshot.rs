@@ -64,7 +64,7 @@ impl State {
                 format!("specify 1 to {SNAPSHOTS_AT_ONCE_MAX} volumes"),
             );
         }
-        if self.volumes.len() + snapshots.len() > VOLUMES_MAX {
+        if self.volume_count() + snapshots.len() > VOLUMES_MAX {
             return refuse(ErrorCode::TooMany, "There are too many volumes", "remove one first");
         }
         let mut sources = BTreeSet::new();
@@ -179,7 +179,7 @@ impl State {
         let taken = self.next_revision();
         if let Some(name) = keep {
             let (name, number) = self.name_of_copy(name, &volume, &BTreeSet::new())?;
-            if self.volumes.len() >= VOLUMES_MAX {
+            if self.volume_count() >= VOLUMES_MAX {
                 return refuse(ErrorCode::TooMany, "There are too many volumes", "remove one first");
             }
             // It goes on with the layers that the volume leaves.
@@ -258,7 +258,7 @@ impl State {
     /// Removes what is older than the last so many snapshots of a volume's series, where one came to it now.
     fn end_series(&mut self, taken: Revision, at_s: u64) {
         let series = |volume: &Volume| {
-            let origin = volume.snapshot_origin().filter(|_| !volume.removing)?;
+            let origin = volume.snapshot_origin().filter(|_| !volume.is_removed())?;
             Some((origin.volume, volume.labels.get(SERIES_LABEL)?.clone(), origin.taken))
         };
         let keeps =
@@ -343,7 +343,7 @@ impl State {
 
     /// A name that is free: that of the volume, and a number that none of its snapshots has got before.
     fn snapshot_name(&self, volume: &Volume, taken: &BTreeSet<String>) -> (String, u64) {
-        let used: BTreeSet<&str> = self.volumes.values().map(|volume| volume.name.as_str()).collect();
+        let used: BTreeSet<&str> = self.volumes.listed().map(|volume| volume.name.as_str()).collect();
         let is_free = |name: &String| !used.contains(name.as_str()) && !taken.contains(name);
         let last = if self.log_rules >= NUMBERED_SNAPSHOTS { self.last_number(volume) } else { 0 };
         let numbered = (last + 1..).map(|number| (numbered(&volume.name, number), number));

@@ -54,7 +54,7 @@ impl State {
 
     /// The other volumes of the tree that a use of this one reaches. Jobs and groups look after their own snapshots.
     fn relatives(&self, volume: &Volume, usage: Use) -> Vec<(&Volume, Use)> {
-        let is_lasting = |other: &&Volume| other.job.is_none() && !other.is_replica(Part::Cut);
+        let is_lasting = |other: &&Volume| other.job.is_none() && !other.is_trashed() && !other.is_replica(Part::Cut);
         let tree = self.volumes.values().filter(|other| other.vtree == volume.vtree).filter(is_lasting);
         match usage {
             Use::SetProject => tree.map(|other| (other, usage)).collect(),

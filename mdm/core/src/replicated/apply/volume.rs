@@ -34,9 +34,7 @@ impl State {
         check_label_count(labels.len())?;
         let pool = self.find_pool_or_only(pool, |_| true)?.id;
         self.check_volume_name(name, None)?;
-        if self.volumes.len() >= VOLUMES_MAX {
-            return refuse(ErrorCode::TooMany, "There are too many volumes", "remove one first");
-        }
+        self.check_volume_count()?;
         let size_bytes = round_up(size_bytes)?;
         // The table first: without devices the words about missing ones are of more use than those about room.
         let table = self.plan_table(pool)?;
@@ -67,6 +65,7 @@ impl State {
             content_root: None,
             replica: None,
             is_thick,
+            extra: Default::default(),
         };
         self.volumes.put(volume);
         self.touch(MapKey::Volume(id));
@@ -143,14 +142,29 @@ impl State {
     /// Nobody can open it from now on; it is gone when every primary has dropped its chunks.
     pub(super) fn remove_volume(&mut self, actor: Actor, volume: &ObjectRef, at_s: u64) -> CommandResult {
         let volume = self.find_volume(volume)?;
-        let (id, name) = (volume.id, volume.name.clone());
+        let id = volume.id;
         if volume.removing {
             return object(id.0);
         }
         self.check_step(actor, volume, Use::Remove, at_s)?;
+        self.check_removable(volume, at_s)?;
+        self.begin_deletion(id);
+        object(id.0)
+    }
+
+    pub(super) fn check_volume_count(&self) -> Result<(), CommandError> {
+        if self.volume_count() >= VOLUMES_MAX {
+            return refuse(ErrorCode::TooMany, "There are too many volumes", "remove one first");
+        }
+        Ok(())
+    }
+
+    /// Refuses a volume that is locked or mapped.
+    pub(super) fn check_removable(&self, volume: &Volume, at_s: u64) -> Result<(), CommandError> {
+        let name = &volume.name;
         lock::check_unlocked(volume, at_s)?;
         let mut waiting = false;
-        for mapping in self.mappings_of(id) {
+        for mapping in self.mappings_of(volume.id) {
             if !mapping.revoked {
                 return refuse(
                     ErrorCode::VolumeMapped,
@@ -163,11 +177,14 @@ impl State {
         if waiting {
             return refuse(ErrorCode::Busy, format!("Volume '{name}' is still being unmapped"), "try again shortly");
         }
+        Ok(())
+    }
+
+    pub(super) fn begin_deletion(&mut self, id: VolumeId) {
         if let Some(volume) = self.volumes.get_mut(&id) {
             volume.removing = true;
         }
         self.touch(MapKey::Volume(id));
-        object(id.0)
     }
 
     pub(super) fn volumes_dropped(&mut self, volumes: &[VolumeId]) -> CommandResult {
@@ -195,7 +212,7 @@ impl State {
     }
 
     pub(super) fn check_volume_name(&self, name: &str, own: Option<VolumeId>) -> Result<(), CommandError> {
-        let same = |volume: &Volume| !volume.removing && volume.name == name && Some(volume.id) != own;
+        let same = |volume: &Volume| !volume.is_removed() && volume.name == name && Some(volume.id) != own;
         if self.volumes.values().any(same) {
             // The words that clients match, and nothing but them in the message.
             return refuse(
@@ -227,7 +244,7 @@ impl State {
         }
         let is_copy = |volume: &Volume| volume.is_copy(|id| self.volumes.get(&id));
         let is_counted = |volume: &&Volume| volume.pool == pool && Some(volume.id) != own && !is_copy(volume);
-        let volumes = self.volumes.values().filter(is_counted);
+        let volumes = self.volumes.listed().filter(is_counted);
         let promised: u128 = volumes.map(|volume| u128::from(volume.size_bytes)).sum();
         if promised + u128::from(size_bytes) > u128::from(usable) * u128::from(OVERCOMMIT_MAX) {
             return refuse(

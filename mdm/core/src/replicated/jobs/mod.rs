@@ -260,7 +260,7 @@ impl State {
     /// What `scli` 0.2.0 has created for moves, each with the volume that was to be moved.
     pub(crate) fn old_move_volumes(&self) -> impl Iterator<Item = (&Volume, &Volume)> {
         let is_left = |volume: &&Volume| {
-            !volume.removing && volume.job.is_none() && volume.origin.is_none_or(|origin| !origin.is_clone)
+            !volume.is_removed() && volume.job.is_none() && volume.origin.is_none_or(|origin| !origin.is_clone)
         };
         let moved = |volume: &Volume| self.volumes.get(&volume.labels.get(OLD_MOVE_LABEL)?.parse().ok()?);
         self.volumes.transient().filter(is_left).filter_map(move |volume| Some((volume, moved(volume)?)))

@@ -1,6 +1,7 @@
 //! Projects: their records, and how much of their quotas is used.
 //!
-//! Always true: all volumes of a V-Tree are in the same project, apart from the temporary volumes of jobs.
+//! Always true: all volumes of a V-Tree are in the same project, apart from the temporary volumes of jobs and
+//! those in the trash.
 
 mod scope;
 #[cfg(test)]
@@ -43,9 +44,10 @@ impl State {
             volume.labels.contains_key(POLICY_SNAPSHOT_LABEL)
                 || volume.has_own_label(BACKUP_STORE_LABEL, |id| self.volumes.get(&id))
         };
-        let has_source =
-            || volume.origin.and_then(|origin| self.volumes.get(&origin.volume)).is_some_and(|source| !source.removing);
-        !volume.removing && volume.job.is_none() && !(volume.is_read_only() && is_automatic() && has_source())
+        let has_source = || {
+            volume.origin.and_then(|origin| self.volumes.get(&origin.volume)).is_some_and(|source| !source.is_removed())
+        };
+        !volume.is_removed() && volume.job.is_none() && !(volume.is_read_only() && is_automatic() && has_source())
     }
 
     /// After a rescue, volumes may name projects whose records were lost. These return without a quota.
@@ -68,7 +70,9 @@ impl State {
     }
 
     pub(crate) fn is_in_project(&self, volume: VolumeId, project: &str) -> bool {
-        self.volumes.get(&volume).is_some_and(|volume| volume.project.as_deref() == Some(project))
+        self.volumes
+            .get(&volume)
+            .is_some_and(|volume| !volume.is_trashed() && volume.project.as_deref() == Some(project))
     }
 
     /// All projects, in the order of their names.

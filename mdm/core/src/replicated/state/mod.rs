@@ -272,6 +272,11 @@ impl State {
         &self.volumes
     }
 
+    /// How many volumes and snapshots there are, without the trash.
+    pub fn volume_count(&self) -> usize {
+        self.volumes.listed_count()
+    }
+
     pub fn mappings(&self) -> &BTreeMap<(VolumeId, SdcId), Mapping> {
         &self.mappings
     }

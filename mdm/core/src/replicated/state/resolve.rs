@@ -147,8 +147,8 @@ impl State {
     );
 
     pub(crate) fn find_volume(&self, reference: &ObjectRef) -> Result<&Volume, CommandError> {
-        let is_named = |volume: &Volume, text: &str| !volume.removing && volume.name == text;
-        let by_id = |id| self.volumes.get(&VolumeId(id));
+        let is_named = |volume: &Volume, text: &str| !volume.is_removed() && volume.name == text;
+        let by_id = |id| self.volumes.get(&VolumeId(id)).filter(|volume| !volume.is_trashed());
         find(self.volumes.values(), reference, by_id, is_named, || volume_not_found(reference), "volume")
     }
 

@@ -1,6 +1,7 @@
 //! All volumes, with indexes that spare frequent steps a pass over them. Policies make tens of thousands of snapshots.
 //!
-//! The indexes are not stored. A volume never changes its origin, and becomes thick or thin only through [`Volumes::put`].
+//! The indexes are not stored. A volume never changes its origin, and becomes thick, thin or trashed only through
+//! [`Volumes::put`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -8,6 +9,7 @@ use std::ops::Deref;
 use mdm_api::ids::VolumeId;
 use mdm_api::job::OLD_MOVE_LABEL;
 use mdm_api::model::Volume;
+use mdm_api::trash::Trashed;
 use serde::{Deserialize, Serialize, Serializer};
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -17,6 +19,8 @@ pub(crate) struct Volumes {
     /// Snapshots and clones, after the volumes that they were taken of.
     by_origin: BTreeSet<(VolumeId, VolumeId)>,
     thick: BTreeSet<VolumeId>,
+    /// After the times of their removal.
+    trashed: BTreeSet<(u64, VolumeId)>,
     /// Correct for all volumes but those in `changed`.
     transient: BTreeSet<VolumeId>,
     /// Those that may have changed since [`Volumes::update_index`] was last called.
@@ -27,6 +31,10 @@ fn is_transient(volume: &Volume) -> bool {
     volume.removing || volume.cut.is_some() || volume.job.is_some() || volume.labels.contains_key(OLD_MOVE_LABEL)
 }
 
+fn trash_key(volume: &Volume) -> Option<(u64, VolumeId)> {
+    Some((volume.extra.trashed.as_ref()?.removed_s, volume.id))
+}
+
 impl Volumes {
     /// Adds a volume, or replaces its record.
     pub(crate) fn put(&mut self, volume: Volume) {
@@ -34,6 +42,7 @@ impl Volumes {
         self.by_origin.extend(volume.origin.map(|origin| (origin.volume, volume.id)));
         self.transient.extend(is_transient(&volume).then_some(volume.id));
         self.thick.extend(volume.is_thick.then_some(volume.id));
+        self.trashed.extend(trash_key(&volume));
         self.records.insert(volume.id, volume);
     }
 
@@ -41,6 +50,9 @@ impl Volumes {
         self.transient.remove(id);
         self.changed.remove(id);
         self.thick.remove(id);
+        if let Some(key) = self.records.get(id).and_then(trash_key) {
+            self.trashed.remove(&key);
+        }
         if let Some(origin) = self.records.remove(id).and_then(|volume| volume.origin) {
             self.by_origin.remove(&(origin.volume, *id));
         }
@@ -71,6 +83,22 @@ impl Volumes {
         self.thick.iter().map(|id| &self.records[id]).filter(|volume| volume.reserves_space())
     }
 
+    /// Those that can be restored from the trash, the oldest first.
+    pub(crate) fn trash(&self) -> impl Iterator<Item = (&Volume, &Trashed)> {
+        let kept = self.trashed.iter().map(|(_, id)| &self.records[id]).filter(|volume| !volume.removing);
+        kept.filter_map(|volume| Some((volume, volume.extra.trashed.as_deref()?)))
+    }
+
+    /// Those that users see, in order.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &Volume> {
+        self.records.values().filter(|volume| !volume.is_trashed())
+    }
+
+    /// How many of them there are.
+    pub(crate) fn listed_count(&self) -> usize {
+        self.records.len() - self.trashed.len()
+    }
+
     /// Keeps [`Volumes::transient`] quick.
     pub(crate) fn update_index(&mut self) {
         for id in std::mem::take(&mut self.changed) {
@@ -96,6 +124,7 @@ impl PartialEq for Volumes {
         self.records == other.records
             && self.by_origin == other.by_origin
             && self.thick == other.thick
+            && self.trashed == other.trashed
             && self.transient().eq(other.transient())
     }
 }
@@ -105,7 +134,8 @@ impl From<BTreeMap<VolumeId, Volume>> for Volumes {
         let by_origin = records.values().filter_map(|volume| Some((volume.origin?.volume, volume.id))).collect();
         let transient = records.values().filter(|volume| is_transient(volume)).map(|volume| volume.id).collect();
         let thick = records.values().filter(|volume| volume.is_thick).map(|volume| volume.id).collect();
-        Self { records, by_origin, thick, transient, changed: BTreeSet::new() }
+        let trashed = records.values().filter_map(trash_key).collect();
+        Self { records, by_origin, thick, trashed, transient, changed: BTreeSet::new() }
     }
 }
 

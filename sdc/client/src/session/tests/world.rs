@@ -175,6 +175,7 @@ pub(super) fn volume(size_bytes: u64, snap_seq: SnapSeq) -> MapObject {
         content_root: None,
         replica: None,
         is_thick: false,
+        extra: Default::default(),
     })
 }
 
@@ -213,6 +214,7 @@ pub(super) fn first_map() -> ClusterMap {
             media: Default::default(),
             discard_off: false,
             compression: Default::default(),
+            extra: Default::default(),
         }),
     ];
     changed.extend((0..PG_COUNT).map(|pg| MapObject::Pg(config(pg, 1, 1))));

@@ -159,6 +159,7 @@ impl World {
                 media: Default::default(),
                 discard_off: false,
                 compression: Default::default(),
+                extra: Default::default(),
             }),
             MapObject::DomainKey(DomainKey { id: KEY, protection_domain: DOMAIN, secret: [9; 32] }),
             MapObject::Volume(Volume {
@@ -181,6 +182,7 @@ impl World {
                 content_root: None,
                 replica: None,
                 is_thick: false,
+                extra: Default::default(),
             }),
             MapObject::Mapping(mapping(1)),
         ];

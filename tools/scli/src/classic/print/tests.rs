@@ -47,6 +47,7 @@ fn volume(id: u64, name: &str, gib: u64) -> Volume {
         content_root: None,
         replica: None,
         is_thick: false,
+        extra: Default::default(),
     }
 }
 
@@ -72,6 +73,7 @@ fn view() -> SystemView {
         media: Default::default(),
         discard_off: false,
         compression: Default::default(),
+        extra: Default::default(),
     };
     let pool = StoragePoolView {
         pool,
@@ -192,6 +194,7 @@ fn view() -> SystemView {
         nvme: Default::default(),
         io: vec![recent(0x6a0d_2f05_0000_0000, 0x5a2c_67b9_0000_0000)],
         replication: Default::default(),
+        extra: Default::default(),
     }
 }
 

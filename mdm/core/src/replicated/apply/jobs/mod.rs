@@ -67,7 +67,7 @@ impl State {
     }
 
     fn is_alive(&self, volume: Option<VolumeId>) -> bool {
-        volume.and_then(|id| self.volumes.get(&id)).is_some_and(|volume| !volume.removing)
+        volume.and_then(|id| self.volumes.get(&id)).is_some_and(|volume| !volume.is_removed())
     }
 
     /// Starts a new generation, or gives up.
@@ -244,7 +244,7 @@ impl State {
             snapshot.job = None;
         });
         for id in std::mem::take(&mut backup.earlier) {
-            let Some(old) = self.volumes.get(&id).filter(|old| !old.removing) else { continue };
+            let Some(old) = self.volumes.get(&id).filter(|old| !old.is_removed()) else { continue };
             // `scli` 0.2.0 leaves the snapshot of an interrupted backup mapped.
             let is_mapped = self.mappings_of(id).next().is_some() && !old.labels.contains_key(BACKUP_UNFINISHED_LABEL);
             let has_job = self.active_jobs().any(|other| other.volume == id) || self.move_of(id).is_some();

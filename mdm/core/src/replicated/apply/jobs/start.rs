@@ -215,7 +215,7 @@ impl State {
         leftovers: &mut Vec<VolumeId>,
     ) -> Result<Vec<&Volume>, CommandError> {
         let is_related =
-            |other: &&Volume| other.vtree == volume.vtree && !other.removing && !leftovers.contains(&other.id);
+            |other: &&Volume| other.vtree == volume.vtree && !other.is_removed() && !leftovers.contains(&other.id);
         let mut tree: Vec<&Volume> = self.volumes.values().filter(is_related).collect();
         let lasting = tree.iter().filter(|other| other.job.is_none()).count();
         if !is_whole {
@@ -391,7 +391,7 @@ impl State {
             (start.at_s, |volume: &Volume| volume.labels.get(RESTORING_LABEL) == Some(&restore.backup));
         let is_promised =
             self.active_jobs().any(|job| job.volume_name == name && matches!(job.details, Details::Restore(_)));
-        match self.volumes.values().find(|volume| !volume.removing && volume.name == name) {
+        match self.volumes.values().find(|volume| !volume.is_removed() && volume.name == name) {
             // `scli` 0.2.0 has renamed the complete volume, and was interrupted before it set the labels.
             Some(complete) if is_of_backup(complete) && complete.job.is_none() && !name.starts_with(RESTORING) => {
                 let volume = complete.id;

@@ -76,7 +76,12 @@ impl State {
     }
 
     /// The volume that the users of this project find by this label.
-    pub(super) fn label_owner(&self, key: &str, value: &str, project: Option<&str>) -> Option<&Volume> {
+    pub(in crate::replicated::apply) fn label_owner(
+        &self,
+        key: &str,
+        value: &str,
+        project: Option<&str>,
+    ) -> Option<&Volume> {
         let is_seen = |volume: &&Volume| !volume.removing && may_meet(project, volume.project.as_deref());
         self.volumes.values().filter(is_seen).find(|volume| volume.labels.get(key).is_some_and(|own| own == value))
     }
