@@ -46,6 +46,12 @@ fn usual(noun: &str) -> Usual {
             &[],
             &[("snapshot", "remove")],
         ),
+        "trash" => usual(
+            &["name", "removed_s", "own_bytes", "container_name", "expires_s", "removed_by", "project"],
+            "-removed_s",
+            &["storage_pool"],
+            &[("trash", "restore"), ("trash", "empty")],
+        ),
         "device" => usual(
             &["name", "used_percent", "state", "size_bytes", "sds", "storage_pool", "requests"],
             "-used_percent",

@@ -5,10 +5,11 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 22] = [
+const NOUNS: [(&str, &str, &str); 23] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
+    ("trash", "removed volume", "Trash"),
     ("job", "job", "Jobs"),
     ("replication", "replication group", "Replication groups"),
     ("peer", "peer", "Peers"),
@@ -97,6 +98,8 @@ pub fn button(verb: &Verb) -> String {
         ("volume", "set-access") => "Change access",
         ("volume", "set-access-limit") => "Read-only or writable",
         ("volume", "backup") => "Back up",
+        ("trash", "empty") => "Delete for good",
+        ("storage-pool", "set-trash") => "Time in the trash",
         ("job", "cancel") => "Cancel job",
         ("replication", "failover") => "Fail over",
         ("replication", "switchover") => "Switch over",
@@ -143,9 +146,11 @@ pub fn summary(verb: &Verb) -> (String, Option<String>) {
 /// True if something is gone afterwards.
 pub fn takes_away(verb: &Verb) -> bool {
     verb.noun != "can"
+        && (verb.noun, verb.verb) != ("trash", "restore")
         && matches!(
             verb.verb,
             "remove"
+                | "empty"
                 | "unmap"
                 | "reset"
                 | "restore"
@@ -166,7 +171,8 @@ pub fn done(verb: &Verb) -> String {
         ("snapshot", "add") => "The snapshot was taken.".to_owned(),
         ("alert", "mute") => "The alert is muted.".to_owned(),
         ("alert", "unmute") => "The alert is no longer muted.".to_owned(),
-        ("snapshot", "restore") => "The volume was restored.".to_owned(),
+        ("trash", "empty") => "Deleted.".to_owned(),
+        ("snapshot" | "trash", "restore") => "The volume was restored.".to_owned(),
         ("volume", "resize") => "The volume has its new size. Now grow its file system on the client.".to_owned(),
         ("volume", "clone") => "The clone was created.".to_owned(),
         ("storage-pool", "estimate") => {

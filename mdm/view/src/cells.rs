@@ -46,7 +46,10 @@ pub fn cell(key: &str, value: &Value) -> String {
             moment(number.as_u64().unwrap_or_default())
         }
         Value::Number(number)
-            if matches!(key, "created_s" | "expires_s" | "compared_s" | "ended_s" | "next_run_s" | "last_run_s") =>
+            if matches!(
+                key,
+                "created_s" | "removed_s" | "expires_s" | "compared_s" | "ended_s" | "next_run_s" | "last_run_s"
+            ) =>
         {
             date(number.as_u64().unwrap_or_default())
         }

@@ -20,6 +20,7 @@ use mdm_api::places::Place;
 use mdm_api::project::ProjectView;
 use mdm_api::replication::Part;
 pub use mdm_api::text::{size, span};
+use mdm_api::trash::TrashView;
 use serde_json::{Value, json};
 
 use crate::hosts::hosts;
@@ -84,6 +85,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "peer" => crate::replication::peer_rows(view),
         "job" => crate::jobs::jobs(view),
         "policy" => crate::jobs::policies(view),
+        "trash" => view.trash().iter().map(|entry| trashed(view, entry)).collect(),
         "project" => view.projects.iter().map(project).collect(),
         _ => Vec::new(),
     }
@@ -272,6 +274,7 @@ fn storage_pools(view: &SystemView) -> Vec<Row> {
             ("estimated_saving_bytes", json!(p.capacity.estimate.map(|estimate| estimate.saving_bytes))),
             ("thick_bytes", unless_zero(p.capacity.thick_bytes, false)),
             ("reserved_bytes", unless_zero(p.capacity.reserved_bytes, p.capacity.thick_bytes > 0)),
+            ("trash_time", json!(view.extra.trash.as_ref().map(|_| mdm_api::text::span(p.pool.trash_keep_s())))),
         ])
     });
     rows.collect()
@@ -518,6 +521,21 @@ fn project(project: &ProjectView) -> Row {
         ("max_size_bytes", limit(project.quota.bytes)),
         ("volumes", json!(project.used.volumes)),
         ("max_volumes", limit(project.quota.volumes)),
+    ])
+}
+
+fn trashed(view: &SystemView, entry: &TrashView) -> Row {
+    Row(vec![
+        ("id", id(entry.id)),
+        ("name", json!(entry.name)),
+        ("container_name", json!(entry.container_name.as_ref().filter(|name| **name != entry.name))),
+        ("storage_pool", name_of(&view.storage_pools, &entry.pool, |p| (&p.pool.id, &p.pool.name))),
+        ("size_bytes", json!(entry.size_bytes)),
+        ("own_bytes", json!(entry.own_bytes)),
+        ("removed_s", json!(entry.removed_s)),
+        ("removed_by", json!(entry.removed_by)),
+        ("expires_s", json!(entry.expires_s)),
+        ("project", json!(entry.project)),
     ])
 }
 

@@ -53,6 +53,9 @@ fn layout(command: &str) -> Option<Layout> {
             &["project", "replication", "storage_pool", "own_bytes", "shared_bytes", "provisioning"],
         ),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
+        "trash list" => {
+            named(&["container_name", "own_bytes", "removed_s"], &["expires_s", "removed_by", "size_bytes", "project"])
+        }
         "job list" => {
             of(&["id"], &["kind", "volume", "state", "done_percent", "detail"], &["created_s", "target", "runner"])
         }

@@ -34,6 +34,7 @@ fn of_volume(view: &SystemView, verb: &Verb, given: &Typed, volume: &Volume) -> 
         @match verb.verb {
             "remove" => li {
                 (name) " is deleted for good, with " (size(own)) " that no other volume has."
+                @if verb.noun == "volume" { " Choose Trash to keep it for a while." }
                 @if let Some(copies) = children(view, volume).get(&volume.id) { " Its snapshots and clones stay (" (copies.len()) ")." }
                 (must_unmap(view, volume))
             },

@@ -137,7 +137,7 @@ pub fn field(
                     @for word in words { option selected[*word == value] { (word) } }
                 },
                 Kind::Object if !choices.is_empty() => select id=(id) name=(name) required[required] aria-describedby=(hint) aria-invalid=[invalid] {
-                    option value="" { (if required { "Choose one" } else if verb.verb == "unmap" { "All clients" } else if name == "project" { "No project" } else { "Default" }) }
+                    option value="" { (if required { "Choose one" } else if verb.verb == "unmap" { "All clients" } else if verb.verb == "empty" { "All removed volumes" } else if name == "project" { "No project" } else { "Default" }) }
                     @for (id, own, about) in &choices {
                         option value=(id) selected[is_chosen(id, own)] { (own) @if !about.is_empty() { " (" (about) ")" } }
                     }

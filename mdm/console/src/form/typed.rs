@@ -158,9 +158,9 @@ impl Typed {
         let targets = self.targets(verb);
         let stays = targets
             .first()
-            .filter(|id| verb.verb != "remove" && id.len() == 16)
+            .filter(|id| !matches!(verb.verb, "remove" | "empty") && id.len() == 16)
             .and_then(|id| u64::from_str_radix(id, 16).ok());
-        let noun = if verb.noun == "snapshot" { "volume" } else { verb.noun };
+        let noun = if matches!(verb.noun, "snapshot" | "trash") { "volume" } else { verb.noun };
         let page = match made.or(stays).filter(|_| targets.len() <= 1) {
             Some(id) => format!("/show/{noun}/{id:016x}"),
             None => home(verb),
