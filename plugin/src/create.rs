@@ -124,9 +124,12 @@ async fn copy(
 /// Reserves the space of a new clone. One that cannot get it is removed.
 async fn make_thick(system: &System, name: &str, until: Instant) -> Result<(), String> {
     let volume = ObjectRef(names::system_name(name));
-    match system.change(AdminCommand::SetThick { volume, is_thick: true }, left(until)).await {
+    match system.change(AdminCommand::SetThick { volume: volume.clone(), is_thick: true }, left(until)).await {
         Ok(_) => Ok(()),
-        Err(ClientError::Refused(error)) => remove(system, name, until).await.and(Err(error.to_string())),
+        Err(ClientError::Refused(refusal)) => {
+            let removed = system.change(AdminCommand::RemoveVolume { volume, only_snapshot: false }, left(until)).await;
+            removed.map_err(|error| unfinished(&error, "removed")).and(Err(refusal.to_string()))
+        }
         Err(error) => Err(unfinished(&error, "created")),
     }
 }
@@ -208,8 +211,7 @@ pub async fn remove(system: &System, name: &str, until: Instant) -> Result<(), S
     if !hosts.is_empty() {
         return Err(format!("volume '{name}' is in use on {}", hosts.join(", ")));
     }
-    let command = AdminCommand::RemoveVolume { volume: ObjectRef(volume.id.to_string()), only_snapshot: false };
-    match system.change(command, left(until)).await {
+    match system.change(view.careful_removal(volume), left(until)).await {
         Ok(_) => Ok(()),
         Err(ClientError::Refused(error)) if error.code == ErrorCode::VolumeNotFound => Ok(()),
         Err(error) => Err(unfinished(&error, "removed")),

@@ -95,10 +95,14 @@ impl Controller {
         let Ok(id) = required("volume id", &request.id)?.parse::<VolumeId>() else { return Ok(Empty {}) };
         let this = self.clone();
         let work = async move {
-            if show::find_snapshot(&*this.view(until).await?, &request.id).is_ok() {
+            let view = this.view(until).await?;
+            if show::find_snapshot(&view, &request.id).is_ok() {
                 return Err(Status::failed_precondition(format!("{id} is a snapshot: delete it as a snapshot")));
             }
-            this.remove(id, false, until).await.map(|()| Empty {})
+            if let Some(volume) = view.volumes.iter().find(|volume| volume.id == id && !volume.removing) {
+                this.ensure(view.careful_removal(volume), &[ErrorCode::VolumeNotFound], until).await?;
+            }
+            Ok(Empty {})
         };
         self.turns.run(&id.to_string(), until, work).await
     }
