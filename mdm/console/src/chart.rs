@@ -64,6 +64,7 @@ fn axis_end(most: f64, base: f64) -> f64 {
 /// The charts of a page, with the choice of their range. `note` says what is counted, where that is not obvious.
 pub fn performance(seen: &Seen<'_>, range: Range, note: &str) -> Markup {
     let Some(series) = &seen.answers.series else { return html! {} };
+    let series = &known_part(series);
     let ranges = html! {
         nav.ranges aria-label="Range" {
             @for one in Range::ALL {
@@ -78,6 +79,15 @@ pub fn performance(seen: &Seen<'_>, range: Range, note: &str) -> Markup {
     panel("Performance", &ranges, &body)
 }
 
+/// The series from its first known point on, so that the charts of a young system are not nearly empty.
+fn known_part(series: &Series) -> Series {
+    const POINTS_MIN: usize = 5;
+    let first = series.points.iter().position(Option::is_some).unwrap_or_default();
+    let first = first.min(series.points.len().saturating_sub(POINTS_MIN));
+    let start_s = series.start_s + first as u64 * series.range.step_s();
+    Series { range: series.range, start_s, points: series.points[first..].to_vec() }
+}
+
 /// The time of a point.
 fn time(series: &Series, place: usize) -> String {
     let at = date(series.start_s + place as u64 * series.range.step_s());
@@ -86,7 +96,15 @@ fn time(series: &Series, place: usize) -> String {
 
 /// The labels of the time axis, each with the place of its point.
 fn times(series: &Series) -> impl Iterator<Item = (usize, String)> {
-    let (step_s, every_s) = (series.range.step_s(), [900, 6 * 3600, 2 * 86_400][series.range as usize]);
+    const LABELS_MAX: u64 = 4;
+    let step_s = series.range.step_s();
+    let distances_s: &[u64] = match series.range {
+        Range::Hour => &[120, 300, 600, 900],
+        Range::Day => &[1800, 3600, 3 * 3600, 6 * 3600],
+        Range::Week => &[86_400, 2 * 86_400],
+    };
+    let span_s = step_s * series.points.len() as u64;
+    let every_s = distances_s.iter().copied().find(|own| own * LABELS_MAX >= span_s).unwrap_or(span_s);
     let is_round = move |place: &usize| (series.start_s + *place as u64 * step_s) % every_s < step_s;
     (0..series.points.len()).filter(is_round).map(|place| (place, time(series, place)[..5].to_owned()))
 }
@@ -175,5 +193,14 @@ mod tests {
     fn a_line_is_not_drawn_across_a_gap() {
         let values = [Some(0.0), Some(5.0), None, Some(10.0), None];
         assert_eq!(path(values.into_iter(), 5, 10.0), "M0.0 100.0h0L25.0 50.0M75.0 0.0h0");
+    }
+
+    #[test]
+    fn the_chart_of_a_young_system_spans_the_time_that_it_has() {
+        let mut points = vec![None; 60];
+        points[52..].fill(Some(Point::default()));
+        let shown = known_part(&Series { range: Range::Hour, start_s: 0, points });
+        assert_eq!(shown.points.len(), 8);
+        assert_eq!(Vec::from_iter(times(&shown).map(|(_, label)| label)), ["00:52", "00:54", "00:56", "00:58"]);
     }
 }
