@@ -279,7 +279,7 @@ pub(crate) fn open(
                     member.store
                 ));
             }
-            Ok(Node::open(settings, trust(recovered), clock, first)?)
+            Ok(Node::open(settings, trust(recovered), clock, first)?.started_by(daemon::cli::launcher()))
         }
         // Creation and joining make the log before the member is written: a missing one was lost.
         None => Err(anyhow!(

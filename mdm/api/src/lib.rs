@@ -33,6 +33,7 @@ pub mod io;
 pub mod job;
 pub mod labels;
 pub mod latency;
+pub mod launcher;
 pub mod limits;
 pub mod map;
 pub mod map_file;

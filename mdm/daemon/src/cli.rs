@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use mdm_api::launcher::{self, Launcher};
 
 use crate::printing::printed;
 
@@ -23,6 +24,11 @@ pub fn wrong_line(program: &str, error: &clap::Error) -> ExitCode {
     let what = first.join(" ");
     eprintln!("{program}: {}: see '{program} --help'", what.trim_start_matches("error: "));
     ExitCode::from(2)
+}
+
+/// What has started the daemons, as the environment of this process says.
+pub fn launcher() -> Launcher {
+    Launcher::parse(&std::env::var(launcher::VARIABLE).unwrap_or_default())
 }
 
 /// The whole `main` of a program. A failure gets one line.

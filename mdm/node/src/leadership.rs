@@ -9,6 +9,7 @@ use mdm_api::command::{ClusterView, SystemView};
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, SdcId};
+use mdm_api::launcher::Launcher;
 use mdm_api::model::Volume;
 use mdm_core::alerts::LeaderView;
 use mdm_core::events::Receiver;
@@ -111,6 +112,12 @@ impl Leadership {
 }
 
 impl Node {
+    /// Says what has started this manager, for its advice.
+    pub fn started_by(mut self, launcher: Launcher) -> Self {
+        self.observed.launcher = launcher;
+        self
+    }
+
     /// One tick of a leader.
     pub(crate) fn lead(&mut self, clock: Clock, out: &mut Vec<Action>) {
         let Some(leadership) = &self.leadership else { return };

@@ -204,7 +204,9 @@ impl Gateway {
     async fn missing_managers(&self, session: &Session) -> Option<String> {
         let questions = [Request::Resume { token: session.token.clone() }, Request::Query(Query::Cluster)];
         match *visitor::ask(&self.inbox, session.address.clone(), questions).await.ok()? {
-            Response::Query(QueryAnswer::Cluster(cluster)) => managers::missing(&cluster),
+            Response::Query(QueryAnswer::Cluster(cluster)) => {
+                managers::missing_under(&daemon::cli::launcher(), &cluster)
+            }
             _ => None,
         }
     }

@@ -2,6 +2,7 @@
 
 use mdm_api::address::host_of;
 use mdm_api::command::{ClusterView, MdmView};
+use mdm_api::launcher::Launcher;
 
 /// True if more than half of the metadata managers are heard: only then anything can be changed.
 pub fn has_majority(cluster: &ClusterView) -> bool {
@@ -11,6 +12,11 @@ pub fn has_majority(cluster: &ClusterView) -> bool {
 
 /// What is missing, what still works, and what to start. `None`: there are enough, as far as the member knows that was asked.
 pub fn missing(cluster: &ClusterView) -> Option<String> {
+    missing_under(&Launcher::Systemd, cluster)
+}
+
+/// The same for daemons that this launcher has started.
+pub fn missing_under(launcher: &Launcher, cluster: &ClusterView) -> Option<String> {
     if has_majority(cluster) {
         return None;
     }
@@ -21,9 +27,10 @@ pub fn missing(cluster: &ClusterView) -> Option<String> {
     let (all, needed) = (voters().count(), voters().count() / 2 + 1);
     Some(format!(
         "{} of {all} metadata managers are disconnected: {}. Until {needed} managers run, there is no failover, no repair and no change. \
-         Volumes in use work only as long as all their data servers and disks do. Start the missing ones (`systemctl start ashlar-mdm`), or reconnect them",
+         Volumes in use work only as long as all their data servers and disks do. Start the missing ones ({}), or reconnect them",
         away.len(),
         names.join(", "),
+        launcher.start("mdm", None),
     ))
 }
 

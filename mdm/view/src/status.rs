@@ -230,7 +230,7 @@ fn managers(view: &SystemView) -> String {
     let voters = || view.cluster.members.iter().filter(|member| member.mdm.voter);
     let (all, there) = (voters().count(), voters().filter(|member| member.connected).count());
     let more = match there.saturating_sub(all / 2 + 1) {
-        0 => "None can fail".to_owned(),
+        0 => "If one fails, failover and repairs stop".to_owned(),
         1 => "One can fail".to_owned(),
         more => format!("{more} can fail"),
     };

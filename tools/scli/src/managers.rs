@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use daemon::cli::launcher;
 use mdm_api::command::{ClusterView, Query, QueryAnswer};
 use mdm_client::ClientError;
-use mdm_view::managers::missing;
+use mdm_view::managers::missing_under;
 
 use crate::ask;
 use crate::session::{QUERY_TIMEOUT, Session};
@@ -29,7 +30,7 @@ pub async fn demand_majority(session: &Session) -> anyhow::Result<()> {
         let QueryAnswer::Cluster(cluster) = ask::query(session, Query::Cluster).await? else {
             anyhow::bail!("unexpected answer")
         };
-        let Some(missing) = missing(&cluster) else { return Ok(()) };
+        let Some(missing) = missing_under(&launcher(), &cluster) else { return Ok(()) };
         if tries == 0 {
             return Err(TooFew(missing).into());
         }
@@ -41,13 +42,14 @@ pub async fn demand_majority(session: &Session) -> anyhow::Result<()> {
 /// Why nobody has answered. `cluster`: what a member says that runs, if there is one; `addresses`: where members were looked for.
 pub fn explained(error: ClientError, cluster: Option<&ClusterView>, addresses: &[String]) -> anyhow::Error {
     let ClientError::Unavailable(reason) = &error else { return error.into() };
-    match cluster.map(missing) {
+    match cluster.map(|cluster| missing_under(&launcher(), cluster)) {
         Some(Some(missing)) => TooFew(missing).into(),
         Some(None) => error.into(),
         None => TooFew(format!(
-            "no metadata manager responds at {} ({reason}). Check the addresses, and start the managers: `systemctl start ashlar-mdm`. \
+            "no metadata manager responds at {} ({reason}). Check the addresses, and start the managers: {}. \
              Meanwhile, volumes in use work only as long as all their data servers and disks do",
-            addresses.join(", ")
+            addresses.join(", "),
+            launcher().start("mdm", None)
         ))
         .into(),
     }

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::control::{DeviceReport, Heartbeat};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
+use mdm_api::launcher::Launcher;
 use mdm_api::model::{Device, Mapping, Sds};
 use mdm_api::timing::Timing;
 
@@ -114,6 +115,8 @@ impl Complaint {
 pub struct Observed {
     /// The versions that daemons run.
     pub versions: Versions,
+    /// What has started this manager. Advice assumes the same of the other daemons.
+    pub launcher: Launcher,
     /// When removed managers last called this one, in a system that was rescued.
     pub(crate) lost_managers: BTreeMap<MdmId, Nanos>,
     /// Requests that wait at clients.

@@ -71,7 +71,7 @@ fn missing_copies_are_a_risk_and_data_that_is_not_served_comes_first() {
     for part in [
         "About 512 GiB of data have had fewer copies than they should since 2026-03-01 14:05 UTC.",
         "About 512 GiB are being copied: 11 min left.",
-        "2 of 3 are running. None can fail.",
+        "2 of 3 are running. If one fails, failover and repairs stop.",
         "What to do: Start SDS sds2.",
     ] {
         assert!(text.contains(part), "{text}");
@@ -173,7 +173,11 @@ fn the_whole_screen_is_right_in_twelve_states() {
     let comparing = ("Copies", "All copies are complete. They are being compared now.");
     shows(&well(|pool| pool.pool.comparing = Some(1)), Safety::Safe, &[comparing]);
     let manager_away = view([1024, 0, 0], [true, true, false], vec![alert(Severity::Critical, "mdm_away", "do this")]);
-    shows(&manager_away, Safety::Safe, &[("Managers", "2 of 3 are running. None can fail."), now]);
+    shows(
+        &manager_away,
+        Safety::Safe,
+        &[("Managers", "2 of 3 are running. If one fails, failover and repairs stop."), now],
+    );
 
     let rebuilding = ("Rebuild", "About 512 GiB are being copied: 11 min left.");
     shows(

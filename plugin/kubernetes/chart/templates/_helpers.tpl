@@ -19,6 +19,7 @@ containers:
     imagePullPolicy: IfNotPresent
     args: [{{ index . 1 }}]
     env:
+      - { name: ASHLAR_STARTED_BY, value: kubernetes }
       - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
     resources: {{ toJson $.Values.resources.operator }}
     securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
@@ -52,6 +53,7 @@ containers:
     imagePullPolicy: IfNotPresent
     args: [start, {{ $role }}]
     env:
+      - { name: ASHLAR_STARTED_BY, value: kubernetes }
       - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
       - { name: NODE_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
       - { name: MANAGERS, valueFrom: { secretKeyRef: { name: ashlar-csi, key: managers, optional: true } } }

@@ -206,7 +206,7 @@ pub(crate) fn check_dispensable(
     let message =
         format!("The copies that are set aside on {} may have data that no other has", device_title(state, device));
     let first = if state.is_fit(device) { "" } else { "bring the device back if you can; " };
-    let remedy = first.to_owned() + &text(state, &[Remedy::DropKeptCopies { device }]);
+    let remedy = first.to_owned() + &text(state, observed, &[Remedy::DropKeptCopies { device }]);
     Err(CommandError::new(ErrorCode::WrongState, message, remedy))
 }
 

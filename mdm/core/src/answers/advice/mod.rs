@@ -114,7 +114,10 @@ impl<'a> Asked<'a> {
                 found.extend(&affected.remedies);
             }
         }
-        format!("{}. Then try again", remedies::text(self.facts.state, &remedies::best(&found)))
+        format!(
+            "{}. Then try again",
+            remedies::text(self.facts.state, self.facts.view.observed, &remedies::best(&found))
+        )
     }
 
     fn lose(&self) -> Advice {
@@ -256,7 +259,11 @@ impl<'a> Asked<'a> {
         }
         if let Some(link) = self.blocking_link() {
             let message = "The data servers that would keep its copies cannot reach each other";
-            return Err(CommandError::new(ErrorCode::WrongState, message, remedies::text(self.facts.state, &[link])));
+            return Err(CommandError::new(
+                ErrorCode::WrongState,
+                message,
+                remedies::text(self.facts.state, self.facts.view.observed, &[link]),
+            ));
         }
         let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
         let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
@@ -265,7 +272,7 @@ impl<'a> Asked<'a> {
         Err(CommandError::new(
             ErrorCode::WrongState,
             message,
-            remedies::text(self.facts.state, &remedies::best(&found)),
+            remedies::text(self.facts.state, self.facts.view.observed, &remedies::best(&found)),
         ))
     }
 

@@ -99,7 +99,7 @@ impl Asked<'_> {
         let starts: Vec<Remedy> = away.map(|member| self.facts.manager_comeback(member.mdm.id)).collect();
         let (running, all) = (left.running, left.all);
         let remedy = if 2 * (running + starts.len()) > all {
-            remedies::text(self.facts.state, &starts)
+            remedies::text(self.facts.state, self.facts.view.observed, &starts)
         } else if all < 3 {
             "add metadata managers with `mdm join`, until there are three".to_owned()
         } else {

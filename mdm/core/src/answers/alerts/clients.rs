@@ -46,7 +46,7 @@ fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
         let daemons = named(daemons.map(|daemon| format!("{} at {}", daemon.title(), daemon.address)));
         let message = format!("It cannot reach {daemons}: its requests to the volumes {names} hang");
         let remedies = leader.into_iter().chain([PeerRole::Sds(*first)]).map(link_to).collect();
-        return Problem::new(state, Severity::Critical, "sds_unreachable", object, message, remedies);
+        return Problem::new(facts, Severity::Critical, "sds_unreachable", object, message, remedies);
     }
     let mut pools = facts.pools.iter().filter(|own| volumes.iter().any(|volume| volume.pool == own.pool.id));
     let devices = facts.causes.devices.iter().filter(|(device, _)| state.is_fit(**device));
@@ -61,12 +61,11 @@ fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);
     let remedies = if remedies.is_empty() { flapping_servers(facts, &volumes) } else { remedies };
     if remedies.is_empty() {
-        let program = Daemon::of(state, client).program;
-        let remedy =
-            format!("check the load with `scli top`, and the log of {object} (`journalctl -u ashlar-{program}`)");
+        let log = facts.view.observed.launcher.log(Daemon::of(state, client).program);
+        let remedy = format!("check the load with `scli top`, and the log of {object} ({log})");
         return alert(Severity::Critical, "requests_hang", object, message, remedy).into();
     }
-    Problem::new(state, Severity::Critical, "requests_hang", object, message, best(&remedies))
+    Problem::new(facts, Severity::Critical, "requests_hang", object, message, best(&remedies))
 }
 
 /// A server that flaps stays in use if it has last copies. Its clients may never get through between two outages.
@@ -107,7 +106,7 @@ fn unusable_at(facts: &Facts<'_>, sdc: SdcId, own: &[&Mapping]) -> Option<Proble
     let comeback = Causes::comeback(state, sdc.0, PeerRole::Sdc(sdc));
     if is_away {
         let message = format!("Disconnected from the MDMs; volumes {volumes} are mapped to it");
-        let problem = Problem::new(state, Severity::Warning, "sdc_away", object, message, vec![comeback]);
+        let problem = Problem::new(facts, Severity::Warning, "sdc_away", object, message, vec![comeback]);
         let leader = Daemon::of(state, PeerRole::Mdm(facts.view.cluster.answered_by));
         return Some(
             problem
@@ -124,8 +123,8 @@ fn unusable_at(facts: &Facts<'_>, sdc: SdcId, own: &[&Mapping]) -> Option<Proble
         (None, _) => format!("it has not opened the volumes {volumes}, which are mapped to it"),
     };
     if matches!(comeback, Remedy::Rejoin { .. }) {
-        return Some(Problem::new(state, Severity::Warning, "volume_not_served", object, message, vec![comeback]));
+        return Some(Problem::new(facts, Severity::Warning, "volume_not_served", object, message, vec![comeback]));
     }
-    let remedy = format!("check the log of {object} (`journalctl -u ashlar-sdc`)");
+    let remedy = format!("check the log of {object} ({})", facts.view.observed.launcher.log("sdc"));
     Some(alert(Severity::Warning, "volume_not_served", object, message, remedy).into())
 }

@@ -29,7 +29,7 @@ pub(super) fn outages(facts: &Facts<'_>) -> Vec<Problem> {
         let (from, to) = (PeerRole::Sds(*from), PeerRole::Sds(*to));
         let object = format!("{} and {}", Daemon::of(state, from).title(), Daemon::of(state, to).title());
         let message = "Both are running but cannot reach each other: they cannot keep their copies in sync".to_owned();
-        Problem::new(state, Severity::Warning, "link_down", object, message, vec![Remedy::FixLink { from, to }])
+        Problem::new(facts, Severity::Warning, "link_down", object, message, vec![Remedy::FixLink { from, to }])
     });
     managers(facts).into_iter().chain(servers).chain(links).collect()
 }
@@ -50,12 +50,14 @@ pub(super) fn upkeep(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
         let severity = if left_s < EXPIRY_S { Severity::Critical } else { Severity::Warning };
         let message = match left_s {
             0 => "It cannot renew its certificate, which has expired: the managers refuse it".to_owned(),
-            _ => format!("It cannot renew its certificate, which expires in {}; the managers then refuse it", span(left_s)),
+            _ => format!(
+                "It cannot renew its certificate, which expires in {}; the managers then refuse it",
+                span(left_s)
+            ),
         };
-        let (title, program) = (daemon.title(), daemon.program);
-        let remedy = format!(
-            "check that {title} can write to its data directory; its log has the reason (`journalctl -u ashlar-{program}`)"
-        );
+        let title = daemon.title();
+        let log = view.observed.launcher.log(daemon.program);
+        let remedy = format!("check that {title} can write to its data directory; its log has the reason ({log})");
         alert(severity, "certificate_not_renewed", title, message, remedy)
     }));
     found.extend(authority(state));
@@ -84,14 +86,14 @@ fn managers(facts: &Facts<'_>) -> Option<Problem> {
     let object = format!("MDM {}", named(away.clone().map(|member| &member.mdm.name)));
     let mut remedies: Vec<Remedy> = away.map(|member| facts.manager_comeback(member.mdm.id)).collect();
     remedies.sort();
-    let problem = Problem::new(facts.state, severity, "mdm_away", object, message, remedies);
+    let problem = Problem::new(facts, severity, "mdm_away", object, message, remedies);
     Some(problem.note("To replace a manager that is lost: `scli mdm remove`, then `mdm join` on the new host"))
 }
 
 fn server(facts: &Facts<'_>, sds: &Sds) -> Option<Problem> {
     let comeback = facts.causes.servers.get(&sds.id).or(facts.causes.unheard.get(&sds.id)).copied();
     let problem = |code, message, remedies| {
-        Problem::new(facts.state, Severity::Warning, code, format!("SDS {}", sds.name), message, remedies)
+        Problem::new(facts, Severity::Warning, code, format!("SDS {}", sds.name), message, remedies)
     };
     if let Some(maintenance) = sds.maintenance {
         let copies = if maintenance.protected { "extra copies replace its own" } else { "its copies are not replaced" };

@@ -40,7 +40,7 @@ fn lost_blocks(facts: &Facts<'_>, device: DeviceId, count: u64, volumes: &[&Volu
     let comeback = |other: &DeviceId| facts.causes.servers.get(&state.sds_of(*other)?.id).copied();
     let remedies = best(&absent.iter().filter_map(comeback).chain([Remedy::RestoreBackup]).collect());
     let mut problem =
-        Problem::new(state, Severity::Critical, "blocks_lost", device_title(state, device), message, remedies);
+        Problem::new(facts, Severity::Critical, "blocks_lost", device_title(state, device), message, remedies);
     if let Some(disk) = absent.into_iter().find(|other| comeback(other).is_none()) {
         problem = problem.note(&format!(
             "But {} may still have them: reconnect it first, and if it has failed, run `scli device clear-error {disk}`",
@@ -69,7 +69,7 @@ fn troubled(facts: &Facts<'_>, id: DeviceId, remedy: Remedy) -> Option<Problem> 
     if remedy == (Remedy::Wait { until: Condition::Copied }) && !pool.lacking.remedies.is_empty() {
         remedies = best(&pool.lacking.remedies);
     }
-    let mut problem = Problem::new(state, Severity::Warning, code, device_title(state, id), message, remedies);
+    let mut problem = Problem::new(facts, Severity::Warning, code, device_title(state, id), message, remedies);
     if facts.causes.without_memory.contains(&id) {
         problem.alert.remedy = "keep the disk. Give its SDS more memory, and restart the SDS".to_owned();
     }
@@ -109,7 +109,7 @@ fn waiting_replacement(facts: &Facts<'_>, old: &Device) -> Option<Problem> {
     let space = lacking.first().copied().unwrap_or(space);
     let cancel = Remedy::CancelReplacement { device: old.id };
     let object = device_title(state, old.id);
-    let mut problem = Problem::new(state, Severity::Warning, "replacement_waits", object, message, vec![space]);
+    let mut problem = Problem::new(facts, Severity::Warning, "replacement_waits", object, message, vec![space]);
     problem.remedies.push(cancel);
-    Some(problem.note(&format!("Or {}", text(state, &[cancel]))))
+    Some(problem.note(&format!("Or {}", text(state, facts.view.observed, &[cancel]))))
 }

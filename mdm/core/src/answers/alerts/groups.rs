@@ -19,7 +19,7 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     let total = state.pgs.count_in(pool.id);
     let mut found = Vec::new();
     let problem = |severity, code, message, remedies| {
-        Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, remedies)
+        Problem::new(facts, severity, code, format!("storage pool {}", pool.name), message, remedies)
     };
     let describe = |groups: &BTreeSet<PgId>, condition: &str, effect: fn(String) -> String| {
         let effect = match named(volumes_in(state, groups).map(|volume| &volume.name)) {

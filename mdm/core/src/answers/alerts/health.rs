@@ -38,7 +38,7 @@ fn worn_or_failing(facts: &Facts<'_>, row: &Row<'_>, health: &DiskHealth) -> Opt
         (None, _) => return None,
     };
     let object = device_title(facts.state, row.id);
-    let mut problem = Problem::new(facts.state, Severity::Warning, code, object, message, replacement(facts, row));
+    let mut problem = Problem::new(facts, Severity::Warning, code, object, message, replacement(facts, row));
     // The usual text is for a disk that does not respond.
     if let [Remedy::ReplaceDisk { device }] = problem.remedies[..] {
         problem.alert.remedy = replace_disk(facts.state, device, "replace");

@@ -84,7 +84,7 @@ pub(crate) struct Problem {
 
 impl Problem {
     fn new(
-        state: &State,
+        facts: &Facts<'_>,
         severity: Severity,
         code: &str,
         object: String,
@@ -93,11 +93,14 @@ impl Problem {
     ) -> Self {
         // Only the operator can tell a dead disk from a loose cable.
         if let [Remedy::RepairDisk { device } | Remedy::ReplaceDisk { device }] = remedies[..]
-            && state.devices().get(&device).is_some_and(|device| device.state == DeviceState::Failed)
+            && facts.state.devices().get(&device).is_some_and(|device| device.state == DeviceState::Failed)
         {
             remedies.push(Remedy::ClearError { device });
         }
-        Self { alert: alert(severity, code, object, message, remedies::text(state, &remedies)), remedies }
+        Self {
+            alert: alert(severity, code, object, message, remedies::text(facts.state, facts.view.observed, &remedies)),
+            remedies,
+        }
     }
 
     /// Adds a sentence to the text of the remedy.

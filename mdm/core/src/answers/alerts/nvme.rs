@@ -31,7 +31,7 @@ pub(super) fn outages(facts: &Facts<'_>) -> Vec<Problem> {
         let message =
             format!("It has no path to a working NVMe target: the volumes {} hang", volume_names(facts, volumes));
         let remedies = facts.target_comeback(*sdt).into_iter().collect();
-        Problem::new(facts.state, Severity::Critical, "nvme_no_path", host_title(facts, *host), message, remedies)
+        Problem::new(facts, Severity::Critical, "nvme_no_path", host_title(facts, *host), message, remedies)
     };
     facts.pathless.iter().map(problem).chain(unserved(facts, Severity::Critical)).collect()
 }
@@ -62,7 +62,7 @@ fn of_target(facts: &Facts<'_>, target: &Target) -> Option<Problem> {
         _ => ("sdt_away", "Disconnected from the MDMs; its hosts have one path fewer"),
     };
     let remedies = facts.target_comeback(target.id).into_iter().collect();
-    Some(Problem::new(facts.state, Severity::Warning, code, object, message.to_owned(), remedies))
+    Some(Problem::new(facts, Severity::Warning, code, object, message.to_owned(), remedies))
 }
 
 /// Hosts that have volumes and are connected to fewer than two targets, although another one runs.
@@ -85,7 +85,7 @@ fn missing_paths(facts: &Facts<'_>) -> Vec<Problem> {
             ),
         };
         let link = Remedy::FixLink { from: PeerRole::Sdc(host), to: PeerRole::Sdt(missing.id) };
-        let problem = Problem::new(state, Severity::Warning, code, host_title(facts, host), message, vec![link]);
+        let problem = Problem::new(facts, Severity::Warning, code, host_title(facts, host), message, vec![link]);
         Some(if own.is_empty() { problem.note("If it is gone, unmap its volumes") } else { problem })
     };
     in_use.into_iter().filter(|(host, _)| !facts.pathless.contains_key(host)).filter_map(problem).collect()
@@ -97,7 +97,7 @@ fn broken_links(facts: &Facts<'_>, sdt: SdtId) -> Option<Problem> {
     let names = named(servers.iter().map(|sds| &sds.name));
     let message = format!("It cannot reach the data servers {names}: its hosts have one path fewer");
     let object = Daemon::of(facts.state, from).title();
-    Some(Problem::new(facts.state, Severity::Warning, "link_down", object, message, vec![link]))
+    Some(Problem::new(facts, Severity::Warning, "link_down", object, message, vec![link]))
 }
 
 /// One alert for each host and target. It is critical for the volumes that no other target serves.

@@ -46,7 +46,7 @@ fn set_aside(facts: &Facts<'_>, device: DeviceId, damaged: &BTreeSet<PgId>) -> O
         return None;
     };
     let remedies = vec![Remedy::DropKeptCopies { device }];
-    Some(Problem::new(state, severity, code, device_title(state, device), message, remedies))
+    Some(Problem::new(facts, severity, code, device_title(state, device), message, remedies))
 }
 
 /// Where writes lack space, says what part of it kept copies have.
@@ -78,13 +78,13 @@ fn rescue_losses(facts: &Facts<'_>) -> Option<Problem> {
     let system = &state.system().filter(|_| !state.rescue_losses.is_empty())?.system.name;
     let message = format!("The metadata managers were rescued. {}", state.rescue_losses.join(". "));
     let remedies = vec![Remedy::AcknowledgeRescue];
-    Some(Problem::new(state, Severity::Warning, "rescue_losses", format!("system {system}"), message, remedies))
+    Some(Problem::new(facts, Severity::Warning, "rescue_losses", format!("system {system}"), message, remedies))
 }
 
 fn orphans(facts: &Facts<'_>) -> impl Iterator<Item = Problem> {
     kept::orphans(facts.state, facts.view.observed).into_iter().map(|(vtree, bytes)| {
         let message = format!("{} belong to no volume. A rescue may have lost the record of their volume", size(bytes));
         let remedies = vec![Remedy::FreeOrphan { vtree }];
-        Problem::new(facts.state, Severity::Warning, "orphaned_data", format!("tree {vtree}"), message, remedies)
+        Problem::new(facts, Severity::Warning, "orphaned_data", format!("tree {vtree}"), message, remedies)
     })
 }

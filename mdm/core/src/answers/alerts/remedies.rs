@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use mdm_api::address::{AddressRole, host_of};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::DeviceId;
+use mdm_api::launcher::Launcher;
 use mdm_api::model::DeviceState;
 use mdm_api::nvme::Target;
 use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::text::{capitalized, size};
 
+use crate::observed::Observed;
 use crate::replicated::names::{NAMED_MAX, client_name, named};
 use crate::replicated::state::State;
 
@@ -25,23 +27,24 @@ pub(crate) fn best(remedies: &BTreeSet<Remedy>) -> Vec<Remedy> {
 }
 
 /// One or more sentences, without a capital letter at the start or a full stop at the end.
-pub(crate) fn text(state: &State, remedies: &[Remedy]) -> String {
+pub(crate) fn text(state: &State, observed: &Observed, remedies: &[Remedy]) -> String {
     let daemon = |remedy: &Remedy| match remedy {
         Remedy::Start { daemon } => Some(Daemon::of(state, *daemon)),
         _ => None,
     };
     let stopped: Vec<Daemon> = remedies.iter().filter_map(daemon).collect();
-    let sentences = start(&stopped).into_iter().chain(remedies.iter().filter_map(|remedy| one(state, *remedy)));
+    let sentences =
+        start(&observed.launcher, &stopped).into_iter().chain(remedies.iter().filter_map(|remedy| one(state, *remedy)));
     sentences.reduce(|all, next| format!("{all}. {}", capitalized(&next))).unwrap_or_default()
 }
 
-fn start(daemons: &[Daemon]) -> Option<String> {
+fn start(launcher: &Launcher, daemons: &[Daemon]) -> Option<String> {
     let program = daemons.first()?.program;
     let hosts = named(daemons.iter().map(|daemon| daemon.host.as_str()).collect::<BTreeSet<_>>());
     let (names, it) = (named(daemons.iter().map(Daemon::title)), if daemons.len() == 1 { "it" } else { "one" });
-    Some(format!(
-        "start {names}: `systemctl start ashlar-{program}` on {hosts}. If {it} is running, check its log and network"
-    ))
+    let how = launcher.start(program, (daemons.len() == 1).then_some(&daemons[0].name));
+    let place = if matches!(launcher, Launcher::Trial(_)) { String::new() } else { format!(" on {hosts}") };
+    Some(format!("start {names}: {how}{place}. If {it} is running, check its log and network"))
 }
 
 fn disk_title(state: &State, device: DeviceId) -> String {

@@ -66,7 +66,7 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
         None => ("It was slow, and is being measured".to_owned(), vec![Remedy::Wait { until: Condition::Measured }]),
     };
     let message = format!("{finding}. {}", consequence(facts, row)?);
-    Some(Problem::new(state, Severity::Warning, code, object, message, remedies))
+    Some(Problem::new(facts, Severity::Warning, code, object, message, remedies))
 }
 
 /// A device that is already being emptied waits for whatever its pool waits for.

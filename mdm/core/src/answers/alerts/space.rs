@@ -57,7 +57,7 @@ fn overcommitment(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     working.filter_map(|row| row.report).find(|report| report.capacity.is_overcommitted)?;
     let message = "A device has less free space than its thick volumes reserve: their writes can hang too".to_owned();
     let (object, remedies) = (format!("storage pool {}", own.pool.name), own.relief(facts, own.more_space()));
-    Some(Problem::new(facts.state, Severity::Critical, "reservation_short", object, message, remedies))
+    Some(Problem::new(facts, Severity::Critical, "reservation_short", object, message, remedies))
 }
 
 /// After a failure there would be no room for all copies. Where there are only as many servers as copies, that is so by choice.
@@ -71,7 +71,7 @@ fn healing(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let message = format!("If {unit} fails, the other servers do not have enough free space for its copies");
     let remedy = Remedy::AddSpace { pool: pool.id, bytes: bytes.max(ADVISED_BYTES_MIN) };
     let object = format!("storage pool {}", pool.name);
-    Some(Problem::new(state, Severity::Warning, "pool_cannot_heal", object, message, vec![remedy]))
+    Some(Problem::new(facts, Severity::Warning, "pool_cannot_heal", object, message, vec![remedy]))
 }
 
 fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
@@ -80,7 +80,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let space =
         if places >= FILLING_PERCENT { own.more_space().max(more_table(own, places)) } else { own.more_space() };
     let problem = |severity, code, message| {
-        Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, own.relief(facts, space))
+        Problem::new(facts, severity, code, format!("storage pool {}", pool.name), message, own.relief(facts, space))
     };
     let full = own.full_devices.len();
     let writes =
@@ -127,7 +127,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     // The alert ends when all volumes fit, or when less than half of the pool is used.
     let wanted = promised.min(own.room.used_bytes() / (PROMISES_PERCENT - 5) * 100);
     let remedies = own.relief(facts, own.space_for(wanted));
-    Some(Problem::new(state, severity, code, format!("storage pool {}", pool.name), message, remedies))
+    Some(Problem::new(facts, severity, code, format!("storage pool {}", pool.name), message, remedies))
 }
 
 /// Where a pool needs space, disks that have grown are the quickest way to get it.
@@ -162,7 +162,7 @@ fn filling_table(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     (TABLE_FILLING_PERCENT..FILLING_PERCENT).contains(&percent).then(|| {
         let object = format!("storage pool {}", own.pool.name);
         let remedies = own.relief(facts, more_table(own, percent));
-        Problem::new(facts.state, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies)
+        Problem::new(facts, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies)
     })
 }
 
