@@ -22,6 +22,7 @@
 pub mod cli;
 pub mod config;
 pub mod dates;
+pub mod docker_token;
 pub mod files;
 pub mod host_name;
 pub mod listen;
@@ -30,6 +31,7 @@ pub mod manual;
 pub mod membership;
 pub mod memory;
 pub mod metrics;
+pub mod password;
 pub mod printing;
 pub mod signal;
 pub mod timer;

@@ -13,7 +13,9 @@ use crate::EXIT_REFUSED;
 use crate::ask::{self, Outcome};
 use crate::backup;
 use crate::diff;
+use crate::docker_token;
 use crate::follow;
+use crate::help;
 use crate::jobs;
 use crate::output::{self, Format};
 use crate::protect;
@@ -103,6 +105,10 @@ async fn special(matches: &ArgMatches, format: Format) -> anyhow::Result<()> {
         Some((top::NAME, sub)) => top::run(matches, sub, format).await,
         Some((protect::PROTECT, sub)) => protect::protect(matches, sub, format).await,
         Some((rollback::ROLLBACK, sub)) => rollback::run(matches, sub, format).await,
+        Some(("system", sub)) if sub.subcommand_name() == Some(docker_token::VERB) => {
+            let given = sub.subcommand_matches(docker_token::VERB).context("name a host")?;
+            docker_token::run(&Session::open(matches)?, given, format).await
+        }
         Some(("backup", sub)) => backup::run(matches, sub, format).await,
         Some(("snapshot", sub)) if sub.subcommand_name() == Some(diff::VERB) => {
             let given = sub.subcommand_matches(diff::VERB).context("name two snapshots")?;
@@ -250,9 +256,12 @@ pub fn command() -> Command {
         if noun == "snapshot" {
             group = group.subcommand(diff::command());
         }
+        if noun == "system" {
+            group = group.subcommand(docker_token::command());
+        }
         command = command.subcommand(group);
     }
-    command
+    help::grouped(command)
 }
 
 fn verb_command(verb: &'static Verb) -> Command {

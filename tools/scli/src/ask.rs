@@ -1,7 +1,7 @@
 //! The requests of verbs, and their answers as text.
 
 use anyhow::{Context, bail};
-use argon2::password_hash::{PasswordHasher, SaltString};
+
 use mdm_api::advice::{Advice, Question};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{Request, Response};
@@ -458,13 +458,7 @@ fn with_password(account: AccountChange) -> anyhow::Result<AdminCommand> {
         Err(_) => read_password("New password: ")?,
     };
     mdm_api::password::check(&password)?;
-    let mut salt = [0; 16];
-    getrandom::fill(&mut salt).context("cannot get random numbers from the kernel")?;
-    let salt = SaltString::encode_b64(&salt).map_err(|error| anyhow::anyhow!("salt: {error}"))?;
-    let hash = argon2::Argon2::default()
-        .hash_password(password.as_bytes(), &salt)
-        .map_err(|error| anyhow::anyhow!("hashing the password: {error}"))?;
-    Ok(account.command(hash.to_string()))
+    Ok(account.command(daemon::password::hash(&password)?))
 }
 
 #[cfg(test)]

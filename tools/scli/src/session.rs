@@ -226,6 +226,11 @@ impl Session {
         Place::of(matches).open()
     }
 
+    /// The CA certificate of the login.
+    pub fn ca_pem(&self) -> &str {
+        &self.saved.ca_pem
+    }
+
     /// Carries out what may take days. The login may end before that; a logout, or a new password of the account, ends it.
     pub async fn for_task<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         if let Err(error) = self.begin_task().await {

@@ -1,0 +1,24 @@
+//! New passwords of accounts.
+
+use anyhow::{Context, anyhow};
+use argon2::password_hash::{PasswordHasher, SaltString};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+fn random_bytes() -> anyhow::Result<[u8; 16]> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).context("cannot get random numbers from the kernel")?;
+    Ok(bytes)
+}
+
+/// A password for a program.
+pub fn random() -> anyhow::Result<String> {
+    Ok(URL_SAFE_NO_PAD.encode(random_bytes()?))
+}
+
+/// What the managers store of a password.
+pub fn hash(password: &str) -> anyhow::Result<String> {
+    let salt = SaltString::encode_b64(&random_bytes()?).map_err(|error| anyhow!("salt: {error}"))?;
+    let hash = argon2::Argon2::default().hash_password(password.as_bytes(), &salt);
+    Ok(hash.map_err(|error| anyhow!("hashing the password: {error}"))?.to_string())
+}

@@ -1,0 +1,65 @@
+//! `scli system docker-token`: all that the system must prepare for one more Docker host.
+
+use anyhow::{Context, bail, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use daemon::docker_token::DockerToken;
+use daemon::{host_name, password};
+use mdm_api::command::{AdminCommand, Query, QueryAnswer};
+use mdm_api::control::{Request, Response};
+use mdm_api::invite::{Invited, TokenOrder};
+use mdm_api::limits::NAME_BYTES_MAX;
+use mdm_api::model::UserRole;
+
+use crate::ask;
+use crate::output::{self, Format};
+use crate::session::{Session, TIMEOUT};
+
+pub const VERB: &str = "docker-token";
+
+pub fn command() -> Command {
+    let renew = Arg::new("renew").long("renew").action(ArgAction::SetTrue);
+    Command::new(VERB)
+        .about("Create the account of a Docker host, and print the token for `ashlar-docker join`")
+        .after_help("Needs the role SuperUser.")
+        .arg(Arg::new("host").required(true).help("The name of the host's data client"))
+        .arg(Arg::new("project").long("project").default_value("docker").help("Its project; created if missing"))
+        .arg(renew.help("Replace the password of an existing account; its plugin cannot log in until it joins again"))
+}
+
+pub async fn run(session: &Session, given: &ArgMatches, format: Format) -> anyhow::Result<()> {
+    let host = given.get_one::<String>("host").context("name a host")?;
+    let project = given.get_one::<String>("project").context("name a project")?;
+    ensure!((1..=NAME_BYTES_MAX).contains(&host.len()), "the name of a host has 1 to {NAME_BYTES_MAX} characters");
+    let view = ask::system_view(session).await?;
+    let mut token = DockerToken::default();
+    token.host.clone_from(host);
+    token.user = host_name::shortened(&format!("docker-{host}"));
+    token.password = password::random()?;
+    token.ca_pem = view.cluster.authority_pem.clone().unwrap_or_else(|| session.ca_pem().to_owned());
+
+    let QueryAnswer::Users(users) = ask::query(session, Query::Users).await? else { bail!("unexpected answer") };
+    let name = token.user.clone();
+    let password_hash = password::hash(&token.password)?;
+    if let Some(user) = users.iter().find(|user| user.name == name) {
+        ensure!(given.get_flag("renew"), "the account '{name}' exists: to join its host again, add --renew");
+        ensure!(user.project.as_ref() == Some(project), "the account '{name}' is not in project '{project}'");
+        ask::command(session, AdminCommand::SetPassword { user: name.as_str().into(), password_hash }).await?;
+    } else {
+        if view.projects.iter().all(|known| known.name != *project) {
+            ask::command(session, AdminCommand::AddProject { name: project.clone(), quota: Default::default() })
+                .await?;
+        }
+        let project = project.as_str().into();
+        let add = AdminCommand::AddProjectUser { name, role: UserRole::Configure, password_hash, project };
+        ask::command(session, add).await?;
+    }
+
+    if view.sdcs.iter().all(|client| client.sdc.name.as_ref() != Some(host)) {
+        let order = TokenOrder { invited: Invited::Sdc(None), uses: 1, ..TokenOrder::default() };
+        let answer = session.ask(Request::NewJoinToken(order), TIMEOUT).await?;
+        let Response::JoinToken { token: for_client } = answer else { bail!("unexpected answer") };
+        token.client_token = Some(for_client);
+    }
+    let text = token.to_text();
+    output::print_done(&text, &[("token", text.clone()), ("user", token.user)], format)
+}
