@@ -289,7 +289,11 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
         Step::Check { device, filesystem } => {
             tools::check(&last_seen(context, name, |volume| volume.name.clone())?, &device, filesystem).await.map(done)
         }
-        Step::Mount { device, spec, filesystem } => tools::mount(&device, &spec, filesystem, &point).await.map(done),
+        Step::Mount { device, spec, filesystem } => {
+            // With CSI, the storage class decides this.
+            let spec = if C::OWNER == Owner::Docker && filesystem.is_some() { spec.with_discard() } else { spec };
+            tools::mount(&device, &spec, filesystem, &point).await.map(done)
+        }
         Step::Grow { device, filesystem } => tools::grow(&device, filesystem, &point).await.map(done),
         Step::Unmount => tools::unmount_all(&point, UnmountFlags::empty()).await.map(done),
         Step::DropMount => tools::unmount_all(&point, UnmountFlags::DETACH).await.map(done),

@@ -193,6 +193,15 @@ impl Spec {
         Self::for_owner(Owner::Docker, labels)
     }
 
+    /// The same with the mount option by which deleted files free their space, unless the user has decided that.
+    pub(crate) fn with_discard(mut self) -> Self {
+        let is_decided = self.mount_options.split(',').any(|option| matches!(option, "discard" | "nodiscard"));
+        if !is_decided && !self.read_only {
+            self.mount_options += if self.mount_options.is_empty() { "discard" } else { ",discard" };
+        }
+        self
+    }
+
     /// Reads labels, through the checks of the options that they were.
     pub fn for_owner(owner: Owner, labels: &BTreeMap<String, String>) -> Self {
         let state = MakeState::of(labels);
