@@ -1,8 +1,12 @@
 //! The endpoints.
 //!
 //! Always true: `Get` and `List` report the system's state or, if it is unreachable, the last known state, even after a restart.
-//! They never report a known volume as missing without asking the system: dockerd would forget it. They do report any other
-//! name as missing, because dockerd asks every driver about the names of all volumes.
+//! They never report a known volume as missing without asking the system: dockerd would forget it.
+//!
+//! dockerd asks every driver about every new name, takes any error for "no such volume", and then creates an empty
+//! local volume. So a plugin that knows nothing, or whose login is refused, claims the name, and the mount says what is
+//! wrong.
+//! In an outage it answers from its list, so that containers with new local volumes still start.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,6 +16,7 @@ use std::time::Duration;
 use daemon::dates::moment;
 use mdm_api::command::SystemView;
 use mdm_api::model::Volume;
+use mdm_client::ClientError;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -178,14 +183,31 @@ impl Api {
     }
 
     /// The system as it is.
-    async fn view(&self) -> Option<Arc<SystemView>> {
-        self.volumes.context().system.view_unless_silent(self.timeout.hold).await.ok()
+    async fn view(&self) -> Result<Arc<SystemView>, ClientError> {
+        self.volumes.context().system.view_unless_silent(self.timeout.hold).await
+    }
+
+    /// The answer for a name that is not in the last known list, while the system cannot be asked.
+    fn unknown(&self, name: &str, error: &ClientError) -> Reply {
+        let context = self.volumes.context();
+        let why = unknown_reason(error);
+        let has_list = context.system.last_view().is_some() || context.memory.known().iter().next().is_some();
+        let is_outage = has_list && matches!(error, ClientError::Unavailable(_));
+        let is_anonymous = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_outage || is_anonymous {
+            return Reply::Refused(format!("cannot tell whether there is a volume '{name}': {why}"));
+        }
+        let status = json!({ "health": format!("unknown, it may not exist: {why}") });
+        Reply::Object(json!({ "Volume": { "Name": name, "Mountpoint": "", "Status": status }, "Err": "" }))
     }
 
     async fn path(&self, name: &str) -> Reply {
         let is_made = match self.view().await {
-            Some(view) => find(&view, name).map(is_made),
-            None => self.volumes.context().memory.known().get(name).map(|volume| volume.is_made),
+            Ok(view) => find(&view, name).map(is_made),
+            Err(error) => match self.volumes.context().memory.known().get(name) {
+                Some(volume) => Some(volume.is_made),
+                None => return Reply::Refused(unknown_reason(&error)),
+            },
         };
         match is_made {
             Some(is_made) => Reply::Object(json!({ "Mountpoint": self.mountpoint(name, is_made), "Err": "" })),
@@ -194,17 +216,19 @@ impl Api {
     }
 
     async fn get(&self, name: &str) -> Reply {
-        let view = self.view().await;
-        let is_fresh = view.is_some();
-        let view = view.or_else(|| self.volumes.context().system.last_view());
-        let volume = match view.as_ref().and_then(|view| Some((view, find(view, name)?))) {
-            Some((view, volume)) => self.shown(view, volume, name).await,
-            None if is_fresh => return missing(name),
-            None => match self.volumes.context().memory.known().get(name) {
+        let fresh = self.view().await;
+        let view = fresh.clone().ok().or_else(|| self.volumes.context().system.last_view());
+        let mut volume = match (view.as_ref().and_then(|view| Some((view, find(view, name)?))), &fresh) {
+            (Some((view, volume)), _) => self.shown(view, volume, name).await,
+            (None, Ok(_)) => return missing(name),
+            (None, Err(error)) => match self.volumes.context().memory.known().get(name) {
                 Some(volume) => self.known_volume(name, volume),
-                None => return missing(name),
+                None => return self.unknown(name, error),
             },
         };
+        if let Err(error @ ClientError::Refused(_)) = &fresh {
+            volume["Status"]["health"] = format!("unknown: {}", unknown_reason(error)).into();
+        }
         Reply::Object(json!({ "Volume": volume, "Err": "" }))
     }
 
@@ -232,7 +256,7 @@ impl Api {
     }
 
     async fn list(&self) -> Reply {
-        let view = self.view().await.or_else(|| self.volumes.context().system.last_view());
+        let view = self.view().await.ok().or_else(|| self.volumes.context().system.last_view());
         let known = match view {
             Some(view) => Arc::new(Known::of(&view)),
             None => self.volumes.context().memory.known(),
@@ -262,6 +286,10 @@ fn is_made(volume: &Volume) -> bool {
 
 fn missing(name: &str) -> Reply {
     Reply::Refused(format!("there is no volume '{name}'"))
+}
+
+fn unknown_reason(error: &ClientError) -> String {
+    format!("{error}; run `ashlar-docker check`")
 }
 
 fn mount_id(id: &str) -> Result<String, Reply> {

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use daemon::files;
 use mdm_api::epoch::Revision;
@@ -14,6 +14,8 @@ use crate::volume_task::TaskContext;
 
 /// How often it is looked at what the system has now.
 const PERIOD: Duration = Duration::from_secs(2);
+/// How often an idle host learns of new volumes. In an outage, it protects only the names that it knows.
+const REFRESH: Duration = Duration::from_secs(30);
 /// How long Docker waits at most for a volume to be written down that it is about to use.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -94,11 +96,13 @@ pub async fn keep_volume(context: &TaskContext, name: &str) {
 
 /// Keeps the file as the system is, and looks for metadata managers while none answers.
 pub async fn run(context: Arc<TaskContext>) {
+    let mut asked: Option<Instant> = None;
     loop {
         tokio::time::sleep(PERIOD).await;
-        if context.system.is_silent() {
-            // Probe the unreachable managers here, so that no request has to wait for them.
+        if context.system.is_silent() || asked.is_none_or(|at| at.elapsed() >= REFRESH) {
+            // Probe unreachable managers here, so that no request has to wait for them. A failure is logged there.
             let _still_silent = context.system.view(Duration::from_secs(10)).await;
+            asked = Some(Instant::now());
         }
         keep(&context).await;
     }

@@ -11,13 +11,15 @@ use std::time::Duration;
 use anyhow::Context;
 use mdm_api::command::{AdminCommand, CommandAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
-use mdm_api::error::ErrorCode;
+use mdm_api::error::{CommandError, ErrorCode};
 use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 /// How long one attempt to log in may take.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for the data client to name the managers.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The metadata managers of one system.
 pub struct System {
@@ -76,7 +78,7 @@ impl System {
     /// Waits until nothing prevents sending a request to the managers.
     async fn can_ask(&self, timeout: Duration) -> Result<(), ClientError> {
         let mut obstacle = self.obstacle.subscribe();
-        let known = tokio::time::timeout(timeout, obstacle.wait_for(Option::is_none)).await;
+        let known = tokio::time::timeout(timeout.min(ADDRESS_TIMEOUT), obstacle.wait_for(Option::is_none)).await;
         match known {
             Ok(_) => Ok(()),
             Err(_) => Err(ClientError::Unavailable(self.obstacle.borrow().clone().unwrap_or_default())),
@@ -102,6 +104,9 @@ impl System {
             Ok(_) => drop(self.refusal.send_replace(None)),
             Err(ClientError::Refused(error)) if error.code == ErrorCode::WrongPassword => {
                 self.refusal.send_replace(Some(format!("cannot log in as '{}': {error}", self.user)));
+                let message = format!("the volume plugin cannot log in as '{}': {}", self.user, error.message);
+                let remedy = format!("check the password in {}", self.password_file.display());
+                return Err(CommandError::new(error.code, message, remedy).into());
             }
             Err(_) => {}
         }
