@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -112,6 +112,20 @@ impl Engine {
             .context("the Docker Engine does not report its root directory")?
             .clone_into(&mut self.root);
         Ok(())
+    }
+
+    /// Makes it load this volume driver. An engine loads a plugin when it first needs one, and Swarm sees only those.
+    pub(crate) async fn load_driver(&self, driver: &str) -> anyhow::Result<()> {
+        if !self.has_driver(driver).await? {
+            self.ask(Method::GET, "/volumes", QUESTION_TIMEOUT).await?;
+            ensure!(self.has_driver(driver).await?, "the Docker Engine does not find the driver '{driver}'");
+        }
+        Ok(())
+    }
+
+    async fn has_driver(&self, driver: &str) -> anyhow::Result<bool> {
+        let about = self.ask(Method::GET, "/info", QUESTION_TIMEOUT).await?;
+        Ok(about["Plugins"]["Volume"].as_array().into_iter().flatten().any(|name| name == driver))
     }
 
     /// All containers that do not run.

@@ -9,7 +9,9 @@
 //!
 //! The tasks and all below them are shared with the CSI driver: see [`plugin_volumes`].
 
+mod announce;
 pub mod api;
+pub mod check;
 pub mod config;
 pub mod core;
 pub mod create;
@@ -17,6 +19,7 @@ pub mod discovery;
 pub mod engine;
 pub mod host;
 pub mod http;
+pub mod join;
 pub mod listen;
 pub mod memory;
 pub mod restart;

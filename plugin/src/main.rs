@@ -5,8 +5,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use daemon::printing::printed;
+use daemon::token::TokenArguments;
 use plugin::config::Config;
-use plugin::run;
+use plugin::{check, join, run};
 
 /// Docker volume plugin for Ashlar.
 #[derive(Parser)]
@@ -23,6 +24,11 @@ struct Arguments {
 enum Command {
     /// Run the plugin until it is stopped.
     Run,
+    /// Set up and start the data client and the plugin, with a token from `scli system docker-token`.
+    #[command(mut_arg("token", |arg| arg.help("The token. Other users of this host can see it: prefer --token-file")))]
+    Join(TokenArguments),
+    /// Test the data client, the login, the tools and the Docker Engine; exit code 1 if one fails.
+    Check,
     /// Release mounts that no container uses any more, then unmount the volume.
     Release {
         /// The volume.
@@ -60,20 +66,24 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {
-    match arguments.command {
+    let config = || Config::load(&arguments.config, std::env::vars());
+    match &arguments.command {
         Command::Run => {
-            let config = Config::load(&arguments.config, std::env::vars())?;
+            let config = config()?;
             daemon::log::start(daemon::log::LogFormat::Text);
-            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-            let result = runtime.block_on(run::run(config));
-            // A tool that hangs on storage must not keep the daemon from ending.
-            runtime.shutdown_background();
-            result
+            block_on(run::run(config))
         }
-        Command::Release { volume, id } => {
-            let config = Config::load(&arguments.config, std::env::vars())?;
-            run::release(&config.socket, &volume, id.as_deref())
-        }
-        Command::Man { directory } => daemon::manual::write(Arguments::command(), Some(&directory)),
+        Command::Join(token) => block_on(join::run(&arguments.config, &config()?, &token.read()?)),
+        Command::Check => block_on(check::run(&config()?)),
+        Command::Release { volume, id } => run::release(&config()?.socket, volume, id.as_deref()),
+        Command::Man { directory } => daemon::manual::write(Arguments::command(), Some(directory)),
     }
+}
+
+fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let result = runtime.block_on(work);
+    // A tool that hangs on storage must not keep the process from ending.
+    runtime.shutdown_background();
+    result
 }

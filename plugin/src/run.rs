@@ -17,7 +17,7 @@ use crate::restart::Restarts;
 use crate::store::Store;
 use crate::system::System;
 use crate::volume_task::TaskContext;
-use crate::{discovery, listen, memory, restart, trial};
+use crate::{announce, discovery, listen, memory, restart, trial};
 
 /// Runs until told to end. What is under way is left as it is: the next start goes on from what it finds.
 pub async fn run(config: Config) -> anyhow::Result<()> {
@@ -51,6 +51,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
     let _announced = discovery::announce(&config)?;
     tokio::spawn(listen::serve_unix(socket, api));
+    tokio::spawn(announce::run(config.socket.clone()));
     tracing::info!(socket = %config.socket.display(), "serving");
     ::daemon::signal::end()?.await;
     tracing::info!("stopping: volumes stay mounted");
@@ -60,11 +61,16 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
 }
 
-fn task_context(config: &Config, boot: &str) -> anyhow::Result<TaskContext> {
+/// The managers at these addresses, with the configured account.
+pub(crate) fn system(config: &Config, managers: Vec<String>) -> anyhow::Result<System> {
     let ca = std::fs::read_to_string(&config.ca).with_context(|| {
-        format!("cannot read {}: copy authority.pem from an MDM's data directory", config.ca.display())
+        format!("cannot read {}: run `ashlar-docker join`, or copy authority.pem from a manager", config.ca.display())
     })?;
-    let system = System::new(&ca, config.mdm.clone(), config.user.clone(), config.password_file.clone())?;
+    System::new(&ca, managers, config.user.clone(), config.password_file.clone())
+}
+
+fn task_context(config: &Config, boot: &str) -> anyhow::Result<TaskContext> {
+    let system = system(config, config.mdm.clone())?;
     let store = Store::open(&config.state_directory.join("records"))
         .with_context(|| format!("cannot use {}", config.state_directory.display()))?;
     std::fs::create_dir_all(&config.mount_directory)

@@ -74,8 +74,6 @@ fn service(site: &Site) -> anyhow::Result<()> {
     for worker in [two, three] {
         let address = format!("{}:2377", manager.address);
         worker.docker(&["swarm", "join", "--token", &token, "--advertise-addr", &worker.address, &address])?;
-        // A legacy plugin is known to a node once its engine has used it.
-        worker.docker(&["volume", "ls"])?;
     }
     let mount = "type=volume,src=swarmed,dst=/d,volume-driver=ashlar,volume-opt=size=64MiB";
     let create = ["service", "create", "--detach", "--name", "s", "--no-resolve-image", "--network", "host"];

@@ -1,0 +1,90 @@
+//! `ashlar-docker check`: tries all that a container's volume needs on this host.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use daemon::printing::{print, printable};
+use plugin_volumes::host::Host;
+use sdc_api::LocalSystem;
+use tokio::net::UnixStream;
+
+use crate::announce::announce;
+use crate::config::Config;
+use crate::core::known::Known;
+use crate::engine::Process;
+use crate::run;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The programs that the plugin runs, by their Debian packages.
+const TOOLS: [(&str, &[&str]); 3] = [
+    ("mount", &["mount"]),
+    ("e2fsprogs", &["mkfs.ext4", "e2fsck", "resize2fs"]),
+    ("xfsprogs", &["mkfs.xfs", "xfs_growfs"]),
+];
+
+/// Prints a line for each part, and fails if one does not work.
+pub async fn run(config: &Config) -> anyhow::Result<()> {
+    let (client, login, plugin, engine) =
+        tokio::join!(client(config), login(config), in_time(plugin(config)), in_time(engine(config)));
+    let parts = [("data client", client), ("login", login), ("tools", tools()), ("plugin", plugin), ("engine", engine)];
+    let mut failed = Vec::new();
+    for (part, result) in parts {
+        failed.extend(result.is_err().then_some(part));
+        let text = result.map_or_else(|error| format!("FAILED: {error:#}"), |text| format!("ok: {text}"));
+        print(&format!("{part:<12} {}\n", printable(&text)))?;
+    }
+    ensure!(failed.is_empty(), "these checks failed: {}", failed.join(", "));
+    Ok(())
+}
+
+async fn in_time<T>(check: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::time::timeout(TIMEOUT, check).await.map_err(|_| anyhow!("no response within {} s", TIMEOUT.as_secs()))?
+}
+
+/// The system that the data client of this host has joined.
+pub(crate) async fn local_system(config: &Config) -> anyhow::Result<LocalSystem> {
+    let host = Host::new(config.sdc_socket.clone(), config.mount_directory.clone());
+    let status = in_time(async { host.status().await.map_err(|failure| anyhow!(failure.text)) }).await?;
+    status.systems.into_iter().next().context("the data client has not joined a system: run `ashlar-docker join`")
+}
+
+async fn client(config: &Config) -> anyhow::Result<String> {
+    let system = local_system(config).await?;
+    ensure!(system.connected, "it reaches no metadata manager at {}", system.mdms.join(", "));
+    Ok(format!("connected as SDC {}", system.sdc))
+}
+
+async fn login(config: &Config) -> anyhow::Result<String> {
+    let mut managers = config.mdm.clone();
+    if managers.is_empty() {
+        managers = local_system(config).await.context("cannot ask the data client for the managers")?.mdms;
+    }
+    let view = run::system(config, managers)?.view(TIMEOUT).await?;
+    let project = view.scope.as_ref().map(|name| format!(" in project {name}")).unwrap_or_default();
+    Ok(format!("account {}{project}; Docker volumes: {}", config.user, Known::of(&view).iter().count()))
+}
+
+fn tools() -> anyhow::Result<String> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_missing = |program: &&str| std::env::split_paths(&path).all(|folder| !folder.join(program).is_file());
+    let missing = TOOLS.into_iter().filter(|(_, programs)| programs.iter().any(is_missing));
+    let packages = Vec::from_iter(missing.map(|(package, _)| package));
+    ensure!(packages.is_empty(), "programs are missing: run `apt-get install {}`", packages.join(" "));
+    Ok("ext4 and XFS".to_owned())
+}
+
+async fn plugin(config: &Config) -> anyhow::Result<String> {
+    let socket = config.socket.display();
+    let start = daemon::cli::launcher().start("docker", None);
+    UnixStream::connect(&config.socket).await.map_err(|error| anyhow!("{socket}: {error}; try {start}"))?;
+    Ok(format!("it listens at {socket}"))
+}
+
+async fn engine(config: &Config) -> anyhow::Result<String> {
+    let engines = Process::all_at(&config.socket);
+    ensure!(!engines.is_empty(), "no running Docker Engine sees {}", config.socket.display());
+    for engine in engines {
+        announce(engine, &config.socket).await?;
+    }
+    Ok("it has loaded the driver".to_owned())
+}
