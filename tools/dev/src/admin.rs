@@ -99,6 +99,7 @@ pub fn print_environment(state: &State) -> anyhow::Result<()> {
         ("ASHLAR_DEV_DIR", show(&state.directory)),
         ("ASHLAR_MDM", quote(&state.mdm_addresses().join(","))),
         ("ASHLAR_CA", show(&state.authority_file())),
+        (mdm_api::launcher::VARIABLE, quote(&crate::build::launcher())),
         ("ASHLAR_SESSION", show(&state.session_file())),
         ("ASHLAR_SDC_SOCKET", show(&state.saved.sockets.join("sdc1.sock"))),
     ];

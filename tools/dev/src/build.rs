@@ -28,6 +28,11 @@ pub fn called() -> String {
     }
 }
 
+/// The value of [`mdm_api::launcher::VARIABLE`].
+pub fn launcher() -> String {
+    format!("trial:{}", called())
+}
+
 /// False if the daemons beside this program were built with cargo's profile `dev`.
 pub fn is_optimised() -> anyhow::Result<bool> {
     Ok(profile()? != "dev")
@@ -91,8 +96,8 @@ fn how_to_get(missing: &[&str]) -> String {
         "not found next to this program or on the PATH: {}. Install from the same source as this program: \
          cargo install --locked --git URL {}; or install the packages ashlar-{}. In a checkout, 'cargo dev up' builds them",
         missing.join(", "),
-        missing.join(" "),
-        missing.join(", ashlar-"),
+        missing.join(" ").replace("ashlar-docker", "plugin"),
+        missing.join(", ashlar-").replace("ashlar-docker", "docker"),
     )
 }
 

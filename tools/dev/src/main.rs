@@ -9,6 +9,7 @@
 
 mod admin;
 mod build;
+mod docker;
 mod network;
 mod node;
 mod peer;

@@ -72,7 +72,11 @@ pub fn command(node: &Node, arguments: &[&str]) -> anyhow::Result<Command> {
         }
         None => Command::new(program),
     };
-    command.args(arguments).arg("--config").arg(&node.config);
+    command
+        .args(arguments)
+        .arg("--config")
+        .arg(&node.config)
+        .env(mdm_api::launcher::VARIABLE, crate::build::launcher());
     Ok(command)
 }
 
@@ -108,6 +112,9 @@ pub fn spawn(state: &mut State, name: &str) -> anyhow::Result<()> {
 
 fn spawn_after(state: &mut State, name: &str, follows: Option<ProcessIncarnation>) -> anyhow::Result<()> {
     let node = state.node(name)?.clone();
+    if node.role == Role::Docker {
+        crate::docker::check_no_other_plugin()?;
+    }
     let log = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
@@ -240,7 +247,7 @@ pub fn start(state: &mut State, name: &str) -> anyhow::Result<()> {
 
 /// Ends all nodes: clients first, so that devices are given back in good order; then what is left, hard.
 pub fn stop_all(state: &State) -> anyhow::Result<()> {
-    for role in [Role::Replicator, Role::Sdt, Role::Sdc, Role::Sds, Role::Mdm] {
+    for role in [Role::Docker, Role::Replicator, Role::Sdt, Role::Sdc, Role::Sds, Role::Mdm] {
         let nodes: Vec<&Node> = state.saved.nodes.iter().filter(|n| n.role == role && life(n) != Life::Dead).collect();
         for node in &nodes {
             if let Some(process) = node.process {

@@ -26,6 +26,8 @@ pub enum Role {
     /// NVMe target.
     Sdt,
     Replicator,
+    /// The volume plugin, for the Docker Engine of this machine.
+    Docker,
 }
 
 impl Role {
@@ -37,6 +39,7 @@ impl Role {
             Self::Sdc => "sdc",
             Self::Sdt => "sdt",
             Self::Replicator => "replicator",
+            Self::Docker => "ashlar-docker",
         }
     }
 }

@@ -67,6 +67,7 @@ impl SystemStatus {
                 view.sds.iter().any(|s| s.name == node.name && is_counted_on(s))
             }
             Role::Sdc => self.clients.iter().any(|(name, status)| *name == node.name && status.is_ok()),
+            Role::Docker => crate::docker::is_listening(),
             Role::Replicator => view.sdcs.iter().any(|own| own.sdc.name.as_ref() == Some(&node.name) && own.connected),
             Role::Sdt => view.nvme.targets.iter().any(|shown| {
                 shown.target.name == node.name && matches!(shown.state, TargetState::Normal | TargetState::Maintenance)

@@ -18,7 +18,7 @@ use mdm_api::nvme::{DISCOVERY_PORT, IpRole, NVME_PORT, NvmeCommand, TargetState,
 use crate::admin::Admin;
 use crate::progress::Progress;
 use crate::state::{MadeVolume, Node, Role, Saved, State, sockets};
-use crate::{build, network, node, status, volume};
+use crate::{build, docker, network, node, status, volume};
 
 /// What to start.
 #[derive(Args)]
@@ -41,6 +41,9 @@ pub struct UpArguments {
     /// Replicators, for `dev peer`; one if no number is given.
     #[arg(long, value_name = "COUNT", default_value_t = 0, num_args = 0..=1, default_missing_value = "1", value_parser = clap::value_parser!(u8).range(..=4))]
     replicators: u8,
+    /// Start the volume plugin for the Docker Engine of this machine (as root).
+    #[arg(long)]
+    docker: bool,
     /// Size of each device; devices are sparse files, and only their journals take space at once.
     #[arg(long, default_value = "4GiB", value_parser = size)]
     device_size: u64,
@@ -114,6 +117,9 @@ const DOMAIN: &str = "domain1";
 
 /// `dev up`.
 pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
+    if arguments.docker && State::exists(directory) {
+        return docker::add(&mut State::lock(directory)?);
+    }
     if State::exists(directory) {
         bail!(
             "there is a system in {} already: inspect it with '{dev} status', remove it with '{dev} down --wipe', or choose another directory with --dir",
@@ -135,7 +141,10 @@ pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
     if arguments.isolate && !root {
         bail!("--isolate creates network namespaces, which needs root: run it as root, or leave the option out");
     }
-    build::build(arguments.roles())?;
+    if arguments.docker {
+        docker::check_machine()?;
+    }
+    build::build(arguments.roles().chain(arguments.docker.then_some(Role::Docker)))?;
     State::begin(directory)?;
     let mut state = State::create(directory, plan(directory, arguments)?)?;
     match bring_up(&mut state, arguments) {
@@ -244,6 +253,7 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
                 let (line, metrics) = (address(11088)?, address(9615)?);
                 (line.clone(), format!("listen = {line:?}\nmetrics_listen = {metrics:?}\n"))
             }
+            Role::Docker => unreachable!("the plugin is added when the system is up"),
             Role::Sdt => (address(NVME_PORT)?, format!("metrics_listen = {:?}\n", address(9614)?)),
             Role::Sdc => {
                 let metrics = address(9613)?;
@@ -283,6 +293,7 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
         + arguments.sds * (1 + arguments.devices)
         + arguments.sdc
         + usize::from(arguments.nvme + arguments.replicators)
+        + usize::from(arguments.docker)
         + 2
         + 2 * arguments.volume.len();
     let progress = Progress::new(steps as u64);
@@ -357,6 +368,10 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
         view.storage_pools.iter().all(|p| p.degraded_pgs == 0 && p.unavailable_pgs == 0)
     })?;
     keep_session(state)?;
+    if arguments.docker {
+        progress.step("starting the Docker plugin");
+        docker::start(state, &admin)?;
+    }
     state.saved.ready = true;
     state.save()?;
     Ok(Up { made, why_no_device: why_no_device(arguments), seconds: progress.finish() })
@@ -536,6 +551,9 @@ fn report(state: &State, up: &Up) -> anyhow::Result<()> {
     lines.push("\nTry next:".to_owned());
     let dev = build::called();
     let mut hint = |command: &str, what: &str| lines.push(format!("  {command:<32}  {what}"));
+    if docker::node(state).is_some() {
+        hint("docker run --rm -it --volume-driver ashlar -v first:/data busybox", "a container with a volume");
+    }
     hint(&format!("{dev} status"), "nodes, volumes and health");
     hint(&format!("{dev} kill sds1"), &format!("the volume keeps working; then {dev} start sds1"));
     hint(&format!("eval \"$({dev} env)\""), "then: scli volume list; scli --query_all");
@@ -567,8 +585,10 @@ fn console(state: &State) -> anyhow::Result<Option<String>> {
 pub fn down(directory: &Path, wipe: bool) -> anyhow::Result<()> {
     if State::exists(directory) {
         let state = State::lock(directory)?;
+        docker::release(&state, wipe)?;
         volume::release_all(&state);
         node::stop_all(&state)?;
+        docker::remove_socket(&state)?;
         network::remove(&state);
         if state.saved.sockets != state.directory.join("run") {
             remove(&state.saved.sockets)?;

@@ -88,7 +88,8 @@ pub fn mount(state: &State, name: &str, device: &str) -> anyhow::Result<PathBuf>
 
 /// Unmounts and detaches everything that this system's client has; complains, but goes on.
 pub fn release_all(state: &State) {
-    let stuck: Vec<Child> = state.saved.volumes.iter().filter_map(|volume| unmount(volume.mount.as_deref()?)).collect();
+    let own = state.saved.volumes.iter().filter_map(|volume| volume.mount.clone());
+    let stuck: Vec<Child> = own.chain(crate::docker::mount_points(state)).filter_map(|path| unmount(&path)).collect();
     for node in state.saved.nodes.iter().filter(|node| node.role == Role::Sdc) {
         detach_all(Path::new(&node.address));
     }
