@@ -68,7 +68,9 @@ impl Host {
             (self.node.manager.is_some(), "ashlar-mdm"),
             (self.node.manager.is_some(), "ashlar-scli"),
             (self.node.server.is_some(), "ashlar-sds"),
-            (self.node.is_client, "ashlar-sdc"),
+            (self.node.has_client(), "ashlar-sdc"),
+            (self.node.is_docker, "ashlar-docker"),
+            (self.node.is_replicator, "ashlar-replicator"),
             (self.node.is_target, "ashlar-sdt"),
         ];
         wanted.into_iter().filter(|(is_wanted, _)| *is_wanted).map(|(_, package)| package).collect()
@@ -161,6 +163,8 @@ impl Install<'_> {
         self.join_others(&servers)?;
         self.add_devices(&servers)?;
         self.join_targets()?;
+        self.join_replicators()?;
+        self.join_docker_hosts()?;
         self.wait_complete()?;
         self.apply_settings(&servers)
     }
@@ -195,7 +199,15 @@ impl Install<'_> {
 
     /// One host after the other, managers first, clients last, each when all copies are there: volumes stay in use.
     fn upgrade(&self) -> anyhow::Result<()> {
-        for package in ["ashlar-mdm", "ashlar-scli", "ashlar-sds", "ashlar-sdt", "ashlar-sdc"] {
+        for package in [
+            "ashlar-mdm",
+            "ashlar-scli",
+            "ashlar-sds",
+            "ashlar-sdt",
+            "ashlar-replicator",
+            "ashlar-sdc",
+            "ashlar-docker",
+        ] {
             for host in self.hosts.iter().filter(|host| host.facts.is_member && self.missing(host).contains(&package)) {
                 self.wait_complete()?;
                 if package == "ashlar-sdt" && host.facts.packages.contains_key(package) {
@@ -332,8 +344,12 @@ impl Install<'_> {
             if let Some((.., own)) = servers.iter().find(|(other, ..)| other.node.address == host.node.address) {
                 self.join_servers(host, own)?;
             }
-            if host.node.is_client {
-                let more = format!("metrics_listen = \"127.0.0.1:9613\"\n{}", self.managers());
+            if host.node.has_client() {
+                let mut more = format!("metrics_listen = \"127.0.0.1:9613\"\n{}", self.managers());
+                if !host.node.is_client {
+                    // The plugin attaches the volumes that it needs.
+                    more += "\nattach = \"none\"";
+                }
                 let config = config("sdc", host.name(), &more);
                 self.join(host, &Daemon::only("sdc"), &config, "--for sdc", "")?;
             }

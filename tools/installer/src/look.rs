@@ -30,6 +30,8 @@ pub struct Facts {
     pub is_manager: bool,
     /// True if it can listen on IPv6.
     pub has_ipv6: bool,
+    /// True if a Docker Engine is installed.
+    pub has_engine: bool,
     /// Disks with a data server's super block, where the host is a member.
     pub used: Vec<String>,
     /// What keeps it from being installed.
@@ -48,13 +50,14 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
             [ -d /run/systemd/system ] || echo problem it does not run systemd
             echo clock $(date +%s)
             echo processors $(nproc)
+            ! command -v dockerd >/dev/null || echo engine
             [ ! -e /proc/net/if_inet6 ] || echo ipv6
             echo room $(df -Pk /var/lib | awk 'NR == 2 {{ print $4 }}')
-            for package in mdm sds sdc sdt scli; do
+            for package in mdm sds sdc sdt scli docker replicator; do
                 version=$(dpkg-query -W -f '${{Version}}' ashlar-$package 2>/dev/null) && echo package ashlar-$package $version
             done
             member=
-            for daemon in mdm sds sdc sdt; do
+            for daemon in mdm sds sdc sdt replicator; do
                 [ -z \"$({})\" ] || {{ member=yes; echo member; break; }}
             done
             [ -z \"$({})\" ] || echo manager
@@ -129,6 +132,7 @@ fn facts(said: &str, now_s: u64) -> Facts {
             "name" => value.clone_into(&mut facts.name),
             "member" => facts.is_member = true,
             "manager" => facts.is_manager = true,
+            "engine" => facts.has_engine = true,
             "ipv6" => facts.has_ipv6 = true,
             "used" => facts.used.push(value.to_owned()),
             "processors" => facts.processors = value.parse().unwrap_or_default(),

@@ -3,9 +3,11 @@
 
 mod browser;
 mod disks;
+mod docker;
 mod install;
 mod look;
 mod plan;
+mod replicators;
 mod servers;
 mod settings;
 mod ssh;
@@ -28,8 +30,8 @@ use ssh::Ssh;
 #[derive(Parser)]
 #[command(name = "ashlar-install", version, max_term_width = 100)]
 struct Arguments {
-    /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Is SDT, Protection Domain,
-    /// Fault Set, Storage Pool.
+    /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Is SDT, Is Docker,
+    /// Is Replicator, Protection Domain, Fault Set, Storage Pool.
     #[arg(required_unless_present = "browser")]
     plan: Option<PathBuf>,
     /// Directory with the .deb packages, as built by tools/packages/build.
@@ -129,6 +131,15 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
             let fault_set = server.fault_set.iter().map(|set| format!(", fault set {set}")).collect::<String>();
             let (devices, pool, domain) = (server.devices.join(", "), &server.pool, &server.domain);
             println!("        disks {devices} for storage pool {pool} in protection domain {domain}{fault_set}");
+        }
+        if host.node.is_docker && problems.is_empty() && !host.facts.has_engine {
+            println!("        it has no Docker Engine yet; the plugin serves the one that you install");
+        }
+        for (package, column) in [("ashlar-docker", "Is Docker"), ("ashlar-replicator", "Is Replicator")] {
+            let is_installed = host.facts.packages.get(package).is_some_and(|version| !version.is_empty());
+            if is_installed && !host.packages().contains(&package) {
+                println!("        its {package} is not upgraded: write yes in the column {column}");
+            }
         }
         let is_twin = |other: &&Host| {
             let is_new = !(host.facts.is_member && other.facts.is_member);

@@ -27,10 +27,12 @@ enum Column {
     Pool,
     Client,
     Target,
+    Docker,
+    Replicator,
 }
 
 /// What columns are called, without blanks, signs and capitals.
-const COLUMNS: [(&str, Column); 28] = [
+const COLUMNS: [(&str, Column); 33] = [
     ("ips", Column::Address),
     ("ip", Column::Address),
     ("address", Column::Address),
@@ -59,6 +61,11 @@ const COLUMNS: [(&str, Column); 28] = [
     ("sdc", Column::Client),
     ("issdt", Column::Target),
     ("sdt", Column::Target),
+    ("isdocker", Column::Docker),
+    ("docker", Column::Docker),
+    ("isreplicator", Column::Replicator),
+    ("replicator", Column::Replicator),
+    ("issdr", Column::Replicator),
 ];
 
 /// A member of the metadata manager.
@@ -105,6 +112,10 @@ pub struct Node {
     pub is_client: bool,
     /// Whether it serves volumes to NVMe hosts.
     pub is_target: bool,
+    /// Whether its containers use volumes.
+    pub is_docker: bool,
+    /// Whether it carries volumes to other systems.
+    pub is_replicator: bool,
 }
 
 impl Node {
@@ -123,11 +134,17 @@ impl Node {
         self.address.parse::<IpAddr>().is_err()
     }
 
+    /// True if it gets a data client. The Docker plugin needs one too.
+    pub fn has_client(&self) -> bool {
+        self.is_client || self.is_docker
+    }
+
     /// True if both get daemons of one kind, whose names must differ.
     pub fn does_as(&self, other: &Self) -> bool {
         self.manager.is_some() && other.manager.is_some()
             || self.server.is_some() && other.server.is_some()
-            || self.is_client && other.is_client
+            || self.has_client() && other.has_client()
+            || self.is_replicator && other.is_replicator
             || self.is_target && other.is_target
     }
 }
@@ -329,6 +346,8 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
         server: is_server.then_some(server),
         is_client: is_yes(&text(Column::Client).unwrap_or_default())?,
         is_target: is_yes(&text(Column::Target).unwrap_or_default())?,
+        is_docker: is_yes(&text(Column::Docker).unwrap_or_default())?,
+        is_replicator: is_yes(&text(Column::Replicator).unwrap_or_default())?,
     })
 }
 
