@@ -104,11 +104,16 @@ impl System {
             Ok(_) => drop(self.refusal.send_replace(None)),
             Err(ClientError::Refused(error)) if error.code == ErrorCode::WrongPassword => {
                 self.refusal.send_replace(Some(format!("cannot log in as '{}': {error}", self.user)));
-                let message = format!("the volume plugin cannot log in as '{}': {}", self.user, error.message);
-                let remedy = format!("check the password in {}", self.password_file.display());
-                return Err(CommandError::new(error.code, message, remedy).into());
             }
             Err(_) => {}
+        }
+        // This includes the refusal of too many attempts.
+        if let Err(ClientError::Refused(error)) = &answer
+            && error.code != ErrorCode::Unavailable
+        {
+            let message = format!("cannot log in as '{}' ({error})", self.user);
+            let remedy = format!("if this lasts, check the password in {}", self.password_file.display());
+            return Err(CommandError::new(error.code, message, remedy).into());
         }
         match answer? {
             Response::LoggedIn { token, .. } => Ok(MdmClient::start(connector, self.members.clone(), Some(token))),
