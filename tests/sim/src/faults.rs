@@ -37,6 +37,7 @@ mod passing_errors;
 mod sequences;
 mod slowness;
 mod snapshots;
+mod trash;
 
 use guests::Guest;
 use limits::Limits;

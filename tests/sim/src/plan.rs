@@ -285,6 +285,8 @@ pub struct Plan {
     pub has_second_pool: bool,
     /// Every two data servers share a host and a fault set.
     pub shares_hosts: bool,
+    /// Removed volumes and some snapshots go to the trash.
+    pub uses_trash: bool,
     /// Raft messages doubled, of a million.
     pub doubles_ppm: u64,
 }
@@ -353,6 +355,7 @@ impl Plan {
             has_old_machine: false,
             has_second_pool: false,
             shares_hosts: false,
+            uses_trash: false,
             doubles_ppm: *rng.pick(&[0, 0, 50_000]),
             scrub_period_ms: *rng.pick(&[0, 10_000, 60_000]),
         };
@@ -366,6 +369,7 @@ impl Plan {
         plan.protect(&mut Rng::new(seed ^ 0x5052_4f54));
         plan.maintain(&mut Rng::new(seed ^ 0x4d41_494e));
         plan.snapshot(&mut Rng::new(seed ^ 0x534e_4150));
+        plan.uses_trash = !seed.is_multiple_of(4);
         plan.limit(&mut Rng::new(seed ^ 0x4c49_4d49));
         plan.add_copies(&mut Rng::new(seed ^ 0x434f_5059));
         plan.change_speed(&mut Rng::new(seed ^ 0x5350_4545));

@@ -1,11 +1,13 @@
 //! Operators at work while everything else goes on: volumes that take the names of others, are used for a while and go
-//! again, some of them so large that the pool is full until then (F20).
+//! again, some of them so large that the pool is full until then (F20). In some seeds they go to the
+//! trash, which must then give way.
 //!
 //! Each step is a command. It is given again until the metadata manager's state shows that it was done.
 
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits};
+use mdm_api::trash::TrashCommand;
 use mdm_core::State;
 
 use crate::clock::{MS, SECOND, Time};
@@ -52,6 +54,10 @@ pub(super) struct Guest {
     rng: Rng,
 }
 
+fn is_listed(state: &State, volume: VolumeId) -> bool {
+    state.volumes().get(&volume).is_some_and(|volume| !volume.is_trashed())
+}
+
 impl World {
     /// A volume is renamed, and a new one gets its name.
     pub(super) fn invite(&mut self, fills: bool) -> bool {
@@ -83,7 +89,7 @@ impl World {
     pub(super) fn repeat_lost_steps(&mut self, rescued: &State) {
         let mut guests = std::mem::take(&mut self.faults.guests);
         for guest in &mut guests {
-            let exists = guest.volume.is_some_and(|volume| rescued.volumes().contains_key(&volume));
+            let exists = guest.volume.is_some_and(|volume| is_listed(rescued, volume));
             match guest.step {
                 Step::Add | Step::Map | Step::Use | Step::Unmap if !exists => {
                     self.see_out(guest);
@@ -167,7 +173,7 @@ impl World {
             (Step::Map, Some(volume)) => is_mapped(volume),
             (Step::Use, _) => guest.until <= self.core.now || self.faults.is_over,
             (Step::Unmap, Some(volume)) => !is_mapped(volume),
-            (Step::Remove, Some(volume)) => !state.volumes().contains_key(&volume),
+            (Step::Remove, Some(volume)) => !is_listed(state, volume),
             (Step::Restore, _) => is_called(&guest.name),
             (_, None) => false,
         }
@@ -198,6 +204,7 @@ impl World {
                 AdminCommand::SetMappingLimits { volume: volume?, sdc, limits }
             }
             Step::Unmap => AdminCommand::UnmapVolume { volume: volume?, sdc: Some(sdc) },
+            Step::Remove if self.core.plan.uses_trash => AdminCommand::Trash(TrashCommand::Put { volume: volume? }),
             Step::Remove => AdminCommand::RemoveVolume { volume: volume?, only_snapshot: false },
             Step::Restore => AdminCommand::RenameVolume { volume: host, name: guest.name.clone() },
         })

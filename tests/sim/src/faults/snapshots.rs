@@ -3,6 +3,7 @@
 use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef};
 use mdm_api::ids::VolumeId;
 use mdm_api::model::{AccessMode, LOCK_LABEL};
+use mdm_api::trash::TrashCommand;
 
 use crate::check::snapshots::check_cut;
 use crate::clock::SECOND;
@@ -29,6 +30,8 @@ pub(super) struct Taken {
     begun: u64,
     done: Option<u64>,
     may_be_lost: bool,
+    /// They were sent to the trash, and are restored at the end.
+    is_trashed: bool,
 }
 
 impl World {
@@ -38,6 +41,19 @@ impl World {
         if count >= SNAPSHOTS_MAX || count > 0 && self.faults.rng.one_in(3) {
             let at = self.faults.rng.index(count);
             let taken = self.faults.snapshots[at].clone();
+            if taken.is_trashed {
+                return false;
+            }
+            if self.core.plan.uses_trash
+                && taken.done.is_some()
+                && !self.faults.snapshots.iter().any(|other| other.is_trashed)
+            {
+                self.faults.snapshots[at].is_trashed = true;
+                for (name, _) in taken.of {
+                    self.operator().command(AdminCommand::Trash(TrashCommand::Put { volume: ObjectRef(name) }));
+                }
+                return true;
+            }
             for (name, _) in taken.of {
                 self.operator().command(AdminCommand::RemoveVolume { volume: ObjectRef(name), only_snapshot: false });
             }
@@ -67,7 +83,15 @@ impl World {
             is_read_only: is_locked,
         };
         let number = self.operator().command(command);
-        self.faults.snapshots.push(Taken { number, of, is_locked, begun, done: None, may_be_lost: false });
+        self.faults.snapshots.push(Taken {
+            number,
+            of,
+            is_locked,
+            begun,
+            done: None,
+            may_be_lost: false,
+            is_trashed: false,
+        });
         true
     }
 
@@ -100,6 +124,9 @@ impl World {
         };
         self.run_until(60 * SECOND, is_settled);
         for taken in std::mem::take(&mut self.faults.snapshots) {
+            if taken.is_trashed && !self.restore_from_trash(taken.of.iter().map(|(name, _)| name.as_str()))? {
+                continue;
+            }
             let Some(state) = self.state() else { return Ok(()) };
             let find = |name: &String| state.volumes().values().find(|volume| volume.name == *name).map(|v| v.id);
             let found: Vec<(VolumeId, u8)> =

@@ -11,6 +11,7 @@
 //! read-all v1                every chunk is read
 //! alerts                     the codes of the alerts about pools
 //! rollbacks 40               rounds of snapshot and restore, with a write before some of them; then everything is read
+//! trash v0                   to the trash; `untrash v0` restores it, and `trash` lists the volumes and the events
 //! ancestors                  whether the first volume has a short list of them
 //! ```
 
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use mdm_api::capacity::Compress;
 use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef};
 use mdm_api::model::RebuildSpeed;
+use mdm_api::trash::TrashCommand;
 use sdc_client::io::IoRequest;
 
 use super::{CHUNK, Story};
@@ -96,6 +98,22 @@ impl Story {
                     ["copies_", "groups_", "pool_full", "reservation_"].iter().any(|start| code.starts_with(start))
                 };
                 Ok(codes.filter(is_meant).collect())
+            }
+            ["trash", volume] => Ok(self.operate(AdminCommand::Trash(TrashCommand::Put { volume: (*volume).into() }))),
+            ["untrash", volume] => {
+                let restore = TrashCommand::Restore { volume: (*volume).into(), name: None, as_thin: false };
+                Ok(self.operate(AdminCommand::Trash(restore)))
+            }
+            ["trash"] => {
+                let view = self.world.view().ok_or("nobody leads")?;
+                let events = self.world.state().ok_or("nobody leads")?.events(&Default::default(), 0);
+                let early = events.into_iter().map(|event| event.alert).filter(|alert| alert.object == "trash");
+                Ok(view
+                    .trash()
+                    .iter()
+                    .map(|entry| entry.name.clone())
+                    .chain(early.map(|alert| alert.message))
+                    .collect())
             }
             ["rollbacks", rounds] => self.rollbacks(number(rounds)?),
             ["ancestors"] => {
