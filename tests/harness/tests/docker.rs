@@ -3,6 +3,11 @@
 use harness::script::run;
 
 #[test]
+fn the_docker_lines_of_the_readme_work_as_they_are_written() {
+    run("tests/docker/readme", &[]);
+}
+
+#[test]
 fn the_first_half_of_the_stories_holds() {
     run("tests/docker/run", &["--half", "1"]);
 }

@@ -17,3 +17,9 @@ fn two_servers_and_a_tie_breaker_survive_the_loss_of_any_host() {
 fn two_servers_and_a_tie_breaker_survive_every_fault_on_every_host() {
     run("tests/installer/tie-breaker", &["9"]);
 }
+
+#[test]
+#[ignore = "long: four hosts with Docker"]
+fn a_stack_keeps_its_rows_through_restarts_a_lost_host_and_an_upgrade() {
+    run("tests/installer/swarm", &[]);
+}
