@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use daemon::printing::{print, printable};
+use docker_engine::client::request;
+use hyper::Method;
 use plugin_volumes::host::Host;
 use sdc_api::LocalSystem;
-use tokio::net::UnixStream;
+use serde_json::json;
 
 use crate::announce::announce;
 use crate::config::Config;
@@ -55,6 +57,7 @@ async fn client(config: &Config) -> anyhow::Result<String> {
 }
 
 async fn login(config: &Config) -> anyhow::Result<String> {
+    std::fs::read(&config.password_file).with_context(|| format!("cannot read {}", config.password_file.display()))?;
     let mut managers = config.mdm.clone();
     if managers.is_empty() {
         managers = local_system(config).await.context("cannot ask the data client for the managers")?.mdms;
@@ -76,8 +79,10 @@ fn tools() -> anyhow::Result<String> {
 async fn plugin(config: &Config) -> anyhow::Result<String> {
     let socket = config.socket.display();
     let start = daemon::cli::launcher().start("docker", None);
-    UnixStream::connect(&config.socket).await.map_err(|error| anyhow!("{socket}: {error}; try {start}"))?;
-    Ok(format!("it listens at {socket}"))
+    let asked = request(&config.socket, Method::POST, "/VolumeDriver.Capabilities", &json!({})).await;
+    let (status, ..) = asked.map_err(|error| anyhow!("{socket}: {error:#}; try {start}"))?;
+    ensure!(status.is_success(), "{socket} does not belong to a volume plugin");
+    Ok(format!("it responds at {socket}"))
 }
 
 async fn engine(config: &Config) -> anyhow::Result<String> {

@@ -24,7 +24,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// `path`: the file that `config` comes from.
 pub async fn run(path: &Path, config: &Config, token: &str) -> anyhow::Result<()> {
     let token = DockerToken::parse(token)?;
-    ensure!(Path::new("/run/systemd/system").is_dir(), "this host does not run systemd: see docs/docker.md");
+    ensure!(
+        Path::new("/run/systemd/system").is_dir(),
+        "this host does not run systemd: install by hand, as docs/docker.md says"
+    );
     std::fs::create_dir_all("/etc/ashlar").context("cannot create /etc/ashlar: run this as root")?;
     if local_system(config).await.is_err() {
         start_client(&token)?;
