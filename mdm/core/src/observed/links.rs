@@ -21,6 +21,8 @@ const LATELY_MS: u64 = 1000;
 const RECOVERED_AFTER_MS: u64 = 10_000;
 /// A link is probed for so long after the last complaint. Idle servers exchange several leases in the added time.
 const PROBED_MS: u64 = RECOVERED_AFTER_MS + 10_000;
+/// A complaint that is not repeated for so long no longer stops rebalancing. Probes repeat that of a broken link.
+const OUTDATED_MS: u64 = 3 * PROBED_MS;
 
 impl Observed {
     pub(super) fn note_links(&mut self, now: Nanos, heartbeat: &Heartbeat, gap_ms: u64) {
@@ -31,10 +33,11 @@ impl Observed {
         }
         // A server has leases with hundreds of others, and complains about few.
         for ((_, other), cut) in self.cut_off.range_mut(complaints_by(heartbeat.sds)) {
-            cut.has_recovered = cut.has_recovered
-                || now.ms_since(cut.said_at) >= RECOVERED_AFTER_MS
-                    && !heartbeat.unreachable.contains(other)
-                    && heartbeat.leases_with.contains(other);
+            let quiet_ms = now.ms_since(cut.said_at);
+            let has_leases = quiet_ms >= RECOVERED_AFTER_MS && heartbeat.leases_with.contains(other);
+            // The complaint of one end alone is not probed, so servers without a common group never show leases.
+            let is_outdated = quiet_ms >= OUTDATED_MS;
+            cut.has_recovered |= (has_leases || is_outdated) && !heartbeat.unreachable.contains(other);
         }
     }
 
@@ -77,4 +80,26 @@ impl Observed {
 /// The keys of one server's complaints.
 fn complaints_by(sds: SdsId) -> RangeInclusive<(SdsId, SdsId)> {
     (sds, SdsId(0))..=(sds, SdsId(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[test]
+    fn an_old_complaint_of_one_end_does_not_stop_rebalancing() {
+        let world = World::new(2, 1, 2, 8);
+        let servers = Vec::from_iter(world.state.sds().keys().copied());
+        let mut observed = Observed::default();
+        let mut hear = |ms, unreachable: &[SdsId]| {
+            let now = Nanos(1).plus_ms(ms);
+            let said =
+                Heartbeat { unreachable: unreachable.to_vec(), leases_with: Vec::new(), ..world.heartbeat(servers[0]) };
+            observed.heartbeat(now, world.heartbeat(servers[1]), 1000);
+            observed.heartbeat(now, said, 1000);
+            observed.cut_off_servers(0).len()
+        };
+        assert_eq!([hear(0, &servers[1..]), hear(PROBED_MS, &[]), hear(OUTDATED_MS, &[])], [1, 1, 0]);
+    }
 }
