@@ -9,7 +9,7 @@ use std::fmt;
 
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::{StoragePoolId, VolumeId, VtreeId};
-use mdm_api::model::Volume;
+use mdm_api::model::{CSI_NAME_LABEL, DOCKER_NAME_LABEL, Volume};
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::recollection::LayerReport;
 
@@ -99,6 +99,7 @@ impl Rescue {
     pub(super) fn adopt_layers(&self, state: &mut State, at_s: u64) -> Vec<Doubt> {
         let (mut doubts, mut branches) = (Vec::new(), self.reported_branches());
         let blind = self.pools_without_map();
+        take_out_of_trash(state, |volume| blind.contains(&volume.pool));
         for volume in state.volumes.matching_mut(|volume| !volume.removing) {
             let mut doubt = |cause| doubts.push(Doubt { volume: volume.name.clone(), cause });
             if blind.contains(&volume.pool) {
@@ -183,6 +184,18 @@ impl Rescue {
 
 fn end_bytes(layer: &LayerReport) -> u64 {
     layer.end_chunk.saturating_mul(CHUNK_BYTES)
+}
+
+/// These volumes may have been restored and used since, so they must not expire. Others may have taken their names.
+fn take_out_of_trash(state: &mut State, is_in_doubt: impl Fn(&Volume) -> bool) {
+    let meant = state.volumes.trash().filter(|(volume, _)| is_in_doubt(volume));
+    for (mut volume, labels) in Vec::from_iter(meant.map(|(volume, trashed)| (volume.clone(), trashed.labels.clone())))
+    {
+        volume.extra.trashed = None;
+        volume.labels = labels;
+        volume.labels.retain(|key, _| key != DOCKER_NAME_LABEL && key != CSI_NAME_LABEL);
+        state.volumes.put(volume);
+    }
 }
 
 /// Adds a read-only volume that shows one branch.

@@ -130,6 +130,18 @@ fn layers_on_devices_that_were_left_out_never_hide_later_writes() {
 }
 
 #[test]
+fn a_volume_that_may_have_left_the_trash_does_not_expire() {
+    let (mut world, volume, _) = system();
+    world.admin(AdminCommand::Trash(mdm_api::trash::TrashCommand::Put { volume: "db".into() })).unwrap();
+    assert!(finish(&after_power_cut(&world, &world.state, &world.state, &[])).volumes()[&volume].is_trashed());
+    let mut blind = Rescue::new(NOW, mdm(&world), log_of(&world.state), Vec::new());
+    for sds in servers(&world) {
+        blind.hear(NOW, Recollection { layers: None, ..after_restart(recollection(&world, sds, 5)) });
+    }
+    assert!(!finish(&blind).volumes()[&volume].is_trashed());
+}
+
+#[test]
 fn a_pending_minimum_and_a_pending_replacement_survive() {
     let (mut world, _, own) = system();
     let pool = *world.state.storage_pools().keys().next().unwrap();
