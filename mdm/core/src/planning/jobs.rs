@@ -234,7 +234,8 @@ impl<'a> Steps<'a> {
         let snapshot = self.snapshot(Some(backup.snapshot), SnapshotUse::Backup)?;
         // These describe one snapshot, and would be wrong on a restored volume.
         let is_lasting = |key: &str| !key.starts_with("snapshot.") && !key.starts_with("backup.");
-        let Volume { labels, project, .. } = self.state.volumes.get(&self.job.volume).unwrap_or(snapshot).clone();
+        let Volume { labels, project, .. } =
+            self.state.volumes.get(&self.job.volume).filter(|own| !own.is_trashed()).unwrap_or(snapshot).clone();
         let project = project.map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name));
         // A new volume may get the name of a removed one, whose backups must stay.
         let policy = self.job.policy.map(|id| (POLICY_BACKUP_LABEL.to_owned(), format!("{id}/{}", self.job.volume)));
