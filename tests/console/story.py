@@ -196,6 +196,17 @@ def a_policy_is_created_and_a_job_is_followed(console):
         console.check(f"{noun}-list")
 
 
+def a_removed_volume_is_restored_from_the_trash(console):
+    system.scli("volume add --name mistake --size 8MiB")
+    for action, result in [("Restore", "The volume was restored"), ("Delete for good", "There are none")]:
+        system.scli("volume remove mistake --trash")
+        console.open("/list/trash")
+        console.press("mistake")
+        console.press(action)
+        console.fill()
+        assert result in console.text("body"), console.text()
+
+
 def only_what_a_role_may_do_is_offered(console):
     console.open("/do/user/add")
     console.fill(name="watcher", role="monitor", password="looks and no more")
@@ -258,6 +269,7 @@ STORY = [
     a_form_survives_the_end_of_its_session,
     another_manager_continues_with_the_history,
     a_policy_is_created_and_a_job_is_followed,
+    a_removed_volume_is_restored_from_the_trash,
     only_what_a_role_may_do_is_offered,
     a_replication_group_is_created_and_fails_over,
 ]

@@ -15,6 +15,9 @@ pub const KEEP_S_DEFAULT: u64 = 24 * 3600;
 /// The longest time that a pool can keep them.
 pub const KEEP_S_MAX: u64 = 365 * 24 * 3600;
 
+/// The trash gives way when a pool, a chunk table or the metadata is this full. Rebuilds and writes stop later.
+pub const FULL_PERCENT: u64 = 90;
+
 /// A command about the trash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -64,7 +67,9 @@ pub struct TrashView {
     pub pool: StoragePoolId,
     pub project: Option<String>,
     pub size_bytes: u64,
-    /// The data that no other volume shows.
+    /// All its data.
+    pub data_bytes: u64,
+    /// The part of it that no other volume shows.
     pub own_bytes: u64,
     pub removed_s: u64,
     pub removed_by: String,

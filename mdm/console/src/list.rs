@@ -47,7 +47,7 @@ fn usual(noun: &str) -> Usual {
             &[("snapshot", "remove")],
         ),
         "trash" => usual(
-            &["name", "removed_s", "own_bytes", "container_name", "expires_s", "removed_by", "project"],
+            &["name", "removed_s", "data_bytes", "container_name", "expires_s", "removed_by", "project"],
             "-removed_s",
             &["storage_pool"],
             &[("trash", "restore"), ("trash", "empty")],

@@ -531,6 +531,7 @@ fn trashed(view: &SystemView, entry: &TrashView) -> Row {
         ("container_name", json!(entry.container_name.as_ref().filter(|name| **name != entry.name))),
         ("storage_pool", name_of(&view.storage_pools, &entry.pool, |p| (&p.pool.id, &p.pool.name))),
         ("size_bytes", json!(entry.size_bytes)),
+        ("data_bytes", json!(entry.data_bytes)),
         ("own_bytes", json!(entry.own_bytes)),
         ("removed_s", json!(entry.removed_s)),
         ("removed_by", json!(entry.removed_by)),

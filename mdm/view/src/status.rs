@@ -172,7 +172,11 @@ fn data(view: &SystemView, facts: &Assessment) -> String {
     let is_unreported = bytes == 0 && volumes > 0 && facts.safety != Safety::Safe;
     let amount =
         if is_unreported { "No size is reported for the data".to_owned() } else { format!("About {}", size(bytes)) };
-    format!("{amount} in {volumes} volume{}", if volumes == 1 { "." } else { "s." })
+    let trash = match view.trash().len() {
+        0 => String::new(),
+        count => format!(", and {count} more in the trash"),
+    };
+    format!("{amount} in {volumes} volume{}{trash}.", if volumes == 1 { "" } else { "s" })
 }
 
 fn space(view: &SystemView) -> String {

@@ -1,6 +1,7 @@
 //! The requests of verbs, and their answers as text.
 
 use anyhow::{Context, bail};
+use mdm_api::trash::TrashCommand;
 
 use mdm_api::advice::{Advice, Question};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
@@ -256,6 +257,9 @@ pub async fn command(session: &Session, command: AdminCommand) -> anyhow::Result
 async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow::Result<Outcome> {
     if let AdminCommand::Replication(asked) = change {
         return replication::change(session, verb, asked).await;
+    }
+    if let AdminCommand::Trash(TrashCommand::Put { volume }) = change {
+        return crate::trash::put(session, volume).await;
     }
     let done = format!("{} {}: done.", verb.noun, verb.verb);
     let holds = match &change {

@@ -7,7 +7,6 @@ use daemon::{host_name, password};
 use mdm_api::command::{AdminCommand, Query, QueryAnswer};
 use mdm_api::control::{Request, Response};
 use mdm_api::invite::{Invited, TokenOrder};
-use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::UserRole;
 
 use crate::ask;
@@ -29,7 +28,7 @@ pub fn command() -> Command {
 pub async fn run(session: &Session, given: &ArgMatches, format: Format) -> anyhow::Result<()> {
     let host = given.get_one::<String>("host").context("name a host")?;
     let project = given.get_one::<String>("project").context("name a project")?;
-    ensure!((1..=NAME_BYTES_MAX).contains(&host.len()), "the name of a host has 1 to {NAME_BYTES_MAX} characters");
+    mdm_api::name::check(host)?;
     let view = ask::system_view(session).await?;
     let mut token = DockerToken::default();
     token.host.clone_from(host);
@@ -42,7 +41,10 @@ pub async fn run(session: &Session, given: &ArgMatches, format: Format) -> anyho
     let password_hash = password::hash(&token.password)?;
     if let Some(user) = users.iter().find(|user| user.name == name) {
         ensure!(given.get_flag("renew"), "the account '{name}' exists: to join its host again, add --renew");
-        ensure!(user.project.as_ref() == Some(project), "the account '{name}' is not in project '{project}'");
+        ensure!(
+            user.project.as_ref() == Some(project),
+            "the account '{name}' is not in project '{project}': name its own with --project"
+        );
         ask::command(session, AdminCommand::SetPassword { user: name.as_str().into(), password_hash }).await?;
     } else {
         if view.projects.iter().all(|known| known.name != *project) {

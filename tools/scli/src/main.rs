@@ -33,6 +33,7 @@ mod signals;
 mod sync;
 mod table;
 mod top;
+mod trash;
 mod versions;
 mod wait;
 

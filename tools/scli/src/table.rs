@@ -54,7 +54,7 @@ fn layout(command: &str) -> Option<Layout> {
         ),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
         "trash list" => {
-            named(&["container_name", "own_bytes", "removed_s"], &["expires_s", "removed_by", "size_bytes", "project"])
+            named(&["container_name", "data_bytes", "removed_s"], &["expires_s", "removed_by", "size_bytes", "project"])
         }
         "job list" => {
             of(&["id"], &["kind", "volume", "state", "done_percent", "detail"], &["created_s", "target", "runner"])

@@ -249,11 +249,10 @@ fn of_trash(command: &TrashCommand) -> Footprint<'_> {
     let trash = Footprint::of(Feature::Trash);
     match command {
         TrashCommand::Put { volume } => trash.uses(Use::Remove, [volume]).for_projects(),
-        // A volume in the trash has no roles. The effects check its project.
-        TrashCommand::Restore { name, as_thin, .. } => {
-            Footprint { adds_reservation: !as_thin, ..trash.names(name).for_projects() }
+        TrashCommand::Restore { volume, name, as_thin } => {
+            Footprint { trashed: Some(volume), adds_reservation: !as_thin, ..trash.names(name).for_projects() }
         }
-        TrashCommand::Empty { .. } => trash.for_projects(),
+        TrashCommand::Empty { volume } => Footprint { trashed: volume.as_ref(), ..trash.for_projects() },
         TrashCommand::KeepFor { .. } => trash,
     }
 }

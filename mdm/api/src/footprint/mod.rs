@@ -91,6 +91,8 @@ pub struct Footprint<'a> {
     pub needs_snapshots: bool,
     /// The volumes that it names.
     pub volumes: Vec<Subject<'a>>,
+    /// The volume in the trash that it names. Such a volume has no roles.
+    pub trashed: Option<&'a ObjectRef>,
     /// The client that gets access to volumes.
     pub client: Option<&'a ObjectRef>,
     /// The replication group whose volumes it clones.

@@ -381,8 +381,10 @@ impl Subject<'_> {
                 TrashCommand::Restore { volume, name, .. } => {
                     (vec![object("volume", 0, &volume.0)], name.as_deref().map(to).unwrap_or_default())
                 }
-                TrashCommand::Empty { volume: Some(volume) } => (vec![object("volume", 0, &volume.0)], String::new()),
-                TrashCommand::Empty { volume: None } => (vec![self.system()], String::new()),
+                TrashCommand::Empty { volume } => (
+                    vec![volume.as_ref().map_or_else(|| self.system(), |own| object("volume", 0, &own.0))],
+                    String::new(),
+                ),
                 TrashCommand::KeepFor { storage_pool, keep_s } => {
                     (vec![self.pool(storage_pool)], format!("{keep_s} s"))
                 }

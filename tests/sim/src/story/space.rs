@@ -107,7 +107,7 @@ impl Story {
             ["trash"] => {
                 let view = self.world.view().ok_or("nobody leads")?;
                 let events = self.world.state().ok_or("nobody leads")?.events(&Default::default(), 0);
-                let early = events.into_iter().map(|event| event.alert).filter(|alert| alert.object == "trash");
+                let early = events.into_iter().map(|event| event.alert).filter(|alert| alert.code == "trash_deleted");
                 Ok(view
                     .trash()
                     .iter()

@@ -48,7 +48,7 @@ fn mention_trash(facts: &Facts<'_>, own: &PoolFacts<'_>, problem: Problem) -> Pr
     if facts.state.volumes.trash().all(|(volume, _)| volume.pool != own.pool.id) {
         return problem;
     }
-    problem.note("The trash gives its space back when the pool needs it, or at once with `scli trash empty`")
+    problem.note("The trash gives its space back when the pool needs it, and `scli trash list` shows what it holds")
 }
 
 /// Commands do not reserve more than there is. A failover, a move or a returning copy can.

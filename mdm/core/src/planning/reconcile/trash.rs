@@ -6,7 +6,7 @@ mod tests;
 use mdm_api::control::DeviceReport;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::{StoragePool, Volume};
-use mdm_api::trash::Trashed;
+use mdm_api::trash::{FULL_PERCENT, Trashed};
 
 use crate::observed::Observed;
 use crate::observed::room::{CopySpace, needs_target, room};
@@ -17,8 +17,6 @@ use crate::replicated::command::{Command, LeaderCommand, PurgeReason};
 use crate::replicated::limits::{STATE_BYTES_FULL, TRASH_VOLUMES_MAX};
 use crate::replicated::state::{State, of_pool};
 
-/// The trash gives way when a pool, a chunk table or the metadata is this full. Rebuilds and writes stop later.
-const FULL_PERCENT: u64 = 90;
 /// Servers count the space of volumes with a delay, so one round deletes at most this part of the trash.
 const ROUND_PART: usize = 8;
 /// The time in which the reports of devices show what a round has freed.

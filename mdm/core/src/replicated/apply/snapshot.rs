@@ -137,12 +137,18 @@ impl State {
             let message = format!("'{}' is not a snapshot", from.name);
             return refuse(ErrorCode::InvalidArgument, message, "name the volume to restore with --volume");
         };
+        if self.find_volume(volume).is_err()
+            && let Ok((found, trashed)) = self.find_in_trash(volume, None)
+        {
+            let message = format!("The volume '{}' is in the trash", trashed.name);
+            return refuse(ErrorCode::VolumeNotFound, message, format!("first run `scli trash restore {}`", found.id));
+        }
         let volume = self.find_calm_volume(volume)?.clone();
         if volume.vtree != from.vtree || volume.id == from.id {
             let message = format!("'{}' is not a snapshot of the volume '{}'", from.name, volume.name);
             let is_flattened = from.origin.is_some_and(|origin| origin.volume == volume.id);
             let remedy = if is_flattened {
-                "a flatten has separated the two: clone the snapshot, and use the clone"
+                "a flatten or a move has separated the two: clone the snapshot, and use the clone"
             } else {
                 "`scli snapshot list` shows them"
             };

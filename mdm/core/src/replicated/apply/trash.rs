@@ -22,6 +22,16 @@ use crate::replicated::state::State;
 
 const OTHER_NAME: &str = "remove that volume first, or give this one another name with --name";
 
+/// Refuses a valid name of a volume that Docker could not use.
+fn check_docker_name(name: &str) -> Result<(), CommandError> {
+    let is_valid = name.len() > 1 && name.as_bytes()[0].is_ascii_alphanumeric() && !name.contains(['=', '+', '/']);
+    if is_valid {
+        return Ok(());
+    }
+    let remedy = "use two or more letters, digits and . _ -, with a letter or digit first";
+    refuse(ErrorCode::InvalidArgument, format!("Docker does not accept the name '{name}'"), remedy)
+}
+
 impl State {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn trash_command(&mut self, command: &TrashCommand, context: &Context<'_>) -> CommandResult {
@@ -30,17 +40,7 @@ impl State {
             TrashCommand::Restore { volume, name, as_thin } => {
                 self.restore_from_trash(volume, name.as_deref(), *as_thin, context.project)
             }
-            TrashCommand::Empty { volume: Some(volume) } => {
-                let id = self.find_in_trash(volume, context.project)?.0.id;
-                self.begin_deletion(id);
-                object(id.0)
-            }
-            TrashCommand::Empty { volume: None } => {
-                for id in Vec::from_iter(self.trash_of(context.project).map(|(volume, _)| volume.id)) {
-                    self.begin_deletion(id);
-                }
-                done()
-            }
+            TrashCommand::Empty { volume } => self.empty_trash(volume.as_ref(), context.project),
             TrashCommand::KeepFor { storage_pool, keep_s } => self.set_trash_time(storage_pool, *keep_s),
             _ => unreachable!("clippy demands an arm for each variant"),
         }
@@ -90,7 +90,10 @@ impl State {
             check_name(name)?;
             name.clone_into(&mut volume.name);
             volume.labels.retain(|key, _| !CSI_IDENTITY_LABELS.contains(&key.as_str()));
-            volume.labels.entry(DOCKER_NAME_LABEL.to_owned()).and_modify(|own| name.clone_into(own));
+            if let Some(in_docker) = volume.labels.get_mut(DOCKER_NAME_LABEL) {
+                check_docker_name(name)?;
+                name.clone_into(in_docker);
+            }
         }
         // Its tree may have changed its project meanwhile.
         let is_relative =
@@ -130,12 +133,28 @@ impl State {
             .map_err(|error| CommandError { remedy: "restore it with --thin".to_owned(), ..error })
     }
 
+    fn empty_trash(&mut self, only: Option<&ObjectRef>, project: Option<&str>) -> CommandResult {
+        if let Some(reference) = only {
+            let id = self.find_in_trash(reference, project)?.0.id;
+            self.begin_deletion(id);
+            return object(id.0);
+        }
+        for id in Vec::from_iter(self.trash_of(project).map(|(volume, _)| volume.id)) {
+            self.begin_deletion(id);
+        }
+        done()
+    }
+
     /// What an account with this project sees of the trash.
     fn trash_of(&self, project: Option<&str>) -> impl Iterator<Item = (&Volume, &Trashed)> {
         self.volumes.trash().filter(move |(volume, _)| project.is_none() || volume.project.as_deref() == project)
     }
 
-    fn find_in_trash(&self, reference: &ObjectRef, project: Option<&str>) -> Result<(&Volume, &Trashed), CommandError> {
+    pub(crate) fn find_in_trash(
+        &self,
+        reference: &ObjectRef,
+        project: Option<&str>,
+    ) -> Result<(&Volume, &Trashed), CommandError> {
         let text = &reference.0;
         let id = text.parse::<VolumeId>().ok();
         if let Some(found) = self.trash_of(project).find(|(volume, _)| Some(volume.id) == id) {
@@ -218,7 +237,7 @@ impl State {
                 severity: Severity::Warning,
                 code: "trash_deleted".to_owned(),
                 message: format!("Deleted early from the trash: {names}. {cause}"),
-                object: "trash".to_owned(),
+                object: format!("removed volumes {names}"),
                 remedy: String::new(),
             };
             self.events.push(at_s, false, alert);

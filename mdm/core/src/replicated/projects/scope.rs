@@ -20,6 +20,9 @@ pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<()
     if !footprint.is_for_projects {
         return Err(outside_project(project));
     }
+    if let Some(reference) = footprint.trashed {
+        state.find_in_trash(reference, Some(project))?;
+    }
     for subject in &footprint.volumes {
         let volume = find_own(state, project, subject.reference)?;
         // A flattened snapshot may have left its volume's project.

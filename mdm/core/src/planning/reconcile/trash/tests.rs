@@ -120,6 +120,7 @@ fn a_restore_never_guesses_between_volumes_of_one_name() {
     assert_eq!(code(world.admin(restore("db", None))), ErrorCode::VolumeNameInUse, "Docker still calls it db");
     run(&mut world, [put("new")]);
     assert_eq!(code(world.admin(restore("db", None))), ErrorCode::InvalidArgument);
+    assert_eq!(code(world.admin(restore(&first, Some("a/b")))), ErrorCode::InvalidArgument);
     run(&mut world, [restore(&first, Some("old"))]);
     assert_eq!(find(&world, "old").labels[DOCKER_NAME_LABEL], "old");
 }
