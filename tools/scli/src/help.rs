@@ -13,15 +13,18 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// clap lists all commands under one heading. So each group is rendered as a command of its own.
+/// Programs that read the help still find the commands under `Commands:`, indented by two spaces.
 pub fn grouped(command: Command) -> Command {
     let render = |(title, names): (&str, &[&'static str])| {
         let line =
             |name: &&'static str| Some(Command::new(name).about(command.find_subcommand(name)?.get_about()?.clone()));
         let group = Command::new("scli").disable_help_subcommand(true).subcommands(names.iter().filter_map(line));
-        format!("{title}:\n{}\n", group.help_template("{subcommands}").render_help())
+        format!(" {title}:\n{}\n", group.help_template("{subcommands}").render_help())
     };
     let groups = GROUPS.map(render).concat();
-    command.help_template(format!("{{about}}\n\nUsage: {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"))
+    command.help_template(format!(
+        "{{about}}\n\nUsage: {{usage}}\n\nCommands:\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
 }
 
 #[cfg(test)]
