@@ -151,6 +151,20 @@ fn a_backup_needs_no_data_of_a_cancelled_one() {
 }
 
 #[test]
+fn a_backup_keeps_the_labels_of_a_volume_that_goes_to_the_trash() {
+    let mut site = Site::new();
+    site.answer = |_| None;
+    site.admin(Admin::LabelVolume { volume: "db".into(), key: "docker.name".to_owned(), value: "db".to_owned() })
+        .unwrap();
+    site.admin(Admin::UnmapVolume { volume: "db".into(), sdc: None }).unwrap();
+    site.pass(5);
+    site.admin(Admin::StartJob { order: backup(), sdc: Some(id(site.clients[0].0)) }).unwrap();
+    site.admin(Admin::Trash(mdm_api::trash::TrashCommand::Put { volume: "db".into() })).unwrap();
+    site.pass(5);
+    assert_eq!(site.backup_task().labels["docker.name"], "db");
+}
+
+#[test]
 fn a_volume_that_is_moved_refuses_changes_and_names_the_job() {
     let mut site = Site::new();
     let job = site.start(moving());
