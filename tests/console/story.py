@@ -197,7 +197,7 @@ def a_policy_is_created_and_a_job_is_followed(console):
 
 
 def a_removed_volume_is_restored_from_the_trash(console):
-    system.scli("volume add --name mistake --size 8MiB")
+    system.scli("volume add --name mistake --size 8MiB --storage-pool pool1")
     for action, result in [("Restore", "The volume was restored"), ("Delete for good", "There are none")]:
         system.scli("volume remove mistake --trash")
         console.open("/list/trash")
