@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 43] = [
+pub const ROWS: [(&str, &str); 44] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -45,6 +45,7 @@ pub const ROWS: [(&str, &str); 43] = [
     ("credit", "a write waits for credit"),
     ("slow", "a device is marked as slow"),
     ("excused", "all in-sync copies of a group are on damaged devices"),
+    ("trash", "a snapshot is restored from the trash"),
     ("compound", "a seed has damage during another fault"),
     ("beyond repair", "damage takes the end of a log from all copies that are heard, and the seed ends"),
 ];

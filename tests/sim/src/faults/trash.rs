@@ -16,7 +16,7 @@ impl World {
         for name in names {
             let restore = TrashCommand::Restore { volume: name.into(), name: None, as_thin: false };
             let is_restored = command(self, AdminCommand::Trash(restore)).is_ok();
-            self.core.marks.hit_if("restored from the trash", is_restored);
+            self.core.marks.hit_if("trash", is_restored);
             let state = self.state().ok_or("nobody leads")?;
             let is_deleted = state.volumes().values().all(|volume| volume.name != name);
             if is_deleted && may_give_way {
