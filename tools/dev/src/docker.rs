@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 use daemon::files::write_private;
 use daemon::password;
 use daemon::printing::print;
-use mdm_api::command::AdminCommand;
+use mdm_api::command::{AdminCommand, SystemView};
 use mdm_api::model::UserRole;
 
 use crate::admin::Admin;
@@ -137,12 +137,19 @@ pub fn release(state: &State, wipe: bool) -> anyhow::Result<()> {
         ensure!(users.is_empty(), "containers use the volume '{name}': first run `docker rm --force {users}`");
     }
     // Without managers, each removal would wait for its timeout.
-    if wipe && crate::status::view(state).is_ok() {
-        for error in names.iter().filter_map(|name| docker(&["volume", "rm", name]).err()) {
+    if wipe && let Ok(view) = crate::status::view(state) {
+        let own = names.iter().filter(|name| belongs_to(&view, name));
+        for error in own.filter_map(|name| docker(&["volume", "rm", name]).err()) {
             eprintln!("dev: {error:#}");
         }
     }
     Ok(())
+}
+
+/// True if the engine's volume is one of this system. Docker's context may name the engine of a real system.
+fn belongs_to(view: &SystemView, name: &str) -> bool {
+    let shown = docker(&["volume", "inspect", "--format", "{{.Status.id}}", name]);
+    shown.is_ok_and(|id| view.volumes.iter().any(|volume| id == [volume.id.to_string()]))
 }
 
 /// Where the plugin may have left volumes mounted.
