@@ -5,22 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use argon2::password_hash::SaltString;
-use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
+use argon2::{Argon2, PasswordHash, PasswordVerifier};
 use mdm_core::admit::is_password_hash;
 use mdm_node::PASSWORD_CHECKS_MAX;
 use tokio::sync::Semaphore;
 
+pub use daemon::password::hash;
 pub use mdm_api::password::CHARS_MIN as PASSWORD_CHARS_MIN;
-
-/// The hash of a new password.
-pub fn hash(password: &str) -> anyhow::Result<String> {
-    let mut salt = [0; 16];
-    getrandom::fill(&mut salt).map_err(|error| anyhow!("cannot get random numbers: {error}"))?;
-    let salt = SaltString::encode_b64(&salt).map_err(|error| anyhow!("salt: {error}"))?;
-    let hash = Argon2::default().hash_password(password.as_bytes(), &salt);
-    Ok(hash.map_err(|error| anyhow!("password hash: {error}"))?.to_string())
-}
 
 /// Refuses a password that nobody should set.
 pub fn demand_strong(password: &str) -> anyhow::Result<()> {

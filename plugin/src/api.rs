@@ -1,12 +1,11 @@
 //! The endpoints.
 //!
-//! Always true: `Get` and `List` report the system's state or, if it is unreachable, the last known state, even after a restart.
-//! They never report a known volume as missing without asking the system: dockerd would forget it.
+//! Always true: `Get` and `List` report the system's state or, if it is unreachable, the last known state, even after a
+//! restart. They never report a known volume as missing without asking the system: dockerd would forget it.
 //!
 //! dockerd asks every driver about every new name, takes any error for "no such volume", and then creates an empty
 //! local volume. So a plugin that knows nothing, or whose login is refused, claims the name, and the mount says what is
-//! wrong.
-//! In an outage it answers from its list, so that containers with new local volumes still start.
+//! wrong. In an outage it answers from its list, so that containers with new local volumes still start.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

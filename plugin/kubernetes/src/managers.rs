@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use argon2::password_hash::SaltString;
-use argon2::{Argon2, PasswordHasher};
 use mdm_api::advice::{Advice, Question};
 use mdm_api::command::{AdminCommand, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
@@ -109,9 +107,7 @@ impl Managers {
 
     /// Adds an account, or gives the existing one this password. A new account for the driver gets a project.
     pub async fn set_account(&self, name: &str, role: UserRole, password: &str) -> anyhow::Result<()> {
-        let failed = |error| anyhow!("cannot hash the password of {name}: {error}");
-        let salt = SaltString::encode_b64(&random::<16>()?).map_err(failed)?;
-        let password_hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string();
+        let password_hash = daemon::password::hash(password).with_context(|| format!("account {name}"))?;
         let Response::Query(QueryAnswer::Users(users)) =
             self.client()?.request(Request::Query(Query::Users), QUERY_TIMEOUT).await?
         else {
