@@ -2,12 +2,12 @@
 //! has the content rewrites it. That repairs all backups that reference it.
 
 use std::collections::HashSet;
-use std::io;
 use std::sync::{Mutex, PoisonError};
 
 use blake3::Hash;
 use mdm_net::clock::random_id;
 
+use crate::failure::Cause;
 use crate::target::{Damaged, Target, parse_names};
 
 const FOLDER: &str = "damaged";
@@ -87,14 +87,9 @@ async fn write(target: &Target, names: &[Hash]) -> anyhow::Result<()> {
 pub(crate) async fn readable<T>(target: &Target, read: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match read {
         Ok(read) => Ok(Some(read)),
-        Err(error) if error.is::<Damaged>() => Ok(None),
+        Err(error) if error.is::<Damaged>() || Cause::of(&error) == Cause::Archived => Ok(None),
         // A disk that cannot read one file has others. A place that is gone has none.
-        Err(error) if is_unreadable(&error) && target.fetch("format").await?.is_some() => Ok(None),
+        Err(error) if Cause::of(&error) == Cause::BadSector && target.fetch("format").await?.is_some() => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-fn is_unreadable(error: &anyhow::Error) -> bool {
-    let of_disk = |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error());
-    error.chain().any(|cause| cause.downcast_ref::<io::Error>().is_some_and(of_disk))
 }

@@ -4,20 +4,45 @@ use std::error::Error;
 use std::fmt;
 
 use object_store::client::HttpError;
+use rustix::io::Errno;
 
 /// The part of a response that is quoted, in characters.
 const QUOTED_MAX: usize = 160;
 
+/// The failures that have a remedy of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The disk cannot read this file.
+    BadSector,
+    /// The object is in an archive class.
+    Archived,
+    /// The key or the user may not do this.
+    Denied,
+    /// A bucket with Object Lock answers so to an upload without a checksum.
+    InvalidRequest,
+    Other,
+}
+
+impl Cause {
+    pub(crate) fn of(error: &anyhow::Error) -> Self {
+        error.downcast_ref::<StoreError>().map_or(Self::Other, |error| error.cause)
+    }
+}
+
 /// A request to the store has failed.
 #[derive(Debug)]
-pub(crate) struct StoreError(String);
+pub(crate) struct StoreError {
+    text: String,
+    pub(crate) cause: Cause,
+}
 
 impl StoreError {
     pub(crate) fn new(error: &object_store::Error) -> Self {
         let causes = Vec::from_iter(std::iter::successors(Some(error as &dyn Error), |error| (*error).source()));
         let cause = causes.last().map(ToString::to_string).unwrap_or_default();
         let quote = |text: &str| String::from_iter(text.lines().next().unwrap_or_default().chars().take(QUOTED_MAX));
-        Self(match element(&cause, "Code") {
+        let code = element(&cause, "Code");
+        let text = match code {
             Some(code) => {
                 let advice = advice(code).or_else(|| element(&cause, "Message")).unwrap_or("no reason given");
                 format!("the S3 server answers {}: {}", quote(code), quote(advice))
@@ -26,13 +51,22 @@ impl StoreError {
                 format!("no answer from the S3 server: {}; check the server and AWS_ENDPOINT_URL", quote(&cause))
             }
             None => quote(&cause),
-        })
+        };
+        let errno = causes.iter().find_map(|cause| Errno::from_io_error(cause.downcast_ref()?));
+        let cause = match (code, errno) {
+            (_, Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)) => Cause::BadSector,
+            (Some("InvalidObjectState"), _) => Cause::Archived,
+            (Some("AccessDenied"), _) | (_, Some(Errno::PERM)) => Cause::Denied,
+            (Some("InvalidRequest" | "MissingContentMD5"), _) => Cause::InvalidRequest,
+            _ => Cause::Other,
+        };
+        Self { text, cause }
     }
 }
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -44,7 +78,7 @@ pub(crate) fn is_missing_file(error: &object_store::Error) -> bool {
 }
 
 /// The text of an element in an S3 error response, which the library gives only as a part of its message.
-fn element<'a>(message: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn element<'a>(message: &'a str, name: &str) -> Option<&'a str> {
     Some(message.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
@@ -53,6 +87,7 @@ fn advice(code: &str) -> Option<&'static str> {
         "NoSuchBucket" => "the bucket does not exist; check its name and AWS_ENDPOINT_URL, or create it",
         "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         "AccessDenied" => "check that this key may list, read, write and delete the objects of the bucket",
+        "InvalidObjectState" => "the object is archived; restore it with the tools of your S3 service first",
         "RequestTimeTooSkewed" => "set the clock of this host",
         _ => return None,
     })
