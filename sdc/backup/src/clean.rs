@@ -57,13 +57,11 @@ async fn sweep(target: &Target, claim: &Claim, progress: &Progress) -> anyhow::R
     let removals = catalogue::removals(target).await?;
     let mut used = Used::find(target, claim).await?;
     let mut sweep = Sweep { target, claim, left: Vec::new(), cleaned: Cleaned::default() };
-    let mut objects = pin!(target.stream("objects"));
-    while let Some((name, object)) = objects.try_next().await? {
+    let mut objects = pin!(target.objects());
+    while let Some((name, bytes, is_readable)) = objects.try_next().await? {
         claim.renew(target).await?;
-        let Ok(name) = Hash::from_hex(name.replace('/', "")) else { continue };
-        // An empty file is what a disk had of an object when its power failed.
-        if !used.see(&name, object.size > 0) {
-            sweep.left.push((name, object.size));
+        if !used.see(&name, is_readable) {
+            sweep.left.push((name, bytes));
         }
         if sweep.left.len() >= BATCH {
             sweep.remove().await?;
@@ -80,6 +78,9 @@ async fn sweep(target: &Target, claim: &Claim, progress: &Progress) -> anyhow::R
         target.remove(&removal).await?;
     }
     checkpoint::remove_unused(target).await?;
+    if !target.denies_deletion() {
+        target.remove_tombstones().await?;
+    }
     // They may be somebody else's. They take little space, and the next cleaning tries again.
     if let Err(error) = remove_staged(target, claim).await {
         progress.note(format!("cannot remove some unfinished files at the backup location: {error:#}"));

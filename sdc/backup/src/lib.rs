@@ -12,7 +12,7 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`target`] | the place, and what stands where in it; `s3` finds buckets, and `failure` words their errors |
+//! | [`target`] | the place, and what stands where in it; `s3`, `bucket` and `failure` know buckets, their rules and errors |
 //! | [`codec`] | one object: its name, compression, encryption |
 //! | [`catalogue`] | which backups there are |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |
@@ -27,6 +27,7 @@
 //! Always true: a backup is in the catalogue only when everything that it names is there; nothing is handed out that does not
 //! match its hash.
 
+mod bucket;
 pub mod catalogue;
 mod checkpoint;
 pub mod claim;

@@ -51,6 +51,17 @@ pub async fn save_making_room(
 
 /// Keeps only so many backups of the new one's volume, and completes earlier removals. What it does is in the notes of `progress`.
 pub async fn apply(target: &Target, new: &Backup, keep: Option<usize>, progress: &Progress) -> anyhow::Result<()> {
+    let applied = if target.denies_deletion() { Ok(()) } else { remove_old(target, new, keep, progress).await };
+    if !target.denies_deletion() {
+        return applied;
+    }
+    if keep.is_some() {
+        progress.note("this key may not delete, so older backups stay: remove them with another key".to_owned());
+    }
+    Ok(())
+}
+
+async fn remove_old(target: &Target, new: &Backup, keep: Option<usize>, progress: &Progress) -> anyhow::Result<()> {
     let retired = match keep {
         Some(keep) => catalogue::retire(target, new, keep).await?,
         None => Retired::default(),
@@ -71,7 +82,7 @@ pub async fn free_space(target: &Target, progress: &Progress) -> String {
     match clean(target, progress).await {
         Ok(Cleaned { bytes, missing: 0, .. }) => format!(", {} freed", size(bytes)),
         Ok(Cleaned { bytes, missing, .. }) => format!(
-            ", {} freed. {missing} objects that backups need are missing: 'scli backup verify' finds the affected backups. The next backup \
+            ", {} freed. {missing} objects that backups need are missing or archived: 'scli backup verify' finds the affected backups. The next backup \
              of their volume rewrites the objects if the volume still has the data",
             size(bytes)
         ),

@@ -1,15 +1,18 @@
 //! S3 buckets, configured by the same environment variables as other S3 tools.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use mdm_client::trust;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, Error, RetryConfig};
 use reqwest::{NoProxy, Proxy, Url};
 use rustls::ClientConfig;
+
+use crate::bucket::{BucketRules, Watched};
 
 /// What must be there: without them the library would look for a cloud's metadata service, on networks that have none.
 const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
@@ -72,13 +75,14 @@ pub(crate) fn retries_during_outage() -> RetryConfig {
     RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: Duration::from_secs(180) }
 }
 
-/// Opens a bucket.
+/// Opens a bucket. The second client sends a checksum with each upload, which not all services take.
 pub(crate) fn open(
     url: &str,
     bucket: &str,
     variables: &BTreeMap<String, String>,
     retries: RetryConfig,
-) -> anyhow::Result<AmazonS3> {
+    rules: &Arc<BucketRules>,
+) -> anyhow::Result<[AmazonS3; 2]> {
     let variable = |name: &str| variables.get(name).filter(|value| !value.is_empty());
     for name in KEYS {
         ensure!(variable(name).is_some(), "{url} needs the environment variables {}", KEYS.join(" and "));
@@ -98,7 +102,8 @@ pub(crate) fn open(
         }
     }
     if ENDPOINTS.into_iter().find_map(variable).is_some_and(|endpoint| endpoint.starts_with("http://")) {
-        builder = builder.with_allow_http(true);
+        builder =
+            builder.with_allow_http(true).with_http_connector(Watched(ReqwestConnector::default(), rules.clone()));
     } else {
         let read = |name: &str| {
             let read = |path: &String| std::fs::read(path).with_context(|| format!("cannot read {path} ({name})"));
@@ -109,9 +114,10 @@ pub(crate) fn open(
             files.extend(read(BUNDLES[1])?);
         }
         let tls = trust::trusting(&files).context("cannot load the trusted CA certificates")?;
-        builder = builder.with_http_connector(Connector { tls: tls.with_no_client_auth() });
+        builder = builder.with_http_connector(Watched(Connector { tls: tls.with_no_client_auth() }, rules.clone()));
     }
-    builder.build().with_context(|| format!("cannot open {url}"))
+    let build = |builder: AmazonS3Builder| builder.build().with_context(|| format!("cannot open {url}"));
+    Ok([build(builder.clone())?, build(builder.with_checksum_algorithm(Checksum::SHA256))?])
 }
 
 /// Makes HTTPS clients with our rules of trust, and otherwise as the library does.

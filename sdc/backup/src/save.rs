@@ -77,9 +77,11 @@ pub async fn save(
     progress: &Arc<Progress>,
 ) -> anyhow::Result<Backup> {
     progress.all_bytes.store(backup.size_bytes, Ordering::Relaxed);
+    target.check_no_expiry()?;
     let claim = Claim::take(target, Work::Saves, progress).await?;
     let added = async {
         let written = claim.during(target, write(target, &source, &backup, former, progress, &claim)).await?;
+        target.check_no_expiry()?;
         backup.lists = written.to_string();
         backup.written_bytes = progress.stored_bytes.load(Ordering::Relaxed);
         claim.check(target).await?;

@@ -9,18 +9,17 @@ use anyhow::Context;
 use tokio::task::spawn_blocking;
 
 use crate::claim::Claim;
-use crate::target::Target;
+use crate::target::{RECORD_FOLDERS, Target};
 
 /// A live writer renames its temporary file long before it is this old.
 const AGE: Duration = Duration::from_secs(3600);
-/// What the target holds.
-const FOLDERS: [&str; 7] = ["objects", "backups", "unfinished", "checkpoints", "claims", "damaged", "removed"];
 
 /// Removes them. A bucket has none.
 pub(crate) async fn remove_staged(target: &Target, claim: &Claim) -> anyhow::Result<()> {
     let Some(root) = target.url().strip_prefix("file://").map(PathBuf::from) else { return Ok(()) };
     let now = SystemTime::from(claim.object().last_modified);
-    let mut folders: Vec<PathBuf> = FOLDERS.iter().map(|folder| root.join(folder)).collect();
+    let mut folders: Vec<PathBuf> =
+        ["objects", "backups"].iter().chain(&RECORD_FOLDERS).map(|folder| root.join(folder)).collect();
     while let Some(folder) = folders.pop() {
         claim.renew(target).await?;
         let context = format!("cannot clean {}", folder.display());

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyhow::{Context, bail, ensure};
 use blake3::Hash;
@@ -25,9 +26,10 @@ use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig};
 use serde::{Deserialize, Serialize};
 
+use crate::bucket::BucketRules;
 use crate::clock::{Clock, HostClock};
 use crate::codec::Codec;
-use crate::failure::{StoreError, is_missing_file};
+use crate::failure::{Cause, StoreError, is_missing_file};
 use crate::pace::Pace;
 use crate::s3;
 
@@ -38,6 +40,19 @@ pub const ZEROS: Hash = Hash::from_bytes([0; 32]);
 
 /// Says what is there.
 const FORMAT_FILE: &str = "format";
+
+/// The folders with records of work. Where a key may not delete, a tombstone takes the place of such a file.
+pub(crate) const RECORD_FOLDERS: [&str; 5] = ["unfinished", "checkpoints", "claims", "damaged", "removed"];
+/// No record has this length.
+const TOMBSTONE: &[u8] = b"-";
+
+fn is_record(name: &str) -> bool {
+    RECORD_FOLDERS.iter().any(|folder| name.starts_with(folder))
+}
+
+fn is_tombstone(name: &str, bytes: u64) -> bool {
+    bytes == TOMBSTONE.len() as u64 && is_record(name)
+}
 
 /// Its content.
 #[derive(Serialize, Deserialize)]
@@ -51,6 +66,9 @@ struct Marker {
 #[derive(Clone)]
 pub struct Target {
     store: Arc<dyn ObjectStore>,
+    /// The same, with a checksum in each upload.
+    checked_store: Arc<dyn ObjectStore>,
+    rules: Arc<BucketRules>,
     root: Path,
     url: String,
     codec: Codec,
@@ -95,10 +113,11 @@ impl Target {
     ) -> anyhow::Result<(Self, bool)> {
         let variables = variables.into_iter().collect();
         // A wrong address fails soon. A server that has answered once may be restarting.
-        let (store, root) = connect(url, &variables, RetryConfig::default())?;
-        let mut target = Self::over(store, root, url, codec, Arc::new(HostClock));
+        let rules = Arc::default();
+        let ([store, _], root) = connect(url, &variables, RetryConfig::default(), &rules)?;
+        let mut target = Self { rules, ..Self::over(store, root, url, codec, Arc::new(HostClock)) };
         let is_begun = target.check_format().await?;
-        target.store = connect(url, &variables, s3::retries_during_outage())?.0;
+        [target.store, target.checked_store] = connect(url, &variables, s3::retries_during_outage(), &target.rules)?.0;
         Ok((target, is_begun))
     }
 
@@ -135,7 +154,16 @@ impl Target {
 
     /// A target at a store that is connected already, and that is not looked at.
     pub fn over(store: Arc<dyn ObjectStore>, root: Path, url: &str, codec: Codec, clock: Arc<dyn Clock>) -> Self {
-        Self { store, root, url: url.trim_end_matches('/').to_owned(), codec, clock, pace: Arc::default() }
+        Self {
+            checked_store: store.clone(),
+            store,
+            rules: Arc::default(),
+            root,
+            url: url.trim_end_matches('/').to_owned(),
+            codec,
+            clock,
+            pace: Arc::default(),
+        }
     }
 
     pub fn url(&self) -> &str {
@@ -169,7 +197,7 @@ impl Target {
             Err(error) => Err(error),
         };
         match got {
-            Ok(bytes) => Ok(Some(bytes)),
+            Ok(bytes) => Ok((!is_tombstone(name, bytes.len() as u64)).then_some(bytes)),
             Err(error) if is_missing_file(&error) => Ok(None),
             Err(error) => Err(self.failure("read", name, &error)),
         }
@@ -177,14 +205,42 @@ impl Target {
 
     /// Writes what is to stand there, as a whole or not at all.
     pub async fn store(&self, name: &str, bytes: impl Into<PutPayload>) -> anyhow::Result<()> {
-        let stored = self.store.put(&self.path(name), bytes.into()).await;
-        stored.map(drop).map_err(|error| self.failure("write", name, &error))
+        self.put(name, bytes.into(), PutMode::Overwrite).await.map_err(|error| self.failure("write", name, &error))
+    }
+
+    async fn put(&self, name: &str, bytes: PutPayload, mode: PutMode) -> Result<(), Error> {
+        let path = self.path(name);
+        if !self.rules.needs_checksums.load(Ordering::Relaxed) {
+            match self.store.put_opts(&path, bytes.clone(), mode.clone().into()).await {
+                Err(error) if StoreError::new(&error).cause == Cause::InvalidRequest => {}
+                stored => return stored.map(drop),
+            }
+        }
+        self.checked_store.put_opts(&path, bytes, mode.into()).await?;
+        self.rules.needs_checksums.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Refuses a bucket that deletes data by its age. New backups share the objects of old ones.
+    pub(crate) fn check_no_expiry(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.rules.expires.load(Ordering::Relaxed),
+            "a lifecycle rule of {} deletes old objects, which new backups still need: remove the rule, and let \
+             --keep remove old backups",
+            self.url
+        );
+        Ok(())
+    }
+
+    /// True if the store has refused a deletion.
+    pub(crate) fn denies_deletion(&self) -> bool {
+        self.rules.denies_deletion.load(Ordering::Relaxed)
     }
 
     /// The same unless something stands there: false. Where the store cannot tell, the last one to write wins.
     pub async fn create(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<bool> {
-        match self.store.put_opts(&self.path(name), bytes.clone().into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(true),
+        match self.put(name, bytes.clone().into(), PutMode::Create).await {
+            Ok(()) => Ok(true),
             Err(Error::AlreadyExists { .. }) => Ok(false),
             // Some servers and file systems do not know how. Whatever else is wrong is wrong of this, too.
             Err(_) => self.store(name, bytes).await.map(|()| true),
@@ -193,15 +249,29 @@ impl Target {
 
     /// Removes it; done if it is not there.
     pub async fn remove(&self, name: &str) -> anyhow::Result<()> {
-        match self.store.delete(&self.path(name)).await {
-            Err(error) if !is_missing_file(&error) => Err(self.failure("remove", name, &error)),
-            _ => Ok(()),
+        let error = match self.store.delete(&self.path(name)).await {
+            Err(error) if !is_missing_file(&error) => self.failure("remove", name, &error),
+            _ => return Ok(()),
+        };
+        let is_denied = Cause::of(&error) == Cause::Denied;
+        self.rules.denies_deletion.fetch_or(is_denied, Ordering::Relaxed);
+        if is_denied && is_record(name) { self.store(name, TOMBSTONE).await } else { Err(error) }
+    }
+
+    /// Removes what a key without the right to delete has left.
+    pub(crate) async fn remove_tombstones(&self) -> anyhow::Result<()> {
+        for folder in RECORD_FOLDERS {
+            let all: Vec<_> = self.stream(folder).try_collect().await?;
+            for (name, _) in all.iter().filter(|(_, file)| is_tombstone(folder, file.size)) {
+                self.remove(&format!("{folder}/{name}")).await?;
+            }
         }
+        Ok(())
     }
 
     /// Everything under a folder: what follows the folder's name, and when it was written.
     pub async fn list(&self, folder: &str) -> anyhow::Result<Vec<(String, ObjectMeta)>> {
-        self.stream(folder).try_collect().await
+        self.stream(folder).try_filter(|(_, file)| ready(!is_tombstone(folder, file.size))).try_collect().await
     }
 
     /// The same of a folder that may hold millions of files.
@@ -218,18 +288,30 @@ impl Target {
         self.store.list(Some(&self.path(folder))).filter_map(move |found| ready(named(found)))
     }
 
+    /// All objects, each with its size and whether it seems readable.
+    pub(crate) fn objects(&self) -> impl Stream<Item = anyhow::Result<(Hash, u64, bool)>> {
+        self.stream("objects").try_filter_map(|(name, file)| {
+            let name = Hash::from_hex(name.replace('/', "")).ok();
+            ready(Ok(name.map(|name| (name, file.size, self.seems_readable(&name, &file)))))
+        })
+    }
+
+    fn seems_readable(&self, name: &Hash, file: &ObjectMeta) -> bool {
+        // A disk may have a name and nothing more of what was written when its power failed.
+        !self.rules.take_archived(name) && file.size > 0
+    }
+
     /// Where an object stands.
     pub fn object(name: &Hash) -> String {
         let hex = name.to_hex();
         format!("objects/{}/{}", &hex[..2], &hex[2..])
     }
 
-    /// True if the object is there.
+    /// True if the object is there, and is not archived.
     pub async fn has(&self, name: &Hash) -> anyhow::Result<bool> {
         let place = Self::object(name);
         match self.store.head(&self.path(&place)).await {
-            // A disk may have a name and nothing more of what was written when its power failed.
-            Ok(object) => Ok(object.size > 0),
+            Ok(file) => Ok(self.seems_readable(name, &file)),
             Err(Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(self.failure("look for", &place, &error)),
         }
@@ -271,17 +353,20 @@ fn connect(
     url: &str,
     variables: &BTreeMap<String, String>,
     retries: RetryConfig,
-) -> anyhow::Result<(Arc<dyn ObjectStore>, Path)> {
+    rules: &Arc<BucketRules>,
+) -> anyhow::Result<([Arc<dyn ObjectStore>; 2], Path)> {
     if let Some(directory) = url.strip_prefix("file://") {
         ensure!(directory.starts_with('/'), "{url}: use file:// with an absolute path, such as file:///mnt/backups");
         // Not made: where nothing is mounted, a backup would fill the host's own disk.
         let found = LocalFileSystem::new_with_prefix(directory)
             .with_context(|| format!("cannot open {directory}, which must exist and be mounted"))?;
-        return Ok((Arc::new(found.with_fsync(true)), Path::default()));
+        let store = Arc::new(found.with_fsync(true));
+        return Ok(([store.clone(), store], Path::default()));
     }
     let Some(place) = url.strip_prefix("s3://") else {
         bail!("{url}: the backup location must be file:///directory or s3://bucket/prefix");
     };
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-    Ok((Arc::new(s3::open(url, bucket, variables, retries)?), Path::parse(prefix.trim_matches('/'))?))
+    let [plain, checked] = s3::open(url, bucket, variables, retries, rules)?;
+    Ok(([Arc::new(plain), Arc::new(checked)], Path::parse(prefix.trim_matches('/'))?))
 }
