@@ -19,6 +19,8 @@ use crate::claim;
 use crate::target::Target;
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
 
+/// See [`Backup::is_verified`].
+pub const VERIFIED_LABEL: &str = "backup.verified";
 const FOLDER: &str = "backups";
 /// A file for each removal after which there was no whole cleaning.
 const REMOVED: &str = "removed";
@@ -62,6 +64,11 @@ impl Backup {
     /// The name of its volume in Docker, or the name that the CSI driver was given.
     pub fn container_name(&self) -> Option<&str> {
         self.labels.get(DOCKER_NAME_LABEL).or_else(|| self.labels.get(CSI_NAME_LABEL)).map(String::as_str)
+    }
+
+    /// True if it was read back, and compared with its snapshot.
+    pub fn is_verified(&self) -> bool {
+        self.labels.contains_key(VERIFIED_LABEL)
     }
 
     /// The place of its snapshot among all things of its system.

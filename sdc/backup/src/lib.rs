@@ -16,6 +16,8 @@
 //! | [`codec`] | one object: its name, compression, encryption |
 //! | [`catalogue`] | which backups there are |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |
+//! | [`list`], [`plan`] | the blocks and patches of a backup, and when a change becomes a patch |
+//! | [`copier`], [`objects`] | what a backup writes, and what it shares after a check |
 //! | [`checkpoint`] | where an interrupted backup continues |
 //! | [`retention`] | the removal of old backups after a new one |
 //! | [`used`], [`staged`] | what a cleaning leaves, and what it takes away beside objects |
@@ -34,10 +36,14 @@ pub mod claim;
 pub mod clean;
 pub mod clock;
 pub mod codec;
+mod copier;
 mod damage;
 mod failure;
+mod list;
+mod objects;
 mod owner;
 mod pace;
+mod plan;
 pub mod progress;
 pub mod restore;
 pub mod retention;

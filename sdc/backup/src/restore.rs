@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use blake3::Hash;
+use futures_util::future::try_join_all;
 use sdc_volume::copy::CopyLoop;
+use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 
 use crate::catalogue::Backup;
 use crate::claim::reading;
 use crate::codec::Codec;
+use crate::list::{List, Patch, SEGMENT_BLOCKS, apply_pages};
 use crate::progress::Progress;
 use crate::target::{Target, ZEROS};
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
@@ -33,6 +36,11 @@ pub trait Sink: Send + Sync + 'static {
     fn holds(&self, _first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
         Ok(vec![false; count])
     }
+    /// True if blocks are to be fetched and written even where it has them already.
+    fn wants_every_block(&self) -> bool {
+        false
+    }
+
     /// Fills the buffer with what is there. Asked only for blocks that may hold something.
     fn read_back(&self, _offset: u64, into: &mut [u8]) -> anyhow::Result<()> {
         into.fill(0);
@@ -63,7 +71,12 @@ pub async fn restore(
     reading(target, backup, progress, copy(target, backup, sink, progress)).await
 }
 
-async fn copy(target: &Target, backup: &Backup, sink: Arc<dyn Sink>, progress: &Arc<Progress>) -> anyhow::Result<()> {
+pub(crate) async fn copy(
+    target: &Target,
+    backup: &Backup,
+    sink: Arc<dyn Sink>,
+    progress: &Arc<Progress>,
+) -> anyhow::Result<()> {
     progress.all_bytes.store(backup.size_bytes, Ordering::Relaxed);
     let restored = (sink.restored_bytes() / BLOCK_BYTES) as usize;
     for (number, list) in backup.lists(target).await?.iter().enumerate().skip(restored / BLOCKS_PER_LIST) {
@@ -71,22 +84,26 @@ async fn copy(target: &Target, backup: &Backup, sink: Arc<dyn Sink>, progress: &
         let count = BLOCKS_PER_LIST.min(backup.blocks() - first);
         let asked = Arc::clone(&sink);
         let held = spawn_blocking(move || asked.holds(first, count)).await??;
-        let blocks = (first..).zip(target.names(list, count).await?).zip(held).skip(restored.saturating_sub(first));
-        let blocks = blocks.filter(|((_, name), is_held)| *name != ZEROS || *is_held).map(|((at, name), is_held)| {
-            let offset = at as u64 * BLOCK_BYTES;
+        let list = List::read(target, list).await?.with_length(count);
+        let mut segment = Arc::new(Segment::of(&list, 0));
+        let wanted =
+            (restored.saturating_sub(first)..count).filter(|block| list.blocks[*block] != ZEROS || held[*block]);
+        let blocks = wanted.map(|block| {
+            if segment.number != block / SEGMENT_BLOCKS {
+                segment = Arc::new(Segment::of(&list, block / SEGMENT_BLOCKS));
+            }
+            let segment = segment.clone();
+            let name = list.blocks[block];
+            let may_be_there = held[block] && !segment.covers(block) && !sink.wants_every_block();
+            let offset = (first + block) as u64 * BLOCK_BYTES;
             let length = BLOCK_BYTES.min(backup.size_bytes - offset) as usize;
             let (target, sink, progress) = (target.clone(), Arc::clone(&sink), Arc::clone(progress));
             (offset, async move {
-                if is_held && is_there(&sink, target.codec(), offset, length, name).await? {
+                if may_be_there && is_there(&sink, target.codec(), offset, length, name).await? {
                     return Ok(());
                 }
-                let content = if name == ZEROS {
-                    vec![0; length]
-                } else {
-                    let content = target.content(&name).await?;
-                    Progress::add(&progress.moved_bytes, content.len());
-                    content
-                };
+                let mut content = if name == ZEROS { vec![0; length] } else { fetch(&target, name, &progress).await? };
+                segment.apply(&target, block, &mut content, &progress).await?;
                 spawn_blocking(move || sink.write(offset, &content)).await?
             })
         });
@@ -95,6 +112,38 @@ async fn copy(target: &Target, backup: &Backup, sink: Arc<dyn Sink>, progress: &
         progress.done_bytes.store(end, Ordering::Relaxed);
     }
     spawn_blocking(move || sink.finish()).await?
+}
+
+async fn fetch(target: &Target, name: Hash, progress: &Progress) -> anyhow::Result<Vec<u8>> {
+    target.content(&name).await.inspect(|content| Progress::add(&progress.moved_bytes, content.len()))
+}
+
+/// The patches of neighbouring blocks. They are fetched once, and freed after the last of these blocks.
+struct Segment {
+    number: usize,
+    patches: Vec<Patch>,
+    contents: OnceCell<Vec<Vec<u8>>>,
+}
+
+impl Segment {
+    fn of(list: &List, number: usize) -> Self {
+        Self { number, patches: list.patches_of(number).copied().collect(), contents: OnceCell::new() }
+    }
+
+    fn covers(&self, block: usize) -> bool {
+        self.patches.iter().any(|patch| patch.covers(block))
+    }
+
+    async fn apply(&self, target: &Target, block: usize, into: &mut [u8], progress: &Progress) -> anyhow::Result<()> {
+        if !self.covers(block) {
+            return Ok(());
+        }
+        // The target limits how many requests run at once.
+        let fetch_all = || try_join_all(self.patches.iter().map(|patch| fetch(target, patch.name, progress)));
+        let contents = self.contents.get_or_try_init(fetch_all).await?;
+        let mut own = self.patches.iter().zip(contents).filter(|(patch, _)| patch.covers(block));
+        own.try_for_each(|(_, content)| apply_pages(content, block, into))
+    }
 }
 
 /// True if the sink has this very block.

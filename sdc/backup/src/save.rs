@@ -1,33 +1,24 @@
 //! A backup: what changed since the last one is read, and written where it is not there yet.
 
-use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
+use anyhow::ensure;
 use blake3::Hash;
-use sdc_volume::copy::CopyLoop;
-use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 
 use crate::catalogue::{self, Backup};
 use crate::checkpoint::Checkpoint;
 use crate::claim::{Claim, Work};
-use crate::damage::{Damage, readable};
+use crate::copier::{Copier, Interval};
+use crate::damage::readable;
+use crate::list::List;
+pub use crate::list::PAGE_BYTES;
+use crate::objects::Objects;
+pub use crate::plan::Changes;
 use crate::progress::Progress;
-use crate::target::{Target, ZEROS, parse_names};
+use crate::target::{Target, parse_names};
+use crate::verify::{Verdict, compare};
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
-
-/// Blocks that are under way at once: some 50 MiB of memory.
-const AT_ONCE: usize = 16;
-/// Names of blocks that are remembered as being there.
-const KNOWN_MAX: usize = 1 << 20;
-
-/// How often it is noted how far a backup is. Tests do not wait for it.
-const NOTED_EVERY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
-/// It is also noted after each such share of the volume is read, but at least so many bytes.
-const NOTES_PER_VOLUME: u64 = 256;
-const NOTED_BYTES_MIN: u64 = 16 << 20;
 
 /// What is known of a block before it is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +56,20 @@ pub trait Source: Send + Sync + 'static {
     fn look(&self, first: usize, count: usize) -> anyhow::Result<Vec<State>>;
     /// Fills the buffer.
     fn read(&self, offset: u64, into: &mut [u8]) -> anyhow::Result<()>;
+
+    /// The pages in which these blocks may differ from the former backup. A changed block that is left out is read whole.
+    fn changed_pages(&self, _first: usize, _count: usize) -> anyhow::Result<Changes> {
+        Ok(Changes::new())
+    }
+
+    /// Which of these blocks may hold anything but zeros.
+    fn has_data(&self, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
+        Ok(self.look(first, count)?.into_iter().map(|state| state != State::Zeros).collect())
+    }
 }
 
 /// Makes a backup. `former`: the one that the source compares with. Broken off, it goes on where it was when it is begun again
-/// for the same snapshot.
+/// for the same snapshot. One that is to be [verified](Backup::is_verified) enters the catalogue only after that.
 pub async fn save(
     target: &Target,
     source: Arc<dyn Source>,
@@ -80,9 +81,8 @@ pub async fn save(
     target.check_no_expiry()?;
     let claim = Claim::take(target, Work::Saves, progress).await?;
     let added = async {
-        let written = claim.during(target, write(target, &source, &backup, former, progress, &claim)).await?;
+        claim.during(target, write_checked(target, &source, &mut backup, former, progress, &claim)).await?;
         target.check_no_expiry()?;
-        backup.lists = written.to_string();
         backup.written_bytes = progress.stored_bytes.load(Ordering::Relaxed);
         claim.check(target).await?;
         let (added, is_new) = catalogue::add(target, backup).await?;
@@ -110,6 +110,33 @@ fn attempt_name(backup: &Backup) -> String {
     format!("{}-{}", backup.system, backup.snapshot)
 }
 
+/// Sets the backup's lists. If it does not read back as it should, it is written once more.
+async fn write_checked(
+    target: &Target,
+    source: &Arc<dyn Source>,
+    backup: &mut Backup,
+    former: Option<&Backup>,
+    progress: &Arc<Progress>,
+    claim: &Claim,
+) -> anyhow::Result<()> {
+    backup.lists = write(target, source, backup, former, progress, claim).await?.to_string();
+    if !backup.is_verified() {
+        return Ok(());
+    }
+    let (former, found) = match compare(target, backup, source, progress).await? {
+        Verdict::Equal => return Ok(()),
+        Verdict::Damaged => (former, "the store had damaged objects"),
+        Verdict::Different => (None, "the previous backup differed from its snapshot"),
+    };
+    progress.note(format!("{found}, so this one was written again: older backups may be wrong"));
+    note(target, backup, &[], claim).await?;
+    backup.lists = write(target, source, backup, former, progress, claim).await?.to_string();
+    let verdict = compare(target, backup, source, progress).await?;
+    note(target, backup, &[], claim).await?;
+    ensure!(verdict == Verdict::Equal, "the backup read back wrong twice: check the disks of {}", target.url());
+    Ok(())
+}
+
 /// Writes all that is not there, and the lists; the name of the list of lists.
 async fn write(
     target: &Target,
@@ -120,69 +147,54 @@ async fn write(
     claim: &Claim,
 ) -> anyhow::Result<Hash> {
     let ends = ends(former, backup);
-    let objects = Arc::new(Objects::at(target).await?);
     let former = Former::find(target, former).await?;
-    let mut lists = begun(backup, &objects).await?;
-    let mut noted = Interval::start(progress);
+    let begun = begun(target, backup).await?;
+    let objects = Arc::new(Objects::survey(target, &[&begun[..], &former.lists].concat(), progress).await?);
     let checkpoint = Checkpoint::read(target, &attempt_name(backup)).await?;
-    let mut blocks =
-        Blocks { objects: &objects, source, progress, checkpoint, checkpointed: Interval::start(progress) };
-    for number in 0..backup.blocks().div_ceil(BLOCKS_PER_LIST) {
-        let first = number * BLOCKS_PER_LIST;
+    let mut copier = Copier::new(&objects, source, progress, checkpoint);
+    let mut noted = Interval::start(progress);
+    let mut lists = Vec::new();
+    for (number, first) in (0..backup.blocks()).step_by(BLOCKS_PER_LIST).enumerate() {
         let count = BLOCKS_PER_LIST.min(backup.blocks() - first);
-        if number >= lists.len() {
-            let asked = Arc::clone(source);
-            let mut states = spawn_blocking(move || asked.look(first, count)).await??;
-            for end in ends.iter().filter_map(|end| end.checked_sub(first)) {
-                states.get_mut(end).into_iter().for_each(|state| *state = State::Unknown);
-            }
-            // The volume may have had another size.
-            let there = former.blocks.saturating_sub(first).min(BLOCKS_PER_LIST);
-            let of_the_former = former.lists.get(number);
-            let is_same = there == count && states.iter().all(|state| *state == State::Same);
-            lists.push(match of_the_former {
-                Some(list) if is_same && objects.damage.is_empty() => *list,
-                _ => {
-                    let names = match of_the_former {
-                        Some(list) => readable(target, target.names(list, there.min(count)).await).await?,
-                        None => None,
-                    };
-                    let is_known = names.is_some();
-                    let mut names = names.unwrap_or_default();
-                    names.resize(count, ZEROS);
-                    let mut unknown = Vec::new();
-                    for (at, state) in states.iter().enumerate() {
-                        // What is the same has to be read all the same if the former backup does not have it.
-                        let is_there = at >= there || is_known && !objects.damage.has(&names[at]);
-                        if *state == State::Same && is_there {
-                            continue;
-                        }
-                        names[at] = ZEROS;
-                        if *state != State::Zeros {
-                            unknown.push(first + at);
-                        }
-                    }
-                    blocks.copy(unknown, first, &mut names).await?;
-                    objects.keep_list(&names).await?
-                }
-            });
-            if noted.is_over(progress) {
-                noted = Interval::start(progress);
-                note(target, backup, &lists, claim).await?;
-                blocks.checkpoint.blocks.retain(|block, _| *block >= first + count);
-            }
+        if let Some((name, list)) = read_list(target, begun.get(number)).await?
+            && objects.lacking(&list).await?.is_empty()
+        {
+            lists.push(name);
+        } else if let Some((name, list)) = read_list(target, former.lists.get(number)).await? {
+            let list = list.with_length(count.min(former.blocks - first)).with_length(count);
+            lists.push(objects.keep_list(&copier.update(first, list, &ends).await?, Some(name)).await?);
+        } else {
+            lists.push(objects.keep_list(&copier.copy_all(first, count).await?, None).await?);
+        }
+        if number >= begun.len() && noted.is_over(progress) {
+            noted = Interval::start(progress);
+            note(target, backup, &lists, claim).await?;
+            copier.checkpoint.blocks.retain(|block, _| *block >= first + count);
         }
         let end = ((first + count) as u64 * BLOCK_BYTES).min(backup.size_bytes);
         progress.done_bytes.store(end, Ordering::Relaxed);
     }
-    let whole = objects.keep_list(&lists).await?;
-    if let Err(error) = blocks.checkpoint.remove().await {
+    let whole = objects.keep_list(&List { blocks: lists, ..List::default() }, None).await?;
+    if copier.lacked > 0 {
+        progress.note(format!(
+            "{} objects of the previous backup were missing, damaged or archived, so their data was stored again: \
+             verify the older backups",
+            copier.lacked
+        ));
+    }
+    if let Err(error) = copier.checkpoint.remove().await {
         progress.note(format!("the checkpoint of the backup could not be removed: {error:#}"));
     }
     if let Err(error) = objects.damage.settle(target, |_| true).await {
         progress.note(format!("repaired objects are still recorded as damaged: {error:#}"));
     }
     Ok(whole)
+}
+
+/// `None` if there is no such list, or it is damaged.
+async fn read_list(target: &Target, name: Option<&Hash>) -> anyhow::Result<Option<(Hash, List)>> {
+    let Some(name) = name else { return Ok(None) };
+    Ok(readable(target, List::read(target, name).await).await?.map(|list| (*name, list)))
 }
 
 /// Records a backup's progress. Fails if the claim was lost: a cleanup may have deleted some objects, so the backup must restart.
@@ -198,24 +210,13 @@ async fn note(target: &Target, backup: &Backup, lists: &[Hash], claim: &Claim) -
 }
 
 /// The lists that were noted before the backup was broken off.
-async fn begun(backup: &Backup, objects: &Objects) -> anyhow::Result<Vec<Hash>> {
-    let target = &objects.target;
+async fn begun(target: &Target, backup: &Backup) -> anyhow::Result<Vec<Hash>> {
     let Some(noted) = target.fetch(&unfinished(backup)).await? else {
         // From now on there is something to be cleaned, should this be given up.
         target.store(&unfinished(backup), Vec::new()).await?;
         return Ok(Vec::new());
     };
-    let mut lists = parse_names(&noted);
-    if !objects.damage.is_empty() {
-        for at in 0..lists.len() {
-            let names = readable(target, target.names(&lists[at], BLOCKS_PER_LIST).await).await?;
-            if names.is_none_or(|names| names.iter().any(|name| objects.damage.has(name))) {
-                lists.truncate(at);
-                break;
-            }
-        }
-    }
-    Ok(lists)
+    Ok(parse_names(&noted))
 }
 
 /// What the former backup has.
@@ -240,144 +241,6 @@ fn ends(former: Option<&Backup>, now: &Backup) -> Vec<usize> {
     let Some(former) = former.filter(|former| former.size_bytes != now.size_bytes) else { return Vec::new() };
     let sizes = [former.size_bytes, now.size_bytes].into_iter();
     sizes.filter(|size| size % BLOCK_BYTES != 0).map(|size| (size / BLOCK_BYTES) as usize).collect()
-}
-
-/// Names of blocks that are there for certain.
-#[derive(Clone, Default)]
-struct Known(Arc<Mutex<HashSet<Hash>>>);
-
-impl Known {
-    fn has(&self, name: &Hash) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
-    }
-
-    fn note(&self, name: Hash) {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if names.len() >= KNOWN_MAX {
-            names.clear();
-        }
-        names.insert(name);
-    }
-}
-
-/// What is at the target already.
-struct Objects {
-    target: Target,
-    known: Known,
-    damage: Damage,
-}
-
-impl Objects {
-    async fn at(target: &Target) -> anyhow::Result<Self> {
-        Ok(Self { target: target.clone(), known: Known::default(), damage: Damage::read(target).await? })
-    }
-
-    /// True if the object is there, and not known to be damaged.
-    async fn has(&self, name: &Hash) -> anyhow::Result<bool> {
-        Ok(self.known.has(name) || !self.damage.has(name) && self.target.has(name).await?)
-    }
-
-    /// Writes an object unless it is there; how many bytes that took.
-    async fn keep(&self, name: &Hash, content: Vec<u8>) -> anyhow::Result<usize> {
-        let mut written = 0;
-        if !self.has(name).await? {
-            let codec = self.target.codec().clone();
-            let stored = spawn_blocking(move || codec.encode(&content)).await??;
-            written = stored.len();
-            self.target.store_object(name, stored).await?;
-            self.damage.mend(name);
-        }
-        self.known.note(*name);
-        Ok(written)
-    }
-
-    /// The same of a list of names; what it is called.
-    async fn keep_list(&self, names: &[Hash]) -> anyhow::Result<Hash> {
-        if names.iter().all(|name| *name == ZEROS) {
-            return Ok(ZEROS);
-        }
-        let content: Vec<u8> = names.iter().flat_map(|name| *name.as_bytes()).collect();
-        let name = self.target.codec().name(&content);
-        self.keep(&name, content).await?;
-        Ok(name)
-    }
-}
-
-/// Copies blocks, and keeps their checkpoint.
-struct Blocks<'a> {
-    objects: &'a Arc<Objects>,
-    source: &'a Arc<dyn Source>,
-    progress: &'a Arc<Progress>,
-    checkpoint: Checkpoint,
-    checkpointed: Interval,
-}
-
-impl Blocks<'_> {
-    /// Copies these blocks, and sets their names in a list that begins with block `first`.
-    async fn copy(&mut self, blocks: Vec<usize>, first: usize, names: &mut [Hash]) -> anyhow::Result<()> {
-        let (objects, source, progress) = (self.objects, self.source, self.progress);
-        let hinted: Vec<_> =
-            blocks.into_iter().map(|block| (block, self.checkpoint.blocks.get(&block).copied())).collect();
-        let piece = |(block, hint): (usize, Option<Hash>)| {
-            let (objects, source, progress) = (objects.clone(), source.clone(), progress.clone());
-            (block as u64 * BLOCK_BYTES, async move {
-                match hint {
-                    Some(name) if name == ZEROS || objects.has(&name).await? => anyhow::Ok((block, name)),
-                    _ => Ok((block, copy(&objects, source, block, &progress).await?)),
-                }
-            })
-        };
-        let mut pieces = CopyLoop::new(hinted.into_iter().map(piece), AT_ONCE);
-        loop {
-            let (block, name) = match pieces.next().await {
-                Ok(Some(copied)) => copied,
-                Ok(None) => return Ok(()),
-                Err(error) => return self.checkpoint.flush().await.and(Err(error)),
-            };
-            names[block - first] = name;
-            self.checkpoint.blocks.insert(block, name);
-            progress.done_bytes.fetch_max(pieces.position().unwrap_or(0), Ordering::Relaxed);
-            if self.checkpointed.is_over(progress) && self.checkpoint.start_write()? {
-                self.checkpointed = Interval::start(progress);
-            }
-        }
-    }
-}
-
-/// The work between two records of progress. An interruption loses about as much.
-struct Interval {
-    began: Instant,
-    moved_bytes: u64,
-}
-
-impl Interval {
-    fn start(progress: &Progress) -> Self {
-        Self { began: Instant::now(), moved_bytes: progress.moved_bytes.load(Ordering::Relaxed) }
-    }
-
-    fn is_over(&self, progress: &Progress) -> bool {
-        let bytes = (progress.all_bytes.load(Ordering::Relaxed) / NOTES_PER_VOLUME).max(NOTED_BYTES_MIN);
-        self.began.elapsed() > NOTED_EVERY || progress.moved_bytes.load(Ordering::Relaxed) - self.moved_bytes >= bytes
-    }
-}
-
-/// Reads a block, and writes it unless it is there.
-async fn copy(objects: &Objects, source: Arc<dyn Source>, block: usize, progress: &Progress) -> anyhow::Result<Hash> {
-    let codec = objects.target.codec().clone();
-    let read = move || -> anyhow::Result<(Vec<u8>, Hash)> {
-        let offset = block as u64 * BLOCK_BYTES;
-        let mut content = vec![0; BLOCK_BYTES.min(source.size_bytes() - offset) as usize];
-        source.read(offset, &mut content)?;
-        let is_blank = content.iter().all(|byte| *byte == 0);
-        let name = if is_blank { ZEROS } else { codec.name(&content) };
-        Ok((content, name))
-    };
-    let (content, name) = spawn_blocking(read).await??;
-    Progress::add(&progress.moved_bytes, content.len());
-    if name != ZEROS {
-        Progress::add(&progress.stored_bytes, objects.keep(&name, content).await?);
-    }
-    Ok(name)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! ```text
 //! format                     says that these are backups, of which version, and whether encrypted
 //! backups/VOLUME/MOMENT      one backup: its size, and the hash of its list of lists
-//! objects/ab/cdef..          blocks and lists, by hash
+//! objects/ab/cdef..          blocks, patches and lists, by hash
 //! unfinished/SNAPSHOT        the lists that a backup has written so far
 //! checkpoints/SNAPSHOT       the blocks that it has written since
 //! claims/KIND-NUMBER         somebody writes, reads, or cleans
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, bail, ensure};
 use blake3::Hash;
@@ -30,11 +30,12 @@ use crate::bucket::BucketRules;
 use crate::clock::{Clock, HostClock};
 use crate::codec::Codec;
 use crate::failure::{Cause, StoreError, is_missing_file};
+use crate::list::List;
 use crate::pace::Pace;
 use crate::s3;
 
-/// The layout above.
-const FORMAT: u32 = 1;
+/// The layout above. Format 1 has no patches.
+const FORMAT: u32 = 2;
 /// The name of a block that has only zeros, and of a list that has only such blocks: nothing is stored for it.
 pub const ZEROS: Hash = Hash::from_bytes([0; 32]);
 
@@ -69,6 +70,7 @@ pub struct Target {
     /// The same, with a checksum in each upload.
     checked_store: Arc<dyn ObjectStore>,
     rules: Arc<BucketRules>,
+    format: Arc<AtomicU32>,
     root: Path,
     url: String,
     codec: Codec,
@@ -129,6 +131,17 @@ impl Target {
         Ok(())
     }
 
+    /// False for a store that releases before 0.4.0 can use too. A change of one page then costs a whole block.
+    pub fn takes_patches(&self) -> bool {
+        self.format.load(Ordering::Relaxed) >= FORMAT
+    }
+
+    /// Lets the store take patches. Its backups stay as they are, but older releases refuse it from now on.
+    pub async fn upgrade(&self) -> anyhow::Result<()> {
+        self.store(FORMAT_FILE, serde_json::to_vec(&self.marker())?).await?;
+        self.check_format().await.map(drop)
+    }
+
     fn marker(&self) -> Marker {
         Marker { ashlar_backups: FORMAT, check: self.codec.name(b"").to_string() }
     }
@@ -139,8 +152,8 @@ impl Target {
         let url = &self.url;
         let found: Marker = serde_json::from_slice(&found).with_context(|| format!("{url}/format is damaged"))?;
         ensure!(
-            found.ashlar_backups == FORMAT,
-            "{url} has backups of format {}, but this release supports only format {FORMAT}: upgrade this host",
+            (1..=FORMAT).contains(&found.ashlar_backups),
+            "{url} has backups of format {}, but this release supports only formats up to {FORMAT}: upgrade this host",
             found.ashlar_backups
         );
         let of_the_key = if self.codec.encrypts() {
@@ -149,6 +162,7 @@ impl Target {
             "with a key: add --key-file, or key_file to a named store"
         };
         ensure!(found.check == self.marker().check, "the backups at {url} were written {of_the_key}");
+        self.format.store(found.ashlar_backups, Ordering::Relaxed);
         Ok(true)
     }
 
@@ -158,6 +172,7 @@ impl Target {
             checked_store: store.clone(),
             store,
             rules: Arc::default(),
+            format: Arc::new(FORMAT.into()),
             root,
             url: url.trim_end_matches('/').to_owned(),
             codec,
@@ -335,12 +350,7 @@ impl Target {
 
     /// The first `length` names of a list. Earlier releases took lists of volumes that had another size then: what these lack is zeros.
     pub async fn names(&self, list: &Hash, length: usize) -> anyhow::Result<Vec<Hash>> {
-        if *list == ZEROS {
-            return Ok(vec![ZEROS; length]);
-        }
-        let mut names = parse_names(&self.content(list).await?);
-        names.resize(length, ZEROS);
-        Ok(names)
+        Ok(List::read(self, list).await?.with_length(length).blocks)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::catalogue;
 use crate::claim::{self, Claim};
 use crate::clean::UNFINISHED;
 use crate::damage::{note, readable};
+use crate::list::List;
 use crate::target::{Target, ZEROS, parse_names};
 
 /// Lists that are read, and objects that are looked for, at once.
@@ -56,14 +57,14 @@ impl Used {
         lists.remove(ZEROS.as_bytes());
         let read = |(list, unfinished)| async move {
             let list = Hash::from_bytes(list);
-            (list, unfinished, target.content(&list).await)
+            (list, unfinished, List::read(target, &list).await)
         };
         let mut read = stream::iter(lists).map(read).buffered(AT_ONCE);
         while let Some((list, unfinished, content)) = read.next().await {
             match (readable(target, content).await?, unfinished) {
                 (Some(content), _) => {
                     used.add(&[list]);
-                    used.add(&parse_names(&content));
+                    used.add(&Vec::from_iter(content.objects()));
                     used.lists.push(list);
                 }
                 // That backup restarts from the beginning, and reuses most of its blocks.
@@ -72,12 +73,22 @@ impl Used {
             }
             claim.renew(target).await?;
         }
-        used.sort();
-        used.seen = vec![false; used.names.len()];
+        used.close();
         Ok(used)
     }
 
-    fn add(&mut self, names: &[Hash]) {
+    /// Ends the additions, and returns how many names there are.
+    pub(crate) fn close(&mut self) -> usize {
+        self.sort();
+        self.seen = vec![false; self.names.len()];
+        self.names.len()
+    }
+
+    pub(crate) fn was_seen(&self, name: &Hash) -> bool {
+        self.names.binary_search(&short(name)).is_ok_and(|at| self.seen[at])
+    }
+
+    pub(crate) fn add(&mut self, names: &[Hash]) {
         // Lists of one volume have most of their names in common.
         if self.names.len() + names.len() > self.names.capacity() {
             self.sort();
@@ -111,11 +122,11 @@ impl Used {
         if self.seen.iter().all(|seen| *seen) {
             return Ok(missing);
         }
-        let is_unseen = |name: &Hash| self.names.binary_search(&short(name)).is_ok_and(|at| !self.seen[at]);
+
         for list in &self.lists {
-            let names: HashSet<Hash> = parse_names(&target.content(list).await?).into_iter().collect();
+            let names: HashSet<Hash> = List::read(target, list).await?.objects().collect();
             // A directory that changes while it is listed may leave something out.
-            let unseen = names.into_iter().filter(|name| *name != ZEROS && is_unseen(name));
+            let unseen = names.into_iter().filter(|name| !self.was_seen(name));
             let look = unseen.map(|name| async move { anyhow::Ok((!target.has(&name).await?).then_some(name)) });
             let mut looked = stream::iter(look).buffer_unordered(AT_ONCE);
             while let Some(found) = looked.try_next().await? {

@@ -1,7 +1,8 @@
 //! Reads a backup, and finds all that is damaged.
 
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail};
 use blake3::Hash;
@@ -10,8 +11,11 @@ use futures_util::{StreamExt, stream};
 use crate::catalogue::Backup;
 use crate::claim::reading;
 use crate::damage::{note, readable};
+use crate::list::List;
 use crate::progress::Progress;
-use crate::target::{Target, ZEROS};
+use crate::restore::{Sink, copy};
+use crate::save::Source;
+use crate::target::Target;
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
 
 /// Blocks that are under way at once.
@@ -39,10 +43,10 @@ async fn find(target: &Target, backup: &Backup, progress: &Progress) -> anyhow::
     for (number, list) in lists.iter().enumerate() {
         let first = number * BLOCKS_PER_LIST;
         let count = BLOCKS_PER_LIST.min(backup.blocks() - first);
-        match readable(target, target.names(list, count).await).await? {
+        match readable(target, List::read(target, list).await).await? {
             None => drop(damaged.insert(*list)),
-            Some(names) => {
-                let names: HashSet<Hash> = names.into_iter().filter(|name| *name != ZEROS).collect();
+            Some(list) => {
+                let names: HashSet<Hash> = list.with_length(count).objects().collect();
                 let read = names.into_iter().map(|name| async move { (name, target.content(&name).await) });
                 let mut read = stream::iter(read).buffer_unordered(AT_ONCE);
                 while let Some((name, content)) = read.next().await {
@@ -57,4 +61,59 @@ async fn find(target: &Target, backup: &Backup, progress: &Progress) -> anyhow::
         progress.done_bytes.store(end, Ordering::Relaxed);
     }
     Ok(damaged)
+}
+
+/// How a backup reads back.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Equal,
+    /// Some objects cannot be read. They are recorded.
+    Damaged,
+    /// It restores other data than its source has.
+    Different,
+}
+
+/// Restores a backup, and compares it with its source instead of writing it.
+pub(crate) async fn compare(
+    target: &Target,
+    backup: &Backup,
+    source: &Arc<dyn Source>,
+    progress: &Arc<Progress>,
+) -> anyhow::Result<Verdict> {
+    let comparison = Arc::new(Comparison { source: source.clone(), differs: false.into() });
+    let is_readable = readable(target, copy(target, backup, comparison.clone(), progress).await).await?.is_some();
+    if !is_readable {
+        note(target, find(target, backup, progress).await?).await?;
+    }
+    Ok(match (comparison.differs.load(Ordering::Relaxed), is_readable) {
+        (true, _) => Verdict::Different,
+        (false, true) => Verdict::Equal,
+        (false, false) => Verdict::Damaged,
+    })
+}
+
+struct Comparison {
+    source: Arc<dyn Source>,
+    differs: AtomicBool,
+}
+
+impl Sink for Comparison {
+    fn write(&self, offset: u64, bytes: &[u8]) -> anyhow::Result<()> {
+        let mut own = vec![0; bytes.len()];
+        self.source.read(offset, &mut own)?;
+        self.differs.fetch_or(own != bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn finish(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn holds(&self, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
+        self.source.has_data(first, count)
+    }
+
+    fn wants_every_block(&self) -> bool {
+        true
+    }
 }

@@ -88,6 +88,11 @@ pub fn command() -> Command {
                         .help("Restore to this new file instead of a volume"),
                 ),
         )
+        .subcommand(
+            verb("upgrade", "Let an older store take small changes; releases before 0.4.0 can then no longer use it")
+                .arg(target("from"))
+                .arg(key()),
+        )
         .subcommand(verb("remove", "Remove a backup and free its space").arg(backup()).arg(target("from")).arg(key()))
 }
 
@@ -106,6 +111,10 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
         }
         let backups: Vec<Row> = catalogue.backups.iter().map(row).collect();
         return output::print_list("backup list", &backups, format);
+    }
+    if verb == "upgrade" {
+        target.upgrade().await?;
+        return output::print_done(&format!("{url} has format 2: backups store only the changed pages."), &[], format);
     }
     if verb == "add" {
         let order = |view: &SystemView, store| {
@@ -231,6 +240,7 @@ fn row(backup: &Backup) -> Row {
         ("system", json!(backup.system)),
         ("claim", json!(backup.claim())),
         ("container_name", json!(backup.container_name().filter(|name| *name != backup.volume))),
+        ("verified", json!(backup.is_verified())),
     ])
 }
 

@@ -79,7 +79,7 @@ pub const PLACES: &[Place] = &[
         "backup",
         "sdc/backup",
         Kind::Shell,
-        &["mdm-api", "mdm-net", "mdm-client", "sdc-nbd", "sdc-volume", "daemon"],
+        &["mdm-api", "mdm-net", "mdm-client", "sds-api", "sdc-nbd", "sdc-volume", "daemon"],
     ),
     // Volumes on a host, for containers.
     place("plugin-volumes", "plugin/volumes", Kind::Shell, &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "daemon"]),
