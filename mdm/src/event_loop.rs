@@ -45,6 +45,8 @@ const LEADER_TICK_DELAY_MS: u64 = 2;
 const TICK_DELAY_MS: u64 = 6;
 /// Stats are taken every so many ticks: once a second.
 const TICKS_PER_STATS: u64 = 20;
+/// The same for the metrics that look at every volume.
+const TICKS_PER_PROTECTION: u64 = 15 * TICKS_PER_STATS;
 /// Events that are taken from a queue at a time before the others get their turn.
 const BATCH: usize = 64;
 
@@ -153,6 +155,9 @@ impl EventLoop {
                     self.metrics.set_status(self.node.safety());
                     self.metrics.set_room(&self.node.pool_counts());
                     self.metrics.set_replication(&self.node.replication_groups(now));
+                }
+                if ticks.is_multiple_of(TICKS_PER_PROTECTION) {
+                    self.metrics.set_protection(&self.node.protection(now));
                 }
                 let newest = self.node.newest_entry();
                 self.newest.send_if_modified(|known| std::mem::replace(known, newest) != newest);

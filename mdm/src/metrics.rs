@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use mdm_api::assessment::Safety;
+use mdm_api::protection::Protection;
 use mdm_api::replication::GroupView;
 use mdm_core::alerts::Counts;
 use mdm_core::view::PoolCount;
@@ -27,6 +28,7 @@ pub struct Metrics {
     pool_thick: IntGaugeVec,
     recovery_age: IntGaugeVec,
     recovery_objective: IntGaugeVec,
+    protected: IntGaugeVec,
     dropped_messages: IntCounter,
     leader_changes: IntCounter,
     logins: IntCounterVec,
@@ -95,6 +97,9 @@ impl Metrics {
             of_groups("replication_rpo_seconds", "The age at which the alert `rpo_missed` begins")?;
         registry.register(Box::new(recovery_age.clone()))?;
         registry.register(Box::new(recovery_objective.clone()))?;
+        let about = "Time of a volume's newest snapshot, backup, verified backup or recovery point";
+        let protected = IntGaugeVec::new(Opts::new("volume_protected_timestamp_seconds", about), &["volume", "by"])?;
+        registry.register(Box::new(protected.clone()))?;
         let about = "Raft messages from other MDMs dropped as invalid or unexpected";
         let dropped_messages = IntCounter::new("raft_dropped_messages_total", about)?;
         let leader_changes = IntCounter::new("leader_changes_total", "Leader changes seen by this MDM")?;
@@ -130,6 +135,7 @@ impl Metrics {
             pool_thick,
             recovery_age,
             recovery_objective,
+            protected,
             dropped_messages,
             leader_changes,
             logins,
@@ -182,6 +188,18 @@ impl Metrics {
             self.pool_free.with_label_values(&labels).set(bytes(pool.room.free_bytes));
             self.pool_saved.with_label_values(&labels).set(bytes(pool.capacity.packed.saved_bytes()));
             self.pool_thick.with_label_values(&labels).set(bytes(pool.capacity.thick_bytes));
+        }
+    }
+
+    pub(crate) fn set_protection(&self, volumes: &[(&str, Protection)]) {
+        self.protected.reset();
+        for (name, own) in volumes {
+            let times = [own.snapshot_s, own.backup_s, own.verified_s, own.recovery_point_s];
+            for (by, time_s) in ["snapshot", "backup", "verified_backup", "replica"].into_iter().zip(times) {
+                if let Some(time_s) = time_s {
+                    self.protected.with_label_values(&[name, by]).set(time_s.cast_signed());
+                }
+            }
         }
     }
 

@@ -37,6 +37,7 @@ use crate::nvme::{NvmeCommand, NvmeView, TargetCommand};
 use crate::places::{Place, PlacesOf};
 use crate::policy::{PolicyChange, PolicySettings, PolicyView};
 use crate::project::{Amount, ProjectView};
+use crate::protection::Protection;
 use crate::recovery::RecoveryCommand;
 use crate::release::DaemonVersion;
 use crate::replication::{Goal, ReplicationCommand, ReplicationView, ReplicatorCommand};
@@ -649,6 +650,7 @@ pub enum CommandAnswer {
 
 /// A question. Answered from the leader's applied state, confirmed by a read index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Query {
     /// The records and the state of everything: [`SystemView`].
     System,
@@ -675,11 +677,14 @@ pub enum Query {
     Job(JobId),
     /// Which project is the caller limited to? Any member answers.
     Scope,
+    /// What protects each volume? Volumes without anything to say are left out.
+    Protection,
 }
 
 /// An answer to a question.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
+#[non_exhaustive]
 pub enum QueryAnswer {
     System(Box<SystemView>),
     Cluster(ClusterView),
@@ -700,6 +705,8 @@ pub enum QueryAnswer {
     WhySlow(Explanation),
     Job(Box<JobView>),
     Scope(Option<String>),
+    /// In the order of the volumes' ids.
+    Protection(Vec<Protection>),
 }
 
 /// Everything there is to see, at one revision.

@@ -48,6 +48,10 @@ pub enum Feature {
     StateDigests,
     /// Removed volumes can be restored.
     Trash,
+    /// Volumes record their backups, and a loss of data makes the next backup read everything.
+    CheckedBackups,
+    /// Policies have weekdays, time zones and retention by dates, and can verify their backups.
+    Calendars,
 }
 
 impl Feature {
@@ -72,6 +76,8 @@ impl Feature {
             LockedSizes => (14, 1, [0, 4]),
             StateDigests => (15, 1, [0, 4]),
             Trash => (16, 10, [0, 4]),
+            CheckedBackups => (17, 10, [0, 4]),
+            Calendars => (18, 10, [0, 4]),
         }
     }
 

@@ -16,6 +16,7 @@ use crate::ids::{
     SdsId, StoragePoolId, SystemId, UserId, VolumeId, VtreeId,
 };
 use crate::nvme::NvmeHost;
+use crate::protection::{Backups, Identity};
 use crate::recollection::RescueNotes;
 use crate::replication::{Part, Replica};
 use crate::slow::SlowMark;
@@ -498,6 +499,25 @@ pub struct VolumeExtra {
     /// Set if it is in the trash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trashed: Option<Box<Trashed>>,
+    /// Set if it was created in another system. See [`Volume::identity`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+    /// Its newest backups in the stores that it has used last.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: Backups,
+    /// How often it may have lost data since its first backup. A snapshot keeps the number of its time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub losses: u32,
+    /// It had a backup policy at a peer, and has not been backed up here since.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub needs_backups: bool,
+}
+
+impl VolumeExtra {
+    /// What a snapshot or clone begins with.
+    pub fn of_copy(&self) -> Self {
+        Self { losses: self.losses, ..Self::default() }
+    }
 }
 
 fn is_zero(number: &u64) -> bool {

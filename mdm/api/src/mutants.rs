@@ -117,11 +117,13 @@ pub enum Mutant {
     ReleaseWithoutCheck,
     /// A rescue believes every machine and every disk (I46).
     RescueBelievesAll,
+    /// A backup builds on a base from before a loss of data (I49).
+    TrustBaseAfterLoss,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 55] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -176,6 +178,7 @@ impl Mutant {
         Self::ListWholeGroup,
         Self::ReleaseWithoutCheck,
         Self::RescueBelievesAll,
+        Self::TrustBaseAfterLoss,
     ];
 }
 

@@ -1,9 +1,11 @@
 //! Policies: snapshots or backups on a schedule, and how many of them are kept.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::calendar::{Calendar, Weekdays};
+use crate::capacity::is_default;
 use crate::command::ObjectRef;
 use crate::ids::{PolicyId, VolumeId};
 use crate::model::Volume;
@@ -32,7 +34,7 @@ pub const KEEP_MAX: u32 = 1000;
 pub struct PolicySettings {
     /// Seconds between two runs.
     pub every_s: u64,
-    /// Runs are aligned to this second after midnight UTC of a Sunday.
+    /// Runs are aligned to this second after midnight of a Sunday.
     pub at_s: u64,
     /// How many are kept at each level. A level takes one snapshot for each full turn of the level before it.
     pub keep: Vec<u32>,
@@ -44,11 +46,65 @@ pub struct PolicySettings {
     pub is_writable: bool,
     /// Its snapshots are locked until they expire.
     pub is_locked: bool,
+    /// Its weekdays, its time zone, and what it keeps beside `keep`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub calendar: Calendar,
+    /// Each backup is read back, and compared with its snapshot.
+    #[serde(skip_serializing_if = "is_default")]
+    pub verifies: bool,
+}
+
+/// New [settings](PolicySettings). What is `None` or empty stays as it is. The label `""` selects no volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+#[allow(missing_docs)] // fields are named as in the settings
+pub struct PolicyUpdate {
+    pub every_s: Option<u64>,
+    pub at_s: Option<u64>,
+    pub keep: Vec<u32>,
+    pub label: Option<String>,
+    pub weekdays: Option<Weekdays>,
+    pub time_zone: Option<String>,
+    pub keep_by_date: [Option<u32>; 3],
+    pub verifies: Option<bool>,
+}
+
+impl PolicyUpdate {
+    /// What [`PolicyChange::Set`] can change.
+    pub fn basic(every_s: Option<u64>, at_s: Option<u64>, keep: Vec<u32>, label: Option<String>) -> Self {
+        Self { every_s, at_s, keep, label, ..Self::default() }
+    }
+
+    /// True if the next run must be planned again.
+    pub fn changes_schedule(&self) -> bool {
+        self.every_s.or(self.at_s).is_some() || self.weekdays.is_some() || self.time_zone.is_some()
+    }
+
+    /// Changes the settings.
+    pub fn apply(&self, settings: &mut PolicySettings) {
+        settings.every_s = self.every_s.unwrap_or(settings.every_s);
+        settings.at_s = self.at_s.unwrap_or(settings.at_s);
+        settings.verifies = self.verifies.unwrap_or(settings.verifies);
+        if !self.keep.is_empty() {
+            settings.keep.clone_from(&self.keep);
+        }
+        if let Some(label) = &self.label {
+            settings.label = Some(label.clone()).filter(|label| !label.is_empty());
+        }
+        let calendar = &mut settings.calendar;
+        calendar.weekdays = self.weekdays.unwrap_or(calendar.weekdays);
+        calendar.keep = std::array::from_fn(|at| self.keep_by_date[at].unwrap_or(calendar.keep[at]));
+        if let Some(zone) = &self.time_zone {
+            calendar.time_zone = Some(zone.clone()).filter(|zone| zone != "UTC");
+        }
+    }
 }
 
 /// A change of a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
+#[non_exhaustive]
 pub enum PolicyChange {
     /// What is `None` or empty stays as it is. The label `""` selects no volumes.
     Set {
@@ -74,6 +130,8 @@ pub enum PolicyChange {
     Run,
     /// Its snapshots become ordinary ones, and its backups stay.
     Remove,
+    /// As `Set`, for all settings.
+    Update(Box<PolicyUpdate>),
 }
 
 /// A policy.
@@ -88,12 +146,15 @@ pub struct Policy {
     /// The volumes that were chosen by name.
     pub attached: BTreeSet<VolumeId>,
     pub is_paused: bool,
-    /// When the next run is due: seconds since 1970.
+    /// When the next run is due: seconds since 1970. 0 until the leader has planned it.
     pub next_run_s: u64,
     pub last_run_s: Option<u64>,
     /// How often a snapshot or backup has failed.
     pub failure_count: u64,
     pub last_failure_s: Option<u64>,
+    /// 0 if a release before 0.4.0 has added it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub created_s: u64,
 }
 
 impl Policy {
@@ -113,9 +174,14 @@ impl Policy {
 
     /// True if the volume's option `policy` names it.
     pub fn is_named_by(&self, volume: &Volume) -> bool {
-        let options = CONTAINER_POLICY_LABELS.iter().filter_map(|key| volume.labels.get(*key));
-        options.flat_map(|names| names.split(',')).any(|name| name == self.name)
+        named_policies(&volume.labels).any(|name| name == self.name)
     }
+}
+
+/// The policies in the option `policy` of a volume with these labels.
+pub fn named_policies(labels: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+    let options = CONTAINER_POLICY_LABELS.iter().filter_map(|key| labels.get(*key));
+    options.flat_map(|names| names.split(',')).filter(|name| !name.is_empty())
 }
 
 /// The policy that has taken a snapshot, and the snapshot's number.

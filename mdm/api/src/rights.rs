@@ -163,9 +163,9 @@ impl Request {
         match self {
             Self::Admin { command, .. } => Some(command.role()),
             Self::Query(Query::System | Query::SystemSince(_) | Query::Cluster | Query::Events(_)) => Some(Monitor),
-            Self::Query(Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_) | Query::Scope) => {
-                Some(Monitor)
-            }
+            Self::Query(
+                Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_) | Query::Scope | Query::Protection,
+            ) => Some(Monitor),
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),

@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::calendar::Calendar;
+use crate::capacity::is_default;
 use crate::epoch::{AttachGeneration, Revision};
 use crate::ids::{JobId, VolumeId};
 
@@ -71,6 +73,22 @@ pub struct BackupTask {
     pub keep: Option<u32>,
     /// The system has used the store before, so an empty store is an error: it may not be mounted.
     pub is_used_store: bool,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: BackupTaskExtra,
+}
+
+/// The newer fields of a [`BackupTask`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupTaskExtra {
+    /// All data servers can list the changes of many chunks at once.
+    pub lists_changes: bool,
+    /// The runner compares the backup with its snapshot, and then sends [`TaskEvent::Verified`].
+    pub verifies: bool,
+    /// How many of the newest backups stay, and which older ones. `keep` is then unset, so an older runner removes none.
+    pub retention: Option<(u32, Calendar)>,
 }
 
 /// What a task does.
@@ -139,9 +157,10 @@ pub struct Assignments {
     pub stores: Vec<String>,
 }
 
-/// What has happened to a task. All but `Progress` end it.
+/// What has happened to a task. All but `Progress` and `Verified` end it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
+#[non_exhaustive]
 pub enum TaskEvent {
     /// Another attempt can start at this byte.
     Progress {
@@ -170,4 +189,6 @@ pub enum TaskEvent {
         reason: String,
         is_resumable: bool,
     },
+    /// The backup has read back equal to its snapshot.
+    Verified,
 }

@@ -5,7 +5,7 @@ use mdm_api::command::SystemView;
 use mdm_api::job::{JobState, JobView};
 use mdm_api::model::Volume;
 use mdm_api::policy::PolicyView;
-use mdm_view::jobs::{active_jobs_of, policies_of, schedule};
+use mdm_view::jobs::{active_jobs_of, policies_of, retention, schedule};
 use mdm_view::rows::{date, size};
 
 use crate::links;
@@ -51,17 +51,18 @@ pub fn job(seen: &Seen<'_>, job: &JobView) -> Sheet {
 
 pub fn policy(seen: &Seen<'_>, own: &PolicyView) -> Sheet {
     let (view, policy, settings) = (seen.view, &own.policy, &own.policy.settings);
-    let keep: Vec<String> = settings.keep.iter().map(ToString::to_string).collect();
+
     let facts = html! {
         dl.facts {
             @match &settings.store {
                 Some(store) => (fact("Backups", format!("To the store {store}, {}", schedule(settings)))),
                 None => (fact("Snapshots", capital(&schedule(settings)))),
             }
-            (fact("Kept of each volume", keep.join(", then ")))
+            (fact("Kept of each volume", retention(settings)))
+            @if settings.verifies { (fact("Verification", "Each backup is read back")) }
             @if let Some(label) = &settings.label { (fact("Label", label)) }
             @if let Some(last_s) = policy.last_run_s { (fact("Last run", date(last_s))) }
-            @if !policy.is_paused { (fact("Next run", date(policy.next_run_s))) }
+            @if !policy.is_paused && policy.next_run_s > 0 { (fact("Next run", date(policy.next_run_s))) }
         }
     };
     let volumes: Vec<&Volume> = view.volumes.iter().filter(|volume| policy.covers(volume)).collect();

@@ -46,6 +46,12 @@ fn usual(noun: &str) -> Usual {
             &[],
             &[("snapshot", "remove")],
         ),
+        "protection" => usual(
+            &["volume", "state", "backup_s", "recovery_point_s", "verified_backup_s", "snapshot_s", "policies"],
+            "volume",
+            &["state"],
+            &[],
+        ),
         "trash" => usual(
             &["name", "removed_s", "data_bytes", "container_name", "expires_s", "removed_by", "project"],
             "-removed_s",

@@ -10,6 +10,7 @@ use mdm_api::ids::MdmId;
 use mdm_api::latency::Explanation;
 use mdm_api::model::UserRole;
 use mdm_api::places::Place;
+use mdm_api::protection::Protection;
 use mdm_api::verbs::{self, Verb};
 use mdm_view::rows::{self, Row};
 
@@ -28,6 +29,7 @@ pub struct Answers {
     pub(crate) places: Vec<Place>,
     pub(crate) latency: Option<Explanation>,
     pub series: Option<Series>,
+    pub(crate) protection: Vec<Protection>,
 }
 
 impl Answers {
@@ -40,11 +42,8 @@ impl Answers {
             QueryAnswer::May(advice) => self.advice = Some(advice),
             QueryAnswer::Places(places) => self.places = places,
             QueryAnswer::WhySlow(found) => self.latency = Some(found),
-            QueryAnswer::System(_)
-            | QueryAnswer::SystemSince { .. }
-            | QueryAnswer::Cluster(_)
-            | QueryAnswer::Scope(_)
-            | QueryAnswer::Job(_) => {}
+            QueryAnswer::Protection(protection) => self.protection = protection,
+            _ => {}
         }
     }
 }
@@ -69,6 +68,7 @@ impl Seen<'_> {
     /// All objects of a kind.
     pub(crate) fn rows(&self, noun: &str) -> Vec<Row> {
         match noun {
+            "protection" => mdm_view::jobs::protection(self.view, &self.answers.protection),
             "event" => rows::events(&self.answers.events),
             "user" | "audit" | "join-token" => self.answers.rows.clone().unwrap_or_default(),
             _ => rows::rows(self.view, noun),

@@ -5,10 +5,11 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 23] = [
+const NOUNS: [(&str, &str, &str); 24] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
+    ("protection", "volume", "Protection"),
     ("trash", "removed volume", "Trash"),
     ("job", "job", "Jobs"),
     ("replication", "replication group", "Replication groups"),

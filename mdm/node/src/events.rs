@@ -6,6 +6,7 @@ use mdm_api::assessment::Safety;
 use mdm_api::audit::clip;
 use mdm_api::command::Alert;
 use mdm_api::epoch::Nanos;
+use mdm_api::protection::Protection;
 use mdm_api::replication::GroupView;
 use mdm_core::alerts::{self, Counts};
 use mdm_core::assessment::{Report, Summary, assess};
@@ -117,6 +118,15 @@ impl Node {
             return Vec::new();
         }
         self.with_view(now, |seen| mdm_core::replication::groups(&self.state, seen))
+    }
+
+    /// What protects each volume, with its name. Empty unless this member leads.
+    pub fn protection(&self, now: Nanos) -> Vec<(&str, Protection)> {
+        if !self.leads_current() {
+            return Vec::new();
+        }
+        let all = self.with_view(now, |seen| mdm_core::jobs::protection(&self.state, None, seen.time_s));
+        all.into_iter().map(|own| (self.state.volumes()[&own.volume].name.as_str(), own)).collect()
     }
 
     fn note_alerts(&mut self, clock: Clock, current: &[Alert]) {

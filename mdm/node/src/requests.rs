@@ -401,6 +401,7 @@ impl Node {
                 if let Some(Err(error)) = scope.map(|project| projects::check_query(&self.state, project, &query)) {
                     return self.deny(clock, key, &Request::Query(query), error, out);
                 }
+                #[deny(clippy::wildcard_enum_match_arm)]
                 let answer = match query {
                     Query::System => return self.list_volumes(clock.now, key, ListQuery::System, out),
                     Query::SystemSince(from) => {
@@ -431,6 +432,10 @@ impl Node {
                         Ok(QueryAnswer::Audit(lines))
                     }
                     Query::Scope => Ok(QueryAnswer::Scope(scope.map(str::to_owned))),
+                    Query::Protection => {
+                        Ok(QueryAnswer::Protection(jobs::protection(&self.state, scope, clock.wall_s)))
+                    }
+                    _ => unreachable!("clippy demands an arm for each variant"),
                 };
                 self.answer(key, answer.map(|answer| Box::new(Response::Query(answer))), out);
             }

@@ -48,7 +48,16 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::Number(number)
             if matches!(
                 key,
-                "created_s" | "removed_s" | "expires_s" | "compared_s" | "ended_s" | "next_run_s" | "last_run_s"
+                "created_s"
+                    | "removed_s"
+                    | "expires_s"
+                    | "compared_s"
+                    | "ended_s"
+                    | "next_run_s"
+                    | "last_run_s"
+                    | "snapshot_s"
+                    | "backup_s"
+                    | "verified_backup_s"
             ) =>
         {
             date(number.as_u64().unwrap_or_default())

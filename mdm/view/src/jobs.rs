@@ -7,6 +7,7 @@ use mdm_api::ids::VolumeId;
 use mdm_api::job::JobView;
 use mdm_api::model::Volume;
 use mdm_api::policy::{PolicySettings, PolicyView};
+use mdm_api::protection::Protection;
 use serde_json::json;
 
 use crate::rows::Row;
@@ -42,6 +43,7 @@ pub fn jobs(view: &SystemView) -> Vec<Row> {
 pub fn policies(view: &SystemView) -> Vec<Row> {
     let row = |own: &PolicyView| {
         let (policy, settings) = (&own.policy, &own.policy.settings);
+        let [daily, weekly, monthly] = settings.calendar.keep.map(|count| (count > 0).then_some(count));
         let volumes: Vec<&str> = view.volumes.iter().filter(|one| policy.covers(one)).map(|one| &*one.name).collect();
         Row(vec![
             ("id", json!(policy.id.to_string())),
@@ -52,7 +54,7 @@ pub fn policies(view: &SystemView) -> Vec<Row> {
             ("store", json!(settings.store)),
             ("state", json!(policy_state(own))),
             ("volume_count", json!(volumes.len())),
-            ("next_run_s", json!((!policy.is_paused).then_some(policy.next_run_s))),
+            ("next_run_s", json!((!policy.is_paused && policy.next_run_s > 0).then_some(policy.next_run_s))),
             ("last_run_s", json!(policy.last_run_s)),
             ("pending", json!(own.pending)),
             ("error", json!(own.error)),
@@ -61,6 +63,10 @@ pub fn policies(view: &SystemView) -> Vec<Row> {
             ("writable", json!(settings.is_writable)),
             ("every_minutes", json!(settings.every_s / 60)),
             ("volumes", json!(volumes)),
+            ("keep_daily", json!(daily)),
+            ("keep_weekly", json!(weekly)),
+            ("keep_monthly", json!(monthly)),
+            ("verify", json!(settings.verifies)),
         ])
     };
     view.policies.iter().map(row).collect()
@@ -81,11 +87,51 @@ pub fn schedule(settings: &PolicySettings) -> String {
     let mut units = [(DAY_S, "d"), (3600, "h")].into_iter();
     let (length, unit) = units.find(|(length, _)| every_s.is_multiple_of(*length)).unwrap_or((60, "min"));
     let every = format!("every {}{unit}", every_s / length);
-    if at_s == 0 && every_s < DAY_S {
-        every
-    } else {
-        format!("{every} at {:02}:{:02} UTC", at_s / 3600, at_s / 60 % 60)
+    let calendar = &settings.calendar;
+    if at_s == 0 && every_s < DAY_S && !calendar.has_schedule() {
+        return every;
     }
+    let days = calendar.weekdays.names();
+    let on = if days.len() < 7 { format!(" on {}", days.join(",")) } else { String::new() };
+    let zone = calendar.time_zone.as_deref().unwrap_or("UTC");
+    format!("{every}{on} at {:02}:{:02} {zone}", at_s / 3600, at_s / 60 % 60)
+}
+
+/// `24, then 7`, or `3, and 4 weekly`.
+pub fn retention(settings: &PolicySettings) -> String {
+    let levels = Vec::from_iter(settings.keep.iter().map(ToString::to_string)).join(", then ");
+    let by_date =
+        settings.calendar.keep.into_iter().zip(["daily", "weekly", "monthly"]).filter(|(count, _)| *count > 0);
+    by_date.fold(levels, |text, (count, period)| format!("{text}, and {count} {period}"))
+}
+
+/// All volumes with their newest copies. `known` is in the order of their ids.
+pub fn protection(view: &SystemView, known: &[Protection]) -> Vec<Row> {
+    let row = |volume: &Volume| {
+        let found = known.binary_search_by_key(&volume.id, |own| own.volume);
+        let own = found.map(|at| known[at]).unwrap_or_default();
+        let state = match (own.gap, own.backup_s, own.recovery_point_s) {
+            (Some(gap), ..) => gap.words(),
+            (None, Some(_), Some(_)) => "backed up, replicated",
+            (None, Some(_), None) => "backed up",
+            (None, None, Some(_)) => "replicated",
+            (None, None, None) if own.snapshot_s.is_some() => "snapshots only",
+            (None, None, None) => "unprotected",
+        };
+        Row(vec![
+            ("id", json!(volume.id.to_string())),
+            ("volume", json!(volume.name)),
+            ("state", json!(state)),
+            ("snapshot_s", json!(own.snapshot_s)),
+            ("backup_s", json!(own.backup_s)),
+            ("verified_backup_s", json!(own.verified_s)),
+            ("recovery_point_s", json!(own.recovery_point_s)),
+            ("policies", policies_of(view, volume).map(|own| json!(own.policy.name)).collect()),
+            ("project", json!(volume.project)),
+            ("identity", json!(volume.identity(view.system.id).to_string())),
+        ])
+    };
+    view.volumes.iter().filter(|volume| volume.needs_protection()).map(row).collect()
 }
 
 /// The policies that cover a volume.

@@ -9,8 +9,10 @@ use anyhow::{Context, bail};
 use blake3::Hash;
 use daemon::dates::moment;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use mdm_api::calendar::Calendar;
 use mdm_api::model::{CSI_CLAIM_LABEL, CSI_NAME_LABEL, DOCKER_NAME_LABEL};
 use mdm_api::policy::POLICY_BACKUP_LABEL;
+use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL, LOSSES_LABEL};
 use mdm_net::clock::random_id;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -64,6 +66,25 @@ impl Backup {
     /// The name of its volume in Docker, or the name that the CSI driver was given.
     pub fn container_name(&self) -> Option<&str> {
         self.labels.get(DOCKER_NAME_LABEL).or_else(|| self.labels.get(CSI_NAME_LABEL)).map(String::as_str)
+    }
+
+    /// The identity of its volume. Releases before 0.4.0 recorded none.
+    pub fn identity(&self) -> Option<&str> {
+        self.labels.get(IDENTITY_LABEL).map(String::as_str)
+    }
+
+    /// Without identities, only the name and the system can tell.
+    fn is_of_same_volume(&self, other: &Self) -> bool {
+        match self.identity().zip(other.identity()) {
+            Some((own, theirs)) => own == theirs,
+            None => (&self.system, &self.volume) == (&other.system, &other.volume),
+        }
+    }
+
+    /// The replication group of its volume, and the era of its data.
+    fn era(&self) -> Option<(&str, u64)> {
+        let (group, era) = self.labels.get(ERA_LABEL)?.split_once('/')?;
+        Some((group, era.parse().ok()?))
     }
 
     /// True if it was read back, and compared with its snapshot.
@@ -177,20 +198,37 @@ pub async fn find(target: &Target, id: &str) -> anyhow::Result<Backup> {
         return found;
     }
     match list(target, Some(id)).await?.pop() {
-        Some(newest) => Ok(newest),
+        Some(last) if last.era().is_none() => Ok(last),
+        // The volume may have another name at the other site.
+        Some(last) => Ok(in_newest_era(last, list(target, None).await?)),
         None => newest_by_alias(list(target, None).await?, id),
     }
+}
+
+/// A source that has not heard of a failover goes on with its backups. They are later, but their data is out of date.
+fn in_newest_era(last: Backup, all: Vec<Backup>) -> Backup {
+    let is_newer = |other: &Backup| {
+        let eras = other.era().zip(last.era());
+        other.is_of_same_volume(&last) && eras.is_some_and(|(theirs, own)| theirs.0 == own.0 && theirs.1 > own.1)
+    };
+    all.into_iter().filter(is_newer).max_by_key(|other| other.era().map(|(_, era)| era)).unwrap_or(last)
 }
 
 /// A claim that was deleted and created again has a new, empty volume. So a name that several volumes had is refused.
 fn newest_by_alias(mut backups: Vec<Backup>, alias: &str) -> anyhow::Result<Backup> {
     backups.retain(|backup| [backup.claim(), backup.container_name()].contains(&Some(alias)));
-    let newest: BTreeMap<_, _> = backups.iter().map(|backup| ((&backup.system, &backup.volume), backup.id())).collect();
-    if newest.len() > 1 {
-        let ids: Vec<String> = newest.into_values().collect();
+    let last = backups
+        .last()
+        .cloned()
+        .with_context(|| format!("there is no backup {alias}: 'scli backup list' shows them"))?;
+    let newest: BTreeMap<_, _> = backups.iter().map(|backup| ((&backup.system, &backup.volume), backup)).collect();
+    // A replica that has left its group goes its own way.
+    let is_one_history = |other: &&Backup| other.system == last.system || other.era().and(last.era()).is_some();
+    if !newest.values().all(|other| other.is_of_same_volume(&last) && is_one_history(other)) {
+        let ids: Vec<String> = newest.into_values().map(Backup::id).collect();
         bail!("several volumes were called {alias}: name a backup by its id; their newest are {}", ids.join(", "));
     }
-    backups.pop().with_context(|| format!("there is no backup {alias}: 'scli backup list' shows them"))
+    Ok(in_newest_era(last, backups))
 }
 
 /// True if the backup is there, and not another one of its second.
@@ -240,11 +278,26 @@ pub(crate) async fn note_removal(target: &Target) -> anyhow::Result<()> {
 /// Removes the oldest backups of a volume, but for so many. The one that was just made stays, and what came after it. So do those of
 /// another system's volume of that name. Each policy counts its own backups, and commands count theirs.
 pub async fn retire(target: &Target, made: &Backup, keep: usize) -> anyhow::Result<Retired> {
-    let mut backups = list(target, Some(&made.volume)).await?;
-    let policy = made.labels.get(POLICY_BACKUP_LABEL);
-    backups.retain(|backup| backup.system == made.system && backup.labels.get(POLICY_BACKUP_LABEL) == policy);
-    let older = backups.iter().position(|backup| backup == made).unwrap_or(0);
-    backups.truncate(older.min(backups.len().saturating_sub(keep)));
+    retire_by_date(target, made, keep, &Calendar::default()).await
+}
+
+/// The same, but those that the calendar keeps stay too. So does the last backup before each loss of data (I46).
+pub async fn retire_by_date(
+    target: &Target,
+    made: &Backup,
+    keep: usize,
+    calendar: &Calendar,
+) -> anyhow::Result<Retired> {
+    let mut series = list(target, Some(&made.volume)).await?;
+    let agree = |one: &Backup, other: &Backup, label| one.labels.get(label) == other.labels.get(label);
+    series.retain(|own| {
+        own.system == made.system && own.is_of_same_volume(made) && agree(own, made, POLICY_BACKUP_LABEL)
+    });
+    series.reverse();
+    let is_kept = calendar.kept(&Vec::from_iter(series.iter().map(|backup| backup.taken_s)));
+    let older = series.iter().position(|backup| backup == made).map_or(series.len(), |at| at + 1);
+    let has_expired = |at: &usize| !is_kept[*at] && agree(&series[*at], &series[at - 1], LOSSES_LABEL);
+    let backups = Vec::from_iter((older.max(keep)..series.len()).rev().filter(has_expired).map(|at| &series[at]));
     let mut retired = Retired::default();
     if backups.is_empty() {
         return Ok(retired);

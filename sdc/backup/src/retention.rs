@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mdm_api::calendar::Calendar;
 use mdm_api::text::size;
 
 use crate::catalogue::{self, Backup, Retired};
@@ -51,7 +52,19 @@ pub async fn save_making_room(
 
 /// Keeps only so many backups of the new one's volume, and completes earlier removals. What it does is in the notes of `progress`.
 pub async fn apply(target: &Target, new: &Backup, keep: Option<usize>, progress: &Progress) -> anyhow::Result<()> {
-    let applied = if target.denies_deletion() { Ok(()) } else { remove_old(target, new, keep, progress).await };
+    apply_by_date(target, new, keep, &Calendar::default(), progress).await
+}
+
+/// The same, but the backups that the calendar keeps stay too.
+pub async fn apply_by_date(
+    target: &Target,
+    new: &Backup,
+    keep: Option<usize>,
+    calendar: &Calendar,
+    progress: &Progress,
+) -> anyhow::Result<()> {
+    let applied =
+        if target.denies_deletion() { Ok(()) } else { remove_old(target, new, keep, calendar, progress).await };
     if !target.denies_deletion() {
         return applied;
     }
@@ -61,9 +74,15 @@ pub async fn apply(target: &Target, new: &Backup, keep: Option<usize>, progress:
     Ok(())
 }
 
-async fn remove_old(target: &Target, new: &Backup, keep: Option<usize>, progress: &Progress) -> anyhow::Result<()> {
+async fn remove_old(
+    target: &Target,
+    new: &Backup,
+    keep: Option<usize>,
+    calendar: &Calendar,
+    progress: &Progress,
+) -> anyhow::Result<()> {
     let retired = match keep {
-        Some(keep) => catalogue::retire(target, new, keep).await?,
+        Some(keep) => catalogue::retire_by_date(target, new, keep, calendar).await?,
         None => Retired::default(),
     };
     if retired.read > 0 {

@@ -1,14 +1,14 @@
 //! The tasks of backups and restores. The crate `backup` owns the store.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use backup::catalogue::{self, Backup};
+use backup::catalogue::{self, Backup, VERIFIED_LABEL};
 use backup::codec::Codec;
 use backup::restore::Sink;
-use backup::save::{Source, State};
+use backup::save::{Changes, Source, State};
 use backup::target::Target;
 use backup::{BLOCK_BYTES, retention};
 use bytes::Bytes;
@@ -18,10 +18,10 @@ use mdm_api::model::KEY_LABEL;
 use mdm_api::task::{BackupTask, NOTES_MAX, TaskEvent, TaskVolume};
 use sdc_client::runtime::Cluster;
 use sdc_volume::mapping::OpenFailure;
-use sdc_volume::moving::status_ranges;
 use sdc_volume::volume::OpenVolume;
 use tokio::runtime::Handle;
 
+use super::survey::Survey;
 use super::task::{Stopped, Task, clip};
 
 const VOLUME_BLOCK_BYTES: u64 = sds_api::block::BLOCK_BYTES as u64;
@@ -29,7 +29,9 @@ const VOLUME_BLOCK_BYTES: u64 = sds_api::block::BLOCK_BYTES as u64;
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn back_up(task: &Arc<Task>, order: BackupTask) -> anyhow::Result<TaskEvent> {
-    let BackupTask { store, snapshot, name, labels, earlier, unfinished, keep, is_used_store } = order;
+    let BackupTask { store, snapshot, name, mut labels, earlier, unfinished, keep, is_used_store, extra } = order;
+    labels.extend(extra.verifies.then(|| (VERIFIED_LABEL.to_owned(), "yes".to_owned())));
+    let (keep, calendar) = extra.retention.map_or((keep, Default::default()), |(keep, own)| (Some(keep), own));
     let (target, is_begun) = task.unless_stopped(open_store(task, &store)).await?;
     ensure!(
         is_begun || !is_used_store,
@@ -55,10 +57,20 @@ pub(super) async fn back_up(task: &Arc<Task>, order: BackupTask) -> anyhow::Resu
         if !is_begun {
             target.begin().await?;
         }
-        let known = catalogue::list(&target, Some(&name)).await?;
-        let backup_of = |id: &VolumeId| known.iter().find(|own| own.system == system && own.snapshot == id.to_string());
+        let is_of = |backup: &Backup, id: &VolumeId| backup.system == system && backup.snapshot == id.to_string();
+        let mut known = catalogue::list(&target, Some(&name)).await?;
+        let may_be_renamed = !earlier.iter().all(|id| known.iter().any(|own| is_of(own, id)));
+        if may_be_renamed {
+            known = catalogue::list(&target, None).await?;
+        }
+        let backup_of = |id: &VolumeId| known.iter().find(|own| is_of(own, id));
         let former = earlier.iter().filter_map(|id| Some((*id, backup_of(id)?))).max_by_key(|(_, own)| own.number());
-        source.since = former.map(|(id, _)| id);
+        source.data = Survey::new(None, extra.lists_changes).into();
+        source.changes = Survey::new(former.map(|(id, _)| id), extra.lists_changes).into();
+        if former.is_some() && !target.takes_patches() {
+            let advice = "this store takes whole blocks of 1 MiB: `scli backup upgrade` lets it take only the changes";
+            task.progress.note(advice.to_owned());
+        }
         let backup = Backup {
             volume: name.clone(),
             system: system.clone(),
@@ -87,11 +99,15 @@ pub(super) async fn back_up(task: &Arc<Task>, order: BackupTask) -> anyhow::Resu
             }
         };
         task.is_cleaning.store(true, Ordering::Relaxed);
-        let retired = retention::apply(&target, &saved, keep.map(|keep| keep as usize), &task.progress).await;
+        let retired =
+            retention::apply_by_date(&target, &saved, keep.map(|keep| keep as usize), &calendar, &task.progress).await;
         retired.with_context(|| format!("backup {} is complete, but older ones were not removed", saved.id()))?;
         Ok(saved)
     };
     let saved = with_grace(task, saving).await?;
+    if saved.is_verified() {
+        task.report(TaskEvent::Verified).await;
+    }
     let notes = task.progress.notes().into_iter().take(NOTES_MAX).map(clip).collect();
     Ok(TaskEvent::BackedUp { backup: saved.id(), written_bytes: saved.written_bytes, notes })
 }
@@ -142,15 +158,23 @@ struct TaskIo {
     task: Arc<Task>,
     volume: OpenVolume,
     runtime: Handle,
-    /// The snapshot of the previous backup.
-    since: Option<VolumeId>,
+    data: Mutex<Survey>,
+    /// Since the snapshot of the previous backup.
+    changes: Mutex<Survey>,
     restored_bytes: u64,
 }
 
 impl TaskIo {
     async fn open(task: &Arc<Task>, volume: TaskVolume) -> anyhow::Result<Self> {
         let volume = task.unless_stopped(task.mapping(volume).open()).await?;
-        Ok(Self { task: task.clone(), volume, runtime: Handle::current(), since: None, restored_bytes: 0 })
+        Ok(Self {
+            task: task.clone(),
+            volume,
+            runtime: Handle::current(),
+            data: Mutex::default(),
+            changes: Mutex::default(),
+            restored_bytes: 0,
+        })
     }
 
     /// The size of the encryption header.
@@ -164,22 +188,16 @@ impl TaskIo {
         Ok(first.concat().starts_with(sdc_api::ENCRYPTED))
     }
 
-    /// Which of these blocks of a backup hold data, or may differ from `since`.
-    fn survey(&self, since: Option<VolumeId>, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
-        let (stored, mut marked) = (self.volume.stored(), vec![false; count]);
+    fn pages(&self, survey: &Mutex<Survey>, first: usize, count: usize) -> anyhow::Result<Changes> {
+        let mut survey = survey.lock().unwrap_or_else(PoisonError::into_inner);
         let start = first as u64 * BLOCK_BYTES + self.hidden_bytes();
-        for (at, length) in status_ranges(start..(start + count as u64 * BLOCK_BYTES).min(stored.size_bytes())) {
-            let blocks = self.runtime.block_on(self.task.unless_stopped(async {
-                match since {
-                    Some(since) => stored.differences(since, at, length).await,
-                    None => stored.status(at, length).await,
-                }
-            }))?;
-            for (offset, is_set) in (at - start..).step_by(VOLUME_BLOCK_BYTES as usize).zip(blocks) {
-                marked[(offset / BLOCK_BYTES) as usize] |= is_set;
-            }
-        }
-        Ok(marked)
+        self.runtime.block_on(self.task.unless_stopped(survey.pages(self.volume.stored(), start, count)))
+    }
+
+    /// Which of these blocks have such pages.
+    fn blocks(&self, survey: &Mutex<Survey>, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
+        let pages = self.pages(survey, first, count)?;
+        Ok((0..count).map(|block| pages.contains_key(&block)).collect())
     }
 }
 
@@ -195,8 +213,15 @@ impl Source for TaskIo {
     }
 
     fn look(&self, first: usize, count: usize) -> anyhow::Result<Vec<State>> {
-        let differs = self.since.map(|since| self.survey(Some(since), first, count)).transpose();
-        State::of_blocks(differs?.unwrap_or_else(|| vec![true; count]), || self.survey(None, first, count))
+        State::of_blocks(self.blocks(&self.changes, first, count)?, || self.has_data(first, count))
+    }
+
+    fn changed_pages(&self, first: usize, count: usize) -> anyhow::Result<Changes> {
+        self.pages(&self.changes, first, count)
+    }
+
+    fn has_data(&self, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
+        self.blocks(&self.data, first, count)
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) -> anyhow::Result<()> {
@@ -223,7 +248,7 @@ impl Sink for TaskIo {
     }
 
     fn holds(&self, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
-        self.survey(None, first, count)
+        self.has_data(first, count)
     }
 
     fn read_back(&self, offset: u64, into: &mut [u8]) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@
 mod backups;
 mod moves;
 pub mod stores;
+mod survey;
 mod task;
 
 use std::collections::BTreeMap;

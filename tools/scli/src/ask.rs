@@ -95,6 +95,12 @@ pub async fn perform(session: &Session, verb: &Verb, values: &Values) -> anyhow:
             let question = hosts::find(&view_for(session, verb).await?, &host)?.stop_question();
             Ok(answer::advice(advice(session, question).await?))
         }
+        Call::List if verb.noun == "protection" => {
+            let QueryAnswer::Protection(known) = query(session, Query::Protection).await? else {
+                bail!("unexpected answer")
+            };
+            Ok(Outcome::Rows { rows: mdm_view::jobs::protection(&system_view(session).await?, &known), single: false })
+        }
         Call::List if verb.noun == "user" => {
             let QueryAnswer::Users(users) = query(session, Query::Users).await? else { bail!("unexpected answer") };
             Ok(Outcome::Rows { rows: rows::users(&users), single: false })

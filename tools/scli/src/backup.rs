@@ -241,6 +241,7 @@ fn row(backup: &Backup) -> Row {
         ("claim", json!(backup.claim())),
         ("container_name", json!(backup.container_name().filter(|name| *name != backup.volume))),
         ("verified", json!(backup.is_verified())),
+        ("identity", json!(backup.identity())),
     ])
 }
 

@@ -53,6 +53,11 @@ fn layout(command: &str) -> Option<Layout> {
             &["project", "replication", "storage_pool", "own_bytes", "shared_bytes", "provisioning"],
         ),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
+        "protection list" => of(
+            &["volume"],
+            &["state", "backup_s", "recovery_point_s"],
+            &["verified_backup_s", "snapshot_s", "policies"],
+        ),
         "trash list" => {
             named(&["container_name", "data_bytes", "removed_s"], &["expires_s", "removed_by", "size_bytes", "project"])
         }

@@ -74,7 +74,10 @@ impl AdminCommand {
             Self::CancelJob { .. } => of(Jobs),
             Self::AllowJobs { sdc, .. } => of(Jobs).client(sdc),
             Self::AddPolicy { name, settings, volumes, .. } => {
-                let policy = of(Jobs).names([name]).uses(Use::AttachPolicy, volumes).texts("label", &settings.label);
+                let is_basic = !settings.verifies && settings.calendar == Default::default();
+                let policy =
+                    of(if is_basic { Jobs } else { Calendars }).texts("time zone", &settings.calendar.time_zone);
+                let policy = policy.names([name]).uses(Use::AttachPolicy, volumes).texts("label", &settings.label);
                 Footprint { needs_snapshots: true, ..policy.adds_metadata() }
             }
             Self::ChangePolicy { change, .. } => of_policy(change),
@@ -189,6 +192,9 @@ fn of_policy(change: &PolicyChange) -> Footprint<'_> {
     let policy = Footprint::of(Feature::Jobs);
     match change {
         PolicyChange::Set { label, .. } => policy.texts("label", label),
+        PolicyChange::Update(update) => {
+            Footprint::of(Feature::Calendars).texts("label", &update.label).texts("time zone", &update.time_zone)
+        }
         PolicyChange::Rename { name } => policy.names([name]),
         PolicyChange::Attach { volume } => policy.uses(Use::AttachPolicy, [volume]),
         PolicyChange::Detach { volume, .. } => policy.uses(Use::DetachPolicy, [volume]),

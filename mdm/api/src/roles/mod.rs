@@ -139,7 +139,8 @@ pub fn roles<'a>(records: &'a dyn Records, volume: &'a Volume, now_s: u64) -> Ve
     roles
 }
 
-fn store_of_base<'a>(records: &dyn Records, volume: &'a Volume) -> Option<&'a str> {
+/// The store of the backup for which the volume is the base.
+pub fn store_of_base<'a>(records: &dyn Records, volume: &'a Volume) -> Option<&'a str> {
     let store = volume.labels.get(BACKUP_STORE_LABEL)?;
     let source = records.volume(volume.snapshot_origin()?.volume)?;
     let is_complete = !volume.labels.contains_key(BACKUP_UNFINISHED_LABEL);

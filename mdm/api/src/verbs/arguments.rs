@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Verb;
+use crate::calendar::{Weekdays, Zone};
 use crate::command::ObjectRef;
 use crate::error::{CommandError, ErrorCode};
 use crate::ids::Guid;
@@ -27,6 +28,7 @@ pub struct Argument {
 
 /// What an argument takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Kind {
     /// A new name.
     Name,
@@ -61,6 +63,10 @@ pub enum Kind {
     TimeOfDay,
     /// An IPv4 or IPv6 address, without a port.
     Ip,
+    /// Days of the week, such as `mon-fri`.
+    Weekdays,
+    /// The IANA name of a time zone.
+    TimeZone,
 }
 
 impl Kind {
@@ -78,6 +84,8 @@ impl Kind {
             Self::Choice(words) => words[0],
             Self::Flag => "true",
             Self::TimeOfDay => "02:30",
+            Self::Weekdays => "mon-fri",
+            Self::TimeZone => "Europe/Berlin",
             Self::Ip => "10.0.0.1",
         }
     }
@@ -111,6 +119,8 @@ impl Kind {
             Self::Size => parse_size(value).map(drop),
             Self::Span => parse_span(value).map(drop),
             Self::TimeOfDay => parse_time_of_day(value).map(drop),
+            Self::Weekdays => Weekdays::parse(value).map(drop),
+            Self::TimeZone => Zone::find(Some(value.trim())).map(drop),
             Self::Number { min, max } => match value.parse::<u64>() {
                 Ok(number) if (min..=max).contains(&number) => Ok(()),
                 _ => bad(&format!("give a whole number from {min} to {max}")),

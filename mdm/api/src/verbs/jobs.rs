@@ -5,18 +5,19 @@ use super::arguments::{Argument, Kind, Values, parse_span, parse_time_of_day};
 use super::entry::{
     ADMINISTRATOR, CONFIGURE, Made, NAME, NEW_NAME, change, list, optional, required, show, target, verb,
 };
+use crate::calendar::{Weekdays, Zone};
 use crate::command::{AdminCommand as Admin, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
 use crate::job::JobOrder;
 use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX};
-use crate::policy::{KEEP_MAX, PolicyChange, PolicySettings};
+use crate::policy::{KEEP_MAX, PolicyChange, PolicySettings, PolicyUpdate};
 
 const POLICY: Argument = target("policy", "The policy");
 const CLIENT: Argument = target("sdc", "The data client");
 const VOLUME: Argument = required("volume", Kind::Object, "The volume");
 const EVERY: Argument = required("every", Kind::Span, "Time between two runs, such as 15min, 1h or 7d");
 const AT: Argument =
-    optional("at", Kind::TimeOfDay, "Runs are aligned to this time in UTC, such as 02:30; default 00:00");
+    optional("at", Kind::TimeOfDay, "Runs are aligned to this time of day, such as 02:30; default 00:00");
 const COUNT: Kind = Kind::Number { min: 1, max: KEEP_MAX as u64 };
 const KEEP: Argument = Argument {
     repeated: true,
@@ -32,6 +33,20 @@ const LABEL: Argument = optional(
     "Include all volumes with this label: KEY=VALUE, or KEY for any value",
 );
 
+const ON: Argument =
+    optional("on", Kind::Weekdays, "Run only on these weekdays, such as mon-fri or sat,sun; default all");
+const ZONE: Argument =
+    optional("time-zone", Kind::TimeZone, "The zone of its times and days, such as Europe/Berlin; default UTC");
+const PERIODS: Kind = Kind::Number { min: 0, max: KEEP_MAX as u64 };
+const DAILY: Argument = optional("keep-daily", PERIODS, "Also keep the last one of so many days");
+const WEEKLY: Argument = optional("keep-weekly", PERIODS, "Also keep the last one of so many weeks");
+const MONTHLY: Argument = optional("keep-monthly", PERIODS, "Also keep the last one of so many months");
+const VERIFY: Argument = optional(
+    "verify",
+    Kind::Choice(&["on", "off"]),
+    "Read each backup back, and compare it with its snapshot; default off",
+);
+
 fn start(order: JobOrder) -> Made {
     change(Admin::StartJob { order, sdc: None })
 }
@@ -45,8 +60,33 @@ fn counts(v: &Values) -> Vec<u32> {
     v.texts("keep").iter().filter_map(|text| text.parse().ok()).collect()
 }
 
-fn time_of_day(v: &Values) -> Result<Option<u64>, CommandError> {
-    v.text_opt("at").map(|text| parse_time_of_day(&text)).transpose()
+fn update(v: &Values) -> Result<PolicyUpdate, CommandError> {
+    let zone = v.text_opt(ZONE.name).map(|name| Zone::find(Some(name.trim()))).transpose()?;
+    Ok(PolicyUpdate {
+        every_s: v.text_opt("every").map(|text| parse_span(&text)).transpose()?,
+        at_s: v.text_opt("at").map(|text| parse_time_of_day(&text)).transpose()?,
+        keep: counts(v),
+        label: v.text_opt("label"),
+        weekdays: v.text_opt(ON.name).map(|text| Weekdays::parse(&text)).transpose()?,
+        time_zone: zone.map(|zone| zone.name().to_owned()),
+        keep_by_date: [DAILY, WEEKLY, MONTHLY].map(|count| v.text_opt(count.name)?.parse().ok()),
+        verifies: v.text_opt(VERIFY.name).map(|word| word == "on"),
+    })
+}
+
+fn set_policy(v: &Values) -> Made {
+    let mut update = update(v)?;
+    update.label = update.label.or_else(|| v.flag("no-label").then(String::new));
+    if update == PolicyUpdate::default() {
+        let remedy = "give a schedule, a retention or a label";
+        return Err(CommandError::new(E::InvalidArgument, "No setting was given", remedy));
+    }
+    let PolicyUpdate { every_s, at_s, keep, label, .. } = update.clone();
+    // Managers of 0.3.0 know only `Set`.
+    if update == PolicyUpdate::basic(every_s, at_s, keep.clone(), label.clone()) {
+        return change_policy(v, PolicyChange::Set { every_s, at_s, keep, label });
+    }
+    change_policy(v, PolicyChange::Update(Box::new(update)))
 }
 
 pub(super) const VERBS: &[Verb] = &[
@@ -117,6 +157,7 @@ pub(super) const VERBS: &[Verb] = &[
         &[E::SdcNotFound],
         |v| change(Admin::AllowJobs { sdc: v.object("sdc"), is_allowed: false }),
     ),
+    list("protection", "List each volume's newest snapshot, backup, verified backup and recovery point"),
     list("policy", "List the policies"),
     show("policy", "Show a policy", &[target("object", "The policy")], &[E::NotFound]),
     verb(
@@ -137,19 +178,23 @@ pub(super) const VERBS: &[Verb] = &[
             Argument { repeated: true, ..optional("volume", Kind::Object, "Include this volume") },
             optional("locked", Kind::Flag, "Lock each snapshot until it expires"),
             optional("writable", Kind::Flag, "Take writable snapshots; default: read-only"),
+            ON,
+            ZONE,
+            DAILY,
+            WEEKLY,
+            MONTHLY,
+            VERIFY,
         ],
         CONFIGURE,
         &[E::NameInUse, E::VolumeNotFound, E::TooMany],
         |v| {
-            let settings = PolicySettings {
-                every_s: parse_span(&v.text("every"))?,
-                at_s: time_of_day(v)?.unwrap_or(0),
-                keep: counts(v),
+            let mut settings = PolicySettings {
                 store: v.text_opt("store"),
-                label: v.text_opt("label"),
                 is_writable: v.flag("writable"),
                 is_locked: v.flag("locked"),
+                ..PolicySettings::default()
             };
+            update(v)?.apply(&mut settings);
             let volumes = v.texts("volume").into_iter().map(ObjectRef).collect();
             change(Admin::AddPolicy { name: v.text("name"), settings, volumes, is_paused: false })
         },
@@ -165,22 +210,16 @@ pub(super) const VERBS: &[Verb] = &[
             AT,
             LABEL,
             optional("no-label", Kind::Flag, "Select no volumes by label"),
+            ON,
+            ZONE,
+            DAILY,
+            WEEKLY,
+            MONTHLY,
+            VERIFY,
         ],
         CONFIGURE,
         &[E::NotFound],
-        |v| {
-            let every_s = v.text_opt("every").map(|text| parse_span(&text)).transpose()?;
-            let label = v.text_opt("label").or_else(|| v.flag("no-label").then(String::new));
-            let (at_s, keep) = (time_of_day(v)?, counts(v));
-            if every_s.or(at_s).is_none() && keep.is_empty() && label.is_none() {
-                return Err(CommandError::new(
-                    E::InvalidArgument,
-                    "No setting was given",
-                    "give a schedule, a retention or a label",
-                ));
-            }
-            change_policy(v, PolicyChange::Set { every_s, at_s, keep, label })
-        },
+        set_policy,
     ),
     verb(
         "policy",

@@ -218,6 +218,7 @@ fn about_noun(noun: &str) -> &'static str {
         "trash" => "Removed volumes that can still be restored",
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",
+        "protection" => "How well each volume is protected",
         "peer" => "Peers: other systems with which volumes are replicated",
         "replication" => "Replication groups: volumes with a copy in another system",
         "project" => "Projects: sets of volumes with a quota, to which accounts can be limited",

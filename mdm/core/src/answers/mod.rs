@@ -7,6 +7,7 @@ pub mod assessment;
 pub(crate) mod jobs;
 pub mod places;
 pub(crate) mod projects;
+pub(crate) mod protection;
 pub(crate) mod replication;
 mod trash;
 pub mod view;

@@ -3,15 +3,22 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
+use mdm_api::calendar::Calendar;
+use mdm_api::control::PeerRole;
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::{SdcId, VolumeId};
+use mdm_api::feature::Feature;
+use mdm_api::ids::{SdcId, SdsId, VolumeId};
 use mdm_api::job::{BACKUP_UNFINISHED_LABEL, is_url};
 use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
+use mdm_api::mutants::{self, Mutant};
 use mdm_api::policy::POLICY_BACKUP_LABEL;
 use mdm_api::project::BACKUP_PROJECT_LABEL;
-use mdm_api::task::{BackupTask, TaskVolume, VolumeCopy, Work};
+use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL, LOSSES_LABEL};
+use mdm_api::replication::{self, Role};
+use mdm_api::task::{BackupTask, BackupTaskExtra, TaskVolume, VolumeCopy, Work};
 
 use crate::State;
+use crate::observed::Observed;
 use crate::observed::runners::{Next, Runners};
 use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Part, Runner, SnapshotUse};
 use crate::replicated::names::{client_name, named};
@@ -28,12 +35,16 @@ pub(crate) struct Planner<'a> {
     pub(crate) now: Nanos,
     /// The runner of each job, including those chosen in this pass.
     assigned: Vec<SdcId>,
+    /// See [`BackupTaskExtra::lists_changes`].
+    lists_changes: bool,
 }
 
 impl<'a> Planner<'a> {
-    pub(crate) fn new(state: &'a State, runners: &'a Runners, now: Nanos) -> Self {
+    pub(crate) fn new(state: &'a State, observed: &'a Observed, now: Nanos) -> Self {
+        let is_old = |sds: &SdsId| observed.versions.lacks(PeerRole::Sds(*sds), Feature::Replication);
+        let lists_changes = state.active_jobs().next().is_some() && !state.sds().keys().any(is_old);
         let assigned = state.active_jobs().filter_map(|job| Some(job.runner?.sdc)).collect();
-        Self { state, runners, now, assigned }
+        Self { state, runners: &observed.runners, now, assigned, lists_changes }
     }
 
     /// For a job without an outcome. `is_fencing`: it still has mappings that it does not need.
@@ -42,7 +53,7 @@ impl<'a> Planner<'a> {
             if is_fencing {
                 return Err(Next::AwaitServers);
             }
-            Steps { state: self.state, job, runner }.work()
+            Steps { state: self.state, job, runner, lists_changes: self.lists_changes }.work()
         });
         work.map(Box::new).map_or_else(|next| next, Next::Run)
     }
@@ -189,6 +200,7 @@ struct Steps<'a> {
     state: &'a State,
     job: &'a Job,
     runner: SdcId,
+    lists_changes: bool,
 }
 
 impl<'a> Steps<'a> {
@@ -244,20 +256,55 @@ impl<'a> Steps<'a> {
             let Details::Backup(other) = &job.details else { return None };
             self.state.volumes.get(&other.snapshot).filter(|own| !own.is_removed() && own.job.is_some())
         });
-        let is_complete = |id: &&VolumeId| {
-            let record = self.state.volumes.get(id);
-            record.is_some_and(|record| !record.is_removed() && !record.labels.contains_key(BACKUP_UNFINISHED_LABEL))
+        // I49: only a base that nothing has changed still equals its backup.
+        let is_base = |id: &&VolumeId| {
+            self.state.volumes.get(id).is_some_and(|base| {
+                let is_complete = !base.is_removed() && !base.labels.contains_key(BACKUP_UNFINISHED_LABEL);
+                let is_untouched = base.vtree == snapshot.vtree && base.origin.is_some_and(|own| own.is_read_only);
+                let has_no_loss =
+                    base.extra.losses == source.extra.losses || mutants::is_on(Mutant::TrustBaseAfterLoss);
+                is_complete && is_untouched && has_no_loss
+            })
         };
+        let record = self.job.policy.and_then(|id| self.state.policies.get(&id));
+        let settings = record.map(|record| &record.policy.settings);
+        let calendar = settings.map(|own| own.calendar.clone()).filter(Calendar::has_retention);
+        let mut extra = BackupTaskExtra::default();
+        extra.lists_changes = self.lists_changes;
+        extra.verifies = settings.is_some_and(|own| own.verifies);
+        extra.retention = backup.keep.zip(calendar);
+        // A policy that was removed meanwhile may have kept more than its number.
+        let keeps_by_number = extra.retention.is_none() && record.is_some() == self.job.policy.is_some();
+        let origin = self.origin_labels(source);
         Ok(Work::Backup(BackupTask {
             store: backup.store.clone(),
             snapshot: self.mapped(snapshot.id, AccessMode::ReadOnly)?,
             name: self.job.volume_name.clone(),
-            labels: labels.into_iter().filter(|(key, _)| is_lasting(key)).chain(policy).chain(project).collect(),
-            earlier: backup.earlier.iter().filter(is_complete).copied().collect(),
+            labels: labels
+                .into_iter()
+                .filter(|(key, _)| is_lasting(key))
+                .chain(policy)
+                .chain(project)
+                .chain(origin)
+                .collect(),
+            earlier: backup.earlier.iter().filter(is_base).copied().collect(),
             unfinished: unfinished.map(|snapshot| snapshot.id).collect(),
-            keep: backup.keep,
+            keep: backup.keep.filter(|_| keeps_by_number),
             is_used_store: backup.is_used_store,
+            extra,
         }))
+    }
+
+    /// What a store needs to tell volumes apart, and to order their backups.
+    fn origin_labels(&self, volume: &Volume) -> impl Iterator<Item = (String, String)> + use<> {
+        let era = self.state.group_of(volume).filter(|_| volume.is_replica(replication::Part::Member)).map(|group| {
+            // A group that is out of date knows the peer's era.
+            format!("{}/{}", group.id, group.era.saturating_sub((group.role == Role::OutOfDate).into()))
+        });
+        let losses = (volume.extra.losses > 0).then(|| volume.extra.losses.to_string());
+        let identity = Some(self.state.identity_of(volume).to_string());
+        let labels = [(IDENTITY_LABEL, identity), (ERA_LABEL, era), (LOSSES_LABEL, losses)];
+        labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)))
     }
 
     /// A snapshot of the job, once it is complete.

@@ -114,6 +114,7 @@ pub(super) fn messages() -> Vec<(&'static str, ControlMessage)> {
         unfinished: vec![VOLUME],
         keep: Some(3),
         is_used_store: true,
+        extra: Default::default(),
     };
     let restore = Work::Restore { store: text("nas"), backup: text("db/1"), volume, position: 4 };
     let works = [Work::Copy { copy, position: 4 }, Work::Switch(vec![copy]), Work::Backup(backup), restore];
@@ -142,6 +143,7 @@ pub(super) fn state() -> State {
         id: Some(text("db/1")),
         written_bytes: 5,
         notes: vec![text("note")],
+        is_verified: false,
     };
     let restore = Restore { store: text("nas"), backup: text("db/1"), labels: labels() };
     let failed = Outcome::Failed { reason: text("why"), at_s: 1_700_000_001, is_resumable: true, is_dismissed: true };

@@ -14,7 +14,7 @@ use mdm_api::invite::Invited;
 use mdm_api::job::JobOrder;
 use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL};
 use mdm_api::nvme::{NvmeCommand, TargetChange};
-use mdm_api::policy::PolicyChange;
+use mdm_api::policy::{PolicyChange, PolicyUpdate};
 use mdm_api::project::NO_PROJECT;
 use mdm_api::recovery::RecoveryCommand;
 use mdm_api::replication::{GroupChange, ReplicationCommand};
@@ -520,27 +520,42 @@ fn object(kind: &str, id: u64, name: &str) -> AuditObject {
 }
 
 /// The volume that a change of a policy names, and the change in words.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn policy_change(change: &PolicyChange) -> (Option<&ObjectRef>, String) {
     let (volume, word) = match change {
         PolicyChange::Set { every_s, at_s, keep, label } => {
-            let changes = [
-                every_s.map(|every_s| format!("every {every_s} s")),
-                at_s.map(|at_s| format!("at {at_s} s")),
-                (!keep.is_empty()).then(|| format!("keep {keep:?}")),
-                label.as_ref().map(|label| format!("label '{label}'")),
-            ];
-            return (None, changes.into_iter().flatten().collect::<Vec<_>>().join(", "));
+            return (None, policy_update(&PolicyUpdate::basic(*every_s, *at_s, keep.clone(), label.clone())));
         }
+        PolicyChange::Update(update) => return (None, policy_update(update)),
         PolicyChange::Rename { name } => return (None, format!("new name {name}")),
         PolicyChange::Pause => (None, "pause"),
         PolicyChange::Resume => (None, "resume"),
         PolicyChange::Attach { volume } => (Some(volume), "attach"),
-        PolicyChange::Detach { volume, remove_snapshots: false } => (Some(volume), "detach"),
-        PolicyChange::Detach { volume, remove_snapshots: true } => (Some(volume), "detach, remove snapshots"),
+        PolicyChange::Detach { volume, remove_snapshots } => {
+            (Some(volume), if *remove_snapshots { "detach, remove snapshots" } else { "detach" })
+        }
         PolicyChange::Run => (None, "run"),
         PolicyChange::Remove => (None, "remove"),
+        _ => unreachable!("clippy demands an arm for each variant"),
     };
     (volume, word.to_owned())
+}
+
+fn policy_update(update: &PolicyUpdate) -> String {
+    let [daily, weekly, monthly] = update.keep_by_date;
+    let changes = [
+        update.every_s.map(|every_s| format!("every {every_s} s")),
+        update.at_s.map(|at_s| format!("at {at_s} s")),
+        (!update.keep.is_empty()).then(|| format!("keep {:?}", update.keep)),
+        update.label.as_ref().map(|label| format!("label '{label}'")),
+        update.weekdays.map(|days| format!("on {}", days.names().join(","))),
+        update.time_zone.as_ref().map(|zone| format!("time zone {zone}")),
+        daily.map(|count| format!("keep {count} daily")),
+        weekly.map(|count| format!("keep {count} weekly")),
+        monthly.map(|count| format!("keep {count} monthly")),
+        update.verifies.map(|verifies| format!("verify {verifies}")),
+    ];
+    changes.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn quota_change(bytes: Option<u64>, volumes: Option<u64>) -> String {

@@ -1,21 +1,27 @@
 //! Policies as the state keeps them, and their arithmetic: when the next run is due, and which snapshots expire.
 //!
-//! Always true: retention counts snapshots and never looks at a clock, so a wrong clock or an outage removes nothing. A volume waits
+//! Always true: retention counts snapshots or their dates, and never looks at their age, so an outage removes nothing. A volume waits
 //! at most once in a policy's queue, so runs that were missed are not made up for.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 
+use mdm_api::calendar::Weekdays;
 use mdm_api::command::{NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{PolicyId, VolumeId};
 use mdm_api::limits::LOCK_S_MAX;
 use mdm_api::model::Volume;
 use mdm_api::policy::{Policy, PolicySettings, PolicyView, policy_of_snapshot};
+use mdm_api::replication::Role;
 use serde::{Deserialize, Serialize};
 
 use crate::State;
 use crate::replicated::jobs::Runner;
 
+pub(crate) const DAY_S: u64 = 24 * 3600;
+/// In place of the next run, until the leader has planned it.
+pub(crate) const UNPLANNED: u64 = 0;
 /// Midnight of the first Sunday of 1970.
 const FIRST_SUNDAY_S: u64 = 3 * 24 * 3600;
 
@@ -61,13 +67,46 @@ pub enum PolicyAction {
     Block(Vec<(VolumeId, String)>),
     /// The policy no longer covers these volumes.
     Skip(Vec<VolumeId>),
+    /// Sets the first run of a schedule with a calendar.
+    Plan {
+        next_run_s: u64,
+    },
+    /// As `Settle`, but only for these snapshots. Each comes with the older ones that the calendar keeps.
+    SettleSparing(BTreeMap<VolumeId, Vec<VolumeId>>),
 }
 
-/// The first scheduled time after this one.
+/// The first scheduled time after this one. Only the leader may ask this of a schedule with a calendar.
 pub(crate) fn next_run_after(settings: &PolicySettings, time_s: u64) -> u64 {
-    let phase = (FIRST_SUNDAY_S + settings.at_s) % settings.every_s;
-    let elapsed = (time_s % settings.every_s + settings.every_s - phase) % settings.every_s;
-    time_s.saturating_add(settings.every_s - elapsed)
+    let weekdays = settings.calendar.weekdays;
+    let step_s = step_s(settings);
+    let phase = (FIRST_SUNDAY_S + settings.at_s) % step_s;
+    let wait_s = |local_s: u64| step_s - (local_s % step_s + step_s - phase) % step_s;
+    let zone = settings.calendar.zone();
+    let next = |time_s: &u64| {
+        let local_s = zone.local_s(*time_s);
+        // Short intervals go on in the hour that clocks repeat. Long ones keep their time of day.
+        if step_s <= 3600 {
+            return time_s.checked_add(wait_s(local_s));
+        }
+        let later = successors(local_s.checked_add(wait_s(local_s)), |local_s| local_s.checked_add(step_s));
+        later.map(|local_s| zone.time_s(local_s)).find(|run_s| run_s > time_s)
+    };
+    successors(next(&time_s), next).find(|run_s| weekdays.contain(zone.local_s(*run_s))).unwrap_or(u64::MAX)
+}
+
+/// A weekly run on a chosen day is a daily one that skips the other days.
+fn step_s(settings: &PolicySettings) -> u64 {
+    if settings.calendar.weekdays == Weekdays::default() { settings.every_s } else { settings.every_s.min(DAY_S) }
+}
+
+/// The longest time between two runs, apart from changes of the clocks.
+pub(crate) fn longest_interval_s(settings: &PolicySettings) -> u64 {
+    step_s(settings) + settings.calendar.weekdays.longest_gap_s()
+}
+
+/// What the log makes the next run of a new or changed schedule.
+pub(crate) fn first_run(settings: &PolicySettings, at_s: u64) -> u64 {
+    if settings.calendar.has_schedule() { UNPLANNED } else { next_run_after(settings, at_s) }
 }
 
 /// For each level of retention: how many snapshots it keeps, and that it takes those whose numbers are multiples of the second.
@@ -122,13 +161,23 @@ impl State {
         found
     }
 
+    /// True if the policy's runs include the volume now. After a failover, only the new source makes backups.
+    pub(crate) fn is_served_by(&self, policy: &Policy, volume: &Volume) -> bool {
+        let is_outdated = || self.group_of(volume).is_some_and(|group| group.role == Role::OutOfDate);
+        policy.covers(volume) && !(policy.settings.store.is_some() && is_outdated())
+    }
+
+    pub(crate) fn backup_policies(&self) -> impl Iterator<Item = &Policy> {
+        self.policies.values().map(|record| &record.policy).filter(|policy| policy.settings.store.is_some())
+    }
+
     /// The volumes of a policy whose last run failed, and why.
     pub(crate) fn policy_failures<'a>(
         &'a self,
         record: &'a PolicyRecord,
     ) -> impl Iterator<Item = (&'a Volume, &'a str)> {
         let failed = record.failed.iter().filter_map(|(id, reason)| Some((self.volumes.get(id)?, reason.as_str())));
-        failed.filter(|(volume, _)| record.policy.covers(volume))
+        failed.filter(|(volume, _)| self.is_served_by(&record.policy, volume))
     }
 
     pub(crate) fn policy_views(&self) -> Vec<PolicyView> {

@@ -10,9 +10,12 @@ use mdm_api::command::DaemonCommand;
 use mdm_api::control::JoinRole;
 use mdm_api::feature::Feature;
 use mdm_api::invite::Invited;
+use mdm_api::task::TaskEvent;
 
 use crate::replicated::command::{Command, LeaderCommand, NewToken, PgUpdate, PgUpdateKind};
 use crate::replicated::events::Receiver;
+use crate::replicated::policies::PolicyAction;
+use crate::replicated::state::State;
 
 /// Devices return that failed for what passes; a server says where it found a device; a client's address is recorded.
 pub const RETURNING_DEVICES: u16 = 1;
@@ -120,6 +123,13 @@ pub const CAPACITY: u16 = Feature::ThickVolumes.log_rules();
 /// version 8 of the stored state.
 pub const KEPT_COPIES: u16 = Feature::KeptCopies.log_rules();
 
+impl State {
+    /// True if the rules of the feature are in force.
+    pub(crate) fn follows(&self, feature: Feature) -> bool {
+        self.log_rules >= feature.log_rules()
+    }
+}
+
 impl Command {
     /// Since which rules it is known: all members must know them before it stands in the log.
     pub fn since(&self) -> u16 {
@@ -138,6 +148,7 @@ fn of_daemon(command: &DaemonCommand) -> u16 {
         ChangePg(change) if change.kind.is_about_kept_copies() => KEPT_COPIES,
         Replicator { .. } => REPLICATION,
         Target { .. } => NVME,
+        ReportTask { event: TaskEvent::Verified, .. } => Feature::Calendars.log_rules(),
         ReportTask { .. } => JOBS,
         DeviceGrown { .. } => HARDWARE,
         MoveVolumes { .. } => MOVES,
@@ -185,6 +196,9 @@ fn of_leader(command: &LeaderCommand) -> u16 {
         CopiesComplete(_) | PausesOver(_) => POOL_COPIES,
         CompareCopies(_) | CopiesCompared { .. } => COMPARED_COPIES,
         DevicesReplaced(_) => REPLACED_DEVICES,
+        StepPolicy { action: PolicyAction::Plan { .. } | PolicyAction::SettleSparing(_), .. } => {
+            Feature::Calendars.log_rules()
+        }
         StepJob { .. } | CleanUpAfterJobs { .. } | StepPolicy { .. } => JOBS,
         SdsDown { .. } | SdsUp { .. } | PgsActive(_) | FencesDone(_) | VolumesDropped(_) | DevicesDrained(_) => 0,
         SetMdmVoter { .. } | SetMdmAddresses { .. } | SetJoinToken { .. } => 0,

@@ -192,12 +192,13 @@ fn name(request: &Request) -> String {
         Request::BeginTask => "begin a long task",
         Request::TestReceivers => "test the receivers of events",
         Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_)) => "see the system",
-        Request::Query(Query::Scope) => "see the system",
+        Request::Query(Query::Scope | Query::Protection) => "see the system",
         Request::Query(Query::Cluster) => "see the managers",
         Request::Query(Query::Users) => "see accounts",
         Request::Query(Query::Audit(_)) => "see who did what",
         Request::Query(Query::Events(_)) => "see what was wrong",
         Request::Query(Query::JoinTokens) => "see join tokens",
+        Request::Query(other) => panic!("{other:?} has no row"),
         Request::Daemon {
             command:
                 DaemonCommand::RegisterSdc { .. }

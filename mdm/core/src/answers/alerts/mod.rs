@@ -17,6 +17,7 @@ mod layout;
 mod load;
 mod nvme;
 mod paths;
+mod protection;
 mod recovery;
 pub(crate) mod remedies;
 mod replication;
@@ -163,6 +164,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(load::check(state, view));
     manual.extend(replication::check(state, view));
     manual.extend(jobs::check(state, view));
+    manual.extend(protection::check(state, view));
     manual.extend(delivery::check(state, view));
     manual.extend(divergence::check(state, view));
     manual.extend(upgrade::check(state, view));

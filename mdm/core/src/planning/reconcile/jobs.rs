@@ -48,7 +48,7 @@ impl JobReconciler {
             leftovers = Leftovers::find(state, now_s);
         }
         let (mut commands, mut plans) = (Vec::from_iter(leftovers.command), Vec::new());
-        let mut planner = Planner::new(state, &observed.runners, now);
+        let mut planner = Planner::new(state, observed, now);
         for job in open() {
             let next = if job.is_active() {
                 planner.next(job, leftovers.fencing.contains(&job.id))

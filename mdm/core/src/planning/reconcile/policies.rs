@@ -13,7 +13,7 @@ use crate::observed::groups::pool_through;
 use crate::observed::runners::Next;
 use crate::planning::jobs::Planner;
 use crate::replicated::command::LeaderCommand;
-use crate::replicated::policies::{PolicyAction, PolicyRecord, lock_s, next_run_after};
+use crate::replicated::policies::{PolicyAction, PolicyRecord, UNPLANNED, lock_s, longest_interval_s, next_run_after};
 use crate::replicated::state::State;
 
 /// Snapshots of one pool that are taken at one moment. Their writes wait for the same heartbeat.
@@ -54,9 +54,12 @@ impl Schedule {
 
     fn begin(&mut self, record: &PolicyRecord, now: Nanos, now_s: u64) -> Option<PolicyAction> {
         let Policy { id, settings, next_run_s, last_run_s, is_paused, .. } = &record.policy;
+        if *next_run_s == UNPLANNED {
+            return Some(PolicyAction::Plan { next_run_s: next_run_after(settings, now_s) });
+        }
         let half_s = settings.every_s / 2;
         // The clock was ahead when the run was scheduled.
-        let is_too_far = *next_run_s > now_s.saturating_add(2 * settings.every_s);
+        let is_too_far = *next_run_s > now_s.saturating_add(2 * longest_interval_s(settings));
         // However the clock jumps, runs keep their distance.
         let is_recent = |(at, version): &(Nanos, u64)| record.version > *version && now.ms_since(*at) < half_s * 1000;
         if *is_paused || now_s < *next_run_s && !is_too_far || self.begun_at.get(id).is_some_and(is_recent) {
@@ -65,7 +68,7 @@ impl Schedule {
         self.begun_at.insert(*id, (now, record.version));
         let is_unfinished = !(record.queue.is_empty() && record.taking.is_empty())
             && last_run_s.is_some_and(|last_s| last_s.abs_diff(now_s) >= half_s);
-        let is_missed = is_unfinished || now_s >= next_run_s.saturating_add(settings.every_s);
+        let is_missed = is_unfinished || now_s >= next_run_after(settings, *next_run_s);
         Some(PolicyAction::Begin { next_run_s: next_run_after(settings, now_s + half_s), is_missed })
     }
 }
@@ -79,9 +82,14 @@ fn next_step(
     let (state, policy) = (planner.state, &record.policy);
     let is_decided = |snapshot: &VolumeId| state.volumes.get(snapshot).is_none_or(|snapshot| snapshot.cut.is_none());
     if record.taking.keys().any(is_decided) {
-        return Some(PolicyAction::Settle);
+        if !policy.settings.calendar.has_retention() {
+            return Some(PolicyAction::Settle);
+        }
+        let decided = record.taking.iter().filter(|(snapshot, _)| is_decided(snapshot));
+        let spared = decided.map(|(snapshot, queued)| (*snapshot, kept_by_date(state, policy, queued.volume)));
+        return Some(PolicyAction::SettleSparing(spared.collect()));
     }
-    let covered = |id: &VolumeId| state.volumes.get(id).filter(|volume| policy.covers(volume));
+    let covered = |id: &VolumeId| state.volumes.get(id).filter(|volume| state.is_served_by(policy, volume));
     let queued = || record.queue.iter().map(|queued| queued.volume);
     let gone: Vec<VolumeId> = queued().filter(|id| covered(id).is_none()).take(VOLUMES_MAX).collect();
     if !gone.is_empty() {
@@ -97,6 +105,13 @@ fn next_step(
         Some(store) => backup(planner, record, store, ready.map(|(volume, _)| volume.id), now_s),
         None => snapshots(state, observed, record, ready, now_s),
     }
+}
+
+fn kept_by_date(state: &State, policy: &Policy, volume: VolumeId) -> Vec<VolumeId> {
+    let snapshots = state.policy_snapshots(policy.id, volume);
+    let times_s = Vec::from_iter(snapshots.iter().map(|(_, id)| state.volumes[id].created_s));
+    let kept = policy.settings.calendar.kept(&times_s);
+    snapshots.into_iter().zip(kept).filter_map(|((_, id), is_kept)| is_kept.then_some(id)).collect()
 }
 
 fn snapshots<'a>(

@@ -25,7 +25,9 @@ impl State {
         let given_up = self.pgs.busy().filter(|record| record.config.rest_given_up && self.log_rules >= LOSS_EVENTS);
         let new = given_up.filter(|record| before.binary_search(&(record.config.pg, last_copies(record))).is_err());
         let lost: BTreeSet<PgId> = new.map(|record| record.config.pg).collect();
-        self.note_replicated_loss(&lost.iter().map(|pg| pg.pool).collect(), at_s);
+        let pools = lost.iter().map(|pg| pg.pool).collect();
+        self.note_replicated_loss(&pools, at_s);
+        self.doubt_backup_bases(|pool| pools.contains(&pool));
         self.purge_damaged_trash(&lost, at_s);
         let volumes = named(volumes_in(self, &lost).map(|volume| &volume.name));
         if !volumes.is_empty() {

@@ -254,7 +254,10 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::ClearDeviceError { device } => state.clear_device_error(device),
         A::RecopyDevice { device } => {
             let pool = state.find_device(device)?.pool;
-            state.recopy_device(device).inspect(|_| state.note_replicated_loss(&[pool].into(), context.at_s))
+            let answer = state.recopy_device(device)?;
+            state.note_replicated_loss(&[pool].into(), context.at_s);
+            state.doubt_backup_bases(|other| other == pool);
+            Ok(answer)
         }
         A::AcceptLoss { device } => state.noting_loss(context.at_s, |state| state.accept_loss(device)),
         A::AddSdc { guid, name } => state.add_sdc(*guid, name.as_deref()),

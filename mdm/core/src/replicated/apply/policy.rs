@@ -1,14 +1,16 @@
 //! Policies: the commands of users, and the steps of the leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{PolicyId, VolumeId};
 use mdm_api::limits::LOCK_S_MAX;
 use mdm_api::map::MapKey;
 use mdm_api::policy::{
     EVERY_S_MAX, EVERY_S_MIN, KEEP_MAX, LEVELS_MAX, POLICY_SNAPSHOT_LABEL, Policy, PolicyChange, PolicySettings,
+    PolicyUpdate,
 };
 use mdm_api::roles::Actor;
 
@@ -16,7 +18,7 @@ use super::name::{check_name, in_use};
 use super::volume::check_label;
 use super::{done, id_ref, object, refuse};
 use crate::replicated::limits::POLICIES_MAX;
-use crate::replicated::policies::{PolicyAction, PolicyRecord, Queued, expired, lifetime_runs, next_run_after};
+use crate::replicated::policies::{DAY_S, PolicyAction, PolicyRecord, Queued, expired, first_run, lifetime_runs};
 use crate::replicated::state::State;
 
 impl State {
@@ -35,7 +37,8 @@ impl State {
         policy.attached =
             volumes.iter().map(|volume| Ok(self.find_open_volume(volume)?.id)).collect::<Result<_, CommandError>>()?;
         (policy.id, policy.name, policy.settings) = (PolicyId(self.ids.allocate()), name.to_owned(), settings.clone());
-        (policy.next_run_s, policy.is_paused) = (next_run_after(settings, at_s), is_paused);
+        (policy.next_run_s, policy.is_paused) = (first_run(settings, at_s), is_paused);
+        policy.created_s = if self.follows(Feature::CheckedBackups) { at_s } else { 0 };
         let id = policy.id;
         self.policies.insert(id, PolicyRecord { policy, ..PolicyRecord::default() });
         object(id.0)
@@ -47,26 +50,16 @@ impl State {
         if is_taken { in_use("policy", name) } else { Ok(()) }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn change_policy(&mut self, policy: &ObjectRef, change: &PolicyChange, at_s: u64) -> CommandResult {
         let id = self.find_policy(policy)?.id;
         let mut record = self.policies[&id].clone();
         let policy = &mut record.policy;
         match change {
             PolicyChange::Set { every_s, at_s: time_of_day, keep, label } => {
-                let settings = &mut policy.settings;
-                settings.every_s = every_s.unwrap_or(settings.every_s);
-                settings.at_s = time_of_day.unwrap_or(settings.at_s);
-                if !keep.is_empty() {
-                    settings.keep.clone_from(keep);
-                }
-                if let Some(label) = label {
-                    settings.label = Some(label.clone()).filter(|label| !label.is_empty());
-                }
-                check_settings(settings)?;
-                if every_s.or(*time_of_day).is_some() {
-                    policy.next_run_s = next_run_after(settings, at_s);
-                }
+                update_policy(policy, &PolicyUpdate::basic(*every_s, *time_of_day, keep.clone(), label.clone()), at_s)?
             }
+            PolicyChange::Update(update) => update_policy(policy, update, at_s)?,
             PolicyChange::Rename { name } => {
                 self.check_policy_name(name, Some(id))?;
                 if let Some(volume) = self.volumes.values().find(|own| policy.covers(own) && policy.is_named_by(own)) {
@@ -77,7 +70,7 @@ impl State {
             }
             PolicyChange::Pause => (policy.is_paused, record.queue, record.missed_s) = (true, Vec::new(), None),
             PolicyChange::Resume if policy.is_paused => {
-                (policy.is_paused, policy.next_run_s) = (false, next_run_after(&policy.settings, at_s));
+                (policy.is_paused, policy.next_run_s) = (false, first_run(&policy.settings, at_s));
             }
             PolicyChange::Resume => {}
             PolicyChange::Attach { volume } => drop(policy.attached.insert(self.find_open_volume(volume)?.id)),
@@ -89,6 +82,7 @@ impl State {
                 self.policies.remove(&id);
                 return object(id.0);
             }
+            _ => unreachable!("clippy demands an arm for each variant"),
         }
         record.version += 1;
         self.policies.insert(id, record);
@@ -161,7 +155,12 @@ impl State {
                 (record.policy.next_run_s, record.missed_s) = (*next_run_s, is_missed.then_some(at_s));
             }
             PolicyAction::Snapshot(snapshots) => self.take_policy_snapshots(&mut record, snapshots, at_s),
-            PolicyAction::Settle => self.settle_snapshots(&mut record, at_s),
+            PolicyAction::Plan { next_run_s } => record.policy.next_run_s = *next_run_s,
+            PolicyAction::Settle => {
+                let all = record.taking.keys().map(|snapshot| (*snapshot, Vec::new())).collect();
+                self.settle_snapshots(&mut record, &all, at_s);
+            }
+            PolicyAction::SettleSparing(spared) => self.settle_snapshots(&mut record, spared, at_s),
             PolicyAction::Backup { volume, runner } => {
                 match self.start_policy_backup(&record.policy, *volume, *runner, at_s) {
                     Err(error) if error.code == ErrorCode::Busy => {}
@@ -182,15 +181,18 @@ impl State {
     }
 
     /// Old snapshots of a volume expire only when it has a new one.
-    fn settle_snapshots(&mut self, record: &mut PolicyRecord, at_s: u64) {
-        for (snapshot, queued) in std::mem::take(&mut record.taking) {
+    fn settle_snapshots(&mut self, record: &mut PolicyRecord, spared: &BTreeMap<VolumeId, Vec<VolumeId>>, at_s: u64) {
+        for (&snapshot, spared) in spared {
+            let Some(queued) = record.taking.remove(&snapshot) else { continue };
             match self.volumes.get(&snapshot).map(|snapshot| snapshot.cut) {
                 Some(None) => {
                     record.failed.remove(&queued.volume);
                     let snapshots = self.policy_snapshots(record.policy.id, queued.volume);
                     // One that stays is tried again after the next run.
                     for old in expired(&record.policy.settings.keep, &snapshots) {
-                        self.remove_expired(old, at_s);
+                        if !spared.contains(&old) {
+                            self.remove_expired(old, at_s);
+                        }
                     }
                 }
                 Some(Some(_)) => drop(record.taking.insert(snapshot, queued)),
@@ -237,13 +239,35 @@ impl PolicyRecord {
     }
 }
 
+fn update_policy(policy: &mut Policy, update: &PolicyUpdate, at_s: u64) -> Result<(), CommandError> {
+    update.apply(&mut policy.settings);
+    check_settings(&policy.settings)?;
+    if update.changes_schedule() {
+        policy.next_run_s = first_run(&policy.settings, at_s);
+    }
+    Ok(())
+}
+
 fn check_settings(settings: &PolicySettings) -> Result<(), CommandError> {
     let invalid = |message: &str, remedy: &str| refuse(ErrorCode::InvalidArgument, message, remedy);
-    let PolicySettings { every_s, at_s, keep, store, label, is_writable, is_locked, .. } = settings;
+    let PolicySettings { every_s, at_s, keep, store, label, is_writable, is_locked, calendar, verifies, .. } = settings;
     if !(EVERY_S_MIN..=EVERY_S_MAX).contains(every_s) || !every_s.is_multiple_of(60) || *at_s >= 24 * 3600 {
         return invalid("The schedule is not valid", "give an interval of whole minutes, from 1min to 366d");
     }
-    let total: u64 = keep.iter().copied().map(u64::from).sum();
+    let is_weekly = *every_s == 7 * DAY_S && calendar.weekdays.names().len() == 1;
+    if calendar.weekdays != Default::default() && *every_s > DAY_S && !is_weekly {
+        return invalid(
+            "The weekdays do not fit the interval",
+            "give an interval of at most 1d, or 7d with one weekday",
+        );
+    }
+    if *verifies && store.is_none() {
+        return invalid("Only backups can be verified", "leave --verify out, or add a policy with --store");
+    }
+    if *is_locked && calendar.has_retention() {
+        return invalid("Locked snapshots cannot be kept by dates", "repeat --keep to keep older ones");
+    }
+    let total: u64 = keep.iter().chain(&calendar.keep).copied().map(u64::from).sum();
     if !(1..=LEVELS_MAX).contains(&keep.len()) || keep.contains(&0) || total > KEEP_MAX.into() {
         let remedy = format!("keep at least 1 at each of 1 to {LEVELS_MAX} levels, and at most {KEEP_MAX} in all");
         return invalid("The retention is not valid", &remedy);
@@ -260,7 +284,8 @@ fn check_settings(settings: &PolicySettings) -> Result<(), CommandError> {
             );
         }
         if keep.len() > 1 || *is_writable || *is_locked {
-            let remedy = "backups have one level of retention, and are neither locked nor writable; add a second policy for older ones";
+            let remedy =
+                "backups take one --keep, and are neither locked nor writable; use --keep-weekly for older ones";
             return invalid("These settings are only for snapshots", remedy);
         }
     }

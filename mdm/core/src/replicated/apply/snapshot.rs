@@ -112,6 +112,7 @@ impl State {
                 replica: None,
                 is_thick: false,
                 labels,
+                extra: source.extra.of_copy(),
                 ..source.clone()
             };
             self.volumes.put(snapshot);
@@ -185,9 +186,7 @@ impl State {
         let taken = self.next_revision();
         if let Some(name) = keep {
             let (name, number) = self.name_of_copy(name, &volume, &BTreeSet::new())?;
-            if self.volume_count() >= VOLUMES_MAX {
-                return refuse(ErrorCode::TooMany, "There are too many volumes", "remove one first");
-            }
+            self.check_volume_count()?;
             // It goes on with the layers that the volume leaves.
             let id = VolumeId(self.ids.allocate());
             let root = volume.key_root();
@@ -202,6 +201,7 @@ impl State {
                 is_thick: false,
                 job: None,
                 labels: self.labels_of_copy(&volume, &BTreeMap::new()),
+                extra: volume.extra.of_copy(),
                 ..volume.clone()
             };
             self.volumes.put(kept);

@@ -137,6 +137,8 @@ pub(crate) struct Backup {
     pub(crate) id: Option<String>,
     pub(crate) written_bytes: u64,
     pub(crate) notes: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_verified: bool,
 }
 
 /// The job's volume is the new one, which has a temporary name.

@@ -46,7 +46,9 @@ pub fn check_command(state: &State, project: &str, command: &Admin) -> Result<()
 /// [restricted](crate::projects::restrict).
 pub fn check_query(state: &State, project: &str, query: &Query) -> Result<(), CommandError> {
     match query {
-        Query::System | Query::SystemSince(_) | Query::Cluster | Query::Scope | Query::Audit(_) => Ok(()),
+        Query::System | Query::SystemSince(_) | Query::Cluster | Query::Scope | Query::Audit(_) | Query::Protection => {
+            Ok(())
+        }
         Query::WhySlow(volume) => find_own(state, project, volume).map(drop),
         _ => Err(outside_project(project)),
     }

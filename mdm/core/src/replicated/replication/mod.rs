@@ -11,6 +11,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{GroupId, PeerId, SdcId, VolumeId};
 use mdm_api::map::{MapKey, MapObject};
 use mdm_api::model::{Mapping, SdcKind, Volume};
+use mdm_api::protection::Identity;
 use mdm_api::replication::{Cut, CutId, Group, Offer, OfferedVolume, Peer, RecoveryPoint, Summary};
 pub use plan::Step;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,10 @@ impl State {
             let message = format!("Could not find the peer '{}'", reference.0);
             CommandError::new(ErrorCode::NotFound, message, "`scli peer list` shows all")
         })
+    }
+
+    pub(crate) fn identity_of(&self, volume: &Volume) -> Identity {
+        volume.identity(self.system().map(|record| record.system.id).unwrap_or_default())
     }
 
     pub(crate) fn peer_name(&self, group: &Group) -> &str {

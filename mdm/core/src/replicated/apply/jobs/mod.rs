@@ -1,5 +1,6 @@
 //! Jobs: the steps of the leader, the events of runners, outcomes, and cleanup.
 
+mod backups;
 mod start;
 
 use std::collections::BTreeMap;
@@ -171,6 +172,10 @@ impl State {
             }
             return;
         }
+        if let (TaskEvent::Verified, Details::Backup(backup)) = (event, &mut job.details) {
+            backup.is_verified = true;
+            return;
+        }
         job.version += 1;
         let is_switching = job.step == job.parts().len() as u64;
         let result = match (event, &job.details) {
@@ -193,6 +198,7 @@ impl State {
             }
             (TaskEvent::BackedUp { backup, written_bytes, notes }, Details::Backup(_)) => {
                 self.complete_backup(job, backup, *written_bytes, notes, at_s);
+                self.record_backup(job);
                 Ok(())
             }
             (TaskEvent::Interrupted { reason }, _) => return self.restart(job, reason, at_s),

@@ -352,7 +352,17 @@ impl State {
         let earlier = kept.iter().map(|snapshot| snapshot.id).filter(|id| Some(*id) != begun).collect();
         let snapshot = begun.map_or_else(|| self.take_backup_snapshot(actor, volume.id, store, start.at_s), Ok)?;
         let store = store.to_owned();
-        let backup = Backup { store, keep, is_used_store, snapshot, earlier, id: None, written_bytes: 0, notes };
+        let backup = Backup {
+            store,
+            keep,
+            is_used_store,
+            snapshot,
+            earlier,
+            id: None,
+            written_bytes: 0,
+            notes,
+            is_verified: false,
+        };
         Ok(self.add_job((volume.id, &volume.name), snapshot, Details::Backup(backup), start))
     }
 

@@ -1,0 +1,108 @@
+//! The newest copies of each volume, and the volumes that lack backups. It looks at results, so the cause does not matter.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mdm_api::ids::VolumeId;
+use mdm_api::model::Volume;
+use mdm_api::policy::{Policy, named_policies};
+use mdm_api::protection::{Gap, Protection};
+use mdm_api::replication::{Group, Role};
+use mdm_api::roles::store_of_base;
+
+use crate::State;
+use crate::replicated::policies::longest_interval_s;
+use crate::replicated::replication::recovery_point;
+
+/// A backup may take half of its policy's interval, but at least so many seconds.
+const GRACE_S_MIN: u64 = 3600;
+
+/// The volumes that have any copy, or lack one. With a project, only its own.
+pub fn protection(state: &State, project: Option<&str>, now_s: u64) -> Vec<Protection> {
+    let overdue = state.backup_policies().flat_map(|policy| overdue(state, policy, now_s));
+    let overdue = overdue.map(|volume| (volume.id, Gap::BackupOverdue));
+    let gaps =
+        BTreeMap::from_iter(without_policy(state).map(|(volume, _)| (volume.id, Gap::PolicyMissing)).chain(overdue));
+    let points = BTreeMap::from_iter(state.groups().values().flat_map(recovery_points));
+    let of_volume = |volume: &Volume| {
+        let snapshots = state.volumes.copies_of(volume.id).filter(|copy| copy.is_lasting_snapshot());
+        let mut own = Protection::default();
+        own.snapshot_s = snapshots.map(|snapshot| snapshot.created_s).max();
+        own.backup_s = newest_backup_s(state, volume, |_| true);
+        own.verified_s = volume.extra.backups.values().filter_map(|times| times.verified_s).max();
+        own.recovery_point_s = points.get(&volume.id).copied();
+        own.gap = gaps.get(&volume.id).copied();
+        let has_news = own != Protection::default();
+        own.volume = volume.id;
+        has_news.then_some(own)
+    };
+    let is_shown = |volume: &&Volume| project.is_none() || volume.project.as_deref() == project;
+    state.volumes.values().filter(|volume| volume.needs_protection()).filter(is_shown).filter_map(of_volume).collect()
+}
+
+fn recovery_points(group: &Group) -> impl Iterator<Item = (VolumeId, u64)> {
+    let point = recovery_point(group).or_else(|| group.follower()?.recovery);
+    group.members.iter().filter_map(move |member| Some((member.volume, point?.taken_s)))
+}
+
+fn newest_backup_s(state: &State, volume: &Volume, is_meant: impl Fn(&str) -> bool) -> Option<u64> {
+    let recorded = volume.extra.backups.iter().filter(|(store, _)| is_meant(store));
+    // Release 0.3.0 has left only the bases.
+    let bases = state.volumes.copies_of(volume.id).filter(|copy| store_of_base(state, copy).is_some_and(&is_meant));
+    recorded.map(|(_, times)| times.newest_s).max().or_else(|| bases.map(|base| base.created_s).max())
+}
+
+/// The age at which the backups of a policy are overdue.
+pub(crate) fn age_limit_s(policy: &Policy) -> u64 {
+    let interval_s = longest_interval_s(&policy.settings);
+    interval_s + (policy.settings.every_s / 2).max(GRACE_S_MIN)
+}
+
+/// The volumes of a backup policy that have no recent backup in its store, or no verified one although it verifies.
+pub(crate) fn overdue<'a>(state: &'a State, policy: &'a Policy, now_s: u64) -> impl Iterator<Item = &'a Volume> {
+    let limit_s = age_limit_s(policy);
+    let store = policy.settings.store.as_deref().unwrap_or_default();
+    state.volumes.values().filter(move |volume| state.is_served_by(policy, volume)).filter(move |volume| {
+        let last_s = if policy.settings.verifies {
+            volume.extra.backups.get(store).and_then(|times| times.verified_s)
+        } else {
+            newest_backup_s(state, volume, |own| own == store)
+        };
+        let since_s = last_s.unwrap_or(0).max(volume.created_s).max(policy.created_s);
+        now_s.saturating_sub(since_s) > limit_s
+    })
+}
+
+/// The policy that a volume needs, and this system lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Missing<'a> {
+    /// Its options name this one.
+    Named(&'a str),
+    /// It had a backup policy at a peer.
+    Backups,
+}
+
+/// Finds what a volume lacks.
+pub(crate) struct PolicyCheck<'a> {
+    state: &'a State,
+    names: BTreeSet<&'a str>,
+}
+
+impl<'a> PolicyCheck<'a> {
+    pub(crate) fn new(state: &'a State) -> Self {
+        Self { state, names: state.policies.values().map(|record| record.policy.name.as_str()).collect() }
+    }
+
+    pub(crate) fn missing<'v>(&self, volume: &'v Volume) -> Option<Missing<'v>> {
+        let unknown = named_policies(&volume.labels).find(|name| !self.names.contains(name));
+        let lacks_backups = volume.extra.needs_backups && !self.state.backup_policies().any(|own| own.covers(volume));
+        unknown.map(Missing::Named).or(lacks_backups.then_some(Missing::Backups))
+    }
+}
+
+pub(crate) fn without_policy(state: &State) -> impl Iterator<Item = (&Volume, Missing<'_>)> {
+    let check = PolicyCheck::new(state);
+    let is_in_use = |volume: &&Volume| {
+        volume.needs_protection() && state.group_of(volume).is_none_or(|group| group.role == Role::Source)
+    };
+    state.volumes.values().filter(is_in_use).filter_map(move |volume| Some((volume, check.missing(volume)?)))
+}

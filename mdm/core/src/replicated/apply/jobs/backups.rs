@@ -1,0 +1,54 @@
+//! What a volume remembers of its backups: when they were taken, and whether it has lost data since.
+
+use std::collections::BTreeSet;
+
+use mdm_api::feature::Feature;
+use mdm_api::ids::StoragePoolId;
+use mdm_api::job::BACKUP_STORE_LABEL;
+use mdm_api::model::Volume;
+use mdm_api::replication::Part;
+use mdm_api::task::STORES_MAX;
+
+use crate::replicated::jobs::{Details, Job};
+use crate::replicated::state::State;
+
+impl State {
+    pub(super) fn record_backup(&mut self, job: &Job) {
+        let Details::Backup(backup) = &job.details else { return };
+        let snapshot = self.volumes.get(&backup.snapshot).filter(|_| self.follows(Feature::CheckedBackups));
+        let Some(taken_s) = snapshot.map(|snapshot| snapshot.created_s) else { return };
+        // A cut has no next backup that would need a base.
+        if self.volumes.get(&job.volume).is_some_and(|volume| volume.is_replica(Part::Cut)) {
+            return self.change_volume(backup.snapshot, |snapshot| snapshot.job = Some(job.id));
+        }
+        self.change_volume(job.volume, |volume| {
+            volume.extra.needs_backups &= job.policy.is_none();
+            let stores = &mut volume.extra.backups;
+            let mut times = stores.remove(&backup.store).unwrap_or_default();
+            times.newest_s = taken_s;
+            times.verified_s = backup.is_verified.then_some(taken_s).or(times.verified_s);
+            let oldest = stores.iter().min_by_key(|(_, times)| times.newest_s).map(|(store, _)| store.clone());
+            if let Some(oldest) = oldest.filter(|_| stores.len() >= STORES_MAX) {
+                stores.remove(&oldest);
+            }
+            stores.insert(backup.store.clone(), times);
+        });
+    }
+
+    /// I49: a loss changes a volume and its base alike, so their differences do not show it.
+    pub(crate) fn doubt_backup_bases(&mut self, is_hit: impl Fn(StoragePoolId) -> bool) {
+        if !self.follows(Feature::CheckedBackups) {
+            return;
+        }
+        let is_base = |copy: &Volume| {
+            let labels = copy.extra.trashed.as_ref().map_or(&copy.labels, |trashed| &trashed.labels);
+            labels.contains_key(BACKUP_STORE_LABEL)
+        };
+        let has_backups =
+            |volume: &&Volume| !volume.extra.backups.is_empty() || self.volumes.copies_of(volume.id).any(is_base);
+        let hit = self.volumes.values().filter(|volume| is_hit(volume.pool)).filter(has_backups);
+        for id in BTreeSet::from_iter(hit.map(|volume| volume.id)) {
+            self.change_volume(id, |volume| volume.extra.losses += 1);
+        }
+    }
+}
