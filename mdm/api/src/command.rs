@@ -40,7 +40,7 @@ use crate::project::{Amount, ProjectView};
 use crate::protection::Protection;
 use crate::recovery::RecoveryCommand;
 use crate::release::DaemonVersion;
-use crate::replication::{Goal, ReplicationCommand, ReplicationView, ReplicatorCommand};
+use crate::replication::{Goal, GroupChange, ReplicationCommand, ReplicationView, ReplicatorCommand};
 use crate::task::{TaskEvent, TaskId};
 use crate::trash::{TrashCommand, TrashView};
 
@@ -679,6 +679,8 @@ pub enum Query {
     Scope,
     /// What protects each volume? Volumes without anything to say are left out.
     Protection,
+    /// What would this change of a group's roles do, and what stands in its way? Answered by [`QueryAnswer::May`].
+    RoleChange(ObjectRef, GroupChange),
 }
 
 /// An answer to a question.

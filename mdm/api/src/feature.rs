@@ -52,6 +52,8 @@ pub enum Feature {
     CheckedBackups,
     /// Policies have weekdays, time zones and retention by dates, and can verify their backups.
     Calendars,
+    /// Identities and properties travel with cuts, and no change of roles removes a cut.
+    KeptCuts,
 }
 
 impl Feature {
@@ -78,6 +80,7 @@ impl Feature {
             Trash => (16, 10, [0, 4]),
             CheckedBackups => (17, 10, [0, 4]),
             Calendars => (18, 10, [0, 4]),
+            KeptCuts => (19, 10, [0, 4]),
         }
     }
 

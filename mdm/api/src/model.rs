@@ -18,7 +18,7 @@ use crate::ids::{
 use crate::nvme::NvmeHost;
 use crate::protection::{Backups, Identity};
 use crate::recollection::RescueNotes;
-use crate::replication::{Part, Replica};
+use crate::replication::{Part, Replica, ReplicaNotes};
 use crate::slow::SlowMark;
 use crate::trash::Trashed;
 
@@ -110,6 +110,8 @@ pub const WHEN_FULL_FAIL: &str = "fail";
 pub const DOCKER_NAME_LABEL: &str = "docker.name";
 /// The name by which a container orchestrator asked the CSI driver for a volume.
 pub const CSI_NAME_LABEL: &str = "csi.name";
+/// The labels by which Docker and the CSI driver find a volume. Only one volume may have each value.
+pub const NAME_LABELS: [&str; 2] = [DOCKER_NAME_LABEL, CSI_NAME_LABEL];
 /// The same for a snapshot.
 pub const CSI_SNAPSHOT_LABEL: &str = "csi.snapshot";
 /// The same for a group snapshot; all its members have it.
@@ -511,6 +513,9 @@ pub struct VolumeExtra {
     /// It had a backup policy at a peer, and has not been backed up here since.
     #[serde(skip_serializing_if = "Not::not")]
     pub needs_backups: bool,
+    /// What replication has noted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replica: ReplicaNotes,
 }
 
 impl VolumeExtra {

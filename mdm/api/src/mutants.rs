@@ -119,11 +119,15 @@ pub enum Mutant {
     RescueBelievesAll,
     /// A backup builds on a base from before a loss of data (I49).
     TrustBaseAfterLoss,
+    /// A target does not recognise the former replica of a volume, nor the name that it keeps (I48).
+    ForgetFormerReplica,
+    /// A failover removes the volumes that its cut lacks (I47).
+    DropLateMember,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 57] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -179,6 +183,8 @@ impl Mutant {
         Self::ReleaseWithoutCheck,
         Self::RescueBelievesAll,
         Self::TrustBaseAfterLoss,
+        Self::ForgetFormerReplica,
+        Self::DropLateMember,
     ];
 }
 

@@ -164,7 +164,13 @@ impl Request {
             Self::Admin { command, .. } => Some(command.role()),
             Self::Query(Query::System | Query::SystemSince(_) | Query::Cluster | Query::Events(_)) => Some(Monitor),
             Self::Query(
-                Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_) | Query::Scope | Query::Protection,
+                Query::May(_)
+                | Query::Places(_)
+                | Query::WhySlow(_)
+                | Query::Job(_)
+                | Query::Scope
+                | Query::Protection
+                | Query::RoleChange(..),
             ) => Some(Monitor),
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),

@@ -6,6 +6,7 @@ use mdm_api::command::{ObjectRef, Query, SystemView};
 use mdm_api::event::EventFilter;
 use mdm_api::ids::VolumeId;
 use mdm_api::places::PlacesOf;
+use mdm_api::replication::GroupChange;
 use mdm_api::usage::SYSTEM;
 use mdm_api::verbs::{self, Verb};
 use mdm_view::hosts;
@@ -94,6 +95,11 @@ impl Page {
         let events = Query::Events(EventFilter::default());
         match (self, self.noun()) {
             (Self::Overview { .. } | Self::Activity, _) => vec![events],
+            (Self::Form { verb: verb @ Verb { noun: "replication", verb: "failover" | "test", .. }, given }, _) => {
+                let cut = given.text("cut").and_then(|number| number.parse().ok());
+                let query = |id: &str| Query::RoleChange(id.into(), GroupChange::Failover { cut, is_confirmed: false });
+                given.targets(verb).into_iter().map(query).collect()
+            }
             (Self::Form { verb, given }, _) => {
                 let objects: Vec<ObjectRef> =
                     given.targets(verb).into_iter().map(|id| ObjectRef(id.to_owned())).collect();

@@ -152,6 +152,7 @@ pub fn takes_away(verb: &Verb) -> bool {
             verb.verb,
             "remove"
                 | "empty"
+                | "remove-cut"
                 | "unmap"
                 | "reset"
                 | "restore"

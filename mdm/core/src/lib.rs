@@ -58,6 +58,7 @@ pub mod projects {
 
 /// Replication to a second system.
 pub mod replication {
+    pub use crate::answers::failover::preview;
     pub use crate::answers::replication::{groups, outcome};
     pub use crate::observed::replicators::{Replicators, admit};
     pub use crate::replicated::replication::plan::Step;

@@ -432,6 +432,10 @@ impl Node {
                         Ok(QueryAnswer::Audit(lines))
                     }
                     Query::Scope => Ok(QueryAnswer::Scope(scope.map(str::to_owned))),
+                    Query::RoleChange(group, change) => {
+                        mdm_core::replication::preview(&self.state, &self.observed, &group, &change, clock.wall_s)
+                            .map(QueryAnswer::May)
+                    }
                     Query::Protection => {
                         Ok(QueryAnswer::Protection(jobs::protection(&self.state, scope, clock.wall_s)))
                     }

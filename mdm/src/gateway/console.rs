@@ -189,7 +189,8 @@ impl Gateway {
         let columns = page.remember_columns(&asked.cookies);
         let mut answers = Answers::default();
         for query in page.queries_in(&view) {
-            let is_list = !matches!(query, Query::May(_) | Query::Places(_) | Query::WhySlow(_));
+            let is_list =
+                !matches!(query, Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::RoleChange(..));
             match self.ask(session, Request::Query(query), QUERY_TIMEOUT).await {
                 Ok(Response::Query(answer)) => answers.add(answer),
                 Ok(_) => return Err(unexpected()),

@@ -38,6 +38,7 @@ pub fn cut_notes(group: &Group, cut: &Cut) -> Vec<String> {
         (group.common == Some(cut.id), "in both systems"),
         (group.pending == Some(cut.id), "in transit"),
         (group.frozen == Some(cut.id), "frozen"),
+        (cut.is_kept, "kept until you remove it"),
         (cut.is_doubtful, "may be damaged"),
     ];
     let lost = (!cut.lost.is_empty()).then(|| format!("older data in {} blocks", cut.lost.len()));

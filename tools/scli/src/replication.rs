@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mdm_api::command::{AdminCommand, CommandAnswer, SystemView};
+use mdm_api::command::{AdminCommand, CommandAnswer, Query, QueryAnswer, SystemView};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::VolumeId;
 use mdm_api::model::{CSI_CLAIM_LABEL, DOCKER_NAME_LABEL, Volume};
@@ -110,17 +110,34 @@ pub fn with_authority(mut command: ReplicationCommand, path: &str) -> anyhow::Re
 
 /// Gives a command, and says what holds afterwards.
 pub async fn change(session: &Session, verb: &Verb, asked: ReplicationCommand) -> anyhow::Result<Outcome> {
+    let (effect, warnings) = preview(session, &asked).await;
+    let only_asks = matches!(
+        group_change(&asked),
+        Some(
+            GroupChange::Failover { is_confirmed: false, .. }
+                | GroupChange::Follow { is_confirmed: false, .. }
+                | GroupChange::GiveBack { is_confirmed: false, .. }
+        )
+    );
+    if !only_asks {
+        effect.iter().chain(&warnings).for_each(|text| warn(text));
+    }
     let answer = tokio::select! {
-    answer = ask::command(session, AdminCommand::Replication(asked.clone())) => answer?,
-    never = explain_wait(session, &asked) => match never {},
+        answer = ask::command(session, AdminCommand::Replication(asked.clone())) => answer,
+        never = explain_wait(session, &asked) => match never {},
     };
+    if only_asks && let Err(refusal) = &answer {
+        // The refusal has some of them.
+        warnings.iter().filter(|text| !refusal.to_string().contains(*text)).for_each(|text| warn(text));
+    }
     let done = |id: String, more: &str| {
         let text = format!("{} {}: done, id {id}. {more}", verb.noun, verb.verb).trim_end().to_owned();
-        Outcome::Done { text, fields: vec![("id", id)] }
+        let warnings = (!warnings.is_empty()).then(|| ("warnings", warnings.join("\n")));
+        Outcome::Done { text, fields: [("id", id)].into_iter().chain(warnings).collect() }
     };
     // The change is made, even if the managers no longer answer.
     let view = async || ask::system_view(session).await.ok();
-    Ok(match answer {
+    Ok(match answer? {
         CommandAnswer::Object { id } => done(format!("{id:016x}"), next_step(&asked)),
         CommandAnswer::Replication { group, goal } => {
             let id = group.to_string();
@@ -133,6 +150,38 @@ pub async fn change(session: &Session, verb: &Verb, asked: ReplicationCommand) -
         }
         other => bail!("unexpected answer: {other:?}"),
     })
+}
+
+fn group_change(asked: &ReplicationCommand) -> Option<&GroupChange> {
+    if let ReplicationCommand::ChangeGroup { change, .. } = asked { Some(change) } else { None }
+}
+
+fn warn(text: &str) {
+    eprintln!("scli: warning: {}", printable(&sentence(text)));
+}
+
+/// What a change of roles does to the data, and what it meets. A failure here must not hold up a failover.
+async fn preview(session: &Session, asked: &ReplicationCommand) -> (Option<String>, Vec<String>) {
+    use GroupChange::{Failover, Follow, GiveBack, Switchover, Test};
+    let ReplicationCommand::ChangeGroup { group, change } = asked else { return Default::default() };
+    if !matches!(change, Failover { .. } | Follow { .. } | GiveBack { .. } | Switchover { .. } | Test { .. }) {
+        return Default::default();
+    }
+    let is_wrong_command = |error: &anyhow::Error| {
+        error
+            .chain()
+            .filter_map(|cause| cause.downcast_ref::<CommandError>())
+            .any(|own| own.code == ErrorCode::NotFound)
+    };
+    match ask::query(session, Query::RoleChange(group.clone(), change.clone())).await {
+        Ok(QueryAnswer::May(advice)) => {
+            let has_effect = !advice.message.is_empty() && !matches!(change, Test { .. });
+            (has_effect.then_some(advice.message), advice.findings.into_iter().map(|own| own.text).collect())
+        }
+        Err(error) if !is_wrong_command(&error) => (None, vec![format!("its effects were not checked: {error}")]),
+        // The command says what is wrong.
+        _ => Default::default(),
+    }
 }
 
 /// Says what the group waits for, whenever that changes.

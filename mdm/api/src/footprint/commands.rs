@@ -235,6 +235,7 @@ fn of_replication(command: &ReplicationCommand) -> Footprint<'_> {
             AddVolumes(volumes) => replication.uses(Use::JoinGroup, volumes).adds_metadata(),
             RemoveVolume(volume) => replication.uses(Use::LeaveGroup, [volume]),
             Test { .. } => Footprint { cloned_group: Some(group), ..replication.adds_metadata() },
+            RemoveCut(_) => Footprint::of(Feature::KeptCuts),
             // What these do to volumes are steps of the group.
             Set(_) | Pause { .. } | Resume | Freeze | Unfreeze | Sync | Verify | EndTest | Open | Remove => replication,
             Failover { .. } | GiveBack { .. } | Switchover { .. } | CancelSwitchover | Follow { .. } => replication,

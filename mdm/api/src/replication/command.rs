@@ -50,6 +50,7 @@ pub struct SettingsChange {
 /// A change of a group. Without `is_confirmed`, the refusal says what the change would do. `force` unmaps the volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
+#[non_exhaustive]
 pub enum GroupChange {
     Set(SettingsChange),
     Rename(String),
@@ -92,6 +93,8 @@ pub enum GroupChange {
     /// Lifts the guard.
     Open,
     Remove,
+    /// Deletes the cut with this number.
+    RemoveCut(u64),
 }
 
 /// The state that the answer to a change waits for.
@@ -135,6 +138,7 @@ impl ReplicationCommand {
                 GroupChange::Follow { .. } => "follow_peer",
                 GroupChange::Open => "lift_guard",
                 GroupChange::Remove => "remove_replication",
+                GroupChange::RemoveCut(_) => "remove_cut",
             },
         }
     }

@@ -10,7 +10,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Checkpoint, CutId, MemberInfo, MemberKey, Pause, Peer, RecoveryPoint, Role, Settings, VolumePlan};
+use super::{
+    Checkpoint, CutId, MemberInfo, MemberKey, Pause, Peer, Properties, RecoveryPoint, Role, Settings, SummaryExtra,
+    VolumePlan,
+};
+use crate::capacity::is_default;
 use crate::epoch::Revision;
 use crate::ids::{GroupId, PeerId, SystemId, VolumeId};
 use crate::task::TaskVolume;
@@ -39,6 +43,9 @@ pub struct Summary {
     pub request: Option<Revision>,
     pub reply: Option<(Revision, Option<String>)>,
     pub problem: Option<String>,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: SummaryExtra,
 }
 
 impl Summary {
@@ -66,6 +73,9 @@ pub struct OfferedVolume {
     pub size_bytes: u64,
     pub labels: BTreeMap<String, String>,
     pub project: Option<String>,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: Option<Properties>,
 }
 
 /// What a replicator tells the leader, several times a second.

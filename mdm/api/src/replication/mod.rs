@@ -6,6 +6,7 @@
 
 mod command;
 mod exchange;
+mod extra;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,9 +17,11 @@ pub use exchange::{
     Briefing, Contact, Offer, OfferedVolume, PeerBriefing, Progress, ReceivedVolume, ReplicatorCommand,
     ReplicatorReport, SentVolume, Summary, Transfer, TransferEvent, TransferId, TransferWork,
 };
+pub use extra::{GroupExtra, Properties, ReplicaNotes, SummaryExtra};
 use serde::{Deserialize, Serialize};
 pub use view::{GroupState, GroupView, PeerView, RecoveryPoint, ReplicationView};
 
+use crate::capacity::is_default;
 use crate::epoch::Revision;
 use crate::ids::{GroupId, PeerId, SdcId, StoragePoolId, SystemId, VolumeId};
 
@@ -194,7 +197,7 @@ pub struct Cut {
     pub snapshots: BTreeMap<MemberKey, VolumeId>,
     /// This system has lost data since, or was rescued (I42).
     pub is_doubtful: bool,
-    /// Its snapshots stay when it expires, because the source has lost data since (I40).
+    /// Its snapshots stay when it expires, because of a failover, or because the source has lost data since (I40).
     pub is_kept: bool,
     /// The target compares all its data when this cut lands.
     pub is_verified: bool,
@@ -341,6 +344,9 @@ pub struct Group {
     pub heard: Option<Summary>,
     /// How far the peer's clock was ahead then, in seconds.
     pub clock_ahead_s: i64,
+    /// What releases after 0.3.0 have added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: GroupExtra,
 }
 
 impl Group {
@@ -357,6 +363,24 @@ impl Group {
     /// The cut that a failover uses, unless it is given another.
     pub fn failover_cut(&self) -> Option<&Cut> {
         self.frozen.and_then(|id| self.cut(id)).or(self.cuts.last())
+    }
+
+    /// The newest whole cut that has this volume.
+    pub fn newest_cut_with(&self, key: MemberKey) -> Option<&Cut> {
+        self.cuts.iter().rfind(|cut| cut.snapshots.contains_key(&key))
+    }
+
+    /// The volumes of which the target has no whole copy yet, as far as this system knows.
+    pub fn uncopied(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| {
+            let key = member.info.key;
+            if self.role.is_target() {
+                return self.newest_cut_with(key).is_none();
+            }
+            let is_unshipped =
+                self.common.and_then(|id| self.cut(id)).is_some_and(|cut| !cut.snapshots.contains_key(&key));
+            is_unshipped || self.follower().is_some_and(|heard| heard.extra.uncopied.contains(&key))
+        })
     }
 
     /// A volume by its key.

@@ -45,6 +45,8 @@ pub enum VolumeRole<'a> {
     Locked(u64),
     /// It is a snapshot, and no clone.
     Snapshot,
+    /// Replication has put it aside, and it may be the last copy of its data (I40).
+    SetAside,
 }
 
 /// Who uses a volume.
@@ -73,12 +75,14 @@ pub struct Attempt {
     pub client: Option<SdcKind>,
     /// The rules in force. Old entries of the log are decided as they were.
     pub log_rules: u16,
+    /// The user is limited to a project.
+    pub is_of_project: bool,
 }
 
 impl Attempt {
     /// An attempt without a client.
     pub fn new(actor: Actor, usage: Use, log_rules: u16) -> Self {
-        Self { usage, actor, client: None, log_rules }
+        Self { usage, actor, client: None, log_rules, is_of_project: false }
     }
 }
 
@@ -134,6 +138,7 @@ pub fn roles<'a>(records: &'a dyn Records, volume: &'a Volume, now_s: u64) -> Ve
         }
     }
     roles.extend(store_of_base(records, volume).map(VolumeRole::BackupBase));
+    roles.extend(volume.extra.replica.is_set_aside.then_some(VolumeRole::SetAside));
     roles.extend(lock_role(volume, now_s));
     roles.extend(volume.snapshot_origin().map(|_| VolumeRole::Snapshot));
     roles

@@ -45,15 +45,23 @@ impl VolumeRole<'_> {
             }
             Self::Cut(group) => {
                 let message = format!("'{name}' belongs to a cut of replication group '{}'", group.name);
-                CommandError::new(
-                    WrongState,
-                    message,
-                    "the group removes it when it has expired; clone it to change it",
-                )
+                let kept =
+                    group.cuts.iter().find(|cut| cut.is_kept && cut.snapshots.values().any(|id| *id == volume.id));
+                let removal = match kept {
+                    Some(cut) => {
+                        format!("`scli replication remove-cut {} --cut {}` removes it", group.name, cut.id.number)
+                    }
+                    None => "the group removes it when it has expired".to_owned(),
+                };
+                CommandError::new(WrongState, message, format!("{removal}; clone it to change it"))
             }
             Self::BackupBase(store) => {
                 let message = format!("'{name}' is the base of the next backup to {store}");
                 CommandError::new(WrongState, message, "clone it with `scli volume clone`, and change the clone")
+            }
+            Self::SetAside => {
+                let message = format!("Replication has put '{name}' aside, and it may be the last copy of its data");
+                CommandError::new(PermissionDenied, message, "ask an administrator")
             }
             Self::Locked(left_s) => locked(name, left_s),
             Self::Snapshot if usage == Use::MakeThick => {

@@ -23,6 +23,7 @@ impl VolumeRole<'_> {
             | Self::Reserved
             | Self::BackupBase(_)
             | Self::Locked(_)
+            | Self::SetAside
             | Self::Snapshot => None,
         }
     }
@@ -127,6 +128,13 @@ impl VolumeRole<'_> {
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites
                 | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move
                 | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+            },
+            Self::SetAside => match usage {
+                // With a label, a series of snapshots could remove it.
+                Remove | AllowWrites | Overwrite | Resize | Label | SetKey => !attempt.is_of_project,
+                Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites | Rename
+                | Lock | LabelBackup | MakeThick | MakeThin | SetProject | Move | Flatten | MoveAlong | Switch
+                | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Snapshot => match usage {
                 MakeThick | JoinGroup => false,

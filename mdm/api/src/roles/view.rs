@@ -12,7 +12,8 @@ use crate::replication::Group;
 impl SystemView {
     /// False if a role of the volume refuses this to users.
     pub fn allows(&self, volume: &Volume, usage: Use, now_s: u64) -> bool {
-        check(roles(self, volume, now_s), volume, Attempt::new(Actor::User, usage, LOG_RULES)).is_ok()
+        let attempt = Attempt { is_of_project: self.scope.is_some(), ..Attempt::new(Actor::User, usage, LOG_RULES) };
+        check(roles(self, volume, now_s), volume, attempt).is_ok()
     }
 
     fn active_jobs(&self) -> impl Iterator<Item = &JobView> {

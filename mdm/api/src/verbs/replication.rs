@@ -255,6 +255,12 @@ pub(super) const VERBS: &[Verb] = &[
             (false, force) => of_group(v, Change::Switchover { force }),
         },
     ),
+    group_verb(
+        "remove-cut",
+        "Delete an older cut in this system, to free its space",
+        &[GROUP, required("cut", CUT.kind, "Its number: see `replication show`")],
+        |v| of_group(v, Change::RemoveCut(v.number(CUT.name)?)),
+    ),
     group_verb("open", "Lift the guard of a group, although its peer has not answered", &[GROUP], |v| {
         of_group(v, Change::Open)
     }),

@@ -83,7 +83,7 @@ pub fn of(seen: &Seen<'_>, verb: &Verb, given: &Typed, targets: &[&str]) -> Mark
     };
     html! {
         @if !effects.0.is_empty() { ul.effects { (effects) } }
-        @if let Some(answer) = &seen.answers.advice { (advice(seen, answer)) }
+        @if let Some(answer) = seen.answers.advice.as_ref().filter(|answer| !answer.message.is_empty()) { (advice(seen, answer)) }
         @if !seen.answers.places.is_empty() && verb.verb != "rename" { (plain_panel("Volumes on this disk", &holdings(view, &seen.answers.places))) }
     }
 }

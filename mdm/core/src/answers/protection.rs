@@ -41,7 +41,12 @@ pub fn protection(state: &State, project: Option<&str>, now_s: u64) -> Vec<Prote
 
 fn recovery_points(group: &Group) -> impl Iterator<Item = (VolumeId, u64)> {
     let point = recovery_point(group).or_else(|| group.follower()?.recovery);
-    group.members.iter().filter_map(move |member| Some((member.volume, point?.taken_s)))
+    let uncopied = Vec::from_iter(group.uncopied());
+    group
+        .members
+        .iter()
+        .filter(move |member| !uncopied.contains(member))
+        .filter_map(move |member| Some((member.volume, point?.taken_s)))
 }
 
 fn newest_backup_s(state: &State, volume: &Volume, is_meant: impl Fn(&str) -> bool) -> Option<u64> {
@@ -102,7 +107,10 @@ impl<'a> PolicyCheck<'a> {
 pub(crate) fn without_policy(state: &State) -> impl Iterator<Item = (&Volume, Missing<'_>)> {
     let check = PolicyCheck::new(state);
     let is_in_use = |volume: &&Volume| {
-        volume.needs_protection() && state.group_of(volume).is_none_or(|group| group.role == Role::Source)
+        let is_left_over = volume.extra.replica.former_peer.is_some() && state.mappings_of(volume.id).next().is_none();
+        volume.needs_protection()
+            && !is_left_over
+            && state.group_of(volume).is_none_or(|group| group.role == Role::Source)
     };
     state.volumes.values().filter(is_in_use).filter_map(move |volume| Some((volume, check.missing(volume)?)))
 }

@@ -42,6 +42,7 @@ fn plan() -> VolumePlan {
         size_bytes: 1 << 20,
         labels: [(text("a"), text("b"))].into(),
         project: Some(text("p")),
+        extra: Default::default(),
     };
     VolumePlan { offered, method: Method::Differences(CUT), checked: 1..2, lost: vec![3] }
 }

@@ -484,9 +484,9 @@ impl Subject<'_> {
                     GroupChange::RemoveVolume(volume) => (std::slice::from_ref(volume), String::new()),
                     GroupChange::Rename(name) => (&[][..], format!("new name {name}")),
                     GroupChange::Pause { drops_cuts: true } => (&[][..], "cuts dropped".to_owned()),
-                    GroupChange::Failover { cut: Some(cut), .. } | GroupChange::Test { cut: Some(cut), .. } => {
-                        (&[][..], format!("cut {cut}"))
-                    }
+                    GroupChange::Failover { cut: Some(cut), .. }
+                    | GroupChange::Test { cut: Some(cut), .. }
+                    | GroupChange::RemoveCut(cut) => (&[][..], format!("cut {cut}")),
                     GroupChange::Switchover { force }
                     | GroupChange::Follow { force, .. }
                     | GroupChange::GiveBack { force, .. } => (&[][..], forced(*force)),

@@ -192,7 +192,7 @@ fn name(request: &Request) -> String {
         Request::BeginTask => "begin a long task",
         Request::TestReceivers => "test the receivers of events",
         Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_)) => "see the system",
-        Request::Query(Query::Scope | Query::Protection) => "see the system",
+        Request::Query(Query::Scope | Query::Protection | Query::RoleChange(..)) => "see the system",
         Request::Query(Query::Cluster) => "see the managers",
         Request::Query(Query::Users) => "see accounts",
         Request::Query(Query::Audit(_)) => "see who did what",

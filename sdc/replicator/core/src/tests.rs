@@ -107,7 +107,8 @@ impl Line for Source {
 
 fn plan(method: Method) -> ReceivedVolume {
     let size_bytes = CHUNKS * CHUNK_BYTES;
-    let offered = OfferedVolume { key: KEY, size_bytes, labels: BTreeMap::new(), project: None };
+    let offered =
+        OfferedVolume { key: KEY, size_bytes, labels: BTreeMap::new(), project: None, extra: Default::default() };
     ReceivedVolume {
         volume: MAPPED,
         name: "db".to_owned(),

@@ -20,6 +20,7 @@ mod paths;
 mod protection;
 mod recovery;
 pub(crate) mod remedies;
+mod replica_names;
 mod replication;
 mod slow;
 mod space;
@@ -163,6 +164,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(daemons::upkeep(state, view));
     manual.extend(load::check(state, view));
     manual.extend(replication::check(state, view));
+    manual.extend(replica_names::check(state));
     manual.extend(jobs::check(state, view));
     manual.extend(protection::check(state, view));
     manual.extend(delivery::check(state, view));

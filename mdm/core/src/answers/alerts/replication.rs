@@ -59,8 +59,18 @@ fn of_group(state: &State, view: &LeaderView<'_>, group: &Group) -> Vec<Alert> {
         .filter(|percent| *percent >= FILLING_PERCENT)
     {
         let message = format!("Its cuts keep the data that was overwritten since, and their pool is {percent} % full");
-        let remedy =
-            format!("let the next cut arrive, or free the space with `scli replication pause {name} --drop-cuts`");
+        let remedy = match group.cuts.first().filter(|cut| cut.is_kept) {
+            Some(oldest) if Some(oldest.id) < group.common => format!(
+                "if the data is good, remove older cuts: `scli replication remove-cut {name} --cut {}`",
+                oldest.id.number
+            ),
+            Some(_) => format!(
+                "add devices. Or run `scli replication pause {name} --drop-cuts`, and remove the snapshots VOLUME-cutNUMBER"
+            ),
+            None => {
+                format!("let the next cut arrive, or free the space with `scli replication pause {name} --drop-cuts`")
+            }
+        };
         add(Severity::Warning, "replication_holds_space", message, &remedy);
     }
     if seen.recovery.is_some_and(|point| point.is_doubtful) {

@@ -33,7 +33,7 @@ mod rebuild;
 mod recovery;
 mod rehearsal;
 mod replacing;
-mod replication;
+pub(crate) mod replication;
 mod rescue_notes;
 mod returning;
 mod sdc;

@@ -95,6 +95,7 @@ impl State {
         self.note_departure(id);
         if let Some(volume) = self.volumes.get_mut(&id) {
             volume.project = project;
+            volume.extra.replica.peer_project = None;
             self.touch(MapKey::Volume(id));
         }
     }

@@ -8,7 +8,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::footprint::Footprint;
 use mdm_api::ids::{PgId, StoragePoolId, VolumeId};
 use mdm_api::map::MapKey;
-use mdm_api::model::{CSI_IDENTITY_LABELS, CSI_NAME_LABEL, DOCKER_NAME_LABEL, Volume};
+use mdm_api::model::{CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, NAME_LABELS, Volume};
 use mdm_api::replication::Part;
 use mdm_api::trash::{KEEP_S_MAX, TrashCommand, Trashed};
 
@@ -113,7 +113,7 @@ impl State {
         if self.check_volume_name(&volume.name, None).is_err() {
             return refuse(ErrorCode::VolumeNameInUse, format!("A volume named '{}' exists", volume.name), OTHER_NAME);
         }
-        for key in [DOCKER_NAME_LABEL, CSI_NAME_LABEL] {
+        for key in NAME_LABELS {
             let Some(value) = volume.labels.get(key) else { continue };
             self.check_name_label(key, value, volume.project.as_deref())?;
             if self.label_owner(key, value, volume.project.as_deref()).is_some() {

@@ -45,6 +45,7 @@ impl State {
             for (volume, usage) in std::iter::once((named, usage)).chain(self.relatives(named, usage)) {
                 let mut attempt = Attempt::new(actor, usage, self.log_rules);
                 attempt.client = client.map(Sdc::kind);
+                attempt.is_of_project = context.project.is_some();
                 roles::check(roles::roles(self, volume, context.at_s), volume, attempt)?;
             }
             client.map_or(Ok(()), |sdc| self.check_nvme_access(named, sdc, usage))?;

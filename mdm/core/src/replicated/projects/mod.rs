@@ -47,7 +47,9 @@ impl State {
         let has_source = || {
             volume.origin.and_then(|origin| self.volumes.get(&origin.volume)).is_some_and(|source| !source.is_removed())
         };
-        !volume.is_removed() && volume.job.is_none() && !(volume.is_read_only() && is_automatic() && has_source())
+        // A project cannot remove what replication has put aside.
+        let is_removable = volume.job.is_none() && !volume.extra.replica.is_set_aside;
+        !volume.is_removed() && is_removable && !(volume.is_read_only() && is_automatic() && has_source())
     }
 
     /// After a rescue, volumes may name projects whose records were lost. These return without a quota.

@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 
 use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{GroupId, PeerId, SdcId, VolumeId};
 use mdm_api::map::{MapKey, MapObject};
 use mdm_api::model::{Mapping, SdcKind, Volume};
 use mdm_api::protection::Identity;
-use mdm_api::replication::{Cut, CutId, Group, Offer, OfferedVolume, Peer, RecoveryPoint, Summary};
+use mdm_api::replication::{
+    Cut, CutId, Group, Member, Offer, OfferedVolume, Peer, RecoveryPoint, Summary, SummaryExtra,
+};
 pub use plan::Step;
 use serde::{Deserialize, Serialize};
 
@@ -115,7 +118,9 @@ impl State {
     /// What the peer is told of a group.
     pub(crate) fn summary(&self, group: &Group) -> Summary {
         // A new source has older data where the former one had lost blocks.
-        let may_differ = |cut: &Cut| cut.is_doubtful || group.role.is_source() && !cut.lost.is_empty();
+        let has_lost_blocks = |cut: &Cut| group.role.is_source() && !cut.lost.is_empty();
+        // The doubtful cuts may have been dropped. The target must learn of the loss all the same.
+        let may_differ = |cut: &Cut| cut.is_doubtful || has_lost_blocks(cut) || group.extra.has_lost;
         let listed = group.cuts.iter().filter(|cut| Some(cut.id) >= group.common);
         Summary {
             id: group.id,
@@ -136,7 +141,20 @@ impl State {
             request: group.request.map(|(revision, _)| revision),
             reply: group.reply.clone(),
             problem: group.problem.clone(),
+            extra: if self.follows(Feature::KeptCuts) { self.summary_extra(group) } else { SummaryExtra::default() },
         }
+    }
+
+    fn summary_extra(&self, group: &Group) -> SummaryExtra {
+        let mut extra = SummaryExtra::default();
+        extra.log_rules = self.log_rules;
+        if group.role.is_target() {
+            extra.uncopied = group.uncopied().map(|member| member.info.key).collect();
+        } else {
+            let identity = |own: &Member| Some((own.info.key, self.identity_of(self.volumes.get(&own.volume)?)));
+            extra.identities = group.members.iter().filter_map(identity).collect();
+        }
+        extra
     }
 
     fn offer(&self, cut: &Cut) -> Offer {
@@ -147,6 +165,7 @@ impl State {
                 size_bytes: snapshot.size_bytes,
                 labels: snapshot.replica.as_ref()?.labels.clone(),
                 project: snapshot.replica.as_ref()?.project.clone(),
+                extra: snapshot.extra.replica.properties,
             })
         };
         let volumes = cut.snapshots.iter().filter_map(offered).collect();

@@ -1,5 +1,6 @@
 //! The next step of a group, from the state and the time alone. The leader proposes it, and the log takes it if it is still the next.
 
+use mdm_api::feature::Feature;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::{AccessMode, Volume};
 use mdm_api::mutants::{self, Mutant};
@@ -168,9 +169,13 @@ fn target_step(state: &State, group: &Group) -> Option<Step> {
 
 /// I38: the common cut stays, and so does every cut that may still become common.
 fn has_expired(state: &State, group: &Group, cut: &Cut, now_s: u64) -> bool {
+    let keeps_more = state.follows(Feature::KeptCuts);
     let is_needed = match group.role {
         Role::Source if mutants::is_on(Mutant::DropCommonCut) => Some(cut.id) >= group.pending.or(group.common),
-        Role::Source | Role::HandingOver { .. } => Some(cut.id) >= group.common,
+        Role::Source | Role::HandingOver { .. } => {
+            let may_retry_failover = keeps_more && cut.is_kept && group.common.is_none_or(|own| own.era < group.era);
+            Some(cut.id) >= group.common || may_retry_failover
+        }
         // This system took it as the source, and never shipped it. Its data is in the snapshots that were put aside.
         Role::Target if super::is_own(group, cut.id) && group.common.is_some_and(|common| common < cut.id) => {
             group.frozen == Some(cut.id) || group.source().is_none_or(|source| source.has(cut.id))
@@ -185,7 +190,10 @@ fn has_expired(state: &State, group: &Group, cut: &Cut, now_s: u64) -> bool {
         Role::GivingBack | Role::OutOfDate | Role::TakingOver { .. } => true,
     };
     let is_in_use = |snapshot: &Volume| {
-        snapshot.locked_until().is_some_and(|until| until > now_s) || state.host_mappings(snapshot.id).next().is_some()
+        let has_job = keeps_more && state.active_jobs().any(|job| job.volume == snapshot.id);
+        has_job
+            || snapshot.locked_until().is_some_and(|until| until > now_s)
+            || state.host_mappings(snapshot.id).next().is_some()
     };
     !is_needed && !cut.snapshots.values().filter_map(|id| state.volumes.get(id)).any(is_in_use)
 }

@@ -1,36 +1,30 @@
-//! Cuts and their snapshots, at either side, and the labels that travel with them.
+//! Cuts and their snapshots, at either side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{CommandAnswer, NewSnapshot};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::Use;
 use mdm_api::ids::{GroupId, JobId, VolumeId};
 use mdm_api::limits::NAME_BYTES_MAX;
-use mdm_api::model::{CSI_NAME_LABEL, DOCKER_NAME_LABEL, KEY_LABEL, LOCK_LABEL, Volume};
-use mdm_api::replication::{Content, Cut, CutId, Group, Member, MemberKey, OfferedVolume, Part, Replica, Role};
+use mdm_api::model::{KEY_LABEL, LOCK_LABEL, Volume};
+use mdm_api::replication::{Content, Cut, CutId, Group, MemberKey, OfferedVolume, Part, Replica, Role};
 use mdm_api::roles::Actor;
 
+use super::groups::roles_are_changing;
 use crate::replicated::apply::{id_ref, lock, refuse};
 use crate::replicated::state::State;
 
 pub(super) type Labels = BTreeMap<String, String>;
 
-/// The labels by which Docker and the CSI driver find a volume. Only one volume may have each value.
-pub(super) const NAME_LABELS: [&str; 2] = [DOCKER_NAME_LABEL, CSI_NAME_LABEL];
-
-/// False for the labels that describe something in one system only.
-pub(super) fn travels(key: &str) -> bool {
-    !["move.", "snapshot.", "backup."].iter().any(|prefix| key.starts_with(prefix))
-}
-
 /// False if no account sees the volumes of both projects.
-pub(super) fn may_meet(one: Option<&str>, other: Option<&str>) -> bool {
+pub(crate) fn may_meet(one: Option<&str>, other: Option<&str>) -> bool {
     one.zip(other).is_none_or(|(one, other)| one == other)
 }
 
 /// The cut with this number, or the one that a failover uses.
-pub(super) fn chosen_cut(group: &Group, number: Option<u64>) -> Result<&Cut, CommandError> {
+pub(crate) fn chosen_cut(group: &Group, number: Option<u64>) -> Result<&Cut, CommandError> {
     let name = &group.name;
     match number {
         Some(number) => group.cuts.iter().rfind(|cut| cut.id.number == number).ok_or_else(|| {
@@ -70,18 +64,8 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// The project that the volume of a cut's snapshot had, if this system has it too.
-    pub(super) fn project_of_cut(&self, snapshot: VolumeId) -> Option<String> {
-        self.volumes.get(&snapshot)?.replica.as_ref()?.project.clone().filter(|name| self.projects.contains_key(name))
-    }
-
     /// The volume that the users of this project find by this label.
-    pub(in crate::replicated::apply) fn label_owner(
-        &self,
-        key: &str,
-        value: &str,
-        project: Option<&str>,
-    ) -> Option<&Volume> {
+    pub(crate) fn label_owner(&self, key: &str, value: &str, project: Option<&str>) -> Option<&Volume> {
         let is_seen = |volume: &&Volume| !volume.removing && may_meet(project, volume.project.as_deref());
         self.volumes.values().filter(is_seen).find(|volume| volume.labels.get(key).is_some_and(|own| own == value))
     }
@@ -119,13 +103,14 @@ impl State {
             self.snapshot_members(Actor::Group(group.id), &volumes, &format!("cut{}", cut.id.number), at_s)?;
         let kept_s = u64::from(group.settings.keep) * group.settings.period_s;
         let locked_until = (group.role.is_target() && group.settings.keep > 1).then_some(at_s + kept_s);
-        for (OfferedVolume { key, labels, project, .. }, id) in members.into_iter().zip(snapshots) {
+        for (OfferedVolume { key, labels, project, extra, .. }, id) in members.into_iter().zip(snapshots) {
             cut.snapshots.insert(key, id);
             self.change_volume(id, |snapshot| {
                 snapshot.labels.retain(|key, _| key == KEY_LABEL);
                 snapshot.labels.extend(locked_until.map(|until| (LOCK_LABEL.to_owned(), until.to_string())));
                 // It is outside the quota of its volume's project.
                 snapshot.project = None;
+                snapshot.extra.replica.properties = extra;
                 snapshot.replica = Some(Box::new(Replica { group: group.id, part: Part::Cut, labels, project }));
             });
         }
@@ -136,12 +121,7 @@ impl State {
     pub(super) fn take_source_cut(&mut self, group: &mut Group, at_s: u64) -> Result<(), CommandError> {
         let id = CutId { era: group.era, number: group.cut_number(self.next_revision()) };
         let cut = Cut { id, taken_s: at_s, local_s: at_s, is_verified: group.wants_verify, ..Cut::default() };
-        let offered = |member: &Member| {
-            let Volume { size_bytes, mut labels, project, .. } = self.volumes.get(&member.volume)?.clone();
-            labels.retain(|key, _| travels(key));
-            Some(OfferedVolume { key: member.info.key, size_bytes, labels, project })
-        };
-        let members = group.members.iter().filter_map(offered).collect();
+        let members = group.members.iter().filter_map(|member| self.offered(member)).collect();
         self.take_cut(group, cut, members, at_s)?;
         if let Role::HandingOver { last, .. } = &mut group.role {
             *last = Some(id);
@@ -198,6 +178,12 @@ impl State {
     pub(super) fn detach_member(&mut self, group: &mut Group, key: MemberKey, at_s: u64) {
         for member in Vec::from_iter(group.members.extract_if(.., |member| member.info.key == key)) {
             self.mark(member.volume, group.id, None);
+            self.resume_properties(member.volume);
+            let was_replica = group.role.is_target() && self.follows(Feature::KeptCuts);
+            self.change_volume(member.volume, |volume| {
+                volume.extra.replica = Default::default();
+                volume.extra.replica.former_peer = was_replica.then_some(group.peer);
+            });
         }
         for cut in &mut group.cuts {
             cut.lost.retain(|(own, _)| *own != key);
@@ -222,6 +208,31 @@ impl State {
             (snapshot.job, snapshot.project) = (job, project);
             snapshot.replica.take_if(|_| stays);
         });
+        if is_kept {
+            self.set_aside(id);
+        }
+    }
+
+    pub(super) fn set_aside(&mut self, snapshot: VolumeId) {
+        let is_guarded = self.follows(Feature::KeptCuts);
+        self.change_volume(snapshot, |snapshot| snapshot.extra.replica.is_set_aside = is_guarded);
+    }
+
+    pub(super) fn remove_cut(&mut self, group: &mut Group, number: u64, at_s: u64) -> Result<(), CommandError> {
+        let cut = chosen_cut(group, Some(number))?;
+        let id = cut.id;
+        if Some(id) >= group.common || group.frozen == Some(id) {
+            let message = format!("Replication group '{}' still needs cut {number}", group.name);
+            return refuse(ErrorCode::WrongState, message, "only cuts before the one in both systems can be removed");
+        }
+        if let Role::TakingOver { .. } = group.role {
+            return roles_are_changing(group);
+        }
+        let mut snapshots = cut.snapshots.values().filter_map(|id| self.volumes.get(id));
+        snapshots.try_for_each(|snapshot| self.check_removable(snapshot, at_s))?;
+        group.cuts.iter_mut().for_each(|cut| cut.is_kept &= cut.id != id);
+        self.drop_cut(group, id, at_s);
+        Ok(())
     }
 }
 

@@ -70,6 +70,7 @@ impl State {
     }
 
     /// `group` is not in the state.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn change_group(&mut self, group: &mut Group, change: &GroupChange, at_s: u64) -> CommandResult {
         let id = group.id;
         let until = |goal| Ok(CommandAnswer::Replication { group: id, goal });
@@ -138,6 +139,8 @@ impl State {
                 self.begin_removal(group);
                 return until(Goal::Removed);
             }
+            GroupChange::RemoveCut(number) => self.remove_cut(group, *number, at_s)?,
+            _ => unreachable!("clippy demands an arm for each variant"),
         }
         object(id.0)
     }
@@ -226,6 +229,7 @@ impl State {
             };
             group.members.push(Member { info, volume: volume.id, content: Content::Unsaved });
             self.mark(volume.id, group.id, Some(Part::Member));
+            self.change_volume(volume.id, |volume| volume.extra.replica.former_peer = None);
         }
         group.wants_cut = true;
         Ok(())
@@ -271,7 +275,9 @@ impl State {
         check_name(name)?;
         let mut names = BTreeSet::new();
         let (mut snapshots, mut projects) = (Vec::new(), Vec::new());
-        for (key, id) in &chosen_cut(group, cut)?.snapshots {
+        let chosen = Some(chosen_cut(group, cut)?.id);
+        let keys = BTreeSet::from_iter(group.members.iter().map(|member| member.info.key));
+        for (key, id) in keys.iter().filter_map(|key| self.cut_for(group, *key, chosen)?.snapshots.get_key_value(key)) {
             let Some(volume) = group.member(*key).and_then(|member| self.volumes.get(&member.volume)) else { continue };
             let (mut labels, project) = (self.labels_of_cut(*id), self.project_after(volume.id, *id));
             labels.retain(|key, _| {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::PeerId;
 use mdm_api::limits::{VOLUME_BYTES_MAX, VOLUME_GRANULE_BYTES};
 use mdm_api::map::MapKey;
@@ -11,8 +12,9 @@ use mdm_api::mutants::{self, Mutant};
 use mdm_api::replication::{Group, Landing, MEMBERS_MAX, Role, Summary};
 use mdm_api::text::printable;
 
-use super::cuts::{numbered_name, travels};
+use super::cuts::numbered_name;
 use super::groups::check_settings;
+use super::properties::travels;
 use super::roles::{hand_over, next_era};
 use crate::replicated::apply::name::{check_name, clip};
 use crate::replicated::apply::refuse;
@@ -27,7 +29,12 @@ const CUTS_MAX: usize = 1024;
 
 impl State {
     pub(super) fn hear(&mut self, peer: PeerId, summary: &Summary, clock_ahead_s: i64) -> Result<(), CommandError> {
-        let heard = checked(summary)?;
+        let mut heard = checked(summary)?;
+        // A manager of 0.3.0 does not see these fields in the entry.
+        if !self.follows(Feature::KeptCuts) {
+            heard.extra = Default::default();
+            heard.offer.iter_mut().flat_map(|offer| &mut offer.volumes).for_each(|volume| volume.extra = None);
+        }
         let Some(record) = self.replication.peers.get(&peer).filter(|record| !record.removed.contains(&heard.id))
         else {
             return Ok(());
@@ -106,6 +113,7 @@ impl State {
         if let Some(cut) = group.pending.filter(|id| heard.has(*id)).and_then(|id| group.cut(id)).cloned() {
             self.stop_offering(group);
             group.common = Some(cut.id);
+            group.extra.has_lost &= cut.is_doubtful;
             if cut.is_verified {
                 (group.wants_verify, group.verified_s) = (false, Some(cut.local_s));
             }
@@ -130,6 +138,7 @@ impl State {
         let Some(source) = group.source().cloned() else { return };
         let offered = source.offer.as_ref().map(|offer| offer.id);
         group.settings = source.settings;
+        self.adopt_identities(group);
         group.common = group.cuts.iter().map(|cut| cut.id).rfind(|id| source.has(*id) && Some(*id) != offered);
         let is_void = |landing: &mut Landing| {
             !landing.is_complete && (Some(landing.cut.id) != offered || landing.base != group.common)
@@ -195,6 +204,8 @@ fn checked(summary: &Summary) -> Result<Summary, CommandError> {
         return malformed("an invalid era, time or offer");
     }
     let mut summary = summary.clone();
+    summary.extra.identities.retain(|key, _| keys.contains(key));
+    summary.extra.uncopied.retain(|key| keys.contains(key));
     let text = |text: &mut String| *text = clip(&printable(text));
     summary.problem.iter_mut().chain(summary.reply.iter_mut().flat_map(|(_, refusal)| refusal)).for_each(text);
     let offered = summary.offer.iter_mut().flat_map(|offer| &mut offer.volumes);

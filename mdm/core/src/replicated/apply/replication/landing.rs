@@ -1,24 +1,18 @@
-//! The steps of a target: its volumes, and the beginning and end of each landing.
+//! The steps of a target: saving its users' data, and the beginning and end of each landing.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
-use mdm_api::command::CommandAnswer;
 use mdm_api::error::CommandError;
-use mdm_api::footprint::Use;
+use mdm_api::feature::Feature;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::KEY_LABEL;
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::placement::CHUNK_BYTES;
-use mdm_api::replication::{
-    Checkpoint, Content, Cut, CutId, Group, Landing, Member, MemberKey, Method, Part, VolumePlan,
-};
+use mdm_api::replication::{Checkpoint, Content, Cut, Group, Landing, MemberKey, Method, VolumePlan};
 use mdm_api::roles::Actor;
 use mdm_api::text::moment;
 
-use super::cuts::{Labels, NAME_LABELS};
 use crate::replicated::apply::id_ref;
-use crate::replicated::apply::snapshot::check_depth;
 use crate::replicated::state::State;
 
 /// Each landing compares a part of the volumes, so that all data is compared in this time.
@@ -34,6 +28,7 @@ impl State {
         let volumes = Vec::from_iter(unsaved.iter().map(|member| member.volume));
         let date = moment(at_s)[..10].replace('-', "");
         let snapshots = self.snapshot_members(Actor::Group(group.id), &volumes, &format!("before-{date}"), at_s)?;
+        snapshots.iter().for_each(|id| self.set_aside(*id));
         unsaved.into_iter().zip(snapshots).for_each(|(member, id)| member.content = Content::Saving(id));
         Ok(())
     }
@@ -46,6 +41,11 @@ impl State {
                 Some(_) => {
                     member.content = Content::Unknown;
                     self.strip_labels(member.volume);
+                    // A former replica may have changed hands at the source meanwhile.
+                    if self.volumes.get(&member.volume).is_some_and(|own| own.extra.replica.former_peer.is_some()) {
+                        self.put_in_project(member.volume, None);
+                        self.change_volume(member.volume, |own| own.extra.replica.former_peer = None);
+                    }
                 }
                 None => member.content = Content::Unsaved,
             }
@@ -56,88 +56,6 @@ impl State {
     /// Docker and the CSI driver must not take a landing volume for theirs.
     pub(super) fn strip_labels(&mut self, volume: VolumeId) {
         self.change_volume(volume, |volume| volume.labels.retain(|key, _| key == KEY_LABEL));
-    }
-
-    pub(super) fn add_landing_volume(
-        &mut self,
-        group: &mut Group,
-        key: MemberKey,
-        at_s: u64,
-    ) -> Result<(), CommandError> {
-        let info = group.source().and_then(|source| source.members.iter().find(|info| info.key == key));
-        let (Some(info), Some(peer)) = (info.cloned(), self.replication.peers.get(&group.peer)) else { return Ok(()) };
-        let suffix = if self.check_volume_name(&info.name, None).is_ok() { "" } else { &peer.name };
-        let (name, pool) = (self.free_name(&info.name, suffix, &mut BTreeSet::new()), id_ref(peer.pool));
-        if let CommandAnswer::Volume { id, .. } =
-            self.add_volume(&name, Some(&pool), (info.size_bytes, false), &Labels::new(), at_s)?
-        {
-            self.change_volume(id, |volume| volume.content_root = Some(info.key_root));
-            self.mark(id, group.id, Some(Part::Landing));
-            group.members.push(Member { info, volume: id, content: Content::Empty });
-        }
-        group.problem = None;
-        Ok(())
-    }
-
-    /// The volume leaves the group with its newest whole content.
-    pub(super) fn release_member(&mut self, group: &mut Group, key: MemberKey, at_s: u64) -> Result<(), CommandError> {
-        if group.member(key).is_some_and(|member| member.content != Content::Unsaved) {
-            self.open_member(group, key, group.failover_cut().map(|cut| cut.id), 0, at_s)?;
-        }
-        self.detach_member(group, key, at_s);
-        Ok(())
-    }
-
-    /// Gives a landing volume the content and the labels of a cut. One that the cut lacks is removed: it never was complete.
-    /// `place` tells the volumes of one entry apart.
-    pub(super) fn open_member(
-        &mut self,
-        group: &mut Group,
-        key: MemberKey,
-        cut: Option<CutId>,
-        place: usize,
-        at_s: u64,
-    ) -> Result<(), CommandError> {
-        let Some(volume) = group.member(key).map(|member| member.volume) else { return Ok(()) };
-        let Some((cut, snapshot)) = cut.and_then(|id| Some((id, *group.cut(id)?.snapshots.get(&key)?))) else {
-            self.remove_volume(Actor::Group(group.id), &id_ref(volume), at_s)?;
-            self.detach_member(group, key, at_s);
-            return Ok(());
-        };
-        self.restore_member(group, key, (cut, snapshot), place, at_s)?;
-        let (mut labels, project) = (self.labels_of_cut(snapshot), self.project_after(volume, snapshot));
-        labels.retain(|key, value| {
-            !NAME_LABELS.contains(&key.as_str())
-                || self.label_owner(key, value, project.as_deref()).is_none_or(|own| own.id == volume)
-        });
-        // No quota holds up a failover.
-        self.change_volume(volume, |volume| (volume.labels, volume.project) = (labels, project));
-        Ok(())
-    }
-
-    /// The project of a landing volume once it is opened with this snapshot of a cut. What was chosen in this system comes first.
-    pub(super) fn project_after(&self, volume: VolumeId, snapshot: VolumeId) -> Option<String> {
-        self.volumes.get(&volume)?.project.clone().or_else(|| self.project_of_cut(snapshot))
-    }
-
-    fn restore_member(
-        &mut self,
-        group: &mut Group,
-        key: MemberKey,
-        (cut, snapshot): (CutId, VolumeId),
-        place: usize,
-        at_s: u64,
-    ) -> Result<(), CommandError> {
-        let Some(member) = group.members.iter_mut().find(|member| member.info.key == key) else { return Ok(()) };
-        if member.content != Content::Cut(cut) {
-            let from = self.find_open_volume(&id_ref(snapshot))?.clone();
-            check_depth(&from)?;
-            let volume = self.find_volume(&id_ref(member.volume))?;
-            self.check_step(Actor::Group(group.id), volume, Use::Overwrite, at_s)?;
-            self.restore_layers(member.volume, &from, place);
-            member.content = Content::Cut(cut);
-        }
-        Ok(())
     }
 
     /// I36: each volume equals the base before its first write, or is compared.
@@ -181,8 +99,13 @@ impl State {
         }
         volumes.iter().for_each(|plan| set_content(group, plan.offered.key, Content::Unknown));
         // Without a common cut, what the target has may be all that is left of older data.
-        let is_replaced = source_has_lost || base.is_none() && source.cuts.iter().any(|(_, is_doubtful)| *is_doubtful);
-        if let Some(newest) = group.cuts.last_mut().filter(|newest| is_replaced && !newest.is_doubtful) {
+        let keeps_more = self.follows(Feature::KeptCuts);
+        // A source of 0.3.0 forgets its loss when its cuts are dropped.
+        let may_hide_loss = keeps_more && source.extra.log_rules == 0;
+        let is_replaced = source_has_lost
+            || base.is_none() && (may_hide_loss || source.cuts.iter().any(|(_, is_doubtful)| *is_doubtful));
+        if let Some(newest) = group.cuts.last_mut().filter(|newest| is_replaced && (keeps_more || !newest.is_doubtful))
+        {
             newest.is_kept = true;
         }
         let local_s = offer.taken_s.saturating_add_signed(-group.clock_ahead_s);
@@ -196,6 +119,7 @@ impl State {
         let Some(Landing { cut, volumes, checkpoint, .. }) = group.landing.clone() else { return Ok(()) };
         for VolumePlan { offered, .. } in &volumes {
             let Some(member) = group.member(offered.key) else { continue };
+            self.follow_project(group, offered);
             // The replicator has zeroed what lies beyond this size.
             self.change_volume(member.volume, |volume| {
                 volume.size_bytes = offered.size_bytes;

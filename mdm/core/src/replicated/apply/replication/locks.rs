@@ -3,11 +3,11 @@
 use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{SdcId, VolumeId};
-use mdm_api::model::Volume;
+use mdm_api::model::{NAME_LABELS, Volume};
 use mdm_api::replication::{Group, Part};
 use mdm_api::roles::closed;
 
-use super::cuts::{NAME_LABELS, may_meet};
+use super::cuts::may_meet;
 use crate::replicated::apply::refuse;
 use crate::replicated::state::State;
 

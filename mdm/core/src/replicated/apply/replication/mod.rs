@@ -2,18 +2,22 @@
 //!
 //! Always true: a group's version changes exactly when its summary does, so two systems stop talking when nothing is new.
 
-mod cuts;
+pub(crate) mod cuts;
+mod effects;
 mod groups;
 mod hear;
 mod landing;
 mod locks;
+mod members;
 mod peers;
+mod properties;
 mod roles;
 
 use std::collections::BTreeSet;
 
 use mdm_api::command::CommandResult;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{GroupId, SdcId, StoragePoolId};
 use mdm_api::map::MapKey;
 use mdm_api::model::Limits;
@@ -246,6 +250,7 @@ impl State {
         self.give_up_pending(group, at_s);
         self.end_transfer(group);
         group.landing = None;
+        group.extra.has_lost = !group.role.is_target() && self.follows(Feature::KeptCuts);
         group.cuts.iter_mut().chain(&mut group.taking).for_each(|cut| cut.is_doubtful = true);
     }
 }

@@ -1,18 +1,16 @@
 //! Changes of the roles: failover, switchover, following, and the end of a group. `tests/model` has a model of these rules.
 
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::Use;
 use mdm_api::ids::GroupId;
 use mdm_api::map::MapKey;
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::replication::{Content, Cut, CutId, Goal, Group, Part, Pause, Role};
-use mdm_api::text::{moment, span};
 
-use super::cuts::{NAME_LABELS, chosen_cut};
+use super::cuts::chosen_cut;
 use super::groups::roles_are_changing;
 use crate::replicated::apply::{id_ref, refuse};
-use crate::replicated::names::named;
-use crate::replicated::replication::is_current;
 use crate::replicated::state::State;
 
 /// A peer's record remembers so many removed groups.
@@ -38,6 +36,15 @@ impl State {
     ) -> Result<Goal, CommandError> {
         let (name, peer) = (&group.name, self.peer_name(group));
         match group.role {
+            Role::Source if self.repeats_failover(group, cut) => {
+                let cut = chosen_cut(group, cut)?;
+                self.check_repeated_failover(group)?;
+                confirm(is_confirmed, || self.describe_failover(group, cut, at_s))?;
+                let cut = cut.id;
+                self.forget_cut(group, at_s);
+                self.close_members(group);
+                (group.role, group.retry_s) = (Role::TakingOver { cut, era: None }, 0);
+            }
             Role::Source => {
                 let message = format!("This system is the source of replication group '{name}' already");
                 return refuse(
@@ -50,7 +57,7 @@ impl State {
             Role::TakingOver { .. } => return roles_are_changing(group),
             Role::Target => {
                 let cut = chosen_cut(group, cut)?;
-                confirm(is_confirmed, || self.effect_of_failover(group, cut, at_s))?;
+                confirm(is_confirmed, || self.describe_failover(group, cut, at_s))?;
                 let cut = cut.id;
                 if !mutants::is_on(Mutant::FailoverWithoutFence) {
                     self.end_transfer(group);
@@ -61,63 +68,37 @@ impl State {
                 return refuse(ErrorCode::InvalidArgument, "Only a target can fail over to a cut", "leave --cut out");
             }
             Role::HandingOver { .. } | Role::GivingBack | Role::OutOfDate => {
-                confirm(is_confirmed, || {
-                    format!(
-                        "This system would go on with the data that it has. Whatever hosts have written at {peer} would be out of date"
-                    )
-                })?;
+                confirm(is_confirmed, || self.effect_of_going_on(group))?;
                 self.begin_era(group, next_era(group, group.has_odd_eras), None);
             }
         }
         Ok(Goal::Source)
     }
 
-    fn effect_of_failover(&self, group: &Group, cut: &Cut, at_s: u64) -> String {
-        let dated = |cut: &Cut| format!("cut {} of {}", cut.id.number, moment(cut.taken_s));
-        let age = span(at_s.saturating_sub(cut.local_s));
-        let mut text = format!(
-            "The volumes would get {}, which is {age} old. Later writes at {} would be missing",
-            dated(cut),
-            self.peer_name(group)
-        );
-        if !is_current(group, cut) {
-            text +=
-                ". The cut is from before the last failover, so it also lacks all that was written there since then";
+    /// True if a source is given another of the cuts that its failover has kept.
+    pub(crate) fn repeats_failover(&self, group: &Group, number: Option<u64>) -> bool {
+        let is_other = |cut: &Cut| Some(cut.id.number) == number && cut.is_kept && Some(cut.id) != group.first;
+        self.follows(Feature::KeptCuts) && group.role == Role::Source && group.cuts.iter().any(is_other)
+    }
+
+    fn check_repeated_failover(&self, group: &Group) -> Result<(), CommandError> {
+        if let Some(new) = group.members.iter().find(|member| group.newest_cut_with(member.info.key).is_none()) {
+            let message = format!("Volume '{}' has joined the group since the failover", new.info.name);
+            return refuse(ErrorCode::WrongState, message, "take it out first with `scli replication remove-volume`");
         }
-        if cut.is_doubtful {
-            text += ". This system has lost data since, so the cut may be damaged";
-        }
-        if !cut.lost.is_empty() {
-            text += &format!(". It has older data in {} blocks that the source could not read", cut.lost.len());
-            if let Some(intact) = group.cuts.iter().rfind(|other| other.lost.is_empty()) {
-                text += &format!("; {} has no such blocks", dated(intact));
-            }
-        }
-        let lacking = group.members.iter().filter(|member| !cut.snapshots.contains_key(&member.info.key));
-        let lacking = named(lacking.filter_map(|member| self.volumes.get(&member.volume)).map(|volume| &volume.name));
-        if !lacking.is_empty() {
-            text += &format!(". The cut lacks the volumes {lacking}, which would be removed");
-        }
-        for (member, snapshot) in group.members.iter().filter_map(|own| Some((own, *cut.snapshots.get(&own.info.key)?)))
-        {
-            let (labels, project) = (self.labels_of_cut(snapshot), self.project_after(member.volume, snapshot));
-            let names = NAME_LABELS.iter().filter_map(|key| Some((key, labels.get(*key)?)));
-            for (value, other) in
-                names.filter_map(|(key, value)| Some((value, self.label_owner(key, value, project.as_deref())?)))
-            {
-                text += &format!(
-                    ". Containers that ask for '{value}' would still get the volume '{}' of this system",
-                    other.name
-                );
-            }
-        }
-        text
+        self.check_no_jobs(group)?;
+        let remedy = "stop its users, and run `scli volume unmap`".to_owned();
+        self.check_closable(group, false).map_err(|error| CommandError { remedy, ..error })
     }
 
     /// One entry restores all volumes and changes the role.
     pub(super) fn take_over(&mut self, group: &mut Group, at_s: u64) -> Result<(), CommandError> {
         let Role::TakingOver { cut, era } = group.role else { return Ok(()) };
         self.open_members(group, Some(cut), at_s)?;
+        // I47: nobody knows yet which cut has good data.
+        if era.is_none() && self.follows(Feature::KeptCuts) {
+            group.cuts.iter_mut().for_each(|cut| cut.is_kept = true);
+        }
         self.begin_era(group, era.unwrap_or_else(|| next_era(group, group.has_odd_eras)), Some(cut));
         Ok(())
     }
@@ -138,6 +119,7 @@ impl State {
         for member in &mut group.members {
             member.content = Content::Unsaved;
             self.mark(member.volume, group.id, Some(Part::Member));
+            self.resume_properties(member.volume);
         }
     }
 
@@ -151,18 +133,25 @@ impl State {
 
     /// `content`: the cut that the volumes equal, if there is one.
     pub(super) fn become_target(&mut self, group: &mut Group, content: Option<CutId>) {
-        self.stop_offering(group);
+        self.close_members(group);
         (group.role, group.is_guarded, group.reply) = (Role::Target, false, None);
         group.pause.take_if(|pause| *pause == Pause::Loss);
-        for member in &mut group.members {
-            self.mark(member.volume, group.id, Some(Part::Landing));
-            self.change_volume(member.volume, |volume| volume.is_limited = false);
-            if let Some(cut) = content {
+        group.extra.has_lost = false;
+        if let Some(cut) = content {
+            for member in &mut group.members {
                 member.content = Content::Cut(cut);
                 self.strip_labels(member.volume);
             }
         }
         self.follow_source(group);
+    }
+
+    fn close_members(&mut self, group: &mut Group) {
+        self.stop_offering(group);
+        for member in &group.members {
+            self.suspend_properties(member.volume);
+            self.mark(member.volume, group.id, Some(Part::Landing));
+        }
     }
 
     pub(super) fn follow(
@@ -194,20 +183,6 @@ impl State {
         group.pause = None;
         self.become_target(group, None);
         Ok(Goal::Target)
-    }
-
-    fn effect_of_following(&self, group: &Group) -> String {
-        let volumes = named(self.member_volumes(group).map(|volume| &volume.name));
-        let is_shared = |cut: &Cut| group.heard.as_ref().is_some_and(|heard| heard.has(cut.id));
-        let method = if group.cuts.iter().any(is_shared) {
-            ""
-        } else {
-            ". The systems have no common cut, so they would compare all data"
-        };
-        let peer = self.peer_name(group);
-        format!(
-            "The volumes {volumes} would get the data of {peer}. What they hold now would stay in snapshots named VOLUME-before-DATE{method}"
-        )
     }
 
     pub(super) fn give_back(

@@ -1,0 +1,64 @@
+//! What releases after 0.3.0 have added to the records of replication. A peer of 0.3.0 ignores all of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::MemberKey;
+use crate::ids::PeerId;
+use crate::protection::Identity;
+
+/// The newer fields of a [`Group`](super::Group).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GroupExtra {
+    /// This source has lost data, and has shipped no cut since.
+    pub has_lost: bool,
+}
+
+/// The newer fields of a [`Summary`](super::Summary).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SummaryExtra {
+    /// The rules by which its managers work. 0 for release 0.3.0.
+    pub log_rules: u16,
+    /// Of a source: which volume each member is.
+    pub identities: BTreeMap<MemberKey, Identity>,
+    /// Of a target: the members that no whole cut has.
+    pub uncopied: BTreeSet<MemberKey>,
+}
+
+/// What travels with a cut beside sizes, labels and projects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Properties {
+    /// The volume is limited to reading.
+    pub is_limited: bool,
+    /// A policy backs it up.
+    pub has_backups: bool,
+}
+
+/// What replication has noted on a volume or snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ReplicaNotes {
+    /// Of a cut or a replica: what the volume gets when it is opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub properties: Option<Properties>,
+    /// Of a member: the labels of its cut that other volumes had here. They travel on.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub withheld_labels: BTreeMap<String, String>,
+    /// Of a member: its project at the peer, if that differs. It travels on. Empty: it has none there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_project: Option<String>,
+    /// It was a replica from this peer, and becomes one again when its volume joins a group there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_peer: Option<PeerId>,
+    /// A change of roles or a loss has put this snapshot aside (I40).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_set_aside: bool,
+}

@@ -1,0 +1,144 @@
+//! What a change of roles would meet in this system: names, projects, keys, policies and space.
+
+use mdm_api::advice::{Advice, Finding};
+use mdm_api::command::ObjectRef;
+use mdm_api::error::CommandError;
+use mdm_api::model::{KEY_LABEL, Volume};
+use mdm_api::replication::{Cut, Group, GroupChange, Member, Role};
+use mdm_api::text::size;
+
+use super::protection::{Missing, PolicyCheck};
+use crate::observed::room::room;
+use crate::observed::survey::Survey;
+use crate::replicated::apply::replication::cuts::chosen_cut;
+use crate::{Observed, State};
+
+/// The effect of the change, and its warnings. The message is empty if the change replaces no data.
+pub fn preview(
+    state: &State,
+    observed: &Observed,
+    group: &ObjectRef,
+    change: &GroupChange,
+    now_s: u64,
+) -> Result<Advice, CommandError> {
+    let group = state.find_group(group)?;
+    let is_target = group.role == Role::Target;
+    let (message, findings) = match *change {
+        GroupChange::Failover { cut, .. } | GroupChange::Test { cut, .. }
+            if is_target || state.repeats_failover(group, cut) =>
+        {
+            let cut = chosen_cut(group, cut)?;
+            let findings = [state.failover_warnings(group, cut), obstacles(state, observed, group, cut)].concat();
+            (state.effect_of_failover(group, cut, now_s), findings)
+        }
+        GroupChange::Switchover { .. } if is_target => {
+            let newest = group.cuts.last().map(|cut| obstacles(state, observed, group, cut));
+            (String::new(), newest.unwrap_or_default())
+        }
+        GroupChange::Failover { .. } if group.role != Role::Source && !group.role.is_target() => {
+            (state.effect_of_going_on(group), Vec::new())
+        }
+        GroupChange::Follow { .. } | GroupChange::GiveBack { .. } if group.role.is_open() => {
+            (state.effect_of_following(group), Vec::new())
+        }
+        _ => Default::default(),
+    };
+    Ok(Advice { may: findings.is_empty(), message, findings })
+}
+
+fn obstacles(state: &State, observed: &Observed, group: &Group, chosen: &Cut) -> Vec<Finding> {
+    let open = |member: &Member| {
+        let cut = state.cut_for(group, member.info.key, Some(chosen.id))?;
+        let mut volume = state.opened(member.volume, cut.snapshots[&member.info.key])?;
+        volume.replica = None;
+        volume.extra.needs_backups = volume.extra.replica.properties.is_some_and(|own| own.has_backups);
+        Some(volume)
+    };
+    let policies = PolicyCheck::new(state);
+    let volumes = Vec::from_iter(group.members.iter().filter_map(open));
+    let mut findings = Vec::new();
+    for volume in &volumes {
+        let found = [
+            ("Names", name(state, group, volume)),
+            ("Projects", project(state, volume)),
+            ("Keys", key(state, observed, volume)),
+            ("Policies", policies.missing(volume).map(|missing| policy(volume, missing))),
+        ];
+        findings.extend(found.into_iter().filter_map(|(title, text)| Some(Finding::new(title, text?))));
+    }
+    findings.extend(quotas(state, &volumes).map(|text| Finding::new("Projects", text)));
+    findings.extend(space(state, observed, &volumes).into_iter().map(|text| Finding::new("Space", text)));
+    findings
+}
+
+fn name(state: &State, group: &Group, volume: &Volume) -> Option<String> {
+    let wanted = &group.members.iter().find(|member| member.volume == volume.id)?.info.name;
+    state.find_volume(&wanted.as_str().into()).ok().filter(|other| other.id != volume.id)?;
+    Some(format!("'{wanted}' is another volume in this system. The replicated data is in '{}'", volume.name))
+}
+
+fn project(state: &State, volume: &Volume) -> Option<String> {
+    let name = &volume.name;
+    match (&volume.project, volume.extra.replica.peer_project.as_deref()) {
+        (None, Some(lacked)) => {
+            Some(format!("This system lacks the project of '{name}': run `scli project add --name {lacked}`"))
+        }
+        (Some(own), Some(other)) if !other.is_empty() => Some(format!(
+            "'{name}' is in project '{other}' at the source, but in '{own}' here. `scli volume set-project` changes that"
+        )),
+        (Some(own), _) if state.users().all(|record| record.user.project != volume.project) => {
+            Some(format!("Project '{own}' of '{name}' has no accounts in this system: add those of its hosts"))
+        }
+        _ => None,
+    }
+}
+
+fn quotas(state: &State, volumes: &[Volume]) -> impl Iterator<Item = String> {
+    state.project_views().into_iter().filter_map(|project| {
+        let joins =
+            |own: &&Volume| own.project.as_ref() == Some(&project.name) && !state.is_in_project(own.id, &project.name);
+        let count = volumes.iter().filter(joins).count() as u64;
+        let bytes: u64 = volumes.iter().filter(joins).map(|own| own.size_bytes).sum();
+        let is_over = (1..project.used.bytes + bytes).contains(&project.quota.bytes)
+            || (1..project.used.volumes + count).contains(&project.quota.volumes);
+        (count > 0 && is_over)
+            .then(|| format!("Project '{}' would exceed its quota, and could add no volumes", project.name))
+    })
+}
+
+fn key(state: &State, observed: &Observed, volume: &Volume) -> Option<String> {
+    let key = volume.labels.get(KEY_LABEL)?;
+    let is_known = state.sdcs.keys().any(|sdc| observed.runners.has_key(*sdc, key));
+    (!is_known).then(|| format!("No data client has the key '{key}' of '{}': add it to their sdc.toml", volume.name))
+}
+
+fn policy(volume: &Volume, missing: Missing<'_>) -> String {
+    let name = &volume.name;
+    match missing {
+        Missing::Named(policy) => {
+            format!("This system lacks the policy '{policy}' of '{name}': add it with `scli policy add`")
+        }
+        Missing::Backups => {
+            format!("'{name}' has a backup policy at the source, and none here: see `scli policy attach`")
+        }
+    }
+}
+
+/// The cuts stay, so everything that is written afterwards needs new space.
+fn space(state: &State, observed: &Observed, volumes: &[Volume]) -> Vec<String> {
+    let survey = Survey::of(state, observed);
+    let short = state.pools.values().filter_map(|pool| {
+        let thin = volumes.iter().filter(|own| own.pool == pool.id && !own.is_thick);
+        let needed: u64 = thin.map(|own| own.size_bytes).sum();
+        let free = room(&survey, pool).free_bytes;
+        (free < needed).then(|| {
+            format!(
+                "Storage pool '{}' has {} free, and writes to the volumes can take up to {}",
+                pool.name,
+                size(free),
+                size(needed)
+            )
+        })
+    });
+    short.collect()
+}
