@@ -54,6 +54,8 @@ pub enum Feature {
     Calendars,
     /// Identities and properties travel with cuts, and no change of roles removes a cut.
     KeptCuts,
+    /// Cuts give way in a full pool, and a new member is copied between them.
+    CutBudgets,
 }
 
 impl Feature {
@@ -81,6 +83,7 @@ impl Feature {
             CheckedBackups => (17, 10, [0, 4]),
             Calendars => (18, 10, [0, 4]),
             KeptCuts => (19, 10, [0, 4]),
+            CutBudgets => (20, 10, [0, 4]),
         }
     }
 

@@ -117,12 +117,15 @@ pub(crate) fn cut_text(cut: &Value) -> String {
 
 /// The line of `status`; empty without groups.
 pub(crate) fn status(view: &SystemView) -> String {
-    let (well, others): (Vec<_>, Vec<_>) = view.replication.groups.iter().partition(|own| own.state == GroupState::Ok);
+    let is_partial = |own: &GroupView| own.group.uncopied().next().is_some();
+    let (well, others): (Vec<_>, Vec<_>) =
+        view.replication.groups.iter().partition(|own| own.state == GroupState::Ok && !is_partial(own));
     let loss = |age_s: Option<u64>| {
         age_s.map(|age_s| format!(": a failover would lose the last {}", span(age_s))).unwrap_or_default()
     };
     let of_group = |own: &GroupView| {
         let state = match own.state {
+            GroupState::Ok if is_partial(own) => "is within its RPO, except for new volumes without a copy".to_owned(),
             GroupState::Ok => "is within its RPO".to_owned(),
             GroupState::FirstCopy => "has no complete copy yet".to_owned(),
             GroupState::FailedOver => "has failed over to this system".to_owned(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::MemberKey;
+use super::{CutId, MemberKey, VolumePlan};
 use crate::ids::PeerId;
 use crate::protection::Identity;
 
@@ -15,6 +15,57 @@ use crate::protection::Identity;
 pub struct GroupExtra {
     /// This source has lost data, and has shipped no cut since.
     pub has_lost: bool,
+    /// How full its fullest pool is.
+    pub space: Space,
+    /// When that was noted, or when it last gave up a cut for space: seconds since 1970.
+    pub space_s: u64,
+    /// The first copy that a target is making.
+    pub seed: Option<Seed>,
+}
+
+/// How full a pool is, for the budget of cuts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Space {
+    /// Cuts are kept as the settings say.
+    #[default]
+    Enough,
+    /// A target adds no cuts to those that it keeps.
+    Tight,
+    /// A target takes no data. A source gives up a cut that cannot arrive.
+    Short,
+    /// A target discards the incomplete cut. A source also gives up the common one.
+    Full,
+}
+
+impl Space {
+    /// The fill level at which it begins.
+    pub const fn percent(self) -> u64 {
+        [0, 80, 95, 99][self as usize]
+    }
+}
+
+/// The first copy of a new member. It advances for a while after each cut of the other members.
+///
+/// Before `chunk`, the volume equals `cut`. If its method is `Everything`, the later blocks equal it or are zeros.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Seed {
+    /// How the rest is copied, and the blocks that the source could not read.
+    pub plan: VolumePlan,
+    /// The last cut of which it got data.
+    pub cut: CutId,
+    /// The first chunk of the rest.
+    pub chunk: u64,
+    /// When its turn in that cut began.
+    pub turn_s: Option<u64>,
+}
+
+impl Seed {
+    /// One that has copied nothing.
+    pub fn new(plan: VolumePlan, cut: CutId) -> Self {
+        Self { plan, cut, chunk: 0, turn_s: None }
+    }
 }
 
 /// The newer fields of a [`Summary`](super::Summary).

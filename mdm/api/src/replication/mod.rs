@@ -17,7 +17,7 @@ pub use exchange::{
     Briefing, Contact, Offer, OfferedVolume, PeerBriefing, Progress, ReceivedVolume, ReplicatorCommand,
     ReplicatorReport, SentVolume, Summary, Transfer, TransferEvent, TransferId, TransferWork,
 };
-pub use extra::{GroupExtra, Properties, ReplicaNotes, SummaryExtra};
+pub use extra::{GroupExtra, Properties, ReplicaNotes, Seed, Space, SummaryExtra};
 use serde::{Deserialize, Serialize};
 pub use view::{GroupState, GroupView, PeerView, RecoveryPoint, ReplicationView};
 

@@ -4,14 +4,16 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::GroupId;
 use mdm_api::model::SdcKind;
+use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::replication::{
-    Content, Goal, Group, GroupState, GroupView, Pause, PeerView, RecoveryPoint, ReplicationView, Role,
+    Content, Goal, Group, GroupState, GroupView, Pause, PeerView, RecoveryPoint, ReplicationView, Role, Seed,
 };
 
 use crate::State;
 use crate::answers::alerts::LeaderView;
 use crate::observed::replicators::Replicators;
-use crate::replicated::replication::{is_own, recovery_point};
+use crate::replicated::names::named;
+use crate::replicated::replication::{is_own, problem, recovery_point};
 
 pub(crate) fn view(state: &State, replicators: &Replicators, now: Nanos, time_s: u64) -> ReplicationView {
     let mut view = ReplicationView::default();
@@ -176,7 +178,7 @@ fn stopped(state: &State, group: &Group, line: Option<&str>) -> Option<Verdict> 
             "fix that cause. Both systems need a running replicator, and the right addresses in `scli peer list`";
         return broken(format!("The line to {peer} does not work: {problem}"), remedy);
     }
-    let here = group.problem.as_ref().map(|problem| format!("In this system: {problem}"));
+    let here = problem(group).map(|problem| format!("In this system: {problem}"));
     broken(
         here.or_else(|| Some(format!("At {peer}: {}", heard?.problem.as_ref()?)))?,
         "fix the cause; it is tried again by itself",
@@ -187,6 +189,12 @@ fn shipping(group: &Group, view: &GroupView) -> Verdict {
     let cut = group.pending.or(group.landing.as_ref().map(|landing| landing.cut.id));
     let percent = view.progress.map_or_else(String::new, |progress| format!(", {} %", progress.percent));
     let detail = cut.map_or_else(String::new, |cut| format!("Cut {} is in transit{percent}", cut.number));
+    let new = named(group.uncopied().filter(|_| view.recovery.is_some()).map(|member| &member.info.name));
+    let detail = if new.is_empty() {
+        detail
+    } else {
+        format!("A failover would lack {new}: the first copy is not complete{}", seed_progress(group))
+    };
     let name = &group.name;
     match view.age_s {
         None if group.members.is_empty() => (GroupState::FirstCopy, "It has no volumes yet".to_owned(), String::new()),
@@ -207,6 +215,11 @@ fn shipping(group: &Group, view: &GroupView) -> Verdict {
     }
 }
 
+fn seed_progress(group: &Group) -> String {
+    let percent = |seed: &Seed| seed.chunk * CHUNK_BYTES * 100 / seed.plan.offered.size_bytes;
+    group.extra.seed.as_ref().map_or_else(String::new, |seed| format!(" ({} %)", percent(seed)))
+}
+
 fn is_frozen(group: &Group, view: &GroupView) -> bool {
     group.frozen.is_some() || view.recovery.map(|point| point.cut) < group.common.filter(|cut| cut.era == group.era)
 }
@@ -225,6 +238,7 @@ pub fn outcome(state: &State, id: GroupId, goal: Goal) -> Option<Result<(), Comm
     let peer = state.peer_name(group);
     let is_offered = || group.source().is_some_and(|source| matches!(source.role, Role::HandingOver { .. }));
     let is_unsaved = |content| matches!(content, Content::Unsaved | Content::Saving(_));
+    let has_all = group.follower().is_none_or(|heard| heard.extra.uncopied.is_empty());
     match (goal, group.role) {
         (Goal::Source, Role::Source) => Some(Ok(())),
         (Goal::Source, Role::Target) if group.request.is_none() && !is_offered() => match &group.reply {
@@ -233,7 +247,9 @@ pub fn outcome(state: &State, id: GroupId, goal: Goal) -> Option<Result<(), Comm
         },
         (Goal::Target, Role::Target) => (!group.members.iter().any(|own| is_unsaved(own.content))).then_some(Ok(())),
         (Goal::Target, Role::Source) => fail("The change was called off, and this system is the source".to_owned()),
-        (Goal::Common(number), _) if group.common.is_some_and(|cut| cut.era == group.era && cut.number >= number) => {
+        (Goal::Common(number), _)
+            if has_all && group.common.is_some_and(|cut| cut.era == group.era && cut.number >= number) =>
+        {
             Some(Ok(()))
         }
         (Goal::Common(_), Role::Source) if group.pause.or(group.follower().and_then(|heard| heard.pause)).is_some() => {

@@ -1,15 +1,30 @@
-//! What the leader proposes for replication groups.
+//! What the leader proposes for replication groups: their next steps, and which cuts give way in a full pool.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
-use mdm_api::replication::Group;
+use mdm_api::feature::Feature;
+use mdm_api::ids::StoragePoolId;
+use mdm_api::replication::{Cut, CutId, Group, Member, Role, Space};
 
-use crate::observed::replicators::{Replicators, fullest_percent};
+use crate::observed::replicators::Replicators;
+use crate::observed::room::room;
+use crate::observed::survey::Survey;
+use crate::observed::trash::use_of;
+use crate::observed::volume_use::volume_use;
 use crate::replicated::command::{Command, LeaderCommand};
 use crate::replicated::replication::plan::{Step, next_step};
 use crate::{Observed, State};
 
-/// From this fill level on, a source gives up the cut that waits for a broken line.
-const FULL_PERCENT: u64 = 95;
+/// A level ends so many points below where it begins.
+const MARGIN_PERCENT: u64 = 2;
+/// The time in which freed space shows, and in which a new cut can clear an old problem.
+const SETTLE_S: u64 = 10;
+/// After a pool was full, its groups wait so long before they fill it again.
+const REST_S: u64 = 30;
+/// In a full pool, a cut has so long to arrive.
+const TRANSIT_S: u64 = 60;
 
 impl Replicators {
     /// At most one command for each group. `ahead_s`: see [`LeaderCommand::StepReplication`]. `checks_space` is true now and then.
@@ -21,21 +36,105 @@ impl Replicators {
         checks_space: bool,
     ) -> Vec<Command> {
         let own = &observed.replicators;
+        let budget = Budget { state, observed, now, now_s, percents: OnceCell::new() };
         let command = |group: &Group| {
             let (id, generation) = (group.id, group.generation);
             if let Some(runner) = own.successor(state, group, now) {
                 return Some(LeaderCommand::AssignReplicator { group: id, generation, runner });
             }
-            if let Some(cut) = group.pending.filter(|_| checks_space && own.lasting_problem(group.peer, now).is_some())
-                && fullest_percent(state, observed, group) >= FULL_PERCENT
-            {
+            if let Some(cut) = checks_space.then(|| oversized_cut(state, group)).flatten() {
                 return Some(LeaderCommand::GiveUpCut { group: id, cut });
             }
             // A cut that waited for the line would only take space, and be old when it is shipped.
-            let step = next_step(state, group, now_s)
-                .filter(|step| *step != Step::TakeCut || own.is_connected(group.peer, now));
-            Some(LeaderCommand::StepReplication { group: id, step: step?, ahead_s })
+            let may_cut = || own.is_connected(group.peer, now) && !budget.rests(group);
+            let step = next_step(state, group, now_s).filter(|step| *step != Step::TakeCut || may_cut());
+            // A lock cannot be taken back.
+            let needs_level = checks_space || step == Some(Step::TakeLanded);
+            let for_space = needs_level.then(|| budget.command(group)).flatten();
+            for_space.or(step.map(|step| LeaderCommand::StepReplication { group: id, step, ahead_s }))
         };
         state.groups().values().filter_map(command).map(Command::Leader).collect()
+    }
+}
+
+/// The cut that the target refuses, if one of its volumes has become smaller since.
+fn oversized_cut(state: &State, group: &Group) -> Option<CutId> {
+    let cut = group.follower()?.problem.as_ref().and(group.cut(group.pending?))?;
+    let size = |id| state.volumes.get(id).map(|volume| volume.size_bytes);
+    let has_shrunk = |own: &Member| {
+        cut.snapshots.get(&own.info.key).and_then(size) > state.volumes.get(&own.volume).map(|own| own.size_bytes)
+    };
+    group.members.iter().any(has_shrunk).then_some(cut.id)
+}
+
+struct Budget<'a> {
+    state: &'a State,
+    observed: &'a Observed,
+    now: Nanos,
+    now_s: u64,
+    /// How full each pool is.
+    percents: OnceCell<BTreeMap<StoragePoolId, u64>>,
+}
+
+impl Budget<'_> {
+    fn command(&self, group: &Group) -> Option<LeaderCommand> {
+        let percent = self.fullest_percent(group);
+        let is_cut_off = self.observed.replicators.lasting_problem(group.peer, self.now).is_some();
+        if let Some(cut) = group.pending.filter(|_| is_cut_off && percent >= Space::Short.percent()) {
+            return Some(LeaderCommand::GiveUpCut { group: group.id, cut });
+        }
+        if !self.state.follows(Feature::CutBudgets) {
+            return None;
+        }
+        let space = self.level(group, percent);
+        if space != group.extra.space {
+            return Some(LeaderCommand::SetGroupSpace { group: group.id, space });
+        }
+        let is_taken = group.follower().is_some_and(|heard| heard.pause.is_none() && heard.problem.is_none());
+        let is_blocked = is_cut_off || group.pause.is_some() || !is_taken;
+        let cut = self.cut_in_the_way(group, percent, is_blocked)?;
+        Some(LeaderCommand::ReleaseCut { group: group.id, cut })
+    }
+
+    fn fullest_percent(&self, group: &Group) -> u64 {
+        let percents = self.percents.get_or_init(|| {
+            let survey = Survey::of(self.state, self.observed);
+            self.state.pools.values().map(|pool| (pool.id, room(&survey, pool).used_percent())).collect()
+        });
+        self.state.member_volumes(group).filter_map(|volume| percents.get(&volume.pool)).copied().max().unwrap_or(0)
+    }
+
+    fn since_change_s(&self, group: &Group) -> u64 {
+        self.now_s.abs_diff(group.extra.space_s)
+    }
+
+    fn level(&self, group: &Group, percent: u64) -> Space {
+        let present = group.extra.space;
+        if present == Space::Full && self.since_change_s(group) < REST_S {
+            return present;
+        }
+        let holds = |level: &Space| percent + if *level <= present { MARGIN_PERCENT } else { 0 } >= level.percent();
+        [Space::Full, Space::Short, Space::Tight].into_iter().find(holds).unwrap_or_default()
+    }
+
+    fn rests(&self, group: &Group) -> bool {
+        group.role == Role::Source && group.extra.space >= Space::Short && self.since_change_s(group) < REST_S
+    }
+
+    /// First the cut in transit. The common one goes last, because all data must then be compared.
+    fn cut_in_the_way(&self, group: &Group, percent: u64, is_blocked: bool) -> Option<CutId> {
+        if !group.role.is_open() || percent < Space::Short.percent() {
+            return None;
+        }
+        let is_full = percent >= Space::Full.percent();
+        if let Some(cut) = group.pending.and_then(|id| group.cut(id)) {
+            let age_s = self.now_s.abs_diff(cut.local_s);
+            return (is_blocked && age_s >= SETTLE_S || is_full && age_s >= TRANSIT_S).then_some(cut.id);
+        }
+        let mut cuts = group.cuts.iter().filter(|cut| !cut.is_kept).peekable();
+        cuts.peek().filter(|_| is_full && is_blocked && self.since_change_s(group) >= SETTLE_S)?;
+        let uses = volume_use(self.state, self.observed);
+        let holds_space = |cut: &&Cut| cut.snapshots.values().any(|id| use_of(&uses, *id).own_bytes > 0);
+        cuts.find(holds_space).map(|cut| cut.id)
     }
 }

@@ -10,7 +10,7 @@ use mdm_api::ids::{
     VolumeId, VtreeId,
 };
 use mdm_api::invite::Invited;
-use mdm_api::replication::CutId;
+use mdm_api::replication::{CutId, Space};
 use mdm_api::slow::{SlowMark, SlowStage};
 use serde::{Deserialize, Serialize};
 
@@ -279,6 +279,10 @@ pub enum LeaderCommand {
     GuardGroups,
     /// Deletes volumes in the trash. Each comes with the time of its removal.
     PurgeTrash { volumes: Vec<(VolumeId, u64)>, reason: PurgeReason },
+    /// The pool of a group has another fill level.
+    SetGroupSpace { group: GroupId, space: Space },
+    /// A source gives up a cut, so that its hosts can write.
+    ReleaseCut { group: GroupId, cut: CutId },
 }
 
 /// Why the system deletes volumes in the trash.
@@ -340,6 +344,8 @@ impl LeaderCommand {
             Self::StepReplication { .. } => "step_replication",
             Self::AssignReplicator { .. } => "assign_replicator",
             Self::GiveUpCut { .. } => "give_up_cut",
+            Self::SetGroupSpace { .. } => "set_group_space",
+            Self::ReleaseCut { .. } => "release_cut",
             Self::PurgeTrash { .. } => "purge_trash",
             Self::GuardGroups => "guard_groups",
         }

@@ -15,6 +15,7 @@ use mdm_api::task::TaskEvent;
 use crate::replicated::command::{Command, LeaderCommand, NewToken, PgUpdate, PgUpdateKind};
 use crate::replicated::events::Receiver;
 use crate::replicated::policies::PolicyAction;
+use crate::replicated::replication::Step;
 use crate::replicated::state::State;
 
 /// Devices return that failed for what passes; a server says where it found a device; a client's address is recorded.
@@ -171,6 +172,9 @@ fn of_leader(command: &LeaderCommand) -> u16 {
         }
         RaiseLogRules { rules } => *rules,
         PurgeTrash { .. } => Feature::Trash.log_rules(),
+        SetGroupSpace { .. }
+        | ReleaseCut { .. }
+        | StepReplication { step: Step::SuspendSeed | Step::DiscardLanding, .. } => Feature::CutBudgets.log_rules(),
         StepReplication { .. }
         | AssignReplicator { .. }
         | GiveUpCut { .. }

@@ -2,7 +2,7 @@
 
 use mdm_api::command::{Alert, Severity};
 use mdm_api::model::AccessMode;
-use mdm_api::replication::{Group, GroupState};
+use mdm_api::replication::{Group, GroupState, Space};
 use mdm_api::text::span;
 
 use super::{LeaderView, alert};
@@ -14,7 +14,7 @@ use crate::replicated::state::State;
 /// The alert is critical once the recovery point is so many times as old as it may be.
 const CRITICAL_TIMES: u64 = 4;
 /// From this fill level on, the cuts of a group that stands still are worth mentioning.
-const FILLING_PERCENT: u64 = 80;
+const FILLING_PERCENT: u64 = Space::Tight.percent();
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     state.groups().values().flat_map(|group| of_group(state, view, group)).collect()
@@ -72,6 +72,10 @@ fn of_group(state: &State, view: &LeaderView<'_>, group: &Group) -> Vec<Alert> {
             }
         };
         add(Severity::Warning, "replication_holds_space", message, &remedy);
+    }
+    if group.role.is_target() && group.settings.keep > 1 && group.extra.space == Space::Tight {
+        let message = format!("Its pool is over {FILLING_PERCENT} % full, so each new cut replaces the one before it");
+        add(Severity::Warning, "replication_holds_space", message, "add devices, or lower --keep at the source");
     }
     if seen.recovery.is_some_and(|point| point.is_doubtful) {
         let message = "The target's copy may be wrong: the target has lost data, or the source cannot read some blocks";

@@ -72,6 +72,8 @@ impl State {
             }
             LeaderCommand::GiveUpCut { group, cut } => self.give_up_cut(*group, *cut, context.at_s),
             LeaderCommand::PurgeTrash { volumes, reason } => self.purge_trash(volumes, *reason, context.at_s),
+            LeaderCommand::SetGroupSpace { group, space } => self.set_group_space(*group, *space, context.at_s),
+            LeaderCommand::ReleaseCut { group, cut } => self.release_cut(*group, *cut, context.at_s),
             LeaderCommand::GuardGroups => self.guard_groups(),
             LeaderCommand::StepPolicy { policy, version, action } => {
                 self.step_policy(*policy, *version, action, context.at_s)

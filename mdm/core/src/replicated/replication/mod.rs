@@ -14,7 +14,7 @@ use mdm_api::map::{MapKey, MapObject};
 use mdm_api::model::{Mapping, SdcKind, Volume};
 use mdm_api::protection::Identity;
 use mdm_api::replication::{
-    Cut, CutId, Group, Member, Offer, OfferedVolume, Peer, RecoveryPoint, Summary, SummaryExtra,
+    Cut, CutId, Group, Member, Offer, OfferedVolume, Peer, RecoveryPoint, Role, Space, Summary, SummaryExtra,
 };
 pub use plan::Step;
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,22 @@ pub(crate) fn is_own(group: &Group, cut: CutId) -> bool {
 pub(crate) fn is_current(group: &Group, cut: &Cut) -> bool {
     cut.id.era == group.era
         || group.heard.as_ref().is_some_and(|heard| heard.era == group.era && heard.first == Some(cut.id))
+}
+
+/// True for a target that takes no data, so that the other volumes of its pool can be written.
+pub(crate) fn lacks_space(group: &Group) -> bool {
+    group.role == Role::Target && group.extra.space >= Space::Short
+}
+
+/// Why the group does not advance in this system.
+pub(crate) fn problem(group: &Group) -> Option<String> {
+    let full = || {
+        format!(
+            "the cuts have no space below {} % of the storage pool: add devices, or remove data",
+            Space::Short.percent()
+        )
+    };
+    lacks_space(group).then(full).or_else(|| group.problem.clone())
 }
 
 /// What a failover at this target gives.
@@ -140,7 +156,7 @@ impl State {
             pause: group.pause,
             request: group.request.map(|(revision, _)| revision),
             reply: group.reply.clone(),
-            problem: group.problem.clone(),
+            problem: problem(group),
             extra: if self.follows(Feature::KeptCuts) { self.summary_extra(group) } else { SummaryExtra::default() },
         }
     }

@@ -4,9 +4,10 @@ use mdm_api::feature::Feature;
 use mdm_api::ids::VolumeId;
 use mdm_api::model::{AccessMode, Volume};
 use mdm_api::mutants::{self, Mutant};
-use mdm_api::replication::{Content, Cut, CutId, Group, MemberKey, Role};
+use mdm_api::replication::{Content, Cut, CutId, Group, Landing, MemberKey, Role, Space};
 use serde::{Deserialize, Serialize};
 
+use super::lacks_space;
 use crate::State;
 
 /// The pause after a step or a transfer has failed, in seconds.
@@ -48,12 +49,16 @@ pub enum Step {
     DropRequest,
     /// Removes the group.
     Dissolve,
+    /// The turn of a new member ends, and the cut becomes whole without it.
+    SuspendSeed,
+    /// A full target frees what it has received of an incomplete cut.
+    DiscardLanding,
 }
 
 /// The volumes of the group's present transfer, and the access that it needs.
 pub(crate) fn transfer_volumes(group: &Group) -> Option<(Vec<VolumeId>, AccessMode)> {
     let is_paused = group.pause.is_some() || group.heard.as_ref().is_some_and(|heard| heard.pause.is_some());
-    if is_paused || group.is_removed {
+    if is_paused || group.is_removed || lacks_space(group) {
         return None;
     }
     if let Some(cut) = group.pending.and_then(|id| group.cut(id)) {
@@ -76,7 +81,7 @@ pub(crate) fn next_step(state: &State, group: &Group, now_s: u64) -> Option<Step
     if (now_s + 1..=now_s + RETRY_S).contains(&group.retry_s) || is_busy(state, group) {
         return None;
     }
-    let step = if group.role.is_target() { target_step(state, group) } else { source_step(state, group, now_s) };
+    let step = if group.role.is_target() { target_step(state, group, now_s) } else { source_step(state, group, now_s) };
     step.or_else(|| {
         group.cuts.iter().find(|cut| has_expired(state, group, cut, now_s)).map(|cut| Step::DropCut(cut.id))
     })
@@ -133,8 +138,33 @@ fn transfer_step(state: &State, group: &Group) -> Option<Step> {
     }
 }
 
-fn target_step(state: &State, group: &Group) -> Option<Step> {
-    if group.landing.as_ref().is_some_and(|landing| !landing.is_complete) {
+/// The replicas that may hold a part of a cut, each with its newest whole cut and its snapshot there.
+pub(crate) fn partly_landed(group: &Group) -> impl Iterator<Item = (MemberKey, (CutId, VolumeId))> {
+    let keys = group.members.iter().filter(|member| member.content == Content::Unknown).map(|member| member.info.key);
+    keys.filter_map(|key| group.newest_cut_with(key).map(|cut| (key, (cut.id, cut.snapshots[&key]))))
+}
+
+/// A turn lasts at most a third of the objective, because two of them can lie between a write and its copy.
+fn is_seed_due(group: &Group, landing: &Landing, now_s: u64) -> bool {
+    let Some((seed, turn_s)) = group.extra.seed.as_ref().and_then(|seed| Some((seed, seed.turn_s?))) else {
+        return false;
+    };
+    let is_over = now_s.abs_diff(turn_s) >= group.settings.period_s.min(group.settings.rpo_s / 3);
+    let has_advanced = landing.checkpoint.position.chunk != seed.chunk;
+    is_over && (has_advanced || group.problem.is_some()) || lacks_space(group)
+}
+
+fn target_step(state: &State, group: &Group, now_s: u64) -> Option<Step> {
+    let incomplete = group.landing.as_ref().filter(|landing| !landing.is_complete);
+    if incomplete.is_some_and(|landing| is_seed_due(group, landing, now_s)) {
+        return Some(Step::SuspendSeed);
+    }
+    let is_full = lacks_space(group) && group.extra.space == Space::Full;
+    let has_landed = group.landing.is_some() && incomplete.is_none();
+    if is_full && !has_landed && partly_landed(group).next().is_some() {
+        return is_unmapped(state, group).then_some(Step::DiscardLanding);
+    }
+    if incomplete.is_some() {
         return transfer_step(state, group);
     }
     let is_taking_over = matches!(group.role, Role::TakingOver { .. });
@@ -163,7 +193,7 @@ fn target_step(state: &State, group: &Group) -> Option<Step> {
     if let Some(info) = source.members.iter().find(|info| group.member(info.key).is_none()) {
         return Some(Step::AddMember(info.key));
     }
-    let offer = source.offer.as_ref().filter(|_| source.pause.is_none())?;
+    let offer = source.offer.as_ref().filter(|_| source.pause.is_none() && !lacks_space(group))?;
     group.cuts.last().is_none_or(|newest| newest.id < offer.id).then_some(Step::BeginLanding)
 }
 
@@ -184,7 +214,7 @@ fn has_expired(state: &State, group: &Group, cut: &Cut, now_s: u64) -> bool {
             let newer = || group.cuts.iter().filter(|other| other.id > cut.id);
             [group.common, group.frozen].contains(&Some(cut.id))
                 || group.source().is_none_or(|source| source.has(cut.id))
-                || newer().count() < group.settings.keep as usize
+                || newer().count() < group.settings.keep as usize && !gives_way(state, group, cut)
                 || cut.lost.is_empty() && newer().all(|other| !other.lost.is_empty())
         }
         Role::GivingBack | Role::OutOfDate | Role::TakingOver { .. } => true,
@@ -196,4 +226,11 @@ fn has_expired(state: &State, group: &Group, cut: &Cut, now_s: u64) -> bool {
             || state.host_mappings(snapshot.id).next().is_some()
     };
     !is_needed && !cut.snapshots.values().filter_map(|id| state.volumes.get(id)).any(is_in_use)
+}
+
+/// True if a filling target keeps the cut only while it is locked. An outage of the source alone removes none.
+fn gives_way(state: &State, group: &Group, cut: &Cut) -> bool {
+    let Some(newest) = group.cuts.last().filter(|newest| newest.id > cut.id) else { return false };
+    let locked_until = || cut.snapshots.values().filter_map(|id| state.volumes.get(id)?.locked_until()).max();
+    lacks_space(group) || group.extra.space == Space::Tight && locked_until() <= Some(newest.local_s)
 }

@@ -9,7 +9,7 @@ use mdm_api::footprint::Use;
 use mdm_api::ids::{GroupId, JobId, VolumeId};
 use mdm_api::limits::NAME_BYTES_MAX;
 use mdm_api::model::{KEY_LABEL, LOCK_LABEL, Volume};
-use mdm_api::replication::{Content, Cut, CutId, Group, MemberKey, OfferedVolume, Part, Replica, Role};
+use mdm_api::replication::{Content, Cut, CutId, Group, MemberKey, OfferedVolume, Part, Replica, Role, Space};
 use mdm_api::roles::Actor;
 
 use super::groups::roles_are_changing;
@@ -102,7 +102,8 @@ impl State {
         let snapshots =
             self.snapshot_members(Actor::Group(group.id), &volumes, &format!("cut{}", cut.id.number), at_s)?;
         let kept_s = u64::from(group.settings.keep) * group.settings.period_s;
-        let locked_until = (group.role.is_target() && group.settings.keep > 1).then_some(at_s + kept_s);
+        let is_retained = group.role.is_target() && group.settings.keep > 1 && group.extra.space == Space::Enough;
+        let locked_until = is_retained.then_some(at_s + kept_s);
         for (OfferedVolume { key, labels, project, extra, .. }, id) in members.into_iter().zip(snapshots) {
             cut.snapshots.insert(key, id);
             self.change_volume(id, |snapshot| {

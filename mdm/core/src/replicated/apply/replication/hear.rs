@@ -114,6 +114,8 @@ impl State {
             self.stop_offering(group);
             group.common = Some(cut.id);
             group.extra.has_lost &= cut.is_doubtful;
+            // A first copy goes on with the next cut.
+            group.wants_cut |= !heard.extra.uncopied.is_empty() && self.follows(Feature::CutBudgets);
             if cut.is_verified {
                 (group.wants_verify, group.verified_s) = (false, Some(cut.local_s));
             }

@@ -97,7 +97,6 @@ impl State {
             }
             volumes.push(VolumePlan { offered, method, checked, lost });
         }
-        volumes.iter().for_each(|plan| set_content(group, plan.offered.key, Content::Unknown));
         // Without a common cut, what the target has may be all that is left of older data.
         let keeps_more = self.follows(Feature::KeptCuts);
         // A source of 0.3.0 forgets its loss when its cuts are dropped.
@@ -111,7 +110,13 @@ impl State {
         let local_s = offer.taken_s.saturating_add_signed(-group.clock_ahead_s);
         let cut = Cut { id: offer.id, taken_s: offer.taken_s, local_s, is_verified, ..Cut::default() };
         let (base, checkpoint) = (base.map(|base| base.id), Checkpoint::default());
-        group.landing = Some(Landing { cut, base, volumes, checkpoint, is_complete: false });
+        let mut landing = Landing { cut, base, volumes, checkpoint, is_complete: false };
+        self.choose_seed(group, &source, &mut landing);
+        let seed = group.extra.seed.as_ref().map(|seed| seed.plan.offered.key);
+        for key in landing.volumes.iter().map(|plan| plan.offered.key).chain(seed) {
+            set_content(group, key, Content::Unknown);
+        }
+        group.landing = Some(landing);
         Ok(())
     }
 

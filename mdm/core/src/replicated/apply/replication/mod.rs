@@ -2,6 +2,7 @@
 //!
 //! Always true: a group's version changes exactly when its summary does, so two systems stop talking when nothing is new.
 
+mod budget;
 pub(crate) mod cuts;
 mod effects;
 mod groups;
@@ -12,6 +13,7 @@ mod members;
 mod peers;
 mod properties;
 mod roles;
+mod seeds;
 
 use std::collections::BTreeSet;
 
@@ -109,6 +111,7 @@ impl State {
             }
             (TransferEvent::Landed(checkpoint), Some(landing)) if checkpoint.lost.len() <= LOST_BLOCKS_MAX => {
                 (landing.checkpoint, landing.is_complete) = (checkpoint.clone(), true);
+                seeds::advance_seed(group, at_s);
             }
             (TransferEvent::Failed(reason), _) => fail(group, reason, at_s),
             _ => {}
@@ -147,6 +150,8 @@ impl State {
             Step::BeginLanding => return self.begin_landing(group, at_s),
             Step::TakeLanded => return self.take_landed_cut(group, at_s),
             Step::TakeOver => return self.take_over(group, at_s),
+            Step::SuspendSeed => self.suspend_seed(group),
+            Step::DiscardLanding => return self.discard_landing(group, at_s),
             Step::DropRequest => group.request = None,
             Step::Dissolve => return self.dissolve(group, at_s),
         }

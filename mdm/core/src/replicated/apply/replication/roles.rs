@@ -116,6 +116,7 @@ impl State {
         (group.role, group.era, group.first) = (Role::Source, era, first);
         (group.frozen, group.request, group.problem, group.pause) = (None, None, None, None);
         (group.is_guarded, group.wants_cut) = (false, true);
+        group.extra.seed = None;
         for member in &mut group.members {
             member.content = Content::Unsaved;
             self.mark(member.volume, group.id, Some(Part::Member));
