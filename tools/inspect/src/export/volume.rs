@@ -7,7 +7,9 @@ use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::{PgId, StoragePoolId, VolumeId, VtreeId};
 use mdm_api::model;
 use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::replication::{Content, Member};
 use mdm_api::text;
+use mdm_api::text::moment;
 use mdm_core::State;
 use sds_api::branches::Branches;
 
@@ -27,6 +29,28 @@ pub struct Volume {
     pub key_root: VolumeId,
 }
 
+/// A replica may hold parts of two cuts, so its last whole cut takes its place.
+fn whole_content<'a>(state: &'a State, volume: &'a model::Volume) -> &'a model::Volume {
+    let group = volume.replica.as_ref().and_then(|replica| state.groups().get(&replica.group));
+    let Some(group) = group.filter(|group| group.role.is_target()) else { return volume };
+    let is_replica =
+        |own: &&Member| own.volume == volume.id && !matches!(own.content, Content::Unsaved | Content::Saving(_));
+    let Some(key) = group.members.iter().find(is_replica).map(|member| member.info.key) else { return volume };
+    let name = &volume.name;
+    match group.newest_cut_with(key).and_then(|cut| Some((cut, state.volumes().get(&cut.snapshots[&key])?))) {
+        Some((cut, snapshot)) => {
+            eprintln!("inspect: '{name}' is a replica: exporting its last whole cut, of {}", moment(cut.taken_s));
+            snapshot
+        }
+        None => {
+            eprintln!(
+                "inspect: '{name}' is a replica whose first copy is incomplete: parts of the image will be wrong"
+            );
+            volume
+        }
+    }
+}
+
 impl Volume {
     /// As the managers have it.
     pub fn named(state: &State, name: &str, trees: &Trees) -> anyhow::Result<Self> {
@@ -35,6 +59,7 @@ impl Volume {
             let names: Vec<&str> = state.volumes().values().map(|volume| volume.name.as_str()).take(20).collect();
             bail!("volume '{name}' not found in this metadata manager's data; volumes include: {}", names.join(", "));
         };
+        let volume = whole_content(state, volume);
         let pool = state.storage_pools().get(&volume.pool).context("the storage pool of the volume was not found")?;
         let mut layers: Vec<SnapSeq> = volume.newest_layers().collect();
         // Snapshots that the folder does not know of yet: the volume has gone on in the same branch.
