@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
+mod buckets;
+mod patches;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -17,7 +20,7 @@ use backup::{BLOCK_BYTES, BLOCKS_PER_LIST};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
@@ -110,7 +113,7 @@ async fn holds(target: &Target, backup: &Backup, disk: &Disk) {
 
 /// A server with one bucket, and the variables by which clients find it. It shows a certificate as `openssl req -x509` makes it,
 /// and removes one object at a time, as Google's does.
-async fn serve_s3(directory: &TempDir) -> Vec<(String, String)> {
+async fn serve_s3(directory: &TempDir, rules: Arc<Mutex<buckets::Rules>>) -> Vec<(String, String)> {
     std::fs::create_dir(directory.path().join("bucket")).unwrap();
     let mut service = S3ServiceBuilder::new(s3s_fs::FileSystem::new(directory.path()).unwrap());
     service.set_auth(SimpleAuth::from_single("somebody", "a secret"));
@@ -129,17 +132,21 @@ async fn serve_s3(directory: &TempDir) -> Vec<(String, String)> {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let (tls, service) = (tls.clone(), service.clone());
+            let rules = rules.clone();
             tokio::spawn(async move {
                 let Ok(stream) = tls.accept(stream).await else { return };
                 let answer = service_fn(move |request: Request<Incoming>| {
-                    let removes_many = request.method() == Method::POST && request.uri().query() == Some("delete");
+                    let refusal = rules.lock().unwrap().refusal(&request);
+                    let path = request.uri().path().to_owned();
                     let service = service.clone();
+                    let rules = rules.clone();
                     async move {
-                        if removes_many {
-                            let refused = Response::builder().status(StatusCode::NOT_IMPLEMENTED);
-                            return Ok(refused.body(s3s::Body::empty()).unwrap());
+                        if let Some(refusal) = refusal {
+                            return Ok(refusal);
                         }
-                        Service::call(&service, request).await
+                        let mut response = Service::call(&service, request).await;
+                        response.iter_mut().for_each(|response| rules.lock().unwrap().describe(&path, response));
+                        response
                     }
                 });
                 // Clients go when they like.
@@ -221,7 +228,7 @@ async fn backups_share_what_they_have_in_common_and_are_whole_by_themselves() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bucket_keeps_encrypted_backups_as_a_directory_keeps_plain_ones() {
     let directory = TempDir::new().unwrap();
-    let variables = serve_s3(&directory).await;
+    let variables = serve_s3(&directory, Arc::default()).await;
     let open = |key: Option<&[u8]>, is_new| {
         Target::open("s3://bucket/some/prefix/", variables.clone(), Codec::new(key).unwrap(), is_new)
     };
