@@ -14,6 +14,7 @@ mod jobs;
 mod messages;
 mod nvme;
 mod projects;
+mod protection;
 mod records;
 mod recovery;
 mod replication;

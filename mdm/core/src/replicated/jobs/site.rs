@@ -165,7 +165,7 @@ impl Site {
             now: self.live.now,
             time_s: self.now_s,
         };
-        let is_ours = |alert: &Alert| alert.code.starts_with("job_") || alert.code.starts_with("policy_");
+        let is_ours = |alert: &Alert| ["job_", "policy_", "backup_"].iter().any(|start| alert.code.starts_with(start));
         alerts(state, &view).into_iter().filter(is_ours).collect()
     }
 

@@ -1,5 +1,8 @@
 //! Two states that hear each other. The simulator has the faults; here are the refusals, the labels and the limits.
 
+mod budgets;
+mod failovers;
+
 use mdm_api::command::{AdminCommand as Admin, CommandResult, DaemonCommand};
 use mdm_api::epoch::{Revision, SnapSeq};
 use mdm_api::error::ErrorCode;
@@ -150,6 +153,14 @@ pub(crate) fn worlds() -> [World; 2] {
 fn sync(a: &mut Site, b: &mut Site) {
     a.change(Change::Sync).unwrap();
     settle(a, b);
+}
+
+/// The target keeps so many cuts, an hour apart, and gets one more.
+fn keep(a: &mut Site, b: &mut Site, count: u32) {
+    let none = SettingsChange::default();
+    a.change(Change::Set(SettingsChange { keep: Some(count), period_s: Some(3600), rpo_s: Some(7200), ..none }))
+        .unwrap();
+    sync(a, b);
 }
 
 #[test]
