@@ -57,6 +57,8 @@ pub const COMPARE_AGAIN_MS: u64 = 1000;
 pub const SHARE_AUS_MIN: u64 = mdm_api::space::SHARE_UNITS_MIN;
 /// How long after layers could not be merged for want of room, or of a good copy, this is tried again.
 pub const TIDY_AGAIN_MS: u64 = 60_000;
+/// The time between two passes over a tree whose writes wait for space.
+pub const TIDY_WHEN_FULL_MS: u64 = 5000;
 /// How often layers are looked at where nothing is known to be left: writes begin new ones.
 pub const TIDY_EVERY_MS: u64 = 600_000;
 /// How often groups are searched for layers that trims have emptied.

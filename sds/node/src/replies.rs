@@ -40,7 +40,12 @@ impl Node {
                     }
                 }
             }
-            Err(error) => self.counters.refused(error),
+            Err(error) => {
+                self.counters.refused(error);
+                if *error == ClientError::NoSpace {
+                    self.note_lack_of_space(request.volume);
+                }
+            }
         }
         out.push(Action::Reply { connection: client.connection, reply: ClientReply { tag: client.tag, result } });
     }

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use crate::devices::Device;
 use crate::groups::Group;
-use crate::limits::{EMPTY_LAYERS_AGAIN_MS, TIDY_AGAIN_MS, TIDY_EVERY_MS};
+use crate::limits::{EMPTY_LAYERS_AGAIN_MS, TIDY_AGAIN_MS, TIDY_EVERY_MS, TIDY_WHEN_FULL_MS};
 use crate::node::{Node, Work};
 
 #[derive(Clone, Copy)]
@@ -84,6 +84,13 @@ impl Node {
     pub(crate) fn note_trim(&mut self, volume: VolumeId) {
         let tree = self.map.volume(volume).map(|volume| volume.vtree);
         self.layers.passes.trimmed.extend(tree.filter(|vtree| self.layers.trees.contains_key(vtree)));
+    }
+
+    /// A write to the volume waits for space. Earlier writes may hide data of a removed snapshot, as trims do.
+    pub(crate) fn note_lack_of_space(&mut self, volume: VolumeId) {
+        self.note_trim(volume);
+        let passes = &mut self.layers.passes;
+        passes.next_for_trims = passes.next_for_trims.min(self.now.plus_ms(TIDY_WHEN_FULL_MS));
     }
 
     fn follow_trims(&mut self) {
