@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{ProjectId, UserId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{DOCKER_NAME_LABEL, UserRole, Volume};
@@ -72,6 +73,13 @@ impl State {
         }
         for volume in Vec::from_iter(moved.into_iter().map(|volume| volume.id)) {
             self.put_in_project(volume, project.clone());
+        }
+        if self.follows(Feature::KeptCuts) && self.volumes[&id].replica.is_some() {
+            // Only what a source chooses travels to the peer.
+            self.change_volume(id, |volume| {
+                let is_local = volume.is_replica(Part::Landing) && volume.project.is_some();
+                volume.extra.replica.peer_project = is_local.then(String::new);
+            });
         }
         self.disown_trash(|other| other.vtree == vtree && other.project != project);
         object(id.0)

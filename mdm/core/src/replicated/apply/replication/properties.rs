@@ -70,7 +70,9 @@ impl State {
         let offered = self.offered_project(snapshot);
         let notes = &mut volume.extra.replica;
         notes.withheld_labels = withheld_labels;
-        notes.peer_project = (offered != project).then(|| offered.unwrap_or_default());
+        // A project that a source has given it since the cut travels as it is.
+        let is_local = project.is_none() || notes.peer_project.is_some();
+        notes.peer_project = (is_local && offered != project).then(|| offered.unwrap_or_default());
         notes.properties =
             self.volumes.get(&snapshot).and_then(|own| own.extra.replica.properties).or(notes.properties);
         volume.project = project;
@@ -118,6 +120,9 @@ impl State {
         };
         if has_changed {
             self.put_in_project(replica.id, None);
+        } else {
+            let theirs = offered.project.clone().unwrap_or_default();
+            self.change_volume(replica.id, |replica| replica.extra.replica.peer_project = Some(theirs));
         }
     }
 }
