@@ -197,11 +197,26 @@ pub async fn find(target: &Target, id: &str) -> anyhow::Result<Backup> {
     {
         return found;
     }
-    match list(target, Some(id)).await?.pop() {
-        Some(last) if last.era().is_none() => Ok(last),
+    let named = list(target, Some(id)).await?;
+    match named.last().cloned() {
+        Some(last) if last.era().is_none() => check_one_history(&last, &named).map(|()| last),
         // The volume may have another name at the other site.
         Some(last) => Ok(in_newest_era(last, list(target, None).await?)),
         None => newest_by_alias(list(target, None).await?, id),
+    }
+}
+
+/// A replica that has left its group goes its own way. `last` counts only if its system was the last source.
+fn check_one_history(last: &Backup, all: &[Backup]) -> anyhow::Result<()> {
+    let mut same = all.iter().filter(|other| other.is_of_same_volume(last));
+    match same.rfind(|other| other.system != last.system || other.era().is_some()) {
+        Some(other) if other.system != last.system => bail!(
+            "two systems have their own version of {}: name a backup by its id; their newest are {} and {}",
+            last.volume,
+            other.id(),
+            last.id()
+        ),
+        _ => Ok(()),
     }
 }
 
@@ -222,9 +237,8 @@ fn newest_by_alias(mut backups: Vec<Backup>, alias: &str) -> anyhow::Result<Back
         .cloned()
         .with_context(|| format!("there is no backup {alias}: 'scli backup list' shows them"))?;
     let newest: BTreeMap<_, _> = backups.iter().map(|backup| ((&backup.system, &backup.volume), backup)).collect();
-    // A replica that has left its group goes its own way.
-    let is_one_history = |other: &&Backup| other.system == last.system || other.era().and(last.era()).is_some();
-    if !newest.values().all(|other| other.is_of_same_volume(&last) && is_one_history(other)) {
+    check_one_history(&last, &backups)?;
+    if !newest.values().all(|other| other.is_of_same_volume(&last)) {
         let ids: Vec<String> = newest.into_values().map(Backup::id).collect();
         bail!("several volumes were called {alias}: name a backup by its id; their newest are {}", ids.join(", "));
     }

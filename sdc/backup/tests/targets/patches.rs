@@ -230,4 +230,10 @@ async fn a_name_means_the_backup_of_the_newest_era_and_not_the_latest() {
     for name in [&series.backups[0].volume, "db"] {
         assert_eq!(catalogue::find(&series.target, name).await.unwrap(), series.backups[3]);
     }
+    let mut of_former_replica = Backup { system: "2".to_owned(), ..series.backups[4].clone() };
+    of_former_replica.labels.remove(ERA_LABEL);
+    catalogue::add(&series.target, of_former_replica).await.unwrap();
+    for name in [&series.backups[0].volume, "db"] {
+        assert!(catalogue::find(&series.target, name).await.unwrap_err().to_string().starts_with("two systems"));
+    }
 }
