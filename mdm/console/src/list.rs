@@ -407,7 +407,7 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
                                 @if !together.is_empty() { td.pick { input type="checkbox" name="selected" value=[id] aria-label={ "Select " (name) }; } }
                                 th scope="row" {
                                     @match id {
-                                        Some(id) => a href=(links::show(noun, id)) { (if name == "-" { id } else { &name }) },
+                                        Some(id) => a href=(links::show(if noun == "protection" { "volume" } else { noun }, id)) { (if name == "-" { id } else { &name }) },
                                         None => (value(seen.view, columns[0], field(row, columns[0]))),
                                     }
                                 }

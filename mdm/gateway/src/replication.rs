@@ -79,7 +79,7 @@ pub(crate) fn of_group(site: &Site<'_>, view: &GroupView) -> Value {
 pub(crate) fn of_pair(view: &GroupView, member: &Member) -> Value {
     let group = &view.group;
     let newest = if group.role.is_target() { group.cuts.last() } else { group.common.and_then(|id| group.cut(id)) };
-    let is_copied = newest.is_some_and(|cut| cut.snapshots.contains_key(&member.info.key));
+    let is_copied = newest.is_some() && group.uncopied().all(|other| other != member);
     json!({
         "name": member.info.name,
         "replicationConsistencyGroupId": group.id.to_string(),

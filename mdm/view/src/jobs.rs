@@ -10,6 +10,7 @@ use mdm_api::policy::{PolicySettings, PolicyView};
 use mdm_api::protection::Protection;
 use serde_json::json;
 
+use crate::replication::group_of;
 use crate::rows::Row;
 
 const DAY_S: u64 = 24 * 3600;
@@ -110,8 +111,10 @@ pub fn protection(view: &SystemView, known: &[Protection]) -> Vec<Row> {
     let row = |volume: &Volume| {
         let found = known.binary_search_by_key(&volume.id, |own| own.volume);
         let own = found.map(|at| known[at]).unwrap_or_default();
+        let is_late = group_of(view, volume).is_some_and(|own| own.age_s > Some(own.group.settings.rpo_s));
         let state = match (own.gap, own.backup_s, own.recovery_point_s) {
             (Some(gap), ..) => gap.words(),
+            _ if is_late => "replica late",
             (None, Some(_), Some(_)) => "backed up, replicated",
             (None, Some(_), None) => "backed up",
             (None, None, Some(_)) => "replicated",

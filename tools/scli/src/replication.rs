@@ -110,7 +110,9 @@ pub fn with_authority(mut command: ReplicationCommand, path: &str) -> anyhow::Re
 
 /// Gives a command, and says what holds afterwards.
 pub async fn change(session: &Session, verb: &Verb, asked: ReplicationCommand) -> anyhow::Result<Outcome> {
-    let (effect, warnings) = preview(session, &asked).await;
+    // A failure here must not hold up a failover.
+    let checked = preview(session, &asked).await;
+    let (effect, warnings) = checked.as_ref().cloned().unwrap_or_default();
     let only_asks = matches!(
         group_change(&asked),
         Some(
@@ -120,7 +122,7 @@ pub async fn change(session: &Session, verb: &Verb, asked: ReplicationCommand) -
         )
     );
     if !only_asks {
-        effect.iter().chain(&warnings).for_each(|text| warn(text));
+        warnings.iter().chain(&effect).for_each(|text| warn(text));
     }
     let answer = tokio::select! {
         answer = ask::command(session, AdminCommand::Replication(asked.clone())) => answer,
@@ -129,6 +131,9 @@ pub async fn change(session: &Session, verb: &Verb, asked: ReplicationCommand) -
     if only_asks && let Err(refusal) = &answer {
         // The refusal has some of them.
         warnings.iter().filter(|text| !refusal.to_string().contains(*text)).for_each(|text| warn(text));
+    }
+    if let (Ok(_), Err(error)) = (&answer, &checked) {
+        warn(&format!("names, projects, keys, policies and space were not checked: {error}"));
     }
     let done = |id: String, more: &str| {
         let text = format!("{} {}: done, id {id}. {more}", verb.noun, verb.verb).trim_end().to_owned();
@@ -160,28 +165,18 @@ fn warn(text: &str) {
     eprintln!("scli: warning: {}", printable(&sentence(text)));
 }
 
-/// What a change of roles does to the data, and what it meets. A failure here must not hold up a failover.
-async fn preview(session: &Session, asked: &ReplicationCommand) -> (Option<String>, Vec<String>) {
+/// What a change of roles does to the data, and what it meets.
+async fn preview(session: &Session, asked: &ReplicationCommand) -> anyhow::Result<(Option<String>, Vec<String>)> {
     use GroupChange::{Failover, Follow, GiveBack, Switchover, Test};
-    let ReplicationCommand::ChangeGroup { group, change } = asked else { return Default::default() };
+    let ReplicationCommand::ChangeGroup { group, change } = asked else { return Ok(Default::default()) };
     if !matches!(change, Failover { .. } | Follow { .. } | GiveBack { .. } | Switchover { .. } | Test { .. }) {
-        return Default::default();
+        return Ok(Default::default());
     }
-    let is_wrong_command = |error: &anyhow::Error| {
-        error
-            .chain()
-            .filter_map(|cause| cause.downcast_ref::<CommandError>())
-            .any(|own| own.code == ErrorCode::NotFound)
+    let QueryAnswer::May(advice) = ask::query(session, Query::RoleChange(group.clone(), change.clone())).await? else {
+        bail!("unexpected answer")
     };
-    match ask::query(session, Query::RoleChange(group.clone(), change.clone())).await {
-        Ok(QueryAnswer::May(advice)) => {
-            let has_effect = !advice.message.is_empty() && !matches!(change, Test { .. });
-            (has_effect.then_some(advice.message), advice.findings.into_iter().map(|own| own.text).collect())
-        }
-        Err(error) if !is_wrong_command(&error) => (None, vec![format!("its effects were not checked: {error}")]),
-        // The command says what is wrong.
-        _ => Default::default(),
-    }
+    let has_effect = !advice.message.is_empty() && !matches!(change, Test { .. });
+    Ok((has_effect.then_some(advice.message), advice.findings.into_iter().map(|own| own.text).collect()))
 }
 
 /// Says what the group waits for, whenever that changes.

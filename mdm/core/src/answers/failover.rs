@@ -11,6 +11,7 @@ use super::protection::{Missing, PolicyCheck};
 use crate::observed::room::room;
 use crate::observed::survey::Survey;
 use crate::replicated::apply::replication::cuts::chosen_cut;
+use crate::replicated::names::named;
 use crate::{Observed, State};
 
 /// The effect of the change, and its warnings. The message is empty if the change replaces no data.
@@ -56,16 +57,25 @@ fn obstacles(state: &State, observed: &Observed, group: &Group, chosen: &Cut) ->
     };
     let policies = PolicyCheck::new(state);
     let volumes = Vec::from_iter(group.members.iter().filter_map(open));
-    let mut findings = Vec::new();
+    let mut causes: Vec<(&str, String, Vec<&String>)> = Vec::new();
     for volume in &volumes {
         let found = [
-            ("Names", name(state, group, volume)),
             ("Projects", project(state, volume)),
             ("Keys", key(state, observed, volume)),
-            ("Policies", policies.missing(volume).map(|missing| policy(volume, missing))),
+            ("Policies", policies.missing(volume).map(policy)),
         ];
-        findings.extend(found.into_iter().filter_map(|(title, text)| Some(Finding::new(title, text?))));
+        for (title, text) in found.into_iter().filter_map(|(title, text)| Some((title, text?))) {
+            match causes.iter_mut().find(|(_, known, _)| *known == text) {
+                Some((.., names)) => names.push(&volume.name),
+                None => causes.push((title, text, vec![&volume.name])),
+            }
+        }
     }
+    let names = volumes.iter().filter_map(|volume| name(state, group, volume));
+    let mut findings = Vec::from_iter(names.map(|text| Finding::new("Names", text)));
+    findings.extend(
+        causes.into_iter().map(|(title, text, names)| Finding::new(title, format!("For {}: {text}", named(names)))),
+    );
     findings.extend(quotas(state, &volumes).map(|text| Finding::new("Projects", text)));
     findings.extend(space(state, observed, &volumes).into_iter().map(|text| Finding::new("Space", text)));
     findings
@@ -78,16 +88,13 @@ fn name(state: &State, group: &Group, volume: &Volume) -> Option<String> {
 }
 
 fn project(state: &State, volume: &Volume) -> Option<String> {
-    let name = &volume.name;
     match (&volume.project, volume.extra.replica.peer_project.as_deref()) {
-        (None, Some(lacked)) => {
-            Some(format!("This system lacks the project of '{name}': run `scli project add --name {lacked}`"))
-        }
+        (None, Some(lacked)) => Some(format!("this system lacks the project. Run `scli project add --name {lacked}`")),
         (Some(own), Some(other)) if !other.is_empty() => Some(format!(
-            "'{name}' is in project '{other}' at the source, but in '{own}' here. `scli volume set-project` changes that"
+            "the project is '{other}' at the source, but '{own}' here. `scli volume set-project` changes that"
         )),
         (Some(own), _) if state.users().all(|record| record.user.project != volume.project) => {
-            Some(format!("Project '{own}' of '{name}' has no accounts in this system: add those of its hosts"))
+            Some(format!("project '{own}' has no accounts in this system. Add those of its hosts"))
         }
         _ => None,
     }
@@ -109,18 +116,13 @@ fn quotas(state: &State, volumes: &[Volume]) -> impl Iterator<Item = String> {
 fn key(state: &State, observed: &Observed, volume: &Volume) -> Option<String> {
     let key = volume.labels.get(KEY_LABEL)?;
     let is_known = state.sdcs.keys().any(|sdc| observed.runners.has_key(*sdc, key));
-    (!is_known).then(|| format!("No data client has the key '{key}' of '{}': add it to their sdc.toml", volume.name))
+    (!is_known).then(|| format!("no data client has the key '{key}'. Add it to their sdc.toml"))
 }
 
-fn policy(volume: &Volume, missing: Missing<'_>) -> String {
-    let name = &volume.name;
+fn policy(missing: Missing<'_>) -> String {
     match missing {
-        Missing::Named(policy) => {
-            format!("This system lacks the policy '{policy}' of '{name}': add it with `scli policy add`")
-        }
-        Missing::Backups => {
-            format!("'{name}' has a backup policy at the source, and none here: see `scli policy attach`")
-        }
+        Missing::Named(name) => format!("this system lacks the policy '{name}'. Add it with `scli policy add`"),
+        Missing::Backups => "only the source has a backup policy. Give one here with `scli policy attach`".to_owned(),
     }
 }
 

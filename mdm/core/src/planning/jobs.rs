@@ -23,7 +23,7 @@ use crate::observed::runners::{Next, Runners};
 use crate::replicated::jobs::{Backup, Details, Job, JobAction, Move, Part, Runner, SnapshotUse};
 use crate::replicated::names::{client_name, named};
 
-/// Jobs that one data client runs at a time. Each takes up to 50 MiB of its memory.
+/// Jobs that one data client runs at a time. Each takes about 100 MiB of its memory.
 const JOBS_PER_RUNNER_MAX: usize = 4;
 /// A snapshot that is abandoned has held writes for seconds, so it is not tried for ever.
 const LOST_SNAPSHOTS_MAX: u32 = 2;

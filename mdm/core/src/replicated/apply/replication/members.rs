@@ -45,7 +45,7 @@ impl State {
         Ok(())
     }
 
-    /// The volume that was this one's replica before, unless it is in use. A peer gets back only what it has sent.
+    /// The newest former replica of this volume that is not in use. A peer gets back only what it has sent.
     fn former_replica(&self, group: &Group, info: &MemberInfo) -> Result<Option<VolumeId>, CommandError> {
         let identity = group.source().and_then(|source| source.extra.identities.get(&info.key));
         let Some(identity) = identity.filter(|_| !mutants::is_on(Mutant::ForgetFormerReplica)) else { return Ok(None) };
@@ -62,7 +62,7 @@ impl State {
             let is_used = has_job || own.locked_until().is_some() || self.mappings_of(own.id).any(|one| !one.revoked);
             own.replica.is_none() && own.extra.replica.former_peer == Some(group.peer) && !is_used
         };
-        Ok(same.into_iter().find(is_free).map(|volume| volume.id))
+        Ok(same.into_iter().filter(is_free).max_by_key(|volume| volume.created_s).map(|volume| volume.id))
     }
 
     /// The replicas get the identities of their volumes, also in groups from before there were any.

@@ -293,8 +293,8 @@ impl State {
         match self.active_jobs().find(|job| group.members.iter().any(|member| member.volume == job.volume)) {
             Some(job) => refuse(
                 ErrorCode::Busy,
-                format!("The {} is running", job.title()),
-                format!("wait until it has ended, or run `scli job cancel {}`", job.id),
+                format!("The {} has not ended", job.title()),
+                format!("run `scli job cancel {}`, or wait if `scli job list` shows it as running", job.id),
             ),
             None => Ok(()),
         }
