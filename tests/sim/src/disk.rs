@@ -525,6 +525,11 @@ impl Disk {
         self.pages.range(from / PAGE..to / PAGE).map(|(page, bytes)| (*page, bytes))
     }
 
+    /// Flips a bit of the last page with this content. The journal lies before the data.
+    pub fn rot_last_copy(&mut self, content: &[u8]) -> Option<u64> {
+        self.rot_page(*self.pages.iter().rfind(|(_, bytes)| bytes[..] == *content)?.0)
+    }
+
     /// Damages every page from there on.
     pub fn rot_all(&mut self, from: u64) {
         for (page, bytes) in self.pages.range_mut(from / PAGE..) {

@@ -90,7 +90,7 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
 }
 
 /// They matter only between two systems.
-const OF_REPLICATION: [Mutant; 9] = [
+const OF_REPLICATION: [Mutant; 12] = [
     Mutant::WholeBeforeDurable,
     Mutant::LandWithoutBase,
     Mutant::DropCommonCut,
@@ -100,6 +100,9 @@ const OF_REPLICATION: [Mutant; 9] = [
     Mutant::LandWithoutRestore,
     Mutant::AcceptOldTransfer,
     Mutant::IgnoreLoss,
+    Mutant::ForgetFormerReplica,
+    Mutant::DropLateMember,
+    Mutant::TrustBaseAfterLoss,
 ];
 
 fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {

@@ -5,12 +5,13 @@ use futures_util::stream::FuturesUnordered;
 use mdm_api::command::{AdminCommand as Admin, CommandAnswer, ObjectRef};
 use mdm_api::config::PgConfig;
 use mdm_api::error::CommandError;
+use mdm_api::model::DOCKER_NAME_LABEL;
 use mdm_api::replication::{GroupChange as Change, GroupState, GroupView, ReplicationCommand, Role, SettingsChange};
 
 use super::env::Env;
 use super::oracle::Data;
 use super::users::User;
-use super::{GROUP, Site, Sites, id_ref, line};
+use super::{GROUP, Site, Sites, disks, id_ref, line, tenants};
 use crate::clock::{SECOND, Time};
 
 const VOLUMES: [&str; 2] = ["db", "log"];
@@ -19,13 +20,20 @@ const ENDS_WITHIN: Time = 300 * SECOND;
 
 /// The whole story.
 pub(super) async fn run(env: Env) -> Result<(), String> {
+    for site in [0, 1] {
+        tenants::prepare(&env, site).await?;
+    }
     add_group(&env).await?;
     env.with(|sites| {
         (sites.has_faults, sites.has_users) = (true, true);
         sites.worlds.iter_mut().for_each(|world| world.begin_faults());
     });
-    futures_util::future::join(line::disturb(env.clone()), give_verbs(&env)).await;
+    futures_util::future::join3(line::disturb(env.clone()), give_verbs(&env), disks::fill_pool(&env)).await.2?;
     heal(&env).await?;
+    if env.below(4) == 0 {
+        disks::lose_block(&env).await?;
+        heal(&env).await?;
+    }
     if env.below(3) == 0 {
         lose_data(&env, env.below(2) as Site).await?;
         heal(&env).await?;
@@ -45,15 +53,14 @@ async fn add_group(env: &Env) -> Result<(), String> {
 }
 
 async fn add_volume(env: &Env, site: Site, name: &str) -> Result<CommandAnswer, CommandError> {
-    env.command(
-        site,
-        Admin::AddVolume { name: name.to_owned(), storage_pool: None, size_bytes: 2 << 20, labels: Default::default() },
-    )
-    .await
+    let labels = [DOCKER_NAME_LABEL, tenants::TIER_LABEL].map(|key| (key.to_owned(), name.to_owned())).into();
+    env.command(site, Admin::AddVolume { name: name.to_owned(), storage_pool: None, size_bytes: 2 << 20, labels }).await
 }
 
-async fn change(env: &Env, site: Site, change: Change) -> Result<CommandAnswer, CommandError> {
-    if let Change::AddVolumes(names) = &change {
+pub(super) async fn change(env: &Env, site: Site, change: Change) -> Result<CommandAnswer, CommandError> {
+    if let Change::AddVolumes(names) = &change
+        && names[0].0.starts_with("late")
+    {
         add_volume(env, site, &names[0].0).await?;
     }
     let drops_cuts = matches!(change, Change::Pause { drops_cuts: true });
@@ -61,6 +68,9 @@ async fn change(env: &Env, site: Site, change: Change) -> Result<CommandAnswer, 
         sites.note(|| format!("site {site}: {change:?}"));
         sites.dropping += u32::from(drops_cuts);
         sites.keeps_common &= !drops_cuts;
+        if let Change::RemoveCut(number) = change {
+            sites.ledger.removed.insert((site, number));
+        }
     });
     let command = ReplicationCommand::ChangeGroup { group: GROUP.into(), change: change.clone() };
     let answer = env.command(site, Admin::Replication(command)).await;
@@ -96,10 +106,16 @@ fn draw(env: &Env, site: Site) -> Change {
     let force = env.below(3) > 0;
     let (role, cut, member) = env.with(|sites| {
         let group = sites.groups[site].clone().unwrap_or_default();
-        let cut = group.cuts.first().map(|cut| cut.id.number).filter(|_| sites.rng.one_in(4));
+        let cut = group.cuts.first().map(|cut| cut.id.number).filter(|_| sites.rng.one_in(3));
         (group.role, cut, group.members.get(1).map(|member| id_ref(member.volume)))
     });
-    match env.below(30) {
+    if let Some(left) = env.with(|sites| former_member(sites, site)).filter(|_| env.below(2) == 0) {
+        return Change::AddVolumes(vec![left]);
+    }
+    if let Some(cut) = env.with(|sites| cut_without_a_volume(sites, site)).filter(|_| env.below(2) == 0) {
+        return Change::Failover { cut: Some(cut), is_confirmed: true };
+    }
+    match env.below(32) {
         0..3 if role == Role::OutOfDate => Change::Pause { drops_cuts: true },
         0..6 => Change::Switchover { force: force && !role.is_target() },
         6..10 => Change::Failover { cut, is_confirmed: true },
@@ -114,9 +130,43 @@ fn draw(env: &Env, site: Site) -> Change {
         21 => Change::Test { name: "test".to_owned(), cut },
         22 => Change::EndTest,
         23 => Change::AddVolumes(vec![ObjectRef(format!("late{}", env.now() / SECOND))]),
-        24 if force => Change::RemoveVolume(member.unwrap_or_else(|| ObjectRef(String::new()))),
+        24 => Change::RemoveCut(cut.unwrap_or(1)),
+        25..27 => Change::RemoveVolume(member.unwrap_or_else(|| ObjectRef(String::new()))),
         _ => Change::Sync,
     }
+}
+
+fn cut_without_a_volume(sites: &Sites, site: Site) -> Option<u64> {
+    let [first, .., last] = &sites.groups[site].as_ref()?.cuts[..] else { return None };
+    (first.snapshots.len() < last.snapshots.len()).then_some(first.id.number)
+}
+
+/// The volume `log`, if it has left the group of this source.
+fn former_member(sites: &Sites, site: Site) -> Option<ObjectRef> {
+    let group = sites.groups[site].as_ref().filter(|group| group.role == Role::Source)?;
+    let is_log = |name: Option<&String>| name.is_some_and(|name| name == VOLUMES[1]);
+    let has_left = !group.members.iter().any(|member| is_log(sites.ledger.names.get(&member.info.key)));
+    let mut volumes = sites.worlds[site].state()?.volumes().values();
+    volumes.find(|own| has_left && is_log(own.labels.get(DOCKER_NAME_LABEL))).map(|own| id_ref(own.id))
+}
+
+/// The first command that an alert about names advises.
+fn label_remedy(sites: &Sites, site: Site) -> Option<Admin> {
+    let alert = sites.view(site)?.alerts.into_iter().find(|alert| alert.code == "replication_name_taken")?;
+    let words = Vec::from_iter(alert.remedy.split('`').nth(1)?.split(' '));
+    let ["scli", "volume", "label", volume, "--key", key, "--value", value] = words[..] else { return None };
+    Some(Admin::LabelVolume { volume: volume.into(), key: key.to_owned(), value: value.to_owned() })
+}
+
+pub(super) async fn insist(env: &Env, site: Site, command: Admin) {
+    while env.command(site, command.clone()).await.is_err() {
+        env.sleep(SECOND).await;
+    }
+}
+
+pub(super) async fn sync(env: &Env, source: Site) -> Result<(), String> {
+    let command = ReplicationCommand::ChangeGroup { group: GROUP.into(), change: Change::Sync };
+    wait(env, "a cut does not land", insist(env, source, Admin::Replication(command))).await
 }
 
 fn shown(sites: &Sites, site: Site) -> Option<GroupView> {
@@ -137,7 +187,7 @@ fn remedy(sites: &mut Sites, site: Site) -> Option<Change> {
     remedies.into_iter().find(|(words, _)| is_stuck && view.remedy.contains(words)).map(|(_, change)| change)
 }
 
-async fn wait<T>(env: &Env, what: &str, work: impl Future<Output = T>) -> Result<T, String> {
+pub(super) async fn wait<T>(env: &Env, what: &str, work: impl Future<Output = T>) -> Result<T, String> {
     env.within(ENDS_WITHIN, work)
         .await
         .ok_or_else(|| format!("liveness: {what}\n  {}", env.with(|sites| sites.situation())))
@@ -161,6 +211,9 @@ async fn heal(env: &Env) -> Result<(), String> {
             if let Some(verb) = env.with(|sites| remedy(sites, site)) {
                 env.within(5 * SECOND, change(env, site, verb)).await;
             }
+            if let Some(command) = env.with(|sites| label_remedy(sites, site)) {
+                env.within(5 * SECOND, env.command(site, command)).await;
+            }
             env.sleep(SECOND).await;
             let is_asked = env.with(|sites| sites.groups.iter().flatten().any(|own| own.request.is_some()));
             well_for =
@@ -170,13 +223,14 @@ async fn heal(env: &Env) -> Result<(), String> {
     wait(env, "the remedies do not heal the group", work).await
 }
 
-async fn stop_users(env: &Env) -> Result<(), String> {
+pub(super) async fn stop_users(env: &Env) -> Result<(), String> {
     env.with(|sites| sites.has_users = false);
     wait(env, "the users hang", env.until(|sites| (sites.busy_users == 0).then_some(()))).await
 }
 
 /// Two disks of a site are lost for good, and with them all copies of some data (I42).
 async fn lose_data(env: &Env, site: Site) -> Result<(), String> {
+    tenants::back_up_all(env, site).await;
     stop_users(env).await?;
     env.linger(3 * SECOND).await;
     let lost = env.with(|sites| {
@@ -196,11 +250,7 @@ async fn lose_data(env: &Env, site: Site) -> Result<(), String> {
         }
         lost
     });
-    let insist = async |command: Admin| {
-        while env.command(site, command.clone()).await.is_err() {
-            env.sleep(SECOND).await;
-        }
-    };
+    let insist = |command| insist(env, site, command);
     let replace = async {
         env.sleep(5 * SECOND).await;
         for (device, _) in &lost {
@@ -228,21 +278,22 @@ async fn lose_data(env: &Env, site: Site) -> Result<(), String> {
         let is_target = sites.groups[site].as_ref().is_some_and(|own| own.role.is_target());
         sites.marks.hit(if is_target { "loss at the target" } else { "loss at the source" });
         sites.has_users = true;
+        sites.checked_backups.extend(sites.worlds[site].core.backup_store.backups.keys().map(|id| (site, *id)));
     });
+    if env.below(2) == 0 {
+        // A target refuses this.
+        drop(change(env, site, Change::Pause { drops_cuts: true }).await);
+    }
     env.sleep(3 * SECOND).await;
+    tenants::back_up_all(env, site).await;
     Ok(())
 }
 
 /// Both sites end with the same data, and with what the changes of roles have put aside.
 async fn finish(env: &Env) -> Result<(), String> {
     stop_users(env).await?;
-    let source = env.with(|sites| usize::from(sites.groups[0].as_ref().is_some_and(|own| own.role.is_target())));
-    let sync = async {
-        while change(env, source, Change::Sync).await.is_err() {
-            env.sleep(SECOND).await
-        }
-    };
-    wait(env, "the last cut does not land", sync).await?;
+    let source = env.with(|sites| sites.source());
+    sync(env, source).await?;
     let members = [0, 1].map(|site| env.with(|sites| sites.members(site).1));
     env.with(|sites| sites.keeps_common = false);
     env.with(|sites| sites.dropping += 1);

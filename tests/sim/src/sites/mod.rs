@@ -3,13 +3,17 @@
 //! Users, administrators and replicators are futures, which are polled after each tick.
 
 mod admin;
+mod disks;
 mod env;
+mod ledger;
 mod line;
 mod oracle;
 mod replicator;
+mod tenants;
 mod users;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
@@ -23,6 +27,7 @@ use mdm_api::invite::{Invited, TokenOrder};
 use mdm_api::replication::{Group, MemberKey, ReplicationCommand};
 
 use self::env::{Env, Place};
+use self::ledger::Ledger;
 use self::line::Line;
 use self::oracle::{Data, Oracle};
 use self::users::User;
@@ -39,7 +44,7 @@ use crate::trace::Trace;
 use crate::world::World;
 
 /// What many seeds together must reach.
-pub const REACHED: [&str; 12] = [
+pub const REACHED: [&str; 20] = [
     "a landed cut was read",
     "failover",
     "switchover",
@@ -52,9 +57,17 @@ pub const REACHED: [&str; 12] = [
     "rescue",
     "loss at the source",
     "loss at the target",
+    "failover repeated",
+    "a failover kept a late member",
+    "a former replica was adopted",
+    "a first copy went on after a cut",
+    "a backup was compared",
+    "a cut lacked a block",
+    "full source",
+    "full target",
 ];
 /// The faults within each site. The scenario itself destroys disks.
-const FAULTS: [Fault; 21] = [
+const FAULTS: [Fault; 22] = [
     Fault::CrashSds,
     Fault::CrashMdm,
     Fault::CrashSdc,
@@ -76,6 +89,7 @@ const FAULTS: [Fault; 21] = [
     Fault::Maintain,
     Fault::HangManagerDisk,
     Fault::LoseMajority,
+    Fault::Pack,
 ];
 const TICK: Time = 10 * MS;
 const GROUP: &str = "g";
@@ -100,6 +114,9 @@ struct Sites {
     rng: Rng,
     line: Line,
     oracle: Oracle,
+    ledger: Ledger,
+    /// The backups that were compared, or whose snapshots a loss has changed.
+    checked_backups: BTreeSet<(Site, VolumeId)>,
     marks: Marks,
     /// The tasks that wait for the next tick.
     wakers: Vec<Waker>,
@@ -128,9 +145,15 @@ struct Sites {
 pub fn run(seed: u64, prints: bool) -> Outcome {
     let mut rng = Rng::new(seed ^ 0x5349_5445);
     let ahead_s = *rng.pick(&[0, 0, 3600, -3600]);
+    let small_site = rng.below(10);
     let worlds = [(0, "A "), (1, "B ")].map(|(site, prefix)| {
         let seed = mix(2 * seed + site);
         let plan = Plan { system: SystemId(SYSTEM.0 ^ (site + 1) << 56), ahead_s: ahead_s * site as i64, ..plan(seed) };
+        let plan = if site == small_site {
+            Plan { device_bytes: disks::SMALL_DEVICE, journal_bytes: 8 << 20, ..plan }
+        } else {
+            plan
+        };
         World::new(seed, plan, Trace::with_prefix(prints, prefix))
     });
     let mut line = Line::default();
@@ -141,6 +164,8 @@ pub fn run(seed: u64, prints: bool) -> Outcome {
         rng,
         line,
         oracle: Oracle::new(),
+        ledger: Ledger::default(),
+        checked_backups: BTreeSet::new(),
         marks,
         wakers,
         has_faults: false,
@@ -195,6 +220,10 @@ fn play(env: &Env) -> Result<(), String> {
     for site in [0, 1] {
         let user = || User { env: env.clone(), site };
         tasks.extend([user().write().boxed_local(), user().audit().boxed_local()]);
+        tasks.extend([
+            tenants::own(env.clone(), site).boxed_local(),
+            tenants::compare_backups(env.clone(), site).boxed_local(),
+        ]);
         let clients = env.with(|sites| sites.worlds[site].core.directory.sdc_ids.clone());
         let own = clients.into_iter().filter(|(_, node)| (site, *node) != env.with(|sites| sites.user(site)));
         processes.extend(own.map(|(sdc, node)| ((site, node), sdc, None)));
@@ -249,6 +278,11 @@ impl Sites {
         core.reach[node].running.then_some(core.hosts[node].life)
     }
 
+    /// Once the roles are settled.
+    fn source(&self) -> Site {
+        self.groups[0].as_ref().is_some_and(|own| own.role.is_target()).into()
+    }
+
     /// A site's era, and the volumes of its group.
     fn members(&self, site: Site) -> (u64, Vec<(MemberKey, VolumeId)>) {
         let of = |group: &Group| (group.era, group.members.iter().map(|own| (own.info.key, own.volume)).collect());
@@ -259,6 +293,9 @@ impl Sites {
         for site in [0, 1] {
             let (own, peers) = (self.replicators(site), self.replicators(1 - site));
             let world = &mut self.worlds[site];
+            if let Host::Sdc(host) = &mut world.hosts[world.core.directory.sdc_nodes[0]] {
+                host.runs_jobs = true;
+            }
             cluster::build(world)?;
             own.into_iter().try_for_each(|(_, node)| join_replicator(world, node))?;
             world.wait(60 * SECOND, "the new cluster is not redundant", World::is_redundant)?;
@@ -282,7 +319,9 @@ impl Sites {
         }
         self.watch()?;
         for site in if self.now().is_multiple_of(SECOND) { 0..2 } else { 0..0 } {
-            self.view(site).map_or(Ok(()), |view| self.check_statement(site, &view))?;
+            let Some(view) = self.view(site) else { continue };
+            self.check_statement(site, &view)?;
+            self.ledger.check_names(site, &view)?;
         }
         Ok(std::mem::take(&mut self.wakers))
     }

@@ -3,7 +3,7 @@
 //! At each site one writer makes one change at a time, across all volumes. So its data goes through a sequence of versions, and every
 //! cut must be exactly one of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::replication::{CutId, MemberKey};
 
@@ -18,6 +18,8 @@ pub(super) enum Data {
     /// A volume that it lacks is empty.
     Known(Image),
     OfCut(CutId),
+    /// After a failover to a cut that lacks some volumes.
+    Parts(BTreeMap<MemberKey, Data>),
     /// The site has lost data.
     Any,
 }
@@ -45,12 +47,14 @@ pub(super) struct Moment {
 pub(super) struct Oracle {
     versions: [Vec<Version>; 2],
     pub(super) cuts: BTreeMap<CutId, Moment>,
+    /// The members that had data when they joined.
+    pub(super) rejoined: BTreeSet<MemberKey>,
 }
 
 impl Oracle {
     pub(super) fn new() -> Self {
         let empty = Version { data: Data::Known(Image::new()), from: 0, until: Time::MAX };
-        Self { versions: [vec![empty], Vec::new()], cuts: BTreeMap::new() }
+        Self { versions: [vec![empty], Vec::new()], cuts: BTreeMap::new(), rejoined: BTreeSet::new() }
     }
 
     /// A change has begun.
@@ -86,13 +90,17 @@ impl Oracle {
 
     pub(super) fn fits(&self, data: &Data, image: &Image) -> bool {
         match data {
-            Data::Known(known) => {
-                image.iter().all(|(key, blocks)| known.get(key).map_or(blocks.is_empty(), |own| own == blocks))
-            }
+            Data::Known(known) => image.iter().all(|(key, blocks)| {
+                known.get(key).map_or(blocks.is_empty() || self.rejoined.contains(key), |own| own == blocks)
+            }),
             Data::OfCut(id) => self.cuts.get(id).is_some_and(|moment| {
                 let agrees =
                     |found: &Image| image.iter().all(|(key, blocks)| found.get(key).is_none_or(|own| own == blocks));
                 moment.found.iter().all(agrees) && self.candidates(moment).any(|data| self.fits(data, image))
+            }),
+            Data::Parts(parts) => image.iter().all(|(key, blocks)| {
+                let empty = Data::Known(Image::new());
+                self.fits(parts.get(key).unwrap_or(&empty), &[(*key, blocks.clone())].into())
             }),
             Data::Any => true,
         }

@@ -162,7 +162,19 @@ impl Process {
         let (transfer, revision, _) =
             self.transfers.borrow().values().find(|(own, ..)| (own.id.group, own.cut) == cut).cloned()?;
         let TransferWork::Send { volumes, .. } = &transfer.work else { return None };
-        let result = sender::answer(volumes, &Open(self, transfer.work.mappings(), revision), question).await;
+        let has_others = volumes.iter().any(|volume| !volume.bases.is_empty());
+        let slow_end = if let Question::List { base: None, chunk, .. } = question {
+            has_others.then_some(chunk + 1)
+        } else {
+            None
+        };
+        let mut result = sender::answer(volumes, &Open(self, transfer.work.mappings(), revision), question).await;
+        // The first copy of a new member takes several periods, as that of a large volume does.
+        if let (Some(slow_end), Ok(Answer::List { chunks, end })) = (slow_end, &mut result) {
+            chunks.retain(|chunk| chunk.0 < slow_end);
+            *end = slow_end;
+            self.env.sleep(self.env.below(8) * SECOND).await;
+        }
         // A transfer that has been stopped answers nothing.
         self.transfers.borrow().get(&transfer.id)?;
         match result {

@@ -23,9 +23,9 @@ const CHUNKS_MAX: u64 = 5;
 
 /// A mapped volume.
 #[derive(Clone, Copy)]
-struct Device {
+pub(super) struct Device {
     key: MemberKey,
-    mapped: Mapped,
+    pub(super) mapped: Mapped,
     chunks: u64,
 }
 
@@ -148,7 +148,8 @@ impl User {
         loop {
             let next = |sites: &mut Sites| {
                 let mut cuts = sites.groups[site].as_ref().filter(|_| sites.has_users)?.cuts.iter();
-                let cut = cuts.rfind(|cut| !cut.is_doubtful && !done.contains(&cut.id)).cloned()?;
+                let cut =
+                    cuts.rfind(|cut| !cut.is_doubtful && cut.lost.is_empty() && !done.contains(&cut.id)).cloned()?;
                 sites.busy_users += 1;
                 Some(cut)
             };
@@ -186,7 +187,7 @@ impl User {
         Ok(image)
     }
 
-    async fn map(&self, volumes: &[(MemberKey, VolumeId)], access: AccessMode) -> Option<Vec<Device>> {
+    pub(super) async fn map(&self, volumes: &[(MemberKey, VolumeId)], access: AccessMode) -> Option<Vec<Device>> {
         let mut devices = Vec::new();
         for &(key, id) in volumes {
             let map = Admin::MapVolume {
@@ -207,17 +208,15 @@ impl User {
         Some(devices)
     }
 
-    async fn unmap(&self, volumes: &[(MemberKey, VolumeId)]) {
+    pub(super) async fn unmap(&self, volumes: &[(MemberKey, VolumeId)]) {
         for &(_, id) in volumes {
-            let is_mapped = |sites: &mut Sites| {
-                let state = sites.worlds[self.site].state()?;
-                Some(
-                    state
-                        .mappings()
-                        .values()
-                        .any(|own| own.volume == id && !own.revoked && !state.is_replicator(own.sdc)),
-                )
-            };
+            let is_mapped =
+                |sites: &mut Sites| {
+                    let state = sites.worlds[self.site].state()?;
+                    Some(state.mappings().values().any(|own| {
+                        own.volume == id && !own.revoked && own.job.is_none() && !state.is_replicator(own.sdc)
+                    }))
+                };
             while self.env.until(is_mapped).await {
                 if self
                     .env

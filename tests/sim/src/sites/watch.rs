@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::command::SystemView;
 use mdm_api::model::AccessMode;
-use mdm_api::replication::{Content, Group, GroupState, Role};
+use mdm_api::replication::{Content, Cut, Group, GroupState, Role, Space};
 
 use super::oracle::Data;
 use super::{Site, Sites};
@@ -27,7 +27,14 @@ impl Sites {
             let is_rescued = std::mem::replace(&mut self.rescues[site], rescues) != rescues;
             let group = state.groups().values().next().cloned();
             let before = std::mem::replace(&mut self.groups[site], group.clone());
+            let record = group.clone().unwrap_or_default();
+            if is_rescued {
+                self.ledger.note_rescue(site);
+            }
+            let last = if is_rescued { record.clone() } else { before.clone().unwrap_or_default() };
+            self.ledger.check(site, &last, &record, state.volumes())?;
             let Some(group) = group else { continue };
+            self.note_features(&last, &group);
             self.check_mappings(site, &group)?;
             if before.as_ref() != Some(&group) {
                 self.note(|| format!("site {site}: {}", describe(&group)));
@@ -39,6 +46,29 @@ impl Sites {
             }
         }
         Ok(())
+    }
+
+    fn note_features(&mut self, before: &Group, group: &Group) {
+        for member in group.members.iter().filter(|member| before.member(member.info.key).is_none()) {
+            let key = member.info.key;
+            let names = &self.ledger.names;
+            if names.iter().any(|(other, name)| *other != key && Some(name) == names.get(&key)) && group.role.is_open()
+            {
+                self.oracle.rejoined.insert(key);
+                // It may have left as it was, and its owner now writes to it again.
+                self.put_aside.retain(|(_, _, volume, _)| *volume != member.volume);
+            }
+            self.marks
+                .hit_if("a former replica was adopted", group.role.is_target() && member.content != Content::Empty);
+        }
+        let seed = |group: &Group| group.extra.seed.as_ref().map(|seed| (seed.cut, seed.chunk));
+        let is_continued = seed(before).zip(seed(group)).is_some_and(|(old, new)| old.0 != new.0 && new.1 > 0);
+        self.marks.hit_if("a first copy went on after a cut", is_continued);
+        if group.extra.space == Space::Full && before.extra.space != Space::Full {
+            self.marks.hit(if group.role.is_target() { "full target" } else { "full source" });
+        }
+        // A full source may give up the common cut.
+        self.keeps_common &= !(group.extra.space == Space::Full && group.role.is_open());
     }
 
     fn check_mappings(&self, site: Site, group: &Group) -> Result<(), String> {
@@ -83,7 +113,16 @@ impl Sites {
         }
         if before.role.is_target() && !group.role.is_target() && group.era > before.era {
             let first = group.first.filter(|id| group.cut(*id).is_none_or(|cut| !cut.is_doubtful));
-            self.oracle.settle(site, first.map_or(Data::Any, Data::OfCut), self.worlds[site].core.now);
+            let data = first.map_or(Data::Any, Data::OfCut);
+            let is_late =
+                |key| group.first.and_then(|id| group.cut(id)).is_some_and(|cut| !cut.snapshots.contains_key(&key));
+            let of_cut = |cut: &Cut| if cut.is_doubtful { Data::Any } else { Data::OfCut(cut.id) };
+            let part = |key| (key, before.newest_cut_with(key).filter(|_| is_late(key)).map_or(data.clone(), of_cut));
+            let keys = group.members.iter().map(|member| member.info.key);
+            let has_late = keys.clone().any(is_late);
+            self.marks.hit_if("a failover kept a late member", has_late);
+            let data = if has_late { Data::Parts(keys.map(part).collect()) } else { data };
+            self.oracle.settle(site, data, self.worlds[site].core.now);
             self.marks.hit(if matches!(before.role, Role::TakingOver { era: Some(_), .. }) {
                 "switchover"
             } else {
@@ -94,7 +133,11 @@ impl Sites {
             match group.members.first().map(|member| member.content) {
                 Some(Content::Cut(last)) => self.oracle.demand_last(last)?,
                 _ => {
-                    self.marks.hit(if before.role == Role::GivingBack { "failover undone" } else { "follow" });
+                    self.marks.hit(match before.role {
+                        Role::GivingBack => "failover undone",
+                        Role::Source => "failover repeated",
+                        _ => "follow",
+                    });
                     let current = self.oracle.current(site);
                     self.put_aside
                         .extend(group.members.iter().map(|own| (site, own.info.key, own.volume, current.clone())));

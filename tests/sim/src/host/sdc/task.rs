@@ -158,6 +158,7 @@ impl Task {
             Some(found.unwrap_or_default())
         };
         let (since, mut image) = self.until(former).await;
+        image.retain(|offset, _| *offset < snapshot.size_bytes);
         self.stage.set(Stage::Copying);
         for chunk in (0..snapshot.size_bytes).step_by(CHUNK_BYTES as usize) {
             for (offset, length) in self.marked(snapshot, since, chunk).await? {
@@ -165,6 +166,9 @@ impl Task {
                 image.extend((0..data.len()).step_by(BLOCK).map(|at| (offset + at as u64, data.slice(at..at + BLOCK))));
             }
             self.advance_to(chunk + CHUNK_BYTES).await;
+        }
+        if backup.extra.verifies {
+            self.report(TaskEvent::Verified).await;
         }
         let add = move |_: &mut SdcHost, core: &mut Core| {
             if core.backup_store.is_full {
