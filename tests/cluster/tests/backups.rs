@@ -126,3 +126,37 @@ fn a_backup_has_one_moment_of_a_volume_and_writes_only_what_has_changed() {
     })
     .unwrap();
 }
+
+#[test]
+fn an_unchanged_volume_of_a_tebibyte_takes_fewer_than_10_000_requests() {
+    let options = Options {
+        mdm: 1,
+        sds: 2,
+        devices: 1,
+        device_size: "1200GiB",
+        volumes: vec!["data:1TiB"],
+        ..Options::default()
+    };
+    with_system(&options, |system| {
+        let folder = tempfile::tempdir()?;
+        let add = ["add", "data", "--to", &format!("file://{}", folder.path().display())];
+        let requests = || {
+            let metrics = system.metrics("sds1")? + &system.metrics("sds2")?;
+            let counts = metrics.lines().filter(|line| line.starts_with("ashlar_sds_operation_seconds_count"));
+            anyhow::Ok(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>())
+        };
+        let data = system.nbd("data")?;
+        [0, 1 << 19].into_iter().try_for_each(|at| fill(&data, at, at + 2, 1))?;
+        backup(system, &add)?;
+        let before = requests()?;
+        ensure!(written(&backup(system, &add)?)? == 0);
+        shell::wait_until("the metrics show the backup", TIMEOUT, || Ok(requests()? >= before + 4096))?;
+        let count = requests()? - before;
+        println!("{count} requests");
+        ensure!(count < 10_000);
+        Client::connect(&data)?.write(1 << 39, &[9; BLOCK_BYTES])?;
+        ensure!((1..BLOCK_BYTES as u64).contains(&written(&backup(system, &add)?)?), "one page is stored");
+        Ok(())
+    })
+    .unwrap();
+}

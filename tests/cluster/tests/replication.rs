@@ -155,6 +155,7 @@ fn a_failover_gives_the_last_cut_and_a_failback_ships_only_differences() {
         run(a, "replication add shop db --period 1h");
         sync(a);
         await_words(b, "status", "Group shop is within its RPO");
+        await_words(a, "protection list", "db replicated");
         refused(b, "volume map db --sdc sdc1", "is the copy of a volume at site-a");
         refused(a, "volume remove db", "replication remove-volume shop db");
         wait_until("the age is a metric", TIMEOUT, || {
@@ -173,7 +174,8 @@ fn a_failover_gives_the_last_cut_and_a_failback_ships_only_differences() {
         a.kill("all")?;
         refused(b, "replication failover shop", "Later writes at site-a would be missing");
         let started = Instant::now();
-        run(b, "replication failover shop --yes");
+        let done = b.try_scli(&["replication", "failover", "shop", "--yes"])?;
+        assert!(done.status.success() && String::from_utf8(done.stderr)?.contains("would be missing"));
         map(b, "db");
         assert!(started.elapsed() < harness::time_limit(Duration::from_secs(5)), "{:?}", started.elapsed());
         run(b, "volume unmap db");

@@ -6,7 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use cluster::clocks::Clocks;
-use cluster::released::LATEST;
+use cluster::figures::metric;
+use cluster::nbd::Client;
+use cluster::released::{Daemons, LATEST};
 use cluster::shell;
 use cluster::system::{System, with_stored_peers};
 use serde_json::Value;
@@ -30,7 +32,8 @@ const MORE_FIELDS: [(&str, &[&str]); 12] = [
     ("volume", &["policies", "project", "provisioning"]),
 ];
 /// No NVMe host runs, a peer may be off, and both systems were off since they were stored.
-const EXPECTED_ALERTS: [&str; 4] = ["nvme_host_away", "policy_missed", "replication_broken", "rpo_missed"];
+const EXPECTED_ALERTS: [&str; 5] =
+    ["backup_overdue", "nvme_host_away", "policy_missed", "replication_broken", "rpo_missed"];
 /// The volumes that have an unfinished move to the pool `bulk`.
 const MOVING: [&str; 2] = ["moving", "waits"];
 
@@ -50,6 +53,37 @@ fn they_also_open_a_year_later_with_expired_certificates_and_due_policies() {
         let start = |clocks: &Clocks<'_>| clocks.set(&["all"], 366).and_then(|()| clocks.start("all"));
         check_peers(source, target, || start(&source_clocks), || start(&target_clocks))?;
         check_policies_ran_after(source, SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 365 * 24 * 3600)
+    })
+    .unwrap();
+}
+
+#[test]
+#[ignore = "long: builds another release"]
+fn an_upgraded_site_works_with_a_peer_of_the_latest_release_in_both_roles() {
+    let Some(released) = Daemons::build(&LATEST).unwrap() else { return };
+    with_stored_peers(&LATEST, |new, old| {
+        old.dev_of(&released.dev(), &["start", "all"])?;
+        new.start("all")?;
+        [new, old].into_iter().try_for_each(wait_whole)?;
+        use_new_rules(new)?;
+        // A command is refused until its system has heard of the one before.
+        let insist = |system: &System, line: &str| {
+            let words = Vec::from_iter(["replication"].into_iter().chain(line.split(' ')));
+            shell::wait_until(line, TIMEOUT, || system.scli(&words).map(|_| true))
+        };
+        for (source, target) in [(new, old), (old, new)] {
+            insist(source, "sync shop")?;
+            check_failover(target, "shop", &["db", "db-log"], "checksums")?;
+            insist(source, "switchover shop --force")?;
+        }
+        for (source, target) in [(old, new), (new, old)] {
+            insist(target, "sync shop")?;
+            insist(source, "failover shop --yes")?;
+            insist(target, "follow shop --yes --force")?;
+            insist(source, "sync shop")?;
+            check_failover(target, "shop", &["db", "db-log"], "checksums")?;
+        }
+        Ok(())
     })
     .unwrap();
 }
@@ -77,6 +111,7 @@ fn check_peers(
     shell::wait_until("the peers are connected", TIMEOUT, || Ok(list(source, "peer")?[0]["connected"] == true))?;
     source.scli(&["replication", "sync", "shop"])?;
     check_failover(target, "shop", &["db", "db-log"], "checksums")?;
+    check_goes_on_by_differences(source, target)?;
     check_project_account(source)
 }
 
@@ -163,6 +198,35 @@ fn check_backups(system: &System) -> anyhow::Result<()> {
         system.scli(&["volume", "map", &restored, "--sdc", "sdc1"])?;
         ensure!(sum(system, &restored)? == expected, "the backup of {volume} has another content");
     }
+    Ok(())
+}
+
+/// A command that needs them brings them in force.
+fn use_new_rules(system: &System) -> anyhow::Result<()> {
+    system.scli(&["policy", "add", "--name", "new", "--every", "1d", "--keep", "1", "--keep-weekly", "1"]).map(drop)
+}
+
+/// Under the new rules, the group gets identities and the store gets patches, without a full copy.
+fn check_goes_on_by_differences(source: &System, target: &System) -> anyhow::Result<()> {
+    [source, target].into_iter().try_for_each(use_new_rules)?;
+    let peer = list(target, "peer")?[0]["name"].clone();
+    let name = format!("ashlar_replicator_line_bytes_total{{direction=\"received\",peer={peer}}}");
+    let received = || metric(&target.metrics("replicator1")?, &name);
+    let before = received()?;
+    source.scli(&["replication", "sync", "shop"])?;
+    ensure!(received()? - before < 200_000.0, "the group has copied data again");
+    let identity = |system| {
+        let own = list(system, "protection")?.into_iter().find(|own| own["volume"] == "db");
+        own.map(|own| own["identity"].clone()).context("db is not in the list")
+    };
+    ensure!(identity(source)? == identity(target)?, "db has two identities");
+
+    source.scli(&["backup", "upgrade", "--from", "nas"])?;
+    wait_for_jobs(source)?;
+    Client::connect(&source.nbd_at("daily", "sdc1")?)?.write(0, &[7; 4096])?;
+    source.scli(&["volume", "backup", "daily", "--store", "nas"])?;
+    let job = list(source, "job")?.pop().context("there is no job")?;
+    ensure!(job["written_bytes"].as_u64().is_some_and(|bytes| bytes < 4096), "{job}");
     Ok(())
 }
 
