@@ -44,7 +44,7 @@ pub(super) struct Ledger {
     /// Just before and just after each cut.
     of_cuts: BTreeMap<(CutId, MemberKey), [Properties; 2]>,
     /// A target has chosen a project itself, or a rescue may have lost one.
-    has_local_projects: bool,
+    pub(super) has_local_projects: bool,
     /// For how many seconds a name has been wrong without an alert.
     wrong_for: [u64; 2],
 }

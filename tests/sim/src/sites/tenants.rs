@@ -80,7 +80,13 @@ pub(super) async fn own(env: Env, site: Site) -> Result<(), String> {
             _ => backup(chosen.id),
         };
         env.with(|sites| sites.note(|| format!("site {site}: {command:?}")));
+        let sets_project = matches!(command, Admin::SetVolumeProject { .. });
+        let era = env.with(|sites| sites.members(site).0);
         drop(env.command(site, command).await);
+        env.with(|sites| {
+            let was_replica = sites.groups[site].as_ref().is_some_and(|own| own.role.is_target() || own.era != era);
+            sites.ledger.has_local_projects |= sets_project && was_replica;
+        });
     }
 }
 
