@@ -185,9 +185,7 @@ pub(super) fn parse_time_of_day(text: &str) -> Result<u64, CommandError> {
         |digits: &str, end| digits.parse::<u64>().ok().filter(|number| *number < end && !digits.starts_with('+'));
     let parts = text.trim().split_once(':').filter(|(_, minutes)| minutes.len() == 2);
     let seconds = parts.and_then(|(hours, minutes)| Some(number(hours, 24)? * 3600 + number(minutes, 60)? * 60));
-    seconds.ok_or_else(|| {
-        invalid(format!("'{text}' is not a time of day"), "write it like 02:30 or 23:00, in UTC".to_owned())
-    })
+    seconds.ok_or_else(|| invalid(format!("'{text}' is not a time of day"), "write it like 02:30 or 23:00".to_owned()))
 }
 
 fn invalid(message: String, remedy: String) -> CommandError {
