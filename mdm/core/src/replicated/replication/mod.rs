@@ -75,7 +75,9 @@ pub(crate) fn problem(group: &Group) -> Option<String> {
 
 /// What a failover at this target gives.
 pub(crate) fn recovery_point(group: &Group) -> Option<RecoveryPoint> {
-    let cut = group.failover_cut().filter(|cut| group.role.is_target() && is_current(group, cut))?;
+    // A source that repeats its failover has cuts of this era that the peer may lack.
+    let is_copy = |cut: &Cut| cut.id.era != group.era || !is_own(group, cut.id);
+    let cut = group.failover_cut().filter(|cut| group.role.is_target() && is_current(group, cut) && is_copy(cut))?;
     Some(RecoveryPoint { cut: cut.id, taken_s: cut.taken_s, is_doubtful: cut.is_doubtful || !cut.lost.is_empty() })
 }
 

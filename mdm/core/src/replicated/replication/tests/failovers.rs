@@ -154,3 +154,10 @@ fn a_project_cannot_remove_what_was_put_aside() {
     entry.project = None;
     crate::apply(&mut a.world.state, &entry).result.unwrap();
 }
+
+#[test]
+fn a_source_that_repeats_its_failover_shows_no_cut_of_its_own_as_a_recovery_point() {
+    let (a, _) = sites(|_, _| {});
+    let role = Role::TakingOver { cut: a.group().cuts[0].id, era: None };
+    assert_eq!(recovery_point(&Group { role, ..a.group().clone() }), None);
+}
