@@ -134,7 +134,7 @@ impl Calendar {
         Zone::find(self.time_zone.as_deref()).unwrap_or_else(|_| Zone::utc())
     }
 
-    /// Which of these times it keeps. The newest comes first. Periods without any do not count, so an outage removes nothing.
+    /// Which of these times it keeps. The newest comes first. Periods without any do not count.
     pub fn kept(&self, times_s: &[u64]) -> Vec<bool> {
         let zone = self.zone();
         let mut seen: [Vec<_>; 3] = Default::default();

@@ -87,7 +87,7 @@ pub struct BackupTaskExtra {
     pub lists_changes: bool,
     /// The runner compares the backup with its snapshot, and then sends [`TaskEvent::Verified`].
     pub verifies: bool,
-    /// How many of the newest backups stay, and which older ones. `keep` is then unset, so an older runner removes none.
+    /// How many of the newest backups stay, and which older ones. `keep` is then unset for older runners.
     pub retention: Option<(u32, Calendar)>,
 }
 

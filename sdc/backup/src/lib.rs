@@ -12,7 +12,7 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`target`] | the place, and what stands where in it; `s3`, `bucket` and `failure` know buckets, their rules and errors |
+//! | [`target`] | the place, and what stands where in it; `s3`, `bucket` and `failure` know buckets |
 //! | [`codec`] | one object: its name, compression, encryption |
 //! | [`catalogue`] | which backups there are |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |

@@ -57,7 +57,7 @@ pub trait Source: Send + Sync + 'static {
     /// Fills the buffer.
     fn read(&self, offset: u64, into: &mut [u8]) -> anyhow::Result<()>;
 
-    /// The pages in which these blocks may differ from the former backup. A changed block that is left out is read whole.
+    /// The pages in which these blocks may differ from the former backup. Other changed blocks are read whole.
     fn changed_pages(&self, _first: usize, _count: usize) -> anyhow::Result<Changes> {
         Ok(Changes::new())
     }

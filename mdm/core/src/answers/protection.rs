@@ -1,4 +1,4 @@
-//! The newest copies of each volume, and the volumes that lack backups. It looks at results, so the cause does not matter.
+//! The newest copies of each volume, and the volumes that lack backups for any reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 

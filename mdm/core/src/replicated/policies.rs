@@ -1,7 +1,7 @@
 //! Policies as the state keeps them, and their arithmetic: when the next run is due, and which snapshots expire.
 //!
-//! Always true: retention counts snapshots or their dates, and never looks at their age, so an outage removes nothing. A volume waits
-//! at most once in a policy's queue, so runs that were missed are not made up for.
+//! Always true: retention counts snapshots or their dates, and never looks at their age, so an outage removes nothing.
+//! A volume waits at most once in a policy's queue, so runs that were missed are not made up for.
 
 use std::collections::BTreeMap;
 use std::iter::successors;

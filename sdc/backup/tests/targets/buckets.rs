@@ -1,4 +1,4 @@
-//! Buckets with rules. The S3 server lacks these rules, so a layer in front of it applies them as Amazon describes them.
+//! Buckets with rules. The S3 server lacks them, so a layer in front of it applies them as Amazon describes them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What owners do beside writing: labels, projects, access limits, policies and backups. Every backup is compared (I49).
+//! What owners do beside writing: labels, projects, access limits, policies and backups. It also checks I49.
 
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::ids::VolumeId;

@@ -91,7 +91,7 @@ impl State {
         chosen.or_else(|| group.newest_cut_with(key).filter(|_| keeps_all))
     }
 
-    /// Gives a landing volume the content and the properties of a cut. One that no cut has is removed: it is incomplete.
+    /// Gives a landing volume the content and the properties of a cut. An incomplete one is removed.
     /// `place` tells the volumes of one entry apart.
     pub(super) fn open_member(
         &mut self,
