@@ -23,6 +23,8 @@ use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
 
 /// See [`Backup::is_verified`].
 pub const VERIFIED_LABEL: &str = "backup.verified";
+/// See [`spare`].
+const SPARED_LABEL: &str = "backup.spared";
 const FOLDER: &str = "backups";
 /// A file for each removal after which there was no whole cleaning.
 const REMOVED: &str = "removed";
@@ -136,10 +138,7 @@ pub async fn add(target: &Target, mut backup: Backup) -> anyhow::Result<(Backup,
             }
             Some(_) => backup.taken_s += 1,
             None => {
-                let text = serde_json::to_vec_pretty(&backup)?;
-                // Without a key it is there to be read by people too.
-                let stored = if target.codec().encrypts() { target.codec().encode(&text)? } else { text };
-                if target.create(&place, stored).await? {
+                if target.create(&place, encode(target, &backup)?).await? {
                     return Ok((backup, true));
                 }
             }
@@ -251,6 +250,16 @@ pub(crate) async fn has(target: &Target, backup: &Backup) -> anyhow::Result<bool
     Ok(found.is_some_and(|found| found.is_ok_and(|found| found.lists == backup.lists)))
 }
 
+/// Exempts a backup from retention. It differs from its snapshot, so it may have data that the volume has lost (I46).
+pub(crate) async fn spare(target: &Target, backup: &Backup) -> anyhow::Result<()> {
+    if !has(target, backup).await? {
+        return Ok(());
+    }
+    let mut spared = backup.clone();
+    spared.labels.insert(SPARED_LABEL.to_owned(), "yes".to_owned());
+    target.store(&place(&backup.id()), encode(target, &spared)?).await
+}
+
 /// Removes a backup from the catalogue, unless somebody reads it. What only it had is there until the next cleaning.
 pub async fn remove(target: &Target, backup: &Backup) -> anyhow::Result<()> {
     let removal = Removal::begin(target).await?;
@@ -310,7 +319,9 @@ pub async fn retire_by_date(
     series.reverse();
     let is_kept = calendar.kept(&Vec::from_iter(series.iter().map(|backup| backup.taken_s)));
     let older = series.iter().position(|backup| backup == made).map_or(series.len(), |at| at + 1);
-    let has_expired = |at: &usize| !is_kept[*at] && agree(&series[*at], &series[at - 1], LOSSES_LABEL);
+    let precedes_loss =
+        |at: usize| series[at].labels.contains_key(SPARED_LABEL) || !agree(&series[at], &series[at - 1], LOSSES_LABEL);
+    let has_expired = |at: &usize| !is_kept[*at] && !precedes_loss(*at);
     let backups = Vec::from_iter((older.max(keep)..series.len()).rev().filter(has_expired).map(|at| &series[at]));
     let mut retired = Retired::default();
     if backups.is_empty() {
@@ -356,6 +367,12 @@ impl Removal {
 /// The notes of removals after which there was no whole cleaning.
 pub(crate) async fn removals(target: &Target) -> anyhow::Result<Vec<String>> {
     Ok(target.list(REMOVED).await?.into_iter().map(|(name, _)| format!("{REMOVED}/{name}")).collect())
+}
+
+/// Without a key, people can read the entry too.
+fn encode(target: &Target, backup: &Backup) -> anyhow::Result<Vec<u8>> {
+    let text = serde_json::to_vec_pretty(backup)?;
+    if target.codec().encrypts() { target.codec().encode(&text) } else { Ok(text) }
 }
 
 /// What stands there, if something does: a backup, or why it cannot be read.

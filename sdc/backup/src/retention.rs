@@ -7,7 +7,7 @@ use mdm_api::text::size;
 
 use crate::catalogue::{self, Backup, Retired};
 use crate::clean::{Cleaned, clean, is_due};
-use crate::failure::StoreError;
+use crate::failure::{Cause, StoreError};
 use crate::progress::Progress;
 use crate::save::{Source, save};
 use crate::target::Target;
@@ -65,7 +65,8 @@ pub async fn apply_by_date(
 ) -> anyhow::Result<()> {
     let applied =
         if target.denies_deletion() { Ok(()) } else { remove_old(target, new, keep, calendar, progress).await };
-    if !target.denies_deletion() {
+    let has_other_failure = applied.as_ref().is_err_and(|error| Cause::of(error) != Cause::Denied);
+    if has_other_failure || !target.denies_deletion() {
         return applied;
     }
     if keep.is_some() {

@@ -123,12 +123,16 @@ async fn write_checked(
     if !backup.is_verified() {
         return Ok(());
     }
-    let (former, found) = match compare(target, backup, source, progress).await? {
+    let (former, differing, found) = match compare(target, backup, source, progress).await? {
         Verdict::Equal => return Ok(()),
-        Verdict::Damaged => (former, "the store had damaged objects"),
-        Verdict::Different => (None, "the previous backup differed from its snapshot"),
+        Verdict::Damaged => (former, None, "the store had damaged objects"),
+        Verdict::Different => (None, former, "the previous backup differed from its snapshot"),
     };
     progress.note(format!("{found}, so this one was written again: older backups may be wrong"));
+    if let Some(differing) = differing {
+        catalogue::spare(target, differing).await?;
+        progress.note(format!("{} stays until you remove it: it may have data that was lost", differing.id()));
+    }
     note(target, backup, &[], claim).await?;
     backup.lists = write(target, source, backup, former, progress, claim).await?.to_string();
     let verdict = compare(target, backup, source, progress).await?;

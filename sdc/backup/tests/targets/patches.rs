@@ -177,6 +177,10 @@ async fn a_verified_backup_is_right_although_its_base_was_wrong_or_the_store_has
     series.database.pages[300] = 0;
     assert!(series.back_up(&verified).await.notes()[0].starts_with("the previous backup differed"));
     series.keep_only_the_newest().await;
+    let kept = catalogue::list(&series.target, None).await.unwrap();
+    assert!(kept.iter().map(Backup::id).eq(series.backups[1..].iter().map(Backup::id)), "it has the lost page");
+    catalogue::remove(&series.target, &kept[0]).await.unwrap();
+    series.keep_only_the_newest().await;
     series.check().await;
     std::fs::write(&series.objects().await.last().unwrap().1, "rot").unwrap();
     assert!(series.back_up(&verified).await.notes()[0].starts_with("the store had damaged"));
