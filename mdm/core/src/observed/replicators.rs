@@ -152,17 +152,19 @@ impl Replicators {
     }
 }
 
-/// How full the fullest pool of the group's volumes is.
-pub(crate) fn fullest_percent(state: &State, observed: &Observed, group: &Group) -> u64 {
-    let survey = Survey::of(state, observed);
-    let is_used = |pool| state.member_volumes(group).any(|volume| volume.pool == pool);
-    state
-        .pools
-        .values()
-        .filter(|pool| is_used(pool.id))
-        .map(|pool| room(&survey, pool).used_percent())
-        .max()
-        .unwrap_or(0)
+/// How full each pool is, in percent.
+pub(crate) struct FillLevels(BTreeMap<StoragePoolId, u64>);
+
+impl FillLevels {
+    pub(crate) fn of(state: &State, observed: &Observed) -> Self {
+        let survey = Survey::of(state, observed);
+        Self(state.pools.values().map(|pool| (pool.id, room(&survey, pool).used_percent())).collect())
+    }
+
+    /// The level of the fullest pool of the group's volumes.
+    pub(crate) fn fullest_percent(&self, state: &State, group: &Group) -> u64 {
+        state.member_volumes(group).filter_map(|volume| self.0.get(&volume.pool)).copied().max().unwrap_or(0)
+    }
 }
 
 /// The group's transfer, once all its volumes are mapped.

@@ -1,16 +1,13 @@
 //! What the leader proposes for replication groups: their next steps, and which cuts give way in a full pool.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 
+use mdm_api::command::VolumeUse;
 use mdm_api::epoch::Nanos;
 use mdm_api::feature::Feature;
-use mdm_api::ids::StoragePoolId;
 use mdm_api::replication::{Cut, CutId, Group, Member, Role, Space};
 
-use crate::observed::replicators::Replicators;
-use crate::observed::room::room;
-use crate::observed::survey::Survey;
+use crate::observed::replicators::{FillLevels, Replicators};
 use crate::observed::trash::use_of;
 use crate::observed::volume_use::volume_use;
 use crate::replicated::command::{Command, LeaderCommand};
@@ -36,7 +33,7 @@ impl Replicators {
         checks_space: bool,
     ) -> Vec<Command> {
         let own = &observed.replicators;
-        let budget = Budget { state, observed, now, now_s, percents: OnceCell::new() };
+        let budget = Budget { state, observed, now, now_s, levels: OnceCell::new(), uses: OnceCell::new() };
         let command = |group: &Group| {
             let (id, generation) = (group.id, group.generation);
             if let Some(runner) = own.successor(state, group, now) {
@@ -72,36 +69,38 @@ struct Budget<'a> {
     observed: &'a Observed,
     now: Nanos,
     now_s: u64,
-    /// How full each pool is.
-    percents: OnceCell<BTreeMap<StoragePoolId, u64>>,
+    levels: OnceCell<FillLevels>,
+    uses: OnceCell<Vec<VolumeUse>>,
 }
 
 impl Budget<'_> {
     fn command(&self, group: &Group) -> Option<LeaderCommand> {
-        let percent = self.fullest_percent(group);
-        let is_cut_off = self.observed.replicators.lasting_problem(group.peer, self.now).is_some();
-        if let Some(cut) = group.pending.filter(|_| is_cut_off && percent >= Space::Short.percent()) {
-            return Some(LeaderCommand::GiveUpCut { group: group.id, cut });
-        }
-        if !self.state.follows(Feature::CutBudgets) {
-            return None;
-        }
+        let levels = self.levels.get_or_init(|| FillLevels::of(self.state, self.observed));
+        let percent = levels.fullest_percent(self.state, group);
         let space = self.level(group, percent);
-        if space != group.extra.space {
+        if self.state.follows(Feature::CutBudgets) && space != group.extra.space {
             return Some(LeaderCommand::SetGroupSpace { group: group.id, space });
         }
-        let is_taken = group.follower().is_some_and(|heard| heard.pause.is_none() && heard.problem.is_none());
-        let is_blocked = is_cut_off || group.pause.is_some() || !is_taken;
-        let cut = self.cut_in_the_way(group, percent, is_blocked)?;
-        Some(LeaderCommand::ReleaseCut { group: group.id, cut })
+        // First the cut in transit. The common one goes last, because all data must then be compared.
+        match group.pending.and_then(|id| group.cut(id)) {
+            Some(cut) => self
+                .must_give_up(group, cut, percent)
+                .then_some(LeaderCommand::GiveUpCut { group: group.id, cut: cut.id }),
+            None => self.cut_to_release(group, percent).map(|cut| LeaderCommand::ReleaseCut { group: group.id, cut }),
+        }
     }
 
-    fn fullest_percent(&self, group: &Group) -> u64 {
-        let percents = self.percents.get_or_init(|| {
-            let survey = Survey::of(self.state, self.observed);
-            self.state.pools.values().map(|pool| (pool.id, room(&survey, pool).used_percent())).collect()
-        });
-        self.state.member_volumes(group).filter_map(|volume| percents.get(&volume.pool)).copied().max().unwrap_or(0)
+    fn is_cut_off(&self, group: &Group) -> bool {
+        self.observed.replicators.lasting_problem(group.peer, self.now).is_some()
+    }
+
+    fn is_blocked(&self, group: &Group) -> bool {
+        let is_taken = group.follower().is_some_and(|heard| heard.pause.is_none() && heard.problem.is_none());
+        self.is_cut_off(group) || group.pause.is_some() || !is_taken
+    }
+
+    fn has_budget(&self, group: &Group) -> bool {
+        self.state.follows(Feature::CutBudgets) && group.role.is_open()
     }
 
     fn since_change_s(&self, group: &Group) -> u64 {
@@ -121,20 +120,20 @@ impl Budget<'_> {
         group.role == Role::Source && group.extra.space >= Space::Short && self.since_change_s(group) < REST_S
     }
 
-    /// First the cut in transit. The common one goes last, because all data must then be compared.
-    fn cut_in_the_way(&self, group: &Group, percent: u64, is_blocked: bool) -> Option<CutId> {
-        if !group.role.is_open() || percent < Space::Short.percent() {
+    fn must_give_up(&self, group: &Group, pending: &Cut, percent: u64) -> bool {
+        let age_s = self.now_s.abs_diff(pending.local_s);
+        let is_stuck = self.is_blocked(group) && age_s >= SETTLE_S;
+        let is_late = percent >= Space::Full.percent() && age_s >= TRANSIT_S;
+        percent >= Space::Short.percent() && (self.is_cut_off(group) || self.has_budget(group) && (is_stuck || is_late))
+    }
+
+    fn cut_to_release(&self, group: &Group, percent: u64) -> Option<CutId> {
+        let stays_full = percent >= Space::Full.percent() && self.since_change_s(group) >= SETTLE_S;
+        if !(stays_full && self.has_budget(group) && self.is_blocked(group)) {
             return None;
         }
-        let is_full = percent >= Space::Full.percent();
-        if let Some(cut) = group.pending.and_then(|id| group.cut(id)) {
-            let age_s = self.now_s.abs_diff(cut.local_s);
-            return (is_blocked && age_s >= SETTLE_S || is_full && age_s >= TRANSIT_S).then_some(cut.id);
-        }
-        let mut cuts = group.cuts.iter().filter(|cut| !cut.is_kept).peekable();
-        cuts.peek().filter(|_| is_full && is_blocked && self.since_change_s(group) >= SETTLE_S)?;
-        let uses = volume_use(self.state, self.observed);
-        let holds_space = |cut: &&Cut| cut.snapshots.values().any(|id| use_of(&uses, *id).own_bytes > 0);
-        cuts.find(holds_space).map(|cut| cut.id)
+        let uses = || self.uses.get_or_init(|| volume_use(self.state, self.observed));
+        let holds_space = |cut: &&Cut| cut.snapshots.values().any(|id| use_of(uses(), *id).own_bytes > 0);
+        group.cuts.iter().filter(|cut| !cut.is_kept).find(holds_space).map(|cut| cut.id)
     }
 }

@@ -7,7 +7,7 @@ use mdm_api::text::span;
 
 use super::{LeaderView, alert};
 use crate::answers::replication::group_view;
-use crate::observed::replicators::fullest_percent;
+use crate::observed::replicators::FillLevels;
 use crate::replicated::names::named;
 use crate::replicated::state::State;
 
@@ -55,7 +55,7 @@ fn of_group(state: &State, view: &LeaderView<'_>, group: &Group) -> Vec<Alert> {
     let keeps_old_data =
         group.role.is_open() && !group.cuts.is_empty() && !matches!(seen.state, GroupState::Ok | GroupState::Changing);
     if let Some(percent) = keeps_old_data
-        .then(|| fullest_percent(state, view.observed, group))
+        .then(|| FillLevels::of(state, view.observed).fullest_percent(state, group))
         .filter(|percent| *percent >= FILLING_PERCENT)
     {
         let message = format!("Its cuts keep the data that was overwritten since, and their pool is {percent} % full");

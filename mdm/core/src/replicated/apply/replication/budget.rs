@@ -27,6 +27,20 @@ impl State {
         done()
     }
 
+    /// Has no effect on a cut that has arrived meanwhile.
+    pub(in crate::replicated::apply) fn give_up_cut(&mut self, id: GroupId, cut: CutId, at_s: u64) -> CommandResult {
+        self.edit_group(id, |state, group| {
+            if group.pending != Some(cut) {
+                return;
+            }
+            state.give_up_pending(group, at_s);
+            if group.extra.space >= Space::Short {
+                group.extra.space_s = at_s;
+            }
+        });
+        done()
+    }
+
     /// The volumes have newer data than the cut. What a failover has kept stays (I47).
     pub(in crate::replicated::apply) fn release_cut(&mut self, id: GroupId, cut: CutId, at_s: u64) -> CommandResult {
         self.edit_group(id, |state, group| {

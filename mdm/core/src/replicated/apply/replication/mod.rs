@@ -25,7 +25,7 @@ use mdm_api::map::MapKey;
 use mdm_api::model::Limits;
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::replication::{
-    Content, CutId, Group, LOST_BLOCKS_MAX, Pause, ReplicationCommand, ReplicatorCommand, TransferEvent, TransferId,
+    Content, Group, LOST_BLOCKS_MAX, Pause, ReplicationCommand, ReplicatorCommand, TransferEvent, TransferId,
 };
 use mdm_api::roles::Actor;
 
@@ -200,11 +200,6 @@ impl State {
                 group.runner = None;
             },
         );
-    }
-
-    pub(super) fn give_up_cut(&mut self, id: GroupId, cut: CutId, at_s: u64) -> CommandResult {
-        self.edit_group(id, |state, group| (group.pending == Some(cut)).then(|| state.give_up_pending(group, at_s)));
-        done()
     }
 
     /// All managers were down.

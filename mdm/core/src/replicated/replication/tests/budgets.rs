@@ -51,3 +51,12 @@ fn a_source_that_gives_up_its_common_cut_leaves_the_target_its_copy() {
     sync(&mut a, &mut b);
     assert!(b.group().common > Some(cut));
 }
+
+#[test]
+fn a_cut_that_arrives_while_it_is_given_up_stays_common() {
+    let (mut a, _) = sites(|_, _| {});
+    let cut = a.group().common.unwrap();
+    set_space(&mut a, Space::Full);
+    a.world.leader(LeaderCommand::GiveUpCut { group: a.group().id, cut }).unwrap();
+    assert!(a.group().common == Some(cut) && a.group().cut(cut).is_some());
+}
