@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, ErrorCode};
 
-const DAY_S: u64 = 24 * 3600;
+/// The seconds of a day.
+pub const DAY_S: u64 = 24 * 3600;
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 /// 1 January 1970 was a Thursday.
 const FIRST_WEEKDAY: u64 = 3;

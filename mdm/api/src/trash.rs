@@ -78,6 +78,11 @@ pub struct TrashView {
 }
 
 impl Volume {
+    /// Its labels, also while it is in the trash.
+    pub fn labels_before_removal(&self) -> &BTreeMap<String, String> {
+        self.extra.trashed.as_ref().map_or(&self.labels, |trashed| &trashed.labels)
+    }
+
     /// True if it is in the trash, or is being deleted from there.
     pub fn is_trashed(&self) -> bool {
         self.extra.trashed.is_some()

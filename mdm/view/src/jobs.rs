@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::calendar::DAY_S;
 use mdm_api::command::SystemView;
 use mdm_api::ids::VolumeId;
 use mdm_api::job::JobView;
@@ -12,8 +13,6 @@ use serde_json::json;
 
 use crate::replication::group_of;
 use crate::rows::Row;
-
-const DAY_S: u64 = 24 * 3600;
 
 /// All jobs, the oldest first.
 pub fn jobs(view: &SystemView) -> Vec<Row> {

@@ -1,6 +1,5 @@
 //! The next step of a job: a function of the state, and of which data clients have reported lately.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use mdm_api::calendar::Calendar;
@@ -107,7 +106,7 @@ impl<'a> Planner<'a> {
 
     /// The key that a backup or restore of the volume needs.
     pub(crate) fn key_of(&self, volume: VolumeId) -> Option<&'a str> {
-        labels_of(self.state.volumes.get(&volume)?).get(KEY_LABEL).map(String::as_str)
+        self.state.volumes.get(&volume)?.labels_before_removal().get(KEY_LABEL).map(String::as_str)
     }
 
     /// The candidate with the fewest jobs, if it has fewer than `jobs_max`. If none has the key, any one fails with the remedy.
@@ -248,7 +247,7 @@ impl<'a> Steps<'a> {
         // These describe one snapshot, and would be wrong on a restored volume.
         let is_lasting = |key: &str| !key.starts_with("snapshot.") && !key.starts_with("backup.");
         let source = self.state.volumes.get(&self.job.volume).unwrap_or(snapshot);
-        let labels = labels_of(source).clone();
+        let labels = source.labels_before_removal().clone();
         let project = source.project.clone().map(|name| (BACKUP_PROJECT_LABEL.to_owned(), name));
         // A new volume may get the name of a removed one, whose backups must stay.
         let policy = self.job.policy.map(|id| (POLICY_BACKUP_LABEL.to_owned(), format!("{id}/{}", self.job.volume)));
@@ -339,9 +338,4 @@ impl<'a> Steps<'a> {
 
 fn fail(reason: &str) -> Next {
     Next::Act(JobAction::Fail(reason.to_owned()))
-}
-
-/// A backup goes on when its volume is moved to the trash.
-fn labels_of(volume: &Volume) -> &BTreeMap<String, String> {
-    volume.extra.trashed.as_ref().map_or(&volume.labels, |trashed| &trashed.labels)
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::iter::successors;
 
-use mdm_api::calendar::Weekdays;
+use mdm_api::calendar::{DAY_S, Weekdays};
 use mdm_api::command::{NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{PolicyId, VolumeId};
@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use crate::State;
 use crate::replicated::jobs::Runner;
 
-pub(crate) const DAY_S: u64 = 24 * 3600;
 /// In place of the next run, until the leader has planned it.
 pub(crate) const UNPLANNED: u64 = 0;
 /// Midnight of the first Sunday of 1970.

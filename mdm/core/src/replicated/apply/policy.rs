@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::calendar::DAY_S;
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::feature::Feature;
@@ -18,7 +19,7 @@ use super::name::{check_name, in_use};
 use super::volume::check_label;
 use super::{done, id_ref, object, refuse};
 use crate::replicated::limits::POLICIES_MAX;
-use crate::replicated::policies::{DAY_S, PolicyAction, PolicyRecord, Queued, expired, first_run, lifetime_runs};
+use crate::replicated::policies::{PolicyAction, PolicyRecord, Queued, expired, first_run, lifetime_runs};
 use crate::replicated::state::State;
 
 impl State {

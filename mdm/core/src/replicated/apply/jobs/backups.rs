@@ -40,10 +40,7 @@ impl State {
         if !self.follows(Feature::CheckedBackups) {
             return;
         }
-        let is_base = |copy: &Volume| {
-            let labels = copy.extra.trashed.as_ref().map_or(&copy.labels, |trashed| &trashed.labels);
-            labels.contains_key(BACKUP_STORE_LABEL)
-        };
+        let is_base = |copy: &Volume| copy.labels_before_removal().contains_key(BACKUP_STORE_LABEL);
         let has_backups =
             |volume: &&Volume| !volume.extra.backups.is_empty() || self.volumes.copies_of(volume.id).any(is_base);
         let hit = self.volumes.values().filter(|volume| is_hit(volume.pool)).filter(has_backups);
