@@ -17,9 +17,9 @@ use mdm_net::clock::random_id;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use crate::claim;
 use crate::target::Target;
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
+use crate::{claim, names};
 
 /// See [`Backup::is_verified`].
 pub const VERIFIED_LABEL: &str = "backup.verified";
@@ -76,15 +76,20 @@ impl Backup {
     }
 
     /// Without identities, only the name and the system can tell.
-    fn is_of_same_volume(&self, other: &Self) -> bool {
+    pub(crate) fn is_of_same_volume(&self, other: &Self) -> bool {
         match self.identity().zip(other.identity()) {
             Some((own, theirs)) => own == theirs,
             None => (&self.system, &self.volume) == (&other.system, &other.volume),
         }
     }
 
+    /// True if its volume was created in another system.
+    pub(crate) fn is_of_replica(&self) -> bool {
+        self.identity().and_then(|identity| identity.split_once('-')).is_some_and(|(origin, _)| origin != self.system)
+    }
+
     /// The replication group of its volume, and the era of its data.
-    fn era(&self) -> Option<(&str, u64)> {
+    pub(crate) fn era(&self) -> Option<(&str, u64)> {
         let (group, era) = self.labels.get(ERA_LABEL)?.split_once('/')?;
         Some((group, era.parse().ok()?))
     }
@@ -197,51 +202,10 @@ pub async fn find(target: &Target, id: &str) -> anyhow::Result<Backup> {
         return found;
     }
     let named = list(target, Some(id)).await?;
-    match named.last().cloned() {
-        Some(last) if last.era().is_none() => check_one_history(&last, &named).map(|()| last),
-        // The volume may have another name at the other site.
-        Some(last) => Ok(in_newest_era(last, list(target, None).await?)),
-        None => newest_by_alias(list(target, None).await?, id),
-    }
-}
-
-/// A replica that has left its group goes its own way. `last` counts only if its system was the last source.
-fn check_one_history(last: &Backup, all: &[Backup]) -> anyhow::Result<()> {
-    let mut same = all.iter().filter(|other| other.is_of_same_volume(last));
-    match same.rfind(|other| other.system != last.system || other.era().is_some()) {
-        Some(other) if other.system != last.system => bail!(
-            "two systems have their own version of {}: name a backup by its id; their newest are {} and {}",
-            last.volume,
-            other.id(),
-            last.id()
-        ),
-        _ => Ok(()),
-    }
-}
-
-/// A source that has not heard of a failover goes on with its backups. They are later, but their data is out of date.
-fn in_newest_era(last: Backup, all: Vec<Backup>) -> Backup {
-    let is_newer = |other: &Backup| {
-        let eras = other.era().zip(last.era());
-        other.is_of_same_volume(&last) && eras.is_some_and(|(theirs, own)| theirs.0 == own.0 && theirs.1 > own.1)
-    };
-    all.into_iter().filter(is_newer).max_by_key(|other| other.era().map(|(_, era)| era)).unwrap_or(last)
-}
-
-/// A claim that was deleted and created again has a new, empty volume. So a name that several volumes had is refused.
-fn newest_by_alias(mut backups: Vec<Backup>, alias: &str) -> anyhow::Result<Backup> {
-    backups.retain(|backup| [backup.claim(), backup.container_name()].contains(&Some(alias)));
-    let last = backups
-        .last()
-        .cloned()
-        .with_context(|| format!("there is no backup {alias}: 'scli backup list' shows them"))?;
-    let newest: BTreeMap<_, _> = backups.iter().map(|backup| ((&backup.system, &backup.volume), backup)).collect();
-    check_one_history(&last, &backups)?;
-    if !newest.values().all(|other| other.is_of_same_volume(&last)) {
-        let ids: Vec<String> = newest.into_values().map(Backup::id).collect();
-        bail!("several volumes were called {alias}: name a backup by its id; their newest are {}", ids.join(", "));
-    }
-    Ok(in_newest_era(last, backups))
+    let is_one_history = named.last().is_some_and(|last| last.era().is_none() && !last.is_of_replica());
+    // Otherwise the volume may have another name, here or at the other site.
+    let known = if is_one_history { named } else { list(target, None).await? };
+    names::newest(&known, id).cloned()
 }
 
 /// True if the backup is there, and not another one of its second.

@@ -14,7 +14,7 @@
 //! |---|---|
 //! | [`target`] | the place, and what stands where in it; `s3`, `bucket` and `failure` know buckets |
 //! | [`codec`] | one object: its name, compression, encryption |
-//! | [`catalogue`] | which backups there are |
+//! | [`catalogue`] | which backups there are; `names` finds the one that a name means |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |
 //! | [`list`], [`plan`] | the blocks and patches of a backup, and when a change becomes a patch |
 //! | [`copier`], [`objects`] | what a backup writes, and what it shares after a check |
@@ -40,6 +40,7 @@ mod copier;
 mod damage;
 mod failure;
 mod list;
+mod names;
 mod objects;
 mod owner;
 mod pace;

@@ -2,9 +2,11 @@
 //!
 //! A restore that was interrupted continues: what is there already is compared with the backup, and not read from it again.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use anyhow::Context;
 use blake3::Hash;
 use futures_util::future::try_join_all;
 use sdc_volume::copy::CopyLoop;
@@ -14,9 +16,10 @@ use tokio::task::spawn_blocking;
 use crate::catalogue::Backup;
 use crate::claim::reading;
 use crate::codec::Codec;
+use crate::damage;
 use crate::list::{List, Patch, SEGMENT_BLOCKS, apply_pages};
 use crate::progress::Progress;
-use crate::target::{Target, ZEROS};
+use crate::target::{Damaged, Target, ZEROS};
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
 
 /// Blocks that are under way at once.
@@ -68,7 +71,14 @@ pub async fn restore(
     sink: Arc<dyn Sink>,
     progress: &Arc<Progress>,
 ) -> anyhow::Result<()> {
-    reading(target, backup, progress, copy(target, backup, sink, progress)).await
+    let restored = reading(target, backup, progress, copy(target, backup, sink, progress)).await;
+    let Some(damaged) = restored.as_ref().err().and_then(anyhow::Error::downcast_ref::<Damaged>) else {
+        return restored;
+    };
+    if let Err(error) = damage::note(target, HashSet::from([damaged.1])).await {
+        progress.note(format!("the damage could not be recorded: {error:#}"));
+    }
+    restored.context("first run 'scli backup verify' and back the volume up again, or choose another backup")
 }
 
 pub(crate) async fn copy(

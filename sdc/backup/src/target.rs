@@ -80,7 +80,7 @@ pub struct Target {
 
 /// An object that is damaged or missing.
 #[derive(Debug)]
-pub struct Damaged(String);
+pub struct Damaged(String, pub(crate) Hash);
 
 impl fmt::Display for Damaged {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -335,7 +335,7 @@ impl Target {
     /// The content of an object, which is what its name says.
     pub async fn content(&self, name: &Hash) -> anyhow::Result<Vec<u8>> {
         let place = Self::object(name);
-        let damaged = |how| Damaged(format!("{}/{place} is {how}", self.url));
+        let damaged = |how| Damaged(format!("{}/{place} is {how}", self.url), *name);
         let stored = self.pace.request(self.clock(), || self.fetch(&place)).await?;
         let content = self.codec.decode(&stored.context(damaged("missing"))?).context(damaged("damaged"))?;
         ensure!(self.codec.name(&content) == *name, damaged("damaged"));

@@ -188,6 +188,27 @@ async fn a_verified_backup_is_right_although_its_base_was_wrong_or_the_store_has
 }
 
 #[tokio::test]
+async fn damage_that_a_restore_has_found_is_repaired_by_the_next_backup() {
+    struct Nowhere;
+    impl backup::restore::Sink for Nowhere {
+        fn write(&self, _: u64, _: &[u8]) -> anyhow::Result<()> {
+            Ok(())
+        }
+
+        fn finish(&self) -> anyhow::Result<()> {
+            Ok(())
+        }
+    }
+    let mut series = Series::new(2).await;
+    std::fs::write(&series.objects().await.last().unwrap().1, "rot").unwrap();
+    let restored =
+        backup::restore::restore(&series.target, &series.backups[0], Arc::new(Nowhere), &Arc::default()).await;
+    assert!(format!("{:#}", restored.unwrap_err()).contains("scli backup verify"));
+    series.back_up(&[]).await;
+    series.check().await;
+}
+
+#[tokio::test]
 async fn a_file_that_the_disk_cannot_read_is_written_again() {
     let mut series = Series::new(2).await;
     let (_, path) = series.objects().await.pop().unwrap();
@@ -226,13 +247,14 @@ async fn retention_spares_another_volume_of_the_name_and_the_last_backup_before_
 }
 
 #[tokio::test]
-async fn a_name_means_the_backup_of_the_newest_era_and_not_the_latest() {
+async fn a_name_never_means_the_backup_of_a_former_source_or_replica() {
     let mut series = Series::new(1).await;
     for era in ["g/0", "g/1", "g/1", "g/0"] {
         series.back_up(&[(IDENTITY_LABEL, "one"), (ERA_LABEL, era)]).await;
     }
     for name in [&series.backups[0].volume, "db"] {
-        assert_eq!(catalogue::find(&series.target, name).await.unwrap(), series.backups[3]);
+        let refusal = catalogue::find(&series.target, name).await.unwrap_err().to_string();
+        assert!(refusal.starts_with("two systems"), "{refusal}");
     }
     let mut of_former_replica = Backup { system: "2".to_owned(), ..series.backups[4].clone() };
     of_former_replica.labels.remove(ERA_LABEL);

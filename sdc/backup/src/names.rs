@@ -1,0 +1,108 @@
+//! Finds the backup that the name of a volume means. A store does not know which site is the source, so a name with
+//! two possible meanings is refused (I48).
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail};
+
+use crate::catalogue::Backup;
+
+/// `all`: the oldest first.
+pub(crate) fn newest<'a>(all: &'a [Backup], name: &str) -> anyhow::Result<&'a Backup> {
+    let is_alias = all.iter().all(|backup| backup.volume != name);
+    let has_name = |own: &&Backup| {
+        if is_alias { [own.claim(), own.container_name()].contains(&Some(name)) } else { own.volume == name }
+    };
+    let named = newest_of_each(all.iter().filter(has_name));
+    let last = all
+        .iter()
+        .rfind(has_name)
+        .with_context(|| format!("there is no backup {name}: 'scli backup list' shows them"))?;
+    let related = Vec::from_iter(all.iter().filter(|own| named.iter().any(|other| own.is_of_same_volume(other))));
+    let found = if last.era().is_some() { in_group(last, &related) } else { outside_groups(last, &related) };
+    let Some(found) = found else {
+        let described = |own: &Backup| format!("{} of system {}", own.id(), own.system);
+        let ids = Vec::from_iter(newest_of_each(related.into_iter()).into_iter().map(described)).join(", ");
+        bail!("two systems have their own version of {name}: name a backup by its id; their newest are {ids}");
+    };
+    // A claim that was deleted and created again has a new, empty volume.
+    let last_with_each_name =
+        BTreeMap::from_iter(all.iter().filter(has_name).map(|own| ((&own.system, &own.volume), own)));
+    if is_alias && !last_with_each_name.values().all(|other| other.is_of_same_volume(last)) {
+        let ids = Vec::from_iter(last_with_each_name.into_values().map(Backup::id)).join(", ");
+        bail!("several volumes were called {name}: name a backup by its id; their newest are {ids}");
+    }
+    Ok(found)
+}
+
+/// One for each volume in each system.
+fn newest_of_each<'a>(backups: impl Iterator<Item = &'a Backup>) -> Vec<&'a Backup> {
+    BTreeMap::from_iter(backups.map(|own| ((&own.system, own.identity(), &own.volume), own))).into_values().collect()
+}
+
+/// The latest backup of the group must be of its highest era. If not, a former source has made it. That one is out of
+/// date, unless the failover was taken back.
+fn in_group<'a>(last: &'a Backup, related: &[&'a Backup]) -> Option<&'a Backup> {
+    let group = |own: &'a Backup| own.era().map(|(group, _)| group);
+    let mut of_group = related.iter().copied().filter(|own| own.is_of_same_volume(last) && group(own) == group(last));
+    let latest = of_group.next_back()?;
+    of_group.all(|other| other.era() <= latest.era()).then_some(if latest.era() == last.era() { last } else { latest })
+}
+
+/// A replica that has left its group goes its own way. `last` counts only if its system was the last source.
+fn outside_groups<'a>(last: &'a Backup, related: &[&Backup]) -> Option<&'a Backup> {
+    let mut rivals = related.iter().filter(|other| last.is_of_replica() || other.is_of_same_volume(last));
+    let decisive = rivals.rfind(|other| other.system != last.system || other.era().is_some());
+    // A replica that was in use when its volume joined again has a successor with another name.
+    let is_own =
+        |other: &&Backup| other.system == last.system && (other.volume == last.volume || !last.is_of_replica());
+    decisive.is_none_or(is_own).then_some(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL};
+
+    use super::*;
+
+    /// What `db` means. Each backup is `SYSTEM NAME IDENTITY [ERA]`, and its time is its place.
+    fn meaning(backups: &[&str]) -> Result<u64, String> {
+        let backup = |(taken_s, text): (u64, &&str)| {
+            let mut words = text.split(' ').map(str::to_owned);
+            Backup {
+                system: words.next().unwrap(),
+                volume: words.next().unwrap(),
+                labels: [IDENTITY_LABEL, ERA_LABEL].map(str::to_owned).into_iter().zip(words).collect(),
+                taken_s,
+                snapshot: String::new(),
+                size_bytes: 0,
+                volume_bytes: 0,
+                written_bytes: 0,
+                lists: String::new(),
+            }
+        };
+        let all = Vec::from_iter((0..).zip(backups).map(backup));
+        newest(&all, "db").map(|found| found.taken_s).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_name_follows_its_volume_through_a_failover_and_into_a_new_system() {
+        assert_eq!(meaning(&["a db a-1 g/0", "b db-a a-1 g/1"]), Ok(1));
+        assert_eq!(meaning(&["a db a-1 g/0", "b db a-1 g/1", "b db a-1"]), Ok(2));
+        assert_eq!(meaning(&["b db a-1 g/1", "a db a-1 g/0", "a db a-1 g/2"]), Ok(2));
+        assert_eq!(meaning(&["a db a-1", "c db c-1"]), Ok(1));
+    }
+
+    #[test]
+    fn a_name_with_two_meanings_is_refused_with_every_candidate() {
+        for backups in [
+            &["b db a-1 g/1", "a db a-1 g/0"][..],
+            &["a db a-2 g/0", "b db a-1"],
+            &["a db a-1 g/0", "a db a-2", "b db a-1"],
+            &["a db a-1 g/0", "b db-a a-1 g/1", "b db a-1"],
+        ] {
+            let refusal = meaning(backups).unwrap_err();
+            assert_eq!(refusal.matches(" of system ").count(), backups.len(), "{refusal}");
+        }
+    }
+}
