@@ -53,7 +53,11 @@ fn newest_backup_s(state: &State, volume: &Volume, is_meant: impl Fn(&str) -> bo
     let recorded = volume.extra.backups.iter().filter(|(store, _)| is_meant(store));
     // Release 0.3.0 has left only the bases.
     let bases = state.volumes.copies_of(volume.id).filter(|copy| store_of_base(state, copy).is_some_and(&is_meant));
-    recorded.map(|(_, times)| times.newest_s).max().or_else(|| bases.map(|base| base.created_s).max())
+    recorded
+        .map(|(_, times)| times.newest_s)
+        .max()
+        .or_else(|| bases.map(|base| base.created_s).max())
+        .filter(|time_s| *time_s > 0)
 }
 
 /// The age at which the backups of a policy are overdue.

@@ -103,3 +103,14 @@ fn only_the_first_backup_after_a_loss_does_without_a_base() {
         site.pass(5);
     }
 }
+
+#[test]
+fn backups_that_a_person_has_declared_lost_are_no_protection() {
+    let mut site = Site::new();
+    for is_new_store in [false, true] {
+        site.start(JobOrder::Backup { volume: "db".into(), store: "nas".to_owned(), keep: None, is_new_store });
+        site.pass(5);
+        assert_eq!(protection(site.state(), None, site.now_s).is_empty(), is_new_store);
+        site.answer = |_| None;
+    }
+}

@@ -35,6 +35,20 @@ impl State {
         });
     }
 
+    /// A person has said that the store has lost its backups. The time 0 keeps their bases from counting as backups.
+    pub(super) fn forget_backups(&mut self, store: &str) {
+        if !self.follows(Feature::CheckedBackups) {
+            return;
+        }
+        let is_base = |copy: &Volume| copy.labels.get(BACKUP_STORE_LABEL).is_some_and(|own| own == store);
+        let has_backups = |volume: &&Volume| {
+            volume.extra.backups.contains_key(store) || self.volumes.copies_of(volume.id).any(is_base)
+        };
+        for id in Vec::from_iter(self.volumes.values().filter(has_backups).map(|volume| volume.id)) {
+            self.change_volume(id, |volume| _ = volume.extra.backups.insert(store.to_owned(), Default::default()));
+        }
+    }
+
     /// I49: a loss changes a volume and its base alike, so their differences do not show it.
     pub(crate) fn doubt_backup_bases(&mut self, is_hit: impl Fn(StoragePoolId) -> bool) {
         if !self.follows(Feature::CheckedBackups) {

@@ -91,7 +91,11 @@ impl State {
             }
             JobOrder::Flatten { volume } => self.start_move(volume, None, start),
             JobOrder::Backup { volume, store, keep, is_new_store } => {
-                self.start_backup(volume, store, *keep, *is_new_store, start)
+                let started = self.start_backup(volume, store, *keep, *is_new_store, start)?;
+                if *is_new_store {
+                    self.forget_backups(store);
+                }
+                Ok(started)
             }
             JobOrder::Restore { name, storage_pool, store, backup, volume_bytes, labels } => {
                 let restore =
