@@ -99,6 +99,8 @@ impl Rescue {
     pub(super) fn adopt_layers(&self, state: &mut State, at_s: u64) -> Vec<Doubt> {
         let (mut doubts, mut branches) = (Vec::new(), self.reported_branches());
         let blind = self.pools_without_map();
+        let ends =
+            BTreeSet::from_iter(self.reported_layers().map(|layer| (layer.vtree, layer.snap_seq, end_bytes(layer))));
         take_out_of_trash(state, |volume| blind.contains(&volume.pool));
         for volume in state.volumes.matching_mut(|volume| !volume.removing) {
             let mut doubt = |cause| doubts.push(Doubt { volume: volume.name.clone(), cause });
@@ -106,12 +108,16 @@ impl Rescue {
                 doubt(Cause::NoMap);
             }
             let Some(found) = branches.get(&(volume.vtree, volume.snap_seq.branch())) else { continue };
+            // The older layers of a replica that has shrunk reach beyond its end.
+            let later = ends.range((volume.vtree, volume.snap_seq, 0)..);
+            let written = later.take_while(|(vtree, layer, _)| (*vtree, *layer) <= (volume.vtree, found.snap_seq));
+            let data_bytes = written.map(|(.., end)| *end).max().unwrap_or(0);
             if found.snap_seq > volume.snap_seq {
                 volume.snap_seq = found.snap_seq;
                 doubt(Cause::MissedSnapshot);
             }
-            if end_bytes(found) > volume.size_bytes {
-                volume.size_bytes = end_bytes(found);
+            if data_bytes > volume.size_bytes {
+                volume.size_bytes = data_bytes;
                 doubt(Cause::MissedResize);
             }
         }

@@ -76,6 +76,20 @@ fn stored_maps_restore_all_volumes_without_a_question() {
 }
 
 #[test]
+fn an_older_layer_beyond_the_end_of_a_volume_is_no_missed_resize() {
+    let (mut world, volume, own) = system();
+    snapshot(&mut world, volume, true);
+    let mut rescue = after_power_cut(&world, &own, &world.state, &[]);
+    for layers in rescue.told.values_mut().filter_map(|told| told.layers.as_mut()) {
+        let mut older = layers[0];
+        older.snap_seq = own.volumes()[&volume].snap_seq;
+        older.end_chunk *= 2;
+        layers.push(older);
+    }
+    assert_eq!(causes(&rescue), []);
+}
+
+#[test]
 fn layers_that_no_map_knows_are_kept_and_named() {
     let (mut world, volume, own) = system();
     let [clone, new] = change_volumes(&mut world, volume);
