@@ -85,7 +85,7 @@ fn failover(v: &Values) -> Made {
     match (v.flag("back"), number(v, CUT)?) {
         (true, None) => of_group(v, Change::GiveBack { is_confirmed, force }),
         (true, Some(_)) => invalid("--back takes no cut", "leave --cut out"),
-        (false, _) if force => invalid("Only --back unmaps volumes", "leave --force out"),
+        (false, _) if force => invalid("Only --back unmaps volumes", "leave --force out, and use `scli volume unmap`"),
         (false, cut) => of_group(v, Change::Failover { cut, is_confirmed }),
     }
 }
