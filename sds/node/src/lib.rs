@@ -41,7 +41,6 @@ mod drops;
 mod event;
 mod fast_reads;
 mod fences;
-mod formats;
 mod groups;
 mod growth;
 mod latencies;

@@ -13,7 +13,6 @@ use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::branches::Branches;
 use sds_api::entry::Entry;
-use sds_api::entry::EntryBody;
 use sds_api::store::{Request, Token};
 use sds_replica::StoreDone;
 use sds_store::action::{Action, Answer, Damage, PieceContent};
@@ -429,15 +428,13 @@ impl OpenStore {
 
     fn submit_now(&mut self, now: Nanos, pg: PgId, token: Token, request: Request, out: &mut Vec<Outcome>) {
         let kept = match &request {
-            Request::Append { entries } => {
+            Request::Append { .. } => {
                 // Keep a copy for a retry only if space is short. That is rare and can be seen in advance, so most entries are not cloned.
                 let space = self.store.space();
                 let is_short = space.journal_free < 4 * Self::journal_bytes(&request)
                     || space.aus_free < space.aus_total / 16
                     || space.records_free < space.records_total / 16;
-                // A merge may wait for the format, or for units.
-                let has_merge = entries.iter().any(|entry| matches!(entry.body, EntryBody::Merge { .. }));
-                (is_short || has_merge).then(|| request.clone())
+                is_short.then(|| request.clone())
             }
             _ if is_journaled(&request) => Some(request.clone()),
             _ => None,
@@ -579,8 +576,8 @@ impl OpenStore {
             (Purpose::Status { pg, token }, Answer::Changed(chunks)) => done(pg, token, StoreDone::Changed(chunks)),
             (Purpose::List { pg, token }, Answer::Page(page)) => done(pg, token, StoreDone::Page(page)),
             (Purpose::Digest { pg, token }, Answer::Digest(found)) => done(pg, token, StoreDone::Digest(found)),
-            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed, has_packs }) => {
-                done(pg, token, StoreDone::Maps { present, zeroed, has_packs });
+            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed }) => {
+                done(pg, token, StoreDone::Maps { present, zeroed });
             }
             (
                 Purpose::Capture { pg, token, layer, .. } | Purpose::Salvage { pg, token, layer },

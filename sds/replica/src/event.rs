@@ -99,8 +99,6 @@ pub enum StoreDone {
         present: BlockMap,
         /// Those that read as zeros and hide older layers.
         zeroed: BlockMap,
-        /// A layer of the chunk is compressed on this device.
-        has_packs: bool,
     },
     /// `Status`: blocks of the range that hold data, or may differ.
     Status(BlockMap),

@@ -59,8 +59,6 @@ pub enum Answer {
         present: BlockMap,
         /// Blocks that hide older layers.
         zeroed: BlockMap,
-        /// A layer of the chunk is compressed.
-        has_packs: bool,
     },
     /// To `ListChunks`, in ascending order.
     Chunks(Vec<(LayerKey, Version)>),

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
 use mdm_api::mutants::{self, Mutant};
-use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
+use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
-use smallvec::SmallVec;
 
 use crate::action::{Piece, PieceContent};
 use crate::error::BlockError;
@@ -16,26 +15,6 @@ use crate::layer::Repair;
 use crate::pack::cache::SegmentKey;
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
-
-/// One disk read passes over a gap of at most this size: that costs less than a second one.
-const GAP_BYTES_MAX: u64 = 32 << 10;
-
-/// Offsets and lengths on the device.
-pub(crate) type Ranges = SmallVec<[(u64, u32); 2]>;
-
-/// The disk reads that cover these ranges. None is longer than a chunk.
-pub(crate) fn join_ranges(mut ranges: Ranges) -> Ranges {
-    ranges.sort_unstable();
-    ranges.dedup_by(|(offset, length), (start, joined)| {
-        let span = *offset + u64::from(*length) - *start;
-        let is_near = *offset <= *start + u64::from(*joined) + GAP_BYTES_MAX && span <= CHUNK_BYTES as u64;
-        if is_near {
-            *joined = (*joined).max(span as u32);
-        }
-        is_near
-    });
-    ranges
-}
 
 /// Where a block is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,20 +83,6 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Takes its bytes from a disk read, if it waits for that one.
-    pub(crate) fn take_from(&mut self, (start, length): (u64, u32), result: &Result<Bytes, DiskError>) {
-        let (Source::DataArea { offset, .. } | Source::Log { offset, .. }) = self.first else { return };
-        let Some(first) = offset.checked_sub(start).map(|first| first as usize) else { return };
-        let end = first + self.blocks.bytes();
-        if end <= length as usize && matches!(self.found, Found::Waiting) {
-            self.found = Found::Disk(match result {
-                Ok(bytes) if end <= bytes.len() => Ok(bytes.slice(first..end)),
-                Ok(_) => Err(DiskError::Io),
-                Err(error) => Err(*error),
-            });
-        }
-    }
-
     /// Compares what came with what it must be.
     pub(crate) fn verify(&mut self) {
         if let (Found::Disk(result), Some(checksums)) = (&self.found, &self.checksums) {
@@ -185,7 +150,7 @@ fn first_bad(result: &Result<Bytes, DiskError>, checksums: &[u32]) -> Option<usi
 }
 
 /// The pieces of a part: data where it is what its checksums say, errors for those blocks that are not (I21).
-pub(crate) fn verified(layer: LayerKey, part: Part) -> Vec<Piece> {
+pub(crate) fn verified(part: Part) -> Vec<Piece> {
     let checksums = part.checksums.unwrap_or_default();
     let bytes = match part.found {
         Found::Zeros | Found::Waiting => return vec![Piece { blocks: part.blocks, content: PieceContent::Zeros }],
@@ -195,6 +160,14 @@ pub(crate) fn verified(layer: LayerKey, part: Part) -> Vec<Piece> {
         Found::Disk(Ok(bytes)) if bytes.len() == part.blocks.bytes() => Ok(bytes),
         Found::Disk(Ok(_)) => Err(BlockError::Unreadable(DiskError::Io)),
         Found::Disk(Err(error)) => Err(BlockError::Unreadable(error)),
+    };
+    let layer = match part.first {
+        Source::DataArea { layer, .. }
+        | Source::Packed { layer, .. }
+        | Source::Repaired { layer, .. }
+        | Source::Log { layer, .. }
+        | Source::Zero(layer) => layer,
+        Source::Absent => LayerKey::default(),
     };
     let bytes = match bytes {
         Ok(bytes) => bytes,

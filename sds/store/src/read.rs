@@ -1,4 +1,5 @@
-//! Reads: the blocks that `resolve` has found are gathered into few disk reads, verified, and handed out.
+//! Reads: for each block the newest committed place that has it (entries, then the data area, then older layers),
+//! gathered into few disk reads, verified, handed out.
 //!
 //! A read holds nothing while it waits for the disk. If a block comes back wrong and its layer has moved meanwhile, the read is
 //! planned anew; if nothing has moved the block is bad, alone (I21).
@@ -6,7 +7,7 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
-use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
+use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::digest::LayerDigest;
 use sds_api::entry::EntryBody;
@@ -19,11 +20,13 @@ use crate::digest::digest;
 use crate::error::{BlockError, StoreError};
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
+use crate::journal::record::NO_AU;
 use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::operations::Operation;
 use crate::pack::cache::SegmentKey;
-use crate::parts::{Found, Part, Ranges, Source, follows, join_ranges, verified};
+use crate::parts::{Found, Part, Source, follows, verified};
+use crate::pg::LogEntry;
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Token};
@@ -32,11 +35,8 @@ use sds_api::store::{LayerContent, Token};
 #[derive(Clone)]
 enum Purpose {
     Read,
-    /// The cold or loose blocks of a segment, for the scrub.
+    /// The cold blocks of a segment, for the scrub.
     Scrub,
-    /// A whole layer, to report its bad blocks.
-    Check,
-    Relocation(u64),
     /// Without a token: for packing.
     Capture {
         version: Version,
@@ -86,6 +86,100 @@ impl ReadJob {
 }
 
 impl Store {
+    /// Where on the device a block of an entry's payload is.
+    fn payload_offset(&self, log: &LogEntry, blocks: BlockRange, index: usize) -> u64 {
+        let geometry = &self.super_block.geometry;
+        match &log.direct {
+            Some(direct) => {
+                let block = blocks.first() + index as u16;
+                geometry.au_block(direct.aus[usize::from(block / AU_BLOCKS)], block % AU_BLOCKS)
+            }
+            None => geometry.ring_pieces(log.payload_lsn + (index * BLOCK_BYTES) as u64, 0)[0].0,
+        }
+    }
+
+    /// Where a present block is in the data area.
+    fn stored_at(&self, layer: &Layer, block: u16) -> Source {
+        let (slot, segment) = (layer.slot, usize::from(block / AU_BLOCKS));
+        if layer.pack().is_some_and(|pack| pack.cold.contains(block)) {
+            return Source::Packed { layer: layer.key, segment: SegmentKey { slot, base: layer.base, segment } };
+        }
+        assert!(layer.aus[segment] != NO_AU, "a plain block has a unit");
+        let offset = self.super_block.geometry.au_block(layer.aus[segment], block % AU_BLOCKS);
+        Source::DataArea { layer: layer.key, slot, offset }
+    }
+
+    /// Decides those blocks that this layer has something for and that are undecided.
+    fn resolve_layer(&self, layer: &Layer, blocks: BlockRange, sources: &mut [Source], open: &mut usize) {
+        let (key, pg_id) = (layer.key, layer.pg());
+        let Some(pg) = self.pgs.get(&pg_id) else { return };
+        let dropped_at = pg.dropped_at(key);
+        let is_dropped = |seq: Seq| dropped_at.is_some_and(|drop| seq <= drop);
+        let has_repairs = !layer.repairs().is_empty();
+        let at = |block: u16| usize::from(block - blocks.first());
+        let mut decide = |block: u16, source: Source| {
+            if sources[at(block)] == Source::Absent {
+                sources[at(block)] = source;
+                *open -= 1;
+            }
+            *open == 0
+        };
+        let pending = layer.pending().rev().filter(|pending| pending.blocks.overlaps(blocks));
+        for pending in pending.filter(|pending| pg.is_visible(pending.seq) && !is_dropped(pending.seq)) {
+            let range = pending.blocks;
+            let Some(log) = pg.log.get(&pending.seq) else { continue };
+            for block in range.first().max(blocks.first())..range.end().min(blocks.end()) {
+                let index = usize::from(block - range.first());
+                let over = Some(pending.seq);
+                let source = if pending.is_zero {
+                    Source::Zero(key)
+                } else if has_repairs && self.repaired(layer.slot, block, over).is_some() {
+                    Source::Repaired { layer: key, slot: layer.slot, over }
+                } else {
+                    let offset = self.payload_offset(log, range, index);
+                    Source::Log { layer: key, pg: pg_id, seq: pending.seq, index, offset }
+                };
+                if decide(block, source) {
+                    return;
+                }
+            }
+        }
+        if is_dropped(layer.version.seq) {
+            return;
+        }
+        let zeroed = layer.zeroed();
+        for block in blocks.iter() {
+            let decided = if layer.present.contains(block) {
+                let is_repaired = has_repairs && self.repaired(layer.slot, block, None).is_some();
+                let repaired = Source::Repaired { layer: key, slot: layer.slot, over: None };
+                decide(block, if is_repaired { repaired } else { self.stored_at(layer, block) })
+            } else if zeroed.contains(block) {
+                decide(block, Source::Zero(key))
+            } else {
+                false
+            };
+            if decided {
+                return;
+            }
+        }
+    }
+
+    /// Where each of the blocks is; `through` older layers, or in this one alone.
+    fn resolve(&self, layer: LayerKey, blocks: BlockRange, through: bool) -> Vec<Source> {
+        let mut sources = vec![Source::Absent; usize::from(blocks.count())];
+        let mut open = sources.len();
+        let is_seen = self.branches.seen_from(layer);
+        let most = if through { usize::MAX } else { 1 };
+        let found = self.layers.through(layer).take(most).filter(|found| through || found.key == layer);
+        for layer in found.filter(|found| is_seen(found.key.snap_seq)) {
+            self.resolve_layer(layer, blocks, &mut sources, &mut open);
+            if open == 0 {
+                break;
+            }
+        }
+        sources
+    }
+
     fn plan(&self, layer: LayerKey, blocks: BlockRange, through: bool) -> Vec<Part> {
         self.parts(blocks, &self.resolve(layer, blocks, through))
     }
@@ -152,21 +246,9 @@ impl Store {
         self.start_read(ReadJob::new(Some(token), Purpose::Read, layer, blocks), out);
     }
 
-    /// Checks the cold and loose blocks among these, and reports the bad ones.
+    /// Checks the cold blocks among these, and reports the bad ones.
     pub(crate) fn read_cold_for_scrub(&mut self, layer: LayerKey, blocks: BlockRange, out: &mut Vec<Action>) {
         self.start_read(ReadJob::new(None, Purpose::Scrub, layer, blocks), out);
-    }
-
-    pub(crate) fn check_layer(&mut self, layer: LayerKey, out: &mut Vec<Action>) {
-        self.start_read(ReadJob::new(None, Purpose::Check, layer, BlockRange::WHOLE), out);
-    }
-
-    /// `sources`: one for each block of the chunk.
-    pub(crate) fn read_for_relocation(&mut self, id: u64, layer: LayerKey, sources: &[Source], out: &mut Vec<Action>) {
-        let mut job = ReadJob::new(None, Purpose::Relocation(id), layer, BlockRange::WHOLE);
-        job.parts = self.parts(BlockRange::WHOLE, sources);
-        job.parts.retain(|part| part.first != Source::Absent);
-        self.send_read(job, out);
     }
 
     pub(crate) fn capture(&mut self, token: Option<Token>, layer: LayerKey, salvages: bool, out: &mut Vec<Action>) {
@@ -184,13 +266,7 @@ impl Store {
         let through = matches!(job.purpose, Purpose::Read);
         job.parts = self.plan(job.layer, job.blocks, through);
         if matches!(job.purpose, Purpose::Scrub) {
-            let is_loose = |slot, part: &Part| {
-                self.layers.at(slot).is_some_and(|layer| layer.loose().get(part.blocks.first()).is_some())
-            };
-            job.parts.retain(|part| match part.first {
-                Source::DataArea { slot, .. } => is_loose(slot, part),
-                other => matches!(other, Source::Packed { .. }),
-            });
+            job.parts.retain(|part| matches!(part.first, Source::Packed { .. }));
         }
         if let Purpose::Capture { version, zeroed, .. } | Purpose::Digest { version, zeroed } = &mut job.purpose {
             *version = self.layers.get(&job.layer).map(|layer| self.version_of(layer)).unwrap_or_default();
@@ -202,22 +278,17 @@ impl Store {
     }
 
     fn send_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
-        let class = match job.purpose {
-            Purpose::Read => IoClass::Foreground,
-            Purpose::Relocation(_) => IoClass::Apply,
-            _ => IoClass::Background,
-        };
-        let mut ranges = Ranges::new();
+        let class = if matches!(job.purpose, Purpose::Read) { IoClass::Foreground } else { IoClass::Background };
         let (id, mut reads, mut pages) = (self.operations.fresh_id(), SmallVec::<[_; 2]>::new(), Vec::new());
         let pack_at = |slot| self.layers.at(slot).and_then(Layer::pack).expect("it was just found there");
-        for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting)) {
+        for (index, part) in job.parts.iter_mut().enumerate().filter(|(_, part)| matches!(part.found, Found::Waiting)) {
             if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
                 pages.push(slot / RECORDS_PER_PAGE as u32);
             }
             match part.first {
                 _ if matches!(job.purpose, Purpose::Digest { .. }) => {}
                 Source::DataArea { offset, .. } | Source::Log { offset, .. } => {
-                    ranges.push((offset, part.blocks.bytes() as u32))
+                    reads.push((Operation::Read(id, index), offset, part.blocks.bytes() as u32))
                 }
                 Source::Packed { segment, .. } => {
                     let is_cached = class == IoClass::Foreground && take_cached(&self.packer.cache, segment, part);
@@ -228,7 +299,6 @@ impl Store {
                 Source::Absent | Source::Zero(_) | Source::Repaired { .. } => {}
             }
         }
-        reads.extend(join_ranges(ranges).into_iter().map(|range| (Operation::Read(id, range), range.0, range.1)));
         for (index, read) in job.segments.iter_mut().enumerate() {
             let extents = read.begin(pack_at(read.slot()), &self.super_block.geometry).into_iter().enumerate();
             reads.extend(
@@ -266,15 +336,9 @@ impl Store {
         self.read_proceeds(id, out);
     }
 
-    pub(crate) fn read_done(
-        &mut self,
-        id: u64,
-        range: (u64, u32),
-        result: Result<Bytes, DiskError>,
-        out: &mut Vec<Action>,
-    ) {
+    pub(crate) fn read_done(&mut self, id: u64, part: usize, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         let Some(job) = self.reads.get_mut(&id) else { return };
-        job.parts.iter_mut().for_each(|part| part.take_from(range, &result));
+        job.parts[part].found = Found::Disk(result);
         self.read_proceeds(id, out);
     }
 
@@ -309,8 +373,7 @@ impl Store {
         }
         job.parts.iter_mut().for_each(Part::verify);
         job.parts.iter_mut().for_each(|part| self.fill_from_repairs(part));
-        // The layers of a relocation cannot change.
-        if !matches!(job.purpose, Purpose::Relocation(_)) && self.has_moved(&job) {
+        if self.has_moved(&job) {
             match job.purpose {
                 Purpose::Entry { pg, version } => self.fetch_entry(pg, version.seq, job.token, out),
                 _ => self.start_read(job, out),
@@ -338,8 +401,8 @@ impl Store {
                         return true;
                     }
                     let now = self.layers.get(&layer);
-                    let address = now.and_then(|layer| layer.loose().address(&layer.aus, part.blocks.first()));
-                    let place = address.map(|address| address.offset(&self.super_block.geometry));
+                    let au = now.map_or(NO_AU, |layer| layer.aus[usize::from(part.blocks.first() / AU_BLOCKS)]);
+                    let place = self.super_block.geometry.au_block(au, part.blocks.first() % AU_BLOCKS);
                     let wrong = !part.is_right;
                     let changed = now.is_none_or(|layer| layer.changes != part.changes);
                     let is_being_written = || {
@@ -347,7 +410,7 @@ impl Store {
                         blocks.insert_range(part.blocks);
                         self.is_being_written(layer, &blocks)
                     };
-                    (changed && (wrong || place != Some(offset))) || (wrong && is_being_written())
+                    (changed && (wrong || place != offset)) || (wrong && is_being_written())
                 }
                 Source::Packed { layer, segment } => {
                     let now = self
@@ -379,13 +442,10 @@ impl Store {
         let is_own = job.token.is_none() && !matches!(job.purpose, Purpose::Entry { .. });
         self.counters.reads += u64::from(!is_own);
         let is_packed = job.parts.iter().any(|part| matches!(part.first, Source::Packed { .. }));
-        let mut of_parts = job.parts.into_iter().map(|part| verified(self.owner(part.first).unwrap_or_default(), part));
+        let mut of_parts = job.parts.into_iter().map(verified);
         // Most reads have one part, whose list is then not copied.
         let mut pieces = of_parts.next().unwrap_or_default();
         of_parts.for_each(|more| pieces.extend(more));
-        if let Purpose::Relocation(id) = job.purpose {
-            return self.relocation_read(id, pieces, out);
-        }
         let bad = pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
         let bad: u64 = bad.map(|piece| u64::from(piece.blocks.count())).sum();
         self.counters.bad_blocks += bad;
@@ -394,7 +454,6 @@ impl Store {
         }
         let result = match job.purpose {
             Purpose::Scrub => return self.segment_scrubbed(),
-            Purpose::Check => return,
             Purpose::Capture { version, zeroed, .. } if is_own => {
                 return self.pack_captured((bad == 0).then(|| content(version, zeroed, pieces)), out);
             }
@@ -404,7 +463,7 @@ impl Store {
             Purpose::Capture { version, zeroed, .. } => {
                 Ok(Answer::Captured(LayerContent { is_packed, ..content(version, zeroed, pieces) }))
             }
-            Purpose::Digest { .. } | Purpose::Relocation(_) => unreachable!("answered above"),
+            Purpose::Digest { .. } => unreachable!("answered above"),
             Purpose::Entry { pg, version } => {
                 let log = self.pgs.get(&pg).and_then(|pg| pg.log.get(&version.seq));
                 let mut entry = match log.filter(|log| log.entry.version == version) {
@@ -434,6 +493,39 @@ impl Store {
         if let Some(token) = token {
             out.push(Action::Done { token, result });
         }
+    }
+
+    /// The version of a layer's committed content.
+    pub(crate) fn version_of(&self, layer: &Layer) -> Version {
+        let Some(pg) = self.pgs.get(&layer.pg()) else { return Version::default() };
+        let newest = layer.pending().rev().find(|pending| pg.is_visible(pending.seq));
+        let newest = newest.and_then(|pending| pg.log.get(&pending.seq)).map(|log| log.entry.version);
+        let version = newest.unwrap_or(layer.version);
+        let is_dropped = pg.dropped_at(layer.key).is_some_and(|drop| version.seq <= drop);
+        if is_dropped { Version::default() } else { version }
+    }
+
+    pub(crate) fn status(&self, layer: LayerKey, blocks: BlockRange) -> BlockMap {
+        let sources = self.resolve(layer, blocks, true);
+        let data = blocks.iter().zip(sources).filter(|(_, source)| source.data_layer().is_some());
+        data.map(|(block, _)| block).collect()
+    }
+
+    /// Blocks that these two layers may show otherwise: each has it from another place. What one volume has written since it was
+    /// copied from the other is in a layer of its own, and only layers that the same volumes show are merged.
+    pub(crate) fn differences(&self, layer: LayerKey, other: LayerKey, blocks: BlockRange) -> BlockMap {
+        let origins = |layer| self.resolve(layer, blocks, true).into_iter().map(|source| source.data_layer());
+        let pairs = blocks.iter().zip(origins(layer).zip(origins(other)));
+        pairs.filter(|(_, (one, other))| one != other).map(|(block, _)| block).collect()
+    }
+
+    /// Of one layer, not read through: blocks with data, and those that hide older layers.
+    pub(crate) fn maps(&self, layer: LayerKey) -> Answer {
+        let sources = || (0..CHUNK_BLOCKS).zip(self.resolve(layer, BlockRange::WHOLE, false));
+        let zeroed: BlockMap =
+            sources().filter(|(_, s)| matches!(s, Source::Zero(_))).map(|(block, _)| block).collect();
+        let present = sources().filter(|(_, source)| source.data_layer().is_some()).map(|(block, _)| block);
+        Answer::Maps { present: present.collect(), zeroed }
     }
 
     pub(crate) fn read_entry(&mut self, token: Token, pg: PgId, seq: Seq, out: &mut Vec<Action>) -> Accepted {

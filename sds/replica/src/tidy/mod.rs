@@ -15,7 +15,6 @@
 //!   fold.
 
 mod empty;
-mod local;
 mod merge;
 mod plan;
 

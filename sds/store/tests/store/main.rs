@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 mod by_hand;
-mod change_log;
 mod discard;
 mod document;
 mod faults;
@@ -10,7 +9,6 @@ mod formatting;
 mod golden;
 mod growth;
 mod killed;
-mod merges;
 mod packs;
 mod passing_errors;
 mod repair;
@@ -18,7 +16,6 @@ mod reservations;
 mod reused_positions;
 mod room;
 mod scrub;
-mod shared_units;
 mod size;
 #[path = "../support/mod.rs"]
 mod support;

@@ -276,8 +276,7 @@ impl Protocol {
                         return Err(format!("I17: entry {} is of a session that is fenced", entry.version.seq));
                     }
                     self.order.insert(place, found);
-                    around.marks.hit_if("merged", matches!(entry.dropped(), Some(LayerSet::One(_))));
-                    around.marks.hit_if("merged locally", matches!(entry.body, EntryBody::Merge { .. }));
+                    around.marks.hit_if("merged", matches!(entry.body, EntryBody::Drop { layers: LayerSet::One(_) }));
                     if let Some(identity) = &entry.identity {
                         self.note_request(pg, identity, entry.version.seq)?;
                     }
@@ -364,12 +363,6 @@ fn digest(entry: &Entry) -> Option<u64> {
             take(layer.snap_seq.0);
         }
         EntryBody::Elsewhere { .. } => return None,
-        EntryBody::Merge { source, target, .. } => {
-            [source.chunk.vtree.0, source.chunk.index, source.snap_seq.0, target.snap_seq.0]
-                .into_iter()
-                .for_each(&mut take)
-        }
-        other => unreachable!("{other:?} is not known here"),
     }
     Some(hash)
 }

@@ -134,7 +134,8 @@ impl Peer {
         let (program, line) = wait(program, first_line).with_context(|| format!("peer {}", self.name))?;
         let reach = reach(&line).with_context(|| format!("peer {}", self.name))?;
         let (name, about) = (self.name.clone(), self.command.clone());
-        Ok(Target { name, about, sender: Sender::Fio(reach), workers: Workers::Peer(program, own) })
+        let target = Target { name, about, sender: Sender::Fio(reach), workers: Workers::Tree(program) };
+        target.written_through(size, folder)
     }
 }
 

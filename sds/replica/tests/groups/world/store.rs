@@ -86,14 +86,6 @@ fn apply(layers: &mut BTreeMap<LayerKey, Layer>, entry: &Entry) {
             layers.retain(|key, layer| !set.contains(*key) || layer.version > entry.version)
         }
         EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
-        EntryBody::Merge { source, target, .. } => {
-            let [older, newer] =
-                [source.min(target), source.max(target)].map(|key| layers.remove(key).unwrap_or_default());
-            let merged = layers.entry(*target).or_default();
-            merged.version = entry.version;
-            merged.blocks.extend(older.blocks.into_iter().chain(newer.blocks));
-        }
-        other => panic!("{other:?} is not modelled"),
     }
 }
 
@@ -227,11 +219,7 @@ impl Store {
             Request::Changed { .. } => panic!("only a replicator asks for changes"),
             Request::Maps { layer } => {
                 let blocks = self.live.layers.get(&layer).into_iter().flat_map(|layer| layer.blocks.keys());
-                return Some(StoreDone::Maps {
-                    present: blocks.copied().collect(),
-                    zeroed: BlockMap::EMPTY,
-                    has_packs: false,
-                });
+                return Some(StoreDone::Maps { present: blocks.copied().collect(), zeroed: BlockMap::EMPTY });
             }
             Request::Digest { layer } => {
                 let held = self.live.layers.get(&layer);
