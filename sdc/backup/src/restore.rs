@@ -78,7 +78,7 @@ pub async fn restore(
     if let Err(error) = damage::note(target, HashSet::from([damaged.1])).await {
         progress.note(format!("the damage could not be recorded: {error:#}"));
     }
-    restored.context("first run 'scli backup verify' and back the volume up again, or choose another backup")
+    restored.context("the backup is damaged; restore another one, and check this one with 'scli backup verify'")
 }
 
 pub(crate) async fn copy(

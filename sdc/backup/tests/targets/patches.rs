@@ -247,7 +247,7 @@ async fn retention_spares_another_volume_of_the_name_and_the_last_backup_before_
 }
 
 #[tokio::test]
-async fn a_name_never_means_the_backup_of_a_former_source_or_replica() {
+async fn a_name_is_refused_if_a_former_source_or_replica_has_the_latest_backup() {
     let mut series = Series::new(1).await;
     for era in ["g/0", "g/1", "g/1", "g/0"] {
         series.back_up(&[(IDENTITY_LABEL, "one"), (ERA_LABEL, era)]).await;
