@@ -76,7 +76,10 @@ struct Budget<'a> {
 impl Budget<'_> {
     fn command(&self, group: &Group) -> Option<LeaderCommand> {
         let levels = self.levels.get_or_init(|| FillLevels::of(self.state, self.observed));
-        let percent = levels.fullest_percent(self.state, group);
+        self.command_at(group, levels.fullest_percent(self.state, group))
+    }
+
+    fn command_at(&self, group: &Group, percent: u64) -> Option<LeaderCommand> {
         let space = self.level(group, percent);
         if self.state.follows(Feature::CutBudgets) && space != group.extra.space {
             return Some(LeaderCommand::SetGroupSpace { group: group.id, space });
@@ -135,5 +138,29 @@ impl Budget<'_> {
         let uses = || self.uses.get_or_init(|| volume_use(self.state, self.observed));
         let holds_space = |cut: &&Cut| cut.snapshots.values().any(|id| use_of(uses(), *id).own_bytes > 0);
         group.cuts.iter().filter(|cut| !cut.is_kept).find(holds_space).map(|cut| cut.id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[test]
+    fn a_cut_in_transit_is_never_released_because_it_may_become_the_common_one() {
+        let mut world = World::new(2, 1, 2, 4);
+        world.leader(LeaderCommand::RaiseLogRules { rules: Feature::CutBudgets.log_rules() }).unwrap();
+        let cut = Cut::default();
+        let mut group = Group { role: Role::Source, pending: Some(cut.id), cuts: vec![cut], ..Group::default() };
+        group.extra.space = Space::Full;
+        let budget = Budget {
+            state: &world.state,
+            observed: &Observed::default(),
+            now: Nanos(0),
+            now_s: TRANSIT_S,
+            levels: OnceCell::new(),
+            uses: OnceCell::new(),
+        };
+        assert!(matches!(budget.command_at(&group, 100), Some(LeaderCommand::GiveUpCut { .. })));
     }
 }

@@ -1,5 +1,7 @@
 //! Alerts about replication groups.
 
+use std::cell::OnceCell;
+
 use mdm_api::command::{Alert, Severity};
 use mdm_api::model::AccessMode;
 use mdm_api::replication::{Group, GroupState, Space};
@@ -17,10 +19,11 @@ const CRITICAL_TIMES: u64 = 4;
 const FILLING_PERCENT: u64 = Space::Tight.percent();
 
 pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
-    state.groups().values().flat_map(|group| of_group(state, view, group)).collect()
+    let levels = OnceCell::new();
+    state.groups().values().flat_map(|group| of_group(state, view, &levels, group)).collect()
 }
 
-fn of_group(state: &State, view: &LeaderView<'_>, group: &Group) -> Vec<Alert> {
+fn of_group(state: &State, view: &LeaderView<'_>, levels: &OnceCell<FillLevels>, group: &Group) -> Vec<Alert> {
     let seen = group_view(state, &view.observed.replicators, group, view.now, view.time_s);
     let (name, rpo_s) = (&group.name, group.settings.rpo_s);
     let mut alerts = Vec::new();
@@ -55,7 +58,7 @@ fn of_group(state: &State, view: &LeaderView<'_>, group: &Group) -> Vec<Alert> {
     let keeps_old_data =
         group.role.is_open() && !group.cuts.is_empty() && !matches!(seen.state, GroupState::Ok | GroupState::Changing);
     if let Some(percent) = keeps_old_data
-        .then(|| FillLevels::of(state, view.observed).fullest_percent(state, group))
+        .then(|| levels.get_or_init(|| FillLevels::of(state, view.observed)).fullest_percent(state, group))
         .filter(|percent| *percent >= FILLING_PERCENT)
     {
         let message = format!("Its cuts keep the data that was overwritten since, and their pool is {percent} % full");
