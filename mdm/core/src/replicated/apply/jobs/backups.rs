@@ -35,15 +35,18 @@ impl State {
         });
     }
 
+    /// The stores that its records or its bases name, some of them twice.
+    fn backup_stores<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a String> {
+        let store_of = |copy: &'a Volume| copy.labels_before_removal().get(BACKUP_STORE_LABEL);
+        volume.extra.backups.keys().chain(self.volumes.copies_of(volume.id).filter_map(store_of))
+    }
+
     /// A person has said that the store has lost its backups. The time 0 keeps their bases from counting as backups.
     pub(super) fn forget_backups(&mut self, store: &str) {
         if !self.follows(Feature::CheckedBackups) {
             return;
         }
-        let is_base = |copy: &Volume| copy.labels.get(BACKUP_STORE_LABEL).is_some_and(|own| own == store);
-        let has_backups = |volume: &&Volume| {
-            volume.extra.backups.contains_key(store) || self.volumes.copies_of(volume.id).any(is_base)
-        };
+        let has_backups = |volume: &&Volume| self.backup_stores(volume).any(|own| own == store);
         for id in Vec::from_iter(self.volumes.values().filter(has_backups).map(|volume| volume.id)) {
             self.change_volume(id, |volume| _ = volume.extra.backups.insert(store.to_owned(), Default::default()));
         }
@@ -54,9 +57,7 @@ impl State {
         if !self.follows(Feature::CheckedBackups) {
             return;
         }
-        let is_base = |copy: &Volume| copy.labels_before_removal().contains_key(BACKUP_STORE_LABEL);
-        let has_backups =
-            |volume: &&Volume| !volume.extra.backups.is_empty() || self.volumes.copies_of(volume.id).any(is_base);
+        let has_backups = |volume: &&Volume| self.backup_stores(volume).next().is_some();
         let hit = self.volumes.values().filter(|volume| is_hit(volume.pool)).filter(has_backups);
         for id in BTreeSet::from_iter(hit.map(|volume| volume.id)) {
             self.change_volume(id, |volume| volume.extra.losses += 1);
