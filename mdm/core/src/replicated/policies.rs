@@ -13,7 +13,7 @@ use mdm_api::ids::{PolicyId, VolumeId};
 use mdm_api::limits::LOCK_S_MAX;
 use mdm_api::model::Volume;
 use mdm_api::policy::{Policy, PolicySettings, PolicyView, policy_of_snapshot};
-use mdm_api::replication::Role;
+use mdm_api::replication::{Part, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::State;
@@ -163,7 +163,7 @@ impl State {
     /// True if the policy's runs include the volume now. After a failover, only the new source makes backups.
     pub(crate) fn is_served_by(&self, policy: &Policy, volume: &Volume) -> bool {
         let is_outdated = || self.group_of(volume).is_some_and(|group| group.role == Role::OutOfDate);
-        policy.covers(volume) && !(policy.settings.store.is_some() && is_outdated())
+        policy.covers(volume) && !(policy.settings.store.is_some() && (volume.is_replica(Part::Test) || is_outdated()))
     }
 
     pub(crate) fn backup_policies(&self) -> impl Iterator<Item = &Policy> {
