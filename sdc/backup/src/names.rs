@@ -25,11 +25,13 @@ pub(crate) fn newest<'a>(all: &'a [Backup], name: &str) -> anyhow::Result<&'a Ba
         let ids = Vec::from_iter(newest_of_each(related.into_iter()).into_iter().map(described)).join(", ");
         bail!("two systems have their own version of {name}: name a backup by its id; their newest are {ids}");
     };
+    // A backup from before 0.4.0 has no identity, but a later one of its volume may.
+    let is_superseded = |old: &Backup| {
+        old.identity().is_none() && named.iter().any(|new| new.identity().is_some() && new.is_of_same_volume(old))
+    };
     // A claim that was deleted and created again has a new, empty volume.
-    let last_with_each_name =
-        BTreeMap::from_iter(all.iter().filter(has_name).map(|own| ((&own.system, &own.volume), own)));
-    if is_alias && !last_with_each_name.values().all(|other| other.is_of_same_volume(last)) {
-        let ids = Vec::from_iter(last_with_each_name.into_values().map(Backup::id)).join(", ");
+    if is_alias && !named.iter().all(|other| is_superseded(other) || other.is_of_same_volume(last)) {
+        let ids = Vec::from_iter(named.into_iter().map(Backup::id)).join(", ");
         bail!("several volumes were called {name}: name a backup by its id; their newest are {ids}");
     }
     Ok(found)
@@ -61,6 +63,7 @@ fn outside_groups<'a>(last: &'a Backup, related: &[&Backup]) -> Option<&'a Backu
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::model::DOCKER_NAME_LABEL;
     use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL};
 
     use super::*;
@@ -72,7 +75,12 @@ mod tests {
             Backup {
                 system: words.next().unwrap(),
                 volume: words.next().unwrap(),
-                labels: [IDENTITY_LABEL, ERA_LABEL].map(str::to_owned).into_iter().zip(words).collect(),
+                labels: [IDENTITY_LABEL, ERA_LABEL]
+                    .map(str::to_owned)
+                    .into_iter()
+                    .zip(words)
+                    .chain([(DOCKER_NAME_LABEL.to_owned(), "db".to_owned())])
+                    .collect(),
                 taken_s,
                 snapshot: String::new(),
                 size_bytes: 0,
@@ -91,6 +99,12 @@ mod tests {
         assert_eq!(meaning(&["a db a-1 g/0", "b db a-1 g/1", "b db a-1"]), Ok(2));
         assert_eq!(meaning(&["b db a-1 g/1", "a db a-1 g/0", "a db a-1 g/2"]), Ok(2));
         assert_eq!(meaning(&["a db a-1", "c db c-1"]), Ok(1));
+    }
+
+    #[test]
+    fn a_container_name_is_refused_if_its_volume_was_created_again() {
+        assert!(meaning(&["a v a-1", "a v a-2"]).unwrap_err().starts_with("several volumes"));
+        assert_eq!(meaning(&["a v", "a v a-1 g/0", "b v a-1 g/1"]), Ok(2));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use ::backup::BLOCK_BYTES;
 use ::backup::catalogue::Backup;
 use ::backup::progress::Progress;
 use ::backup::restore::{Sink, restore};
-use ::backup::target::Target;
+use ::backup::target::{Damaged, Target};
 use anyhow::Context;
 use rustix::fs::{CWD, OFlags, RenameFlags, SeekFrom, renameat_with, seek};
 use rustix::io::Errno;
@@ -75,7 +75,8 @@ pub async fn to_file(target: &Target, backup: &Backup, path: &Path) -> anyhow::R
             std::fs::remove_file(&unfinished).with_context(|| format!("cannot remove {}", unfinished.display()))?;
             return Err(error);
         }
-        let left = format!("{} is incomplete: run the same command again to continue", unfinished.display());
+        let advice = if error.is::<Damaged>() { "" } else { ": run the same command again to continue" };
+        let left = format!("{} is incomplete{advice}", unfinished.display());
         return Err(error.context(left));
     }
     match renameat_with(CWD, &unfinished, CWD, path, RenameFlags::NOREPLACE) {
