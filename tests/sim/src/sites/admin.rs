@@ -329,13 +329,13 @@ async fn finish(env: &Env) -> Result<(), String> {
             });
             Vec::from_iter(own.map(|own| own.id))
         });
-        let mut is_kept = false;
+        let mut images = Vec::new();
         for id in copies {
-            let image = look(site, &[(key, id)]).await?;
-            is_kept |= env.with(|sites| versions.iter().any(|data| sites.oracle.fits(data, &image)));
+            images.push(look(site, &[(key, id)]).await?);
         }
-        if !is_kept {
-            return Err(format!("I40: site {site} has no snapshot of what {volume} held: {versions:?}"));
+        let is_kept = |image| env.with(|sites| versions.iter().any(|data| sites.oracle.fits(data, image)));
+        if !images.iter().any(is_kept) {
+            return Err(format!("I40: site {site} has no snapshot of what {volume} held: {versions:?}\n  {images:?}"));
         }
         env.with(|sites| sites.marks.hit("data put aside was read"));
     }

@@ -111,6 +111,7 @@ impl Sites {
         if group.role.is_source() && group.heard.as_ref().is_some_and(|heard| heard.era > group.era) {
             return Err("I37: a source has heard of a higher era".to_owned());
         }
+        self.keep_late_writes(site, before);
         if before.role.is_target() && !group.role.is_target() && group.era > before.era {
             let first = group.first.filter(|id| group.cut(*id).is_none_or(|cut| !cut.is_doubtful));
             let data = first.map_or(Data::Any, Data::OfCut);
@@ -155,6 +156,16 @@ impl Sites {
             }
         }
         Ok(())
+    }
+
+    /// The hosts of a former source write until they are fenced. What is put aside must have those writes too.
+    fn keep_late_writes(&mut self, site: Site, before: &Group) {
+        for member in before.members.iter().filter(|own| before.role.is_target() && own.content == Content::Unsaved) {
+            let last = self.put_aside.iter_mut().rfind(|(own, key, ..)| (*own, *key) == (site, member.info.key));
+            if let Some((.., versions)) = last {
+                *versions = self.oracle.current(site);
+            }
+        }
     }
 
     fn check_pair(&mut self) -> Result<(), String> {
