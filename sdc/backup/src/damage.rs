@@ -35,6 +35,10 @@ impl Damage {
         Ok(damage)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
     /// True if the object must be rewritten.
     pub(crate) fn has(&self, name: &Hash) -> bool {
         self.names.contains(name) && !self.mended().contains(name)

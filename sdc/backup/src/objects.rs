@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use blake3::{Hash, OUT_LEN};
@@ -27,6 +28,8 @@ pub(crate) struct Objects {
     known: Mutex<HashSet<Hash>>,
     /// The objects of earlier lists, and whether the listing has shown them.
     inherited: Used,
+    /// The store has damage, and a damaged list hides that of its objects. So new data is not shared unread.
+    has_doubts: AtomicBool,
 }
 
 impl Objects {
@@ -48,7 +51,20 @@ impl Objects {
                 }
             }
         }
-        Ok(Self { target: target.clone(), damage: Damage::read(target).await?, known: Mutex::default(), inherited })
+        let damage = Damage::read(target).await?;
+        let has_doubts = AtomicBool::new(!damage.is_empty());
+        Ok(Self { target: target.clone(), damage, known: Mutex::default(), inherited, has_doubts })
+    }
+
+    /// A list of the previous backup cannot be read.
+    pub(crate) fn doubt(&self) {
+        self.has_doubts.store(true, Ordering::Relaxed);
+    }
+
+    async fn may_share(&self, name: &Hash) -> anyhow::Result<bool> {
+        let is_trusted = !self.has_doubts.load(Ordering::Relaxed) || self.known().contains(name);
+        let is_whole = async || anyhow::Ok(readable(&self.target, self.target.content(name).await).await?.is_some());
+        Ok(self.has(name).await? && (is_trusted || is_whole().await?))
     }
 
     fn known(&self) -> MutexGuard<'_, HashSet<Hash>> {
@@ -71,7 +87,7 @@ impl Objects {
 
     /// Writes an object unless it is there. Returns how many bytes that took.
     pub(crate) async fn keep(&self, name: &Hash, content: Vec<u8>) -> anyhow::Result<usize> {
-        let written = if self.has(name).await? { 0 } else { self.write(name, content).await? };
+        let written = if self.may_share(name).await? { 0 } else { self.write(name, content).await? };
         let mut known = self.known();
         if known.len() >= KNOWN_MAX {
             known.clear();

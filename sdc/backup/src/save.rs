@@ -168,6 +168,9 @@ async fn write(
             let list = list.with_length(count.min(former.blocks - first)).with_length(count);
             lists.push(objects.keep_list(&copier.update(first, list, &ends).await?, Some(name)).await?);
         } else {
+            if first < former.blocks {
+                objects.doubt();
+            }
             lists.push(objects.keep_list(&copier.copy_all(first, count).await?, None).await?);
         }
         if number >= begun.len() && noted.is_over(progress) {

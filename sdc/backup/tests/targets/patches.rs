@@ -169,6 +169,14 @@ async fn any_changes_sizes_and_lost_objects_give_a_backup_that_restores() {
 }
 
 #[tokio::test]
+async fn a_backup_shares_no_damaged_object_that_a_damaged_list_has_hidden() {
+    let mut series = Series::new(2).await;
+    series.objects().await.iter().for_each(|(_, path)| std::fs::write(path, "rot").unwrap());
+    series.back_up(&[]).await;
+    series.check().await;
+}
+
+#[tokio::test]
 async fn a_verified_backup_is_right_although_its_base_was_wrong_or_the_store_has_rotted() {
     let mut series = Series::new(2).await;
     let verified = [(VERIFIED_LABEL, "yes")];
