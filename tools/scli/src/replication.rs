@@ -176,7 +176,11 @@ async fn preview(session: &Session, asked: &ReplicationCommand) -> anyhow::Resul
         bail!("unexpected answer")
     };
     let has_effect = !advice.message.is_empty() && !matches!(change, Test { .. });
-    Ok((has_effect.then_some(advice.message), advice.findings.into_iter().map(|own| own.text).collect()))
+    let mut warnings = Vec::from_iter(advice.findings.into_iter().map(|own| own.text));
+    if has_effect && matches!(change, GiveBack { .. }) {
+        warnings.push("Backups since the failover hold the data that you give up: make new ones at the source".into());
+    }
+    Ok((has_effect.then_some(advice.message), warnings))
 }
 
 /// Says what the group waits for, whenever that changes.
