@@ -136,15 +136,32 @@ impl Budget<'_> {
             return None;
         }
         let uses = || self.uses.get_or_init(|| volume_use(self.state, self.observed));
-        let holds_space = |cut: &&Cut| cut.snapshots.values().any(|id| use_of(uses(), *id).own_bytes > 0);
+        let holds_space = |cut: &&Cut| {
+            let pair =
+                |own: &Member| Some([*cut.snapshots.get(&own.info.key)?, own.volume].map(|id| use_of(uses(), id)));
+            group.members.iter().filter_map(pair).any(|[snapshot, volume]| may_hold_space(&snapshot, &volume))
+        };
         group.cuts.iter().filter(|cut| !cut.is_kept).find(holds_space).map(|cut| cut.id)
     }
+}
+
+/// Overwritten data counts as shared. A snapshot may have some once its volume has written anything.
+fn may_hold_space(snapshot: &VolumeUse, volume: &VolumeUse) -> bool {
+    let has_newer_data = volume.own_bytes + volume.shared_bytes > snapshot.shared_bytes;
+    snapshot.own_bytes > 0 || snapshot.shared_bytes > 0 && has_newer_data
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::World;
+
+    #[test]
+    fn a_cut_holds_space_if_it_has_data_and_its_volume_has_changed() {
+        let using = |own_bytes, shared_bytes| VolumeUse { own_bytes, shared_bytes, ..VolumeUse::default() };
+        assert!(may_hold_space(&using(0, 9), &using(1, 9)) && may_hold_space(&using(9, 0), &using(0, 0)));
+        assert!(!may_hold_space(&using(0, 9), &using(0, 9)) && !may_hold_space(&using(0, 0), &using(9, 0)));
+    }
 
     #[test]
     fn a_cut_in_transit_is_never_released_because_it_may_become_the_common_one() {
