@@ -18,7 +18,7 @@ use crate::replicated::state::State;
 /// It runs no program of ours.
 const NVME_HOST: &str = "NVMe host";
 /// The last sentence of [`Remedy::AddSpace`].
-pub(super) const FREE_SPACE: &str = "Or free unused blocks (`fstrim`), or remove volumes";
+pub(super) const FREE_SPACE: &str = "Or free unused blocks (`fstrim`), or remove volumes or their oldest snapshots";
 
 /// The best of several remedies. Daemons are started together.
 pub(crate) fn best(remedies: &BTreeSet<Remedy>) -> Vec<Remedy> {
