@@ -101,12 +101,26 @@ impl BlockMap {
 
     /// The blocks, ascending.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
-        (0..CHUNK_BLOCKS).filter(|block| self.contains(*block))
+        let mut words = self.0;
+        std::iter::from_fn(move || {
+            let (first, word) = (0..).step_by(64).zip(&mut words).find(|(_, word)| **word != 0)?;
+            let block = first + word.trailing_zeros() as u16;
+            *word &= *word - 1;
+            Some(block)
+        })
     }
 
     /// True if any block of the allocation unit (0..16 within the chunk) is in the set.
     pub const fn touches_au(&self, au: usize) -> bool {
         (self.0[au / 4] >> (au % 4 * 16)) & 0xffff != 0
+    }
+
+    /// Its blocks in one of the 16 segments of the chunk.
+    #[must_use]
+    pub const fn in_segment(&self, segment: usize) -> Self {
+        let mut words = [0; 4];
+        words[segment / 4] = self.0[segment / 4] & (0xffff << (segment % 4 * 16));
+        Self(words)
     }
 
     /// The encoded form: block 0 is the lowest bit of the first byte.

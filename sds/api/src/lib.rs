@@ -17,6 +17,7 @@ pub mod digest;
 pub mod entry;
 pub mod listing;
 pub mod lost;
+pub mod merge;
 pub mod open;
 pub mod peer;
 pub mod pg_table;

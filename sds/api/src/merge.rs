@@ -1,0 +1,52 @@
+//! What the merge of two layers gives, and how many allocation units it takes. Primaries and stores must agree on both.
+
+use crate::block::{AU_BLOCKS, CHUNK_AUS};
+use crate::blockmap::BlockMap;
+
+/// A segment with at most so many blocks may have no unit of its own.
+pub const SPARSE_BLOCKS_MAX: u16 = AU_BLOCKS / 2;
+
+/// The blocks of a layer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LayerMaps {
+    /// Blocks with data.
+    pub present: BlockMap,
+    /// Blocks that read as zeros, and hide older layers.
+    pub zeroed: BlockMap,
+}
+
+impl LayerMaps {
+    /// The blocks of older layers that it hides.
+    pub fn hidden(self) -> BlockMap {
+        self.present.union(self.zeroed)
+    }
+
+    /// Its merge with an older layer.
+    #[must_use]
+    pub fn over(self, older: Self) -> Self {
+        Self {
+            present: older.present.difference(self.zeroed).union(self.present),
+            zeroed: older.zeroed.difference(self.present).union(self.zeroed),
+        }
+    }
+
+    /// The most fresh units that this merge takes. `has_packs`: one of the layers may be compressed.
+    pub fn units_taken(self, older: Self, has_packs: bool) -> u8 {
+        let merged = self.over(older);
+        let outgrows = |segment| merged.is_dense(segment) && !self.is_dense(segment) && !older.is_dense(segment);
+        let takes_unit =
+            |segment: &usize| if has_packs { self.present.touches_au(*segment) } else { outgrows(*segment) };
+        (0..CHUNK_AUS).filter(takes_unit).count() as u8
+    }
+
+    /// The units that it frees for certain, unless a layer is compressed.
+    pub fn units_freed(self, older: Self) -> u8 {
+        let merged = self.over(older);
+        let is_replaced = |segment| self.is_dense(segment) || !merged.present.touches_au(segment);
+        (0..CHUNK_AUS).filter(|segment| older.is_dense(*segment) && is_replaced(*segment)).count() as u8
+    }
+
+    fn is_dense(&self, segment: usize) -> bool {
+        self.present.in_segment(segment).count() > SPARSE_BLOCKS_MAX
+    }
+}
