@@ -71,6 +71,7 @@ mod tests {
             resumed_at: 0,
             checkpoint: CheckpointRoot::default(),
             has_packs: false,
+            change_log: None,
         };
         let disk = tempfile::NamedTempFile::new().unwrap();
         for at in [0, SIZE - PAGE_BYTES as u64] {

@@ -215,6 +215,13 @@ fn devices(f: &Stats, all: &mut Families) {
     gauge("device_packed_bytes", "Space that compressed data takes, in bytes", |d| {
         d.store.map(|(s, _)| bytes(s.aus_packed))
     });
+    gauge("device_format", "Version of the on-disk format", |d| d.store.map(|(_, c)| c.format.into()));
+    gauge("device_shared_bytes", "Space that sparse layers share, in bytes", |d| {
+        d.store.map(|(s, _)| bytes(s.aus_shared))
+    });
+    gauge("device_shared_data_bytes", "Data in that space, in bytes", |d| {
+        d.store.map(|(s, _)| bytes(s.loose_blocks) / f64::from(sds_api::block::AU_BLOCKS))
+    });
     gauge("device_unpacked_bytes", "Space that this data would take uncompressed, in bytes", |d| {
         d.store.map(|(s, _)| bytes(s.aus_unpacked))
     });
@@ -255,6 +262,8 @@ fn devices(f: &Stats, all: &mut Families) {
         c.compressed_layers
     });
     counter("device_packs_total", "Chunks that were stored compressed", |c| c.packs);
+    counter("device_merges_total", "Layers that the device has merged by itself", |c| c.merges);
+    counter("device_relocated_bytes_total", "Bytes that these merges and repacking have moved", |c| c.relocated_bytes);
     counter("checksum_misses_total", "Reads that fetched their checksums from the disk", |c| c.checksum_misses);
     counter("checkpoints_total", "Checkpoints", |c| c.checkpoints);
     counter("scrubbed_bytes_total", "Bytes that scrubs have read", |c| c.scrubbed_bytes);

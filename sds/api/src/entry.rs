@@ -48,6 +48,7 @@ pub struct Entry {
 
 /// What an entry does.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum EntryBody {
     /// Blocks get new content.
     Write {
@@ -82,6 +83,15 @@ pub enum EntryBody {
         /// The chunk layer that the real entry changes.
         layer: LayerKey,
     },
+    /// One layer takes the blocks of another, which is dropped. Where both have a block, the newer layer's counts.
+    Merge {
+        /// The layer that is dropped.
+        source: LayerKey,
+        /// Another layer of the same chunk.
+        target: LayerKey,
+        /// The allocation units for which the primary has taken credit.
+        units: u8,
+    },
 }
 
 /// Why bytes are not an entry.
@@ -112,6 +122,7 @@ mod kind {
     pub(super) const ELSEWHERE: u8 = 5;
     pub(super) const DROP_SNAPSHOT: u8 = 6;
     pub(super) const DROP_LAYER: u8 = 7;
+    pub(super) const MERGE: u8 = 8;
 }
 
 impl Entry {
@@ -121,7 +132,17 @@ impl Entry {
             EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } | EntryBody::Elsewhere { layer } => {
                 Some(*layer)
             }
+            EntryBody::Merge { target, .. } => Some(*target),
             EntryBody::EpochStart { .. } | EntryBody::Drop { .. } => None,
+        }
+    }
+
+    /// The layers that it drops.
+    pub fn dropped(&self) -> Option<LayerSet> {
+        match self.body {
+            EntryBody::Drop { layers } => Some(layers),
+            EntryBody::Merge { source, .. } => Some(LayerSet::One(source)),
+            _ => None,
         }
     }
 
@@ -145,6 +166,7 @@ impl Entry {
             EntryBody::Drop { layers: LayerSet::Snapshot(..) } => kind::DROP_SNAPSHOT,
             EntryBody::Drop { layers: LayerSet::One(_) } => kind::DROP_LAYER,
             EntryBody::Elsewhere { .. } => kind::ELSEWHERE,
+            EntryBody::Merge { .. } => kind::MERGE,
         });
         put_pg(out, self.pg);
         put_version(out, self.version);
@@ -174,6 +196,11 @@ impl Entry {
             }
             EntryBody::Drop { layers: LayerSet::One(layer) } => put_layer(out, *layer),
             EntryBody::Elsewhere { layer } => put_layer(out, *layer),
+            EntryBody::Merge { source, target, units } => {
+                put_layer(out, *source);
+                out.put_u64_le(target.snap_seq.0);
+                out.put_u8(*units);
+            }
         }
     }
 
@@ -212,6 +239,14 @@ impl Entry {
             }
             kind::DROP_LAYER => EntryBody::Drop { layers: LayerSet::One(get_layer(input)?) },
             kind::ELSEWHERE => EntryBody::Elsewhere { layer: get_layer(input)? },
+            kind::MERGE => {
+                let source = get_layer(input)?;
+                let target = LayerKey { snap_seq: SnapSeq(get_u64(input)?), ..source };
+                if target == source {
+                    return Err(EntryDecodeError::BadRange);
+                }
+                EntryBody::Merge { source, target, units: get_u8(input)? }
+            }
             other => return Err(EntryDecodeError::UnknownKind(other)),
         };
         Ok(Self { pg, version, identity, body })
@@ -347,6 +382,7 @@ mod tests {
             (None, EntryBody::Drop { layers: LayerSet::Snapshot(VtreeId(7), SnapSeq(8)) }),
             (None, EntryBody::Drop { layers: LayerSet::One(layer) }),
             (Some(identity), EntryBody::Elsewhere { layer }),
+            (None, EntryBody::Merge { source: layer, target: LayerKey { snap_seq: SnapSeq(77), ..layer }, units: 3 }),
         ]
         .into_iter()
         .map(|(identity, body)| Entry {

@@ -168,6 +168,11 @@ pub enum Request {
         /// What is listed.
         query: Query,
     },
+    /// The checksums of one layer's blocks, not read through. It reads no data.
+    Checksums {
+        /// The layer.
+        layer: LayerKey,
+    },
 }
 
 /// The content of one layer of a chunk at one version, apart from older layers.

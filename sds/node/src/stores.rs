@@ -12,7 +12,7 @@ use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::branches::Branches;
-use sds_api::entry::Entry;
+use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::{Request, Token};
 use sds_replica::StoreDone;
 use sds_store::action::{Action, Answer, Damage, PieceContent};
@@ -428,13 +428,15 @@ impl OpenStore {
 
     fn submit_now(&mut self, now: Nanos, pg: PgId, token: Token, request: Request, out: &mut Vec<Outcome>) {
         let kept = match &request {
-            Request::Append { .. } => {
+            Request::Append { entries } => {
                 // Keep a copy for a retry only if space is short. That is rare and can be seen in advance, so most entries are not cloned.
                 let space = self.store.space();
                 let is_short = space.journal_free < 4 * Self::journal_bytes(&request)
                     || space.aus_free < space.aus_total / 16
                     || space.records_free < space.records_total / 16;
-                is_short.then(|| request.clone())
+                // A merge may wait for the format, or for units.
+                let has_merge = entries.iter().any(|entry| matches!(entry.body, EntryBody::Merge { .. }));
+                (is_short || has_merge).then(|| request.clone())
             }
             _ if is_journaled(&request) => Some(request.clone()),
             _ => None,
@@ -449,7 +451,7 @@ impl OpenStore {
             Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
             Request::Maps { .. } => Purpose::Maps { pg, token },
             Request::List { .. } => Purpose::List { pg, token },
-            Request::Digest { .. } => Purpose::Digest { pg, token },
+            Request::Checksums { .. } | Request::Digest { .. } => Purpose::Digest { pg, token },
             Request::Capture { layer } => Purpose::Capture { pg, token, layer: *layer, tries: 1 },
             Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
@@ -575,9 +577,10 @@ impl OpenStore {
             (Purpose::Status { pg, token }, Answer::Status(map)) => done(pg, token, StoreDone::Status(map)),
             (Purpose::Status { pg, token }, Answer::Changed(chunks)) => done(pg, token, StoreDone::Changed(chunks)),
             (Purpose::List { pg, token }, Answer::Page(page)) => done(pg, token, StoreDone::Page(page)),
+            (Purpose::Digest { pg, token }, Answer::Checksums(found)) => done(pg, token, StoreDone::Checksums(found)),
             (Purpose::Digest { pg, token }, Answer::Digest(found)) => done(pg, token, StoreDone::Digest(found)),
-            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed }) => {
-                done(pg, token, StoreDone::Maps { present, zeroed });
+            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed, has_packs }) => {
+                done(pg, token, StoreDone::Maps { present, zeroed, has_packs });
             }
             (
                 Purpose::Capture { pg, token, layer, .. } | Purpose::Salvage { pg, token, layer },
@@ -713,6 +716,7 @@ fn is_journaled(request: &Request) -> bool {
         | Request::List { .. }
         | Request::Maps { .. }
         | Request::Digest { .. }
+        | Request::Checksums { .. }
         | Request::Capture { .. }
         | Request::Salvage { .. }
         | Request::Repair { .. }

@@ -23,11 +23,19 @@ pub struct Background {
     pub current_peers: BTreeSet<SdsId>,
     /// True if a connected server does not.
     pub has_old_peer: bool,
+    /// All devices take merge entries.
+    pub merges_locally: bool,
 }
 
 impl Default for Background {
     fn default() -> Self {
-        Self { page_layers: PAGE_LAYERS, spare_percent: 0, current_peers: BTreeSet::new(), has_old_peer: false }
+        Self {
+            page_layers: PAGE_LAYERS,
+            spare_percent: 0,
+            current_peers: BTreeSet::new(),
+            has_old_peer: false,
+            merges_locally: false,
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use crate::limits::STATE_BYTES_MAX;
 pub fn cost(entry: &Entry) -> CreditGrant {
     match &entry.body {
         EntryBody::Write { blocks, .. } => write_cost(Some(*blocks)),
+        EntryBody::Merge { units, .. } => merge_cost(*units),
         _ => write_cost(None),
     }
 }
@@ -35,6 +36,10 @@ pub(crate) fn write_cost(blocks: Option<BlockRange>) -> CreditGrant {
     let payload = blocks.map_or(0, BlockRange::bytes);
     // Headers are shorter than a block (const-checked in `limits`), and payloads whole blocks; one more for the frame.
     CreditGrant { aus: blocks.map_or(0, touched), thick_aus: 0, journal_bytes: (2 * BLOCK_BYTES + payload) as u64 }
+}
+
+pub(crate) fn merge_cost(units: u8) -> CreditGrant {
+    CreditGrant { aus: units.into(), ..write_cost(None) }
 }
 
 /// The credit that must be free before a client's change is ordered. A unit of each share is left to merges of layers, which make

@@ -99,6 +99,8 @@ pub enum StoreDone {
         present: BlockMap,
         /// Those that read as zeros and hide older layers.
         zeroed: BlockMap,
+        /// A layer of the chunk is compressed on this device.
+        has_packs: bool,
     },
     /// `Status`: blocks of the range that hold data, or may differ.
     Status(BlockMap),
@@ -106,6 +108,8 @@ pub enum StoreDone {
     Changed(Vec<(u64, BlockMap)>),
     /// `Digest`.
     Digest(LayerDigest),
+    /// `Checksums`: each block with its checksum.
+    Checksums(Vec<(u16, u32)>),
     /// `List`.
     Page(Page),
     /// `Capture` or `Salvage`: the committed content of a layer; none if the layer does not exist.

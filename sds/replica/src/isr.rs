@@ -10,7 +10,7 @@ use mdm_api::config::{PgChange, PgChangeKind, PgConfig};
 use mdm_api::epoch::{Epoch, Nanos, Seq};
 use mdm_api::ids::DeviceId;
 use mdm_api::mutants::{self, Mutant};
-use sds_api::entry::{Entry, EntryBody};
+use sds_api::entry::Entry;
 
 use crate::Context;
 use crate::action::Action;
@@ -181,7 +181,7 @@ impl Replica {
     /// from it stands behind what waits for that room.
     fn starved_learner(&self) -> Option<DeviceId> {
         let leader = self.leader.as_ref()?;
-        let is_drop = |entry: &Entry| matches!(entry.body, EntryBody::Drop { .. });
+        let is_drop = |entry: &Entry| entry.dropped().is_some();
         let is_starved = |member: &Member| {
             member.stage == Stage::Streaming
                 && self.now.ms_since(member.progress_at) >= LEARNER_STARVED_MS

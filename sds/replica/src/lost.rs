@@ -42,6 +42,10 @@ impl LostBlocks {
 }
 
 impl Replica {
+    pub(crate) fn has_bad_blocks(&self) -> bool {
+        !self.lost.blocks.is_empty() || !self.found.is_empty()
+    }
+
     /// The layer of each block that [`Replica::lost_blocks`] counts.
     pub fn layers_of_lost_blocks(&self) -> impl Iterator<Item = LayerKey> {
         self.lost.blocks.iter().map(|(layer, _)| *layer)
@@ -114,8 +118,9 @@ impl Replica {
     }
 
     /// Entries beyond `after` were committed: what they write is good again.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn forget_overwritten(&mut self, after: Seq, through: Seq) {
-        if self.lost.blocks.is_empty() && self.found.is_empty() {
+        if !self.has_bad_blocks() {
             return;
         }
         for entry in self.log.range(after, through) {
@@ -125,6 +130,9 @@ impl Replica {
                 }
                 EntryBody::Drop { layers } => !layers.contains(*of),
                 EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => true,
+                // The store finds them again in the target.
+                EntryBody::Merge { source, target, .. } => of != source && of != target,
+                _ => unreachable!("clippy demands an arm for each variant"),
             };
             self.lost.blocks.retain(stays);
             self.found.retain(stays);

@@ -11,7 +11,6 @@ use mdm_api::ids::{DeviceId, ProcessIncarnation, StoragePoolId};
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::client::ClientError;
-use sds_api::entry::EntryBody;
 use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::store::{Request, Token};
 
@@ -631,7 +630,7 @@ impl Replica {
 
     /// True if a drop is ordered and not committed at or before `seq`.
     pub(crate) fn drop_is_open(&self, seq: Seq) -> bool {
-        self.log.range(self.log.committed(), seq).any(|entry| matches!(entry.body, EntryBody::Drop { .. }))
+        self.log.range(self.log.committed(), seq).any(|entry| entry.dropped().is_some())
     }
 
     /// True in the given activation step.

@@ -66,7 +66,7 @@ impl Replica {
         };
         repair.asks = false;
         let Some(checksums) = &search.checksums else {
-            self.store(cx, Purpose::Checksums(id), Request::Salvage { layer });
+            self.store(cx, Purpose::Checksums(id), Request::Checksums { layer });
             return true;
         };
         let Some(checksum) = checksums.get(&block).copied() else { return false };
@@ -79,7 +79,7 @@ impl Replica {
     pub(crate) fn checksums_read(&mut self, cx: &mut Cx<'_>, id: u64, done: StoreDone) {
         let Some(repair) = self.lead().repairs.get_mut(&id) else { return };
         repair.spares.checksums = Some(match done {
-            StoreDone::Layer(Some(own)) => own.present.iter().zip(own.checksums).collect(),
+            StoreDone::Checksums(known) => known.into_iter().collect(),
             _ => BTreeMap::new(),
         });
         self.fetch_next(cx, id);

@@ -286,7 +286,9 @@ impl Replica {
         if let Some(identity) = &entry.identity {
             self.sessions.record(identity, seq);
         }
-        if let EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } = entry.body {
+        if let EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } | EntryBody::Merge { target: layer, .. } =
+            entry.body
+        {
             // Others live off the share of the journal that is kept for them.
             let (own, cost) = (self.me.device, cx.context.credits.charge(layer, cost(&entry)));
             for member in self.required_others() {
@@ -312,6 +314,7 @@ impl Replica {
     }
 
     /// Commits what is durable on every member that is required (I9), and publishes it.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn advance_commit(&mut self, cx: &mut Cx<'_>) {
         let mut through = self.log.durable();
         for device in self.required_others() {
@@ -327,11 +330,14 @@ impl Replica {
         if let Some(leader) = self.leader.as_mut() {
             for entry in self.log.range(before, through) {
                 match &entry.body {
-                    EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } => {
+                    EntryBody::Write { layer, .. }
+                    | EntryBody::Zero { layer, .. }
+                    | EntryBody::Merge { target: layer, .. } => {
                         granted.extend(leader.overlaps.committed(layer.chunk, entry.version.seq));
                     }
                     EntryBody::Drop { layers } => dropped.push(*layers),
                     EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
+                    _ => unreachable!("clippy demands an arm for each variant"),
                 }
             }
         }

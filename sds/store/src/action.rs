@@ -59,6 +59,8 @@ pub enum Answer {
         present: BlockMap,
         /// Blocks that hide older layers.
         zeroed: BlockMap,
+        /// A layer of the chunk is compressed.
+        has_packs: bool,
     },
     /// To `ListChunks`, in ascending order.
     Chunks(Vec<(LayerKey, Version)>),
@@ -66,6 +68,8 @@ pub enum Answer {
     Page(Page),
     /// To `Digest`.
     Digest(LayerDigest),
+    /// To `Checksums`: each block with its checksum, unless that is lost.
+    Checksums(Vec<(u16, u32)>),
     /// To `Capture` and `Salvage`: the content; a layer without anything has the version (0, 0). If a block of it is bad the request
     /// fails as [`StoreError::BadBlock`]: a copy is whole or not made; `Read` tells which block.
     Captured(LayerContent),

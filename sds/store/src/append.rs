@@ -14,8 +14,9 @@ use crate::frames::Item;
 use crate::group_index::{family_of, is_valid};
 use crate::journal::record::{COMMIT_BYTES, Record, encode_entry};
 use crate::journal::{Journal, Purpose};
-use crate::layer::{Pending, units_of};
+use crate::layer::{Effect, Pending, units_of};
 use crate::limits::{COMMIT_MARK_DELAY_MS, COPIES_KEEP, STATE_BYTES_MAX, STATES_SHARE};
+use crate::merge::table::merge_id;
 use crate::pg::{LogEntry, Pg};
 use crate::store::Store;
 use sds_api::store::Token;
@@ -31,12 +32,15 @@ pub(crate) fn record_bytes_max(entry: &Entry) -> usize {
     1 + ENTRY_HEADER_BYTES_MAX - 4 * usize::from(CHUNK_BLOCKS) + 4 * checksums
 }
 
-/// The layer and blocks that an entry changes, and whether it needs room for them.
-pub(crate) fn effect(entry: &Entry) -> Option<(LayerKey, BlockRange, bool)> {
+/// The layer and blocks that an entry changes, and how.
+#[deny(clippy::wildcard_enum_match_arm)]
+pub(crate) fn effect(entry: &Entry) -> Option<(LayerKey, BlockRange, Effect)> {
     match &entry.body {
-        EntryBody::Write { layer, blocks, .. } => Some((*layer, *blocks, true)),
-        EntryBody::Zero { layer, blocks } => Some((*layer, *blocks, false)),
+        EntryBody::Write { layer, blocks, .. } => Some((*layer, *blocks, Effect::Write)),
+        EntryBody::Zero { layer, blocks } => Some((*layer, *blocks, Effect::Zero)),
+        EntryBody::Merge { target, .. } => Some((*target, BlockRange::WHOLE, Effect::Merge)),
         EntryBody::EpochStart { .. } | EntryBody::Drop { .. } | EntryBody::Elsewhere { .. } => None,
+        _ => unreachable!("clippy demands an arm for each variant"),
     }
 }
 
@@ -45,6 +49,7 @@ fn is_well_formed(entry: &Entry) -> bool {
         EntryBody::Write { blocks, checksums, data, .. } => {
             checksums.len() == usize::from(blocks.count()) && data.len() == blocks.bytes()
         }
+        EntryBody::Merge { source, target, .. } => source.chunk == target.chunk && source != target,
         _ => true,
     }
 }
@@ -84,9 +89,13 @@ impl Store {
                 let (payload, item) = (entry.payload().clone(), Item::first(&entry, id));
                 self.journal.add(payload, item, record_bytes_max(&entry), |out| encode_entry(&entry, out));
             }
+            let merge = merge_id(&entry);
             let resident = entry.payload().len();
             let log = LogEntry { entry, id, lsn: None, payload_lsn: 0, direct, applied: false, resident };
             self.note_entry(pg_id, version.seq, log);
+            if let Some(merge) = merge {
+                self.reserve_for_merge(merge);
+            }
         }
         if batch.is_none() {
             self.journal.wait(token);
@@ -96,7 +105,8 @@ impl Store {
 
     /// The layer learns what is coming.
     fn note_pending(&mut self, entry: &Entry, is_direct: bool) {
-        let Some((key, blocks, needs_room)) = effect(entry) else { return };
+        let Some((key, blocks, effect)) = effect(entry) else { return };
+        let needs_room = effect == Effect::Write;
         let layers = self.layers.count();
         self.layer_or_new(entry.pg, key, entry.version.seq).expect("the slot was counted on admission");
         if entry.identity.is_some()
@@ -114,18 +124,19 @@ impl Store {
             self.reservations.count(layer, layer.thick_units | units_of(blocks));
         }
         let active = layer.active_mut();
-        active.pending.push_back(Pending { seq: entry.version.seq, blocks, is_zero: !needs_room });
+        active.pending.push_back(Pending { seq: entry.version.seq, blocks, effect });
         active.reserved |= wanted;
         self.units.reserve(u64::from(wanted.count_ones()));
     }
 
     /// The group keeps it.
     pub(crate) fn note_entry(&mut self, pg_id: PgId, seq: Seq, log: LogEntry) {
+        self.open_merge(&log.entry);
         self.resident += log.resident;
         self.log_bytes += log.index_bytes();
         self.backpressure.newer_bytes += log.index_bytes();
         let pg = self.pgs.get_or_default(pg_id);
-        if let EntryBody::Drop { layers } = log.entry.body {
+        if let Some(layers) = log.entry.dropped() {
             pg.drops.insert(layers, seq);
         }
         pg.last = seq;
@@ -163,7 +174,9 @@ impl Store {
             let is_direct = may_be_direct && self.is_large(entry);
             cost += self.journal_cost(entry, is_direct);
             control &= matches!(entry.body, EntryBody::EpochStart { .. } | EntryBody::Drop { .. });
-            if let Some((key, blocks, writes)) = effect(entry) {
+            units += self.admit_merge(entry)?;
+            if let Some((key, blocks, effect)) = effect(entry) {
+                let writes = effect == Effect::Write;
                 let needs_room = writes && !is_direct;
                 units += if is_direct { u64::from(units_of(blocks).count_ones()) } else { 0 };
                 let layer = self.layers.get(&key);

@@ -20,10 +20,11 @@ use crate::action::Action;
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::journal::record::NO_AU;
-use crate::layer::Layer;
+use crate::layer::{Effect, Layer};
 use crate::layout::RECORDS_PER_PAGE;
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
+use crate::sparse::loose::{Address, may_be_loose, segment_of};
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
 
@@ -63,6 +64,8 @@ pub(crate) struct Job {
     fetches: Vec<Fetch>,
     /// Units of the chunk and what takes their place: unused ones.
     fresh: Vec<(usize, u32)>,
+    /// New blocks in shared units.
+    loose: Vec<(u16, Address)>,
     /// The same: units of large writes.
     taken: Vec<(usize, u32, Seq)>,
     /// Repairs that the job writes in place.
@@ -79,6 +82,15 @@ impl Job {
     fn units_written(&self) -> u16 {
         let written = self.targets.iter().filter(|target| matches!(target.content, Content::Data { .. }));
         written.fold(0, |mask, target| mask | 1 << (target.block / AU_BLOCKS))
+    }
+
+    /// True if it frees nothing, and changes only blocks and the version of a record (I51).
+    fn only_adds_to(&self, layer: &Layer) -> bool {
+        let only_writes = self.targets.iter().all(|target| matches!(target.content, Content::Data { .. }));
+        let moves_blocks = self.fresh.iter().any(|(au, _)| layer.present.touches_au(*au));
+        let unpacks =
+            layer.pack().is_some_and(|pack| self.targets.iter().any(|target| pack.cold.contains(target.block)));
+        layer.recorded && only_writes && !moves_blocks && !unpacks
     }
 
     /// True if the job writes the block in place.
@@ -170,30 +182,32 @@ impl Store {
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
         pg.parked.push(key);
         self.apply_queue.parked += 1;
-        if !pg.state_wanted {
+        self.ask_for_state(pg_id, out);
+    }
+
+    pub(crate) fn ask_for_state(&mut self, pg_id: PgId, out: &mut Vec<Action>) {
+        if let Some(pg) = self.pgs.get_mut(&pg_id).filter(|pg| !pg.state_wanted) {
             pg.state_wanted = true;
             out.push(Action::WantState { pg: pg_id });
         }
     }
 
-    /// What the committed entries of a layer come to.
+    /// What the committed entries of a layer come to, up to its next merge.
     fn fold(&mut self, key: LayerKey) -> Option<Job> {
         let layer = self.layers.get(&key)?;
         let (active, pg) = (layer.active()?, self.pgs.get(&layer.pg())?);
+        let through = pg.queued_through.min(self.merges.barrier(key, Seq(0)));
+        let due = active.pending.iter().take_while(|pending| pending.seq <= through && pending.effect != Effect::Merge);
         let mut job = Job {
             key,
             slot: layer.slot,
             pg: layer.pg(),
-            seqs: active
-                .pending
-                .iter()
-                .map(|pending| pending.seq)
-                .take_while(|seq| *seq <= pg.queued_through)
-                .collect(),
+            seqs: due.map(|pending| pending.seq).collect(),
             version: None,
             targets: Vec::new(),
             fetches: Vec::new(),
             fresh: Vec::new(),
+            loose: Vec::new(),
             taken: Vec::new(),
             repairs: active.repairs.iter().filter(|repair| repair.over.is_none()).map(|repair| repair.lsn).collect(),
             operations_left: 0,
@@ -258,7 +272,10 @@ impl Store {
         let ignores = self.options.has(StoreMutant::IgnorePins);
         let pins = layer.active().filter(|_| !ignores).map_or(0, |active| active.pins());
         let aus = layer.aus;
-        let needed = job.units_written();
+        let written = job.units_written();
+        let (loose_segments, new_loose) = self.plan_loose_blocks(job, layer, written);
+        let family = layer.family();
+        let needed = written & !loose_segments;
         debug_assert!(
             job.taken.iter().all(|(au, ..)| needed & 1 << au == 0),
             "nothing newer is written to what is taken"
@@ -276,25 +293,43 @@ impl Store {
         let Some(units) = self.units.allocate_run(fresh.clone().count() as u32) else { return false };
         for (au, unit) in fresh.zip(units) {
             job.fresh.push((au, unit));
-            if is_pinned(au) {
-                self.move_remaining(job, au, aus[au]);
-            }
+            self.move_remaining(job, au);
         }
+        job.loose.extend(new_loose.iter().map(|block| (block, self.shared.allocate(family, &mut self.units))));
         job.targets.sort_by_key(|target| target.block);
         true
     }
 
-    /// What stays of a unit that must not be overwritten moves with what is written.
-    fn move_remaining(&self, job: &mut Job, au: usize, unit: u32) {
-        let present = self.layers.at(job.slot).map_or(BlockMap::EMPTY, Layer::plain);
+    /// Which of the `written` segments are loose, one bit each, and those of their blocks that need an address.
+    fn plan_loose_blocks(&self, job: &Job, layer: &Layer, written: u16) -> (u16, BlockMap) {
+        let mut without_unit = (0..CHUNK_AUS).filter(|au| written & 1 << au != 0 && layer.aus[*au] == NO_AU).peekable();
+        if without_unit.peek().is_none() {
+            return (0, BlockMap::EMPTY);
+        }
+        let data = job.targets.iter().filter(|target| matches!(target.content, Content::Data { .. }));
+        let new = BlockMap::from_iter(data.map(|target| target.block)).difference(layer.present);
+        // The reserved units may be needed for later entries of the same segments, or for the job's other segments.
+        let units = self.shared.units_for(layer.family(), new.count());
+        let may_add = self.shares_units(job.key)
+            && (units == 0 || units + u64::from(written.count_ones()) <= self.units.available());
+        let is_loose = |au: &usize| {
+            may_be_loose(&layer.present.union(new), &layer.cold(), *au) && (may_add || !new.touches_au(*au))
+        };
+        without_unit
+            .filter(is_loose)
+            .fold((0, BlockMap::EMPTY), |(segments, blocks), au| (segments | 1 << au, blocks.union(new.in_segment(au))))
+    }
+
+    /// A segment gets a fresh unit: its loose blocks, or those in a unit that must not be overwritten, move there.
+    fn move_remaining(&self, job: &mut Job, au: usize) {
+        let Some(layer) = self.layers.at(job.slot).filter(|layer| layer.present.touches_au(au)) else { return };
         let (Some(checksums), lost) = (self.checksum_cache.get(job.slot), self.checksum_cache.lost(job.slot)) else {
             return;
         };
         let decided: BlockMap = job.targets.iter().map(|target| target.block).collect();
-        let first = au as u16 * AU_BLOCKS;
-        for block in (first..first + AU_BLOCKS).filter(|block| present.contains(*block) && !decided.contains(*block)) {
+        for block in layer.plain().in_segment(au).difference(decided).iter() {
             if !lost.contains(block) {
-                let offset = self.super_block.geometry.au_block(unit, block % AU_BLOCKS);
+                let offset = layer.address(block).offset(&self.super_block.geometry);
                 let content = Content::Data { checksum: checksums[usize::from(block)], bytes: None, offset };
                 job.targets.push(Target { block, content });
             }
@@ -348,10 +383,12 @@ impl Store {
         let geometry = self.super_block.geometry;
         let mut writes: Vec<(u64, Vec<Bytes>)> = Vec::new();
         let mut end = u64::MAX;
+        let mut new_loose = job.loose.iter().peekable();
         for target in &job.targets {
+            let new = new_loose.next_if(|(block, _)| *block == target.block).map(|(_, address)| *address);
             let Content::Data { bytes: Some(bytes), .. } = &target.content else { continue };
-            let unit = aus[usize::from(target.block / AU_BLOCKS)];
-            let offset = geometry.au_block(unit, target.block % AU_BLOCKS);
+            let address = new.or_else(|| layer.loose().address(&aus, target.block));
+            let offset = address.expect("the job has found room").offset(&geometry);
             match writes.last_mut() {
                 Some((_, buffers)) if offset == end => buffers.push(bytes.clone()),
                 _ => writes.push((offset, vec![bytes.clone()])),
@@ -386,9 +423,10 @@ impl Store {
         // Once the tail reaches this position, a replay sees no record of these units; it cannot get there while the job's
         // entries are needed. Records in flight, including second copies of the entries, lie before the bound.
         let (head, until) = (self.journal.head(), self.journal.bound());
+        let only_adds = self.layers.at(job.slot).is_some_and(|layer| job.only_adds_to(layer));
         self.change_record(job.slot, |store| {
             store.change_units(&job, until);
-            store.change_blocks(&job, until);
+            store.change_blocks(&job, only_adds, until);
         });
         let layer = self.layers.at_mut(job.slot).expect("a busy layer stays");
         layer.changes = layer.changes.wrapping_add(1);
@@ -413,7 +451,12 @@ impl Store {
         let pg = self.pgs.get(&job.pg);
         let is_due = active.pending.front().is_some_and(|next| pg.is_some_and(|pg| next.seq <= pg.queued_through));
         let more = is_due || !active.repairs.is_empty();
-        self.touch(job.slot);
+        if only_adds {
+            self.log_changes(job.slot, job.targets.iter().map(|target| target.block).collect());
+        } else {
+            self.touch(job.slot);
+        }
+        self.wake_merges();
         self.checksum_cache.unpin(job.slot / RECORDS_PER_PAGE as u32);
         if more {
             self.queue_layer(job.key);
@@ -449,7 +492,7 @@ impl Store {
         }
     }
 
-    fn change_blocks(&mut self, job: &Job, until: u64) {
+    fn change_blocks(&mut self, job: &Job, only_adds: bool, until: u64) {
         let layer = self.layers.at_mut(job.slot).expect("a busy layer stays");
         let checksums = self.checksum_cache.get_mut(job.slot).expect("the page is pinned");
         let mut zeroed = layer.zeroed();
@@ -472,7 +515,13 @@ impl Store {
             job.targets.iter().for_each(|target| pack.cold.remove(target.block));
             pack.release_unneeded(|unit| self.units.quarantine(unit, until));
         }
-        layer.set_extras(zeroed, pack);
+        let mut loose = layer.take_loose();
+        if !only_adds {
+            let is_gone = |block| !layer.present.contains(block) || layer.aus[segment_of(block)] != NO_AU;
+            loose.remove_if(is_gone).for_each(|address| self.shared.release(address, &mut self.units, until));
+        }
+        job.loose.iter().for_each(|(block, address)| loose.insert(*block, *address));
+        layer.set_extras(zeroed, pack, loose);
         let plain = layer.plain();
         for au in 0..CHUNK_AUS {
             if layer.aus[au] != NO_AU && !plain.touches_au(au) {
@@ -487,6 +536,8 @@ impl Store {
     /// True if a job is writing any of the blocks of a layer in place.
     pub(crate) fn is_being_written(&self, key: LayerKey, blocks: &BlockMap) -> bool {
         let busy = self.layers.get(&key).is_some_and(|layer| layer.is_busy());
-        busy && self.apply_queue.jobs.values().any(|job| job.key == key && blocks.iter().any(|block| job.writes(block)))
+        let writes = |job: &Job| job.key == key && blocks.iter().any(|block| job.writes(block));
+        busy && (self.apply_queue.jobs.values().any(writes)
+            || self.relocations.values().any(|job| job.target.chunk == key.chunk))
     }
 }

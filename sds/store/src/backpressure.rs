@@ -10,7 +10,7 @@ use sds_api::block::{CHUNK_AUS, LayerKey};
 use sds_api::listing::FamilyKey;
 
 use crate::group_index::family_of;
-use crate::limits::LOG_BYTES_MAX;
+use crate::limits::{LOG_BYTES_MAX, MERGES_OPEN_MAX};
 use crate::store::Store;
 
 /// How long checkpoints wait for the tail to pass a drop whose layer exists again.
@@ -103,7 +103,7 @@ impl Store {
     /// up to twice the limit.
     pub(crate) fn may_change_records(&self) -> bool {
         let unwritten = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.pages_left());
-        let jobs = self.apply_queue.jobs.len() + self.apply_queue.jobs_fetching;
+        let jobs = self.apply_queue.jobs.len() + self.apply_queue.jobs_fetching + 2 * self.relocations.len();
         self.pages_waiting() + jobs + unwritten < self.options.dirty_pages_max * 15 / 8
     }
 
@@ -126,7 +126,8 @@ impl Store {
             return 0; // Only further entries can free the records that the tail waits for.
         }
         let replayed = self.backpressure.replay_bytes();
-        (self.log_bytes.max(replayed / 3 * 2) * 100 / LOG_BYTES_MAX) as u64
+        let of_merges = self.merges.open.len() * 100 / MERGES_OPEN_MAX;
+        (self.log_bytes.max(replayed / 3 * 2) * 100 / LOG_BYTES_MAX).max(of_merges) as u64
     }
 }
 

@@ -51,7 +51,12 @@ impl BitSet {
         self.next(from).or_else(|| self.next(0))
     }
 
-    fn next(&self, from: u64) -> Option<u64> {
+    pub(crate) fn contains(&self, number: u64) -> bool {
+        self.words.get((number / 64) as usize).is_some_and(|word| word >> (number % 64) & 1 == 1)
+    }
+
+    /// The lowest member from `from` on.
+    pub(crate) fn next(&self, from: u64) -> Option<u64> {
         let rest = self.words.get((from / 64) as usize)? >> (from % 64);
         if rest != 0 {
             return Some(from + u64::from(rest.trailing_zeros()));

@@ -1,7 +1,7 @@
 //! Checkpoints, and the one order of their flushes (I20):
 //!
 //! ```text
-//! pages read that are wanted -> writes in place done -> flush -> pages, directory, root to locations nobody refers to -> flush -> super blocks 0, 1 -> 2, 3 -> tail
+//! pages read that are wanted -> writes in place done -> flush -> changes, pages, directory, root to locations nobody refers to -> flush -> super blocks 0, 1 -> 2, 3 -> tail
 //! ```
 //!
 //! The image is taken at the start: it speaks of writes in place that were complete then, and of nothing later. What is
@@ -68,7 +68,8 @@ impl Store {
     fn is_drained(&self) -> bool {
         let marked = self.commit_dirty.is_empty() || !self.can_mark();
         let applied = self.apply_queue.is_empty() && self.removals.is_empty() && self.shedding.is_empty();
-        marked && applied && self.batches.is_empty() && !self.journal.is_busy()
+        let merged = self.merges.attempts_left.min(self.merges.due.len()) == 0 && self.relocations.is_empty();
+        marked && applied && merged && self.batches.is_empty() && !self.journal.is_busy()
     }
 
     /// Starts to use a disk of this size. False if there is nothing to gain, or no more.
@@ -86,10 +87,11 @@ impl Store {
         let frees = self.units.releasable(candidate) > 0;
         let stale = self.is_idle()
             && since_ms >= CHECKPOINT_IDLE_MS
-            && (gain >= ring / 32 || self.meta.dirty_pages() > 0 || frees);
+            && (gain >= ring / 32 || self.meta.dirty_pages() > 0 || self.change_log.unwritten() > 0 || frees);
         let aged = frees && since_ms >= QUARANTINE_AGE_MS;
         let passes = self.is_passing_damage() && candidate >= self.scrub.rotten_before;
         let is_pushed = self.journal.tail() < self.backpressure.goal && candidate >= self.backpressure.goal;
+        let frees_records = self.merges.has_ended_merges() && self.layers.withheld >= self.layers.free_slots();
         gained
             || is_pushed
             || released
@@ -98,6 +100,11 @@ impl Store {
             || passes
             || self.scrub.rewrites
             || self.has_pages_ahead
+            || self.is_upgrading()
+            || self.merges.wants_checkpoint
+            || frees_records
+            || self.change_log.can_pass_damage()
+            || self.change_log.unwritten() >= self.changes_max()
             || self.super_block.has_packs && !self.packer.is_format_durable
             || self.growth.is_some()
             || self.meta.dirty_pages() >= self.options.dirty_pages_max
@@ -127,13 +134,15 @@ impl Store {
         let image = (self.meta.dirty_pages() > 0).then(|| self.meta.begin_image());
         let pages = image.as_ref().map(|image| image.pages.clone()).unwrap_or_default();
         self.counters.checkpoint_pages_max = self.counters.checkpoint_pages_max.max(pages.len() as u64);
+        let generation = self.meta.generation();
+        let writes = self.change_log.begin_checkpoint(&mut self.super_block, generation, |page| pages.contains(&page));
+        self.merges.begin_checkpoint();
         let swaps = self.options.has(StoreMutant::SwapCheckpoint);
         let super_block = SuperBlock { geometry: self.growth.unwrap_or(self.super_block.geometry), ..self.super_block };
         let first_super = if self.growth.is_some() { Step::NewEnd } else { Step::SuperFirst };
-        let step = if image.is_none() || swaps { first_super } else { Step::FlushData };
+        let step = if image.is_none() && writes.is_empty() || swaps { first_super } else { Step::FlushData };
         self.last_checkpoint = self.now;
-        self.checkpoint =
-            Some(Checkpoint { step, left: 0, image, writes: VecDeque::new(), pages, super_block, tokens });
+        self.checkpoint = Some(Checkpoint { step, left: 0, image, writes: writes.into(), pages, super_block, tokens });
         if swaps {
             self.encode_image(usize::MAX);
         }
@@ -152,6 +161,7 @@ impl Store {
             Some(RecordParts { layer, checksums, lost: self.checksum_cache.lost(slot) })
         };
         checkpoint.writes.push_back(self.meta.encode_page(&self.super_block, page, record));
+        self.change_log.page_encoded(page);
     }
 
     /// Encodes blocks until so many writes are ready, or all are.
@@ -248,6 +258,9 @@ impl Store {
         self.counters.checkpoints += 1;
         self.has_pages_ahead = false;
         self.packer.is_format_durable = checkpoint.super_block.has_packs;
+        self.has_format_3 = checkpoint.super_block.change_log.is_some();
+        self.change_log.end_checkpoint(&checkpoint.super_block);
+        self.layers.withheld -= self.merges.end_checkpoint();
         if let Some(grown) = self.growth.take_if(|grown| *grown == checkpoint.super_block.geometry) {
             self.super_block.geometry = grown;
             self.units.grow(grown.au_count);

@@ -222,9 +222,7 @@ impl Store {
         let Some(pg) = self.pgs.get(&entry.pg).map(Box::as_ref).filter(may_return) else { return };
         // A dropped layer leaves no record that tells of older entries being done. Its drop must stay behind them in the
         // journal: else the tail could pass the drop first, and a replay bring back what it had removed.
-        let layer = effect(&entry).map(|(key, ..)| key);
-        let drops = layer.into_iter().flat_map(|key| pg.drops.of_layer(key)).filter(|seq| *seq > entry.version.seq);
-        let drops: Vec<Entry> = drops.filter_map(|seq| pg.log.get(&seq)).map(|log| log.entry.clone()).collect();
+        let drops = later_drops(pg, &entry);
         let direct = pg.log.get(&entry.version.seq).and_then(|log| log.direct.as_ref()).map(|direct| direct.aus);
         let all: Vec<Entry> = std::iter::once(entry).chain(drops).collect();
         if !self.has_room_for_entries(
@@ -252,6 +250,21 @@ impl Store {
             self.journal.add(payload, item, record_bytes_max(&entry), |out| encode_entry(&entry, out));
         }
     }
+}
+
+/// The later entries that drop the layer of this one, and those that drop the targets of such merges.
+fn later_drops(pg: &Pg, entry: &Entry) -> Vec<Entry> {
+    let drops_of = |entry: &Entry| {
+        let after = entry.version.seq;
+        effect(entry).into_iter().flat_map(|(key, ..)| pg.drops.of_layer(key)).filter(move |seq| *seq > after)
+    };
+    let mut left = BTreeSet::from_iter(drops_of(entry));
+    let mut drops = Vec::new();
+    while let Some(log) = left.pop_first().and_then(|seq| pg.log.get(&seq)) {
+        left.extend(drops_of(&log.entry));
+        drops.push(log.entry.clone());
+    }
+    drops
 }
 
 /// The room that an entry takes when it is written again.

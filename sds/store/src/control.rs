@@ -18,6 +18,7 @@ use crate::journal::Purpose;
 use crate::journal::record::Record;
 use crate::layer::{Layer, Repair, units_of};
 use crate::limits::REMOVE_LAYERS_MAX;
+use crate::merge::table::merge_id;
 use crate::removal::{Cause, Forgetting};
 use crate::store::Store;
 use sds_api::store::Token;
@@ -83,7 +84,7 @@ impl Store {
         pg.durable = pg.durable.min(after);
         pg.queued_through = pg.queued_through.min(after);
         for (seq, log) in &gone {
-            if let EntryBody::Drop { layers } = log.entry.body {
+            if let Some(layers) = log.entry.dropped() {
                 pg.drops.remove(layers, *seq);
             }
         }
@@ -119,7 +120,7 @@ impl Store {
     pub(crate) fn units_written(&self, layer: &Layer) -> u16 {
         let Some(pg) = self.pgs.get(&layer.pg()) else { return 0 };
         let needs_room = |seq: &Seq| pg.log.get(seq).is_some_and(|log| log.direct.is_none());
-        let writes = layer.pending().filter(|pending| !pending.is_zero && needs_room(&pending.seq));
+        let writes = layer.pending().filter(|pending| pending.writes() && needs_room(&pending.seq));
         writes.fold(0, |mask, pending| mask | units_of(pending.blocks))
     }
 
@@ -135,6 +136,7 @@ impl Store {
         let bytes = 64 + 24 * layers.len();
         self.admit_replacement()?;
         self.admit_page_changes()?;
+        layers.iter().try_for_each(|key| self.admit_after_merges(*key))?;
         self.admit_control(pg, bytes, Purpose::Control)?;
         self.removals.requested += layers.len();
         let through = self.pgs.get(&pg).map_or(Seq(0), |pg| pg.committed);
@@ -168,6 +170,11 @@ impl Store {
     /// A copy or a removal needs a journal position that is later than every record on the device.
     pub(crate) fn admit_replacement(&self) -> Result<(), StoreError> {
         if self.has_pages_ahead { Err(StoreError::NoJournalSpace) } else { Ok(()) }
+    }
+
+    /// I50: a copy or a removal waits until the merges of its chunk are recorded.
+    pub(crate) fn admit_after_merges(&mut self, key: LayerKey) -> Result<(), StoreError> {
+        if self.merges.delays(key.chunk, |_, _| true) { Err(StoreError::NoJournalSpace) } else { Ok(()) }
     }
 
     /// No checkpoint begins while copies or removals are on their way. So a steady stream of them must pause for it.
@@ -209,6 +216,7 @@ impl Store {
             // A copy on its way keeps its layer, which would be left without a group.
             Control::Forget { pg, .. } => {
                 self.apply_queue.jobs.values().any(|job| job.pg() == *pg)
+                    || self.relocations.values().any(|job| job.pg == *pg)
                     || self.installs.values().any(|install| install.pg == *pg)
             }
             Control::Install { layer, .. } => self.layers.get(layer).is_some_and(Layer::is_busy),
@@ -252,9 +260,7 @@ impl Store {
         let is_superseded = |repair: &mut Repair| repair.over.is_none_or(|seq| seq <= through);
         let repairs = active.repairs.extract_if(.., is_superseded).collect();
         if layer.recorded {
-            for au in layer.units() {
-                self.units.quarantine(au, until);
-            }
+            self.release_space(slot, until);
             self.change_record(slot, |store| store.layers.at_mut(slot).into_iter().for_each(Layer::clear));
             self.checksum_cache.clear(slot);
             self.touch(slot);
@@ -299,6 +305,9 @@ impl Store {
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
         let covered = seq <= pg.through();
         let Some(log) = pg.log.get_mut(&seq) else { return };
+        if let Some(merge) = merge_id(&log.entry).filter(|merge| self.merges.open.contains_key(merge)) {
+            return self.end_merge(merge);
+        }
         log.applied = true;
         self.resident -= std::mem::take(&mut log.resident);
         if let EntryBody::Write { data, .. } = &mut log.entry.body {
@@ -357,6 +366,7 @@ impl Store {
         self.queue_committed_through(pg_id, Seq(u64::MAX));
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn queue_committed_through(&mut self, pg_id: PgId, last: Seq) {
         let Some(pg) = self.pgs.get_mut(&pg_id).filter(|pg| !pg.forgetting) else { return };
         let through = pg.committed_durably().min(pg.durable).min(last);
@@ -384,6 +394,14 @@ impl Store {
                     drops.push(Cause::Drop { layers: *layers, seq: *seq });
                 }
                 EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => effectless.push(*seq),
+                EntryBody::Merge { target, .. } if self.merges.open.contains_key(&(target.chunk, *seq)) => {
+                    self.merges.due.push_back((target.chunk, *seq));
+                    self.merges.attempts_left = self.merges.due.len();
+                }
+                EntryBody::Merge { source, .. } => {
+                    drops.push(Cause::Drop { layers: LayerSet::One(*source), seq: *seq })
+                }
+                _ => unreachable!("clippy demands an arm for each variant"),
             }
         }
         drops.into_iter().for_each(|drop| self.queue_removal(pg_id, drop));

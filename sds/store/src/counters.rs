@@ -17,6 +17,9 @@ pub struct Space {
     pub aus_packed: u64,
     /// Units that the data in them would take uncompressed.
     pub aus_unpacked: u64,
+    /// Units that sparse layers share, and the blocks in them.
+    pub aus_shared: u64,
+    pub loose_blocks: u64,
     /// Units that thick volumes have written of their reservations.
     pub aus_thick: u64,
     /// The rest of their reservations. These units are among the free ones.
@@ -64,6 +67,8 @@ impl Space {
 /// Counters since open, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Counters {
+    /// The version of the format that all super blocks have.
+    pub format: u16,
     /// Reads asked of the disk.
     pub disk_reads: u64,
     pub disk_read_bytes: u64,
@@ -109,6 +114,10 @@ pub struct Counters {
     pub compressed_layers: u64,
     /// Packs that were installed.
     pub packs: u64,
+    /// Merge entries that were carried out.
+    pub merges: u64,
+    /// Bytes that merges and repacking have moved.
+    pub relocated_bytes: u64,
     /// Bytes of free space that were discarded.
     pub discarded_bytes: u64,
     /// Bytes that scrubs have read.

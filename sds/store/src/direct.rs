@@ -20,6 +20,7 @@ use crate::io::{DiskOp, IoClass};
 use crate::journal::Journal;
 use crate::journal::record::{LINK_BYTES, NO_AU, Record, encode_entry, encode_link};
 use crate::layer::units_of;
+use crate::merge::table::merge_id;
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
 use crate::pg::{DirectUnits, LogEntry};
@@ -227,6 +228,9 @@ impl Store {
     pub(crate) fn dispose(&mut self, pg_id: PgId, log: LogEntry) {
         if let Some(lsn) = log.lsn {
             self.journal.release(lsn);
+        }
+        if let Some(merge) = merge_id(&log.entry) {
+            self.close_merge(merge);
         }
         self.resident -= log.resident;
         self.log_bytes -= log.index_bytes();

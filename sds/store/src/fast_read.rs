@@ -5,11 +5,13 @@
 
 use bytes::Bytes;
 use mdm_api::epoch::Nanos;
-use sds_api::block::{AU_BLOCKS, BlockRange, LayerKey};
+use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::checksum::first_mismatch;
 use sds_api::client::Checksums;
 
 use crate::io::{DiskOp, DiskRequest, IoClass};
+use crate::layer::Layer;
 use crate::store::Store;
 
 /// What a disk read must bring.
@@ -34,19 +36,25 @@ impl Store {
         if self.failed.is_some() || unit != (blocks.end() - 1) / AU_BLOCKS {
             return None;
         }
+        let wanted: BlockMap = blocks.iter().collect();
+        let is_pending = |layer: &Layer| layer.pending().any(|pending| pending.blocks.overlaps(blocks));
         let layer = {
             let is_seen = self.branches.seen_from(from);
-            self.layers.through(from).find(|layer| is_seen(layer.key.snap_seq))?
+            let has_some = |layer: &&Layer| layer.maps().hidden().intersects(&wanted) || is_pending(layer);
+            self.layers.through(from).filter(has_some).find(|layer| is_seen(layer.key.snap_seq))?
         };
         let lost = self.checksum_cache.lost(layer.slot);
-        let plain = layer.plain();
-        let is_in_place = blocks.iter().all(|block| plain.contains(block) && !lost.contains(block))
+        let is_in_place = wanted.is_within(&layer.plain().difference(lost))
             && layer.repairs().is_empty()
-            && !layer.pending().any(|pending| pending.blocks.overlaps(blocks))
+            && !is_pending(layer)
             && self.pgs.get(&layer.pg())?.dropped_at(layer.key).is_none();
         let known = self.checksum_cache.get(layer.slot).filter(|_| is_in_place)?;
         let checksums = Checksums::from_slice(&known[usize::from(blocks.first())..usize::from(blocks.end())]);
-        let offset = self.super_block.geometry.au_block(layer.aus[usize::from(unit)], blocks.first() % AU_BLOCKS);
+        let offset_of = |block| layer.address(block).offset(&self.super_block.geometry);
+        let offset = offset_of(blocks.first());
+        if blocks.iter().zip((offset..).step_by(BLOCK_BYTES)).skip(1).any(|(block, next)| offset_of(block) != next) {
+            return None;
+        }
         let read = FastRead { checksums, key: layer.key, slot: layer.slot, changes: layer.changes };
         self.last_read = self.last_read.max(now);
         let op = DiskOp::Read { offset, length: blocks.bytes() as u32 };

@@ -1,13 +1,14 @@
 //! Reads of metadata pages whose checksums are wanted and not in memory.
 //!
-//! Always true: a page whose records changed since it was written is in memory as far as they changed, and pinned; so
-//! what is read from the medium fills gaps only. A page that turns out to be bad leaves the checksums of its records
-//! lost: those blocks are bad until they are repaired or written again, and nothing unverified is served (I21).
+//! Always true: a page whose records changed since it was written is in memory as far as they changed: pinned, or as
+//! the checksums of the change log. So what is read from the medium fills gaps only. A page that turns out to be bad
+//! leaves the checksums of its records lost: those blocks are bad until they are repaired or written again (I21).
 
 use bytes::Bytes;
 use sds_api::block::{CHUNK_BLOCKS, LayerKey};
 
 use crate::action::Action;
+use crate::checksum_cache::BlockChecksums;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::layout::{PAGE, RECORDS_PER_PAGE};
 use crate::meta::page::{ChunkRecord, Kind, decode_page, is_current};
@@ -26,6 +27,7 @@ pub(crate) enum Waiter {
     /// The next checkpoint.
     Checkpoint,
     Scrub,
+    Merge,
 }
 
 impl Store {
@@ -89,12 +91,14 @@ impl Store {
             None => self.lose_checksums(page),
         }
         self.unread_pages.remove(&page);
+        self.wake_merges();
         for waiter in self.fetching.remove(&page).unwrap_or_default() {
             match waiter {
                 Waiter::Job(key) => self.job_page_here(key, out),
                 Waiter::Read(id) => self.read_page_here(id, out),
                 Waiter::Checkpoint => self.pages_wanted -= 1,
                 Waiter::Scrub => self.scrub_page_here(out),
+                Waiter::Merge => {}
             }
         }
         self.checksum_cache.unpin(page);
@@ -107,7 +111,12 @@ impl Store {
             let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else { return };
             assert!(layer.key == record.layer, "a record changes its page's slot only with its checksums in memory");
         }
-        self.checksum_cache.set(slot, record.checksums, record.lost);
+        self.cache_with_changes(slot, record.checksums, record.lost);
+    }
+
+    fn cache_with_changes(&mut self, slot: u32, mut checksums: Box<BlockChecksums>, mut lost: BlockMap) {
+        self.change_log.update(slot, &mut checksums, &mut lost);
+        self.checksum_cache.set(slot, checksums, lost);
     }
 
     /// What the page knew is gone. Its next image says so.
@@ -116,7 +125,7 @@ impl Store {
         for slot in page * PER_PAGE..(page + 1) * PER_PAGE {
             let known = self.layers.at(slot).filter(|layer| layer.recorded && self.checksum_cache.get(slot).is_none());
             if let Some(present) = known.map(|layer| layer.present) {
-                self.checksum_cache.set(slot, Box::new([0; CHUNK_BLOCKS as usize]), present);
+                self.cache_with_changes(slot, Box::new([0; CHUNK_BLOCKS as usize]), present);
                 self.drop_unsure_repairs(slot);
             }
         }

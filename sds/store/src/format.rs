@@ -191,5 +191,6 @@ fn first_super_block(parameters: &FormatParameters, geometry: Geometry) -> Super
         resumed_at: 0,
         checkpoint: CheckpointRoot::default(),
         has_packs: false,
+        change_log: None,
     }
 }

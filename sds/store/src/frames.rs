@@ -169,6 +169,7 @@ impl Store {
                 self.commit_by_state(pg, through);
                 self.queue_committed(pg);
                 self.shed(pg, Seq(0));
+                self.wake_merges();
             }
             Item::Commit { pg, through } => {
                 let place = &mut self.pgs.get_or_default(pg).commit_durable;

@@ -50,8 +50,8 @@ impl ChunkSet {
 #[derive(Default)]
 pub(crate) struct Family {
     indexes: BTreeSet<u32>,
-    /// The units that its layers would take without packs.
-    pub(crate) units: u64,
+    /// The space that its layers count as.
+    pub(crate) bytes: u64,
     pub(crate) created: Seq,
     pub(crate) written: Seq,
 }

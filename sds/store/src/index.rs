@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::Seq;
 use mdm_api::ids::{PgId, StoragePoolId};
-use sds_api::block::{AU_BYTES, ChunkId, LayerKey};
+use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 
 use crate::group_index::{family_of, is_valid};
-use crate::layer::Layer;
+use crate::layer::{Layer, follows_snapshot};
 use crate::layout::RECORDS_PER_PAGE;
+use crate::sparse::loose::Address;
 use crate::store::Store;
 
 /// Memory for a layer in the tables and sets, with the reference to its page.
@@ -33,7 +34,8 @@ pub(crate) struct Totals {
     extents: BTreeMap<(StoragePoolId, FamilyKey), FamilyExtent>,
     /// The sum of the groups' families.
     families: u64,
-    packs: u64,
+    pub(crate) packs: u64,
+    extra_bytes: u64,
     pub(crate) new_layers: u64,
 }
 
@@ -101,7 +103,8 @@ impl Store {
         self.encode_before_change(slot / RECORDS_PER_PAGE as u32);
         let old = self.layers.at(slot);
         let old_pack = old.map_or((0, 0), Layer::pack_figures);
-        let old_units = old.map_or(0, Layer::unpacked_units);
+        let old_bytes = old.map_or(0, Layer::unpacked_bytes);
+        let old_extra_bytes = old.map_or(0, Layer::extra_bytes);
         let was_packed = old.and_then(Layer::pack).is_some();
         change(self);
         let Some(layer) = self.layers.at(slot) else { return };
@@ -109,23 +112,41 @@ impl Store {
         self.packer.containers = self.packer.containers + new_pack.0 - old_pack.0;
         self.packer.cold_units = self.packer.cold_units + new_pack.1 - old_pack.1;
         self.totals.packs = self.totals.packs + u64::from(layer.pack().is_some()) - u64::from(was_packed);
-        let new_units = layer.unpacked_units();
+        self.totals.extra_bytes = self.totals.extra_bytes + layer.extra_bytes() - old_extra_bytes;
+        let new_bytes = layer.unpacked_bytes();
         let Some(group) = self.pgs.get_mut(&layer.pg()) else { return };
-        if new_units == 0 {
+        if new_bytes == 0 {
             group.layers.maybe_empty.insert(layer.key.chunk);
         }
-        if new_units != old_units
+        if new_bytes != old_bytes
             && let Some(family) = group.layers.families.get_mut(&layer.family())
         {
-            family.units = family.units + new_units - old_units;
+            family.bytes = family.bytes + new_bytes - old_bytes;
         }
+    }
+
+    /// True if writes may give the layer loose blocks.
+    pub(crate) fn shares_units(&self, key: LayerKey) -> bool {
+        self.has_format_3 && follows_snapshot(key) && !self.reservations.covers(key)
+    }
+
+    pub(crate) fn release_loose(&mut self, address: Address, until: u64) {
+        self.repacker.last_release = self.now;
+        self.shared.release(address, &mut self.units, until.max(self.journal.head()));
+    }
+
+    /// Frees all that a layer has in the data area, once the tail is at `until`.
+    pub(crate) fn release_space(&mut self, slot: u32, until: u64) {
+        let Some(layer) = self.layers.at(slot) else { return };
+        layer.units().for_each(|unit| self.units.quarantine(unit, until));
+        layer.loose().clone().addresses().for_each(|address| self.release_loose(address, until));
     }
 
     /// The uncompressed bytes of each family in each group, in order from `from` on.
     pub fn family_bytes(&self, from: (PgId, FamilyKey)) -> impl Iterator<Item = (PgId, FamilyKey, u64)> {
         self.pgs.range(from.0..).flat_map(move |(pg, group)| {
             let first = if *pg == from.0 { from.1 } else { FamilyKey::default() };
-            group.layers.families.range(first..).map(|(key, family)| (*pg, *key, family.units * AU_BYTES as u64))
+            group.layers.families.range(first..).map(|(key, family)| (*pg, *key, family.bytes))
         })
     }
 
@@ -142,13 +163,14 @@ impl Store {
 
     /// The uncompressed bytes of every layer, for checks of the figures. This visits all layers.
     pub fn layer_bytes(&self) -> impl Iterator<Item = (LayerKey, u64)> {
-        self.layers.iter().map(|layer| (layer.key, layer.unpacked_units() * AU_BYTES as u64))
+        self.layers.iter().map(|layer| (layer.key, layer.unpacked_bytes()))
     }
 
     /// An estimate of the memory that the index of layers and the allocator take.
     pub fn index_bytes(&self) -> u64 {
-        let of_layers = self.layers.count() * LAYER_BYTES + self.totals.packs * PACK_BYTES;
-        of_layers + self.totals.families * FAMILY_BYTES + self.units.total() / 6
+        let of_layers = self.layers.count() * LAYER_BYTES + self.totals.packs * PACK_BYTES + self.totals.extra_bytes;
+        let of_tables = (self.shared.memory_bytes() + self.change_log.memory_bytes()) as u64;
+        of_layers + of_tables + self.totals.families * FAMILY_BYTES + self.units.total() / 6
     }
 
     /// The layers that the writes of clients have created since the last call.

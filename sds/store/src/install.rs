@@ -9,14 +9,14 @@
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
-use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, LayerKey};
+use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, ChunkId, LayerKey};
 use sds_api::buf::aligned;
 
 use crate::action::{Action, Answer};
 use crate::append::Accepted;
 use crate::error::StoreError;
 use crate::frames::{Item, split_buffers};
-use crate::group_index::is_valid;
+use crate::group_index::{family_of, is_valid};
 use crate::io::{DiskOp, IoClass};
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::{Journal, Purpose};
@@ -26,12 +26,13 @@ use crate::mutants::StoreMutant;
 use crate::operations::Operation;
 use crate::pack::codec::Image;
 use crate::pack::record::{CONTAINERS_MAX, Pack, plain_blocks};
+use crate::sparse::loose::{ADDRESS_BYTES, LooseBlocks, may_be_loose};
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Token};
 
-/// Bytes of the longest record of a copy.
-const RECORD_BYTES_MAX: usize = 384 + 4 * CHUNK_BLOCKS as usize;
+/// Bytes of the longest record of a copy. Half the blocks with their addresses are longer than all without.
+const RECORD_BYTES_MAX: usize = 384 + (4 + ADDRESS_BYTES) * CHUNK_BLOCKS as usize / 2;
 
 /// Copies that wait for each other.
 const CLAIMS_PER_FRAME: usize = 32;
@@ -49,6 +50,12 @@ pub(crate) struct Install {
     is_claimed: bool,
 }
 
+impl Install {
+    pub(crate) fn is_copy_in(&self, chunk: ChunkId) -> bool {
+        self.token.is_some() && self.record.layer.chunk == chunk
+    }
+}
+
 impl Store {
     pub(crate) fn install(
         &mut self,
@@ -62,6 +69,7 @@ impl Store {
         if is_misplaced || content.present.intersects(&content.zeroed) {
             return Err(StoreError::Malformed);
         }
+        self.admit_after_merges(key)?;
         if self.pgs.get(&pg).is_some_and(|pg| pg.forgetting) {
             return Err(StoreError::OutOfOrder);
         }
@@ -87,10 +95,14 @@ impl Store {
     ) -> Result<(), StoreError> {
         self.admit_replacement()?;
         self.admit_page_changes()?;
+        self.admit_after_merges(key)?;
         let plain = image.as_ref().map_or(content.present, |image| content.present.difference(image.cold));
-        let copied = (0..CHUNK_AUS).filter(|au| plain.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
+        let sparse = self.loose_blocks_of_copy(key, content.present, plain);
+        let dense = plain.difference(sparse);
+        let copied = (0..CHUNK_AUS).filter(|au| dense.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
+        let shared_units = self.shared.units_for(family_of(key), sparse.count());
         let containers = image.as_ref().map_or(0, |image| image.bytes.len().div_ceil(AU_BYTES));
-        if !self.has_units_for_copy(key, copied, containers as u64) || !self.has_record_for_copy(key) {
+        if !self.has_units_for_copy(key, copied, containers as u64 + shared_units) || !self.has_record_for_copy(key) {
             return Err(StoreError::NoSpace);
         }
         // The room for the claim is kept from here on: a copy that was begun does not fail for want of it.
@@ -105,9 +117,11 @@ impl Store {
         }
         let mut aus = [NO_AU; CHUNK_AUS];
         let units = self.units.allocate_run(copied.count_ones()).expect("the units were counted");
-        for (au, unit) in (0..CHUNK_AUS).filter(|au| plain.touches_au(*au)).zip(units) {
+        for (au, unit) in (0..CHUNK_AUS).filter(|au| dense.touches_au(*au)).zip(units) {
             aus[au] = unit;
         }
+        let mut loose = LooseBlocks::default();
+        sparse.iter().for_each(|block| loose.insert(block, self.shared.allocate(family_of(key), &mut self.units)));
         let pack = image.as_ref().map(|image| {
             let mut pack = Pack { cold: image.cold, sizes: image.sizes, containers: [NO_AU; CONTAINERS_MAX] };
             let units = self.units.allocate_run(containers as u32).expect("the containers were counted");
@@ -128,6 +142,7 @@ impl Store {
             aus,
             checksums: content.checksums,
             pack,
+            loose,
         };
         let writes = self.data_writes(&record, content.data, image.map(|image| image.bytes));
         let id = self.operations.fresh_id();
@@ -141,12 +156,20 @@ impl Store {
         Ok(())
     }
 
+    /// A copy must not take more space than its original, and merges give loose blocks to first layers too.
+    fn loose_blocks_of_copy(&self, key: LayerKey, present: BlockMap, plain: BlockMap) -> BlockMap {
+        let may_share = self.has_format_3 && !self.reservations.covers(key);
+        let sparse = (0..CHUNK_AUS).filter(|au| may_share && may_be_loose(&present, &present.difference(plain), *au));
+        sparse.fold(BlockMap::EMPTY, |all, au| all.union(plain.in_segment(au)))
+    }
+
     /// True if there are units for a copy that has these, and for what is written to those of the layer that it lacks.
-    fn has_units_for_copy(&self, key: LayerKey, copied: u16, containers: u64) -> bool {
+    fn has_units_for_copy(&self, key: LayerKey, copied: u16, other_units: u64) -> bool {
         let layer = self.layers.get(&key);
-        let replaced = layer.map_or(0, |layer| layer.units().count() as u64);
+        let replaced =
+            layer.map_or(0, |layer| (layer.units().count() + layer.loose().len().div_ceil(AU_BLOCKS.into())) as u64);
         let left_bare = layer.map_or(0, |layer| self.units_written(layer) & layer.units_kept() & !copied);
-        let wanted = u64::from(copied.count_ones()) + containers;
+        let wanted = u64::from(copied.count_ones()) + other_units;
         let mut kept = self.units.total() / COPIES_KEEP;
         if wanted <= replaced {
             // It gives back as many when the tail has passed, and a full device must get back in sync. Half of what is free
@@ -168,7 +191,10 @@ impl Store {
     fn data_writes(&self, record: &InstallRecord, data: Vec<Bytes>, pages: Option<Bytes>) -> Vec<(u64, Vec<Bytes>)> {
         let geometry = &self.super_block.geometry;
         let plain = plain_blocks(record.present, record.pack.as_deref());
-        let of_blocks = plain.iter().map(|block| (record.aus[usize::from(block / AU_BLOCKS)], block % AU_BLOCKS));
+        let of_blocks = plain
+            .iter()
+            .filter_map(|block| record.loose.address(&record.aus, block))
+            .map(|address| (address.unit, address.index.into()));
         let of_pages = record
             .pack
             .iter()
@@ -221,6 +247,7 @@ impl Store {
             let result = Err(StoreError::NotFound);
             let install = self.installs.remove(&id).expect("it was just there");
             install.record.units().for_each(|au| self.units.give_back(au));
+            install.record.loose.addresses().for_each(|address| self.release_loose(address, self.journal.head() + 1));
             self.release_hold(key);
             return self.end_install(token, result, out);
         }
@@ -284,13 +311,13 @@ impl Store {
     }
 
     fn replace_in_slot(&mut self, slot: u32, install: &InstallRecord, lsn: u64) {
+        self.release_space(slot, lsn + 1);
         let layer = self.layers.at_mut(slot).expect("it was just there");
-        layer.units().for_each(|au| self.units.quarantine(au, lsn + 1));
         layer.clear();
         // One past: a record that was made just before the claim, with the head there, is older than the claim.
         (layer.base, layer.recorded) = (lsn + 1, true);
         (layer.version, layer.present, layer.aus) = (install.version, install.present, install.aus);
-        layer.set_extras(install.zeroed, install.pack.clone());
+        layer.set_extras(install.zeroed, install.pack.clone(), install.loose.clone());
         let active = layer.active_mut();
         active.pinned.clear();
         let repairs = std::mem::take(&mut active.repairs);

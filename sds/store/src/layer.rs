@@ -8,11 +8,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, SnapSeq, Version};
 use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
-use sds_api::block::{AU_BLOCKS, BlockRange, CHUNK_AUS, LayerKey};
+use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey};
+use sds_api::merge::{LayerMaps, SPARSE_BLOCKS_MAX};
 
 use crate::journal::record::NO_AU;
 use crate::meta::page::ChunkRecord;
 use crate::pack::record::{Pack, plain_blocks};
+use crate::placement::Placement;
+use crate::sparse::loose::{Address, LooseBlocks};
 use sds_api::blockmap::BlockMap;
 
 /// A good copy of a block whose place is bad.
@@ -32,13 +35,26 @@ pub(crate) struct Repair {
     pub(crate) is_sure: bool,
 }
 
+/// What an entry does to the blocks of a layer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Write,
+    Zero,
+    Merge,
+}
+
 /// An entry that is not applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
     pub(crate) seq: Seq,
     pub(crate) blocks: BlockRange,
-    /// It zeroes them; else it writes them.
-    pub(crate) is_zero: bool,
+    pub(crate) effect: Effect,
+}
+
+impl Pending {
+    pub(crate) fn writes(&self) -> bool {
+        self.effect == Effect::Write
+    }
 }
 
 /// Bytes of memory that a layer takes for the first entry that is pending: mostly it is the only one.
@@ -94,6 +110,7 @@ struct Extras {
     /// Blocks that read as zeros and hide older layers.
     zeroed: BlockMap,
     pack: Option<Box<Pack>>,
+    loose: LooseBlocks,
 }
 
 /// One layer of a chunk.
@@ -111,6 +128,8 @@ pub(crate) struct Layer {
     /// Blocks with data in the data area.
     pub(crate) present: BlockMap,
     extras: Option<Box<Extras>>,
+    /// Saves a look into the extras of each layer that a read passes.
+    has_zeros: bool,
     /// Its plain units, [`NO_AU`] where there is none.
     pub(crate) aus: [u32; CHUNK_AUS],
     /// The next older layer of the chunk; for the table of layers.
@@ -137,6 +156,7 @@ impl Layer {
             base: 0,
             present: BlockMap::EMPTY,
             extras: None,
+            has_zeros: false,
             thick_units: 0,
             aus: [NO_AU; CHUNK_AUS],
             older: 0,
@@ -152,7 +172,7 @@ impl Layer {
         let mut layer = Self::new(record.pg, record.layer);
         (layer.version, layer.base, layer.present, layer.aus) =
             (record.version, record.base, record.present, record.aus);
-        layer.set_extras(record.zeroed, record.pack.clone());
+        layer.set_extras(record.zeroed, record.pack.clone(), record.loose.clone());
         layer.recorded = true;
         layer
     }
@@ -169,7 +189,7 @@ impl Layer {
 
     /// Blocks that read as zeros and hide older layers.
     pub(crate) fn zeroed(&self) -> BlockMap {
-        self.extras.as_ref().map_or(BlockMap::EMPTY, |extras| extras.zeroed)
+        self.extras.as_ref().filter(|_| self.has_zeros).map_or(BlockMap::EMPTY, |extras| extras.zeroed)
     }
 
     pub(crate) fn pack(&self) -> Option<&Pack> {
@@ -180,10 +200,57 @@ impl Layer {
         self.extras.as_mut()?.pack.take()
     }
 
+    pub(crate) fn loose(&self) -> &LooseBlocks {
+        self.extras.as_ref().map_or(LooseBlocks::NONE, |extras| &extras.loose)
+    }
+
+    pub(crate) fn take_loose(&mut self) -> LooseBlocks {
+        self.extras.as_mut().map(|extras| std::mem::take(&mut extras.loose)).unwrap_or_default()
+    }
+
     /// A pack without cold blocks is left out.
-    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, pack: Option<Box<Pack>>) {
+    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, pack: Option<Box<Pack>>, loose: LooseBlocks) {
         let pack = pack.filter(|pack| !pack.cold.is_empty());
-        self.extras = (!zeroed.is_empty() || pack.is_some()).then(|| Box::new(Extras { zeroed, pack }));
+        self.has_zeros = !zeroed.is_empty();
+        let has_extras = self.has_zeros || pack.is_some() || !loose.is_empty();
+        let new = Extras { zeroed, pack, loose };
+        match &mut self.extras {
+            Some(old) if has_extras => **old = new,
+            extras => *extras = has_extras.then(|| Box::new(new)),
+        }
+    }
+
+    pub(crate) fn extra_bytes(&self) -> u64 {
+        self.extras.as_ref().map_or(0, |extras| size_of::<Extras>() + extras.loose.memory_bytes()) as u64
+    }
+
+    pub(crate) fn maps(&self) -> LayerMaps {
+        LayerMaps { present: self.present, zeroed: self.zeroed() }
+    }
+
+    pub(crate) fn placement(&self) -> Placement {
+        Placement {
+            maps: self.maps(),
+            aus: self.aus,
+            pack: self.pack().cloned().map(Box::new),
+            loose: self.loose().clone(),
+        }
+    }
+
+    pub(crate) fn set_placement(&mut self, Placement { maps, aus, pack, loose }: Placement) {
+        self.present = maps.present;
+        self.aus = aus;
+        self.set_extras(maps.zeroed, pack, loose);
+        self.changes = self.changes.wrapping_add(1);
+    }
+
+    /// Where a plain block is.
+    pub(crate) fn address(&self, block: u16) -> Address {
+        self.loose().address(&self.aus, block).expect("a plain block has a unit, or is loose")
+    }
+
+    pub(crate) fn cold(&self) -> BlockMap {
+        self.pack().map_or(BlockMap::EMPTY, |pack| pack.cold)
     }
 
     /// Blocks with data in plain units.
@@ -191,9 +258,13 @@ impl Layer {
         plain_blocks(self.present, self.pack())
     }
 
-    /// The units that it would take without a pack. All its copies have the same number.
-    pub(crate) fn unpacked_units(&self) -> u64 {
-        (0..CHUNK_AUS).filter(|au| self.present.touches_au(*au)).count() as u64
+    /// The space that it counts as. All its copies have the same figure, whatever their packs and units.
+    pub(crate) fn unpacked_bytes(&self) -> u64 {
+        let present = self.present.to_bytes();
+        let counts = present.as_chunks().0.iter().map(|segment| u16::from_le_bytes(*segment).count_ones() as u16);
+        let loose_max = if follows_snapshot(self.key) { SPARSE_BLOCKS_MAX } else { 0 };
+        let blocks = |count| if count <= loose_max { count } else { AU_BLOCKS };
+        u64::from(counts.map(blocks).sum::<u16>()) * BLOCK_BYTES as u64
     }
 
     /// Its containers, and the segments that have no plain unit because they are in the pack.
@@ -244,7 +315,7 @@ impl Layer {
     /// Blocks with data in the data area or in a pending entry.
     pub(crate) fn written(&self) -> BlockMap {
         let mut blocks = self.present;
-        self.pending().filter(|pending| !pending.is_zero).for_each(|pending| blocks.insert_range(pending.blocks));
+        self.pending().filter(|pending| pending.writes()).for_each(|pending| blocks.insert_range(pending.blocks));
         blocks
     }
 
@@ -276,6 +347,11 @@ impl Layer {
         let leaving = self.active.as_ref().map_or(0, |active| active.leaving);
         (0..CHUNK_AUS).filter(|au| self.aus[*au] != NO_AU).fold(0, |mask, au| mask | 1 << au) & !leaving
     }
+}
+
+/// False for the first layer of a tree. That one usually fills up, so loose blocks would soon have to move.
+pub(crate) fn follows_snapshot(key: LayerKey) -> bool {
+    key.snap_seq != SnapSeq(0)
 }
 
 /// The units (0..16) of a chunk that some blocks lie in, one bit each.

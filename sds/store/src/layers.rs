@@ -117,6 +117,8 @@ pub(crate) struct Layers {
     recorded: Slots,
     /// Slots of layers that wait for a record.
     waiting: Slots,
+    /// So many free records are not given out: a replay would still need them for the sources of merges.
+    pub(crate) withheld: u64,
 }
 
 impl Layers {
@@ -125,7 +127,15 @@ impl Layers {
         let end = slot_count + slot_count / RECORDS_PER_WAITING;
         let (recorded, waiting) = (Slots::new(0, slot_count), Slots::new(slot_count, end));
         let table = || SlotTable::new(slot_count);
-        Self { segments: Segments::default(), by_key: table(), chunks: table(), walks: Cell::new(0), recorded, waiting }
+        Self {
+            segments: Segments::default(),
+            by_key: table(),
+            chunks: table(),
+            walks: Cell::new(0),
+            recorded,
+            waiting,
+            withheld: 0,
+        }
     }
 
     pub(crate) fn visits(&self) -> u64 {
@@ -147,7 +157,7 @@ impl Layers {
 
     /// Records that nobody has or waits for.
     pub(crate) fn free_slots(&self) -> u64 {
-        self.recorded.left().saturating_sub(self.waiting.taken())
+        self.recorded.left().saturating_sub(self.waiting.taken() + self.withheld)
     }
 
     /// Layers that may still come without a record for them.
@@ -157,7 +167,7 @@ impl Layers {
 
     /// True if layers wait for a record, and there is none.
     pub(crate) fn lacks_records(&self) -> bool {
-        self.waiting.taken() > 0 && self.recorded.left() == 0
+        self.waiting.taken() > 0 && self.recorded.left() <= self.withheld
     }
 
     pub(crate) fn has_long_waiting_list(&self) -> bool {
@@ -169,9 +179,18 @@ impl Layers {
         slot < self.recorded.end
     }
 
+    /// The slots from `count` on are no longer records. They must never have been used.
+    pub(crate) fn limit_records(&mut self, count: u64) {
+        self.recorded.end = count as u32;
+    }
+
+    fn take_record(&mut self) -> Option<u32> {
+        if self.recorded.left() > self.withheld { self.recorded.take() } else { None }
+    }
+
     /// Moves a layer that waits to a record. `None` if there is none.
     pub(crate) fn give_record(&mut self, slot: u32) -> Option<u32> {
-        let record = self.recorded.take()?;
+        let record = self.take_record()?;
         let layer = self.remove(slot)?;
         self.put(record, layer);
         Some(record)
@@ -227,7 +246,7 @@ impl Layers {
 
     /// Takes a layer in, at a free slot: one of the pages if there is any. `None` if there is none.
     pub(crate) fn insert(&mut self, layer: Layer) -> Option<u32> {
-        let slot = self.recorded.take().or_else(|| self.waiting.take())?;
+        let slot = self.take_record().or_else(|| self.waiting.take())?;
         self.put(slot, layer);
         Some(slot)
     }

@@ -19,6 +19,8 @@
 //!
 //! A layer that has not changed for long is compressed: [`pack`].
 //!
+//! With format 3, a snapshot costs what changed: [`sparse`], `merge` and [`change_log`].
+//!
 //! All of it is read again from time to time, slowly: `scrub`.
 //!
 //! Lists and removals follow the amount of stored data, so they are done in slices: `slice`, `backpressure`.
@@ -33,6 +35,7 @@ mod apply;
 mod apply_queue;
 mod backpressure;
 mod bit_set;
+pub mod change_log;
 mod changed;
 mod checkpoint;
 mod checksum_cache;
@@ -60,6 +63,7 @@ mod layers;
 pub mod layout;
 pub mod limits;
 mod listing;
+mod merge;
 pub mod meta;
 pub mod mutants;
 pub mod open;
@@ -68,15 +72,20 @@ pub mod pack;
 mod packing;
 mod parts;
 mod pg;
+mod placement;
 mod read;
 mod read_retry;
 pub mod recovered;
+mod relocation;
 mod removal;
 mod repair;
 mod replay;
 mod reservations;
+mod resolve;
 mod scrub;
 mod slice;
 mod slot_table;
+pub mod sparse;
 pub mod store;
 pub mod superblock;
+mod upgrade;

@@ -83,3 +83,7 @@ pub const SCRUB_PERIOD_MS: u64 = 7 * 24 * 3600 * 1000;
 pub const APPLY_AGE_MS: u64 = 10_000;
 /// Milliseconds after which units that wait for the tail are made usable on a device that never rests.
 pub const QUARANTINE_AGE_MS: u64 = 30_000;
+/// Committed merges that may wait on a device before it lists no more chunks to merge.
+pub const MERGES_DUE_MAX: usize = 64;
+/// Open merges from which on a device grants no credit. Each may keep two pages in memory.
+pub const MERGES_OPEN_MAX: usize = 4096;

@@ -11,6 +11,7 @@ use crate::action::{Action, Answer};
 use crate::error::StoreError;
 use crate::group_index::family_of;
 use crate::layer::Layer;
+use crate::limits::MERGES_DUE_MAX;
 use crate::pg::Pg;
 use crate::store::Store;
 
@@ -20,9 +21,15 @@ const CHUNKS_PER_PAGE: usize = 64;
 const PAGE_COST: u64 = 32;
 
 impl Store {
+    /// The place of the oldest query that need not wait. A primary orders merges only as fast as its device does them.
+    pub(crate) fn next_query(&self) -> Option<usize> {
+        let is_behind = self.merges.due.len() >= MERGES_DUE_MAX && !self.options.only_reads;
+        self.queries.iter().position(|(.., query)| !(is_behind && matches!(query, Query::Chunks { .. })))
+    }
+
     /// Answers the oldest query. False if there is none.
     pub(crate) fn answer_query(&mut self, out: &mut Vec<Action>) -> bool {
-        let Some((token, pg, query)) = self.queries.pop_front() else { return false };
+        let Some((token, pg, query)) = self.next_query().and_then(|at| self.queries.remove(at)) else { return false };
         let empty = Pg::default();
         let group = self.pgs.get(&pg).map_or(&empty, Box::as_ref);
         let page = match query {

@@ -23,9 +23,13 @@ pub enum StoreMutant {
     IgnorePins,
     /// A pack replaces its layer without a journal record.
     PackWithoutRecord,
+    /// The places of merged or repacked blocks are free after a checkpoint that does not have the new ones.
+    FreeMovedBlocks,
+    /// The change log drops changes that no page has.
+    SkipSweep,
 }
 
-pub const ALL: [StoreMutant; 9] = [
+pub const ALL: [StoreMutant; 11] = [
     StoreMutant::SkipFlush,
     StoreMutant::SwapCheckpoint,
     StoreMutant::IgnoreChain,
@@ -35,4 +39,6 @@ pub const ALL: [StoreMutant; 9] = [
     StoreMutant::EarlyLink,
     StoreMutant::IgnorePins,
     StoreMutant::PackWithoutRecord,
+    StoreMutant::FreeMovedBlocks,
+    StoreMutant::SkipSweep,
 ];

@@ -1,7 +1,7 @@
 //! The opening of a device: from bytes to a running store, or to the reason why not.
 //!
 //! ```text
-//! super blocks 0, 3 (else a search for 1) -> 1, 2 -> root -> directory -> pages -> ring, once around
+//! super blocks 0, 3 (else a search for 1) -> 1, 2 -> root -> directory -> pages -> change log -> ring, once around
 //!   -> last frames again -> flush -> unreadable blocks again -> super blocks 0, 1 -> 2, 3 -> Opened
 //! ```
 //!
@@ -20,6 +20,7 @@ use std::ops::Range;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 use mdm_api::mutants::{self, Mutant};
 
+use crate::change_log::reading::LogReader;
 use crate::error::OpenError;
 use crate::io::{DiskDone, DiskError, DiskOp, DiskRequest, IoClass, OpId};
 use crate::journal::scan::{EndVerdict, Scanned, Scanner};
@@ -71,6 +72,7 @@ enum Phase {
     Root(Gathered),
     Directory,
     Pages,
+    Changes(LogReader),
     Ring(Box<Scanner>),
     /// All is read.
     Finish(Box<Scanner>),
@@ -224,6 +226,12 @@ impl Opener {
             self.take_page(page);
             return Ok(Some(PAGE_COST));
         }
+        if let (Phase::Changes(reader), Some(store)) = (&mut self.phase, &mut self.store)
+            && let Some(block) = reader.next(store.super_block.salt, &mut store.change_log)
+        {
+            self.sound &= store.load_changes(&block);
+            return Ok(Some(PAGE_COST));
+        }
         if self.has_frames {
             return self.take_frame().map(Some);
         }
@@ -272,6 +280,10 @@ impl Opener {
                 let start = offset - self.geometry().page_offset;
                 let end = start + parts.iter().map(|(length, _)| length).sum::<u64>();
                 self.pages = (offset, parts, start / (2 * PAGE)..end.div_ceil(2 * PAGE));
+            }
+            Phase::Changes(reader) => {
+                let blocks = 0..parts.iter().map(|(length, _)| length / PAGE).sum();
+                reader.feed(blocks.map(|block| block_at(0, &parts, block * PAGE, PAGE).unwrap_or_default()));
             }
             Phase::Ring(scanner) => {
                 for (length, part) in parts {
@@ -354,7 +366,22 @@ impl Opener {
                 self.phase = Phase::Pages;
                 self.reader.want(self.geometry().page_location(0, 0), 2 * PAGE * self.page_end);
             }
-            Phase::Pages => self.begin_ring(),
+            Phase::Pages => {
+                let reader = LogReader::new(self.store().expect("chosen before").change_log.durable());
+                reader
+                    .ranges(&self.geometry())
+                    .into_iter()
+                    .for_each(|(offset, length)| self.reader.want(offset, length));
+                self.phase = Phase::Changes(reader);
+            }
+            Phase::Changes(reader) => {
+                self.lost_pages += reader.lost;
+                // After a short journal, earlier releases took copies before they had corrected that position.
+                let is_exact = |store: &&Store| store.has_format_3 || !store.super_block.suspect;
+                let whole = self.store.as_ref().filter(is_exact).filter(|_| self.lost_pages == 0);
+                self.replay.recorded_before = whole.map_or(0, |store| store.super_block.checkpoint.durable);
+                self.begin_ring();
+            }
             Phase::Ring(scanner) => self.phase = Phase::Finish(scanner),
             Phase::Finish(scanner) => self.conclude(&scanner, out),
             Phase::Rewrite | Phase::Flush | Phase::Recheck | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
@@ -527,6 +554,8 @@ impl Opener {
         let twice = self.replay.twice;
         let block = &mut store.super_block;
         let known = block.checkpoint.durable;
+        // A new copy before `known` would pass as recorded.
+        store.has_pages_ahead |= end.lsn < known;
         let unconfirmed = scanner.unconfirmed_from(known.max(block.resumed_at));
         let contradiction = self.contradiction.or((!self.sound).then_some(end.lsn));
         let why = match end.verdict {

@@ -13,14 +13,16 @@ use crate::read_retry::{Place, ReadRetry};
 pub(crate) enum Operation {
     /// A frame of the journal.
     Frame(u64),
-    /// A read for a request; which of its parts.
-    Read(u64, usize),
+    /// A read for a request, with its offset.
+    Read(u64, u64),
     /// A read of a pack for a request; which of its segments, and which extent of that.
     PackRead(u64, (usize, usize)),
     /// A read of journal payload for an apply job; which of its parts.
     JobRead(u64, usize),
     /// A write in place of an apply job.
     JobWrite(u64),
+    /// A write of a merge or a repacking.
+    Relocation(u64),
     /// A data write of a copy.
     Install(u64),
     /// A data write of a large entry.
@@ -41,7 +43,7 @@ pub(crate) enum Operation {
 
 impl Operation {
     fn is_job(&self) -> bool {
-        matches!(self, Self::JobRead(..) | Self::JobWrite(_))
+        matches!(self, Self::JobRead(..) | Self::JobWrite(_) | Self::Relocation(_))
     }
 }
 

@@ -121,8 +121,7 @@ impl Store {
     pub(crate) fn pack_target(&self) -> Option<&Layer> {
         let wanted = self.packer.target()?;
         let layer = self.layers.at(wanted.slot).filter(|layer| stamp(layer) == wanted)?;
-        let pg = self.pgs.get(&layer.pg())?;
-        (!pg.forgetting && pg.drops.of_layer(layer.key).next().is_none()).then_some(layer)
+        (!self.is_leaving(layer)).then_some(layer)
     }
 
     /// True once packs may be journaled. The first call asks for the checkpoint that changes the format.

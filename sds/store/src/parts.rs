@@ -4,9 +4,10 @@ use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
 use mdm_api::mutants::{self, Mutant};
-use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
+use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
+use smallvec::SmallVec;
 
 use crate::action::{Piece, PieceContent};
 use crate::error::BlockError;
@@ -15,6 +16,32 @@ use crate::layer::Repair;
 use crate::pack::cache::SegmentKey;
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
+
+/// One disk read passes over a gap of at most this size: that costs less than a second one.
+const GAP_BYTES_MAX: u64 = 32 << 10;
+
+/// Offsets and lengths on the device.
+pub(crate) type Ranges = SmallVec<[(u64, u32); 2]>;
+
+/// The finished disk read of a range.
+pub(crate) struct RangeRead {
+    pub(crate) start: u64,
+    pub(crate) result: Result<Bytes, DiskError>,
+}
+
+/// The disk reads that cover these ranges. None is longer than a chunk.
+pub(crate) fn join_ranges(mut ranges: Ranges) -> Ranges {
+    ranges.sort_unstable();
+    ranges.dedup_by(|(offset, length), (start, joined)| {
+        let span = *offset + u64::from(*length) - *start;
+        let is_near = *offset <= *start + u64::from(*joined) + GAP_BYTES_MAX && span <= CHUNK_BYTES as u64;
+        if is_near {
+            *joined = (*joined).max(span as u32);
+        }
+        is_near
+    });
+    ranges
+}
 
 /// Where a block is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +110,27 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    pub(crate) fn known_checksums(&self) -> impl Iterator<Item = (u16, u32)> {
+        self.blocks
+            .iter()
+            .zip(self.checksums.iter().flatten().copied())
+            .filter(|(block, _)| !self.lost.contains(*block))
+    }
+
+    /// Takes its bytes from the disk read that covers it. `reads` are in the order of their ranges.
+    pub(crate) fn take_from(&mut self, reads: &[RangeRead]) {
+        let (Source::DataArea { offset, .. } | Source::Log { offset, .. }) = self.first else { return };
+        let covering = reads[..reads.partition_point(|read| read.start <= offset)].last();
+        let Some(read) = covering.filter(|_| matches!(self.found, Found::Waiting)) else { return };
+        let first = (offset - read.start) as usize;
+        let end = first + self.blocks.bytes();
+        self.found = Found::Disk(match &read.result {
+            Ok(bytes) if end <= bytes.len() => Ok(bytes.slice(first..end)),
+            Ok(_) => Err(DiskError::Io),
+            Err(error) => Err(*error),
+        });
+    }
+
     /// Compares what came with what it must be.
     pub(crate) fn verify(&mut self) {
         if let (Found::Disk(result), Some(checksums)) = (&self.found, &self.checksums) {
@@ -94,9 +142,12 @@ impl Part {
 impl Store {
     /// Blocks that came back wrong and whose good copies came meanwhile, or could not be compared with the checksums before.
     pub(crate) fn fill_from_repairs(&self, part: &mut Part) {
+        if part.is_right && part.lost.is_empty() {
+            return;
+        }
         let (Some((layer, _)), Some(checksums)) = (part.first.record(), &mut part.checksums) else { return };
         let Some(layer) = self.layers.get(&layer).filter(|layer| !layer.repairs().is_empty()) else { return };
-        if part.is_right && part.lost.is_empty() || layer.changes != part.changes {
+        if layer.changes != part.changes {
             return;
         }
         let mut all = AlignedBuf::zeroed(part.blocks.bytes());
@@ -149,30 +200,27 @@ fn first_bad(result: &Result<Bytes, DiskError>, checksums: &[u32]) -> Option<usi
     }
 }
 
-/// The pieces of a part: data where it is what its checksums say, errors for those blocks that are not (I21).
-pub(crate) fn verified(part: Part) -> Vec<Piece> {
+/// Adds the pieces of a part: data where it is what its checksums say, errors for those blocks that are not (I21).
+pub(crate) fn verified(owner: impl Fn(Source) -> LayerKey, part: Part, pieces: &mut Vec<Piece>) {
     let checksums = part.checksums.unwrap_or_default();
     let bytes = match part.found {
-        Found::Zeros | Found::Waiting => return vec![Piece { blocks: part.blocks, content: PieceContent::Zeros }],
+        Found::Zeros | Found::Waiting => {
+            return pieces.push(Piece { blocks: part.blocks, content: PieceContent::Zeros });
+        }
         Found::Memory(bytes) => {
-            return vec![Piece { blocks: part.blocks, content: PieceContent::Data { bytes, checksums } }];
+            return pieces.push(Piece { blocks: part.blocks, content: PieceContent::Data { bytes, checksums } });
         }
         Found::Disk(Ok(bytes)) if bytes.len() == part.blocks.bytes() => Ok(bytes),
         Found::Disk(Ok(_)) => Err(BlockError::Unreadable(DiskError::Io)),
         Found::Disk(Err(error)) => Err(BlockError::Unreadable(error)),
     };
-    let layer = match part.first {
-        Source::DataArea { layer, .. }
-        | Source::Packed { layer, .. }
-        | Source::Repaired { layer, .. }
-        | Source::Log { layer, .. }
-        | Source::Zero(layer) => layer,
-        Source::Absent => LayerKey::default(),
-    };
     let bytes = match bytes {
         Ok(bytes) => bytes,
         Err(error) => {
-            return vec![Piece { blocks: part.blocks, content: PieceContent::Bad { error, layer, checksums } }];
+            return pieces.push(Piece {
+                blocks: part.blocks,
+                content: PieceContent::Bad { error, layer: owner(part.first), checksums },
+            });
         }
     };
     let mut checksums = checksums;
@@ -180,13 +228,12 @@ pub(crate) fn verified(part: Part) -> Vec<Piece> {
         checksums = bytes.chunks_exact(BLOCK_BYTES).map(crc32c).collect();
     }
     if part.is_right && !part.blocks.iter().any(|block| part.lost.contains(block)) {
-        return vec![Piece { blocks: part.blocks, content: PieceContent::Data { bytes, checksums } }];
+        return pieces.push(Piece { blocks: part.blocks, content: PieceContent::Data { bytes, checksums } });
     }
     let is_good = |(index, (block, sum)): (usize, (&[u8], &u32))| {
         !part.lost.contains(part.blocks.first() + index as u16) && crc32c(block) == *sum
     };
     let good: Vec<bool> = bytes.chunks_exact(BLOCK_BYTES).zip(&checksums).enumerate().map(is_good).collect();
-    let mut pieces = Vec::new();
     let mut start = 0;
     while start < good.len() {
         let end = (start..good.len()).find(|at| good[*at] != good[start]).unwrap_or(good.len());
@@ -195,10 +242,9 @@ pub(crate) fn verified(part: Part) -> Vec<Piece> {
         let content = if good[start] {
             PieceContent::Data { bytes: bytes.slice(start * BLOCK_BYTES..end * BLOCK_BYTES), checksums }
         } else {
-            PieceContent::Bad { error: BlockError::Checksum, layer, checksums }
+            PieceContent::Bad { error: BlockError::Checksum, layer: owner(part.first), checksums }
         };
         pieces.push(Piece { blocks: blocks.expect("a part of the part"), content });
         start = end;
     }
-    pieces
 }

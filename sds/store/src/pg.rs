@@ -11,6 +11,7 @@ use sds_api::listing::FamilyKey;
 use crate::direct::QueuedRecord;
 use crate::group_index::GroupIndex;
 use crate::layer::PENDING_BYTES;
+use crate::merge::table::OpenMerge;
 
 /// Something whose newest durable version lies in the frame at `lsn`, which is needed for as long.
 #[derive(Clone, Debug)]
@@ -40,6 +41,7 @@ pub(crate) struct LogEntry {
 
 impl LogEntry {
     /// Bytes of memory that it takes, apart from its data; with what its layer keeps for as long as it is pending.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn index_bytes(&self) -> usize {
         let of_body = match &self.entry.body {
             EntryBody::Write { checksums, .. } => 4 * checksums.len() + PENDING_BYTES,
@@ -47,6 +49,8 @@ impl LogEntry {
             EntryBody::Zero { blocks, .. } => PENDING_BYTES + 2 * usize::from(blocks.count()),
             EntryBody::Drop { .. } => 4 * size_of::<(LayerSet, Seq)>(),
             EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => 0,
+            EntryBody::Merge { .. } => PENDING_BYTES + 2 * size_of::<OpenMerge>(),
+            _ => unreachable!("clippy demands an arm for each variant"),
         };
         // Entries come in order, so the nodes of their tree are half empty.
         2 * size_of::<Self>() + of_body + self.direct.as_ref().map_or(0, |_| size_of::<DirectUnits>())
@@ -165,7 +169,14 @@ impl Pg {
 
     /// The newest committed entry that dropped the layer. Reads see nothing of the layer that is older.
     pub(crate) fn dropped_at(&self, layer: LayerKey) -> Option<Seq> {
-        self.drops.newest(layer, self.committed)
+        self.dropped_through(layer, self.committed)
+    }
+
+    /// The same among the entries up to `through`. A merge drops its source only once its target shows it.
+    pub(crate) fn dropped_through(&self, layer: LayerKey, through: Seq) -> Option<Seq> {
+        let seq = self.drops.newest(layer, through.min(self.committed))?;
+        let is_merge = || self.log.get(&seq).is_some_and(|log| matches!(log.entry.body, EntryBody::Merge { .. }));
+        if seq > self.durable && is_merge() { self.dropped_through(layer, Seq(seq.0 - 1)) } else { Some(seq) }
     }
 
     /// True if the journal has anything of it.

@@ -1,5 +1,4 @@
-//! Reads: for each block the newest committed place that has it (entries, then the data area, then older layers),
-//! gathered into few disk reads, verified, handed out.
+//! Reads: the blocks that `resolve` has found are gathered into few disk reads, verified, and handed out.
 //!
 //! A read holds nothing while it waits for the disk. If a block comes back wrong and its layer has moved meanwhile, the read is
 //! planned anew; if nothing has moved the block is bad, alone (I21).
@@ -7,7 +6,7 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
-use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
+use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::buf::AlignedBuf;
 use sds_api::digest::LayerDigest;
 use sds_api::entry::EntryBody;
@@ -20,13 +19,11 @@ use crate::digest::digest;
 use crate::error::{BlockError, StoreError};
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
-use crate::journal::record::NO_AU;
 use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::operations::Operation;
 use crate::pack::cache::SegmentKey;
-use crate::parts::{Found, Part, Source, follows, verified};
-use crate::pg::LogEntry;
+use crate::parts::{Found, Part, RangeRead, Ranges, Source, follows, join_ranges, verified};
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Token};
@@ -35,8 +32,11 @@ use sds_api::store::{LayerContent, Token};
 #[derive(Clone)]
 enum Purpose {
     Read,
-    /// The cold blocks of a segment, for the scrub.
+    /// The cold or loose blocks of a segment, for the scrub.
     Scrub,
+    /// A whole layer, to report its bad blocks.
+    Check,
+    Relocation(u64),
     /// Without a token: for packing.
     Capture {
         version: Version,
@@ -45,6 +45,8 @@ enum Purpose {
         salvages: bool,
     },
     /// The checksums alone.
+    Checksums,
+    /// Their digest.
     Digest {
         version: Version,
         zeroed: BlockMap,
@@ -63,13 +65,23 @@ pub(crate) struct ReadJob {
     layer: LayerKey,
     blocks: BlockRange,
     parts: Vec<Part>,
+    ranges: SmallVec<[RangeRead; 1]>,
     segments: Vec<SegmentRead>,
     left: usize,
 }
 
 impl ReadJob {
     fn new(token: Option<Token>, purpose: Purpose, layer: LayerKey, blocks: BlockRange) -> Self {
-        Self { token, purpose, layer, blocks, parts: Vec::new(), segments: Vec::new(), left: 0 }
+        Self {
+            token,
+            purpose,
+            layer,
+            blocks,
+            parts: Vec::new(),
+            ranges: SmallVec::new(),
+            segments: Vec::new(),
+            left: 0,
+        }
     }
 
     pub(crate) fn token(&self) -> Option<Token> {
@@ -86,100 +98,6 @@ impl ReadJob {
 }
 
 impl Store {
-    /// Where on the device a block of an entry's payload is.
-    fn payload_offset(&self, log: &LogEntry, blocks: BlockRange, index: usize) -> u64 {
-        let geometry = &self.super_block.geometry;
-        match &log.direct {
-            Some(direct) => {
-                let block = blocks.first() + index as u16;
-                geometry.au_block(direct.aus[usize::from(block / AU_BLOCKS)], block % AU_BLOCKS)
-            }
-            None => geometry.ring_pieces(log.payload_lsn + (index * BLOCK_BYTES) as u64, 0)[0].0,
-        }
-    }
-
-    /// Where a present block is in the data area.
-    fn stored_at(&self, layer: &Layer, block: u16) -> Source {
-        let (slot, segment) = (layer.slot, usize::from(block / AU_BLOCKS));
-        if layer.pack().is_some_and(|pack| pack.cold.contains(block)) {
-            return Source::Packed { layer: layer.key, segment: SegmentKey { slot, base: layer.base, segment } };
-        }
-        assert!(layer.aus[segment] != NO_AU, "a plain block has a unit");
-        let offset = self.super_block.geometry.au_block(layer.aus[segment], block % AU_BLOCKS);
-        Source::DataArea { layer: layer.key, slot, offset }
-    }
-
-    /// Decides those blocks that this layer has something for and that are undecided.
-    fn resolve_layer(&self, layer: &Layer, blocks: BlockRange, sources: &mut [Source], open: &mut usize) {
-        let (key, pg_id) = (layer.key, layer.pg());
-        let Some(pg) = self.pgs.get(&pg_id) else { return };
-        let dropped_at = pg.dropped_at(key);
-        let is_dropped = |seq: Seq| dropped_at.is_some_and(|drop| seq <= drop);
-        let has_repairs = !layer.repairs().is_empty();
-        let at = |block: u16| usize::from(block - blocks.first());
-        let mut decide = |block: u16, source: Source| {
-            if sources[at(block)] == Source::Absent {
-                sources[at(block)] = source;
-                *open -= 1;
-            }
-            *open == 0
-        };
-        let pending = layer.pending().rev().filter(|pending| pending.blocks.overlaps(blocks));
-        for pending in pending.filter(|pending| pg.is_visible(pending.seq) && !is_dropped(pending.seq)) {
-            let range = pending.blocks;
-            let Some(log) = pg.log.get(&pending.seq) else { continue };
-            for block in range.first().max(blocks.first())..range.end().min(blocks.end()) {
-                let index = usize::from(block - range.first());
-                let over = Some(pending.seq);
-                let source = if pending.is_zero {
-                    Source::Zero(key)
-                } else if has_repairs && self.repaired(layer.slot, block, over).is_some() {
-                    Source::Repaired { layer: key, slot: layer.slot, over }
-                } else {
-                    let offset = self.payload_offset(log, range, index);
-                    Source::Log { layer: key, pg: pg_id, seq: pending.seq, index, offset }
-                };
-                if decide(block, source) {
-                    return;
-                }
-            }
-        }
-        if is_dropped(layer.version.seq) {
-            return;
-        }
-        let zeroed = layer.zeroed();
-        for block in blocks.iter() {
-            let decided = if layer.present.contains(block) {
-                let is_repaired = has_repairs && self.repaired(layer.slot, block, None).is_some();
-                let repaired = Source::Repaired { layer: key, slot: layer.slot, over: None };
-                decide(block, if is_repaired { repaired } else { self.stored_at(layer, block) })
-            } else if zeroed.contains(block) {
-                decide(block, Source::Zero(key))
-            } else {
-                false
-            };
-            if decided {
-                return;
-            }
-        }
-    }
-
-    /// Where each of the blocks is; `through` older layers, or in this one alone.
-    fn resolve(&self, layer: LayerKey, blocks: BlockRange, through: bool) -> Vec<Source> {
-        let mut sources = vec![Source::Absent; usize::from(blocks.count())];
-        let mut open = sources.len();
-        let is_seen = self.branches.seen_from(layer);
-        let most = if through { usize::MAX } else { 1 };
-        let found = self.layers.through(layer).take(most).filter(|found| through || found.key == layer);
-        for layer in found.filter(|found| is_seen(found.key.snap_seq)) {
-            self.resolve_layer(layer, blocks, &mut sources, &mut open);
-            if open == 0 {
-                break;
-            }
-        }
-        sources
-    }
-
     fn plan(&self, layer: LayerKey, blocks: BlockRange, through: bool) -> Vec<Part> {
         self.parts(blocks, &self.resolve(layer, blocks, through))
     }
@@ -187,18 +105,22 @@ impl Store {
     /// Runs of blocks that lie together.
     fn parts(&self, blocks: BlockRange, sources: &[Source]) -> Vec<Part> {
         let mut parts = Vec::new();
+        self.add_parts(blocks.first(), sources, &mut parts);
+        parts
+    }
+
+    fn add_parts(&self, first_block: u16, sources: &[Source], parts: &mut Vec<Part>) {
         let mut start = 0;
         while start < sources.len() {
             let mut end = start + 1;
             while end < sources.len() && follows(sources[start], sources[end], end - start) {
                 end += 1;
             }
-            let first = blocks.first() + start as u16;
+            let first = first_block + start as u16;
             let range = BlockRange::new(first, (end - start) as u16).expect("a part of the blocks asked for");
             parts.push(self.part(range, &sources[start..end]));
             start = end;
         }
-        parts
     }
 
     fn part(&self, blocks: BlockRange, sources: &[Source]) -> Part {
@@ -246,14 +168,40 @@ impl Store {
         self.start_read(ReadJob::new(Some(token), Purpose::Read, layer, blocks), out);
     }
 
-    /// Checks the cold blocks among these, and reports the bad ones.
+    /// Checks the cold and loose blocks among these, and reports the bad ones.
     pub(crate) fn read_cold_for_scrub(&mut self, layer: LayerKey, blocks: BlockRange, out: &mut Vec<Action>) {
         self.start_read(ReadJob::new(None, Purpose::Scrub, layer, blocks), out);
+    }
+
+    pub(crate) fn check_layer(&mut self, layer: LayerKey, out: &mut Vec<Action>) {
+        self.start_read(ReadJob::new(None, Purpose::Check, layer, BlockRange::WHOLE), out);
+    }
+
+    /// `sources`: one for each of the blocks.
+    pub(crate) fn read_for_relocation(
+        &mut self,
+        id: u64,
+        layer: LayerKey,
+        blocks: BlockMap,
+        mut sources: &[Source],
+        out: &mut Vec<Action>,
+    ) {
+        let mut job = ReadJob::new(None, Purpose::Relocation(id), layer, BlockRange::WHOLE);
+        job.parts.reserve(sources.len());
+        for run in Vec::from_iter(blocks.iter()).chunk_by(|block, next| block + 1 == *next) {
+            let of_run = sources.split_off(..run.len()).expect("each block has a source");
+            self.add_parts(run[0], of_run, &mut job.parts);
+        }
+        self.send_read(job, out);
     }
 
     pub(crate) fn capture(&mut self, token: Option<Token>, layer: LayerKey, salvages: bool, out: &mut Vec<Action>) {
         let purpose = Purpose::Capture { version: Version::default(), zeroed: BlockMap::EMPTY, salvages };
         self.start_read(ReadJob::new(token, purpose, layer, BlockRange::WHOLE), out);
+    }
+
+    pub(crate) fn read_checksums(&mut self, token: Token, layer: LayerKey, out: &mut Vec<Action>) {
+        self.start_read(ReadJob::new(Some(token), Purpose::Checksums, layer, BlockRange::WHOLE), out);
     }
 
     pub(crate) fn read_digest(&mut self, token: Token, layer: LayerKey, out: &mut Vec<Action>) {
@@ -266,7 +214,13 @@ impl Store {
         let through = matches!(job.purpose, Purpose::Read);
         job.parts = self.plan(job.layer, job.blocks, through);
         if matches!(job.purpose, Purpose::Scrub) {
-            job.parts.retain(|part| matches!(part.first, Source::Packed { .. }));
+            let is_loose = |slot, part: &Part| {
+                self.layers.at(slot).is_some_and(|layer| layer.loose().get(part.blocks.first()).is_some())
+            };
+            job.parts.retain(|part| match part.first {
+                Source::DataArea { slot, .. } => is_loose(slot, part),
+                other => matches!(other, Source::Packed { .. }),
+            });
         }
         if let Purpose::Capture { version, zeroed, .. } | Purpose::Digest { version, zeroed } = &mut job.purpose {
             *version = self.layers.get(&job.layer).map(|layer| self.version_of(layer)).unwrap_or_default();
@@ -278,17 +232,22 @@ impl Store {
     }
 
     fn send_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
-        let class = if matches!(job.purpose, Purpose::Read) { IoClass::Foreground } else { IoClass::Background };
+        let class = match job.purpose {
+            Purpose::Read => IoClass::Foreground,
+            Purpose::Relocation(_) => IoClass::Apply,
+            _ => IoClass::Background,
+        };
+        let mut ranges = Ranges::new();
         let (id, mut reads, mut pages) = (self.operations.fresh_id(), SmallVec::<[_; 2]>::new(), Vec::new());
         let pack_at = |slot| self.layers.at(slot).and_then(Layer::pack).expect("it was just found there");
-        for (index, part) in job.parts.iter_mut().enumerate().filter(|(_, part)| matches!(part.found, Found::Waiting)) {
+        for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting)) {
             if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
                 pages.push(slot / RECORDS_PER_PAGE as u32);
             }
             match part.first {
-                _ if matches!(job.purpose, Purpose::Digest { .. }) => {}
+                _ if matches!(job.purpose, Purpose::Checksums | Purpose::Digest { .. }) => {}
                 Source::DataArea { offset, .. } | Source::Log { offset, .. } => {
-                    reads.push((Operation::Read(id, index), offset, part.blocks.bytes() as u32))
+                    ranges.push((offset, part.blocks.bytes() as u32))
                 }
                 Source::Packed { segment, .. } => {
                     let is_cached = class == IoClass::Foreground && take_cached(&self.packer.cache, segment, part);
@@ -299,6 +258,8 @@ impl Store {
                 Source::Absent | Source::Zero(_) | Source::Repaired { .. } => {}
             }
         }
+        reads
+            .extend(join_ranges(ranges).into_iter().map(|(start, length)| (Operation::Read(id, start), start, length)));
         for (index, read) in job.segments.iter_mut().enumerate() {
             let extents = read.begin(pack_at(read.slot()), &self.super_block.geometry).into_iter().enumerate();
             reads.extend(
@@ -336,9 +297,9 @@ impl Store {
         self.read_proceeds(id, out);
     }
 
-    pub(crate) fn read_done(&mut self, id: u64, part: usize, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
+    pub(crate) fn read_done(&mut self, id: u64, start: u64, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         let Some(job) = self.reads.get_mut(&id) else { return };
-        job.parts[part].found = Found::Disk(result);
+        job.ranges.push(RangeRead { start, result });
         self.read_proceeds(id, out);
     }
 
@@ -368,12 +329,16 @@ impl Store {
 
     /// Everything has come: verifies it, and answers or starts again.
     fn check_read(&mut self, mut job: ReadJob, out: &mut Vec<Action>) {
+        let mut ranges = std::mem::take(&mut job.ranges);
+        ranges.sort_unstable_by_key(|read| read.start);
+        job.parts.iter_mut().for_each(|part| part.take_from(&ranges));
         for segment in std::mem::take(&mut job.segments) {
             segment.deliver(&mut job.parts, matches!(job.purpose, Purpose::Read).then_some(&mut self.packer.cache));
         }
         job.parts.iter_mut().for_each(Part::verify);
         job.parts.iter_mut().for_each(|part| self.fill_from_repairs(part));
-        if self.has_moved(&job) {
+        // The layers of a relocation cannot change.
+        if !matches!(job.purpose, Purpose::Relocation(_)) && self.has_moved(&job) {
             match job.purpose {
                 Purpose::Entry { pg, version } => self.fetch_entry(pg, version.seq, job.token, out),
                 _ => self.start_read(job, out),
@@ -385,7 +350,7 @@ impl Store {
 
     /// True if a part came back wrong, or from a unit that is no longer the layer's, and the plan is out of date.
     fn has_moved(&self, job: &ReadJob) -> bool {
-        if matches!(job.purpose, Purpose::Digest { .. }) {
+        if matches!(job.purpose, Purpose::Checksums | Purpose::Digest { .. }) {
             return job.parts.iter().any(|part| {
                 let Some((_, slot)) = part.first.record() else { return false };
                 part.checksums.is_none() || self.layers.at(slot).is_none_or(|layer| layer.changes != part.changes)
@@ -401,8 +366,8 @@ impl Store {
                         return true;
                     }
                     let now = self.layers.get(&layer);
-                    let au = now.map_or(NO_AU, |layer| layer.aus[usize::from(part.blocks.first() / AU_BLOCKS)]);
-                    let place = self.super_block.geometry.au_block(au, part.blocks.first() % AU_BLOCKS);
+                    let address = now.and_then(|layer| layer.loose().address(&layer.aus, part.blocks.first()));
+                    let place = address.map(|address| address.offset(&self.super_block.geometry));
                     let wrong = !part.is_right;
                     let changed = now.is_none_or(|layer| layer.changes != part.changes);
                     let is_being_written = || {
@@ -410,7 +375,7 @@ impl Store {
                         blocks.insert_range(part.blocks);
                         self.is_being_written(layer, &blocks)
                     };
-                    (changed && (wrong || place != offset)) || (wrong && is_being_written())
+                    (changed && (wrong || place != Some(offset))) || (wrong && is_being_written())
                 }
                 Source::Packed { layer, segment } => {
                     let now = self
@@ -433,6 +398,10 @@ impl Store {
     }
 
     fn finish_read(&mut self, job: ReadJob, out: &mut Vec<Action>) {
+        if matches!(job.purpose, Purpose::Checksums) {
+            let known = job.parts.iter().flat_map(Part::known_checksums).collect();
+            return self.answer_entry(job.token, Ok(Answer::Checksums(known)), out);
+        }
         if let Purpose::Digest { version, zeroed } = &job.purpose {
             let digest = digest(job.layer, &job.parts, zeroed);
             let found = LayerDigest { layer: job.layer, version: *version, digest };
@@ -442,10 +411,12 @@ impl Store {
         let is_own = job.token.is_none() && !matches!(job.purpose, Purpose::Entry { .. });
         self.counters.reads += u64::from(!is_own);
         let is_packed = job.parts.iter().any(|part| matches!(part.first, Source::Packed { .. }));
-        let mut of_parts = job.parts.into_iter().map(verified);
-        // Most reads have one part, whose list is then not copied.
-        let mut pieces = of_parts.next().unwrap_or_default();
-        of_parts.for_each(|more| pieces.extend(more));
+        let mut pieces = Vec::with_capacity(job.parts.len());
+        let owner = |source| self.owner(source).unwrap_or_default();
+        job.parts.into_iter().for_each(|part| verified(owner, part, &mut pieces));
+        if let Purpose::Relocation(id) = job.purpose {
+            return self.relocation_read(id, pieces, out);
+        }
         let bad = pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
         let bad: u64 = bad.map(|piece| u64::from(piece.blocks.count())).sum();
         self.counters.bad_blocks += bad;
@@ -454,6 +425,7 @@ impl Store {
         }
         let result = match job.purpose {
             Purpose::Scrub => return self.segment_scrubbed(),
+            Purpose::Check => return,
             Purpose::Capture { version, zeroed, .. } if is_own => {
                 return self.pack_captured((bad == 0).then(|| content(version, zeroed, pieces)), out);
             }
@@ -463,7 +435,7 @@ impl Store {
             Purpose::Capture { version, zeroed, .. } => {
                 Ok(Answer::Captured(LayerContent { is_packed, ..content(version, zeroed, pieces) }))
             }
-            Purpose::Digest { .. } => unreachable!("answered above"),
+            Purpose::Checksums | Purpose::Digest { .. } | Purpose::Relocation(_) => unreachable!("answered above"),
             Purpose::Entry { pg, version } => {
                 let log = self.pgs.get(&pg).and_then(|pg| pg.log.get(&version.seq));
                 let mut entry = match log.filter(|log| log.entry.version == version) {
@@ -493,39 +465,6 @@ impl Store {
         if let Some(token) = token {
             out.push(Action::Done { token, result });
         }
-    }
-
-    /// The version of a layer's committed content.
-    pub(crate) fn version_of(&self, layer: &Layer) -> Version {
-        let Some(pg) = self.pgs.get(&layer.pg()) else { return Version::default() };
-        let newest = layer.pending().rev().find(|pending| pg.is_visible(pending.seq));
-        let newest = newest.and_then(|pending| pg.log.get(&pending.seq)).map(|log| log.entry.version);
-        let version = newest.unwrap_or(layer.version);
-        let is_dropped = pg.dropped_at(layer.key).is_some_and(|drop| version.seq <= drop);
-        if is_dropped { Version::default() } else { version }
-    }
-
-    pub(crate) fn status(&self, layer: LayerKey, blocks: BlockRange) -> BlockMap {
-        let sources = self.resolve(layer, blocks, true);
-        let data = blocks.iter().zip(sources).filter(|(_, source)| source.data_layer().is_some());
-        data.map(|(block, _)| block).collect()
-    }
-
-    /// Blocks that these two layers may show otherwise: each has it from another place. What one volume has written since it was
-    /// copied from the other is in a layer of its own, and only layers that the same volumes show are merged.
-    pub(crate) fn differences(&self, layer: LayerKey, other: LayerKey, blocks: BlockRange) -> BlockMap {
-        let origins = |layer| self.resolve(layer, blocks, true).into_iter().map(|source| source.data_layer());
-        let pairs = blocks.iter().zip(origins(layer).zip(origins(other)));
-        pairs.filter(|(_, (one, other))| one != other).map(|(block, _)| block).collect()
-    }
-
-    /// Of one layer, not read through: blocks with data, and those that hide older layers.
-    pub(crate) fn maps(&self, layer: LayerKey) -> Answer {
-        let sources = || (0..CHUNK_BLOCKS).zip(self.resolve(layer, BlockRange::WHOLE, false));
-        let zeroed: BlockMap =
-            sources().filter(|(_, s)| matches!(s, Source::Zero(_))).map(|(block, _)| block).collect();
-        let present = sources().filter(|(_, source)| source.data_layer().is_some()).map(|(block, _)| block);
-        Answer::Maps { present: present.collect(), zeroed }
     }
 
     pub(crate) fn read_entry(&mut self, token: Token, pg: PgId, seq: Seq, out: &mut Vec<Action>) -> Accepted {

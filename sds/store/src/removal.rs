@@ -9,6 +9,7 @@
 //! - A checkpoint shows a half forgotten group only if all its layers are older than the newest record that forgets it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use mdm_api::epoch::Seq;
@@ -21,6 +22,7 @@ use crate::action::{Action, Answer};
 use crate::append::record_bytes_max;
 use crate::frames::Item;
 use crate::journal::record::{Record, encode_entry};
+use crate::layer::Layer;
 use crate::store::Store;
 
 /// The end of a group.
@@ -64,7 +66,7 @@ impl Removal {
 #[derive(Default)]
 pub(crate) struct Removals {
     /// Drops of one layer. They never wait behind the others.
-    single: VecDeque<(PgId, LayerKey, Seq)>,
+    pub(crate) single: VecDeque<(PgId, LayerKey, Seq)>,
     long: VecDeque<Removal>,
     /// Layers of accepted [`sds_api::store::Request::RemoveLayers`] that are still there.
     pub(crate) requested: usize,
@@ -118,7 +120,7 @@ impl Store {
     }
 
     /// True if a job or a copy is changing the layer.
-    fn is_in_use(&self, key: LayerKey) -> bool {
+    pub(crate) fn is_in_use(&self, key: LayerKey) -> bool {
         self.layers.get(&key).and_then(|layer| layer.active()).is_some_and(|active| active.busy || active.holds > 0)
     }
 
@@ -138,15 +140,39 @@ impl Store {
         true
     }
 
+    /// The newest entry up to `through` that drops what a layer holds as of `as_of`, unless a merge needs that first.
+    pub(crate) fn drop_of(&self, pg: PgId, key: LayerKey, as_of: Seq, through: Seq) -> Option<Seq> {
+        let through = through.min(self.merges.barrier(key, as_of));
+        self.pgs.get(&pg)?.drops.newest(key, through).filter(|seq| as_of <= *seq)
+    }
+
+    /// True if an entry drops the layer or merges it into another, or its group is being forgotten.
+    pub(crate) fn is_leaving(&self, layer: &Layer) -> bool {
+        self.pgs.get(&layer.pg()).is_none_or(|pg| pg.forgetting || pg.drops.of_layer(layer.key).next().is_some())
+    }
+
     /// Carries out the drops of this layer that are committed for certain, ahead of their turn.
     pub(crate) fn drop_before_change(&mut self, pg: PgId, key: LayerKey, committed: Seq) {
-        if let Some(seq) = self.pgs.get(&pg).and_then(|group| group.drops.newest(key, committed)) {
+        if let Some(seq) = self.drop_of(pg, key, Seq(0), committed) {
             self.drop_layer(pg, key, seq);
         }
     }
 
+    /// Takes their effect from the pending entries of a layer in this range.
+    fn drop_entries(&mut self, pg: PgId, key: LayerKey, seqs: Range<Seq>) {
+        let Some(layer) = self.layers.get_mut(&key) else { return };
+        let dropped = Vec::from_iter(layer.pending().map(|pending| pending.seq).filter(|seq| seqs.contains(seq)));
+        layer.active_mut().pending.retain(|pending| !seqs.contains(&pending.seq));
+        dropped.into_iter().for_each(|seq| self.mark_applied(pg, seq));
+        self.refresh_reservation(key);
+        self.drop_if_unused(key);
+    }
+
     pub(crate) fn drop_layer(&mut self, pg: PgId, key: LayerKey, seq: Seq) {
-        if self.layers.get(&key).is_some_and(|layer| layer.version.seq <= seq) {
+        let earlier_merge = self.merges.out_of(key).rfind(|merge| *merge < seq);
+        if let Some(merge) = earlier_merge {
+            self.drop_entries(pg, key, merge..seq);
+        } else if self.layers.get(&key).is_some_and(|layer| layer.version.seq <= seq) {
             // The units wait for the tail to pass this moment: that is past every record that speaks of them.
             self.remove_layer(pg, key, seq, self.journal.head() + 1);
         }

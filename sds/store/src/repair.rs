@@ -20,11 +20,11 @@ use crate::error::StoreError;
 use crate::frames::Item;
 use crate::journal::record::Record;
 use crate::journal::{Journal, Purpose};
-use crate::layer::Repair;
+use crate::layer::{Effect, Repair};
 use crate::store::Store;
 use sds_api::store::Token;
 
-/// A repair that waits for room in the journal.
+/// A repair that waits for room in the journal, or for a merge.
 pub(crate) struct WaitingRepair {
     pub(crate) token: Token,
     layer: LayerKey,
@@ -37,6 +37,11 @@ impl Store {
     pub(crate) fn repair(&mut self, token: Token, layer: LayerKey, block: u16, checksum: u32, data: Bytes) -> Accepted {
         if block >= CHUNK_BLOCKS || data.len() != BLOCK_BYTES || crc32c(&data) != checksum {
             return Err(StoreError::Malformed);
+        }
+        let is_committed = |pg, seq| self.pgs.get(&pg).is_some_and(|pg| seq <= pg.committed);
+        if self.merges.delays(layer.chunk, is_committed) {
+            self.repairs_waiting.push_back(WaitingRepair { token, layer, block, checksum, data }); // I50
+            return Ok(None);
         }
         let slot = self.layers.get(&layer).ok_or(StoreError::NotFound)?.slot;
         let over = self.bad_entry(slot, block, checksum);
@@ -78,7 +83,8 @@ impl Store {
     fn bad_entry(&self, slot: u32, block: u16, checksum: u32) -> Option<Seq> {
         let layer = self.layers.at(slot)?;
         let pg = self.pgs.get(&layer.pg())?;
-        let newest = layer.pending().rev().filter(|pending| pg.is_visible(pending.seq));
+        let newest =
+            layer.pending().rev().filter(|pending| pg.is_visible(pending.seq) && pending.effect != Effect::Merge);
         let newest = newest.into_iter().find(|pending| pending.blocks.iter().any(|at| at == block))?;
         let entry = &pg.log.get(&newest.seq)?.entry;
         let EntryBody::Write { blocks, checksums, data, .. } = &entry.body else { return None };

@@ -20,6 +20,7 @@ use sds_api::pg_table::PgTable;
 use crate::alloc::Allocator;
 use crate::append::effect;
 use crate::apply_queue::ApplyQueue;
+use crate::change_log::ChangeLog;
 use crate::checksum_cache::ChecksumCache;
 use crate::compaction::Compaction;
 use crate::counters::Counters;
@@ -29,6 +30,8 @@ use crate::journal::scan::ScannedFrame;
 use crate::journal::{Journal, Mark};
 use crate::layer::Layer;
 use crate::layers::Layers;
+use crate::layout::RECORDS_PER_PAGE;
+use crate::merge::table::merge_id;
 use crate::meta::Meta;
 use crate::meta::page::ChunkRecord;
 use crate::mutants::StoreMutant;
@@ -36,6 +39,8 @@ use crate::operations::Operations;
 use crate::pack::Packer;
 use crate::pg::{DirectUnits, Journaled, LogEntry};
 use crate::scrub::Scrub;
+use crate::sparse::loose::LooseBlocks;
+use crate::sparse::shared_units::SharedUnits;
 use crate::store::{Options, Store};
 use crate::superblock::SuperBlock;
 
@@ -47,6 +52,9 @@ const RECORDS_FREED_AT_ONCE: usize = 64;
 /// What is noted while the journal is replayed and needed only then.
 #[derive(Default)]
 pub(crate) struct Replay {
+    /// The pages have all copies before this position. Such a copy must not return if its layer was dropped since: a
+    /// learner may have journaled that drop first.
+    pub(crate) recorded_before: u64,
     /// Units that copies in the journal claimed.
     claimed: BTreeSet<u32>,
     /// Units claimed by two records.
@@ -74,6 +82,9 @@ impl Store {
         let geometry = super_block.geometry;
         let mut units = Allocator::new(geometry.au_count);
         units.frees_at_once = options.has(StoreMutant::FreeAtOnce);
+        let log = super_block.change_log.unwrap_or_default();
+        let mut layers = Layers::new(geometry.record_count());
+        layers.limit_records(geometry.record_count() - log.blocks * RECORDS_PER_PAGE);
         let mut packer = Packer::default();
         // An opening writes all super blocks.
         packer.is_format_durable = super_block.has_packs;
@@ -83,7 +94,13 @@ impl Store {
             branches: Arc::default(),
             journal: Journal::new(geometry.journal_bytes, super_block.salt, super_block.open_count, tail),
             pgs: PgTable::default(),
-            layers: Layers::new(geometry.record_count()),
+            layers,
+            change_log: ChangeLog::new(log),
+            shared: SharedUnits::for_replay(),
+            repacker: Default::default(),
+            merges: Default::default(),
+            relocations: BTreeMap::new(),
+            has_format_3: super_block.change_log.is_some(),
             checksum_cache: ChecksumCache::new(options.checksum_cache_bytes),
             fetching: BTreeMap::new(),
             pages_wanted: 0,
@@ -133,17 +150,32 @@ impl Store {
     /// Takes a record from a page. False if it contradicts what is known: its layer is there twice.
     pub(crate) fn load_record(&mut self, slot: u32, record: ChunkRecord, replay: &mut Replay) -> bool {
         let key = record.layer;
-        if !is_valid(key.chunk) || self.layers.get(&key).is_some() {
+        if !is_valid(key.chunk) || !self.layers.is_record(slot) || self.layers.get(&key).is_some() {
             return false;
         }
         let mut layer = Layer::of_record(&record);
         replay.twice += layer.units().filter(|au| !self.units.claim(*au)).count() as u64;
+        self.claim_loose(&record.loose, replay);
         replay.note_base(record.pg, layer.base);
         self.reservations.recount(&mut layer);
         self.join_group(record.pg, key, Seq(0));
         self.change_record(slot, |store| store.layers.load(slot, layer));
         self.checksum_cache.set_if_room(slot, record.checksums, record.lost);
         true
+    }
+
+    fn claim_loose(&mut self, loose: &LooseBlocks, replay: &mut Replay) {
+        replay.twice +=
+            loose.addresses().filter(|address| !self.shared.claim(*address, &mut self.units)).count() as u64;
+    }
+
+    /// True if another layer of the chunk has some of these places. A merge has then taken them, and the pages know it.
+    fn is_merged(&self, key: LayerKey, units: &[u32], loose: &LooseBlocks) -> bool {
+        let has_some = |layer: &Layer| {
+            layer.units().any(|unit| units.contains(&unit))
+                || loose.iter().any(|(block, address)| layer.loose().get(block) == Some(address))
+        };
+        self.has_format_3 && self.layers.of_chunk(key.chunk).filter(|layer| layer.key != key).any(has_some)
     }
 
     /// Takes a frame. False if it contradicts what is known.
@@ -260,7 +292,11 @@ impl Store {
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
         let log = pg.log.range_mut(..=through);
         for (_, log) in log.filter(|(_, log)| effect(&log.entry).is_some_and(|(layer, ..)| keys.contains(&layer))) {
-            log.applied = true;
+            match merge_id(&log.entry) {
+                // It must still drop its source.
+                Some(merge) => _ = self.merges.open.remove(&merge),
+                None => log.applied = true,
+            }
         }
     }
 
@@ -273,8 +309,10 @@ impl Store {
     }
 
     fn replay_install(&mut self, install: InstallRecord, lsn: u64, replay: &mut Replay) -> bool {
-        let units = install.units();
-        if self.layers.get(&install.layer).is_some_and(|layer| layer.recorded && layer.base > lsn) {
+        let units = Vec::from_iter(install.units());
+        replay.claimed.extend(install.loose.addresses().map(|address| address.unit));
+        let is_recorded = self.layers.get(&install.layer).is_some_and(|layer| layer.recorded && layer.base > lsn);
+        if is_recorded || lsn < replay.recorded_before || self.is_merged(install.layer, &units, &install.loose) {
             replay.claimed.extend(units);
             return true;
         }
@@ -286,6 +324,7 @@ impl Store {
                 replay.twice += 1;
             }
         }
+        self.claim_loose(&install.loose, replay);
         self.free_record_for(install.layer, replay);
         if self.layer_or_new(install.pg, install.layer, Seq(0)).is_none() || !self.has_record(install.layer) {
             return false;
@@ -303,6 +342,7 @@ impl Store {
             return;
         }
         let layers = &self.layers;
+        let merges = &self.merges;
         let gone = self.pgs.iter().flat_map(|(id, pg)| {
             let layers_in = move |set| {
                 let keys =
@@ -312,8 +352,10 @@ impl Store {
             let ends = replay.forgotten.get(id).copied().or(pg.forgetting.then_some(u64::MAX)).into_iter();
             let forgotten = ends.flat_map(move |lsn| layers_in(None).filter(move |layer| layer.base <= lsn));
             let drops = pg.drops.iter().filter(|(_, seq)| *seq <= pg.committed_durably());
-            let dropped =
-                drops.flat_map(move |(set, seq)| layers_in(Some(set)).filter(move |layer| layer.version.seq <= seq));
+            let dropped = drops.flat_map(move |(set, seq)| {
+                layers_in(Some(set))
+                    .filter(move |layer| (layer.version.seq..=merges.barrier(layer.key, Seq(0))).contains(&seq))
+            });
             forgotten.chain(dropped).map(|layer| (*id, layer.key))
         });
         for (pg, key) in Vec::from_iter(gone.take(RECORDS_FREED_AT_ONCE)) {

@@ -73,7 +73,7 @@ impl Reservations {
 
     /// Counts a layer that has changed.
     pub(crate) fn recount(&mut self, layer: &mut Layer) {
-        let writes = layer.pending().filter(|pending| !pending.is_zero);
+        let writes = layer.pending().filter(|pending| pending.writes());
         let units = writes.fold(layer.units_kept(), |mask, pending| mask | units_of(pending.blocks));
         self.count(layer, units);
     }

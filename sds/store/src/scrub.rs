@@ -22,6 +22,7 @@ use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, BlockRange, CHUNK_AUS, La
 use sds_api::checksum::crc32c;
 
 use crate::action::{Action, Damage};
+use crate::change_log::block::LogBlock;
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::journal::record::NO_AU;
@@ -52,8 +53,14 @@ enum Place {
     /// The checksums of a page's layers.
     Checksums(u32),
     Unit(u32, usize),
-    /// The same part of the chunk in the layer's pack.
+    /// The same part of the chunk in the layer's pack, or in shared units.
     Segment(u32, usize),
+    /// A copy of a block of the change log, and where the log ended when the pass came to it.
+    Changes {
+        position: u64,
+        copy: u8,
+        end: u64,
+    },
     /// The first frame from a position on, up to where the journal ended when the pass came to it.
     Frame(u64, u64),
 }
@@ -75,6 +82,7 @@ enum Step {
     Probe,
     Unit(Unit),
     Segment,
+    Changes,
     Frame {
         mark: Mark,
         end: u64,
@@ -138,7 +146,7 @@ impl Scrub {
             Place::Super(_) | Place::Root(_) | Place::Directory(..) => self.resumes_at,
             Place::Page(page, _) | Place::Checksums(page) => page,
             Place::Unit(slot, _) | Place::Segment(slot, _) => slot / PER_PAGE,
-            Place::Frame(..) => 0,
+            Place::Changes { .. } | Place::Frame(..) => 0,
         }
     }
 }
@@ -176,18 +184,19 @@ impl Store {
         let pages = self.meta.page_count() as u64;
         let metadata =
             2 * PAGE * (pages + pages.div_ceil(PAGES_PER_DIRECTORY)) + 2 * self.super_block.geometry.root_bytes;
-        units * AU_BYTES as u64 + metadata + self.journal.used() + SUPER_COPIES as u64 * PAGE
+        let log = self.change_log.durable();
+        units * AU_BYTES as u64
+            + metadata
+            + 2 * PAGE * (log.head - log.tail)
+            + self.journal.used()
+            + SUPER_COPIES as u64 * PAGE
     }
 
     fn next_place(&mut self) {
         let pages = self.meta.page_count() as u32;
         let directories = u64::from(pages).div_ceil(PAGES_PER_DIRECTORY);
         let page_or_end = |page: u32, store: &Self| {
-            if page < pages {
-                Place::Page(page, 0)
-            } else {
-                Place::Frame(store.journal.tail(), store.journal.durable())
-            }
+            if page < pages { Place::Page(page, 0) } else { store.changes_from(0, store.change_log.durable().head) }
         };
         let resumes_at = self.scrub.resumes_at;
         self.scrub.is_probed = false;
@@ -202,7 +211,9 @@ impl Store {
             Place::Page(page, 0) => Place::Page(page, 1),
             Place::Page(page, _) => Place::Checksums(page),
             Place::Checksums(page) => Place::Unit(page * PER_PAGE, 0),
-            Place::Unit(slot, au) if self.layers.at(slot).is_some_and(|layer| layer.pack().is_some()) => {
+            Place::Unit(slot, au)
+                if self.layers.at(slot).is_some_and(|layer| layer.pack().is_some() || !layer.loose().is_empty()) =>
+            {
                 Place::Segment(slot, au)
             }
             Place::Unit(slot, au) | Place::Segment(slot, au) if au + 1 < CHUNK_AUS => Place::Unit(slot, au + 1),
@@ -211,6 +222,8 @@ impl Store {
                 self.release_checksums();
                 page_or_end(slot / PER_PAGE + 1, self)
             }
+            Place::Changes { position, copy: 0, end } => Place::Changes { position, copy: 1, end },
+            Place::Changes { position, end, .. } => self.changes_from(position + 1, end),
             Place::Frame(lsn, until) => match self.frame_from(lsn, until) {
                 Some((_, end)) => Place::Frame(end, until),
                 None => {
@@ -220,6 +233,25 @@ impl Store {
                 }
             },
         };
+    }
+
+    fn changes_from(&self, position: u64, end: u64) -> Place {
+        let position = position.max(self.change_log.durable().tail);
+        if position < end {
+            Place::Changes { position, copy: 0, end }
+        } else {
+            Place::Frame(self.journal.tail(), self.journal.durable())
+        }
+    }
+
+    fn check_changes(&mut self, result: &Result<Bytes, DiskError>, out: &mut Vec<Action>) {
+        let Place::Changes { position, .. } = self.scrub.place else { return };
+        let is_whole =
+            result.as_ref().is_ok_and(|bytes| LogBlock::decode(bytes, self.super_block.salt, position).is_some());
+        if !is_whole && position >= self.change_log.durable().tail {
+            self.change_log.note_damage(position);
+            self.damaged(Damage::Metadata, out);
+        }
     }
 
     fn release_checksums(&mut self) {
@@ -252,6 +284,10 @@ impl Store {
             Place::Checksums(page) => self.begin_checksums_of(page, out),
             Place::Unit(slot, au) => self.begin_unit(slot, au, 0, out),
             Place::Segment(slot, au) => self.begin_segment(slot, au, out),
+            Place::Changes { position, copy, .. } => {
+                let offset = self.change_log.durable().offset(&geometry, position, copy);
+                self.read_for_scrub(Step::Changes, &[(offset, PAGE)], out)
+            }
             Place::Frame(lsn, until) => match self.frame_from(lsn, until) {
                 Some((mark, end)) => {
                     let pieces = geometry.ring_pieces(mark.lsn, end - mark.lsn);
@@ -336,9 +372,14 @@ impl Store {
 
     fn begin_segment(&mut self, slot: u32, au: usize, out: &mut Vec<Action>) -> u64 {
         let Some(layer) = self.layers.at(slot) else { return 0 };
-        let pack = layer.pack().filter(|pack| pack.cold.touches_au(au));
-        let (Some(pack), Some(blocks)) = (pack, BlockRange::new(au as u16 * AU_BLOCKS, AU_BLOCKS)) else { return 0 };
-        let (key, bytes) = (layer.key, pack.sizes.pages(sizes::of_segment(au)).len().max(1) as u64 * PAGE);
+        let pages = match layer.pack().filter(|pack| pack.cold.touches_au(au)) {
+            Some(pack) => pack.sizes.pages(sizes::of_segment(au)).len().max(1),
+            None if layer.aus[au] == NO_AU => layer.present.in_segment(au).count().into(),
+            None => 0,
+        };
+        let Some(blocks) = BlockRange::new(au as u16 * AU_BLOCKS, AU_BLOCKS).filter(|_| pages > 0) else { return 0 };
+        let key = layer.key;
+        let bytes = pages as u64 * PAGE;
         self.scrub.step = Some(Step::Segment);
         self.read_cold_for_scrub(key, blocks, out);
         bytes
@@ -359,11 +400,14 @@ impl Store {
     pub(crate) fn scrub_read(&mut self, piece: usize, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         match self.scrub.step.take() {
             None | Some(Step::Checksums | Step::Probe | Step::Segment) => {}
-            Some(Step::Super(_) | Step::Meta(_) | Step::Unit(_)) if result.is_err() && !self.scrub.is_probed => {
+            Some(Step::Super(_) | Step::Meta(_) | Step::Changes | Step::Unit(_))
+                if result.is_err() && !self.scrub.is_probed =>
+            {
                 return self.probe_for_scrub(out);
             }
             Some(Step::Super(sequence)) => self.check_super(sequence, &result, out),
             Some(Step::Meta(reference)) => self.check_location(reference, &result, out),
+            Some(Step::Changes) => self.check_changes(&result, out),
             Some(Step::Unit(unit)) => {
                 if self.check_unit(unit, result, out) {
                     return;
@@ -439,7 +483,11 @@ impl Store {
 
     /// True if more of the unit is being read.
     fn check_unit(&mut self, mut unit: Unit, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) -> bool {
-        let Some(layer) = self.layers.at(unit.slot).filter(|layer| layer.key == unit.key) else { return false };
+        // A merge may have overwritten blocks of a layer that is leaving.
+        let Some(layer) = self.layers.at(unit.slot).filter(|layer| layer.key == unit.key && !self.is_leaving(layer))
+        else {
+            return false;
+        };
         let (pg, present) = (layer.pg(), layer.plain());
         // A process before this one may have written in place what this one has yet to apply.
         let mut pending = BlockMap::EMPTY;

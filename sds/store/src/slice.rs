@@ -9,7 +9,7 @@ use crate::store::Store;
 /// Does a small piece of work. False if it has none.
 type Task = fn(&mut Store, &mut Vec<Action>) -> bool;
 
-const TASKS: [Task; 9] = [
+const TASKS: [Task; 11] = [
     |store, out| store.counted(Store::answer_query, out),
     Store::advance_change_list,
     |store, out| store.counted(Store::advance_removal_request, out),
@@ -19,6 +19,8 @@ const TASKS: [Task; 9] = [
     Store::advance_shedding,
     Store::release_units,
     Store::advance_sample,
+    Store::advance_merges,
+    Store::advance_repacking,
 ];
 /// The least cost of such a piece, in visits.
 const PIECE_COST: u64 = 4;
@@ -41,7 +43,9 @@ impl Slice {
 impl Store {
     /// True if work waits for a slice, and for nothing else.
     pub fn wants_slice(&self) -> bool {
-        let has_work = !self.queries.is_empty()
+        let has_work = self.next_query().is_some()
+            || self.has_ready_merge()
+            || self.wants_repacking()
             || !self.change_lists.is_empty()
             || self.has_removal_request()
             || self.has_ready_removal()

@@ -19,6 +19,7 @@ use crate::action::{Action, Answer};
 use crate::alloc::Allocator;
 use crate::apply_queue::ApplyQueue;
 use crate::backpressure::Backpressure;
+use crate::change_log::ChangeLog;
 use crate::changed::ChangeList;
 use crate::checkpoint::Checkpoint;
 use crate::checksum_cache::{BYTES_PER_LAYER, ChecksumCache};
@@ -41,17 +42,21 @@ use crate::limits::{
     CHECKSUM_CACHE_BYTES, DIRTY_PAGES_MAX, IDLE_MS, LARGE_BLOCKS_MIN, PAYLOAD_CACHE_BYTES, SCRUB_PERIOD_MS,
     SLICE_LAYERS,
 };
+use crate::merge::table::Merges;
 use crate::meta::Meta;
 use crate::mutants::StoreMutant;
 use crate::operations::{Operation, Operations, Traffic};
 use crate::pack::Packer;
 use crate::pg::Pg;
 use crate::read::ReadJob;
+use crate::relocation::Relocation;
 use crate::removal::Removals;
 use crate::repair::WaitingRepair;
 use crate::reservations::Reservations;
 use crate::scrub::Scrub;
 use crate::slice::Slice;
+use crate::sparse::repack::Repacker;
+use crate::sparse::shared_units::SharedUnits;
 use crate::superblock::SuperBlock;
 use sds_api::store::{Request, Token};
 
@@ -127,6 +132,13 @@ pub struct Store {
     pub(crate) unread_pages: BTreeSet<u32>,
     pub(crate) units: Allocator,
     pub(crate) meta: Meta,
+    pub(crate) change_log: ChangeLog,
+    pub(crate) shared: SharedUnits,
+    pub(crate) repacker: Repacker,
+    pub(crate) merges: Merges,
+    pub(crate) relocations: BTreeMap<u64, Relocation>,
+    /// All super blocks say so.
+    pub(crate) has_format_3: bool,
     pub(crate) counters: Counters,
     pub(crate) failed: Option<DiskError>,
     pub(crate) now: Nanos,
@@ -203,7 +215,15 @@ impl Store {
             },
             Event::Disk(done) => self.disk(done, out),
             Event::Packed(done) => self.packed(*done, out),
-            Event::Tick => {}
+            Event::Tick => self.tick(),
+        }
+    }
+
+    fn tick(&mut self) {
+        self.wake_merges();
+        // The units of lost metadata look free, and `inspect` may still find data in them.
+        if !self.super_block.suspect {
+            self.repacker.begin_if_due(self.now, &self.shared, self.spare_units(), self.units.total());
         }
     }
 
@@ -242,6 +262,10 @@ impl Store {
             }
             Request::Maps { layer } => Ok(Some(self.maps(layer))),
             Request::ListChunks { pg } => Ok(Some(Answer::Chunks(self.list_chunks(pg)))),
+            Request::Checksums { layer } => {
+                self.read_checksums(token, layer, out);
+                Ok(None)
+            }
             Request::Digest { layer } => {
                 self.read_digest(token, layer, out);
                 Ok(None)
@@ -305,7 +329,7 @@ impl Store {
     pub(crate) fn disk_done(&mut self, operation: Operation, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         match (operation, result) {
             (Operation::ReadRetry(id, index), result) => self.block_retried(id, index, result, out),
-            (Operation::Read(id, part), result) => self.read_done(id, part, result, out),
+            (Operation::Read(id, start), result) => self.read_done(id, start, result, out),
             (Operation::PackRead(id, place), result) => self.extent_done(id, place, result, out),
             (Operation::JobRead(id, part), result) => self.job_read_done(id, part, result, out),
             (Operation::Checksums(page), result) => self.checksums_read(page, result, out),
@@ -323,6 +347,7 @@ impl Store {
             (_, Err(cause)) => self.fail(cause, out),
             (Operation::Frame(lsn), Ok(_)) => self.frame_written(lsn, out),
             (Operation::JobWrite(id), Ok(_)) => self.job_write_done(id),
+            (Operation::Relocation(id), Ok(_)) => self.relocation_written(id, out),
             (Operation::Install(id), Ok(_)) => self.install_written(id, out),
             (Operation::DirectWrite(pg, entry), Ok(_)) => self.direct_written(pg, entry),
             (Operation::Checkpoint, Ok(_)) => self.checkpoint_step_done(out),
@@ -370,6 +395,7 @@ impl Store {
         self.write_commit_marks();
         self.write_frames(out);
         self.start_jobs(out);
+        self.sweep_change_log();
         self.start_checkpoint(out);
         self.scrub(out);
         self.discard(out);
@@ -377,7 +403,11 @@ impl Store {
 
     /// True if it goes on with something at the next tick.
     pub fn wants_ticks(&self) -> bool {
-        !self.controls.is_empty() || !self.removals.is_empty() || self.journal.tail() < self.backpressure.goal
+        !self.controls.is_empty()
+            || !self.removals.is_empty()
+            || !self.merges.due.is_empty()
+            || self.change_log.has_damage()
+            || self.journal.tail() < self.backpressure.goal
     }
 
     /// Changes [`Options::checksum_cache_bytes`]. A cache that is too large shrinks a little with each call.
@@ -415,6 +445,8 @@ impl Store {
             aus_reserved: self.units.reserved(),
             aus_packed: self.packer.containers,
             aus_unpacked: self.packer.cold_units,
+            aus_shared: self.shared.units(),
+            loose_blocks: self.shared.blocks(),
             aus_thick: self.reservations.written_units(),
             aus_owed: self.reservations.owed_units(),
             records_owed: self.reservations.owed_records(),
@@ -430,6 +462,7 @@ impl Store {
     pub fn counters(&self) -> Counters {
         let Traffic { reads, read_bytes, writes, written_bytes } = self.operations.traffic;
         Counters {
+            format: self.durable_format(),
             disk_reads: reads,
             disk_read_bytes: read_bytes,
             disk_writes: writes,
@@ -446,10 +479,11 @@ impl Store {
     /// Describes the work in progress, for diagnosing a stall.
     pub fn describe(&self) -> String {
         format!(
-            "to apply {}, jobs {}, to remove {}, controls {}, unsettled {}, journal busy {} head {} durable {} \
+            "to apply {}, jobs {}, to merge {}, to remove {}, controls {}, unsettled {}, journal busy {} head {} durable {} \
              tail {} candidate {}, commit marks {}, checkpoint {}, space {:?}",
             self.apply_queue.layers.len(),
             self.apply_queue.jobs.len(),
+            self.merges.open.len(),
             self.removal_backlog(),
             self.controls.len(),
             self.open_controls,

@@ -8,11 +8,14 @@ use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
 
+use crate::change_log::block::LogRoot;
 use crate::layout::{Geometry, SUPER_COPIES};
 use crate::limits::PAGE_BYTES;
 
-/// The newest version of the format of the whole store. A device gets it with its first pack.
-pub const FORMAT_VERSION: u16 = 2;
+/// The newest version of the format of the whole store.
+pub const FORMAT_VERSION: u16 = 3;
+/// An older device gets this one with its first pack.
+pub const PACK_FORMAT_VERSION: u16 = 2;
 /// The version of all other devices.
 pub const PLAIN_FORMAT_VERSION: u16 = 1;
 /// The first bytes of a super block.
@@ -60,8 +63,10 @@ pub struct SuperBlock {
     pub suspect: bool,
     /// Since then the saved state of each copy says whether that copy is in doubt. `suspect` stays for releases that do not know this.
     pub doubts_saved: bool,
-    /// The device may have packs, and so has [`FORMAT_VERSION`].
+    /// The device may have packs, and so has [`PACK_FORMAT_VERSION`] at least.
     pub has_packs: bool,
+    /// Set if the device has [`FORMAT_VERSION`].
+    pub change_log: Option<LogRoot>,
     /// The page that a scrub had come to; a hint.
     pub scrub_page: u32,
     /// Where the journal went on at the last opening: from here on it holds nothing that was written under an older open
@@ -96,7 +101,11 @@ fn take<const N: usize>(page: &[u8], at: &mut usize) -> [u8; N] {
 impl SuperBlock {
     /// The version of the device's format.
     pub fn version(&self) -> u16 {
-        if self.has_packs { FORMAT_VERSION } else { PLAIN_FORMAT_VERSION }
+        match self.change_log {
+            Some(_) => FORMAT_VERSION,
+            None if self.has_packs => PACK_FORMAT_VERSION,
+            None => PLAIN_FORMAT_VERSION,
+        }
     }
 
     /// The 4 KiB of every copy.
@@ -144,6 +153,9 @@ impl SuperBlock {
         put(&mut page, at, &[0; 3]);
         put(&mut page, at, &self.scrub_page.to_le_bytes());
         put(&mut page, at, &self.resumed_at.to_le_bytes());
+        let log = self.change_log.unwrap_or_default();
+        [log.blocks, log.tail, log.head].iter().for_each(|word| put(&mut page, at, &word.to_le_bytes()));
+        put(&mut page, at, &log.last_crc.to_le_bytes());
         let crc = crc32c(&page[..CRC_AT]);
         page[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
         page
@@ -188,9 +200,11 @@ impl SuperBlock {
         let [root_location, ..]: [u8; 4] = take(page, at);
         let scrub_page = u32::from_le_bytes(take(page, at));
         let resumed_at = u64::from_le_bytes(take(page, at));
+        let mut word = || u64::from_le_bytes(take(page, at));
+        let log = LogRoot { blocks: word(), tail: word(), head: word(), last_crc: u32::from_le_bytes(take(page, at)) };
         let sound =
             geometry.is_sound() && root_location <= 1 && tail <= durable && tail.is_multiple_of(PAGE_BYTES as u64);
-        if !sound {
+        if !sound || !log.is_sound(&geometry) {
             return Copy::Bad;
         }
         Copy::Good(Self {
@@ -205,6 +219,7 @@ impl SuperBlock {
             suspect: flags & 2 != 0,
             doubts_saved: flags & 4 != 0,
             has_packs: version > PLAIN_FORMAT_VERSION,
+            change_log: (version == FORMAT_VERSION).then_some(log),
             scrub_page,
             resumed_at,
             checkpoint: CheckpointRoot {
@@ -269,6 +284,7 @@ mod tests {
                 durable: 16384,
             },
             has_packs: false,
+            change_log: None,
         }
     }
 

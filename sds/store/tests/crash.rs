@@ -8,7 +8,7 @@
 mod support;
 
 use sds_store::store::Options;
-use support::world::{number, options_of, run, run_packed};
+use support::world::{number, options_of, run, run_merging, run_packed};
 
 #[test]
 fn every_admissible_image_opens_to_what_was_acknowledged() {
@@ -18,6 +18,11 @@ fn every_admissible_image_opens_to_what_was_acknowledged() {
 #[test]
 fn the_same_holds_with_every_layer_packed() {
     open_images(run_packed);
+}
+
+#[test]
+fn the_same_holds_through_the_upgrade_to_format_3_and_its_merges() {
+    open_images(run_merging);
 }
 
 fn open_images(run: fn(u64, u64, Options) -> u64) {

@@ -13,7 +13,7 @@ use sds_api::store::{LayerContent, Request};
 use sds_store::mutants::{ALL, StoreMutant};
 use sds_store::store::Options;
 use support::model::{data, layer, pg, write};
-use support::world::{number, options_of, run};
+use support::world::{number, options_of, run, run_merging};
 use support::{FORCED, Machine, Random, open};
 
 const SIZE: u64 = 16 << 20;
@@ -23,6 +23,8 @@ const STEPS: u64 = 3000;
 /// A seed that finds it.
 fn found_by(mutant: StoreMutant, seeds: u64) -> Option<u64> {
     // Large writes are small here in every seed but the third, so that every way is gone.
+    let needs_format_3 = matches!(mutant, StoreMutant::FreeMovedBlocks | StoreMutant::SkipSweep);
+    let run = if needs_format_3 { run_merging } else { run };
     let is_found = |seed: &u64| {
         let options = Options { mutant: Some(mutant), ..options_of(*seed) };
         catch_unwind(AssertUnwindSafe(|| run(*seed, STEPS, options))).is_err()

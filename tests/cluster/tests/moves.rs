@@ -110,7 +110,8 @@ fn move_and_compare(system: &System) -> anyhow::Result<()> {
     system.scli(&["volume", "map", "other", "--sdc", "sdc1"])?;
     fill(&system.nbd("other")?, 3)?;
     system.scli(&["volume", "unmap", "other"])?;
-    let expected = [("data", 0, 4), ("busy", 0, 0), ("first", 0, 2), ("second", 0, 4), ("other", 2, 2)];
+    // The first writes take 32 units, and those after a snapshot only their 256 blocks.
+    let expected = [("data", 0, 3), ("busy", 0, 0), ("first", 0, 2), ("second", 0, 3), ("other", 1, 2)];
     let expected = expected.map(|(name, own, shared)| (name.to_owned(), own, shared));
     shell::wait_until("it is known what each volume takes", TIMEOUT, || Ok(uses(system)? == expected))
         .with_context(|| format!("{:?}", uses(system)))?;

@@ -75,6 +75,7 @@ fn super_blocks() -> Vec<Vec<u8>> {
         resumed_at: 4096,
         checkpoint: CheckpointRoot { generation: 7, tail: 4096, durable: 8192, ..CheckpointRoot::default() },
         has_packs: false,
+        change_log: None,
     };
     vec![block.encode().to_vec()]
 }
@@ -105,6 +106,7 @@ pub fn all_entries() -> Vec<Entry> {
         EntryBody::EpochStart { epoch: Epoch(8) },
         EntryBody::Drop { layers: LayerSet::Tree(VtreeId(7)) },
         EntryBody::Elsewhere { layer },
+        EntryBody::Merge { source: layer, target: LayerKey { snap_seq: SnapSeq(9), ..layer }, units: 2 },
     ];
     let pg = PgId { pool: StoragePoolId(6), index: 11 };
     let version = Version { term: Term(12), seq: Seq(13) };
@@ -143,6 +145,7 @@ fn records() -> Vec<Vec<u8>> {
         Record::Truncate { pg, after: Seq(10) },
         Record::Commit { pg, through: Seq(11) },
         Record::Install(InstallRecord {
+            loose: Default::default(),
             pg,
             layer,
             version,

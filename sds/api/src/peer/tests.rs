@@ -59,6 +59,11 @@ fn entry() -> impl Strategy<Value = Entry> {
         any::<u64>().prop_map(|vtree| EntryBody::Drop { layers: LayerSet::Tree(VtreeId(vtree)) }),
         layer().prop_map(|layer| EntryBody::Drop { layers: LayerSet::Snapshot(layer.chunk.vtree, layer.snap_seq) }),
         layer().prop_map(|layer| EntryBody::Drop { layers: LayerSet::One(layer) }),
+        (layer(), any::<u8>()).prop_map(|(source, units)| EntryBody::Merge {
+            source,
+            target: LayerKey { snap_seq: SnapSeq(!source.snap_seq.0), ..source },
+            units
+        }),
         layer().prop_map(|layer| EntryBody::Elsewhere { layer }),
     ];
     (any::<[u64; 8]>(), any::<bool>(), body).prop_map(|(n, identified, body)| Entry {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::epoch::{SnapSeq, Version};
 use mdm_api::ids::{DeviceId, VtreeId};
 use sds_api::block::{ChunkId, LayerKey};
-use sds_api::entry::Entry;
+use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{LAST_LAYER, ListedLayer, Page, Query, key_after};
 use sds_api::peer::PeerBody;
 use sds_api::store::Request;
@@ -44,6 +44,11 @@ impl Join {
             touched.insert(layer);
         }
     }
+}
+
+fn changed_layers(entry: &Entry) -> impl Iterator<Item = LayerKey> {
+    let source = if let EntryBody::Merge { source, .. } = entry.body { Some(source) } else { None };
+    entry.layer().into_iter().chain(source)
 }
 
 /// The key that comes before this one in a list.
@@ -106,7 +111,7 @@ impl Replica {
             return self.send(cx, learner, term, PeerBody::ListChunks { stream, after });
         };
         let uncommitted = self.log.range(self.log.committed(), self.log.last().seq);
-        join.waiting = Waiting::OwnStore { touched: uncommitted.filter_map(Entry::layer).collect() };
+        join.waiting = Waiting::OwnStore { touched: uncommitted.flat_map(changed_layers).collect() };
         let query = Query::Layers { from: join.from, through, most: resync.page_layers };
         self.store(cx, Purpose::OwnListing { learner, stream }, Request::List { pg: self.me.pg, query });
     }

@@ -193,6 +193,8 @@ impl Resync {
             {
                 Some(*layer)
             }
+            // It was ordered before the survey, which finds both its layers.
+            EntryBody::Merge { target, .. } => Some(*target),
             _ => None,
         };
         match elsewhere {

@@ -1,8 +1,8 @@
 //! Merges of two layers of a chunk. Several run at once.
 //!
 //! ```text
-//!   chunk held and drained ─▶ what both have ─▶ what has to move is read ─▶ written to the other, in order
-//!                                                                         ─▶ the one that is left is dropped
+//!   chunk held and drained ─▶ what both have ─▶ one entry without data: see `local`
+//!                                            ─▶ or what has to move is read, and written to the other layer
 //! ```
 //!
 //! Always true: no merge writes to a layer while its drop is not committed. Nobody would remove that layer again.
@@ -13,8 +13,10 @@ use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey, La
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
 use sds_api::entry::{Entry, EntryBody};
+use sds_api::merge::LayerMaps;
 use sds_api::store::{LayerContent, Request};
 
+use super::local::{Decision, LocalMerge};
 use super::plan::Step;
 use crate::budget::charge;
 use crate::credits::{CreditCheck, Ticket, write_cost};
@@ -41,13 +43,19 @@ pub(super) struct Merge {
     maps: [Option<(BlockMap, BlockMap)>; 2],
     /// To be ordered, the last one first.
     entries: Vec<EntryBody>,
+    /// Set while each copy is to merge by itself.
+    local: Option<LocalMerge>,
 }
 
 impl Replica {
     /// Orders what is ready, and begins more merges.
     pub(super) fn advance_merges(&mut self, cx: &mut Cx<'_>) {
         while let Some(lock) = self.ready_merge() {
-            if !self.order_merge(cx, lock) {
+            let is_handled = match self.merge_under(lock).and_then(|merge| merge.local) {
+                Some(local) => self.order_local_merge(cx, lock, local),
+                None => self.order_merge(cx, lock),
+            };
+            if !is_handled {
                 return;
             }
         }
@@ -55,7 +63,11 @@ impl Replica {
     }
 
     fn ready_merge(&mut self) -> Option<u64> {
-        self.tidying()?.merges.iter().find(|merge| !merge.entries.is_empty()).map(|merge| merge.lock)
+        self.tidying()?
+            .merges
+            .iter()
+            .find(|merge| merge.local.is_some() || !merge.entries.is_empty())
+            .map(|merge| merge.lock)
     }
 
     pub(super) fn put_off_merges(&mut self, cx: &mut Cx<'_>) {
@@ -80,7 +92,7 @@ impl Replica {
         let lock = self.number();
         let tidying = self.tidying()?;
         let step = tidying.steps.pop_front()?;
-        tidying.merges.push(Merge { step, lock, is_up: true, maps: [None, None], entries: Vec::new() });
+        tidying.merges.push(Merge { step, lock, is_up: true, maps: [None, None], entries: Vec::new(), local: None });
         if self.lead().overlaps.claim(chunk, lock, BlockRange::WHOLE, Mode::Exclusive) {
             self.ask_maps(cx, lock);
         }
@@ -114,8 +126,55 @@ impl Replica {
     }
 
     pub(crate) fn merge_maps(&mut self, cx: &mut Cx<'_>, (lock, at): (u64, usize), done: &StoreDone) {
-        let (StoreDone::Maps { present, zeroed }, Some(merge)) = (done, self.merge_under(lock)) else { return };
+        let (StoreDone::Maps { present, zeroed, has_packs }, Some(merge)) = (done, self.merge_under(lock)) else {
+            return;
+        };
         merge.maps[at] = Some((*present, *zeroed));
+        let [Some(older), Some(newer)] = merge.maps else { return };
+        let maps = [older, newer].map(|(present, zeroed)| LayerMaps { present, zeroed });
+        merge.local = LocalMerge::new(&merge.step, maps, *has_packs);
+        if merge.local.is_none() {
+            self.merge_by_writes(cx, lock);
+        }
+    }
+
+    /// Orders the entry, or goes on by writes. False if it has to wait.
+    fn order_local_merge(&mut self, cx: &mut Cx<'_>, lock: u64, local: LocalMerge) -> bool {
+        let LocalMerge { source, target, .. } = local;
+        match self.decide_local_merge(cx, &local) {
+            Decision::Wait => {
+                self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
+                return false;
+            }
+            Decision::Write => self.merge_by_writes(cx, lock),
+            Decision::Skip => {
+                if let Some(tidying) = self.tidying() {
+                    tidying.plan.put_off.insert(target.chunk.vtree);
+                }
+                if let Some(merge) = self.merge_under(lock) {
+                    merge.step.layers.pop_front();
+                }
+                self.end_merge(cx, lock, false);
+            }
+            Decision::Order { units } => {
+                let seq = self.order(cx, None, EntryBody::Merge { source, target, units });
+                self.lead().overlaps.add_write(target.chunk, seq, BlockRange::WHOLE);
+                cx.budget(self.me.pg.pool).merges.charged += charge(local.bytes());
+                if let Some(tidying) = self.tidying() {
+                    tidying.ordered = seq;
+                }
+                if let Some(merge) = self.merge_under(lock) {
+                    merge.step.layers.retain(|layer| *layer != source);
+                }
+                self.end_merge(cx, lock, false);
+            }
+        }
+        true
+    }
+
+    fn merge_by_writes(&mut self, cx: &mut Cx<'_>, lock: u64) {
+        let Some(merge) = self.merge_under(lock) else { return };
+        merge.local = None;
         let [Some(older), Some(newer)] = merge.maps else { return };
         let up = if merge.step.is_fold {
             Some(false)

@@ -15,6 +15,7 @@
 //!   fold.
 
 mod empty;
+mod local;
 mod merge;
 mod plan;
 

@@ -11,6 +11,7 @@ use sds_api::entry::{
 
 use crate::limits::{REMOVE_LAYERS_MAX, STATE_BYTES_MAX};
 use crate::pack::record::{HEAD_BYTES, PLACES_BYTES, Pack, plain_blocks};
+use crate::sparse::loose::LooseBlocks;
 use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
 
 /// Stands for "no allocation unit".
@@ -85,6 +86,8 @@ pub struct InstallRecord {
     pub checksums: Vec<u32>,
     /// Where its compressed blocks are.
     pub pack: Option<Box<Pack>>,
+    /// Its blocks in shared units.
+    pub loose: LooseBlocks,
 }
 
 mod tag {
@@ -267,6 +270,7 @@ impl InstallRecord {
         }
         self.aus.iter().for_each(|au| out.put_u32_le(*au));
         self.checksums.iter().for_each(|sum| out.put_u32_le(*sum));
+        self.loose.encode(out);
     }
 
     fn decode(input: &mut &[u8], is_packed: bool) -> Result<Self, EntryDecodeError> {
@@ -275,17 +279,16 @@ impl InstallRecord {
         let pack = is_packed.then(|| get_pack(input, &present)).transpose()?;
         let plain = plain_blocks(present, pack.as_deref());
         let mut aus = [NO_AU; CHUNK_AUS];
-        for (index, au) in aus.iter_mut().enumerate() {
+        for au in &mut aus {
             *au = get_u32(input)?;
-            if plain.touches_au(index) != (*au != NO_AU) {
-                return Err(EntryDecodeError::BadRange);
-            }
         }
         if present.intersects(&zeroed) {
             return Err(EntryDecodeError::BadRange);
         }
         let checksums = (0..present.count()).map(|_| get_u32(input)).collect::<Result<_, _>>()?;
-        Ok(Self { pg, layer, version, present, zeroed, aus, checksums, pack })
+        let loose = LooseBlocks::decode(input, &plain, &aus).filter(|loose| loose.fits(&present, &plain, &aus));
+        let loose = loose.ok_or(EntryDecodeError::BadRange)?;
+        Ok(Self { pg, layer, version, present, zeroed, aus, checksums, pack, loose })
     }
 }
 
@@ -343,6 +346,7 @@ mod tests {
             Record::Truncate { pg, after: Seq(10) },
             Record::Commit { pg, through: Seq(11) },
             Record::Install(InstallRecord {
+                loose: LooseBlocks::default(),
                 pg,
                 layer,
                 version,

@@ -18,6 +18,7 @@ use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::limits::PAGE_BYTES;
 use crate::pack::record::{PLACES_BYTES, Pack, plain_blocks};
+use crate::sparse::loose::LooseBlocks;
 use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
 
 /// The first bytes of every block of metadata.
@@ -33,6 +34,7 @@ pub const RECORD_BYTES: usize = 1280;
 
 const CRC_AT: usize = 32;
 const CHECKSUMS_AT: usize = 256;
+const LOOSE_SEGMENTS_AT: usize = CHECKSUMS_AT - 2;
 /// The first byte of a record. 3 is kept for layers in stripes, which need no more space than a pack.
 const PLAIN: u8 = 1;
 const PACKED: u8 = 2;
@@ -90,6 +92,8 @@ pub struct ChunkRecord {
     pub lost: BlockMap,
     /// Where its compressed blocks are.
     pub pack: Option<Box<Pack>>,
+    /// Its blocks in shared units.
+    pub loose: LooseBlocks,
 }
 
 impl ChunkRecord {
@@ -106,6 +110,7 @@ impl ChunkRecord {
             checksums: Box::new([0; CHUNK_BLOCKS as usize]),
             lost: BlockMap::EMPTY,
             pack: None,
+            loose: LooseBlocks::default(),
         }
     }
 
@@ -137,7 +142,9 @@ impl ChunkRecord {
             record.pack = Some(Box::new(Pack::decode(input, places, &record.present)?));
         }
         let plain = plain_blocks(record.present, record.pack.as_deref());
-        let units_fit = (0..CHUNK_AUS).all(|au| plain.touches_au(au) == (record.aus[au] != NO_AU));
+        let segments = (&slot[LOOSE_SEGMENTS_AT..]).get_u16_le();
+        record.loose = LooseBlocks::take_from_record(segments, &record.present, &mut record.aus, &mut record.checksums);
+        let units_fit = record.loose.fits(&record.present, &plain, &record.aus);
         let maps_fit = !record.present.intersects(&record.zeroed) && record.lost.is_within(&record.present);
         (units_fit && maps_fit).then_some(Some(record))
     }
@@ -153,6 +160,10 @@ pub(crate) struct RecordParts<'a> {
 impl RecordParts<'_> {
     fn encode(&self, slot: &mut [u8], places: &mut [u8]) {
         let layer = self.layer;
+        let mut aus = layer.aus;
+        let mut checksums = *self.checksums;
+        let segments = layer.loose().write_to_record(&layer.present, &mut aus, &mut checksums);
+        (&mut slot[LOOSE_SEGMENTS_AT..]).put_u16_le(segments);
         let mut head = Vec::with_capacity(CHECKSUMS_AT);
         head.put_u8(if layer.pack().is_some() { PACKED } else { PLAIN });
         put_pg(&mut head, layer.pg());
@@ -161,14 +172,14 @@ impl RecordParts<'_> {
         head.put_u64_le(layer.base);
         head.put_slice(&layer.present.to_bytes());
         head.put_slice(&layer.zeroed().to_bytes());
-        layer.aus.iter().for_each(|au| head.put_u32_le(*au));
+        aus.iter().for_each(|au| head.put_u32_le(*au));
         head.put_slice(&self.lost.to_bytes());
         if let Some(encoded) = layer.pack().map(Pack::encode) {
             head.put_slice(&encoded.0);
             places.copy_from_slice(&encoded.1);
         }
         slot[..head.len()].copy_from_slice(&head);
-        for (at, sum) in slot[CHECKSUMS_AT..].chunks_exact_mut(4).zip(self.checksums) {
+        for (at, sum) in slot[CHECKSUMS_AT..].chunks_exact_mut(4).zip(checksums) {
             at.copy_from_slice(&sum.to_le_bytes());
         }
     }

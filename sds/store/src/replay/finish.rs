@@ -4,6 +4,7 @@
 //! the running store.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
@@ -12,10 +13,12 @@ use sds_api::block::{CHUNK_AUS, LayerKey};
 use super::Replay;
 use crate::append::effect;
 use crate::journal::record::NO_AU;
-use crate::layer::Pending;
+use crate::layer::{Effect, Pending};
+use crate::merge::table::MergeId;
 use crate::pg::LogEntry;
 use crate::recovered::{RecoveredEntry, RecoveredPg};
 use crate::removal::{Cause, Forgetting};
+use crate::sparse::loose::LooseBlocks;
 use crate::store::Store;
 
 /// The place of an entry among those of all groups.
@@ -26,6 +29,10 @@ type EntryPlace = (PgId, Seq);
 enum Stage {
     ForgottenLayers {
         after: Option<LayerKey>,
+    },
+    /// From the last one on: a merge that has ended makes the earlier ones into its source void.
+    Merges {
+        before: Bound<MergeId>,
     },
     Layers {
         slot: u32,
@@ -63,6 +70,7 @@ impl Finish {
     pub(crate) fn advance(&mut self, store: &mut Store, replay: &mut Replay) -> bool {
         self.stage = match self.stage {
             Stage::ForgottenLayers { after } => store.forget_layer_again(replay, after),
+            Stage::Merges { before } => store.review_merge(before),
             Stage::Layers { slot } if slot == store.layers.used_slots() => Stage::Groups,
             Stage::Layers { slot } => {
                 self.review_layer(store, slot);
@@ -107,7 +115,7 @@ impl Finish {
             store.touch(slot);
         }
         let Some(pg) = store.pgs.get(&id).filter(|pg| !pg.forgetting) else { return };
-        match pg.drops.newest(key, pg.committed_durably()).filter(|drop| version.seq <= *drop) {
+        match store.drop_of(id, key, version.seq, pg.committed_durably()) {
             Some(drop) if store.may_remove_while_opening() => store.drop_layer(id, key, drop),
             Some(_) => {}
             None => {
@@ -158,7 +166,9 @@ impl Store {
     }
 
     fn forget_layer_again(&mut self, replay: &mut Replay, after: Option<LayerKey>) -> Stage {
-        let Some((&id, &lsn)) = replay.forgotten.first_key_value() else { return Stage::Layers { slot: 0 } };
+        let Some((&id, &lsn)) = replay.forgotten.first_key_value() else {
+            return Stage::Merges { before: Bound::Unbounded };
+        };
         if let Some(pg) = self.pgs.get(&id)
             && let Some(key) = pg.layers.next_in(None, after)
         {
@@ -174,6 +184,19 @@ impl Store {
         }
         replay.forgotten.remove(&id);
         Stage::ForgottenLayers { after: None }
+    }
+
+    /// Closes a merge that the pages have already, or whose target is dropped.
+    fn review_merge(&mut self, before: Bound<MergeId>) -> Stage {
+        let Some((&id, merge)) = self.merges.open.range((Bound::Unbounded, before)).next_back() else {
+            return Stage::Layers { slot: 0 };
+        };
+        let committed = self.pgs.get(&merge.pg).map_or(Seq(0), |pg| pg.committed_durably());
+        let is_recorded = self.layers.get(&merge.target).is_some_and(|target| id.1 <= target.version.seq);
+        if is_recorded || self.drop_of(merge.pg, merge.target, id.1, committed).is_some() {
+            self.close_merge(id);
+        }
+        Stage::Merges { before: Bound::Excluded(id) }
     }
 
     fn entry_from(&self, from: EntryPlace) -> Option<EntryPlace> {
@@ -192,15 +215,16 @@ impl Store {
         let Some(pg) = self.pgs.get_mut(&id) else { return };
         let committed = pg.committed_durably();
         let Some(log) = pg.log.get_mut(&seq) else { return };
-        let Some((key, _, writes)) = effect(&log.entry) else { return };
-        log.applied |= pg.drops.newest(key, committed).is_some_and(|drop| seq < drop);
+        let Some((key, _, effect @ (Effect::Write | Effect::Zero))) = effect(&log.entry) else { return };
+        log.applied |=
+            pg.drops.newest(key, committed.min(self.merges.barrier(key, seq))).is_some_and(|drop| seq < drop);
         if log.applied {
             return;
         }
         if self.layers.get(&key).is_some_and(|layer| layer.recorded) {
             self.drop_before_change(id, key, committed);
         }
-        if writes {
+        if effect == Effect::Write {
             self.free_record_for(key, replay);
             // Where there is no place for it, it is missed when its entries are looked at.
             self.layer_or_new(id, key, Seq(0));
@@ -210,9 +234,14 @@ impl Store {
     /// Makes an entry pending, or marks it as applied. False if there is no place for its layer.
     fn restore_effect(&mut self, id: PgId, seq: Seq, replay: &mut Replay) -> bool {
         let Some(log) = self.logged(id, seq) else { return true };
-        let Some((key, blocks, writes)) = effect(&log.entry) else { return true };
+        let Some((key, blocks, effect)) = effect(&log.entry) else { return true };
+        if effect == Effect::Merge && !self.merges.open.contains_key(&(key.chunk, seq)) {
+            return true;
+        }
+        // Only if the journal has lost the entry of that merge.
+        let is_merged = log.direct.as_ref().is_some_and(|direct| self.is_merged(key, &direct.aus, LooseBlocks::NONE));
         let in_place = self.layers.get(&key).map_or(Version::default(), |layer| layer.version);
-        if log.applied || seq <= in_place.seq {
+        if log.applied || is_merged || seq <= in_place.seq {
             self.find_pins(id, seq, key);
             self.mark_applied(id, seq);
             return true;
@@ -223,7 +252,8 @@ impl Store {
             self.mark_applied(id, seq);
             return false;
         };
-        layer.active_mut().pending.push_back(Pending { seq, blocks, is_zero: !writes });
+        layer.active_mut().pending.push_back(Pending { seq, blocks, effect });
+        self.reserve_for_merge((key.chunk, seq));
         self.claim_direct_units(id, seq, replay);
         self.refresh_reservation(key);
         true
@@ -231,6 +261,9 @@ impl Store {
 
     /// A unit that a copy in the journal claims, and that nobody has now, must not be reused: a replay claims it again.
     fn claim_again(&mut self, replay: &mut Replay) -> Stage {
+        if self.shared.end_replay(&mut self.units, self.journal.head()) {
+            return Stage::Claims;
+        }
         let Some(unit) = replay.claimed.pop_first() else { return Stage::Repairs };
         if self.units.claim(unit) {
             self.units.quarantine(unit, self.journal.head());

@@ -3,6 +3,7 @@
 //! A row that the test does not know, or a gap between rows, fails it: whoever changes the format changes the document.
 
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
+use sds_store::change_log::block::LogRoot;
 use sds_store::journal::frame::{FRAME_HEAD_BYTES, FRAME_VERSION, FrameHead};
 use sds_store::layout::{Geometry, PAGES_PER_DIRECTORY, RECORDS_PER_CHUNK, RECORDS_PER_PAGE, default_journal_bytes};
 use sds_store::limits::{FRAMES_IN_FLIGHT, JOURNAL_BYTES_MAX};
@@ -79,14 +80,15 @@ fn the_super_block_is_where_the_document_says() {
         resumed_at: 0xc2,
         checkpoint,
         has_packs: true,
+        change_log: Some(LogRoot { blocks: 0xd1, tail: 0xd2, head: 0xd3, last_crc: 0xd4 }),
     };
     let page = block.encode();
     let rows = table("## 2. Super block");
-    assert_dense(&rows, 240);
+    assert_dense(&rows, 268);
     for Row { at, bytes, what } in &rows {
         let expected = match what.as_str() {
             "`ASHLARSB`" => SUPER_MAGIC.to_vec(),
-            "version: 1 or 2" => FORMAT_VERSION.to_le_bytes().to_vec(),
+            "version: 1 to 3" => FORMAT_VERSION.to_le_bytes().to_vec(),
             what if what.starts_with("flags: 1 tail uncertain, 2 suspect") => vec![7, 0],
             "0" => vec![0; *bytes],
             what if what.starts_with("sequence") => little_endian(&[0xb5]),
@@ -109,6 +111,8 @@ fn the_super_block_is_where_the_document_says() {
             "the root's newest copy: 0 A, 1 B" => vec![1],
             "page that a scrub had come to; a hint" => vec![0xc1, 0, 0, 0],
             "position at which the journal went on at the last opening; 0: not known" => little_endian(&[0xc2]),
+            "change log: blocks, tail, head" => little_endian(&[0xd1, 0xd2, 0xd3]),
+            "CRC of its last block" => vec![0xd4, 0, 0, 0],
             "CRC of bytes 0..4092" => sds_api::checksum::crc32c(&page[..4092]).to_le_bytes().to_vec(),
             unknown => panic!("a row that is not known here: {unknown}"),
         };

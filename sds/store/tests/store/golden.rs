@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::support::model::{data, layer, pg, value_of, write, zero};
+use crate::support::model::{data, layer, merge, pg, value_of, write, zero};
 use crate::support::{Disk, FORCED, Machine, open};
 use bytes::Bytes;
 use mdm_api::epoch::{AttachGeneration, Epoch, RequestNumber, Seq, SnapSeq, Term, Version};
@@ -256,6 +256,40 @@ fn packs_of_version_2_open_for_ever() {
         assert_eq!(read(&mut machine, layer(1, 0, 0), 15, 4), [Some(115), Some(116), Some(7), Some(118)]);
         assert_eq!(read(&mut machine, layer(1, 1, 0), 47, 2), [Some(347), Some(0)]);
         assert_eq!(read(&mut machine, layer(1, 1, 0), 63, 2), [Some(0), None]);
+    }
+}
+
+/// Loose blocks in a page, in the change log and in the journal, and a merge that is not done.
+fn format_3() -> Machine {
+    let mut machine = Machine::fresh_with(SIZE, JOURNAL, options());
+    machine.store.upgrade_format();
+    for (seq, snap, first) in [(1, 0, 0), (2, 1, 1), (3, 1, 2)] {
+        append(&mut machine, vec![write(pg(0), 1, seq, layer(1, 0, snap), first, &[seq; 2])]);
+        machine.call(Request::SaveState { pg: pg(0), through: Seq(seq), state: Bytes::new() }).unwrap();
+        machine.call(Request::Checkpoint).unwrap();
+    }
+    let Ok(Answer::Captured(content)) = machine.call(Request::Capture { layer: layer(1, 0, 1) }) else { panic!() };
+    machine.call(Request::Install { pg: pg(0), layer: layer(1, 1, 1), content }).unwrap();
+    append(&mut machine, vec![merge(pg(0), 1, 4, layer(1, 0, 1), layer(1, 0, 0))]);
+    machine
+}
+
+#[test]
+fn a_device_of_version_3_opens_for_ever() {
+    let today = format_3().disk.without_cache();
+    if let Ok(folder) = std::env::var("GOLDEN_MAKE") {
+        std::fs::write(Path::new(&folder).join("version-3.image"), encode(&today)).unwrap();
+    }
+    for mut disk in [today, decode(include_bytes!("../golden/version-3.image"))] {
+        let (store, recovered) = open(&mut disk, options()).unwrap();
+        assert_eq!(
+            (recovered.verdict, store.super_block().change_log.unwrap().head, store.space().loose_blocks),
+            (Verdict::Clean, 1, 6)
+        );
+        let mut machine = Machine::new(disk, store);
+        commit(&mut machine, 0, 4);
+        assert_eq!(read(&mut machine, layer(1, 0, 0), 0, 5), [Some(1), Some(2), Some(3), Some(3), None]);
+        assert_eq!(read(&mut machine, layer(1, 1, 1), 0, 4), [None, Some(2), Some(3), Some(3)]);
     }
 }
 

@@ -110,13 +110,16 @@ fn a_packed_layer_takes_less_and_answers_everything_as_before() {
         assert!(content(&mut packed) == data);
         for request in [
             Request::Digest { layer: key() },
-            Request::Maps { layer: key() },
             Request::ListChunks { pg: pg(0) },
             Request::Status { layer: key(), blocks: BlockRange::WHOLE, since: None },
             Request::Changed { pg: pg(0), layer: key(), end: 1, since: None },
         ] {
             assert_eq!(packed.call(request.clone()), plain.call(request));
         }
+        let Ok(Answer::Maps { present, zeroed, has_packs: false }) = plain.call(Request::Maps { layer: key() }) else {
+            panic!()
+        };
+        assert_eq!(packed.call(Request::Maps { layer: key() }), Ok(Answer::Maps { present, zeroed, has_packs: true }));
         assert!(packed.store.layer_bytes().eq(plain.store.layer_bytes()));
         packed.reopen_after_crash(&mut Random(1)).unwrap();
     }

@@ -25,6 +25,7 @@ use sds_store::store::{Options, Store};
 
 pub mod compare;
 pub mod model;
+pub mod scene;
 pub mod world;
 
 type Block = Arc<[u8; 4096]>;

@@ -41,6 +41,10 @@ pub fn zero(pg: PgId, term: u64, seq: u64, key: LayerKey, first: u16, count: u16
     Entry { pg, version: Version { term: Term(term), seq: Seq(seq) }, identity: None, body }
 }
 
+pub fn merge(pg: PgId, term: u64, seq: u64, source: LayerKey, target: LayerKey) -> Entry {
+    Entry { body: EntryBody::Merge { source, target, units: 0 }, ..zero(pg, term, seq, target, 0, 1) }
+}
+
 /// What a block of a layer is: a number, zeroed, or nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cell {
@@ -97,6 +101,7 @@ pub struct PgModel {
     pub term: u64,
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn fold(contents: &mut BTreeMap<LayerKey, Content>, entry: &Entry) {
     match &entry.body {
         EntryBody::Write { layer, blocks, data, .. } => {
@@ -114,6 +119,13 @@ fn fold(contents: &mut BTreeMap<LayerKey, Content>, entry: &Entry) {
         }
         EntryBody::Drop { layers } => contents.retain(|key, _| !layers.contains(*key)),
         EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
+        EntryBody::Merge { source, target, .. } => {
+            let [older, mut merged] =
+                [source.min(target), source.max(target)].map(|key| contents.remove(key).unwrap_or_default());
+            merged.cells.iter_mut().zip(older.cells).for_each(|(cell, older)| *cell = cell.or(older));
+            contents.insert(*target, Content { version: entry.version, ..merged });
+        }
+        _ => unreachable!("clippy demands an arm for each variant"),
     }
 }
 
@@ -134,7 +146,7 @@ impl PgModel {
     /// Entries up to `through` are committed.
     pub fn commit(&mut self, through: Seq) {
         if through > self.committed {
-            self.folded = self.contents(through);
+            self.entries.range(self.committed.next()..=through).for_each(|(_, entry)| fold(&mut self.folded, entry));
             self.committed = through;
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::compare::{
     compare_contents, compare_log, compare_payloads, compare_read, recovered_pg, state_bytes, touched,
 };
-use super::model::{Cell, PgModel, data, layer, pg, write, zero};
+use super::model::{Cell, PgModel, data, layer, merge, pg, write, zero};
 use super::{Disk, FORCED, Machine, Random, open};
 use mdm_api::epoch::{Epoch, Seq, Term, Version};
 use mdm_api::ids::VtreeId;
@@ -50,6 +50,8 @@ struct World {
     repairs: BTreeSet<Token>,
     /// Layers are packed by force, and so are some copies.
     packs: bool,
+    /// The device takes format 3, and layers are merged.
+    merges: bool,
 }
 
 /// Every other seed has little memory, every third makes a large write of what is hardly one. Two of five have
@@ -98,6 +100,7 @@ impl World {
             image_chance: number("STORE_IMAGE_CHANCE", 15),
             repairs: BTreeSet::new(),
             packs,
+            merges: false,
         }
     }
 
@@ -119,6 +122,12 @@ impl World {
         let key = self.layer_of(index);
         let term = self.models[index as usize].term;
         let first = self.random.below(60) as u16;
+        if self.merges && self.random.chance(10) {
+            let other = self.layer_of(index);
+            if other.chunk.vtree == key.chunk.vtree && other.snap_seq != key.snap_seq {
+                return merge(pg(index), term, seq, LayerKey { chunk: key.chunk, ..other }, key);
+            }
+        }
         match self.random.below(100) {
             0..=5 => {
                 let (first, units) = (16 * self.random.below(4) as u16, 1 + self.random.below(2));
@@ -244,7 +253,7 @@ impl World {
                 let content = self.copy(model.committed, model.term);
                 // No layer has the version of a drop.
                 let last = model.entries.get(&model.committed);
-                if model.committed == Seq(0) || last.is_some_and(|entry| matches!(entry.body, EntryBody::Drop { .. })) {
+                if model.committed == Seq(0) || last.is_some_and(|entry| entry.dropped().is_some()) {
                     return;
                 }
                 (Change::Install(key, content.clone()), Request::Install { pg: pg(index), layer: key, content })
@@ -479,6 +488,29 @@ impl World {
         }
     }
 
+    fn check_that_all_space_returns(&mut self) {
+        assert_eq!(self.machine.store.super_block().version(), 3);
+        for _ in 0..1000 {
+            self.commit();
+            if self.machine.disk.in_flight.is_empty() {
+                self.machine.tick(100);
+            }
+            self.complete_one();
+        }
+        assert!(self.machine.store.describe().contains("to merge 0,"), "{}", self.machine.store.describe());
+        for index in 0..PGS {
+            assert!(
+                self.machine.call(Request::ForgetPg { pg: pg(index) }).is_ok(),
+                "{}",
+                self.machine.store.describe()
+            );
+        }
+        self.machine.call(Request::Checkpoint).unwrap();
+        let space = self.machine.store.space();
+        assert_eq!(space.aus_unused() + space.aus_quarantined, space.aus_total, "{space:?}");
+        assert_eq!((space.records_free, space.loose_blocks), (space.records_total, 0));
+    }
+
     fn step(&mut self) {
         self.machine.defers_upkeep = self.random.chance(30);
         match self.random.below(1000) {
@@ -519,6 +551,14 @@ pub fn run_packed(seed: u64, steps: u64, options: Options) -> u64 {
     run_world(World::new(seed, options, true), steps)
 }
 
+/// The same with format 3, which the device takes while it is in use. Three seeds of seven have packs.
+pub fn run_merging(seed: u64, steps: u64, options: Options) -> u64 {
+    let mut world = World::new(seed, options, seed % 7 >= 4);
+    (0..steps / 10).for_each(|_| world.step());
+    world.merges = true;
+    run_world(world, steps)
+}
+
 fn run_world(mut world: World, steps: u64) -> u64 {
     for _ in 0..steps {
         world.step();
@@ -528,5 +568,8 @@ fn run_world(mut world: World, steps: u64) -> u64 {
     assert!(!world.packs || world.machine.store.super_block().has_packs, "nothing was packed");
     let disk = world.machine.disk.clone();
     world.check(&disk, true);
+    if world.merges {
+        world.check_that_all_space_returns();
+    }
     world.images
 }

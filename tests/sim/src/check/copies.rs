@@ -7,6 +7,7 @@ use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
+use sds_api::entry::Entry;
 use sds_api::store::{LayerContent, Request, Token};
 use sds_store::action::{Action, Answer};
 use sds_store::event::Event;
@@ -51,6 +52,11 @@ pub struct Held {
 impl<'a> Copy<'a> {
     /// Opens the device as its server would.
     pub fn open(disk: &'a mut Disk) -> Result<Self, String> {
+        Self::open_without(disk, |_| false)
+    }
+
+    /// The same, but its log ends before the first entry that is void.
+    pub fn open_without(disk: &'a mut Disk, is_void: impl Fn(&Entry) -> bool) -> Result<Self, String> {
         let parameters =
             OpenParameters { size_bytes: disk.size(), options: Options::default(), ..OpenParameters::default() };
         let mut opener = Opener::new(parameters);
@@ -68,7 +74,7 @@ impl<'a> Copy<'a> {
                         groups: opened.recovered.pgs,
                         verdict: opened.recovered.verdict,
                     };
-                    copy.commit_all();
+                    copy.commit_all(is_void);
                     return Ok(copy);
                 }
                 Some(Err(error)) => return Err(error.to_string()),
@@ -78,9 +84,10 @@ impl<'a> Copy<'a> {
     }
 
     /// Nothing is under way any more: all that is there was committed.
-    fn commit_all(&mut self) {
+    fn commit_all(&mut self, is_void: impl Fn(&Entry) -> bool) {
         for group in self.groups.clone() {
-            let through = group.entries.last().map(|recovered| recovered.entry.version.seq);
+            let valid = group.entries.iter().take_while(|recovered| !is_void(&recovered.entry));
+            let through = valid.last().map(|recovered| recovered.entry.version.seq);
             let saved = group.state.as_ref().map(|(seq, _)| *seq);
             let Some(through) = through.max(saved) else { continue };
             let mut outputs = Vec::new();

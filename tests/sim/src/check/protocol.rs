@@ -52,6 +52,8 @@ pub struct Protocol {
     requests: BTreeMap<Request, Seq>,
     seen: BTreeMap<(PgId, DeviceId), Seen>,
     serving: BTreeMap<PgId, Term>,
+    /// The last committed entry when each term began to serve. That entry is of the term (I11).
+    term_starts: BTreeMap<(PgId, Term), Seq>,
     /// What each replica has for good, also while its server is down.
     durable: BTreeMap<(PgId, DeviceId), Seq>,
     /// To be compared with all other servers.
@@ -89,6 +91,12 @@ impl Around<'_> {
 }
 
 impl Protocol {
+    /// True if a later term has taken its place. It was never committed, so it is no copy of anything.
+    pub fn is_superseded(&self, entry: &Entry) -> bool {
+        let mut later = self.term_starts.range((entry.pg, Term(entry.version.term.0 + 1))..=(entry.pg, Term(u64::MAX)));
+        later.any(|(_, start)| *start <= entry.version.seq)
+    }
+
     /// The newest term in which anybody has served the group.
     pub fn serving(&self, pg: PgId) -> Term {
         self.serving.get(&pg).copied().unwrap_or_default()
@@ -235,6 +243,7 @@ impl Protocol {
                 }
                 around.marks.hit("I11");
                 seen.serves = Some(term);
+                self.term_starts.entry((pg, term)).or_insert(replica.committed());
                 let serving = self.serving.entry(pg).or_default();
                 *serving = (*serving).max(term);
                 self.risen.push(Risen { pg, device, term });
@@ -276,7 +285,8 @@ impl Protocol {
                         return Err(format!("I17: entry {} is of a session that is fenced", entry.version.seq));
                     }
                     self.order.insert(place, found);
-                    around.marks.hit_if("merged", matches!(entry.body, EntryBody::Drop { layers: LayerSet::One(_) }));
+                    around.marks.hit_if("merged", matches!(entry.dropped(), Some(LayerSet::One(_))));
+                    around.marks.hit_if("merged locally", matches!(entry.body, EntryBody::Merge { .. }));
                     if let Some(identity) = &entry.identity {
                         self.note_request(pg, identity, entry.version.seq)?;
                     }
@@ -363,6 +373,12 @@ fn digest(entry: &Entry) -> Option<u64> {
             take(layer.snap_seq.0);
         }
         EntryBody::Elsewhere { .. } => return None,
+        EntryBody::Merge { source, target, .. } => {
+            [source.chunk.vtree.0, source.chunk.index, source.snap_seq.0, target.snap_seq.0]
+                .into_iter()
+                .for_each(&mut take)
+        }
+        other => unreachable!("{other:?} is not known here"),
     }
     Some(hash)
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use mdm_api::command::AdminCommand;
-use sds_api::block::AU_BYTES;
+use sds_api::block::{AU_BYTES, BLOCK_BYTES};
 
 use super::client::{Kind, Load};
 use super::disk::Speed;
@@ -82,12 +82,15 @@ pub fn opening(world: &mut World) -> Figures {
 pub fn figures(world: &mut World) -> Figures {
     world.add_volume("new")?;
     world.attach("new")?;
+    // The first layers count by units, and the sparse ones by their two blocks.
+    let first_layers = chunks(world, 0);
+    let data_bytes = first_layers * AU_BYTES as u64 + (world.scale.layers - first_layers) * 2 * BLOCK_BYTES as u64;
     let mut longest_ms = 0;
     // The second writes come just after a count, which is the worst moment.
     for chunks in [4, 8] {
         world.run(Load::each(Kind::LargeWrite, chunks))?;
         let began = world.now;
-        let expected = [chunks << 20, world.scale.layers * AU_BYTES as u64];
+        let expected = [chunks << 20, data_bytes];
         while [world.shown_bytes("new")?, world.shown_bytes("data")?] != expected {
             ensure!(world.now.ms_since(began) < 300_000, "the manager does not show the space of the volumes");
             world.pass(250)?;

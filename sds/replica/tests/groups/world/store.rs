@@ -86,6 +86,14 @@ fn apply(layers: &mut BTreeMap<LayerKey, Layer>, entry: &Entry) {
             layers.retain(|key, layer| !set.contains(*key) || layer.version > entry.version)
         }
         EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
+        EntryBody::Merge { source, target, .. } => {
+            let [older, newer] =
+                [source.min(target), source.max(target)].map(|key| layers.remove(key).unwrap_or_default());
+            let merged = layers.entry(*target).or_default();
+            merged.version = entry.version;
+            merged.blocks.extend(older.blocks.into_iter().chain(newer.blocks));
+        }
+        other => panic!("{other:?} is not modelled"),
     }
 }
 
@@ -219,7 +227,11 @@ impl Store {
             Request::Changed { .. } => panic!("only a replicator asks for changes"),
             Request::Maps { layer } => {
                 let blocks = self.live.layers.get(&layer).into_iter().flat_map(|layer| layer.blocks.keys());
-                return Some(StoreDone::Maps { present: blocks.copied().collect(), zeroed: BlockMap::EMPTY });
+                return Some(StoreDone::Maps {
+                    present: blocks.copied().collect(),
+                    zeroed: BlockMap::EMPTY,
+                    has_packs: false,
+                });
             }
             Request::Digest { layer } => {
                 let held = self.live.layers.get(&layer);
@@ -232,6 +244,11 @@ impl Store {
             }
             Request::List { query, .. } => return Some(StoreDone::Page(self.list(query))),
             Request::Capture { layer } => return Some(self.capture(layer, false)),
+            Request::Checksums { layer } => {
+                let StoreDone::Layer(content) = self.capture(layer, true) else { panic!("a salvage never fails") };
+                let content = content.unwrap_or_default();
+                return Some(StoreDone::Checksums(content.present.iter().zip(content.checksums).collect()));
+            }
             Request::Salvage { layer } => return Some(self.capture(layer, true)),
             Request::ListChunks { .. }
             | Request::ReadEntry { .. }

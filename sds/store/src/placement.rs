@@ -1,0 +1,78 @@
+//! Where the blocks of a layer are, apart from the layer: merges and repacking plan with it.
+
+use sds_api::block::CHUNK_AUS;
+use sds_api::blockmap::BlockMap;
+use sds_api::merge::LayerMaps;
+
+use crate::journal::record::NO_AU;
+use crate::pack::record::Pack;
+use crate::sparse::loose::{Address, LooseBlocks};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Placement {
+    pub(crate) maps: LayerMaps,
+    pub(crate) aus: [u32; CHUNK_AUS],
+    pub(crate) pack: Option<Box<Pack>>,
+    pub(crate) loose: LooseBlocks,
+}
+
+impl Default for Placement {
+    fn default() -> Self {
+        Self { maps: LayerMaps::default(), aus: [NO_AU; CHUNK_AUS], pack: None, loose: LooseBlocks::default() }
+    }
+}
+
+impl Placement {
+    pub(crate) fn cold(&self) -> BlockMap {
+        self.pack.as_ref().map_or(BlockMap::EMPTY, |pack| pack.cold)
+    }
+
+    pub(crate) fn plain(&self) -> BlockMap {
+        self.maps.present.difference(self.cold())
+    }
+
+    pub(crate) fn address(&self, block: u16) -> Option<Address> {
+        self.loose.address(&self.aus, block)
+    }
+
+    /// Its own units, with its containers.
+    pub(crate) fn units(&self) -> impl Iterator<Item = u32> {
+        self.aus.iter().copied().filter(|unit| *unit != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))
+    }
+}
+
+#[cfg(test)]
+impl Placement {
+    /// A layer with segments of all kinds, whose units are among the thousand from `first` on.
+    pub(crate) fn random(random: &mut random::Random, first: u32) -> Self {
+        let mut layer = Self::default();
+        let mut cold = BlockMap::EMPTY;
+        let is_packed = random.chance(30);
+        for segment in 0..CHUNK_AUS {
+            let density = [0, 10, 40, 90, 100][random.index(5)];
+            let is_cold = is_packed && random.chance(50);
+            for block in BlockMap::ALL.in_segment(segment).iter() {
+                if random.chance(density) {
+                    layer.maps.present.insert(block);
+                    if is_cold && random.chance(95) {
+                        cold.insert(block);
+                    }
+                } else if random.chance(20) {
+                    layer.maps.zeroed.insert(block);
+                }
+            }
+            let plain = layer.maps.present.difference(cold).in_segment(segment);
+            if crate::sparse::loose::may_be_loose(&layer.maps.present, &cold, segment) && random.chance(70) {
+                for block in plain.iter() {
+                    let address = Address { unit: first + 100 + u32::from(block), index: random.below(16) as u8 };
+                    layer.loose.insert(block, address);
+                }
+            } else if !plain.is_empty() {
+                layer.aus[segment] = first + segment as u32;
+            }
+        }
+        let pack = Pack { cold, sizes: crate::pack::sizes::Sizes([0; _]), containers: [NO_AU; _] };
+        layer.pack = (!cold.is_empty()).then(|| Box::new(pack));
+        layer
+    }
+}
