@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // Helpers of tests are tests.
 
 mod by_hand;
+mod change_log;
 mod discard;
 mod document;
 mod faults;
@@ -9,6 +10,7 @@ mod formatting;
 mod golden;
 mod growth;
 mod killed;
+mod merges;
 mod packs;
 mod passing_errors;
 mod repair;
@@ -16,6 +18,7 @@ mod reservations;
 mod reused_positions;
 mod room;
 mod scrub;
+mod shared_units;
 mod size;
 #[path = "../support/mod.rs"]
 mod support;

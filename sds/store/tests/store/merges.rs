@@ -1,0 +1,111 @@
+//! A device merges two layers by itself: what that costs, and what may go wrong meanwhile.
+
+use sds_api::store::Request;
+use sds_store::action::{Answer, PieceContent};
+use sds_store::error::StoreError;
+use sds_store::store::Options;
+
+use crate::support::FORCED;
+use crate::support::compare::touched;
+use crate::support::model::{layer, merge, pg};
+use crate::support::scene::Scene;
+
+fn changed(chunks: u64) -> Scene {
+    let mut scene = Scene::new(32, Options::default());
+    scene.fill(chunks);
+    for chunk in 0..chunks {
+        [4, 36, 70, 100].into_iter().for_each(|first| scene.write(layer(1, chunk, 1), first, 2));
+    }
+    scene.settle();
+    scene
+}
+
+#[test]
+fn a_merge_writes_at_most_twice_the_change_in_either_direction() {
+    for (source, target) in [(1, 0), (0, 1)] {
+        let mut scene = changed(16);
+        let before = scene.machine.store.counters();
+        (0..16).for_each(|chunk| scene.merge(chunk, source, target));
+        scene.settle();
+        let after = scene.machine.store.counters();
+        assert_eq!((after.merges, after.relocated_bytes), (16, 16 * 8 * 4096));
+        assert!(after.disk_written_bytes - before.disk_written_bytes <= 2 * after.relocated_bytes);
+        assert_eq!(scene.used_units(), 16 * 7);
+        scene.check();
+    }
+}
+
+#[test]
+fn a_chain_of_merges_and_later_writes_survives_a_power_cut_at_every_write() {
+    for packing in [None, FORCED] {
+        let mut scene = changed(1);
+        scene.write(layer(1, 0, 2), 6, 70);
+        scene.write(layer(1, 0, 2), 102, 8);
+        scene.zero(layer(1, 0, 3), 30, 20);
+        scene.settle();
+        scene.machine.store.set_packing(packing);
+        scene.rest();
+        assert_eq!(scene.machine.store.counters().packs, 2 * u64::from(packing.is_some()));
+        [(2, 1), (1, 0), (0, 3)].into_iter().for_each(|(source, target)| scene.merge(0, source, target));
+        scene.write(layer(1, 0, 3), 3, 4);
+        scene.rest_with_power_cuts();
+        assert_eq!(scene.machine.store.counters().merges, 3);
+    }
+}
+
+#[test]
+fn a_bad_block_stays_bad_through_a_merge_and_is_repaired_in_the_target() {
+    let mut scene = changed(1);
+    let target = layer(1, 0, 0);
+    scene.machine.disk.rot(scene.place_of(scene.value));
+    scene.merge(0, 1, 0);
+    for merges in [0, 1] {
+        assert_eq!(scene.machine.store.counters().merges, merges);
+        let Ok(Answer::Read(pieces)) = scene.machine.call(Request::Read { layer: target, blocks: touched() }) else {
+            panic!()
+        };
+        let bad =
+            pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { layer, .. } if layer == target));
+        assert_eq!(Vec::from_iter(bad.flat_map(|piece| piece.blocks.iter())), [101]);
+        scene.rest();
+    }
+    assert_eq!(scene.bad_blocks(), [(target, 101)]);
+    scene.repair(target, 101, scene.value);
+    scene.check();
+}
+
+#[test]
+fn a_repair_during_a_merge_outlasts_a_power_cut() {
+    let mut scene = changed(1);
+    scene.machine.disk.rot(scene.place_of(scene.value));
+    scene.merge(0, 1, 0);
+    scene.repair(layer(1, 0, 0), 101, scene.value);
+    scene.check();
+}
+
+#[test]
+fn a_device_without_a_free_unit_merges_and_gains_space() {
+    let mut scene = changed(8);
+    scene.rest();
+    for number in 0..scene.machine.store.space().aus_free {
+        scene.write(layer(2, number / 7, 0), 16 * (number % 7) as u16, 1);
+    }
+    scene.settle();
+    assert_eq!(scene.machine.store.space().aus_free, 0);
+    (0..8).for_each(|chunk| scene.merge(chunk, 0, 1));
+    scene.settle();
+    scene.rest();
+    assert_eq!(scene.machine.store.space().aus_free, 4);
+}
+
+#[test]
+fn the_first_merge_waits_for_the_new_format_which_survives_a_power_cut_at_every_write() {
+    let mut scene = Scene::before_upgrade(32, Options::default());
+    scene.fill(1);
+    scene.write(layer(1, 0, 1), 3, 1);
+    let entries = vec![merge(pg(0), 1, 3, layer(1, 0, 1), layer(1, 0, 0))];
+    assert_eq!(scene.machine.call(Request::Append { entries }), Err(StoreError::NoJournalSpace));
+    scene.rest_with_power_cuts();
+    scene.merge(0, 1, 0);
+    assert_eq!(scene.check_image(scene.machine.disk.without_cache()).store.super_block().version(), 3);
+}
