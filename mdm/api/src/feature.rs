@@ -56,6 +56,8 @@ pub enum Feature {
     KeptCuts,
     /// Cuts give way in a full pool, and a new member is copied between them.
     CutBudgets,
+    /// Devices share units between sparse layers, merge by themselves, and log the changes of their metadata.
+    DeviceFormat3,
 }
 
 impl Feature {
@@ -84,6 +86,7 @@ impl Feature {
             Calendars => (18, 10, [0, 4]),
             KeptCuts => (19, 10, [0, 4]),
             CutBudgets => (20, 10, [0, 4]),
+            DeviceFormat3 => (21, 1, [0, 4]),
         }
     }
 

@@ -34,6 +34,13 @@ pub struct System {
     pub rescue_notes: Option<RescueNotes>,
 }
 
+impl System {
+    /// True once its devices take format 3.
+    pub fn upgrades_devices(&self) -> bool {
+        self.rescue_notes.as_ref().is_some_and(|notes| notes.upgrades_devices)
+    }
+}
+
 /// What a member of the metadata manager's group does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MdmRole {

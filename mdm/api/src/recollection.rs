@@ -88,6 +88,9 @@ pub struct RescueNotes {
     /// The NVMe hosts that have a secret, and when it was set. `None` while a manager may be older than 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets: Option<BTreeMap<SdcId, Revision>>,
+    /// All data servers have known device format 3, so their devices take it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub upgrades_devices: bool,
 }
 
 /// How far a rescue skips revisions, and with them epochs, terms and generations: more than a busy system uses in

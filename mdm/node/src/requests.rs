@@ -227,7 +227,10 @@ impl Node {
             }
             Request::Daemon { request_id, command } => {
                 let allowed = demand_own(&self.state, peer, &command).and_then(|()| match command {
-                    DaemonCommand::RegisterSds { nonce, .. } => self.demand_free_server(clock.now, key, peer, nonce),
+                    DaemonCommand::RegisterSds { nonce, .. } => {
+                        self.observed.versions.admit_server(&self.state, peer)?;
+                        self.demand_free_server(clock.now, key, peer, nonce)
+                    }
                     DaemonCommand::RegisterSdc { .. }
                     | DaemonCommand::OpenMapping { .. }
                     | DaemonCommand::MoveVolumes { .. }

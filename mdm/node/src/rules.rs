@@ -19,12 +19,15 @@ use crate::proposals::Purpose;
 
 /// How long all members must have known newer rules before these come in force unasked.
 const RAISE_AFTER_MS: u64 = 3_600_000;
+const UPGRADE_AGAIN_MS: u64 = 5000;
 
 /// What the members know.
 #[derive(Default)]
 pub(crate) struct Rules {
     known: BTreeMap<MdmId, u16>,
     all_know_since: Option<Nanos>,
+    /// The upgrade of devices is not proposed again before this.
+    next_upgrade: Nanos,
     refused: Vec<(Purpose, CommandError)>,
 }
 
@@ -82,6 +85,13 @@ impl Node {
         if clock.now.ms_since(since) >= RAISE_AFTER_MS {
             self.rules.all_know_since = None;
             self.log(clock, 0, Command::Leader(LeaderCommand::RaiseLogRules { rules: common }), Purpose::Unasked);
+        }
+    }
+
+    pub(crate) fn upgrade_devices(&mut self, clock: Clock) {
+        if clock.now >= self.rules.next_upgrade && self.observed.versions.allow_device_upgrade(&self.state) {
+            self.rules.next_upgrade = clock.now.plus_ms(UPGRADE_AGAIN_MS);
+            self.log(clock, 0, Command::Leader(LeaderCommand::UpgradeDevices), Purpose::Unasked);
         }
     }
 

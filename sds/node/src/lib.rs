@@ -41,6 +41,7 @@ mod drops;
 mod event;
 mod fast_reads;
 mod fences;
+mod formats;
 mod groups;
 mod growth;
 mod latencies;

@@ -294,6 +294,7 @@ impl Node {
         self.follow_media();
         self.follow_discard_settings(out);
         self.follow_compression();
+        self.follow_format();
         self.register_when_ready(out);
         self.renew_shares();
         self.watch_room(out);

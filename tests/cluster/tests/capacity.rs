@@ -152,7 +152,7 @@ fn comparisons_backups_exports_and_moves_are_right_with_one_copy_packed() {
 
         let devices = [copies::devices(system, "sds1")?, copies::devices(system, "sds2")?].concat();
         copies::kill_all(system, &devices)?;
-        ensure!([format_of(&devices[0])?, format_of(&devices[1])?] == [2, 1]);
+        ensure!([format_of(&devices[0])?, format_of(&devices[1])?] == [3, 3]);
         let exported = folder.path().join("export");
         let mut export = Command::new(programs::path("inspect")?);
         export.args(["export", "--volume", "data", "--state"]).arg(system.directory().join("mdm1"));

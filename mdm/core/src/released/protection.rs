@@ -45,6 +45,7 @@ fn protection_is_read_and_written_as_it_was_released() {
         ("ReleaseCut", 20, Command::Leader(Leader::ReleaseCut { group, cut: CUT })),
         ("SuspendSeed", 20, of_group(Step::SuspendSeed)),
         ("DiscardLanding", 20, of_group(Step::DiscardLanding)),
+        ("UpgradeDevices", 21, Command::Leader(Leader::UpgradeDevices)),
     ] {
         golden.check(name, &command);
         assert_eq!(command.since(), rules, "{name}");

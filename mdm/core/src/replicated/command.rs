@@ -283,6 +283,8 @@ pub enum LeaderCommand {
     SetGroupSpace { group: GroupId, space: Space },
     /// A source gives up a cut, so that its hosts can write.
     ReleaseCut { group: GroupId, cut: CutId },
+    /// All data servers know device format 3.
+    UpgradeDevices,
 }
 
 /// Why the system deletes volumes in the trash.
@@ -346,6 +348,7 @@ impl LeaderCommand {
             Self::GiveUpCut { .. } => "give_up_cut",
             Self::SetGroupSpace { .. } => "set_group_space",
             Self::ReleaseCut { .. } => "release_cut",
+            Self::UpgradeDevices => "upgrade_devices",
             Self::PurgeTrash { .. } => "purge_trash",
             Self::GuardGroups => "guard_groups",
         }

@@ -171,6 +171,7 @@ fn of_leader(command: &LeaderCommand) -> u16 {
             updates.iter().map(since).max().unwrap_or_default()
         }
         RaiseLogRules { rules } => *rules,
+        UpgradeDevices => Feature::DeviceFormat3.log_rules(),
         PurgeTrash { .. } => Feature::Trash.log_rules(),
         SetGroupSpace { .. }
         | ReleaseCut { .. }

@@ -25,6 +25,10 @@ impl State {
                 self.log_rules = self.log_rules.max(*rules);
                 done()
             }
+            LeaderCommand::UpgradeDevices => {
+                self.edit_rescue_notes(|notes| notes.upgrades_devices = true);
+                done()
+            }
             LeaderCommand::GiveCertificate { daemon, is_renewal } => {
                 self.give_certificate(*daemon, *is_renewal, context)
             }

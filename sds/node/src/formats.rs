@@ -1,0 +1,21 @@
+//! Gives devices the newest format, once the map says that all servers know it.
+
+use mdm_api::ids::DeviceId;
+use smallvec::SmallVec;
+
+use crate::devices::Stage;
+use crate::node::Node;
+
+impl Node {
+    pub(crate) fn follow_format(&mut self) {
+        let Some(context) = self.context.as_mut().filter(|_| self.map.upgrades_devices()) else { return };
+        context.background.merges_locally = true;
+        // A disk that the system has not accepted may be needed as it is.
+        let usable = self.devices.keys().copied().filter(|device| self.is_usable(*device) && !self.is_stopping);
+        for device in SmallVec::<[DeviceId; 32]>::from_iter(usable) {
+            if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
+                open.store.inner_mut().upgrade_format();
+            }
+        }
+    }
+}
