@@ -113,6 +113,7 @@ pub struct Faults {
     flapping: BTreeMap<NodeId, u64>,
     guests: Vec<Guest>,
     snapshots: Vec<Taken>,
+    next_snapshot: Time,
     successor: Option<Successor>,
     loss: Option<Loss>,
     /// A server that has two machines, and the disks of the one that is off.
@@ -152,6 +153,7 @@ impl Faults {
             flapping: BTreeMap::new(),
             guests: Vec::new(),
             snapshots: Vec::new(),
+            next_snapshot: 0,
             successor: None,
             loss: None,
             old_machine: None,

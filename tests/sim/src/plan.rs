@@ -261,6 +261,8 @@ pub struct Plan {
     pub fast_writes: bool,
     /// Slices, pages and checkpoints are tiny, so that little data takes the paths of much data.
     pub tiny_pages: bool,
+    /// Managers learn the versions of data servers only at this time, so devices take format 3 while they are in use.
+    pub upgrade_ms: u64,
     /// How long a data server takes events before it finishes its turn; 0: each event is a turn.
     pub turn_time: Time,
     /// The version of the data protocol that data servers use with each other.
@@ -343,6 +345,7 @@ impl Plan {
             discards: Rng::new(seed ^ 0x4449_5343).one_in(2),
             fast_writes: !Rng::new(seed ^ 0x4641_5354).one_in(4),
             tiny_pages: Rng::new(seed ^ 0x5041_4745).one_in(2),
+            upgrade_ms: Rng::new(seed ^ 0x5550_4752).below(120_000).saturating_sub(80_000),
             turn_time: *Rng::new(seed ^ 0x5455_524e).pick(&[0, 0, MS / 10, MS / 2]),
             peer_version: if Rng::new(seed ^ 0x5045_4552).one_in(8) { BATCH_VERSION - 1 } else { OPEN_VERSION },
             hard_disks: Rng::new(seed ^ 0x4844_4453).one_in(12),

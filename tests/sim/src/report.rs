@@ -97,7 +97,17 @@ impl Report {
         let missing = self.marks.missing();
         let missing = if missing.is_empty() { "none".to_owned() } else { missing.join(" ") };
         println!("  rows and invariants that were not reached: {missing}");
-        for other in ["shrunk", "grown", "appointed", "handed over", "moved in vain", "dark", "stale", "merged"] {
+        for other in [
+            "shrunk",
+            "grown",
+            "appointed",
+            "handed over",
+            "moved in vain",
+            "dark",
+            "stale",
+            "merged",
+            "merged locally",
+        ] {
             println!("  {other:<13} {:>4}", self.marks.count(other));
         }
         println!("{} seeds with passing disk errors", self.marks.count("passing errors"));

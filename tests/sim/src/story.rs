@@ -120,6 +120,7 @@ fn number(words: &[&str], name: &str, default: u64) -> Result<u64, String> {
 impl Story {
     fn new(words: &[&str], prints: bool) -> Result<Self, String> {
         let mut plan = Plan::draw(1);
+        plan.upgrade_ms = 0;
         plan.mdms = number(words, "mdms", 1)? as usize;
         plan.sds = number(words, "sds", 2)? as usize;
         plan.devices = number(words, "devices", 1)? as usize;

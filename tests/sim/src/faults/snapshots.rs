@@ -10,6 +10,7 @@ use crate::clock::SECOND;
 use crate::cluster;
 use crate::host::Host;
 use crate::host::volume::{Load, Volume};
+use crate::plan::Fault;
 use crate::world::World;
 
 /// Snapshots that there are at a time.
@@ -103,8 +104,18 @@ impl World {
         }
     }
 
+    /// Snapshots also come and go between the other faults, so that these strike during merges.
+    fn roll_snapshots(&mut self) {
+        let is_due = self.faults.drawn > 0 && !self.faults.is_over && self.core.now >= self.faults.next_snapshot;
+        if is_due && self.core.plan.faults.contains(&Fault::Snapshot) {
+            self.faults.next_snapshot = self.core.now + SECOND;
+            self.snapshot();
+        }
+    }
+
     /// Notes which snapshots are complete.
     pub fn attend_snapshots(&mut self) {
+        self.roll_snapshots();
         for at in 0..self.faults.snapshots.len() {
             let number = self.faults.snapshots[at].number;
             if self.faults.snapshots[at].done.is_none()

@@ -141,7 +141,8 @@ impl World {
         // A new primary merges the layers that removed snapshots have left. That frees space.
         let is_right = |world: &Self| {
             let after = world.volume_figures();
-            let has_merged = world.core.marks.count("merged") > merges;
+            // Primaries that retain no entries let go of them before anybody has counted them.
+            let has_merged = world.core.marks.count("merged") > merges || world.core.plan.retained_bytes == 0;
             after == before || has_merged && after.len() == before.len() && world.are_stored(&after)
         };
         if !self.watch_until(LAG, is_right)? {
