@@ -93,7 +93,13 @@ fn volumes_are_exported_from_the_devices_that_are_left() {
         let servers = ["sds1", "sds2", "sds3"];
         let devices = servers.iter().map(|server| devices(system, server)).collect::<anyhow::Result<Vec<_>>>()?;
         let writer = Writer::start(&system.nbd("db")?, BLOCKS)?;
-        shell::wait_until("every block was written", TIMEOUT, || Ok(writer.rounds() > 1))?;
+        // The devices die with loose blocks, and during merges.
+        for name in ["kept", "removed"] {
+            system.scli(&["snapshot", "add", "db", "--name", name])?;
+            let rounds = writer.rounds();
+            shell::wait_until("every block was written", TIMEOUT, || Ok(writer.rounds() > rounds + 1))?;
+        }
+        system.scli(&["snapshot", "remove", "removed"])?;
         kill_all(system, &devices.concat())?;
         let dead = Dead { system, folder: folder.path(), devices, expected: writer.finish()? };
         without_one_server(&dead, &file_system)?;

@@ -1,5 +1,6 @@
 //! What earlier releases stored and started goes on under this one.
 
+mod formats;
 mod peers;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,8 @@ fn a_system_that_the_first_release_stored_opens_whole() {
     with_stored(&FIRST, &programs::path("dev").unwrap(), |system| {
         system.wait_healthy(TIMEOUT)?;
         ensure!(sum(system, "keep")? == KEEP, "the volume is another one");
+        formats::upgrade_devices(system)?;
+        ensure!(sum(system, "keep")? == KEEP, "the upgrade has changed the volume");
         Ok(())
     })
     .unwrap();
@@ -180,6 +183,8 @@ fn a_system_that_the_second_release_stored_opens_whole() {
         check_contents(system)?;
         check_list(system, "volume", "volumes.json", VOLUME_FIELDS)?;
         verify_backups(system)?;
+        formats::upgrade_devices(system)?;
+        check_contents(system)?;
         log_in_with_each_role(system)
     })
     .unwrap();
@@ -201,6 +206,8 @@ fn a_system_that_the_third_release_stored_opens_whole() {
             system.scli(&["volume", "map", &restored, "--sdc", "sdc1"])?;
             ensure!(sum(system, &restored)? == expected, "the backup of {volume} has another content");
         }
+        formats::upgrade_devices(system)?;
+        check_contents(system)?;
         log_in_with_each_role(system)
     })
     .unwrap();

@@ -13,6 +13,7 @@ use cluster::shell;
 use cluster::system::{System, with_stored_peers};
 use serde_json::Value;
 
+use crate::formats::{use_new_rules, wait_for_devices};
 use crate::{LISTS, TIMEOUT};
 use crate::{beside, check_contents, check_objects, checksums, list, read, sum, sum_at, wait_until_shown};
 
@@ -112,6 +113,7 @@ fn check_peers(
     source.scli(&["replication", "sync", "shop"])?;
     check_failover(target, "shop", &["db", "db-log"], "checksums")?;
     check_goes_on_by_differences(source, target)?;
+    [source, target].into_iter().try_for_each(wait_for_devices)?;
     check_project_account(source)
 }
 
@@ -199,11 +201,6 @@ fn check_backups(system: &System) -> anyhow::Result<()> {
         ensure!(sum(system, &restored)? == expected, "the backup of {volume} has another content");
     }
     Ok(())
-}
-
-/// A command that needs them brings them in force.
-fn use_new_rules(system: &System) -> anyhow::Result<()> {
-    system.scli(&["policy", "add", "--name", "new", "--every", "1d", "--keep", "1", "--keep-weekly", "1"]).map(drop)
 }
 
 /// Under the new rules, the group gets identities and the store gets patches, without a full copy.
