@@ -84,7 +84,7 @@ pub fn start(
     let mut devices: Vec<String> = paths.iter().map(|path| format!("--device-path={}", path.display())).collect();
     // A discard would punch a hole into the fully written file under a loop device.
     devices.push(if paths.is_empty() {
-        format!("--device-size={}B", DEVICE_BYTES_MIN.max(3 * size))
+        format!("--device-size={}B", DEVICE_BYTES_MIN.max(if disks.is_sparse { size } else { 3 * size }))
     } else {
         "--no-discards".to_owned()
     });
@@ -166,8 +166,19 @@ impl System {
         Ok(())
     }
 
+    /// Those of the data servers.
+    pub fn metrics_urls(&self) -> anyhow::Result<Vec<String>> {
+        let url = |server: &Process| {
+            let path = self.folder.join(&server.name).with_extension("toml");
+            let settings = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            let address = settings.lines().find_map(|line| line.strip_prefix("metrics_listen = "));
+            Ok(format!("http://{}/metrics", address.context("a data server has no metrics")?.trim_matches('"')))
+        };
+        self.daemons.iter().filter(|daemon| daemon.program == "sds").map(url).collect()
+    }
+
     /// Administers the system.
-    fn scli(&self, arguments: &[&str]) -> anyhow::Result<String> {
+    pub fn scli(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new("sh");
         command.args(["-c", "eval \"$(\"$0\" env)\" && exec scli \"$@\""]).arg(&self.dev);
         answer(command.env("ASHLAR_DEV_DIR", &self.folder).args(arguments))

@@ -13,13 +13,15 @@ pub struct Cell {
     pub bytes: u64,
     /// Requests under way.
     pub depth: u32,
+    /// Requests begin at multiples of so many bytes.
+    pub stride: u64,
 }
 
 /// The pattern of cells that run `pgbench`. Their requests are transactions.
 const DATABASE: &str = "pgbench";
 
-const fn cell(name: &'static str, pattern: &'static str, bytes: u64, depth: u32) -> Cell {
-    Cell { name, pattern, bytes, depth }
+pub const fn cell(name: &'static str, pattern: &'static str, bytes: u64, depth: u32) -> Cell {
+    Cell { name, pattern, bytes, depth, stride: bytes }
 }
 
 /// All of them, in the order of measuring.

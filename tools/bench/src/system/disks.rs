@@ -30,6 +30,8 @@ pub struct Disks {
     medium: Medium,
     folder: PathBuf,
     loop_devices: Vec<PathBuf>,
+    /// Their files are not written before, and have room for only one volume.
+    pub is_sparse: bool,
 }
 
 impl Disks {
@@ -37,7 +39,7 @@ impl Disks {
         let is_root = rustix::process::geteuid().is_root();
         ensure!(medium == Medium::Files || is_root, "loop devices need root: run as root, or use --medium files");
         let folder = if medium == Medium::Memory { Path::new(MEMORY) } else { folder };
-        Ok(Self { medium, folder: folder.to_owned(), loop_devices: Vec::new() })
+        Ok(Self { medium, folder: folder.to_owned(), loop_devices: Vec::new(), is_sparse: false })
     }
 
     /// A blank disk.
@@ -49,9 +51,8 @@ impl Disks {
         }
         eprintln!("preparing the disk {name}");
         let file = File::create_new(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        let device = fill(file, bytes)
-            .with_context(|| format!("cannot fill {}", path.display()))
-            .and_then(|()| self.attach(&path));
+        let sized = if self.is_sparse { file.set_len(bytes).map_err(Into::into) } else { fill(file, bytes) };
+        let device = sized.with_context(|| format!("cannot fill {}", path.display())).and_then(|()| self.attach(&path));
         // The loop device keeps the data.
         std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
         device
@@ -60,7 +61,8 @@ impl Disks {
     /// Three disks that have room for two copies of two volumes of this size. None if the medium is files.
     pub fn create_three(&mut self, name: &str, volume_bytes: u64) -> anyhow::Result<Vec<PathBuf>> {
         let count = if self.medium == Medium::Files { 0 } else { 3 };
-        (1..=count).map(|number| self.create(&format!("{name}{number}"), (2 * volume_bytes).max(1 << 30))).collect()
+        let bytes = if self.is_sparse { volume_bytes } else { 2 * volume_bytes };
+        (1..=count).map(|number| self.create(&format!("{name}{number}"), bytes.max(1 << 30))).collect()
     }
 
     fn attach(&mut self, file: &Path) -> anyhow::Result<PathBuf> {

@@ -31,6 +31,8 @@ pub enum Extent {
     Once,
     /// So many seconds, at places that follow from a seed.
     Seconds(u64, usize),
+    /// So many requests, at such places.
+    Requests(u64, usize),
 }
 
 fn is_mixed(cell: &Cell) -> bool {
@@ -56,6 +58,16 @@ pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<S
     if let Extent::Seconds(seconds, seed) = extent {
         arguments.extend(["--time_based".to_owned(), format!("--runtime={seconds}"), format!("--randseed={seed}")]);
     }
+    if let Extent::Requests(count, seed) = extent {
+        arguments.extend([format!("--number_ios={count}"), format!("--randseed={seed}")]);
+    }
+    if !matches!(extent, Extent::Once) {
+        // Otherwise fio ignores the seed.
+        arguments.push("--randrepeat=0".to_owned());
+    }
+    if cell.is_random() && matches!(extent, Extent::Seconds(..)) {
+        arguments.extend(["--norandommap".to_owned(), format!("--blockalign={}", cell.stride)]);
+    }
     match reach {
         Reach::File { path, engine } => {
             arguments.extend([format!("--filename={}", path.display()), format!("--ioengine={engine}")]);
@@ -69,7 +81,7 @@ pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<S
 }
 
 /// What a run did.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Outcome {
     /// Requests that were answered.
     pub requests: u64,
@@ -80,6 +92,7 @@ pub struct Outcome {
     pub p50_us: f64,
     /// One of a hundred took longer.
     pub p99_us: f64,
+    pub longest_us: f64,
     /// CPU time of fio itself, in microseconds.
     pub cpu_us: f64,
 }
@@ -100,6 +113,7 @@ impl Outcome {
             seconds: elapsed.as_secs_f64(),
             p50_us: longest_of(50)?.as_nanos() as f64 / 1e3,
             p99_us: longest_of(99)?.as_nanos() as f64 / 1e3,
+            longest_us: took.last().map_or(0.0, |longest| longest.as_nanos() as f64 / 1e3),
             cpu_us: cpu_ns as f64 / 1e3,
         })
     }
@@ -131,6 +145,7 @@ pub fn outcome(text: &str, cell: &Cell) -> anyhow::Result<Outcome> {
         seconds: number(side, "runtime")? / 1e3,
         p50_us: number(latency, "50.000000")? / 1e3,
         p99_us: number(latency, "99.000000")? / 1e3,
+        longest_us: side["lat_ns"]["max"].as_f64().unwrap_or_default() / 1e3,
         cpu_us: processor_percent / 100.0 * number(job, "job_runtime")? * 1e3,
     };
     if outcome.requests == 0 || outcome.seconds <= 0.0 {
@@ -163,7 +178,15 @@ a note behind it
     #[test]
     fn a_report_is_read_between_notes() {
         let found = outcome(&report(0, 2), &cell("4k-write-d1")).unwrap();
-        let expected = Outcome { requests: 2, bytes: 8192, seconds: 2.0, p50_us: 4.0, p99_us: 90.0, cpu_us: 500_000.0 };
+        let expected = Outcome {
+            requests: 2,
+            bytes: 8192,
+            seconds: 2.0,
+            p50_us: 4.0,
+            p99_us: 90.0,
+            longest_us: 0.0,
+            cpu_us: 500_000.0,
+        };
         assert_eq!(found, expected);
     }
 

@@ -52,7 +52,7 @@ impl Library {
         Random(1).fill(&mut data);
         let (data, cpu_ns, begun) = (Bytes::from(data), usage::cpu_ns(), Instant::now());
         let until = match extent {
-            Extent::Once => None,
+            Extent::Once | Extent::Requests(..) => None,
             Extent::Seconds(seconds, _) => Some(begun + Duration::from_secs(seconds)),
         };
         let mut senders = JoinSet::new();
@@ -82,6 +82,9 @@ pub(super) fn places(cell: &Cell, size: u64, extent: Extent, sender: u64) -> Box
     let in_order = (sender..count).step_by(depth).map(move |place| place * bytes);
     match extent {
         Extent::Once => Box::new(in_order),
+        Extent::Requests(count, seed) => Box::new(
+            places(cell, size, Extent::Seconds(0, seed), sender).take((count / u64::from(cell.depth)) as usize),
+        ),
         Extent::Seconds(_, seed) if cell.is_random() => {
             let mut random = Random(random::mix(seed as u64) ^ sender);
             Box::new(std::iter::repeat_with(move || random.below(count) * bytes))

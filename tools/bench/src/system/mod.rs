@@ -7,6 +7,7 @@
 mod ashlar;
 mod calls;
 mod cell;
+mod counters;
 mod database;
 mod disks;
 mod idle;
@@ -18,6 +19,7 @@ mod nvme;
 mod processes;
 mod program;
 mod raw;
+mod scenes;
 mod scratch;
 mod served;
 mod show;
@@ -36,6 +38,7 @@ use database::Database;
 use disks::{Disks, Medium};
 use job::{Extent, Reach};
 use program::Program;
+use scenes::Scene;
 use scratch::Scratch;
 use served::Peer;
 use show::Results;
@@ -72,6 +75,13 @@ pub struct Arguments {
     /// Only cells whose name contains this, or one of these.
     #[arg(long, value_name = "PATTERN")]
     cell: Vec<String>,
+    /// Measure these cells instead, of Ashlar and the peers. Needs curl. For snapshots, a peer must put a program into
+    /// its folder, which runs as `./snapshot add NAME` and `./snapshot remove NAME`
+    #[arg(long, conflicts_with_all = ["cell", "nvme", "calls"])]
+    scene: Option<Scene>,
+    /// The seconds between rolling snapshots
+    #[arg(long, default_value_t = 10, requires = "scene", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    snapshot_period: u64,
     /// One more to measure; may be repeated. The shell runs COMMAND in an empty folder on the same disk. It serves a volume of
     /// $BENCH_SIZE bytes, answers a write when it is durable, and ends on SIGTERM. Its first line of output is an NBD URI, or
     /// the options of its own fio engine, beginning with --ioengine=. Unless the medium is files, $BENCH_DEVICES names three
@@ -105,7 +115,8 @@ fn size(text: &str) -> Result<u64, String> {
 pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     let (mut database_cells, cells): (Vec<Cell>, _) =
         cell::chosen(&arguments.cell)?.into_iter().partition(Cell::is_database);
-    if let Some(reason) = why_no_database(arguments).filter(|_| !database_cells.is_empty()) {
+    if let Some(reason) = why_no_database(arguments).filter(|_| !database_cells.is_empty() && arguments.scene.is_none())
+    {
         anyhow::ensure!(!cells.is_empty(), "pgbench {reason}");
         eprintln!("bench: pgbench is left out: it {reason}");
         database_cells.clear();
@@ -126,9 +137,17 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
         Medium::WriteThrough => 8 + 6 * peers,
         Medium::Memory => 0,
     };
-    let scratch = Scratch::make(&arguments.directory, volumes * arguments.size + (1 << 30))?;
+    let is_wide = arguments.scene == Some(Scene::Wide);
+    // Of a wide volume, mostly the journals take space.
+    let volume_bytes = if is_wide { arguments.size / 64 } else { arguments.size };
+    let scratch = Scratch::make(&arguments.directory, volumes * volume_bytes + (1 << 30))?;
     let mut disks = Disks::new(arguments.medium, scratch.path())?;
+    disks.is_sparse = is_wide;
     let (targets, _unmeasured) = start(arguments, &dev, scratch.path(), &mut disks)?;
+    if let Some(scene) = arguments.scene {
+        let rows = scenes::measure(scene, arguments, &targets, scratch.path())?;
+        return show(format, &rows.text(), &rows.json());
+    }
     let mut results = Results {
         targets: targets.iter().map(|target| (target.name.clone(), target.about.clone())).collect(),
         size: arguments.size,
@@ -150,9 +169,13 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
             results.cells.push((cell, measure(&cell, arguments, &databases, scratch.path(), false)?));
         }
     }
+    show(format, &results.text(), &results.json())
+}
+
+fn show(format: Format, table: &str, json: &serde_json::Value) -> anyhow::Result<()> {
     let text = match format {
-        Format::Table => results.text(),
-        Format::Json => serde_json::to_string_pretty(&results.json())?,
+        Format::Table => table.to_owned(),
+        Format::Json => serde_json::to_string_pretty(json)?,
     };
     Ok(print(&format!("{text}\n"))?)
 }
@@ -175,7 +198,10 @@ fn start(
     disks: &mut Disks,
 ) -> anyhow::Result<(Vec<Target>, Vec<Target>)> {
     let size = arguments.size;
-    let is_wanted = |name: &str| !arguments.without.iter().any(|left_out| left_out == name);
+    let is_wanted = |name: &str| {
+        (arguments.scene.is_none() || name == "ashlar") && !arguments.without.iter().any(|left_out| left_out == name)
+    };
+    let written = if disks.is_sparse { Target::written_widely } else { Target::written_through };
     let (mut targets, mut unmeasured) = (Vec::new(), Vec::new());
     if is_wanted("raw") {
         targets.push(raw::start(scratch, disks, size)?);
@@ -188,13 +214,13 @@ fn start(
         .then(|| ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads, arguments.nvme));
     for target in own.transpose()?.into_iter().flatten() {
         if is_wanted(&target.name) {
-            targets.push(target.written_through(size, scratch)?);
+            targets.push(written(target, size, scratch)?);
         } else {
             unmeasured.push(target);
         }
     }
     for peer in &arguments.peer {
-        targets.push(peer.start(scratch, disks, size)?);
+        targets.push(written(peer.start(scratch, disks, size)?, size, scratch)?);
     }
     Ok((targets, unmeasured))
 }

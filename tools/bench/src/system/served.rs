@@ -134,8 +134,7 @@ impl Peer {
         let (program, line) = wait(program, first_line).with_context(|| format!("peer {}", self.name))?;
         let reach = reach(&line).with_context(|| format!("peer {}", self.name))?;
         let (name, about) = (self.name.clone(), self.command.clone());
-        let target = Target { name, about, sender: Sender::Fio(reach), workers: Workers::Tree(program) };
-        target.written_through(size, folder)
+        Ok(Target { name, about, sender: Sender::Fio(reach), workers: Workers::Peer(program, own) })
     }
 }
 

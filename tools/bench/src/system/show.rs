@@ -22,7 +22,7 @@ pub struct Results {
     pub idle: Vec<Idle>,
 }
 
-fn table(head: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub fn table(head: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_header(head);
     table.add_rows(rows);

@@ -1,13 +1,13 @@
 //! The targets that are measured beside each other, each with the processes that do its work.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
 use super::ashlar::System;
-use super::cell::{Cell, THROUGH};
+use super::cell::{Cell, THROUGH, cell};
 use super::database::Database;
 use super::interrupt;
 use super::job::{Extent, Outcome, Reach, arguments, outcome};
@@ -15,7 +15,8 @@ use super::kernel::steal_seconds;
 use super::library::Library;
 use super::nvme::NvmeHost;
 use super::processes::{Process, UsageSnapshot, tree};
-use super::program::Program;
+use super::program::{Program, answer};
+use super::scenes::WIDE_STRIDE;
 use super::turn::Turn;
 
 /// Longest that a target may go on writing when nobody asks it to.
@@ -35,6 +36,28 @@ pub enum Workers {
     Shared(Vec<Process>),
     /// A program, and all that it has started.
     Tree(Program),
+    /// The same for a peer, with its folder.
+    Peer(Program, PathBuf),
+}
+
+impl Workers {
+    pub fn system(&self) -> Option<&System> {
+        if let Self::System(system) = self { Some(system) } else { None }
+    }
+
+    /// `verb` is `add` or `remove`.
+    pub fn snapshot(&self, verb: &str, number: u32) -> anyhow::Result<()> {
+        let name = format!("s{number}");
+        match self {
+            Self::System(system) if verb == "add" => system.scli(&["snapshot", verb, "bench", "--name", &name]),
+            Self::System(system) => system.scli(&["snapshot", verb, &name]),
+            Self::Peer(_, folder) => {
+                answer(Command::new(folder.join("snapshot")).args([verb, &name]).current_dir(folder))
+            }
+            _ => anyhow::bail!("this target has no snapshots"),
+        }
+        .map(drop)
+    }
 }
 
 /// Who sends the requests.
@@ -65,7 +88,7 @@ impl Target {
             Workers::Nobody => vec![],
             Workers::System(system) => system.daemons.clone(),
             Workers::Shared(processes) => processes.clone(),
-            Workers::Tree(program) => tree(program.id()),
+            Workers::Tree(program) | Workers::Peer(program, _) => tree(program.id()),
         }
     }
 
@@ -79,6 +102,13 @@ impl Target {
         eprintln!("writing {} through", self.name);
         self.ask(&THROUGH, size, Extent::Once, folder)?;
         self.wait_until_idle()?;
+        Ok(self)
+    }
+
+    /// Writes the first block of each MiB.
+    pub fn written_widely(self, size: u64, folder: &Path) -> anyhow::Result<Self> {
+        eprintln!("writing {} widely", self.name);
+        self.ask(&cell("widely", "write:1020k", 4 << 10, 32), size, Extent::Requests(size / WIDE_STRIDE, 0), folder)?;
         Ok(self)
     }
 
@@ -100,7 +130,7 @@ impl Target {
         let seconds = match extent {
             Extent::Seconds(seconds, _) => seconds,
             // Time limit: a target slower than 2 MiB/s counts as broken.
-            Extent::Once => size >> 21,
+            Extent::Once | Extent::Requests(..) => size >> 21,
         };
         let reach = match &self.sender {
             Sender::Fio(reach) => reach,
@@ -115,7 +145,7 @@ impl Target {
     }
 
     /// Waits until nothing more is written. What had been used when that began.
-    fn wait_until_idle(&self) -> anyhow::Result<UsageSnapshot> {
+    pub fn wait_until_idle(&self) -> anyhow::Result<UsageSnapshot> {
         let deadline = Instant::now() + IDLE_WAIT_MAX;
         let mut last = self.usage();
         loop {

@@ -92,7 +92,8 @@ mod tests {
         let cell = chosen(&[cell.to_owned()]).unwrap()[0];
         let requests = 10;
         let bytes = requests * cell.bytes;
-        let outcome = Outcome { requests, bytes, seconds: 2.0, p50_us: 1.0, p99_us: 2.0, cpu_us: 50.0 };
+        let outcome =
+            Outcome { requests, bytes, seconds: 2.0, p50_us: 1.0, p99_us: 2.0, longest_us: 3.0, cpu_us: 50.0 };
         Turn::of(&cell, outcome, used, later)
     }
 

@@ -1,0 +1,228 @@
+//! The cells of volumes as users have them: with snapshots, or so large that no two writes share their metadata.
+
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+
+use super::cell::{Cell, cell};
+use super::counters::DeviceCounters;
+use super::job::{Extent, Outcome};
+use super::show::table;
+use super::target::Target;
+use crate::median::median;
+
+const READ: Cell = cell("4k-read-d32", "randread", 4 << 10, 32);
+const WRITE: Cell = cell("4k-write-d32", "randwrite", 4 << 10, 32);
+const PAGES: Cell = cell("8k-write-d32", "randwrite", 8 << 10, 32);
+/// In the scene `wide`, one block of so many bytes has data.
+pub const WIDE_STRIDE: u64 = 1 << 20;
+/// Rolling snapshots: so many are kept, and a turn lasts so many periods.
+const ROLLING: u32 = 4;
+const ROLLING_PERIODS: u64 = 6;
+const KEPT_SNAPSHOTS: u32 = 24;
+/// The part of the volume that changes after each of these, and before the removal of a single one.
+const CHANGED_PART: u64 = 200;
+const REMOVED_PART: u64 = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scene {
+    /// Rolling snapshots, the removal of one, and 24 of them, beside the same requests without any.
+    Snapshots,
+    /// One block in each MiB of the volume, on sparse devices. Give a large --size, such as 192GiB.
+    Wide,
+}
+
+const FIGURES: [(&str, &str); 8] = [
+    ("rate", "REQUESTS/S"),
+    ("longest_ms", "LONGEST MS"),
+    ("servers_cpu_us", "SERVERS' CPU US"),
+    ("disk_reads", "DISK READS"),
+    ("disk_writes", "DISK WRITES"),
+    ("written", "WRITTEN"),
+    ("sent", "SENT"),
+    ("space", "SPACE"),
+];
+const LEGEND: &str = "CPU time and disk operations are for each request, with the work that follows. WRITTEN, SENT and SPACE are bytes of\n\
+one copy for each changed byte. The requests of a removal are the writes before it.";
+
+struct Row {
+    cell: &'static str,
+    target: String,
+    figures: [Option<f64>; FIGURES.len()],
+}
+
+/// All turns.
+pub struct Rows(Vec<Row>);
+
+struct Stage<'a> {
+    target: &'a Target,
+    size: u64,
+    seconds: u64,
+    period_s: u64,
+    folder: &'a Path,
+    seed: usize,
+}
+
+pub fn measure(scene: Scene, arguments: &super::Arguments, targets: &[Target], folder: &Path) -> anyhow::Result<Rows> {
+    let mut rows = Vec::new();
+    for round in 1..=usize::from(arguments.rounds) {
+        for target in targets.iter().cycle().skip(round).take(targets.len()) {
+            eprintln!("{}, round {round} of {}", target.name, arguments.rounds);
+            let stage = Stage {
+                target,
+                size: arguments.size,
+                seconds: arguments.seconds,
+                period_s: arguments.snapshot_period,
+                folder,
+                seed: 100 * round,
+            };
+            rows.extend(if scene == Scene::Wide { stage.wide()? } else { stage.snapshots()? });
+        }
+    }
+    Ok(Rows(rows))
+}
+
+impl Stage<'_> {
+    fn wide(&self) -> anyhow::Result<Vec<Row>> {
+        let row = |name, cell| self.row(name, || self.timed(Cell { stride: WIDE_STRIDE, ..cell }, 0));
+        Ok(vec![row("wide-write", WRITE)?, row("wide-read", READ)?])
+    }
+
+    fn snapshots(&self) -> anyhow::Result<Vec<Row>> {
+        let mut rows = vec![
+            self.row("write", || self.timed(WRITE, 0))?,
+            self.row("write-rolling", || self.rolling())?,
+            self.removal()?,
+            self.row("read", || self.timed(READ, 1))?,
+        ];
+        rows.push(self.row("8k-write-24-snapshots", || {
+            let mut all = Outcome::default();
+            for number in 0..KEPT_SNAPSHOTS {
+                let one = self.snapshot_and_change(number, PAGES, CHANGED_PART)?;
+                all.requests += one.requests;
+                all.bytes += one.bytes;
+                all.seconds += one.seconds;
+                all.longest_us = all.longest_us.max(one.longest_us);
+            }
+            Ok(all)
+        })?);
+        rows.push(self.row("read-24-snapshots", || self.timed(READ, 2))?);
+        self.remove(0..KEPT_SNAPSHOTS)?;
+        Ok(rows)
+    }
+
+    fn timed(&self, cell: Cell, turn: usize) -> anyhow::Result<Outcome> {
+        self.target.ask(&cell, self.size, Extent::Seconds(self.seconds, self.seed + turn), self.folder)
+    }
+
+    fn snapshot_and_change(&self, number: u32, cell: Cell, part: u64) -> anyhow::Result<Outcome> {
+        self.target.workers.snapshot("add", number)?;
+        let extent = Extent::Requests((self.size / part / cell.bytes).max(1), self.seed + number as usize);
+        self.target.ask(&cell, self.size, extent, self.folder)
+    }
+
+    fn remove(&self, mut numbers: impl Iterator<Item = u32>) -> anyhow::Result<()> {
+        numbers.try_for_each(|number| self.target.workers.snapshot("remove", number))
+    }
+
+    /// The turn ends without snapshots, so it pays for the merges of all its writes.
+    fn rolling(&self) -> anyhow::Result<Outcome> {
+        let workers = &self.target.workers;
+        let period = Duration::from_secs(self.period_s);
+        let (stop, stopped) = mpsc::channel::<()>();
+        let roll = move || {
+            let mut taken = 1;
+            while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
+                workers.snapshot("add", taken)?;
+                taken.checked_sub(ROLLING).map_or(Ok(()), |oldest| workers.snapshot("remove", oldest))?;
+                taken += 1;
+            }
+            anyhow::Ok(taken)
+        };
+        workers.snapshot("add", 0)?;
+        let (outcome, taken) = std::thread::scope(|scope| {
+            let rolling = scope.spawn(roll);
+            let outcome = Stage { seconds: ROLLING_PERIODS * self.period_s, ..*self }.timed(WRITE, 3);
+            drop(stop);
+            (outcome, rolling.join().map_err(|_| anyhow!("the thread of the snapshots has panicked")))
+        });
+        let taken = taken??;
+        self.remove(taken.saturating_sub(ROLLING)..taken)?;
+        outcome
+    }
+
+    fn removal(&self) -> anyhow::Result<Row> {
+        let Outcome { requests, bytes, .. } = self.snapshot_and_change(0, WRITE, REMOVED_PART)?;
+        self.row("removal", || {
+            let began = Instant::now();
+            self.remove(0..1)?;
+            self.target.wait_until_idle()?;
+            Ok(Outcome { requests, bytes, seconds: began.elapsed().as_secs_f64(), ..Outcome::default() })
+        })
+    }
+
+    fn counters_at_rest(&self) -> anyhow::Result<Option<DeviceCounters>> {
+        self.target.wait_until_idle()?;
+        self.target.workers.system().map(DeviceCounters::at_rest).transpose()
+    }
+
+    fn row(&self, cell: &'static str, work: impl FnOnce() -> anyhow::Result<Outcome>) -> anyhow::Result<Row> {
+        let counters = self.counters_at_rest()?;
+        let usage = self.target.usage();
+        let outcome = work()?;
+        let counted = self.counters_at_rest()?.zip(counters);
+        let used = self.target.usage().since(&usage);
+        let servers = used.iter().filter(|(process, _)| counted.is_none() || process.program == "sds");
+        let cpu_us = servers.map(|(_, used)| used.cpu_ns as f64 / 1e3).sum::<f64>();
+        let requests = outcome.requests as f64;
+        let copied_bytes = 2.0 * outcome.bytes as f64;
+        let growth =
+            |of: fn(&DeviceCounters) -> f64, per: f64| counted.map(|(after, before)| (of(&after) - of(&before)) / per);
+        let figures = [
+            Some(requests / outcome.seconds),
+            (outcome.longest_us > 0.0).then_some(outcome.longest_us / 1e3),
+            Some(cpu_us / requests),
+            growth(|own| own.reads, requests),
+            growth(|own| own.writes, requests),
+            growth(|own| own.written_bytes, copied_bytes),
+            growth(|own| own.payload_bytes, copied_bytes),
+            growth(|own| -own.free_bytes, copied_bytes),
+        ];
+        Ok(Row { cell, target: self.target.name.clone(), figures })
+    }
+}
+
+impl Rows {
+    /// One row for each cell and target, in the order of the cells.
+    fn medians(&self) -> Vec<Row> {
+        let mut rows = Vec::from_iter(&self.0);
+        rows.sort_by_key(|row| (self.0.iter().position(|first| first.cell == row.cell), &row.target));
+        let of_turns = |turns: &[&Row]| {
+            let figure = |at: usize| turns.iter().map(|turn| turn.figures[at]).collect::<Option<Vec<_>>>().map(median);
+            Row { cell: turns[0].cell, target: turns[0].target.clone(), figures: std::array::from_fn(figure) }
+        };
+        rows.chunk_by(|one, next| (one.cell, &one.target) == (next.cell, &next.target)).map(of_turns).collect()
+    }
+
+    pub fn text(&self) -> String {
+        let head =
+            Vec::from_iter(["CELL", "TARGET"].into_iter().chain(FIGURES.map(|(_, head)| head)).map(str::to_owned));
+        let number = |value: f64| format!("{value:.*}", if value < 100.0 { 2 } else { 0 });
+        let line = |row: Row| {
+            let figures = row.figures.map(|figure| figure.map_or_else(|| "-".to_owned(), number));
+            [row.cell.to_owned(), row.target].into_iter().chain(figures).collect()
+        };
+        format!("{}\n{LEGEND}", table(&head, self.medians().into_iter().map(line)))
+    }
+
+    pub fn json(&self) -> serde_json::Value {
+        let object = |row: Row| {
+            let mut object = serde_json::json!({ "cell": row.cell, "target": row.target });
+            FIGURES.iter().zip(row.figures).for_each(|((key, _), figure)| object[key] = figure.into());
+            object
+        };
+        self.medians().into_iter().map(object).collect()
+    }
+}
