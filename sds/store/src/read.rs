@@ -188,9 +188,9 @@ impl Store {
     ) {
         let mut job = ReadJob::new(None, Purpose::Relocation(id), layer, BlockRange::WHOLE);
         job.parts.reserve(sources.len());
-        for run in Vec::from_iter(blocks.iter()).chunk_by(|block, next| block + 1 == *next) {
-            let of_run = sources.split_off(..run.len()).expect("each block has a source");
-            self.add_parts(run[0], of_run, &mut job.parts);
+        for run in blocks.runs() {
+            let of_run = sources.split_off(..usize::from(run.count())).expect("each block has a source");
+            self.add_parts(run.first(), of_run, &mut job.parts);
         }
         self.send_read(job, out);
     }
