@@ -36,14 +36,15 @@ pub(crate) enum Control {
     /// A copy claims its units.
     Install { id: u64, layer: LayerKey },
     /// A block is to be rewritten.
-    Repair { token: Token, layer: LayerKey, block: u16, checksum: u32, data: Bytes },
+    Repair { token: Option<Token>, layer: LayerKey, block: u16, checksum: u32, data: Bytes },
 }
 
 impl Control {
     /// The token of the request that waits for it.
     pub(crate) fn token(&self) -> Option<Token> {
         match self {
-            Self::Remove { token, .. } | Self::Forget { token, .. } | Self::Repair { token, .. } => Some(*token),
+            Self::Remove { token, .. } | Self::Forget { token, .. } => Some(*token),
+            Self::Repair { token, .. } => *token,
             Self::Install { .. } => None,
         }
     }
@@ -202,7 +203,8 @@ impl Store {
                 Control::Install { id, .. } => self.install_durable(id, lsn, out),
                 Control::Repair { token, layer, block, checksum, data } => {
                     self.counters.repairs += 1;
-                    out.push(Action::Done { token, result: self.note_repair(lsn, layer, block, checksum, data) });
+                    let result = self.note_repair(lsn, layer, block, checksum, data);
+                    out.extend(token.map(|token| Action::Done { token, result }));
                 }
             }
             self.journal.release(lsn);

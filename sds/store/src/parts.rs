@@ -110,6 +110,11 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    pub(crate) fn waiting(blocks: BlockRange, first: Source, checksums: Vec<u32>) -> Self {
+        let checksums = Some(checksums);
+        Self { blocks, first, checksums, lost: BlockMap::EMPTY, found: Found::Waiting, is_right: false, changes: 0 }
+    }
+
     pub(crate) fn known_checksums(&self) -> impl Iterator<Item = (u16, u32)> {
         self.blocks
             .iter()

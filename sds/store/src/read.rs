@@ -23,6 +23,7 @@ use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::operations::Operation;
 use crate::pack::cache::SegmentKey;
+use crate::pack::record::Pack;
 use crate::parts::{Found, Part, RangeRead, Ranges, Source, follows, join_ranges, verified};
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
@@ -37,6 +38,9 @@ enum Purpose {
     /// A whole layer, to report its bad blocks.
     Check,
     Relocation(u64),
+    /// These two are for [`crate::merge::sources`]. Old places may be in a pack that no layer has any more.
+    MergedLayer,
+    OldPlaces(Option<Box<Pack>>),
     /// Without a token: for packing.
     Capture {
         version: Version,
@@ -177,6 +181,23 @@ impl Store {
         self.start_read(ReadJob::new(None, Purpose::Check, layer, BlockRange::WHOLE), out);
     }
 
+    pub(crate) fn read_merged_layer(&mut self, layer: LayerKey, out: &mut Vec<Action>) {
+        self.start_read(ReadJob::new(None, Purpose::MergedLayer, layer, BlockRange::WHOLE), out);
+    }
+
+    pub(crate) fn read_old_places(
+        &mut self,
+        layer: LayerKey,
+        parts: Vec<Part>,
+        pack: Option<Box<Pack>>,
+        out: &mut Vec<Action>,
+    ) {
+        self.send_read(
+            ReadJob { parts, ..ReadJob::new(None, Purpose::OldPlaces(pack), layer, BlockRange::WHOLE) },
+            out,
+        );
+    }
+
     /// `sources`: one for each of the blocks.
     pub(crate) fn read_for_relocation(
         &mut self,
@@ -239,7 +260,10 @@ impl Store {
         };
         let mut ranges = Ranges::new();
         let (id, mut reads, mut pages) = (self.operations.fresh_id(), SmallVec::<[_; 2]>::new(), Vec::new());
-        let pack_at = |slot| self.layers.at(slot).and_then(Layer::pack).expect("it was just found there");
+        let pack_at = |slot| match &job.purpose {
+            Purpose::OldPlaces(Some(pack)) => &**pack,
+            _ => self.layers.at(slot).and_then(Layer::pack).expect("it was just found there"),
+        };
         for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting)) {
             if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
                 pages.push(slot / RECORDS_PER_PAGE as u32);
@@ -338,7 +362,7 @@ impl Store {
         job.parts.iter_mut().for_each(Part::verify);
         job.parts.iter_mut().for_each(|part| self.fill_from_repairs(part));
         // The layers of a relocation cannot change.
-        if !matches!(job.purpose, Purpose::Relocation(_)) && self.has_moved(&job) {
+        if !matches!(job.purpose, Purpose::Relocation(_) | Purpose::OldPlaces(_)) && self.has_moved(&job) {
             match job.purpose {
                 Purpose::Entry { pg, version } => self.fetch_entry(pg, version.seq, job.token, out),
                 _ => self.start_read(job, out),
@@ -414,8 +438,11 @@ impl Store {
         let mut pieces = Vec::with_capacity(job.parts.len());
         let owner = |source| self.owner(source).unwrap_or_default();
         job.parts.into_iter().for_each(|part| verified(owner, part, &mut pieces));
-        if let Purpose::Relocation(id) = job.purpose {
-            return self.relocation_read(id, pieces, out);
+        match job.purpose {
+            Purpose::Relocation(id) => return self.relocation_read(id, pieces, out),
+            Purpose::MergedLayer => return self.merged_layer_read(job.layer, &pieces, out),
+            Purpose::OldPlaces(_) => return self.old_places_read(pieces),
+            _ => {}
         }
         let bad = pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }));
         let bad: u64 = bad.map(|piece| u64::from(piece.blocks.count())).sum();
@@ -435,7 +462,11 @@ impl Store {
             Purpose::Capture { version, zeroed, .. } => {
                 Ok(Answer::Captured(LayerContent { is_packed, ..content(version, zeroed, pieces) }))
             }
-            Purpose::Checksums | Purpose::Digest { .. } | Purpose::Relocation(_) => unreachable!("answered above"),
+            Purpose::Checksums
+            | Purpose::Digest { .. }
+            | Purpose::Relocation(_)
+            | Purpose::MergedLayer
+            | Purpose::OldPlaces(_) => unreachable!("answered above"),
             Purpose::Entry { pg, version } => {
                 let log = self.pgs.get(&pg).and_then(|pg| pg.log.get(&version.seq));
                 let mut entry = match log.filter(|log| log.entry.version == version) {

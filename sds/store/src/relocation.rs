@@ -12,8 +12,10 @@ use crate::action::{Action, Piece, PieceContent};
 use crate::io::{DiskOp, IoClass};
 use crate::layer::Layer;
 use crate::limits::{APPLY_OPERATIONS_AT_EASE, APPLY_OPERATIONS_MAX};
+use crate::merge::sources::{UnreadBlocks, bad_blocks};
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
+use crate::parts::Source;
 use crate::placement::Placement;
 use crate::store::Store;
 
@@ -29,7 +31,8 @@ pub(crate) struct Relocation {
     old: Vec<(LayerKey, Placement)>,
     new: Placement,
     moved: BlockMap,
-    has_bad_blocks: bool,
+    /// With their checksums.
+    bad_blocks: Vec<(u16, u32)>,
     writes_left: usize,
 }
 
@@ -42,7 +45,7 @@ impl Relocation {
         new: Placement,
         moved: BlockMap,
     ) -> Self {
-        Self { pg, target, merge, old, new, moved, has_bad_blocks: false, writes_left: 0 }
+        Self { pg, target, merge, old, new, moved, bad_blocks: Vec::new(), writes_left: 0 }
     }
 }
 
@@ -62,25 +65,28 @@ impl Store {
             return self.finish_relocation(job, out);
         }
         let moved = job.moved;
-        let layers = Vec::from_iter(job.old.iter().filter_map(|(key, _)| self.layers.get(key)));
-        let source = |block| {
-            let newest = layers.iter().rfind(|layer| layer.present.contains(block));
-            self.stored_at(newest.expect("only present blocks move"), block)
-        };
         let mut sources = Vec::with_capacity(moved.count().into());
-        sources.extend(moved.iter().map(source));
+        sources.extend(moved.iter().map(self.old_places(&job)));
         let id = self.operations.fresh_id();
         let target = job.target;
         self.relocations.insert(id, job);
         self.read_for_relocation(id, target, moved, &sources, out);
     }
 
+    fn old_places(&self, job: &Relocation) -> impl Fn(u16) -> Source {
+        let layers = Vec::from_iter(job.old.iter().filter_map(|(key, _)| self.layers.get(key)));
+        move |block| {
+            let newest = layers.iter().rfind(|layer| layer.present.contains(block));
+            self.stored_at(newest.expect("only present blocks move"), block)
+        }
+    }
+
     /// A bad block is not written. It keeps its checksum, so it stays bad until it is repaired.
     pub(crate) fn relocation_read(&mut self, id: u64, pieces: Vec<Piece>, out: &mut Vec<Action>) {
         let Some(job) = self.relocations.get_mut(&id) else { return };
         let mut writes: Vec<(u64, Vec<Bytes>)> = Vec::with_capacity(pieces.len());
+        job.bad_blocks.extend(bad_blocks(&pieces));
         for piece in pieces {
-            job.has_bad_blocks |= matches!(piece.content, PieceContent::Bad { .. });
             let PieceContent::Data { mut bytes, .. } = piece.content else { continue };
             self.counters.relocated_bytes += bytes.len() as u64;
             for block in piece.blocks.iter() {
@@ -116,9 +122,10 @@ impl Store {
         match job.merge {
             Some(seq) => self.finish_merge(&job, seq),
             // The block may be readable again later, and this may be its last copy.
-            None if job.has_bad_blocks => self.free_unless_in(&job.new, &job.old[0].1),
+            None if !job.bad_blocks.is_empty() => self.free_unless_in(&job.new, &job.old[0].1),
             None => {
                 self.free_unless_in(&job.old[0].1, &job.new);
+                self.repacker.blocks_moved();
                 self.edit_record(job.target, |layer| layer.set_placement(job.new.clone()));
             }
         }
@@ -132,7 +139,7 @@ impl Store {
             self.drop_if_unused(*key);
         }
         self.wake_merges();
-        if job.has_bad_blocks {
+        if !job.bad_blocks.is_empty() {
             // After a crash, they may only have been overwritten by later entries.
             self.check_layer(self.final_target(job.target, Seq(0)), out);
         }
@@ -147,9 +154,10 @@ impl Store {
             kept.iter().map(usize::from).for_each(|block| checksums[block] = known[block]);
             lost = lost.difference(kept).union(self.checksum_cache.lost(layer.slot).intersection(kept));
         }
-        for (key, old) in &job.old {
-            self.free_unless_in(old, &job.new);
+        self.free_or_keep_sources(job, lost);
+        for (key, _) in &job.old {
             if *key != job.target {
+                self.merges.sources.follow_merge(*key, job.target);
                 let slot = self.edit_record(*key, Layer::clear);
                 self.checksum_cache.clear(slot);
             }
@@ -170,6 +178,19 @@ impl Store {
         self.mark_applied(job.pg, seq);
     }
 
+    /// `lost`: blocks without a checksum. Nothing could verify their old places.
+    fn free_or_keep_sources(&mut self, job: &Relocation, lost: BlockMap) {
+        let bad = job.bad_blocks.iter().copied().filter(|(block, _)| !lost.contains(*block));
+        let unread: UnreadBlocks =
+            bad.map(|(block, checksum)| (block, (self.old_places(job)(block), checksum))).collect();
+        let old = job.old.iter().map(|(_, old)| old);
+        if !unread.is_empty() && self.merges.sources.has_room() {
+            self.merges.sources.insert(job.target, unread, old.cloned().collect(), job.new.clone());
+        } else {
+            old.for_each(|old| self.free_unless_in(old, &job.new));
+        }
+    }
+
     /// Returns the layer's slot.
     fn edit_record(&mut self, key: LayerKey, edit: impl FnOnce(&mut Layer)) -> u32 {
         let slot = self.layers.get(&key).expect("a busy layer stays").slot;
@@ -178,7 +199,7 @@ impl Store {
         slot
     }
 
-    fn free_unless_in(&mut self, old: &Placement, kept: &Placement) {
+    pub(crate) fn free_unless_in(&mut self, old: &Placement, kept: &Placement) {
         // A running checkpoint may move the tail to the head, and it still has the old places.
         let until = if self.options.has(StoreMutant::FreeMovedBlocks) { 0 } else { self.journal.bound() + 1 };
         for unit in old.units().filter(|unit| kept.units().all(|other| other != *unit)) {

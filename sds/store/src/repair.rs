@@ -55,11 +55,25 @@ impl Store {
             self.repairs_waiting.push_back(WaitingRepair { token, layer, block, checksum, data });
             return Ok(None);
         }
+        self.journal_repair(Some(token), layer, block, checksum, data);
+        Ok(None)
+    }
+
+    /// Does nothing if the repair would have to wait: the old place is read again later.
+    pub(crate) fn repair_from_old_place(&mut self, layer: LayerKey, block: u16, checksum: u32, data: Bytes) {
+        let Some(slot) = self.layers.get(&layer).map(|layer| layer.slot) else { return };
+        let is_same = self.checksum_cache.get(slot).is_some_and(|recorded| recorded[usize::from(block)] == checksum);
+        let has_room = Journal::<Item>::cost(64, BLOCK_BYTES) <= self.journal.room(Purpose::Data);
+        if is_same && has_room && !self.merges.delays(layer.chunk, |_, _| true) {
+            self.journal_repair(None, layer, block, checksum, data);
+        }
+    }
+
+    fn journal_repair(&mut self, token: Option<Token>, layer: LayerKey, block: u16, checksum: u32, data: Bytes) {
         let data = sds_api::buf::aligned(data);
         let record = Record::Repair { layer, block, checksum };
         let control = Control::Repair { token, layer, block, checksum, data: data.clone() };
         self.add_control(data, 64, &record, control);
-        Ok(None)
     }
 
     /// Repairs for which there was no room are tried again.
@@ -111,6 +125,7 @@ impl Store {
         let layer = self.layers.at_mut(slot).ok_or(StoreError::Changed)?;
         self.resident += data.len();
         layer.active_mut().repairs.push(Repair { over, lsn, block, checksum, data, is_sure });
+        self.merges.sources.check_soon(key.chunk);
         self.queue_layer(key);
         Ok(Answer::Done)
     }

@@ -215,12 +215,15 @@ impl Store {
             },
             Event::Disk(done) => self.disk(done, out),
             Event::Packed(done) => self.packed(*done, out),
-            Event::Tick => self.tick(),
+            Event::Tick => self.tick(out),
         }
     }
 
-    fn tick(&mut self) {
+    fn tick(&mut self, out: &mut Vec<Action>) {
         self.wake_merges();
+        if self.failed.is_none() {
+            self.check_kept_source(out);
+        }
         // The units of lost metadata look free, and `inspect` may still find data in them.
         if !self.super_block.suspect {
             self.repacker.begin_if_due(self.now, &self.shared, self.spare_units(), self.units.total());

@@ -10,4 +10,5 @@
 
 mod entries;
 pub(crate) mod plan;
+pub(crate) mod sources;
 pub(crate) mod table;

@@ -12,6 +12,8 @@ use crate::bit_set::BitSet;
 
 /// The least time between two sweeps. It is also the time after which a removal counts as ended.
 const PAUSE_MS: u64 = 5000;
+/// The pause doubles so often while sweeps move nothing: to about ten minutes.
+const DOUBLINGS_MAX: u32 = 7;
 /// A sweep is due when this part of the shared units is underused; or the second part, on a nearly full device.
 const UNDERUSED_PART: u64 = 8;
 const UNDERUSED_PART_WHEN_SHORT: u64 = 64;
@@ -33,6 +35,8 @@ struct Sweep {
 pub(crate) struct Repacker {
     sweep: Option<Sweep>,
     last_sweep: Nanos,
+    /// Sweeps that have begun since a block was moved.
+    idle_sweeps: u32,
     /// When a merge or a removal has last freed a loose block.
     pub(crate) last_release: Nanos,
 }
@@ -44,7 +48,10 @@ impl Repacker {
 
     /// `spare_units`: those of all `units` that nothing is promised.
     pub(crate) fn begin_if_due(&mut self, now: Nanos, shared: &SharedUnits, spare_units: u64, units: u64) {
-        if self.is_sweeping() || now.ms_since(self.last_sweep) < PAUSE_MS {
+        let chosen_max = spare_units / 2;
+        let has_new_holes = self.last_release > self.last_sweep;
+        let pause_ms = if has_new_holes { PAUSE_MS } else { PAUSE_MS << self.idle_sweeps };
+        if self.is_sweeping() || chosen_max == 0 || now.ms_since(self.last_sweep) < pause_ms {
             return;
         }
         // A removal in progress empties its units by itself.
@@ -55,8 +62,13 @@ impl Repacker {
         let is_short = underused * UNDERUSED_PART >= spare_units;
         let part = if is_short { UNDERUSED_PART_WHEN_SHORT } else { UNDERUSED_PART };
         if (is_quiet || is_short) && underused >= 2 && underused * part >= shared.units() {
-            self.sweep = Some(Sweep { slot: 0, blocks_max, chosen: BitSet::default(), chosen_max: spare_units / 2 });
+            self.sweep = Some(Sweep { slot: 0, blocks_max, chosen: BitSet::default(), chosen_max });
+            self.idle_sweeps = DOUBLINGS_MAX.min(self.idle_sweeps + 1);
         }
+    }
+
+    pub(crate) fn blocks_moved(&mut self) {
+        self.idle_sweeps = 0;
     }
 
     /// The next of so many slots. After the last one, the sweep ends.
@@ -89,15 +101,33 @@ mod tests {
     use super::*;
     use crate::alloc::Allocator;
 
-    #[test]
-    fn only_a_full_device_repacks_units_with_few_holes() {
+    fn units_with_few_holes() -> SharedUnits {
         let mut units = Allocator::new(1000);
         let mut shared = SharedUnits::default();
         let addresses = Vec::from_iter((0..160).map(|_| shared.allocate(Default::default(), &mut units)));
         addresses.into_iter().step_by(8).for_each(|address| shared.release(address, &mut units, 1));
+        shared
+    }
+
+    #[test]
+    fn sweeps_that_move_nothing_become_rare_and_none_begins_without_spare_units() {
+        let shared = units_with_few_holes();
+        for (spare_units, sweeps_in_an_hour) in [(1, 0), (50, 11)] {
+            let mut repacker = Repacker::default();
+            let sweeps = (0..3600).map(|second| Nanos(0).plus_ms(second * 1000)).filter(|now| {
+                repacker.begin_if_due(*now, &shared, spare_units, 1000);
+                repacker.is_sweeping() && repacker.next_slot(*now, 0).is_none()
+            });
+            assert_eq!(sweeps.count(), sweeps_in_an_hour);
+        }
+    }
+
+    #[test]
+    fn only_a_full_device_repacks_units_with_few_holes() {
+        let shared = units_with_few_holes();
         let mut repacker = Repacker::default();
         for (spare_units, is_due) in [(500, false), (50, true)] {
-            repacker.begin_if_due(Nanos(0).plus_ms(PAUSE_MS), &shared, spare_units, units.total());
+            repacker.begin_if_due(Nanos(0).plus_ms(PAUSE_MS), &shared, spare_units, 1000);
             assert_eq!(repacker.is_sweeping(), is_due);
         }
     }

@@ -75,6 +75,36 @@ fn a_bad_block_stays_bad_through_a_merge_and_is_repaired_in_the_target() {
 }
 
 #[test]
+fn a_block_that_is_unreadable_during_its_merges_returns_when_the_error_passes() {
+    let mut scene = changed(1);
+    scene.machine.disk.unreadable = vec![scene.place_of(scene.value)];
+    scene.write(layer(1, 0, 2), 9, 1);
+    for (source, target) in [(1, 0), (0, 2)] {
+        scene.merge(0, source, target);
+        scene.settle();
+        scene.rest();
+    }
+    assert_eq!(scene.used_units(), 7 + 1);
+    scene.machine.disk.unreadable.clear();
+    (0..3).for_each(|_| scene.rest());
+    scene.check();
+    assert_eq!(scene.used_units(), 7);
+}
+
+#[test]
+fn the_old_place_of_an_unreadable_block_is_freed_when_the_block_is_overwritten() {
+    let mut scene = changed(1);
+    scene.machine.disk.rot(scene.place_of(scene.value));
+    scene.merge(0, 1, 0);
+    scene.rest();
+    assert_eq!(scene.used_units(), 7 + 1);
+    scene.write(layer(1, 0, 0), 101, 1);
+    (0..3).for_each(|_| scene.rest());
+    assert_eq!(scene.used_units(), 7);
+    scene.check();
+}
+
+#[test]
 fn a_repair_during_a_merge_outlasts_a_power_cut() {
     let mut scene = changed(1);
     scene.machine.disk.rot(scene.place_of(scene.value));
