@@ -6,6 +6,11 @@ use crate::blockmap::BlockMap;
 /// A segment with at most so many blocks may have no unit of its own.
 pub const SPARSE_BLOCKS_MAX: u16 = AU_BLOCKS / 2;
 
+/// The space of a segment with so many blocks, in blocks, in a layer that shares units.
+pub const fn segment_space(blocks: u16) -> u16 {
+    if blocks > SPARSE_BLOCKS_MAX { AU_BLOCKS } else { blocks }
+}
+
 /// The blocks of a layer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LayerMaps {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mdm_api::epoch::{Seq, SnapSeq, Version};
 use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey};
-use sds_api::merge::{LayerMaps, SPARSE_BLOCKS_MAX};
+use sds_api::merge::{LayerMaps, segment_space};
 
 use crate::journal::record::NO_AU;
 use crate::meta::page::ChunkRecord;
@@ -261,10 +261,13 @@ impl Layer {
     /// The space that it counts as. All its copies have the same figure, whatever their packs and units.
     pub(crate) fn unpacked_bytes(&self) -> u64 {
         let present = self.present.to_bytes();
-        let counts = present.as_chunks().0.iter().map(|segment| u16::from_le_bytes(*segment).count_ones() as u16);
-        let loose_max = if follows_snapshot(self.key) { SPARSE_BLOCKS_MAX } else { 0 };
-        let blocks = |count| if count <= loose_max { count } else { AU_BLOCKS };
-        u64::from(counts.map(blocks).sum::<u16>()) * BLOCK_BYTES as u64
+        let segments = present.as_chunks().0.iter().map(|segment| u16::from_le_bytes(*segment));
+        let blocks: u64 = if follows_snapshot(self.key) {
+            segments.map(|segment| u64::from(segment_space(segment.count_ones() as u16))).sum()
+        } else {
+            segments.filter(|segment| *segment != 0).count() as u64 * u64::from(AU_BLOCKS)
+        };
+        blocks * BLOCK_BYTES as u64
     }
 
     /// Its containers, and the segments that have no plain unit because they are in the pack.

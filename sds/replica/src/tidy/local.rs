@@ -3,7 +3,7 @@
 //! Such a merge cannot stop at a bad block, and needs both layers on every copy. So only a healthy group orders one.
 
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, CHUNK_AUS, LayerKey};
-use sds_api::merge::{LayerMaps, SPARSE_BLOCKS_MAX};
+use sds_api::merge::{LayerMaps, segment_space};
 
 use super::plan::Step;
 use crate::credits::{CreditCheck, Ticket, merge_cost};
@@ -61,7 +61,7 @@ impl LocalMerge {
         let merged = self.newer.over(self.older);
         let growth = |segment| {
             let counts = [self.older, self.newer, merged].map(|maps| maps.present.in_segment(segment).count());
-            let [older, newer, merged] = counts.map(|count| if count > SPARSE_BLOCKS_MAX { AU_BLOCKS } else { count });
+            let [older, newer, merged] = counts.map(segment_space);
             // Blocks beside compressed ones cannot be loose.
             let keeps_pack = self.has_packs && older == AU_BLOCKS && (1..AU_BLOCKS).contains(&newer);
             i32::from(merged) - i32::from(newer) - if keeps_pack { 0 } else { i32::from(older) }

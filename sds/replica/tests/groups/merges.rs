@@ -1,4 +1,4 @@
-//! Merges of layers that meet the removal of their tree.
+//! Merges of layers that meet the removal of their tree, or a full pool.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use sds_api::block::{BLOCK_BYTES, LayerKey, LayerSet};
 use sds_api::checksum::crc32c;
 use sds_api::client::{ClientOperation, RequestIdentity};
 use sds_api::entry::WriteIdentity;
+use sds_api::peer::CreditGrant;
 use sds_replica::{ClientRef, Event, Tree};
 
 use crate::world::clients::layer;
-use crate::world::{Options, World};
+use crate::world::{Options, World, device};
 
-/// Each layer gets another block.
-fn write_block(world: &mut World, layer: LayerKey, request: u64) {
+fn write_block(world: &mut World, layer: LayerKey, block: u64, request: u64) {
     let (request, data) = (RequestNumber(request), bytes::Bytes::from(vec![1; BLOCK_BYTES]));
     let (volume, sdc, session) = (VolumeId(1), SdcId(7), AttachGeneration(1));
     let identity = Some(WriteIdentity { volume, sdc, session, request, oldest_unacked: request });
     let operation = ClientOperation::Write {
         identity: RequestIdentity { request, oldest_unacked: request },
-        offset: (layer.snap_seq.0 as usize * BLOCK_BYTES) as u32,
+        offset: (block as usize * BLOCK_BYTES) as u32,
         checksums: vec![crc32c(&data)].into(),
         data,
     };
@@ -36,7 +36,12 @@ fn a_merge_does_not_bring_back_a_tree_that_is_being_dropped() {
         let mut world = World::healthy(Options::quiet(2));
         let (primary, vtree) = (world.primary().unwrap(), layer(0).chunk.vtree);
         for number in 0..4 {
-            write_block(&mut world, LayerKey { snap_seq: SnapSeq(number % 2), ..layer(number / 2) }, number + 1);
+            write_block(
+                &mut world,
+                LayerKey { snap_seq: SnapSeq(number % 2), ..layer(number / 2) },
+                number % 2,
+                number + 1,
+            );
             world.run(50, |_| false);
         }
         assert_eq!(world.nodes[primary].store.layers().len(), 4);
@@ -52,5 +57,27 @@ fn a_merge_does_not_bring_back_a_tree_that_is_being_dropped() {
         world.run(3_000, |_| false);
         let left: Vec<usize> = world.nodes.iter().map(|node| node.store.layers().len()).collect();
         assert_eq!(left, [0, 0], "dropped after {moment} events");
+    }
+}
+
+#[test]
+fn a_merge_that_would_take_space_waits_while_the_pool_is_full() {
+    let mut world = World::healthy(Options::quiet(2));
+    let primary = world.primary().unwrap();
+    let vtree = layer(0).chunk.vtree;
+    // Five loose blocks in each layer would need a whole unit together.
+    for block in 0..10 {
+        write_block(&mut world, LayerKey { snap_seq: SnapSeq(1 + block / 5), ..layer(0) }, block, block + 1);
+        world.run(50, |_| false);
+    }
+    let volume = Volume { vtree, snap_seq: SnapSeq(2), ..Volume::default() };
+    for (pass, aus, layers) in [(1, 0, 2), (2, 64, 1)] {
+        let context = &mut world.nodes[primary].context;
+        context.background.merges_locally = true;
+        let share = CreditGrant { aus, thick_aus: 0, journal_bytes: 8 << 20 };
+        context.credits.set_share(device(primary), device(primary), share);
+        world.step(primary, Event::Tidy { pass, trees: Arc::new([(vtree, Arc::new(Tree::of([&volume])))].into()) });
+        world.run(3_000, |_| false);
+        assert!(world.nodes.iter().all(|node| node.store.layers().len() == layers), "pass {pass}");
     }
 }
