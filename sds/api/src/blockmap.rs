@@ -38,6 +38,7 @@ impl BlockMap {
     }
 
     /// Adds all blocks of a range.
+    #[inline]
     pub fn insert_range(&mut self, range: BlockRange) {
         range.iter().for_each(|block| self.insert(block));
     }

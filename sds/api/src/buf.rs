@@ -14,7 +14,7 @@ use std::ptr::NonNull;
 
 use bytes::Bytes;
 
-pub use pool::{POOL_BYTES_MAX, trim_pool};
+pub use pool::{HUGE_PAGE_BYTES, POOL_BYTES_MAX, trim_pool, use_huge_blocks};
 
 /// What O_DIRECT may ask for on any device of today: 4 KiB.
 pub const ALIGNMENT: usize = 4096;
@@ -114,6 +114,7 @@ pub fn is_aligned(bytes: &[u8]) -> bool {
 }
 
 /// The bytes in aligned memory: the same ones if they are aligned, else a copy. Empty stays empty.
+#[inline]
 pub fn aligned(bytes: Bytes) -> Bytes {
     if bytes.is_empty() || is_aligned(&bytes) { bytes } else { AlignedBuf::copy_of(&bytes).freeze() }
 }

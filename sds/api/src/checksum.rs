@@ -24,6 +24,7 @@ pub fn block_checksums(data: &[u8]) -> Vec<u32> {
 }
 
 /// The position of the first block whose checksum is wrong, if any; a length that does not fit counts as wrong at 0.
+#[inline]
 pub fn first_mismatch(data: &Bytes, checksums: &[u32]) -> Option<usize> {
     if data.len() != checksums.len() * BLOCK_BYTES {
         return Some(0);

@@ -157,8 +157,7 @@ impl Entry {
 
     /// Appends the header. The data of a write is there, or kept elsewhere and empty here.
     pub fn encode_header(&self, out: &mut Vec<u8>) {
-        out.put_u8(ENTRY_VERSION);
-        out.put_u8(match self.body {
+        let kind = match self.body {
             EntryBody::Write { .. } => kind::WRITE,
             EntryBody::Zero { .. } => kind::ZERO,
             EntryBody::EpochStart { .. } => kind::EPOCH_START,
@@ -167,7 +166,8 @@ impl Entry {
             EntryBody::Drop { layers: LayerSet::One(_) } => kind::DROP_LAYER,
             EntryBody::Elsewhere { .. } => kind::ELSEWHERE,
             EntryBody::Merge { .. } => kind::MERGE,
-        });
+        };
+        out.put_slice(&[ENTRY_VERSION, kind]);
         put_pg(out, self.pg);
         put_version(out, self.version);
         out.put_u8(u8::from(self.identity.is_some()));
@@ -191,8 +191,7 @@ impl Entry {
             EntryBody::EpochStart { epoch } => out.put_u64_le(epoch.0),
             EntryBody::Drop { layers: LayerSet::Tree(vtree) } => out.put_u64_le(vtree.0),
             EntryBody::Drop { layers: LayerSet::Snapshot(vtree, snap_seq) } => {
-                out.put_u64_le(vtree.0);
-                out.put_u64_le(snap_seq.0);
+                put_words(out, [vtree.0, snap_seq.0]);
             }
             EntryBody::Drop { layers: LayerSet::One(layer) } => put_layer(out, *layer),
             EntryBody::Elsewhere { layer } => put_layer(out, *layer),
@@ -223,11 +222,8 @@ impl Entry {
             kind::WRITE => {
                 let layer = get_layer(input)?;
                 let blocks = get_range(input)?;
-                let count = usize::from(blocks.count());
-                if input.len() < 4 * count {
-                    return Err(EntryDecodeError::Short);
-                }
-                let checksums = (0..count).map(|_| input.get_u32_le()).collect();
+                let sums = input.split_off(..4 * usize::from(blocks.count())).ok_or(EntryDecodeError::Short)?;
+                let checksums = sums.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
                 EntryBody::Write { layer, blocks, checksums, data: Bytes::new() }
             }
             kind::ZERO => EntryBody::Zero { layer: get_layer(input)?, blocks: get_range(input)? },
@@ -272,43 +268,55 @@ impl Entry {
     }
 }
 
+/// Appends several numbers, with one check of the capacity.
+#[inline(always)]
+pub(crate) fn put_words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
+    out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
+}
+
+/// Takes several numbers, with one check of the length.
+#[inline(always)]
+pub(crate) fn get_words<const N: usize>(input: &mut &[u8]) -> Result<[u64; N], EntryDecodeError> {
+    let (words, _) = input.split_off(..8 * N).ok_or(EntryDecodeError::Short)?.as_chunks();
+    Ok(std::array::from_fn(|index| u64::from_le_bytes(words[index])))
+}
+
 /// Appends a placement group id.
+#[inline]
 pub fn put_pg(out: &mut Vec<u8>, pg: PgId) {
-    out.put_u64_le(pg.pool.0);
-    out.put_u32_le(pg.index);
+    out.extend_from_slice(&(u128::from(pg.pool.0) | u128::from(pg.index) << 64).to_le_bytes()[..12]);
 }
 
 /// Appends a version.
+#[inline]
 pub fn put_version(out: &mut Vec<u8>, version: Version) {
-    out.put_u64_le(version.term.0);
-    out.put_u64_le(version.seq.0);
+    put_words(out, [version.term.0, version.seq.0]);
 }
 
 /// Appends a layer key.
+#[inline]
 pub fn put_layer(out: &mut Vec<u8>, layer: LayerKey) {
-    out.put_u64_le(layer.chunk.vtree.0);
-    out.put_u64_le(layer.chunk.index);
-    out.put_u64_le(layer.snap_seq.0);
+    put_words(out, [layer.chunk.vtree.0, layer.chunk.index, layer.snap_seq.0]);
 }
 
 /// Appends a block range.
+#[inline]
 pub fn put_range(out: &mut Vec<u8>, range: BlockRange) {
-    out.put_u16_le(range.first());
-    out.put_u16_le(range.count());
+    out.extend_from_slice([range.first(), range.count()].map(u16::to_le_bytes).as_flattened());
 }
 
 /// Appends an identity.
+#[inline]
 pub fn put_identity(out: &mut Vec<u8>, identity: &WriteIdentity) {
-    out.put_u64_le(identity.volume.0);
-    out.put_u64_le(identity.sdc.0);
-    out.put_u64_le(identity.session.0);
-    out.put_u64_le(identity.request.0);
-    out.put_u64_le(identity.oldest_unacked.0);
+    put_words(
+        out,
+        [identity.volume.0, identity.sdc.0, identity.session.0, identity.request.0, identity.oldest_unacked.0],
+    );
 }
 
 /// Takes a byte.
 pub fn get_u8(input: &mut &[u8]) -> Result<u8, EntryDecodeError> {
-    input.try_get_u8().map_err(|_| EntryDecodeError::Short)
+    input.split_off_first().copied().ok_or(EntryDecodeError::Short)
 }
 
 /// Takes 16 bits.
@@ -327,34 +335,41 @@ pub fn get_u64(input: &mut &[u8]) -> Result<u64, EntryDecodeError> {
 }
 
 /// Takes a placement group id.
+#[inline]
 pub fn get_pg(input: &mut &[u8]) -> Result<PgId, EntryDecodeError> {
     Ok(PgId { pool: StoragePoolId(get_u64(input)?), index: get_u32(input)? })
 }
 
 /// Takes a version.
+#[inline]
 pub fn get_version(input: &mut &[u8]) -> Result<Version, EntryDecodeError> {
-    Ok(Version { term: Term(get_u64(input)?), seq: Seq(get_u64(input)?) })
+    let [term, seq] = get_words(input)?;
+    Ok(Version { term: Term(term), seq: Seq(seq) })
 }
 
 /// Takes a layer key.
+#[inline]
 pub fn get_layer(input: &mut &[u8]) -> Result<LayerKey, EntryDecodeError> {
-    let chunk = ChunkId { vtree: VtreeId(get_u64(input)?), index: get_u64(input)? };
-    Ok(LayerKey { chunk, snap_seq: SnapSeq(get_u64(input)?) })
+    let [vtree, index, snap_seq] = get_words(input)?;
+    Ok(LayerKey { chunk: ChunkId { vtree: VtreeId(vtree), index }, snap_seq: SnapSeq(snap_seq) })
 }
 
 /// Takes a block range.
+#[inline(always)]
 pub fn get_range(input: &mut &[u8]) -> Result<BlockRange, EntryDecodeError> {
     BlockRange::new(get_u16(input)?, get_u16(input)?).ok_or(EntryDecodeError::BadRange)
 }
 
 /// Takes an identity.
+#[inline]
 pub fn get_identity(input: &mut &[u8]) -> Result<WriteIdentity, EntryDecodeError> {
+    let [volume, sdc, session, request, oldest_unacked] = get_words(input)?;
     Ok(WriteIdentity {
-        volume: VolumeId(get_u64(input)?),
-        sdc: SdcId(get_u64(input)?),
-        session: AttachGeneration(get_u64(input)?),
-        request: RequestNumber(get_u64(input)?),
-        oldest_unacked: RequestNumber(get_u64(input)?),
+        volume: VolumeId(volume),
+        sdc: SdcId(sdc),
+        session: AttachGeneration(session),
+        request: RequestNumber(request),
+        oldest_unacked: RequestNumber(oldest_unacked),
     })
 }
 

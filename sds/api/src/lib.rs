@@ -15,6 +15,7 @@ pub mod client;
 pub mod client_codec;
 pub mod digest;
 pub mod entry;
+pub mod id_table;
 pub mod listing;
 pub mod lost;
 pub mod merge;

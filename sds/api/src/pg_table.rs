@@ -1,60 +1,124 @@
 //! A map from placement groups to values, for look-ups in the data path.
 //!
-//! A write looks its group up a dozen times, and a search in a tree of some hundred groups misses the cache at each level. Here a
-//! look-up is one probe of a hash table. Iteration is in the order of the groups, so nothing depends on the hash.
+//! The groups of a pool are numbered from 0, and a server has few pools. So each pool has an array.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use hashbrown::HashTable;
-use mdm_api::ids::PgId;
+use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::limits::PG_COUNT_MAX;
 
 /// The map.
 pub struct PgTable<V> {
-    values: HashTable<(PgId, V)>,
+    values: Values<V>,
     order: BTreeSet<PgId>,
+}
+
+struct Values<V> {
+    /// A device has only one pool, and most servers too.
+    pool: StoragePoolId,
+    of_pool: Vec<Option<V>>,
+    other_pools: BTreeMap<StoragePoolId, Vec<Option<V>>>,
+    /// Indexes that no pool can have. They must not make an array grow.
+    beyond_limit: BTreeMap<PgId, Option<V>>,
 }
 
 impl<V> Default for PgTable<V> {
     fn default() -> Self {
-        Self { values: HashTable::new(), order: BTreeSet::new() }
+        let values = Values {
+            pool: StoragePoolId(0),
+            of_pool: Vec::new(),
+            other_pools: BTreeMap::new(),
+            beyond_limit: BTreeMap::new(),
+        };
+        Self { values, order: BTreeSet::new() }
     }
 }
 
-fn hash(pg: PgId) -> u64 {
-    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
-    let mixed = (pg.pool.0.wrapping_mul(ODD) ^ u64::from(pg.index)).wrapping_mul(ODD);
-    mixed ^ mixed >> 32
+impl<V> Values<V> {
+    #[inline(always)]
+    fn place(&self, pg: PgId) -> Option<&Option<V>> {
+        let index = pg.index as usize;
+        if pg.pool == self.pool && index < self.of_pool.len() {
+            return self.of_pool.get(index);
+        }
+        seldom(move || self.beyond_limit.get(&pg).or_else(|| self.other_pools.get(&pg.pool)?.get(index)))
+    }
+
+    #[inline(always)]
+    fn place_mut(&mut self, pg: PgId) -> Option<&mut Option<V>> {
+        let index = pg.index as usize;
+        if pg.pool == self.pool && index < self.of_pool.len() {
+            return self.of_pool.get_mut(index);
+        }
+        seldom(move || self.beyond_limit.get_mut(&pg).or_else(|| self.other_pools.get_mut(&pg.pool)?.get_mut(index)))
+    }
+
+    fn new_place(&mut self, pg: PgId) -> &mut Option<V> {
+        if pg.index >= PG_COUNT_MAX {
+            return self.beyond_limit.entry(pg).or_default();
+        }
+        if self.of_pool.is_empty() {
+            self.pool = pg.pool;
+            self.of_pool = self.other_pools.remove(&pg.pool).unwrap_or_default();
+        }
+        let places =
+            if pg.pool == self.pool { &mut self.of_pool } else { self.other_pools.entry(pg.pool).or_default() };
+        places.resize_with(places.len().max(pg.index as usize + 1), || None);
+        &mut places[pg.index as usize]
+    }
+
+    fn remove_pool(&mut self, pool: StoragePoolId) {
+        self.other_pools.remove(&pool);
+        if pool == self.pool {
+            self.of_pool = Vec::new();
+        }
+    }
+}
+
+/// Keeps rare work out of the code that is inlined.
+#[cold]
+#[inline(never)]
+fn seldom<T>(work: impl FnOnce() -> T) -> T {
+    work()
 }
 
 impl<V> PgTable<V> {
     /// The value of a group.
+    #[inline(always)]
     pub fn get(&self, pg: &PgId) -> Option<&V> {
-        self.values.find(hash(*pg), |(key, _)| key == pg).map(|(_, value)| value)
+        self.values.place(*pg)?.as_ref()
     }
 
     /// The value of a group, for a change.
+    #[inline(always)]
     pub fn get_mut(&mut self, pg: &PgId) -> Option<&mut V> {
-        self.values.find_mut(hash(*pg), |(key, _)| key == pg).map(|(_, value)| value)
+        self.values.place_mut(*pg)?.as_mut()
     }
 
     /// The value of a group. A new group starts with the default value.
+    #[inline(always)]
     pub fn get_or_default(&mut self, pg: PgId) -> &mut V
     where
         V: Default,
     {
-        let entry = self.values.entry(hash(pg), |(key, _)| *key == pg, |(key, _)| hash(*key));
-        let new = || {
-            self.order.insert(pg);
-            (pg, V::default())
-        };
-        &mut entry.or_insert_with(new).into_mut().1
+        if self.get(&pg).is_none() {
+            return seldom(move || {
+                self.order.insert(pg);
+                self.values.new_place(pg).insert(V::default())
+            });
+        }
+        self.get_mut(&pg).expect("it was just there")
     }
 
     /// Takes a group out.
     pub fn remove(&mut self, pg: &PgId) -> Option<V> {
-        let entry = self.values.find_entry(hash(*pg), |(key, _)| key == pg).ok()?;
+        let value = self.values.place_mut(*pg)?.take()?;
         self.order.remove(pg);
-        Some(entry.remove().0.1)
+        self.values.beyond_limit.remove(pg);
+        if self.order.range(PgId { index: 0, ..*pg }..).next().is_none_or(|next| next.pool != pg.pool) {
+            self.values.remove_pool(pg.pool);
+        }
+        Some(value)
     }
 
     /// The groups, ascending.
@@ -75,7 +139,7 @@ impl<V> PgTable<V> {
     /// Visits every value, in the order of the groups.
     pub fn for_each_mut(&mut self, mut visit: impl FnMut(PgId, &mut V)) {
         for pg in &self.order {
-            if let Some((_, value)) = self.values.find_mut(hash(*pg), |(key, _)| key == pg) {
+            if let Some(Some(value)) = self.values.place_mut(*pg) {
                 visit(*pg, value);
             }
         }
@@ -84,9 +148,6 @@ impl<V> PgTable<V> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use mdm_api::ids::StoragePoolId;
     use proptest::prelude::*;
 
     use super::*;
@@ -96,7 +157,7 @@ mod tests {
         fn it_behaves_like_a_sorted_map(changes in prop::collection::vec((0..3_u64, 0..40_u32, any::<bool>()), 0..200)) {
             let (mut table, mut map) = (PgTable::<u32>::default(), BTreeMap::<PgId, u32>::new());
             for (pool, index, removes) in changes {
-                let pg = PgId { pool: StoragePoolId(pool), index };
+                let pg = PgId { pool: StoragePoolId(pool), index: index.wrapping_sub(2) };
                 if removes {
                     prop_assert_eq!(table.remove(&pg), map.remove(&pg));
                 } else {

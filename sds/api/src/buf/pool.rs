@@ -21,6 +21,8 @@ pub const POOL_BYTES_MAX: usize = 128 << 20;
 pub(super) const SMALL_BYTES_MAX: usize = 64 << 10;
 /// Small enough that a few buffers in long use do not hold much memory.
 const BLOCK_BYTES: usize = 256 << 10;
+/// The size and the alignment of blocks after [`use_huge_blocks`].
+pub const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Sizes that are kept: 4 KiB, 8 KiB, .. 4 MiB.
 const SIZES: usize = 11;
 /// Calls of [`trim_pool`] between two releases. Memory is released after one or two such periods without use.
@@ -46,20 +48,21 @@ struct Pool {
     spare: usize,
     /// Only for small buffers.
     blocks: BTreeSet<Address>,
+    block_bytes: usize,
 }
 
 impl Pool {
     const fn new() -> Self {
-        Self { idle: Vec::new(), spare: 0, blocks: BTreeSet::new() }
+        Self { idle: Vec::new(), spare: 0, blocks: BTreeSet::new(), block_bytes: BLOCK_BYTES }
     }
 
     fn take(&mut self, capacity: usize) -> Option<NonNull<u8>> {
         if self.idle.is_empty() && capacity <= SMALL_BYTES_MAX {
-            let block = allocate(BLOCK_BYTES);
+            let block = allocate(self.block_bytes);
             self.blocks.insert(Address(block));
             // SAFETY: each offset is within the block.
             let buffer = |index| Address(unsafe { block.add(index * capacity) });
-            self.idle.extend((0..BLOCK_BYTES / capacity).rev().map(buffer));
+            self.idle.extend((0..self.block_bytes / capacity).rev().map(buffer));
         }
         let taken = self.idle.pop();
         self.spare = self.spare.min(self.idle.len());
@@ -79,10 +82,10 @@ impl Pool {
     /// Removes the blocks that consist of these buffers alone. The other buffers stay idle.
     fn take_blocks(&mut self, mut spare: Vec<Address>, capacity: usize) -> Vec<Address> {
         spare.sort_unstable();
-        let (count, mut blocks, mut kept) = (BLOCK_BYTES / capacity, Vec::new(), Vec::new());
+        let (count, mut blocks, mut kept) = (self.block_bytes / capacity, Vec::new(), Vec::new());
         let mut rest = spare.as_slice();
         while let Some(first) = rest.first() {
-            let is_last = |last: &Address| last.0.addr().get() - first.0.addr().get() == BLOCK_BYTES - capacity;
+            let is_last = |last: &Address| last.0.addr().get() - first.0.addr().get() == self.block_bytes - capacity;
             if rest.get(count - 1).is_some_and(is_last) && self.blocks.remove(first) {
                 blocks.push(*first);
                 rest = &rest[count..];
@@ -103,7 +106,8 @@ fn pool(capacity: usize) -> Option<MutexGuard<'static, Pool>> {
 }
 
 fn layout(bytes: usize) -> Layout {
-    Layout::from_size_align(bytes, ALIGNMENT).expect("a length within isize::MAX")
+    let alignment = if bytes == HUGE_PAGE_BYTES { bytes } else { ALIGNMENT };
+    Layout::from_size_align(bytes, alignment).expect("a length within isize::MAX")
 }
 
 /// New memory, all zero. `bytes` is not 0.
@@ -138,18 +142,26 @@ pub(super) unsafe fn give_back(pointer: NonNull<u8>, capacity: usize) {
     }
 }
 
+/// Cuts small buffers from blocks that an allocator can put on huge pages. To be called before the first buffer.
+pub fn use_huge_blocks() {
+    for mut pool in (0..SIZES).filter_map(|index| pool(ALIGNMENT << index)).filter(|pool| pool.blocks.is_empty()) {
+        pool.block_bytes = HUGE_PAGE_BYTES;
+    }
+}
+
 /// Releases memory that was not needed for 15 to 30 calls. To be called about once a second.
 pub fn trim_pool() {
     if !TRIM_CALLS.fetch_add(1, Ordering::Relaxed).is_multiple_of(TRIM_PERIOD) {
         return;
     }
     for capacity in (0..SIZES).map(|index| ALIGNMENT << index) {
-        let spare = pool(capacity).map(|mut pool| pool.take_spare(capacity)).unwrap_or_default();
+        let (spare, block_bytes) =
+            pool(capacity).map(|mut pool| (pool.take_spare(capacity), pool.block_bytes)).unwrap_or_default();
         let is_small = capacity <= SMALL_BYTES_MAX;
         LARGE_BYTES.fetch_sub(if is_small { 0 } else { spare.len() * capacity }, Ordering::Relaxed);
         for Address(pointer) in spare {
             // SAFETY: allocated with this layout, not in use, and no longer in the pool.
-            unsafe { dealloc(pointer.as_ptr(), layout(if is_small { BLOCK_BYTES } else { capacity })) }
+            unsafe { dealloc(pointer.as_ptr(), layout(if is_small { block_bytes } else { capacity })) }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Peer frames as bytes: little-endian, fixed by [`PEER_VERSION`], every length checked before allocation.
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use mdm_api::epoch::{Epoch, Nanos, Revision, Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 
@@ -14,8 +14,8 @@ use crate::blockmap::BlockMap;
 use crate::buf::AlignedBuf;
 use crate::digest::{Digest, LayerDigest};
 use crate::entry::{
-    Entry, EntryDecodeError, get_layer, get_pg, get_range, get_u8, get_u32, get_u64, get_version, put_layer, put_pg,
-    put_range, put_version,
+    Entry, EntryDecodeError, get_layer, get_pg, get_range, get_u8, get_u32, get_u64, get_version, get_words, put_layer,
+    put_pg, put_range, put_version, put_words,
 };
 use crate::store::LayerContent;
 
@@ -93,6 +93,7 @@ impl PeerBody {
     }
 
     /// True if it has anything that [`Self::drop_extension`] leaves out.
+    #[inline]
     pub fn is_extended(&self) -> bool {
         match self {
             Self::Tail { tail: Tail { grant, .. }, .. } | Self::Durable { grant, .. } => grant.thick_aus != grant.aus,
@@ -158,7 +159,7 @@ impl PeerFrame {
         let frame = match reader.u8()? {
             kind @ (kind::LEASE_ASK | kind::LEASE_GRANT) => Self::Lease(decode_lease(&mut reader, kind)?),
             kind @ (kind::READ_ASK | kind::READ_GRANT) => Self::ReadGrant(decode_read_grant(&mut reader, kind)?),
-            kind => Self::Replica(decode_message(&mut reader, kind)?),
+            kind => Self::Replica(decode_message(&mut reader, kind, decode_body)?),
         };
         reader.finish()?;
         Ok(frame)
@@ -183,7 +184,6 @@ impl PeerBatch {
 
     /// From bytes. All lengths are checked before anything is allocated.
     pub fn decode(header: &[u8], payload: Bytes) -> Result<Self, PeerDecodeError> {
-        let payload_bytes = payload.len();
         let mut reader = Reader::new(header, payload)?;
         match reader.u8()? {
             kind::BATCH => {}
@@ -192,28 +192,17 @@ impl PeerBatch {
         let count = reader.count(BATCH_MESSAGES_MAX, 64)?;
         let mut messages = Vec::with_capacity(count);
         for _ in 0..count {
-            let left = reader.payload.len();
-            let mut message = match reader.u8()? {
-                kind if matches!(kind & !kind::EXTENDED, kind::REPLICATE | kind::DURABLE) => {
-                    decode_message(&mut reader, kind)?
+            let kind = reader.u8()?;
+            match kind & !kind::EXTENDED {
+                kind::REPLICATE => {
+                    messages.push(decode_message(&mut reader, kind, |reader, _| decode_replicate(reader))?)
                 }
-                other => return Err(PeerDecodeError::UnknownKind(other)),
-            };
-            if left - reader.payload.len() < payload_bytes {
-                copy_payloads(&mut message);
+                kind::DURABLE => messages.push(decode_message(&mut reader, kind, |reader, _| decode_durable(reader))?),
+                _ => return Err(PeerDecodeError::UnknownKind(kind)),
             }
-            messages.push(message);
         }
         reader.finish()?;
         Ok(Self { messages })
-    }
-}
-
-/// A group may keep an entry for hours. A slice of the batch would keep the payload of all other groups in memory too.
-fn copy_payloads(message: &mut PeerMessage) {
-    let PeerBody::Replicate { entries, .. } = &mut message.body else { return };
-    for entry in entries.iter_mut().filter(|entry| !entry.payload().is_empty()) {
-        entry.attach(AlignedBuf::copy_of(entry.payload()).freeze());
     }
 }
 
@@ -229,9 +218,9 @@ fn put_optional_layer(out: &mut Vec<u8>, layer: Option<LayerKey>) {
     }
 }
 
+#[inline]
 fn put_grant(out: &mut Vec<u8>, grant: CreditGrant) {
-    out.put_u64_le(grant.aus);
-    out.put_u64_le(grant.journal_bytes);
+    put_words(out, [grant.aus, grant.journal_bytes]);
     if grant.thick_aus != grant.aus {
         out.put_u64_le(grant.thick_aus);
     }
@@ -249,29 +238,21 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
     let out = &mut encoded.header;
     out.put_u8(message.body.kind() | if message.body.is_extended() { kind::EXTENDED } else { 0 });
     put_pg(out, message.pg);
-    out.put_u64_le(message.term.0);
-    out.put_u64_le(message.from.0);
-    out.put_u64_le(message.to.0);
-    out.put_u64_le(message.incarnation.0);
-    out.put_u64_le(message.to_incarnation.0);
+    put_words(out, [message.term.0, message.from.0, message.to.0, message.incarnation.0, message.to_incarnation.0]);
     match &message.body {
         PeerBody::Activate { ask, epoch } => {
-            out.put_u64_le(*ask);
-            out.put_u64_le(epoch.0);
+            put_words(out, [*ask, epoch.0]);
         }
         PeerBody::Tail { ask, tail } => {
             out.put_u64_le(*ask);
             encode_tail(tail, out);
         }
         PeerBody::Refused { promised, epoch } => {
-            out.put_u64_le(promised.0);
-            out.put_u64_le(epoch.0);
+            put_words(out, [promised.0, epoch.0]);
         }
         PeerBody::AskStream { stream } => out.put_u64_le(*stream),
         PeerBody::Follow { stream, after, commit } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(after.0);
-            out.put_u64_le(commit.0);
+            put_words(out, [*stream, after.0, commit.0]);
         }
         PeerBody::Reset { stream, through, state } => {
             out.put_u64_le(*stream);
@@ -280,9 +261,7 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             encoded.payload.push(state.clone());
         }
         PeerBody::Replicate { stream, number, commit, entries } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(*number);
-            out.put_u64_le(commit.0);
+            put_words(out, [*stream, *number, commit.0]);
             put_count(out, entries.len(), REPLICATE_ENTRIES_MAX);
             for entry in entries {
                 entry.encode_header(out);
@@ -292,33 +271,27 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             }
         }
         PeerBody::Copy { stream, number, layer, copy } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(*number);
+            put_words(out, [*stream, *number]);
             put_layer(out, *layer);
             encode_copy(copy, encoded);
         }
         PeerBody::Patch { stream, number, layer, base, blocks, copy } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(*number);
+            put_words(out, [*stream, *number]);
             put_layer(out, *layer);
             put_version(out, *base);
             out.put_slice(&blocks.to_bytes());
             encode_copy(copy, encoded);
         }
         PeerBody::RemoveLayers { stream, number, layers } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(*number);
+            put_words(out, [*stream, *number]);
             put_count(out, layers.len(), LAYERS_PER_MESSAGE_MAX);
             layers.iter().for_each(|layer| put_layer(out, *layer));
         }
         PeerBody::Complete { stream, number } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(*number);
+            put_words(out, [*stream, *number]);
         }
         PeerBody::Durable { stream, through, operations, grant } => {
-            out.put_u64_le(*stream);
-            out.put_u64_le(through.0);
-            out.put_u64_le(*operations);
+            put_words(out, [*stream, through.0, *operations]);
             put_grant(out, *grant);
         }
         PeerBody::ListChunks { stream, after } => {
@@ -381,8 +354,7 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
 }
 
 fn encode_tail(tail: &Tail, out: &mut Vec<u8>) {
-    out.put_u64_le(tail.last.0);
-    out.put_u64_le(tail.committed.0);
+    put_words(out, [tail.last.0, tail.committed.0]);
     out.put_u8(u8::from(tail.complete));
     out.put_u8(u8::from(tail.suspect));
     put_grant(out, tail.grant);
@@ -392,8 +364,7 @@ fn encode_tail(tail: &Tail, out: &mut Vec<u8>) {
 fn put_history(out: &mut Vec<u8>, history: &[TermStart]) {
     put_count(out, history.len(), HISTORY_TERMS_MAX);
     for start in history {
-        out.put_u64_le(start.term.0);
-        out.put_u64_le(start.first.0);
+        put_words(out, [start.term.0, start.first.0]);
     }
 }
 
@@ -419,18 +390,12 @@ fn encode_lease(message: &LeaseMessage, out: &mut Vec<u8>) {
     match message {
         LeaseMessage::Ask { from, incarnation, sent_at, confirmed } => {
             out.put_u8(kind::LEASE_ASK);
-            out.put_u64_le(from.0);
-            out.put_u64_le(incarnation.0);
-            out.put_u64_le(sent_at.0);
+            put_words(out, [from.0, incarnation.0, sent_at.0]);
             put_groups(out, confirmed, |term| term.0);
         }
         LeaseMessage::Grant { from, incarnation, to_incarnation, sent_at, lease_ms, exclude } => {
             out.put_u8(kind::LEASE_GRANT);
-            out.put_u64_le(from.0);
-            out.put_u64_le(incarnation.0);
-            out.put_u64_le(to_incarnation.0);
-            out.put_u64_le(sent_at.0);
-            out.put_u64_le(*lease_ms);
+            put_words(out, [from.0, incarnation.0, to_incarnation.0, sent_at.0, *lease_ms]);
             put_groups(out, exclude, |term| term.0);
         }
     }
@@ -444,9 +409,7 @@ fn encode_read_grant(message: &ReadGrantMessage, out: &mut Vec<u8>) {
             out.put_u64_le(span_ms);
         }
     }
-    out.put_u64_le(message.holder.0);
-    out.put_u64_le(message.sent_at.0);
-    out.put_u64_le(message.revision.0);
+    put_words(out, [message.holder.0, message.sent_at.0, message.revision.0]);
     put_groups(out, &message.groups, |epoch| epoch.0);
 }
 
@@ -454,6 +417,8 @@ fn encode_read_grant(message: &ReadGrantMessage, out: &mut Vec<u8>) {
 struct Reader<'a> {
     input: &'a [u8],
     payload: Bytes,
+    /// Its length at the start.
+    payload_bytes: usize,
     /// The kind of the present message has [`kind::EXTENDED`].
     is_extended: bool,
 }
@@ -461,7 +426,7 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Checks the version.
     fn new(header: &'a [u8], payload: Bytes) -> Result<Self, PeerDecodeError> {
-        let mut reader = Self { input: header, payload, is_extended: false };
+        let mut reader = Self { input: header, payload_bytes: payload.len(), payload, is_extended: false };
         match reader.u8()? {
             PEER_VERSION => Ok(reader),
             other => Err(PeerDecodeError::UnknownVersion(other)),
@@ -526,6 +491,23 @@ impl<'a> Reader<'a> {
         Ok(self.payload.split_to(length))
     }
 
+    /// A group may keep an entry for hours. A slice of a batch would keep the payload of other groups in memory too.
+    #[inline(always)]
+    fn attach_payloads(&mut self, entries: &mut [Entry]) -> Result<(), PeerDecodeError> {
+        let is_shared = entries.iter().map(Entry::payload_bytes).sum::<usize>() < self.payload_bytes;
+        for entry in entries.iter_mut().filter(|entry| entry.payload_bytes() > 0) {
+            let length = entry.payload_bytes();
+            entry.attach(if is_shared { self.copy_payload(length)? } else { self.take_payload(length)? });
+        }
+        Ok(())
+    }
+
+    fn copy_payload(&mut self, length: usize) -> Result<Bytes, PeerDecodeError> {
+        let copy = AlignedBuf::copy_of(self.payload.get(..length).ok_or(PeerDecodeError::PayloadMismatch)?);
+        self.payload.advance(length);
+        Ok(copy.freeze())
+    }
+
     fn block_map(&mut self) -> Result<BlockMap, PeerDecodeError> {
         let bytes = self.input.split_first_chunk().ok_or(EntryDecodeError::Short)?;
         self.input = bytes.1;
@@ -565,6 +547,7 @@ impl<'a> Reader<'a> {
         Ok(BlocksData { checksums, data: if bytes.is_empty() { vec![] } else { vec![bytes] } })
     }
 
+    #[inline]
     fn grant(&mut self) -> Result<CreditGrant, PeerDecodeError> {
         let (aus, journal_bytes) = (self.u64()?, self.u64()?);
         Ok(CreditGrant { aus, journal_bytes, thick_aus: if self.is_extended { self.u64()? } else { aus } })
@@ -576,22 +559,48 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn decode_message(reader: &mut Reader<'_>, kind: u8) -> Result<PeerMessage, PeerDecodeError> {
+/// Inlined, so that a batch decodes only its own two kinds, and in their place.
+#[inline(always)]
+fn decode_message<'a>(
+    reader: &mut Reader<'a>,
+    kind: u8,
+    decode_body: impl FnOnce(&mut Reader<'a>, u8) -> Result<PeerBody, PeerDecodeError>,
+) -> Result<PeerMessage, PeerDecodeError> {
     let pg = get_pg(&mut reader.input)?;
-    let term = Term(reader.u64()?);
-    let from = DeviceId(reader.u64()?);
-    let to = DeviceId(reader.u64()?);
-    let incarnation = ProcessIncarnation(reader.u64()?);
-    let to_incarnation = ProcessIncarnation(reader.u64()?);
+    let [term, from, to, incarnation, to_incarnation] = get_words(&mut reader.input)?;
     reader.is_extended = kind & kind::EXTENDED != 0;
-    let body = decode_body(reader, kind & !kind::EXTENDED).map_err(|error| match error {
-        PeerDecodeError::UnknownKind(_) => PeerDecodeError::UnknownKind(kind),
-        other => other,
-    })?;
-    if body.is_extended() != reader.is_extended {
-        return Err(PeerDecodeError::UnknownKind(kind));
+    let body = match decode_body(reader, kind & !kind::EXTENDED) {
+        Ok(body) if body.is_extended() == reader.is_extended => body,
+        Ok(_) | Err(PeerDecodeError::UnknownKind(_)) => return Err(PeerDecodeError::UnknownKind(kind)),
+        Err(error) => return Err(error),
+    };
+    Ok(PeerMessage {
+        pg,
+        term: Term(term),
+        from: DeviceId(from),
+        to: DeviceId(to),
+        incarnation: ProcessIncarnation(incarnation),
+        to_incarnation: ProcessIncarnation(to_incarnation),
+        body,
+    })
+}
+
+#[inline(always)]
+fn decode_replicate(reader: &mut Reader<'_>) -> Result<PeerBody, PeerDecodeError> {
+    let [stream, number, commit] = get_words(&mut reader.input)?;
+    let count = reader.count(REPLICATE_ENTRIES_MAX, 1)?;
+    let mut entries = Vec::with_capacity(count);
+    for _ in 0..count {
+        entries.push(Entry::decode_header(&mut reader.input)?);
     }
-    Ok(PeerMessage { pg, term, from, to, incarnation, to_incarnation, body })
+    reader.attach_payloads(&mut entries)?;
+    Ok(PeerBody::Replicate { stream, number, commit: Seq(commit), entries })
+}
+
+#[inline(always)]
+fn decode_durable(reader: &mut Reader<'_>) -> Result<PeerBody, PeerDecodeError> {
+    let [stream, through, operations] = get_words(&mut reader.input)?;
+    Ok(PeerBody::Durable { stream, through: Seq(through), operations, grant: reader.grant()? })
 }
 
 fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecodeError> {
@@ -607,18 +616,7 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
             let length = reader.count(PEER_PAYLOAD_BYTES_MAX, 0)?;
             PeerBody::Reset { stream, through, state: reader.take_payload(length)? }
         }
-        kind::REPLICATE => {
-            let (stream, number, commit) = (reader.u64()?, reader.u64()?, reader.seq()?);
-            let count = reader.count(REPLICATE_ENTRIES_MAX, 1)?;
-            let mut entries = Vec::with_capacity(count);
-            for _ in 0..count {
-                let mut entry = Entry::decode_header(&mut reader.input)?;
-                let payload = reader.take_payload(entry.payload_bytes())?;
-                entry.attach(payload);
-                entries.push(entry);
-            }
-            PeerBody::Replicate { stream, number, commit, entries }
-        }
+        kind::REPLICATE => decode_replicate(reader)?,
         kind::COPY | kind::COPY_OF_SNAPSHOT => {
             let (stream, number, layer) = (reader.u64()?, reader.u64()?, reader.layer()?);
             PeerBody::Copy { stream, number, layer, copy: reader.copy(kind == kind::COPY_OF_SNAPSHOT)? }
@@ -636,12 +634,7 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
             PeerBody::RemoveLayers { stream, number, layers }
         }
         kind::COMPLETE => PeerBody::Complete { stream: reader.u64()?, number: reader.u64()? },
-        kind::DURABLE => PeerBody::Durable {
-            stream: reader.u64()?,
-            through: reader.seq()?,
-            operations: reader.u64()?,
-            grant: reader.grant()?,
-        },
+        kind::DURABLE => decode_durable(reader)?,
         kind::LIST_CHUNKS => PeerBody::ListChunks { stream: reader.u64()?, after: reader.optional_layer()? },
         kind::CHUNK_VERSIONS => {
             let (stream, after, last) = (reader.u64()?, reader.optional_layer()?, reader.flag()?);

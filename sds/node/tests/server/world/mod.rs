@@ -3,6 +3,7 @@
 #![allow(dead_code, clippy::unwrap_used)] // helpers of tests: what cannot be is a failed test
 
 mod disk;
+mod load;
 mod map;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,6 +24,7 @@ use mdm_api::placement::pg_index;
 use mdm_api::ticket::{Credential, Ticket, client_proof};
 use mdm_api::timing::Timing;
 use sds_api::block::{AU_BYTES, ChunkId};
+use sds_api::buf::aligned;
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientRequest, RequestIdentity};
 use sds_api::client_codec::piece_checksums;
 use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
@@ -32,7 +34,7 @@ use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
 
 pub use disk::Disk;
-
+use load::counted;
 pub use map::mapping;
 
 pub const SYSTEM: SystemId = SystemId(0xa5);
@@ -44,7 +46,16 @@ pub const VOLUME: VolumeId = VolumeId(5);
 pub const VTREE: VtreeId = VtreeId(6);
 pub const DEVICE_BYTES: u64 = 64 << 20;
 const JOURNAL_BYTES: u64 = 8 << 20;
-const PG_COUNT: u32 = 4;
+
+#[derive(Clone, Copy)]
+pub struct Sizes {
+    pub groups: u32,
+    pub chunks: u64,
+    pub device_bytes: u64,
+    pub journal_bytes: u64,
+}
+
+const SMALL: Sizes = Sizes { groups: 4, chunks: 8, device_bytes: DEVICE_BYTES, journal_bytes: JOURNAL_BYTES };
 
 pub struct Server {
     pub node: Node,
@@ -80,9 +91,11 @@ pub struct World {
     pub allocated: u64,
     /// Keeps its memory, as that of a daemon does.
     actions: Vec<Action>,
+    encoded: EncodedPeer,
     /// Bytes of entries that each server keeps for learners; others are sent copies.
     retained_bytes: usize,
     scrub_period_ms: u64,
+    sizes: Sizes,
     next_id: u64,
     next_tag: u64,
     next_request: u64,
@@ -105,15 +118,15 @@ impl World {
 
     /// The same, with servers that keep so many bytes of entries for learners.
     pub fn retaining(count: u64, retained_bytes: usize) -> Self {
-        Self::with(count, retained_bytes, 60_000)
+        Self::with(count, retained_bytes, 60_000, SMALL)
     }
 
     /// The same, with no scrub that would find damage.
     pub fn without_scrub(count: u64) -> Self {
-        Self::with(count, sds_node::limits::RETAINED_BYTES, 0)
+        Self::with(count, sds_node::limits::RETAINED_BYTES, 0, SMALL)
     }
 
-    fn with(count: u64, retained_bytes: usize, scrub_period_ms: u64) -> Self {
+    fn with(count: u64, retained_bytes: usize, scrub_period_ms: u64, sizes: Sizes) -> Self {
         let mut world = Self {
             now: Nanos(1_000_000_000_000),
             servers: BTreeMap::new(),
@@ -130,8 +143,10 @@ impl World {
             turn_events: 1,
             allocated: 0,
             actions: Vec::new(),
+            encoded: EncodedPeer::default(),
             retained_bytes,
             scrub_period_ms,
+            sizes,
             next_id: 1000,
             next_tag: 0,
             next_request: 0,
@@ -151,7 +166,7 @@ impl World {
                 protection_domain: DOMAIN,
                 copies: 2,
                 min_isr: 1,
-                pg_count: PG_COUNT,
+                pg_count: sizes.groups,
                 placement_version: 1,
                 speed: Default::default(),
                 paused_until_s: None,
@@ -167,7 +182,7 @@ impl World {
                 name: "v".to_owned(),
                 pool: POOL,
                 vtree: VTREE,
-                size_bytes: 8 << 20,
+                size_bytes: sizes.chunks << 20,
                 snap_seq: SnapSeq(0),
                 ancestors: Vec::new(),
                 origin: None,
@@ -218,7 +233,7 @@ impl World {
                 wwn: String::new(),
                 grow_to: None,
             }));
-            world.disks.insert(device(number), Disk::blank(DEVICE_BYTES));
+            world.disks.insert(device(number), Disk::blank(sizes.device_bytes));
         }
         world.change(objects, vec![]);
         for number in 1..=count {
@@ -254,7 +269,7 @@ impl World {
             nonce: self.starts,
             seed: self.starts,
             addresses: Vec::new(),
-            journal_bytes: Some(JOURNAL_BYTES),
+            journal_bytes: Some(self.sizes.journal_bytes),
             scrub_period_ms: self.scrub_period_ms,
             retained_bytes: self.retained_bytes,
             timing: Timing::DEFAULT,
@@ -353,31 +368,32 @@ impl World {
 
     fn run_once(&mut self) {
         self.link();
-        for _ in 0..100_000 {
-            let ids: Vec<SdsId> = self.servers.keys().copied().collect();
-            let mut idle = true;
-            for id in ids {
-                let Some(server) = self.servers.get_mut(&id).filter(|s| s.alive && !s.inbox.is_empty()) else {
-                    continue;
-                };
-                idle = false;
-                let mut actions = std::mem::take(&mut self.actions);
-                let before = allocations::so_far();
+        assert!((0..100_000).any(|_| !self.run_turns()), "the servers never come to rest");
+    }
+
+    /// Gives one turn to each server that has events. False if none has.
+    fn run_turns(&mut self) -> bool {
+        let mut has_worked = false;
+        for id in Vec::from_iter(self.servers.keys().copied()) {
+            let Some(server) = self.servers.get_mut(&id).filter(|s| s.alive && !s.inbox.is_empty()) else {
+                continue;
+            };
+            has_worked = true;
+            let mut actions = std::mem::take(&mut self.actions);
+            let before = allocations::so_far();
+            counted(|| {
                 for event in server.inbox.drain(..self.turn_events.min(server.inbox.len())) {
                     server.node.handle(self.now, event, &mut actions);
                 }
                 server.node.finish_turn(self.now, &mut actions);
-                self.allocated += allocations::so_far() - before;
-                for action in actions.drain(..) {
-                    self.carry_out(id, action);
-                }
-                self.actions = actions;
+            });
+            self.allocated += allocations::so_far() - before;
+            for action in actions.drain(..) {
+                self.carry_out(id, action);
             }
-            if idle {
-                return;
-            }
+            self.actions = actions;
         }
-        panic!("the servers never come to rest");
+        has_worked
     }
 
     fn link(&mut self) {
@@ -409,7 +425,7 @@ impl World {
                 if let Some(path) = found.as_ref().ok().filter(|found| **found != path) {
                     now_event(self, Event::DeviceMoved { device, path: path.clone() });
                 }
-                now_event(self, Event::DeviceOpened { device, result: found.map(|_| DEVICE_BYTES) });
+                now_event(self, Event::DeviceOpened { device, result: found.map(|_| self.sizes.device_bytes) });
             }
             Action::Disk { device, requests } => {
                 let done = self.disks.get_mut(&device).unwrap().submit(requests);
@@ -432,13 +448,11 @@ impl World {
                 if matches!(frame, PeerFrame::Lease(LeaseMessage::Ask { .. })) {
                     *self.asked.entry((id, sds)).or_default() += 1;
                 }
-                self.transmit(id, sds, &frame.encode());
+                self.transmit(id, sds, move |encoded| frame.encode_into(encoded));
             }
             Action::SendPeerBatch { sds, batch } => {
                 assert!(self.version >= BATCH_VERSION, "a batch for a server that knows none");
-                let mut encoded = EncodedPeer::default();
-                batch.encode_into(&mut encoded);
-                self.transmit(id, sds, &encoded);
+                self.transmit(id, sds, move |encoded| batch.encode_into(encoded));
             }
             Action::Opened { handle, .. } => {
                 self.opened.insert(id, Ok(handle));
@@ -457,12 +471,16 @@ impl World {
     }
 
     /// As bytes, so that what is sent is what can be sent.
-    fn transmit(&mut self, from: SdsId, to: SdsId, encoded: &EncodedPeer) {
+    fn transmit(&mut self, from: SdsId, to: SdsId, encode: impl FnOnce(&mut EncodedPeer)) {
+        let encoded = &mut self.encoded;
+        encoded.header.clear();
+        encoded.payload.clear();
+        counted(|| encode(encoded));
         let Some(incarnation) = self.servers[&from].node.incarnation() else { return };
         let linked = self.servers[&from].linked.contains_key(&to);
         if let Some(other) = self.servers.get_mut(&to).filter(|other| other.alive && linked) {
-            let payload = Bytes::from(encoded.payload.concat());
-            other.inbox.push_back(Event::from_peer(from, incarnation, &encoded.header, payload).unwrap());
+            let payload = aligned(Bytes::from(encoded.payload.concat()));
+            other.inbox.push_back(counted(|| Event::from_peer(from, incarnation, &encoded.header, payload)).unwrap());
         }
     }
 
@@ -560,10 +578,14 @@ impl World {
 
     /// All groups on these devices, led by the first.
     pub fn place(&mut self, isr: &[DeviceId], learners: &[DeviceId]) {
+        self.place_groups(0..self.sizes.groups, isr, learners);
+    }
+
+    fn place_groups(&mut self, indexes: impl Iterator<Item = u32>, isr: &[DeviceId], learners: &[DeviceId]) {
         let server = self.map.device(isr[0]).unwrap().sds;
         let incarnation = self.map.sds(server).unwrap().incarnation.unwrap();
         let mut changed = Vec::new();
-        for index in 0..PG_COUNT {
+        for index in indexes {
             let pg = PgId { pool: POOL, index };
             let epoch = Epoch(self.map.pg(pg).map_or(0, |config| config.epoch.0) + 1);
             let sorted = |list: &[DeviceId]| list.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
@@ -635,7 +657,7 @@ impl World {
     pub fn request(&mut self, at: SdsId, handle: u32, chunk: u64, operation: ClientOperation) -> u64 {
         self.next_tag += 1;
         let tag = self.next_tag;
-        let pg = PgId { pool: POOL, index: pg_index(VTREE, chunk, PG_COUNT) };
+        let pg = PgId { pool: POOL, index: pg_index(VTREE, chunk, self.sizes.groups) };
         let epoch = self.map.pg(pg).map_or(Epoch(0), |config| config.epoch);
         let chunk = ChunkId { vtree: VTREE, index: chunk };
         let snap_seq = self.map.volume(VOLUME).map_or(SnapSeq(0), |volume| volume.snap_seq);
@@ -648,7 +670,7 @@ impl World {
     pub fn write_operation(&mut self, offset: u32, data: &[u8]) -> ClientOperation {
         self.next_request += 1;
         let request = RequestNumber(self.next_request);
-        let data = Bytes::copy_from_slice(data);
+        let data = aligned(Bytes::copy_from_slice(data));
         let checksums = piece_checksums(offset, [&data]);
         let identity = RequestIdentity { request, oldest_unacked: request };
         ClientOperation::Write { identity, offset, checksums, data }
