@@ -1,12 +1,11 @@
 //! Entries, promises, states and commit marks on their way into the journal.
 
 use bytes::Bytes;
-use mdm_api::epoch::{Seq, Term};
+use mdm_api::epoch::{Nanos, Seq, Term};
 use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
-use sds_api::buf::aligned;
+use sds_api::buf::{aligned, is_aligned};
 use sds_api::entry::{ENTRY_HEADER_BYTES_MAX, Entry, EntryBody};
-use smallvec::SmallVec;
 
 use crate::action::{Action, Answer};
 use crate::error::StoreError;
@@ -14,7 +13,7 @@ use crate::frames::Item;
 use crate::group_index::{family_of, is_valid};
 use crate::journal::record::{COMMIT_BYTES, Record, encode_entry};
 use crate::journal::{Journal, Purpose};
-use crate::layer::{Effect, Pending, units_of};
+use crate::layer::{Effect, Pending, bits, units_of};
 use crate::limits::{COMMIT_MARK_DELAY_MS, COPIES_KEEP, STATE_BYTES_MAX, STATES_SHARE};
 use crate::merge::table::merge_id;
 use crate::pg::{LogEntry, Pg};
@@ -55,44 +54,62 @@ fn is_well_formed(entry: &Entry) -> bool {
 }
 
 impl Store {
-    pub(crate) fn append(&mut self, token: Token, entries: Vec<Entry>, out: &mut Vec<Action>) -> Accepted {
-        // Where fresh units are short, large writes go the way of small ones, into units that are there.
-        let mut may_be_direct = entries.iter().any(|entry| self.is_large(entry));
-        if may_be_direct && self.admit(&entries, true).is_err() {
-            may_be_direct = false;
+    /// The same as [`sds_api::store::Request::Append`], but a refusal is returned, and leaves the entries.
+    pub fn append(
+        &mut self,
+        now: Nanos,
+        token: Token,
+        entries: &mut Vec<Entry>,
+        out: &mut Vec<Action>,
+    ) -> Result<(), StoreError> {
+        self.now = self.now.max(now);
+        if let Some(cause) = self.failed {
+            return Err(StoreError::Failed(cause));
         }
+        // Where fresh units are short, large writes go the way of small ones, into units that are there.
+        let may_be_direct = entries.iter().any(|entry| self.is_large(entry)) && self.admit(entries, true).is_ok();
         if !may_be_direct {
-            self.admit(&entries, false)?;
+            self.admit(entries, false)?;
         }
         self.last_append = self.now;
         let mut batch = None;
-        for mut entry in entries {
-            let (pg_id, version, id) = (entry.pg, entry.version, self.operations.fresh_id());
-            if let EntryBody::Write { data, .. } = &mut entry.body {
+        for entry in std::mem::take(entries) {
+            let id = self.operations.fresh_id();
+            let resident = entry.payload().len();
+            let mut log = Box::new(LogEntry {
+                entry,
+                id,
+                lsn: None,
+                payload_lsn: 0,
+                direct: None,
+                applied: false,
+                resident,
+                slot: 0,
+            });
+            if let EntryBody::Write { data, .. } = &mut log.entry.body
+                && !is_aligned(data)
+            {
                 *data = aligned(std::mem::take(data));
             }
+            let entry = &log.entry;
+            let pg = entry.pg;
+            let seq = entry.version.seq;
             self.counters.entries += 1;
-            self.counters.payload_bytes += entry.payload().len() as u64;
-            let is_direct = may_be_direct && self.is_large(&entry);
-            self.note_pending(&entry, is_direct);
-            let (direct, writes) = if is_direct {
-                let (direct, writes) = self.write_direct(&entry, id, out);
-                (Some(Box::new(direct)), writes)
-            } else {
-                (None, 0)
-            };
-            let is_queued = is_direct || self.has_queued_records(pg_id);
-            if is_queued {
+            self.counters.payload_bytes += resident as u64;
+            let is_direct = may_be_direct && self.is_large(entry);
+            log.slot = self.note_pending(entry, is_direct).unwrap_or_default();
+            if is_direct || self.has_queued_records(pg) {
+                let (direct, writes) = is_direct.then(|| self.write_direct(entry, id, out)).unzip();
+                log.direct = direct.map(Box::new);
                 let batch = *batch.get_or_insert_with(|| self.open_batch(token));
-                self.queue_entry(pg_id, (version.seq, id), batch, self.journal_cost(&entry, is_direct), writes);
+                self.queue_entry(pg, (seq, id), batch, self.journal_cost(entry, is_direct), writes.unwrap_or(0));
             } else {
-                let (payload, item) = (entry.payload().clone(), Item::first(&entry, id));
-                self.journal.add(payload, item, record_bytes_max(&entry), |out| encode_entry(&entry, out));
+                let item = Item::first(entry, id);
+                self.journal
+                    .add(entry.payload().clone(), item, record_bytes_max(entry), |out| encode_entry(entry, out));
             }
-            let merge = merge_id(&entry);
-            let resident = entry.payload().len();
-            let log = LogEntry { entry, id, lsn: None, payload_lsn: 0, direct, applied: false, resident };
-            self.note_entry(pg_id, version.seq, log);
+            let merge = merge_id(entry);
+            self.note_entry(pg, seq, log);
             if let Some(merge) = merge {
                 self.reserve_for_merge(merge);
             }
@@ -100,41 +117,50 @@ impl Store {
         if batch.is_none() {
             self.journal.wait(token);
         }
-        Ok(None)
+        Ok(())
     }
 
-    /// The layer learns what is coming.
-    fn note_pending(&mut self, entry: &Entry, is_direct: bool) {
-        let Some((key, blocks, effect)) = effect(entry) else { return };
+    /// The layer learns what is coming. Returns its slot.
+    fn note_pending(&mut self, entry: &Entry, is_direct: bool) -> Option<u32> {
+        let (key, blocks, effect) = effect(entry)?;
+        let seq = entry.version.seq;
         let needs_room = effect == Effect::Write;
-        let layers = self.layers.count();
-        self.layer_or_new(entry.pg, key, entry.version.seq).expect("the slot was counted on admission");
+        let known = self.layers.get(&key).map(|layer| layer.slot);
+        let mut slot = known
+            .unwrap_or_else(|| self.layer_or_new(entry.pg, key, seq).expect("the slot was counted on admission").slot);
         if entry.identity.is_some()
-            && let Some(family) = self.pgs.get_or_default(entry.pg).layers.families.get_mut(&family_of(key))
+            && let Some(family) = self.pgs.get_mut(&entry.pg).and_then(|pg| pg.layers.families.get_mut(&family_of(key)))
         {
-            family.written = entry.version.seq;
-            self.totals.new_layers += self.layers.count() - layers;
+            family.written = seq;
+            self.totals.new_layers += u64::from(known.is_none());
         }
-        if needs_room {
-            self.has_record(key);
+        if needs_room && !self.layers.is_record(slot) {
+            slot = self.layers.give_record(slot).unwrap_or(slot);
         }
-        let layer = self.layers.get_mut(&key).expect("it was just there");
+        let layer = self.layers.at_mut(slot).expect("it was just there");
         let wanted = if needs_room && !is_direct { layer.units_wanted(blocks) } else { 0 };
         if needs_room {
             self.reservations.count(layer, layer.thick_units | units_of(blocks));
         }
         let active = layer.active_mut();
-        active.pending.push_back(Pending { seq: entry.version.seq, blocks, effect });
-        active.reserved |= wanted;
-        self.units.reserve(u64::from(wanted.count_ones()));
+        active.pending.push_back(Pending { seq, blocks, effect });
+        if wanted != 0 {
+            active.reserved |= wanted;
+            self.units.reserve(u64::from(wanted.count_ones()));
+        }
+        Some(slot)
     }
 
     /// The group keeps it.
-    pub(crate) fn note_entry(&mut self, pg_id: PgId, seq: Seq, log: LogEntry) {
-        self.open_merge(&log.entry);
+    #[inline(always)]
+    pub(crate) fn note_entry(&mut self, pg_id: PgId, seq: Seq, log: Box<LogEntry>) {
+        if merge_id(&log.entry).is_some() {
+            self.open_merge(&log.entry);
+        }
         self.resident += log.resident;
-        self.log_bytes += log.index_bytes();
-        self.backpressure.newer_bytes += log.index_bytes();
+        let index_bytes = log.index_bytes();
+        self.log_bytes += index_bytes;
+        self.backpressure.newer_bytes += index_bytes;
         let pg = self.pgs.get_or_default(pg_id);
         if let Some(layers) = log.entry.dropped() {
             pg.drops.insert(layers, seq);
@@ -144,32 +170,23 @@ impl Store {
     }
 
     /// All or nothing: order, form, journal, slots, units.
+    #[inline(always)]
     fn admit(&mut self, entries: &[Entry], may_be_direct: bool) -> Result<(), StoreError> {
         if entries.is_empty() || !entries.iter().all(is_well_formed) {
             return Err(StoreError::Malformed);
         }
-        let mut last: SmallVec<[(PgId, Seq); 1]> = SmallVec::new();
         let (mut cost, mut control) = (0, true);
         let (mut units, mut new_layers): (u64, Vec<(LayerKey, u16)>) = (0, Vec::new());
         let mut may_wait = true;
-        for entry in entries {
-            let known = last.iter().position(|(pg, _)| *pg == entry.pg);
-            let before = match known {
-                Some(index) => last[index].1,
-                None => {
-                    let pg = self.pgs.get(&entry.pg);
-                    if pg.is_some_and(|pg| pg.forgetting) {
-                        return Err(StoreError::OutOfOrder);
-                    }
-                    pg.map_or(Seq(0), |pg| pg.last)
-                }
-            };
+        for (index, entry) in entries.iter().enumerate() {
+            let before =
+                match (entries[..index].iter().rfind(|earlier| earlier.pg == entry.pg), self.pgs.get(&entry.pg)) {
+                    (Some(earlier), _) => earlier.version.seq,
+                    (None, Some(pg)) if pg.forgetting => return Err(StoreError::OutOfOrder),
+                    (None, pg) => pg.map_or(Seq(0), |pg| pg.last),
+                };
             if entry.version.seq <= before {
                 return Err(StoreError::OutOfOrder);
-            }
-            match known {
-                Some(index) => last[index].1 = entry.version.seq,
-                None => last.push((entry.pg, entry.version.seq)),
             }
             let is_direct = may_be_direct && self.is_large(entry);
             cost += self.journal_cost(entry, is_direct);
@@ -184,7 +201,7 @@ impl Store {
                     return Err(StoreError::Malformed);
                 }
                 match layer.filter(|layer| !writes || self.layers.is_record(layer.slot)) {
-                    Some(layer) if needs_room => units += u64::from(layer.units_wanted(blocks).count_ones()),
+                    Some(layer) if needs_room => units += bits(layer.units_wanted(blocks)).count() as u64,
                     Some(_) => {}
                     None => {
                         may_wait &= !writes;
@@ -201,6 +218,9 @@ impl Store {
         let purpose = if control { Purpose::Control } else { Purpose::Data };
         if cost > self.journal.room(purpose) {
             return Err(StoreError::NoJournalSpace);
+        }
+        if units == 0 && new_layers.is_empty() {
+            return Ok(());
         }
         // Zeros need no room but the record, and nobody has reserved one: they wait for it here, and keep nothing that comes after
         // them, which may free some (I24).
@@ -270,14 +290,15 @@ impl Store {
         self.journal.add(Bytes::new(), Item::State { pg, through, state }, length, |out| record.encode(out));
     }
 
-    pub(crate) fn commit(&mut self, pg_id: PgId, through: Seq) {
+    /// The same as [`sds_api::store::Request::Commit`].
+    pub fn commit(&mut self, pg_id: PgId, through: Seq) {
         let pg = self.pgs.get_or_default(pg_id);
         if pg.forgetting || through <= pg.committed {
             return;
         }
         pg.committed = through;
         if through > pg.commit_logged {
-            self.commit_dirty.insert(pg_id);
+            pg.queue_commit_mark(pg_id, &mut self.commit_dirty);
         }
     }
 
@@ -289,10 +310,8 @@ impl Store {
             return true;
         }
         let held_at = self.journal.tail_candidate().lsn;
-        let holds_tail = |pg: &Pg| {
-            let waiting = pg.committed_durably().next()..=pg.committed;
-            pg.committed > pg.committed_durably() && pg.log.range(waiting).any(|(_, log)| log.lsn == Some(held_at))
-        };
+        let holds_tail =
+            |pg: &Pg| pg.log.range(pg.committed_durably(), pg.committed).any(|(_, log)| log.lsn == Some(held_at));
         cost <= self.journal.room(Purpose::Mark)
             && self.commit_dirty.iter().filter_map(|id| self.pgs.get(id)).any(|pg| holds_tail(pg))
     }
@@ -308,10 +327,9 @@ impl Store {
             return;
         }
         // The first gets the frame, the others ride along.
-        let Some(pg_id) = self.commit_dirty.pop_first() else { return };
+        let Some(pg_id) = self.commit_dirty.pop_front() else { return };
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
-        let through = pg.committed;
-        pg.commit_logged = through;
+        let through = pg.take_commit_mark();
         let record = Record::Commit { pg: pg_id, through };
         self.journal.add(Bytes::new(), Item::Commit { pg: pg_id, through }, COMMIT_BYTES, |out| record.encode(out));
     }

@@ -20,10 +20,10 @@ use crate::action::Action;
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::journal::record::NO_AU;
-use crate::layer::{Effect, Layer};
+use crate::layer::{Effect, Layer, bits};
 use crate::layout::RECORDS_PER_PAGE;
 use crate::mutants::StoreMutant;
-use crate::operations::Operation;
+use crate::operations::{Operation, for_each_run};
 use crate::sparse::loose::{Address, may_be_loose, segment_of};
 use crate::store::Store;
 use sds_api::blockmap::BlockMap;
@@ -37,6 +37,15 @@ enum Content {
     /// It gets content: the checksum, and the bytes once they are known. Without bytes the copy is bad: the checksum is
     /// recorded all the same, so that the block reads as bad and is repaired, and nothing stale is served.
     Data { checksum: u32, bytes: Option<Bytes>, offset: u64 },
+}
+
+impl Content {
+    fn checksum(&self) -> u32 {
+        match self {
+            Self::Zero => 0,
+            Self::There { checksum } | Self::Data { checksum, .. } => *checksum,
+        }
+    }
 }
 
 /// A block and what becomes of it.
@@ -70,18 +79,16 @@ pub(crate) struct Job {
     taken: Vec<(usize, u32, Seq)>,
     /// Repairs that the job writes in place.
     repairs: Vec<u64>,
+    /// The segments that it writes to, one bit each.
+    written: u16,
+    /// It writes to a unit that a large write in the log still needs.
+    is_on_pins: bool,
     operations_left: usize,
 }
 
 impl Job {
     pub(crate) fn pg(&self) -> PgId {
         self.pg
-    }
-
-    /// The units of the chunk that it writes to, one bit each.
-    fn units_written(&self) -> u16 {
-        let written = self.targets.iter().filter(|target| matches!(target.content, Content::Data { .. }));
-        written.fold(0, |mask, target| mask | 1 << (target.block / AU_BLOCKS))
     }
 
     /// True if it frees nothing, and changes only blocks and the version of a record (I51).
@@ -93,6 +100,11 @@ impl Job {
         layer.recorded && only_writes && !moves_blocks && !unpacks
     }
 
+    /// True if the layer has data in all blocks of the job.
+    fn is_within(&self, layer: &Layer) -> bool {
+        self.targets.iter().all(|target| layer.present.contains(target.block))
+    }
+
     /// True if the job writes the block in place.
     fn writes(&self, block: u16) -> bool {
         let found = self.targets.binary_search_by_key(&block, |target| target.block);
@@ -101,23 +113,27 @@ impl Job {
 }
 
 impl Store {
-    pub(crate) fn start_job(&mut self, key: LayerKey, out: &mut Vec<Action>) {
-        let Some(layer) = self.layers.get_mut(&key) else { return };
+    /// `slot`: where the layer was last seen.
+    pub(crate) fn start_job(&mut self, key: LayerKey, slot: u32, out: &mut Vec<Action>) {
+        let Some(layer) = self.layers.get_mut_near(&key, slot) else { return };
         if layer.is_busy() {
             // A layer that was removed and made anew meanwhile stands in the queue twice.
             return;
         }
         let pg_id = layer.pg();
         let Some(pg) = self.pgs.get(&pg_id).filter(|pg| !pg.forgetting) else { return };
-        self.drop_before_change(pg_id, key, pg.queued_through);
-        let has_record = self.has_record(key);
-        let Some(layer) = self.layers.get_mut(&key) else { return };
-        if !has_record {
-            layer.active_mut().queued = true;
-            self.apply_queue.without_record.push_back(key);
-            return;
+        let mut slot = layer.slot;
+        if !pg.drops.is_empty() || !self.layers.is_record(slot) {
+            self.drop_before_change(pg_id, key, pg.queued_through);
+            let has_record = self.has_record(key);
+            let Some(layer) = self.layers.get_mut(&key) else { return };
+            if !has_record {
+                layer.active_mut().queued = true;
+                self.apply_queue.without_record.push_back(key);
+                return;
+            }
+            slot = layer.slot;
         }
-        let slot = layer.slot;
         let page = slot / RECORDS_PER_PAGE as u32;
         if !self.is_page_here(page) {
             let layer = self.layers.get_mut(&key).expect("it was just there");
@@ -133,7 +149,7 @@ impl Store {
             self.drop_if_unused(key);
             return;
         };
-        if !self.is_hurried() && self.is_on_pins(&job) {
+        if job.is_on_pins && !self.is_hurried() {
             self.checksum_cache.unpin(page);
             self.park(job.pg, key, out);
             return;
@@ -141,7 +157,7 @@ impl Store {
         if !self.find_room(&mut job) {
             // No unit to be had before the next checkpoint, or before a state lets go of what would have to move: later.
             self.checksum_cache.unpin(page);
-            if self.is_on_pins(&job) {
+            if job.is_on_pins {
                 self.park(job.pg, key, out);
             } else {
                 self.give_up_repairs_without_space(slot);
@@ -150,29 +166,23 @@ impl Store {
             return;
         }
         self.find_fetches(&mut job);
-        self.layers.get_mut(&key).expect("it was just folded").active_mut().busy = true;
+        self.layers.at_mut(slot).expect("it was just folded").active_mut().busy = true;
         let id = self.operations.fresh_id();
-        let reads = job.fetches.iter().map(|fetch| (fetch.offset, (fetch.targets.len() * BLOCK_BYTES) as u32));
-        let reads: Vec<(u64, u32)> = reads.collect();
-        job.operations_left = reads.len();
-        self.apply_queue.jobs.insert(id, job);
-        if reads.is_empty() {
-            self.write_in_place(id, out);
+        job.operations_left = job.fetches.len();
+        for (part, fetch) in job.fetches.iter().enumerate() {
+            let op = DiskOp::Read { offset: fetch.offset, length: (fetch.targets.len() * BLOCK_BYTES) as u32 };
+            self.operations.submit(Operation::JobRead(id, part), IoClass::Apply, op, out);
         }
-        for (part, (offset, length)) in reads.into_iter().enumerate() {
-            self.operations.submit(Operation::JobRead(id, part), IoClass::Apply, DiskOp::Read { offset, length }, out);
+        let is_ready = job.fetches.is_empty();
+        self.apply_queue.jobs.insert(id, job);
+        if is_ready {
+            self.write_in_place(id, out);
         }
     }
 
     /// There is no time to wait for states.
     pub(crate) fn is_hurried(&self) -> bool {
         self.is_draining() || self.is_idle() || self.journal.used() > self.journal.ring_bytes() / 2
-    }
-
-    /// True if the job writes to a unit that a large write in the log still needs.
-    fn is_on_pins(&self, job: &Job) -> bool {
-        let pins = self.layers.at(job.slot).and_then(|layer| layer.active()).map_or(0, |active| active.pins());
-        pins & job.units_written() != 0 && !self.options.has(StoreMutant::IgnorePins)
     }
 
     /// The layer waits for a state of its group that lets the large write go: cheaper than moving what it wrote.
@@ -193,25 +203,28 @@ impl Store {
     }
 
     /// What the committed entries of a layer come to, up to its next merge.
-    fn fold(&mut self, key: LayerKey) -> Option<Job> {
+    fn fold(&mut self, key: LayerKey) -> Option<Box<Job>> {
         let layer = self.layers.get(&key)?;
         let (active, pg) = (layer.active()?, self.pgs.get(&layer.pg())?);
         let through = pg.queued_through.min(self.merges.barrier(key, Seq(0)));
         let due = active.pending.iter().take_while(|pending| pending.seq <= through && pending.effect != Effect::Merge);
-        let mut job = Job {
+        let mut job = Box::new(Job {
             key,
             slot: layer.slot,
             pg: layer.pg(),
-            seqs: due.map(|pending| pending.seq).collect(),
+            seqs: Vec::with_capacity(active.pending.len()),
             version: None,
-            targets: Vec::new(),
+            targets: Vec::with_capacity(active.pending.len()),
             fetches: Vec::new(),
             fresh: Vec::new(),
             loose: Vec::new(),
             taken: Vec::new(),
             repairs: active.repairs.iter().filter(|repair| repair.over.is_none()).map(|repair| repair.lsn).collect(),
+            written: 0,
+            is_on_pins: false,
             operations_left: 0,
-        };
+        });
+        job.seqs.extend(due.map(|pending| pending.seq));
         if job.seqs.is_empty() && job.repairs.is_empty() {
             return None;
         }
@@ -244,7 +257,7 @@ impl Store {
                         let range = index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES;
                         let bytes = (!data.is_empty()).then(|| data.slice(range));
                         let lsn = log.payload_lsn + (index * BLOCK_BYTES) as u64;
-                        let offset = geometry.ring_pieces(lsn, 0)[0].0;
+                        let offset = if data.is_empty() { geometry.ring_pieces(lsn, 0)[0].0 } else { 0 };
                         Content::Data { checksum: checksums[index], bytes, offset }
                     }
                 };
@@ -263,35 +276,31 @@ impl Store {
             }
         }
         job.targets.sort_by_key(|target| target.block);
+        let data = job.targets.iter().filter(|target| matches!(target.content, Content::Data { .. }));
+        job.written = data.fold(0, |mask, target| mask | 1 << segment_of(target.block));
+        job.is_on_pins = active.pins() & job.written != 0 && !self.options.has(StoreMutant::IgnorePins);
         Some(job)
     }
 
     /// Gets a unit for every part of the chunk that needs a fresh one. False, and nothing taken, if there are too few.
     fn find_room(&mut self, job: &mut Job) -> bool {
         let layer = self.layers.get(&job.key).expect("it was just folded");
-        let ignores = self.options.has(StoreMutant::IgnorePins);
-        let pins = layer.active().filter(|_| !ignores).map_or(0, |active| active.pins());
-        let aus = layer.aus;
-        let written = job.units_written();
-        let (loose_segments, new_loose) = self.plan_loose_blocks(job, layer, written);
+        let without_unit = layer.without_unit(job.written);
+        if without_unit == 0 && !job.is_on_pins {
+            return true;
+        }
+        let pins = layer.active().filter(|_| job.is_on_pins).map_or(0, |active| active.pins());
+        let (loose_segments, new_loose) = self.plan_loose_blocks(job, layer, without_unit);
         let family = layer.family();
-        let needed = written & !loose_segments;
-        debug_assert!(
-            job.taken.iter().all(|(au, ..)| needed & 1 << au == 0),
-            "nothing newer is written to what is taken"
-        );
-        let is_pinned = |au: usize| aus[au] != NO_AU && pins & 1 << au != 0;
+        let new = without_unit & !loose_segments;
+        let pinned = job.written & !without_unit & pins;
         // Nobody has reserved a unit for the repair of a cold block.
         let promised = layer.active().filter(|_| layer.pack().is_some()).map_or(u16::MAX, |active| active.reserved);
-        let is_unpacked = |au: usize| aus[au] == NO_AU && promised & 1 << au == 0;
-        let moved =
-            (0..CHUNK_AUS).filter(|au| needed & 1 << au != 0 && (is_pinned(*au) || is_unpacked(*au))).count() as u64;
-        if moved > self.units.available() {
+        if u64::from((pinned | new & !promised).count_ones()) > self.units.available() {
             return false; // The units that are left are promised to entries (I24).
         }
-        let fresh = (0..CHUNK_AUS).filter(|au| needed & 1 << au != 0 && (aus[*au] == NO_AU || is_pinned(*au)));
-        let Some(units) = self.units.allocate_run(fresh.clone().count() as u32) else { return false };
-        for (au, unit) in fresh.zip(units) {
+        let Some(units) = self.units.allocate_run((new | pinned).count_ones()) else { return false };
+        for (au, unit) in bits(new | pinned).zip(units) {
             job.fresh.push((au, unit));
             self.move_remaining(job, au);
         }
@@ -300,22 +309,18 @@ impl Store {
         true
     }
 
-    /// Which of the `written` segments are loose, one bit each, and those of their blocks that need an address.
-    fn plan_loose_blocks(&self, job: &Job, layer: &Layer, written: u16) -> (u16, BlockMap) {
-        let mut without_unit = (0..CHUNK_AUS).filter(|au| written & 1 << au != 0 && layer.aus[*au] == NO_AU).peekable();
-        if without_unit.peek().is_none() {
-            return (0, BlockMap::EMPTY);
-        }
+    /// Which of these segments are loose, one bit each, and those of their blocks that need an address.
+    fn plan_loose_blocks(&self, job: &Job, layer: &Layer, without_unit: u16) -> (u16, BlockMap) {
         let data = job.targets.iter().filter(|target| matches!(target.content, Content::Data { .. }));
         let new = BlockMap::from_iter(data.map(|target| target.block)).difference(layer.present);
         // The reserved units may be needed for later entries of the same segments, or for the job's other segments.
         let units = self.shared.units_for(layer.family(), new.count());
         let may_add = self.shares_units(job.key)
-            && (units == 0 || units + u64::from(written.count_ones()) <= self.units.available());
+            && (units == 0 || units + u64::from(job.written.count_ones()) <= self.units.available());
         let is_loose = |au: &usize| {
             may_be_loose(&layer.present.union(new), &layer.cold(), *au) && (may_add || !new.touches_au(*au))
         };
-        without_unit
+        bits(without_unit)
             .filter(is_loose)
             .fold((0, BlockMap::EMPTY), |(segments, blocks), au| (segments | 1 << au, blocks.union(new.in_segment(au))))
     }
@@ -356,7 +361,7 @@ impl Store {
         result: Result<Bytes, DiskError>,
         out: &mut Vec<Action>,
     ) {
-        let Some(job) = self.apply_queue.jobs.get_mut(&id) else { return };
+        let Some(job) = self.apply_queue.jobs.get_mut(id) else { return };
         for (index, target) in job.fetches[part].targets.iter().enumerate() {
             let Content::Data { checksum, bytes, .. } = &mut job.targets[*target].content else { continue };
             let found = result.as_ref().ok().and_then(|all| {
@@ -376,41 +381,32 @@ impl Store {
 
     /// Writes runs of blocks that lie together in one unit.
     fn write_in_place(&mut self, id: u64, out: &mut Vec<Action>) {
-        let job = self.apply_queue.jobs.get(&id).expect("the job has just become ready");
+        let job = &mut **self.apply_queue.jobs.get_mut(id).expect("the job has just become ready");
         let layer = self.layers.at(job.slot).expect("a busy layer stays");
         let mut aus = layer.aus;
         job.fresh.iter().for_each(|(au, unit)| aus[*au] = *unit);
-        let geometry = self.super_block.geometry;
-        let mut writes: Vec<(u64, Vec<Bytes>)> = Vec::new();
-        let mut end = u64::MAX;
         let mut new_loose = job.loose.iter().peekable();
-        for target in &job.targets {
+        let blocks = job.targets.iter_mut().filter_map(|target| {
             let new = new_loose.next_if(|(block, _)| *block == target.block).map(|(_, address)| *address);
-            let Content::Data { bytes: Some(bytes), .. } = &target.content else { continue };
-            let address = new.or_else(|| layer.loose().address(&aus, target.block));
-            let offset = address.expect("the job has found room").offset(&geometry);
-            match writes.last_mut() {
-                Some((_, buffers)) if offset == end => buffers.push(bytes.clone()),
-                _ => writes.push((offset, vec![bytes.clone()])),
-            }
-            end = offset + BLOCK_BYTES as u64;
-        }
-        self.apply_queue.jobs.get_mut(&id).expect("it is there").operations_left = writes.len();
-        if writes.is_empty() {
-            self.apply_queue.needs_no_disk = true;
-            self.finish_job(id);
-            return;
-        }
-        for (offset, buffers) in writes {
+            let Content::Data { bytes, .. } = &mut target.content else { return None };
+            let address = new.or_else(|| layer.loose().address(&aus, target.block)).expect("the job has found room");
+            Some((address.offset(&self.super_block.geometry), bytes.take()?))
+        });
+        for_each_run(blocks, |offset, buffers| {
+            job.operations_left += 1;
             self.counters.in_place_writes += 1;
-            self.counters.in_place_bytes += buffers.iter().map(|buffer| buffer.len() as u64).sum::<u64>();
+            self.counters.in_place_bytes += (buffers.len() * BLOCK_BYTES) as u64;
             let op = DiskOp::Write { offset, buffers, durable: false };
             self.operations.submit(Operation::JobWrite(id), IoClass::Apply, op, out);
+        });
+        if job.operations_left == 0 {
+            self.apply_queue.needs_no_disk = true;
+            self.finish_job(id);
         }
     }
 
     pub(crate) fn job_write_done(&mut self, id: u64) {
-        let Some(job) = self.apply_queue.jobs.get_mut(&id) else { return };
+        let Some(job) = self.apply_queue.jobs.get_mut(id) else { return };
         job.operations_left -= 1;
         if job.operations_left == 0 {
             self.finish_job(id);
@@ -419,15 +415,22 @@ impl Store {
 
     /// All is written (without being durable): the record says so from now on, and the next checkpoint will.
     fn finish_job(&mut self, id: u64) {
-        let job = self.apply_queue.jobs.remove(&id).expect("a job ends once");
+        let job = self.apply_queue.jobs.remove(id).expect("a job ends once");
         // Once the tail reaches this position, a replay sees no record of these units; it cannot get there while the job's
         // entries are needed. Records in flight, including second copies of the entries, lie before the bound.
         let (head, until) = (self.journal.head(), self.journal.bound());
         let only_adds = self.layers.at(job.slot).is_some_and(|layer| job.only_adds_to(layer));
-        self.change_record(job.slot, |store| {
-            store.change_units(&job, until);
-            store.change_blocks(&job, only_adds, until);
-        });
+        let only_overwrites = only_adds && self.layers.at(job.slot).is_some_and(|layer| job.is_within(layer));
+        if only_overwrites {
+            self.encode_before_change(job.slot / RECORDS_PER_PAGE as u32);
+        } else {
+            self.change_record(job.slot, |store| {
+                store.change_units(&job, until);
+                store.change_blocks(&job, only_adds, until);
+            });
+        }
+        self.checksum_cache
+            .update(job.slot, job.targets.iter().map(|target| (target.block, target.content.checksum())));
         let layer = self.layers.at_mut(job.slot).expect("a busy layer stays");
         layer.changes = layer.changes.wrapping_add(1);
         if let Some(version) = job.version {
@@ -442,17 +445,18 @@ impl Store {
         let active = layer.active_mut();
         active.busy = false;
         active.pending.drain(..job.seqs.len());
-        let (done, left): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut active.repairs).into_iter().partition(|repair| job.repairs.contains(&repair.lsn));
-        active.repairs = left;
-        self.review_repairs(job.slot, &job.seqs);
+        if !active.repairs.is_empty() {
+            let done = active.repairs.extract_if(.., |repair| job.repairs.contains(&repair.lsn)).collect();
+            self.end_repairs(done);
+            self.review_repairs(job.slot, &job.seqs);
+        }
         let layer = self.layers.at_mut(job.slot).expect("a busy layer stays");
         let active = layer.active_mut();
         let pg = self.pgs.get(&job.pg);
         let is_due = active.pending.front().is_some_and(|next| pg.is_some_and(|pg| next.seq <= pg.queued_through));
         let more = is_due || !active.repairs.is_empty();
         if only_adds {
-            self.log_changes(job.slot, job.targets.iter().map(|target| target.block).collect());
+            self.log_changes(job.slot, job.targets.iter().map(|target| target.block));
         } else {
             self.touch(job.slot);
         }
@@ -461,7 +465,6 @@ impl Store {
         if more {
             self.queue_layer(job.key);
         }
-        self.end_repairs(done);
         for seq in &job.seqs {
             self.mark_applied(job.pg, *seq);
         }
@@ -494,19 +497,16 @@ impl Store {
 
     fn change_blocks(&mut self, job: &Job, only_adds: bool, until: u64) {
         let layer = self.layers.at_mut(job.slot).expect("a busy layer stays");
-        let checksums = self.checksum_cache.get_mut(job.slot).expect("the page is pinned");
         let mut zeroed = layer.zeroed();
         for Target { block, content } in &job.targets {
             match content {
                 Content::Zero => {
                     layer.present.remove(*block);
                     zeroed.insert(*block);
-                    checksums[usize::from(*block)] = 0;
                 }
-                Content::There { checksum } | Content::Data { checksum, .. } => {
+                Content::There { .. } | Content::Data { .. } => {
                     layer.present.insert(*block);
                     zeroed.remove(*block);
-                    checksums[usize::from(*block)] = *checksum;
                 }
             }
         }
@@ -522,6 +522,9 @@ impl Store {
         }
         job.loose.iter().for_each(|(block, address)| loose.insert(*block, *address));
         layer.set_extras(zeroed, pack, loose);
+        if only_adds {
+            return;
+        }
         let plain = layer.plain();
         for au in 0..CHUNK_AUS {
             if layer.aus[au] != NO_AU && !plain.touches_au(au) {
@@ -530,14 +533,13 @@ impl Store {
                 layer.active_mut().unpin(au);
             }
         }
-        job.targets.iter().for_each(|target| self.checksum_cache.found(job.slot, target.block));
     }
 
     /// True if a job is writing any of the blocks of a layer in place.
     pub(crate) fn is_being_written(&self, key: LayerKey, blocks: &BlockMap) -> bool {
         let busy = self.layers.get(&key).is_some_and(|layer| layer.is_busy());
         let writes = |job: &Job| job.key == key && blocks.iter().any(|block| job.writes(block));
-        busy && (self.apply_queue.jobs.values().any(writes)
+        busy && (self.apply_queue.jobs.values().map(Box::as_ref).any(writes)
             || self.relocations.values().any(|job| job.target.chunk == key.chunk))
     }
 }

@@ -1,9 +1,10 @@
 //! The queue of layers with committed entries, and the choice of how many of them are applied when.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use mdm_api::epoch::Nanos;
 use sds_api::block::LayerKey;
+use sds_api::id_table::IdTable;
 
 use crate::action::Action;
 use crate::apply::Job;
@@ -23,7 +24,7 @@ const JOB_COST: u64 = 16;
 pub(crate) struct ApplyQueue {
     /// Layers with committed entries, in the order of commit.
     pub(crate) layers: VecDeque<LayerKey>,
-    pub(crate) jobs: BTreeMap<u64, Job>,
+    pub(crate) jobs: IdTable<Box<Job>>,
     /// Layers that are to be applied and wait for a page.
     pub(crate) jobs_fetching: usize,
     /// What waits is being applied in one batch, many at a time.
@@ -141,7 +142,8 @@ impl Store {
 
     /// Takes the layers that have waited longest, and begins them in the order of their place.
     fn start_batch(&mut self, count: usize, out: &mut Vec<Action>) {
-        let (mut batch, mut passed) = (Vec::new(), Vec::new());
+        let mut batch = Vec::with_capacity(count);
+        let mut passed = Vec::new();
         let mut visited = 0;
         while batch.len() < count && visited < 4 * APPLY_JOBS_MAX {
             let Some(key) = self.apply_queue.layers.pop_front() else { break };
@@ -152,19 +154,20 @@ impl Store {
                 continue;
             };
             let place = layer.units().next().unwrap_or(NO_AU);
+            let slot = layer.slot;
             let active = layer.active_mut();
             if active.busy || active.holds > 0 {
                 passed.push(key);
                 continue;
             }
             active.queued = false;
-            batch.push((place, key));
+            batch.push((place, slot, key));
         }
         self.apply_queue.layers.extend(passed);
-        batch.sort_unstable();
-        for (_, key) in batch {
+        batch.sort_unstable_by_key(|(place, slot, _)| u64::from(*place) << 32 | u64::from(*slot));
+        for (_, slot, key) in batch {
             if self.operations.of_jobs < self.operations_allowed() && self.may_change_records() {
-                self.start_job(key, out);
+                self.start_job(key, slot, out);
             } else {
                 self.queue_layer(key);
             }
@@ -185,12 +188,13 @@ impl Store {
     pub(crate) fn job_page_here(&mut self, key: LayerKey, out: &mut Vec<Action>) {
         self.apply_queue.jobs_fetching -= 1;
         let Some(layer) = self.layers.get_mut(&key) else { return };
+        let slot = layer.slot;
         let active = layer.active_mut();
         active.queued = false;
         if active.busy || active.holds > 0 || !self.controls.is_empty() {
             self.queue_layer(key);
         } else {
-            self.start_job(key, out);
+            self.start_job(key, slot, out);
         }
     }
 }

@@ -82,10 +82,11 @@ impl ChecksumCache {
         page.slots[slot as usize % PER_PAGE].as_deref()
     }
 
-    /// A layer's checksums, to be changed. The page is pinned by whoever changes them.
-    pub(crate) fn get_mut(&mut self, slot: u32) -> Option<&mut BlockChecksums> {
-        let page = self.pages.get_mut(slot as usize / PER_PAGE)?.as_mut()?;
-        page.slots[slot as usize % PER_PAGE].as_deref_mut()
+    /// The slots of a page whose checksums are not in memory.
+    pub(crate) fn missing(&self, number: u32) -> impl Iterator<Item = u32> {
+        let page = self.page(number).inspect(|page| page.used.set(true));
+        let missing = (0..PER_PAGE).filter(move |at| page.is_none_or(|page| page.slots[*at].is_none()));
+        missing.map(move |at| number * PER_PAGE as u32 + at as u32)
     }
 
     /// Blocks with data whose checksums are lost.
@@ -94,16 +95,16 @@ impl ChecksumCache {
         lost.copied().unwrap_or(BlockMap::EMPTY)
     }
 
-    /// These blocks have good checksums, or no data, from here on.
-    pub(crate) fn found(&mut self, slot: u32, block: u16) {
-        let Some(Some(page)) = self.pages.get_mut(slot as usize / PER_PAGE) else { return };
-        let place = &mut page.lost[slot as usize % PER_PAGE];
-        if let Some(lost) = place {
-            lost.remove(block);
-            if lost.is_empty() {
-                *place = None;
-            }
+    /// These blocks have these checksums from here on, and none of them is lost. The layer's must be in memory.
+    pub(crate) fn update(&mut self, slot: u32, blocks: impl IntoIterator<Item = (u16, u32)>) {
+        let page = self.pages[slot as usize / PER_PAGE].as_mut().expect("the page is pinned");
+        let at = slot as usize % PER_PAGE;
+        let checksums = page.slots[at].as_mut().expect("the page is pinned");
+        for (block, checksum) in blocks {
+            checksums[usize::from(block)] = checksum;
+            page.lost[at].iter_mut().for_each(|lost| lost.remove(block));
         }
+        page.lost[at].take_if(|lost| lost.is_empty());
     }
 
     /// Keeps a layer's checksums. What is not pinned may go for it.
@@ -195,9 +196,9 @@ mod tests {
     fn lost_checksums_are_found_one_by_one() {
         let mut all = ChecksumCache::new(1 << 20);
         all.set(4, checksums(0), [1, 2].into_iter().collect());
-        all.found(4, 1);
+        all.update(4, [(1, 1)]);
         assert_eq!(all.lost(4), [2].into_iter().collect());
-        all.found(4, 2);
+        all.update(4, [(2, 1)]);
         assert!(all.lost(4).is_empty());
         all.set(4, checksums(0), [1].into_iter().collect());
         all.clear(4);

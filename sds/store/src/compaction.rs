@@ -134,17 +134,17 @@ impl Store {
                 states.push((id, kept.value.clone()));
             }
             if pg.commit_durable.as_ref().is_some_and(|kept| kept.lsn < kept_before) {
-                self.commit_dirty.insert(id);
+                pg.queue_commit_mark(id, &mut self.commit_dirty);
             }
             // Only what is committed is applied.
-            let committed = pg.through().next()..=pg.committed.max(pg.through().next());
+            let committed = pg.committed.max(pg.through().next());
             // A push applies all that is committed, so it need not search for what is applied already.
             let is_pushed = |log: &LogRef<'_>| *log.0 <= pg.committed && log.1.lsn < Some(self.backpressure.goal);
             let holds = |log: &LogRef<'_>| {
                 log.1.lsn.is_some_and(|lsn| lsn < wanted_before) && (log.1.applied || is_pushed(log))
             };
             let may_ask = !pg.state_wanted || (asks_again && pg.states_on_their_way == 0);
-            if may_ask && pg.log.range(committed).take(most).any(|log| holds(&log)) {
+            if may_ask && pg.log.range(pg.through(), committed).take(most).any(|log| holds(&log)) {
                 pg.state_wanted = true;
                 out.push(Action::WantState { pg: id });
             }
@@ -169,9 +169,9 @@ impl Store {
         let from = self.compaction.resumes_from.take().unwrap_or_default();
         let under_way = self.entries_on_their_way();
         let (mut found, mut reads, mut cost) = (Vec::new(), under_way.len(), 0);
-        'groups: for (id, pg) in self.pgs.range(from.0..).filter(|(_, pg)| !pg.forgetting) {
+        'groups: for (id, pg) in self.pgs.range(from.0..).filter(|(_, pg)| !pg.forgetting && pg.last > pg.committed) {
             let first = if *id == from.0 { from.1.max(pg.committed.next()) } else { pg.committed.next() };
-            let old = pg.log.range(first..).filter(|(_, log)| log.lsn.is_some_and(|lsn| lsn < before));
+            let old = pg.log.iter_from(first).filter(|(_, log)| log.lsn.is_some_and(|lsn| lsn < before));
             for (seq, log) in old.filter(|(seq, _)| !under_way.contains(&(*id, **seq))) {
                 let cost_of_this = compaction_cost(&log.entry, log.direct.is_some());
                 // What is too long for the room there is does not hold up the others.

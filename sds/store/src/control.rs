@@ -59,7 +59,7 @@ impl Store {
     pub(crate) fn truncate(&mut self, token: Token, pg_id: PgId, after: Seq) -> Accepted {
         self.admit_control(pg_id, 32, Purpose::Control)?;
         let pg = self.pgs.get_or_default(pg_id);
-        let first_gone = pg.log.range(after.next()..).next().map(|(seq, _)| *seq);
+        let first_gone = pg.log.iter_from(after.next()).next().map(|(seq, _)| *seq);
         if after < pg.state_asked || first_gone.is_some_and(|seq| seq <= pg.committed) {
             return Err(StoreError::Committed);
         }
@@ -80,18 +80,18 @@ impl Store {
     /// Takes the entries beyond `after` out of memory.
     pub(crate) fn truncate_in_memory(&mut self, pg_id: PgId, after: Seq) {
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
-        let gone = pg.log.split_off(&after.next());
+        let gone = pg.log.split_off(after.next());
         pg.last = pg.last.min(after);
         pg.durable = pg.durable.min(after);
         pg.queued_through = pg.queued_through.min(after);
-        for (seq, log) in &gone {
+        for log in &gone {
             if let Some(layers) = log.entry.dropped() {
-                pg.drops.remove(layers, *seq);
+                pg.drops.remove(layers, log.entry.version.seq);
             }
         }
-        for log in gone.into_values() {
+        for log in gone {
             let changed = effect(&log.entry).map(|(key, ..)| key);
-            self.dispose(pg_id, log);
+            self.dispose(pg_id, &log);
             if let Some(key) = changed {
                 if let Some(layer) = self.layers.get_mut(&key) {
                     layer.active_mut().pending.retain(|pending| pending.seq <= after);
@@ -106,10 +106,11 @@ impl Store {
     pub(crate) fn refresh_reservation(&mut self, key: LayerKey) {
         let Some(layer) = self.layers.get_mut(&key) else { return };
         self.reservations.recount(layer);
-        let Some(layer) = self.layers.get(&key) else { return };
-        if layer.active().is_none() || self.pgs.get(&layer.pg()).is_none() {
+        let needs_review = layer.active().is_some_and(|active| active.reserved != 0 || !active.pending.is_empty());
+        if !needs_review || self.pgs.get(&layer.pg()).is_none() {
             return;
         }
+        let Some(layer) = self.layers.get(&key) else { return };
         let wanted = self.units_written(layer) & !layer.units_kept();
         let active = self.layers.get_mut(&key).expect("it was just there").active_mut();
         self.units.unreserve(u64::from(active.reserved.count_ones()));
@@ -155,7 +156,7 @@ impl Store {
         self.admit_replacement()?;
         self.admit_control(pg_id, 32, Purpose::Control)?;
         self.pgs.get_or_default(pg_id).forgetting = true;
-        self.commit_dirty.remove(&pg_id);
+        self.cancel_commit_mark(pg_id);
         for install in self.installs.values_mut().filter(|install| install.pg == pg_id) {
             install.cancelled = true;
         }
@@ -278,15 +279,21 @@ impl Store {
     /// Lets go of everything of a group that is not in layers.
     pub(crate) fn forget_log(&mut self, pg_id: PgId) {
         self.unpark(pg_id);
+        self.cancel_commit_mark(pg_id);
         self.release_group_records(pg_id);
-        let Some(pg) = self.pgs.remove(&pg_id) else { return };
-        for log in pg.log.into_values() {
-            self.dispose(pg_id, log);
+        let Some(mut pg) = self.pgs.remove(&pg_id) else { return };
+        for log in pg.log.split_off(Seq(0)) {
+            self.dispose(pg_id, &log);
         }
         if !pg.layers.is_empty() {
             self.pgs.get_or_default(pg_id).layers = pg.layers;
         }
-        self.commit_dirty.remove(&pg_id);
+    }
+
+    fn cancel_commit_mark(&mut self, pg_id: PgId) {
+        if self.pgs.get_mut(&pg_id).is_some_and(|pg| std::mem::take(&mut pg.wants_commit_mark)) {
+            self.commit_dirty.retain(|other| *other != pg_id);
+        }
     }
 
     /// Lets go of a group's promise, commit mark and state.
@@ -303,12 +310,16 @@ impl Store {
 
     /// An entry has had its effect: its data goes; it stays in the log only until the replica's state covers it.
     pub(crate) fn mark_applied(&mut self, pg_id: PgId, seq: Seq) {
-        self.release_direct_units(pg_id, seq);
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
         let covered = seq <= pg.through();
         let Some(log) = pg.log.get_mut(&seq) else { return };
         if let Some(merge) = merge_id(&log.entry).filter(|merge| self.merges.open.contains_key(merge)) {
             return self.end_merge(merge);
+        }
+        if let Some(direct) = &mut log.direct {
+            // It has had its effect without the units that it still owns. A copy of its record may be in flight.
+            direct.owned().for_each(|(_, unit)| self.units.quarantine(unit, self.journal.bound()));
+            self.direct_units -= u64::from(std::mem::take(&mut direct.owned).count_ones());
         }
         log.applied = true;
         self.resident -= std::mem::take(&mut log.resident);
@@ -319,7 +330,7 @@ impl Store {
             && log.lsn.is_some()
             && let Some(log) = pg.log.remove(&seq)
         {
-            self.dispose(pg_id, log);
+            self.dispose(pg_id, &log);
         }
     }
 
@@ -328,14 +339,14 @@ impl Store {
         let mut next = from;
         while self.shed_count < SHED_AT_ONCE {
             let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
-            let covered = pg.log.range(next..).next().filter(|(seq, _)| **seq <= pg.through());
+            let covered = pg.log.iter_from(next).next().filter(|(seq, _)| **seq <= pg.through());
             let Some((&seq, log)) = covered else { return self.unpark(pg_id) };
             next = Seq(seq.0 + 1);
             self.shed_count += 1;
             if log.applied
                 && let Some(log) = pg.log.remove(&seq)
             {
-                self.dispose(pg_id, log);
+                self.dispose(pg_id, &log);
             }
         }
         self.shedding.insert(pg_id, next);
@@ -372,17 +383,17 @@ impl Store {
     pub(crate) fn queue_committed_through(&mut self, pg_id: PgId, last: Seq) {
         let Some(pg) = self.pgs.get_mut(&pg_id).filter(|pg| !pg.forgetting) else { return };
         let through = pg.committed_durably().min(pg.durable).min(last);
+        if through <= pg.queued_through {
+            return;
+        }
         let mut effectless = Vec::new();
         let mut drops = Vec::new();
-        for (seq, log) in pg.log.range(pg.queued_through.next()..) {
-            if *seq > through {
-                break;
-            }
+        for (seq, log) in pg.log.range(pg.queued_through, through) {
             pg.queued_through = *seq;
             match &log.entry.body {
                 _ if log.applied => {}
                 EntryBody::Write { layer: key, .. } | EntryBody::Zero { layer: key, .. } => {
-                    let layer = self.layers.get_mut(key).expect("a pending entry keeps its layer");
+                    let layer = self.layers.get_mut_near(key, log.slot).expect("a pending entry keeps its layer");
                     let active = layer.active_mut();
                     if !active.queued {
                         active.queued = true;

@@ -225,7 +225,7 @@ impl Store {
     }
 
     /// An entry is no longer kept: what it held is let go.
-    pub(crate) fn dispose(&mut self, pg_id: PgId, log: LogEntry) {
+    pub(crate) fn dispose(&mut self, pg_id: PgId, log: &LogEntry) {
         if let Some(lsn) = log.lsn {
             self.journal.release(lsn);
         }
@@ -255,17 +255,6 @@ impl Store {
                 direct.owned().for_each(|(_, unit)| self.units.quarantine(unit, until));
             }
         }
-    }
-
-    /// The units that an entry still has to itself are given up: it has had its effect without them.
-    pub(crate) fn release_direct_units(&mut self, pg_id: PgId, seq: Seq) {
-        // A second copy of its record may still be on its way.
-        let until = self.journal.bound();
-        let log = self.pgs.get_mut(&pg_id).and_then(|pg| pg.log.get_mut(&seq));
-        let Some(direct) = log.and_then(|log| log.direct.as_mut()) else { return };
-        direct.owned().for_each(|(_, unit)| self.units.quarantine(unit, until));
-        self.direct_units -= u64::from(direct.owned.count_ones());
-        direct.owned = 0;
     }
 }
 

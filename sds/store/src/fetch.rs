@@ -50,10 +50,7 @@ impl Store {
 
     /// True if the checksums of every record of the page are in memory, as they must be before it is written.
     pub(crate) fn is_page_here(&self, page: u32) -> bool {
-        (page * PER_PAGE..(page + 1) * PER_PAGE).all(|slot| {
-            let is_recorded = self.layers.at(slot).is_some_and(|layer| layer.recorded);
-            !is_recorded || self.checksum_cache.get(slot).is_some()
-        })
+        self.checksum_cache.missing(page).all(|slot| self.layers.at(slot).is_none_or(|layer| !layer.recorded))
     }
 
     /// Reads a page and notifies `waiter` when it has arrived.

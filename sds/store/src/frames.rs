@@ -8,7 +8,7 @@ use sds_api::entry::{Entry, EntryBody};
 use crate::action::{Action, Answer};
 use crate::control::Control;
 use crate::io::{DiskOp, IoClass};
-use crate::journal::record::{COMMIT_BYTES, Record};
+use crate::journal::record::{COMMIT_BYTES, encode_commit};
 use crate::mutants::StoreMutant;
 use crate::operations::Operation;
 use crate::pg::Journaled;
@@ -65,11 +65,11 @@ impl Store {
             let cut = self.journal.cut(|mut left, records, items| {
                 let mut added = 0;
                 while left >= COMMIT_BYTES {
-                    let Some(pg_id) = dirty.pop_first() else { break };
+                    let Some(pg_id) = dirty.pop_front() else { break };
                     let Some(pg) = pgs.get_mut(&pg_id) else { continue };
-                    pg.commit_logged = pg.committed;
-                    Record::Commit { pg: pg_id, through: pg.committed }.encode(records);
-                    items.push(Item::Commit { pg: pg_id, through: pg.committed });
+                    let through = pg.take_commit_mark();
+                    encode_commit(pg_id, through, records);
+                    items.push(Item::Commit { pg: pg_id, through });
                     left -= COMMIT_BYTES;
                     added += 1;
                 }
@@ -95,6 +95,7 @@ impl Store {
     /// A frame has its position: what is in it learns where it lies, and holds the frame.
     fn place(&mut self, lsn: u64, payload_lsn: u64, items: &mut [Item]) {
         let mut payload_at = payload_lsn;
+        let mut needs = 0;
         for item in items {
             match item {
                 Item::Entry { pg, version, id, payload_lsn, payload_bytes, again } => {
@@ -104,10 +105,10 @@ impl Store {
                     let log = log.filter(|log| log.id == *id);
                     match log {
                         // Written again at the head: the old place is given up when the new one is durable.
-                        _ if *again => self.journal.need(lsn),
+                        _ if *again => needs += 1,
                         Some(log) => {
                             (log.lsn, log.payload_lsn) = (Some(lsn), *payload_lsn);
-                            self.journal.need(lsn);
+                            needs += 1;
                         }
                         // Truncated before it was written: it goes in front of the truncation all the same, and nobody
                         // holds it.
@@ -116,14 +117,15 @@ impl Store {
                 }
                 Item::Control(control) => {
                     payload_at += control.payload_bytes();
-                    self.journal.need(lsn);
+                    needs += 1;
                 }
                 Item::Promise { .. } | Item::State { .. } | Item::Commit { .. } | Item::ForgetAgain { .. } => {
-                    self.journal.need(lsn)
+                    needs += 1
                 }
                 Item::Truncate => {}
             }
         }
+        self.journal.need_times(lsn, needs);
     }
 
     pub(crate) fn frame_written(&mut self, lsn: u64, out: &mut Vec<Action>) {
@@ -192,8 +194,8 @@ impl Store {
     }
 
     fn entry_durable(&mut self, lsn: u64, pg_id: PgId, (seq, id): (Seq, u64), payload_lsn: u64, again: bool) {
-        let log = self.pgs.get_mut(&pg_id).and_then(|pg| pg.log.get_mut(&seq));
-        let Some(log) = log.filter(|log| log.id == id) else {
+        let mut pg = self.pgs.get_mut(&pg_id);
+        let Some(log) = pg.as_mut().and_then(|pg| pg.log.get_mut(&seq)).filter(|log| log.id == id) else {
             // Truncated, or no longer kept, while it was on its way.
             if again {
                 self.journal.release(lsn);
@@ -213,7 +215,7 @@ impl Store {
                 *data = Bytes::new();
             }
         }
-        let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
+        let Some(pg) = pg else { return };
         if !again {
             pg.durable = pg.durable.max(seq);
         }

@@ -340,9 +340,16 @@ impl Layer {
     }
 
     /// The units that writing these blocks needs and that the layer neither has nor was promised.
+    #[inline(always)]
     pub(crate) fn units_wanted(&self, blocks: BlockRange) -> u16 {
-        let reserved = self.active.as_ref().map_or(0, |active| active.reserved);
-        units_of(blocks) & !reserved & !self.units_kept()
+        let (reserved, leaving) = self.active().map_or((0, 0), |active| (active.reserved, active.leaving));
+        (self.without_unit(units_of(blocks)) | units_of(blocks) & leaving) & !reserved
+    }
+
+    /// Those of these segments that have no plain unit, one bit each.
+    #[inline]
+    pub(crate) fn without_unit(&self, segments: u16) -> u16 {
+        bits(segments).filter(|au| self.aus[*au] == NO_AU).fold(0, |mask, au| mask | 1 << au)
     }
 
     /// The units that the layer has, also when the copies on their way are there, one bit each.
@@ -358,10 +365,23 @@ pub(crate) fn follows_snapshot(key: LayerKey) -> bool {
 }
 
 /// The units (0..16) of a chunk that some blocks lie in, one bit each.
+#[inline]
 pub(crate) fn units_of(blocks: BlockRange) -> u16 {
     let first = blocks.first() / AU_BLOCKS;
+    if blocks.count() == 1 {
+        return 1 << first;
+    }
     let last = (blocks.end() - 1) / AU_BLOCKS;
-    (first..=last).fold(0, |mask, au| mask | 1 << au)
+    u16::MAX << first & u16::MAX >> (CHUNK_AUS as u16 - 1 - last)
+}
+
+/// The numbers of the bits that are set, ascending.
+pub(crate) fn bits(mut mask: u16) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let lowest = mask.trailing_zeros() as usize;
+        mask &= mask.checked_sub(1)?;
+        Some(lowest)
+    })
 }
 
 #[cfg(test)]

@@ -75,13 +75,21 @@ struct Segments {
 impl Segments {
     /// Several looks in a row at one layer are one visit.
     fn visit(&self, slot: u32) {
-        self.visits.set(self.visits.get() + u64::from(self.last_visited.replace(slot) != slot));
+        if self.last_visited.replace(slot) != slot {
+            self.visits.set(self.visits.get() + 1);
+        }
     }
 
     fn at(&self, slot: u32) -> Option<&Layer> {
         let place = self.all.get(slot as usize / SEGMENT)?.get(slot as usize % SEGMENT)?;
         self.visit(slot);
         place.as_ref()
+    }
+
+    /// Does not count as a visit.
+    #[inline(always)]
+    fn peek(&self, slot: u32) -> Option<&Layer> {
+        self.all.get(slot as usize / SEGMENT)?.get(slot as usize % SEGMENT)?.as_ref()
     }
 
     fn place(&mut self, slot: u32) -> Option<&mut Option<Layer>> {
@@ -210,6 +218,7 @@ impl Layers {
         self.chunks.find(chunk_hash(chunk), |slot| self.segments.key(slot).chunk == chunk)
     }
 
+    #[inline(always)]
     fn slot_of(&self, key: LayerKey) -> Option<u32> {
         self.by_key.find(layer_hash(key), |slot| self.segments.key(slot) == key)
     }
@@ -235,13 +244,32 @@ impl Layers {
         self.walk(first).skip_while(move |layer| layer.key.snap_seq > key.snap_seq)
     }
 
+    /// Most look-ups are for the same layer as the one before.
+    #[inline]
     pub(crate) fn get(&self, key: &LayerKey) -> Option<&Layer> {
-        self.at(self.slot_of(*key)?)
+        match self.segments.peek(self.segments.last_visited.get()) {
+            Some(layer) if layer.key == *key => Some(layer),
+            _ => self.search(key),
+        }
     }
 
+    #[inline(never)]
+    fn search(&self, key: &LayerKey) -> Option<&Layer> {
+        self.segments.peek(self.slot_of(*key)?)
+    }
+
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, key: &LayerKey) -> Option<&mut Layer> {
-        let slot = self.get(key)?.slot;
-        self.at_mut(slot)
+        self.get_mut_near(key, self.segments.last_visited.get())
+    }
+
+    /// The same, and quick if the layer is in this slot.
+    #[inline(always)]
+    pub(crate) fn get_mut_near(&mut self, key: &LayerKey, slot: u32) -> Option<&mut Layer> {
+        if self.segments.peek(slot).is_some_and(|layer| layer.key == *key) {
+            return self.at_mut(slot);
+        }
+        self.at_mut(self.search(key)?.slot)
     }
 
     /// Takes a layer in, at a free slot: one of the pages if there is any. `None` if there is none.

@@ -47,6 +47,7 @@ pub mod counters;
 mod digest;
 mod direct;
 mod discard;
+mod entry_log;
 pub mod error;
 pub mod event;
 pub mod fast_read;

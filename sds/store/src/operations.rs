@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mdm_api::ids::PgId;
+use sds_api::block::BLOCK_BYTES;
+use sds_api::id_table::IdTable;
 
 use crate::action::Action;
 use crate::io::{DiskOp, DiskRequest, IoClass, OpId};
@@ -51,7 +53,7 @@ impl Operation {
 #[derive(Default)]
 pub(crate) struct Operations {
     pub(crate) next_op: u64,
-    in_flight: BTreeMap<OpId, (Operation, Option<Place>)>,
+    in_flight: IdTable<(Operation, Option<Place>)>,
     /// Reads that failed and are done again.
     pub(crate) read_retries: BTreeMap<u64, ReadRetry>,
     /// Errors since the last read that succeeded.
@@ -87,15 +89,17 @@ impl Traffic {
 
 impl Operations {
     /// Hands an operation out.
+    #[inline(always)]
     pub(crate) fn submit(&mut self, operation: Operation, class: IoClass, op: DiskOp, out: &mut Vec<Action>) {
         self.of_jobs += usize::from(operation.is_job());
         let place = Place::of(&operation, class, &op);
         let request = self.number(class, op);
-        self.in_flight.insert(request.id, (operation, place));
+        self.in_flight.insert(request.id.0, (operation, place));
         out.push(Action::Disk(request));
     }
 
     /// Names and counts an operation.
+    #[inline(always)]
     pub(crate) fn number(&mut self, class: IoClass, op: DiskOp) -> DiskRequest {
         let id = OpId(self.next_op);
         self.next_op += 1;
@@ -108,8 +112,9 @@ impl Operations {
     }
 
     /// What an operation that has ended was for, and where it read.
+    #[inline(always)]
     pub(crate) fn complete(&mut self, id: OpId) -> Option<(Operation, Option<Place>)> {
-        let (operation, place) = self.in_flight.remove(&id)?;
+        let (operation, place) = self.in_flight.remove(id.0)?;
         self.of_jobs -= usize::from(operation.is_job());
         Some((operation, place))
     }
@@ -121,12 +126,32 @@ impl Operations {
 
     /// What an operation in flight is for.
     pub(crate) fn get(&self, id: OpId) -> Option<&Operation> {
-        self.in_flight.get(&id).map(|(operation, _)| operation)
+        self.in_flight.get(id.0).map(|(operation, _)| operation)
     }
 
     /// A number for a job, a read, a copy.
     pub(crate) fn fresh_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
+    }
+}
+
+/// Joins blocks that lie together on the device, and calls `write` with the offset and the blocks of each run.
+#[inline]
+pub(crate) fn for_each_run(blocks: impl Iterator<Item = (u64, Bytes)>, mut write: impl FnMut(u64, Vec<Bytes>)) {
+    let mut start = 0;
+    let mut run = Vec::new();
+    for (offset, block) in blocks {
+        if run.is_empty() {
+            start = offset;
+            run = vec![block];
+        } else if offset == start + (run.len() * BLOCK_BYTES) as u64 {
+            run.push(block);
+        } else {
+            write(std::mem::replace(&mut start, offset), std::mem::replace(&mut run, vec![block]));
+        }
+    }
+    if !run.is_empty() {
+        write(start, run);
     }
 }

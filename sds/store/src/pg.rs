@@ -1,14 +1,16 @@
 //! One placement group in a store, without its chunks: promise, state, and the entries of the journal.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Term};
+use mdm_api::ids::PgId;
 use sds_api::block::{CHUNK_AUS, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::FamilyKey;
 
 use crate::direct::QueuedRecord;
+use crate::entry_log::EntryLog;
 use crate::group_index::GroupIndex;
 use crate::layer::PENDING_BYTES;
 use crate::merge::table::OpenMerge;
@@ -37,6 +39,8 @@ pub(crate) struct LogEntry {
     pub(crate) applied: bool,
     /// Bytes of data in `entry` that count as resident.
     pub(crate) resident: usize,
+    /// The slot that its layer had when it came. Only a hint.
+    pub(crate) slot: u32,
 }
 
 impl LogEntry {
@@ -52,7 +56,7 @@ impl LogEntry {
             EntryBody::Merge { .. } => PENDING_BYTES + 2 * size_of::<OpenMerge>(),
             _ => unreachable!("clippy demands an arm for each variant"),
         };
-        // Entries come in order, so the nodes of their tree are half empty.
+        // An opening holds a second copy of each entry, for the replica.
         2 * size_of::<Self>() + of_body + self.direct.as_ref().map_or(0, |_| size_of::<DirectUnits>())
     }
 }
@@ -78,6 +82,10 @@ impl DirectUnits {
 pub(crate) struct Drops(BTreeSet<(LayerSet, Seq)>);
 
 impl Drops {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn insert(&mut self, layers: LayerSet, seq: Seq) {
         self.0.insert((layers, seq));
     }
@@ -129,10 +137,12 @@ pub(crate) struct Pg {
     pub(crate) committed: Seq,
     /// A commit record up to here is in the journal, durable or not.
     pub(crate) commit_logged: Seq,
+    /// It is in the queue of groups that need a commit record.
+    pub(crate) wants_commit_mark: bool,
     /// The newest durable commit record. Only what it covers is applied, so that a recovery knows it as committed.
     pub(crate) commit_durable: Option<Journaled<Seq>>,
     /// Entries kept, by number.
-    pub(crate) log: BTreeMap<Seq, LogEntry>,
+    pub(crate) log: EntryLog<LogEntry>,
     /// The last entry appended, or covered by a state.
     pub(crate) last: Seq,
     /// Entries up to here are durable.
@@ -152,6 +162,19 @@ pub(crate) struct Pg {
 }
 
 impl Pg {
+    pub(crate) fn queue_commit_mark(&mut self, id: PgId, queue: &mut VecDeque<PgId>) {
+        if !std::mem::replace(&mut self.wants_commit_mark, true) {
+            queue.push_back(id);
+        }
+    }
+
+    /// It has left that queue. Returns what its commit record says.
+    pub(crate) fn take_commit_mark(&mut self) -> Seq {
+        self.wants_commit_mark = false;
+        self.commit_logged = self.committed;
+        self.committed
+    }
+
     /// The last entry that the durable state covers.
     pub(crate) fn through(&self) -> Seq {
         self.state.as_ref().map_or(Seq(0), |state| state.value.0)

@@ -2,7 +2,6 @@
 //!
 //! Nothing is journaled. The old places stay in quarantine until a checkpoint has the new ones (I19).
 
-use bytes::Bytes;
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
 use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS, LayerKey};
@@ -14,7 +13,7 @@ use crate::layer::Layer;
 use crate::limits::{APPLY_OPERATIONS_AT_EASE, APPLY_OPERATIONS_MAX};
 use crate::merge::sources::{UnreadBlocks, bad_blocks};
 use crate::mutants::StoreMutant;
-use crate::operations::Operation;
+use crate::operations::{Operation, for_each_run};
 use crate::parts::Source;
 use crate::placement::Placement;
 use crate::store::Store;
@@ -84,27 +83,22 @@ impl Store {
     /// A bad block is not written. It keeps its checksum, so it stays bad until it is repaired.
     pub(crate) fn relocation_read(&mut self, id: u64, pieces: Vec<Piece>, out: &mut Vec<Action>) {
         let Some(job) = self.relocations.get_mut(&id) else { return };
-        let mut writes: Vec<(u64, Vec<Bytes>)> = Vec::with_capacity(pieces.len());
+        let mut blocks = Vec::with_capacity(pieces.len());
         job.bad_blocks.extend(bad_blocks(&pieces));
         for piece in pieces {
             let PieceContent::Data { mut bytes, .. } = piece.content else { continue };
             self.counters.relocated_bytes += bytes.len() as u64;
             for block in piece.blocks.iter() {
                 let offset = job.new.address(block).expect("it was planned").offset(&self.super_block.geometry);
-                let data = bytes.split_to(BLOCK_BYTES);
-                match writes.last_mut() {
-                    Some((start, buffers)) if *start + (buffers.len() * BLOCK_BYTES) as u64 == offset => {
-                        buffers.push(data)
-                    }
-                    _ => writes.push((offset, vec![data])),
-                }
+                blocks.push((offset, bytes.split_to(BLOCK_BYTES)));
             }
         }
-        job.writes_left = writes.len() + 1;
-        for (offset, buffers) in writes {
+        job.writes_left = 1;
+        for_each_run(blocks.into_iter(), |offset, buffers| {
+            job.writes_left += 1;
             let op = DiskOp::Write { offset, buffers, durable: false };
             self.operations.submit(Operation::Relocation(id), IoClass::Apply, op, out);
-        }
+        });
         self.relocation_written(id, out);
     }
 

@@ -234,10 +234,8 @@ impl Store {
 
     /// Lets go of the group's log, and allows checkpoints once one is due. False if there was nothing to do.
     fn prepare_to_forget(&mut self, removal: &mut Removal) -> bool {
-        let log = self.pgs.get(&removal.pg).map(|group| &group.log).filter(|log| !log.is_empty());
-        if let Some(log) = log {
-            let last_kept = log.keys().nth_back(1).copied().unwrap_or_default();
-            self.truncate_in_memory(removal.pg, last_kept);
+        if let Some(last) = self.pgs.get(&removal.pg).and_then(|group| group.log.last()) {
+            self.truncate_in_memory(removal.pg, Seq(last.0.saturating_sub(1)));
             return true;
         }
         self.release_group_records(removal.pg);

@@ -113,7 +113,7 @@ impl Store {
             resident: 0,
             log_bytes: 0,
             state_bytes: 0,
-            commit_dirty: BTreeSet::new(),
+            commit_dirty: VecDeque::new(),
             totals: Default::default(),
             unread_pages: BTreeSet::new(),
             removals: Default::default(),
@@ -232,8 +232,8 @@ impl Store {
             return same;
         }
         let seq = entry.version.seq;
-        let log = LogEntry { entry, id: 0, lsn: Some(lsn), payload_lsn, direct, applied: false, resident };
-        self.note_entry(log.entry.pg, seq, log);
+        let log = LogEntry { entry, id: 0, lsn: Some(lsn), payload_lsn, direct, applied: false, resident, slot: 0 };
+        self.note_entry(log.entry.pg, seq, Box::new(log));
         true
     }
 
@@ -290,8 +290,8 @@ impl Store {
     /// Entries up to `through` have no effect on the layers any more.
     fn neutralise(&mut self, pg_id: PgId, keys: &BTreeSet<LayerKey>, through: Seq) {
         let Some(pg) = self.pgs.get_mut(&pg_id) else { return };
-        let log = pg.log.range_mut(..=through);
-        for (_, log) in log.filter(|(_, log)| effect(&log.entry).is_some_and(|(layer, ..)| keys.contains(&layer))) {
+        let log = pg.log.through_mut(through);
+        for log in log.filter(|log| effect(&log.entry).is_some_and(|(layer, ..)| keys.contains(&layer))) {
             match merge_id(&log.entry) {
                 // It must still drop its source.
                 Some(merge) => _ = self.merges.open.remove(&merge),

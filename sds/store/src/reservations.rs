@@ -55,12 +55,15 @@ impl Reservations {
     }
 
     /// The layer has these units now, or has been promised them; one bit each.
+    #[inline]
     pub(crate) fn count(&mut self, layer: &mut Layer, units: u16) {
         let before = std::mem::replace(&mut layer.thick_units, units);
-        if before == units {
-            return;
+        if before != units {
+            self.change(layer.family(), before, units);
         }
-        let family = layer.family();
+    }
+
+    fn change(&mut self, family: FamilyKey, before: u16, units: u16) {
         let written = self.by_family.entry(family).or_default();
         for sum in [&mut *written].into_iter().chain(self.thick.contains(&family).then_some(&mut self.total)) {
             sum.units = sum.units + u64::from(units.count_ones()) - u64::from(before.count_ones());

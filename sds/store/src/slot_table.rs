@@ -24,6 +24,7 @@ impl SlotTable {
         ((u64::from((hash >> 16) as u32) * self.parts.len() as u64) >> 32) as usize
     }
 
+    #[inline(always)]
     pub(crate) fn find(&self, hash: u64, matches: impl Fn(u32) -> bool) -> Option<u32> {
         self.parts[self.part(hash)].find(hash, |slot| matches(*slot)).copied()
     }
@@ -57,7 +58,7 @@ pub(crate) fn chunk_hash(chunk: ChunkId) -> u64 {
 }
 
 pub(crate) fn layer_hash(key: LayerKey) -> u64 {
-    mix(chunk_hash(key.chunk), key.snap_seq.0)
+    mix(key.chunk.vtree.0 ^ key.snap_seq.0.wrapping_mul(0xbf58_476d_1ce4_e5b9), key.chunk.index)
 }
 
 #[cfg(test)]

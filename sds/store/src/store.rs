@@ -151,7 +151,7 @@ pub struct Store {
     /// Bytes of all durable states.
     pub(crate) state_bytes: u64,
     /// Groups whose commit mark is ahead of the journal's.
-    pub(crate) commit_dirty: BTreeSet<PgId>,
+    pub(crate) commit_dirty: VecDeque<PgId>,
     pub(crate) apply_queue: ApplyQueue,
     pub(crate) reads: BTreeMap<u64, ReadJob>,
     pub(crate) installs: BTreeMap<u64, Install>,
@@ -213,7 +213,7 @@ impl Store {
                 Some(cause) => out.push(Action::Done { token, result: Err(StoreError::Failed(cause)) }),
                 None => self.request(token, request, out),
             },
-            Event::Disk(done) => self.disk(done, out),
+            Event::Disk(done) => self.disk(now, done, out),
             Event::Packed(done) => self.packed(*done, out),
             Event::Tick => self.tick(out),
         }
@@ -238,7 +238,7 @@ impl Store {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn request(&mut self, token: Token, request: Request, out: &mut Vec<Action>) {
         let result = match request {
-            Request::Append { entries } => self.append(token, entries, out),
+            Request::Append { mut entries } => self.append(self.now, token, &mut entries, out).map(|()| None),
             Request::Promise { pg, term } => self.promise(token, pg, term),
             Request::SaveState { pg, through, state } => self.save_state(token, pg, through, state),
             Request::Truncate { pg, after } => self.truncate(token, pg, after),
@@ -310,7 +310,9 @@ impl Store {
         }
     }
 
-    fn disk(&mut self, done: DiskDone, out: &mut Vec<Action>) {
+    /// The same as [`Event::Disk`].
+    pub fn disk(&mut self, now: Nanos, done: DiskDone, out: &mut Vec<Action>) {
+        self.now = self.now.max(now);
         let Some((operation, place)) = self.operations.complete(done.id) else { return };
         if self.failed.is_some() {
             return;
@@ -329,6 +331,7 @@ impl Store {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn disk_done(&mut self, operation: Operation, result: Result<Bytes, DiskError>, out: &mut Vec<Action>) {
         match (operation, result) {
             (Operation::ReadRetry(id, index), result) => self.block_retried(id, index, result, out),
@@ -438,6 +441,12 @@ impl Store {
         self.packer.containers > 0
     }
 
+    /// The same as [`Space::journal_free`].
+    #[inline]
+    pub fn journal_free(&self) -> u64 {
+        self.journal.room(Purpose::Data)
+    }
+
     /// Room, for credits (I24).
     pub fn space(&self) -> Space {
         Space {
@@ -456,7 +465,7 @@ impl Store {
             records_total: self.layers.slot_count(),
             records_free: self.layers.free_slots(),
             journal_total: self.journal.ring_bytes(),
-            journal_free: self.journal.room(Purpose::Data),
+            journal_free: self.journal_free(),
             log_percent: self.log_percent(),
         }
     }
@@ -513,7 +522,7 @@ impl Store {
             ];
             let kept = kept.into_iter().filter(|(_, lsn)| *lsn == Some(tail));
             held.extend(kept.map(|(what, _)| format!("{what} of {id}")));
-            let entries = pg.log.iter().filter(|(_, log)| log.lsn == Some(tail));
+            let entries = pg.log.iter_from(Seq(0)).filter(|(_, log)| log.lsn == Some(tail));
             held.extend(entries.map(|(seq, log)| {
                 let (committed, queued_through, through) = (pg.committed, pg.queued_through, pg.through());
                 let wanted = pg.state_wanted;

@@ -91,11 +91,15 @@ impl ChangeLog {
     /// Makes its page stale.
     pub(crate) fn remember(&mut self, change: &Change) {
         let page = (change.slot / PER_PAGE) as usize;
-        self.by_page.resize_with(self.by_page.len().max(page + 1), Vec::new);
+        if page >= self.by_page.len() {
+            self.by_page.resize_with(page + 1, Vec::new);
+        }
         let record = (change.slot % PER_PAGE) as u8;
         self.by_page[page].push(NewChecksum { record, block: change.block, checksum: change.checksum });
         self.checksum_count += 1;
-        self.stale.set(page as u64, true);
+        if self.by_page[page].len() == 1 {
+            self.stale.set(page as u64, true);
+        }
     }
 
     /// Brings the checksums that a page has of a record up to date.

@@ -1,7 +1,5 @@
 //! Turns writes to records into changes, and changes back into records.
 
-use sds_api::blockmap::BlockMap;
-
 use super::PER_PAGE;
 use super::block::{Change, LogBlock};
 use crate::journal::record::NO_AU;
@@ -21,16 +19,16 @@ impl Store {
     }
 
     /// These blocks of a record have new data, and it has freed nothing.
-    pub(crate) fn log_changes(&mut self, slot: u32, blocks: BlockMap) {
+    pub(crate) fn log_changes(&mut self, slot: u32, blocks: impl ExactSizeIterator<Item = u16>) {
         let page = slot / PER_PAGE;
         let is_behind = self.change_log.unwritten() >= 2 * self.changes_max();
-        if is_behind || self.meta.is_dirty(page) || !self.change_log.takes(page, blocks.count().into()) {
+        if is_behind || self.meta.is_dirty(page) || !self.change_log.takes(page, blocks.len()) {
             return self.touch(slot);
         }
         self.packer.schedule.changed(slot);
         let layer = self.layers.at(slot).expect("it has just changed");
         let checksums = self.checksum_cache.get(slot).expect("the page is pinned");
-        for block in blocks.iter() {
+        for block in blocks {
             self.change_log.append(Change {
                 slot,
                 block: block as u8,
@@ -91,9 +89,8 @@ impl Store {
         }
         layer.version = change.version;
         self.change_log.remember(change);
-        if let Some(checksums) = self.checksum_cache.get_mut(change.slot) {
-            checksums[usize::from(block)] = change.checksum;
-            self.checksum_cache.found(change.slot, block);
+        if self.checksum_cache.get(change.slot).is_some() {
+            self.checksum_cache.update(change.slot, [(block, change.checksum)]);
         }
         true
     }

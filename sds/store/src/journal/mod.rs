@@ -111,6 +111,9 @@ pub struct Journal<I> {
     durable: u64,
     head: Mark,
     frames: VecDeque<FrameInfo>,
+    /// For each page from the tail on, the number of its frame. These numbers wrap around.
+    frame_of_page: VecDeque<u32>,
+    first_frame: u32,
     /// Frames before this one are durable and not needed.
     first_needed: usize,
     building: VecDeque<Building<I>>,
@@ -132,6 +135,8 @@ impl<I> Journal<I> {
             durable: tail.lsn,
             head: tail,
             frames: VecDeque::new(),
+            frame_of_page: VecDeque::new(),
+            first_frame: 0,
             first_needed: 0,
             building: VecDeque::new(),
             in_flight: VecDeque::new(),
@@ -145,7 +150,7 @@ impl<I> Journal<I> {
     pub fn replay(&mut self, head: &FrameHead) {
         assert_eq!(head.lsn, self.head.lsn, "frames are found in order");
         let end = head.lsn + head.total_bytes();
-        self.frames.push_back(FrameInfo { mark: self.head, end, needed: 0 });
+        self.push_frame(end);
         self.head = Mark { lsn: end, chain: head.crc, incarnation: head.incarnation };
         self.durable = end;
     }
@@ -177,6 +182,7 @@ impl<I> Journal<I> {
     }
 
     /// Bytes that a purpose may still take.
+    #[inline]
     pub fn room(&self, purpose: Purpose) -> u64 {
         let (share, pages) = match purpose {
             Purpose::Data => DATA_KEEPS,
@@ -308,7 +314,7 @@ impl<I> Journal<I> {
         }
         let (lsn, end) = (head.lsn, head.lsn + head.total_bytes());
         assert!(end - self.tail <= self.ring_bytes, "I20: the ring never runs over its tail");
-        self.frames.push_back(FrameInfo { mark: self.head, end, needed: 0 });
+        self.push_frame(end);
         self.head = Mark { lsn: end, chain: head.crc, incarnation: self.incarnation };
         Some(Cut {
             lsn,
@@ -363,28 +369,41 @@ impl<I> Journal<I> {
         }
     }
 
-    fn place_of(&self, lsn: u64) -> usize {
-        // A frame that is being placed is the last one.
-        if self.frames.back().is_some_and(|frame| frame.mark.lsn == lsn) {
-            return self.frames.len() - 1;
-        }
-        let index = self.frames.partition_point(|frame| frame.mark.lsn < lsn);
-        let found = self.frames.get(index).is_some_and(|frame| frame.mark.lsn == lsn);
-        assert!(found, "what is needed is in the ring");
-        index
+    /// Notes a frame at the head.
+    fn push_frame(&mut self, end: u64) {
+        let number = self.first_frame.wrapping_add(self.frames.len() as u32);
+        self.frame_of_page.resize(self.pages_before(end), number);
+        self.frames.push_back(FrameInfo { mark: self.head, end, needed: 0 });
+    }
+
+    fn pages_before(&self, lsn: u64) -> usize {
+        ((lsn - self.tail) / PAGE_BYTES as u64) as usize
+    }
+
+    #[inline(always)]
+    fn frame_at(&mut self, lsn: u64) -> (usize, &mut FrameInfo) {
+        let index = self.frame_of_page[self.pages_before(lsn)].wrapping_sub(self.first_frame) as usize;
+        (
+            index,
+            self.frames.get_mut(index).filter(|frame| frame.mark.lsn == lsn).expect("what is needed is in the ring"),
+        )
     }
 
     /// Something needs the frame at `lsn`.
     pub fn need(&mut self, lsn: u64) {
-        let index = self.place_of(lsn);
-        self.frames[index].needed += 1;
+        self.need_times(lsn, 1);
+    }
+
+    /// The same for so many things.
+    pub fn need_times(&mut self, lsn: u64, count: u32) {
+        let (index, frame) = self.frame_at(lsn);
+        frame.needed += count;
         self.first_needed = self.first_needed.min(index);
     }
 
     /// It is no longer needed by one thing.
     pub fn release(&mut self, lsn: u64) {
-        let index = self.place_of(lsn);
-        let frame = &mut self.frames[index];
+        let (index, frame) = self.frame_at(lsn);
         frame.needed = frame.needed.checked_sub(1).expect("released as often as needed");
         if index == self.first_needed {
             self.pass_unneeded();
@@ -409,7 +428,9 @@ impl<I> Journal<I> {
             let frame = self.frames.pop_front().expect("it was just looked at");
             assert!(frame.needed == 0 && frame.end <= lsn, "I20: the tail passes nothing that is needed");
             self.first_needed = self.first_needed.saturating_sub(1);
+            self.first_frame = self.first_frame.wrapping_add(1);
         }
+        self.frame_of_page.drain(..self.pages_before(lsn.max(self.tail)));
         self.tail = self.tail.max(lsn);
     }
 

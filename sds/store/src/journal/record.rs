@@ -110,6 +110,14 @@ pub fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
     entry.encode_header(out);
 }
 
+/// Appends a commit record.
+#[inline]
+pub(crate) fn encode_commit(pg: PgId, through: Seq, out: &mut Vec<u8>) {
+    out.put_u8(tag::COMMIT);
+    put_pg(out, pg);
+    out.put_u64_le(through.0);
+}
+
 /// Appends a link record without taking the entry.
 pub fn encode_link(entry: &Entry, aus: &[u32; CHUNK_AUS], out: &mut Vec<u8>) {
     out.put_u8(tag::LINK);
@@ -147,11 +155,7 @@ impl Record {
                 put_pg(out, *pg);
                 out.put_u64_le(after.0);
             }
-            Self::Commit { pg, through } => {
-                out.put_u8(tag::COMMIT);
-                put_pg(out, *pg);
-                out.put_u64_le(through.0);
-            }
+            Self::Commit { pg, through } => encode_commit(*pg, *through, out),
             Self::Install(install) => install.encode(out),
             Self::RemoveLayers { pg, through, layers } => {
                 assert!(layers.len() <= REMOVE_LAYERS_MAX, "removals are bounded where they are accepted");

@@ -58,6 +58,7 @@ impl Store {
         (self.totals.packs > 0 || self.packer.has_job()) && self.layers.of_chunk(key.chunk).any(may_be_packed)
     }
 
+    #[inline(never)]
     fn units_for_merge(&self, source: LayerKey, target: LayerKey, seq: Seq) -> u8 {
         let [older, newer] = by_age(source, target).map(|key| self.maps_through(key, Seq(seq.0 - 1)));
         newer.units_taken(older, self.has_packs_in_chunk(target))
@@ -75,6 +76,7 @@ impl Store {
         Ok(self.units_for_merge(source, target, entry.version.seq).into())
     }
 
+    #[inline(never)]
     pub(crate) fn open_merge(&mut self, entry: &Entry) {
         let EntryBody::Merge { source, target, .. } = entry.body else { return };
         self.packer.cancel(source);
@@ -184,7 +186,7 @@ impl Store {
                 self.ask_for_state(pg, out);
             }
         } else if has_earlier_work {
-            self.start_job(key, out);
+            self.start_job(key, layer.slot, out);
         } else {
             return true;
         }

@@ -53,7 +53,11 @@ impl Merges {
     }
 
     /// The last entry that may change or drop what the layer holds as of the entry `as_of`.
+    #[inline]
     pub(crate) fn barrier(&self, layer: LayerKey, as_of: Seq) -> Seq {
+        if self.open.is_empty() {
+            return Seq(u64::MAX);
+        }
         self.out_of(layer).find(|seq| *seq > as_of).map_or(Seq(u64::MAX), |seq| Seq(seq.0 - 1))
     }
 

@@ -138,10 +138,10 @@ impl Finish {
             pg.state_asked = pg.through();
             pg.commit_logged = pg.committed_durably();
             pg.committed = pg.committed.max(pg.commit_logged).max(group.highest_applied.seq);
-            pg.last = pg.log.keys().next_back().copied().unwrap_or_default().max(pg.through());
+            pg.last = pg.log.last().unwrap_or_default().max(pg.through());
             pg.durable = pg.last;
             if pg.committed > pg.commit_logged {
-                store.commit_dirty.insert(id);
+                pg.queue_commit_mark(id, &mut store.commit_dirty);
             }
             group.promise = pg.promise.as_ref().map(|kept| kept.value);
             group.state = pg.state.as_ref().map(|kept| kept.value.clone());
@@ -202,7 +202,7 @@ impl Store {
     fn entry_from(&self, from: EntryPlace) -> Option<EntryPlace> {
         self.pgs.range(from.0..).find_map(|(id, pg)| {
             let first = if *id == from.0 { from.1 } else { Seq(0) };
-            Some((*id, *pg.log.range(first..).next()?.0))
+            Some((*id, *pg.log.iter_from(first).next()?.0))
         })
     }
 
