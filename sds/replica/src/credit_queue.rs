@@ -25,14 +25,14 @@ pub(crate) struct CreditWait {
 }
 
 impl Replica {
-    fn paying_devices(&self) -> impl Iterator<Item = DeviceId> + use<> {
-        self.required_others().into_iter().chain([self.me.device])
+    fn paying_devices(&self) -> impl Iterator<Item = DeviceId> {
+        self.required_others().map(|(device, _)| *device).chain([self.me.device])
     }
 
     /// I24: accepted means that there is room on all in-sync replicas. The needs of older tickets count as taken.
     pub(crate) fn check_credit(&self, context: &Context, needed: CreditGrant, ticket: Ticket) -> CreditCheck {
         let check = |member| context.credits.check_in_turn(self.me.device, member, needed, ticket);
-        self.paying_devices().map(check).max().unwrap_or(CreditCheck::Enough)
+        self.paying_devices().map(check).fold(CreditCheck::Enough, CreditCheck::max)
     }
 
     fn ticket(&self) -> Ticket {

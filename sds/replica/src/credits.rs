@@ -22,6 +22,7 @@ use sds_api::peer::CreditGrant;
 use crate::limits::STATE_BYTES_MAX;
 
 /// What an entry takes at most on a device.
+#[inline]
 pub fn cost(entry: &Entry) -> CreditGrant {
     match &entry.body {
         EntryBody::Write { blocks, .. } => write_cost(Some(*blocks)),
@@ -31,6 +32,7 @@ pub fn cost(entry: &Entry) -> CreditGrant {
 }
 
 /// The same for a write of these blocks; none: an entry without payload.
+#[inline]
 pub(crate) fn write_cost(blocks: Option<BlockRange>) -> CreditGrant {
     let touched = |range: BlockRange| u64::from((range.end() - 1) / AU_BLOCKS - range.first() / AU_BLOCKS + 1);
     let payload = blocks.map_or(0, BlockRange::bytes);
@@ -206,7 +208,9 @@ impl Credits {
 
     /// A change after which a waiter may find room.
     fn change(&mut self, primary: DeviceId, member: DeviceId, change: impl FnOnce(&mut Account)) {
-        let account = self.accounts.entry((primary, member)).or_default();
+        let Some(account) = self.accounts.get_mut(&(primary, member)) else {
+            return change(self.accounts.entry((primary, member)).or_default());
+        };
         change(account);
         if !account.waiters.is_empty() {
             self.changed.insert((primary, member));
@@ -226,8 +230,9 @@ impl Credits {
         needed: CreditGrant,
         ticket: Ticket,
     ) -> CreditCheck {
-        let unknown = Account::default();
-        let account = self.accounts.get(&(primary, member)).unwrap_or(&unknown);
+        let Some(account) = self.accounts.get(&(primary, member)) else {
+            return Account::default().check(CreditGrant::default(), needed);
+        };
         let older = account.waiters.iter().take_while(|waiter| waiter.ticket < ticket);
         account.check(older.fold(account.under_way, |taken, waiter| account.with_waiter(taken, waiter)), needed)
     }
@@ -256,6 +261,12 @@ impl Credits {
         self.waits.all > 0 && self.accounts.values().any(|account| !account.waiters.is_empty())
     }
 
+    /// False if [`Self::pop_woken`] has nothing.
+    #[inline]
+    pub fn may_wake(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     /// A replica whose waiting write may find its credit now. The server steps it, and asks again until there is none.
     pub fn pop_woken(&mut self) -> Option<(PgId, DeviceId)> {
         while let Some((primary, member)) = self.changed.first().copied() {
@@ -269,8 +280,10 @@ impl Credits {
 
     /// Counts `cost` as under way.
     pub fn reserve(&mut self, primary: DeviceId, member: DeviceId, cost: CreditGrant) {
-        let account = self.accounts.entry((primary, member)).or_default();
-        account.under_way = sum(account.under_way, cost);
+        match self.accounts.get_mut(&(primary, member)) {
+            Some(account) => account.under_way = sum(account.under_way, cost),
+            None => self.accounts.entry((primary, member)).or_default().under_way = cost,
+        }
     }
 
     /// Counts it as under way no more.

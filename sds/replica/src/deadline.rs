@@ -29,21 +29,39 @@ impl Replica {
 
     /// True if it leads and has work in progress: its server must then ask the members' servers for leases. To be asked after
     /// each step.
+    #[inline]
     pub fn needs_leases(&self) -> bool {
         self.leader.as_ref().is_some_and(|leader| !self.is_idle(leader))
     }
 
+    /// True if it leads, and has entries that are not committed. After a short step, [`Self::deadline`] can only be
+    /// earlier if this has changed.
+    #[inline]
+    pub fn has_open_writes(&self) -> bool {
+        self.leader.is_some() && self.log.committed() < self.log.last().seq
+    }
+
     /// True if it serves, all members are in sync, and nothing is in progress.
+    #[inline]
     fn is_idle(&self, leader: &Leader) -> bool {
+        self.log.committed() == self.log.last().seq && (self.is_steady || self.has_only_writes(leader))
+    }
+
+    fn has_only_writes(&self, leader: &Leader) -> bool {
         self.role == Role::Primary
-            && self.log.committed() == self.log.last().seq
             && leader.requests.is_empty()
             && leader.tidying.is_none()
             && leader.comparison.is_none()
             && leader.release.as_ref().is_none_or(|release| !release.is_busy())
-            && leader.proposed.is_none()
+            && leader.members.values().all(|member| member.stage == Stage::Streaming)
+            && self.is_in_sync(leader)
+    }
+
+    /// True if all members are in the ISR, and no change of that is proposed.
+    pub(crate) fn is_in_sync(&self, leader: &Leader) -> bool {
+        leader.proposed.is_none()
             && leader.adding.is_none()
-            && leader.members.values().all(|member| member.stage == Stage::Streaming && member.resync.is_none())
+            && leader.members.values().all(|member| member.resync.is_none())
             && leader
                 .members
                 .keys()

@@ -5,8 +5,6 @@
 //! A request leaves the table only when its client says that it was answered (the watermark); what comes later than that
 //! is a late packet of a dead connection and is dropped (F24).
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, BufMut};
 use mdm_api::epoch::{AttachGeneration, RequestNumber, Seq};
 use mdm_api::ids::{SdcId, VolumeId};
@@ -15,6 +13,7 @@ use sds_api::entry::WriteIdentity;
 use smallvec::SmallVec;
 
 use crate::limits::{SESSION_WINDOW, STATE_HEADER_BYTES_MAX};
+use crate::small_map::SmallMap;
 
 /// What a session takes in a saved state, apart from its requests.
 const SESSION_BYTES: usize = 36;
@@ -50,7 +49,7 @@ pub(crate) enum RequestStatus {
 /// The table.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Sessions {
-    sessions: BTreeMap<(VolumeId, SdcId), Session>,
+    sessions: SmallMap<[((VolumeId, SdcId), Session); 1]>,
     /// Requests of all of them.
     requests: usize,
 }
@@ -83,7 +82,7 @@ impl Sessions {
 
     /// Takes an ordered request in.
     pub(crate) fn record(&mut self, identity: &WriteIdentity, seq: Seq) {
-        let session = self.sessions.entry((identity.volume, identity.sdc)).or_default();
+        let session = self.sessions.get_or_insert_with((identity.volume, identity.sdc), Session::default);
         if identity.session < session.generation {
             return;
         }
@@ -92,11 +91,14 @@ impl Sessions {
             *session = Session { generation: identity.session, ..Session::default() };
         }
         session.watermark = session.watermark.max(identity.oldest_unacked);
-        let answered = session.requests.partition_point(|(request, _)| *request < session.watermark);
-        session.requests.drain(..answered);
+        match session.requests.partition_point(|(request, _)| *request < session.watermark) {
+            answered if answered == session.requests.len() => session.requests.clear(),
+            answered => drop(session.requests.drain(..answered)),
+        }
         if identity.request >= session.watermark {
             match session.requests.binary_search_by_key(&identity.request, |(request, _)| *request) {
                 Ok(place) => session.requests[place].1 = seq,
+                Err(place) if place == session.requests.len() => session.requests.push((identity.request, seq)),
                 Err(place) => session.requests.insert(place, (identity.request, seq)),
             }
         }
@@ -135,10 +137,14 @@ impl Sessions {
         self.requests = self.sessions.values().map(|session| session.requests.len()).sum();
     }
 
+    pub(crate) fn encoded_bytes_max(&self) -> usize {
+        size_of::<u32>() + self.sessions.len() * SESSION_BYTES + self.requests * REQUEST_BYTES
+    }
+
     /// Appends the table as of `through`.
     pub(crate) fn encode(&self, through: Seq, out: &mut Vec<u8>) {
         out.put_u32_le(self.sessions.len() as u32);
-        for ((volume, sdc), session) in &self.sessions {
+        for ((volume, sdc), session) in self.sessions.iter() {
             out.put_u64_le(volume.0);
             out.put_u64_le(sdc.0);
             out.put_u64_le(session.generation.0);

@@ -14,7 +14,7 @@ use sds_api::entry::Entry;
 
 use crate::Context;
 use crate::action::Action;
-use crate::leader::{Member, Members, Proposed, Stage, TransferState};
+use crate::leader::{Member, Proposed, Stage, TransferState};
 use crate::limits::{LEARNER_STARVED_MS, PROPOSE_AGAIN_MS, REJOIN_DOUBLINGS_MAX, REJOIN_QUARANTINE_MS};
 use crate::replica::{Cx, Replica};
 use crate::role::{ActivationStep, Role};
@@ -32,10 +32,17 @@ impl Replica {
         in_sync || self.leader.as_ref().and_then(|leader| leader.adding).is_some_and(|(adding, _)| adding == device)
     }
 
+    /// The same for a device that is known to be a member.
+    #[inline]
+    pub(crate) fn is_member_required(&self, device: DeviceId) -> bool {
+        self.is_steady || self.is_required(device)
+    }
+
     /// All other members that are required.
-    pub(crate) fn required_others(&self) -> Members {
-        let Some(leader) = &self.leader else { return Members::new() };
-        leader.members.keys().copied().filter(|device| self.is_required(*device)).collect()
+    #[inline]
+    pub(crate) fn required_others(&self) -> impl Iterator<Item = &(DeviceId, Member)> {
+        let members = self.leader.as_ref().map_or(&[][..], |leader| leader.members.as_slice());
+        members.iter().filter(|(device, _)| self.is_member_required(*device))
     }
 
     /// True if there are as many in-sync replicas as the pool's policy asks for.
@@ -97,6 +104,7 @@ impl Replica {
     /// Proposes what has become due: to drop a member that does not do its part, or to take in a learner that does.
     pub(crate) fn watch_members(&mut self, cx: &mut Cx<'_>) {
         let now = self.now;
+        self.lead().advanced_at = now;
         let last = self.log.last().seq;
         for member in self.lead().members.values_mut() {
             if member.stage == Stage::Streaming && member.sent >= last && member.is_done() {
@@ -120,7 +128,8 @@ impl Replica {
                 member.is_starved = true;
             }
         }
-        if let Some(device) = self.required_others().into_iter().find(|device| self.is_lost(cx, *device)) {
+        let lost = self.required_others().find(|(device, _)| self.is_lost(cx, *device));
+        if let Some(&(device, _)) = lost {
             // F3, F7, F14. For a learner whose `AddIsr` is undecided this settles the matter either way.
             self.propose(cx, PgChangeKind::RemoveIsr(device));
         } else if let Some((device, _)) = self.lead().adding {

@@ -9,7 +9,7 @@ use mdm_api::ids::{DeviceId, ProcessIncarnation, SdcId, VolumeId};
 use sds_api::block::LayerSet;
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation};
 use sds_api::entry::{Entry, EntryBody};
-use sds_api::peer::{CreditGrant, PeerBody, REPLICATE_ENTRIES_MAX};
+use sds_api::peer::{CreditGrant, PeerBody, PeerMessage, REPLICATE_ENTRIES_MAX};
 use smallvec::SmallVec;
 
 use crate::action::{Action, ResyncProgress};
@@ -134,7 +134,7 @@ impl Member {
         self.acked = self.acked.max(through.min(self.sent));
         self.acked_most = self.acked_most.max(self.acked);
         self.operations_done = self.operations_done.max(operations.min(self.operations_sent));
-        self.window.drain_through(&self.acked).for_each(drop);
+        while self.window.pop_through(&self.acked).is_some() {}
     }
 
     /// True if it has done all that it was sent.
@@ -197,7 +197,7 @@ pub(crate) struct Leader {
     /// The learner that is required although the outcome of its `AddIsr` at this epoch is unknown (I5, I9).
     pub(crate) adding: Option<(DeviceId, Epoch)>,
     pub(crate) proposed: Option<Proposed>,
-    /// When everything was last moved on. Reads alone do not, so they must not put off the next time either.
+    /// The time from which its next tick counts: when the members were last watched, or when it stopped being idle.
     pub(crate) advanced_at: Nanos,
     /// How often each member was dropped, and from when on it may come back.
     pub(crate) flaps: BTreeMap<DeviceId, (u32, Nanos)>,
@@ -293,11 +293,10 @@ impl Replica {
     }
 
     /// A message that only members send.
-    pub(crate) fn on_member_message(&mut self, cx: &mut Cx<'_>, message: sds_api::peer::PeerMessage) {
+    pub(crate) fn on_member_message(&mut self, cx: &mut Cx<'_>, message: PeerMessage) {
         let (from, known) = (message.from, self.epoch());
         let Some(leader) = self.leader.as_mut().filter(|leader| leader.term == message.term) else { return };
-        let current =
-            self.peers.get(&from).is_some_and(|peer| peer.connected && peer.incarnation == message.incarnation);
+        let current = self.peers.get(&from).is_some_and(|peer| peer.has_sent(&message));
         let Some(member) = leader.members.get_mut(&from).filter(|_| current) else {
             return match &message.body {
                 PeerBody::Tail { tail, .. } if current => self.on_kept_tail(from, tail),
@@ -311,18 +310,27 @@ impl Replica {
                 self.want_map(cx, epoch);
             }
             PeerBody::AskStream { stream } if member.follows(stream) => self.restart_member(cx, from),
-            PeerBody::Durable { stream, through, operations, grant } if member.follows(stream) => {
-                member.acknowledged(through, operations, self.now);
-                let acked = member.acked;
-                cx.context.credits.granted(self.me.device, from, grant);
-                release_credits(cx, self.me.device, from, &mut member.reserved, acked);
-            }
+            PeerBody::Durable { .. } => self.on_durable(cx, &message),
             PeerBody::ChunkVersions { stream, after, layers, last } => {
                 self.on_chunk_versions(cx, from, stream, after, &layers, last);
             }
             PeerBody::Blocks { request, content } => self.on_fetched(cx, from, request, content),
             PeerBody::Digests { ask, layers } => self.on_digests(from, ask, layers),
             _ => {}
+        }
+    }
+
+    /// Takes an acknowledgement, if it belongs to a member's present stream.
+    #[inline(always)]
+    pub(crate) fn on_durable(&mut self, cx: &mut Cx<'_>, message: &PeerMessage) {
+        if let PeerBody::Durable { stream, through, operations, grant } = message.body
+            && self.peers.get(&message.from).is_some_and(|peer| peer.has_sent(message))
+            && let Some(leader) = self.leader.as_mut().filter(|leader| leader.term == message.term)
+            && let Some(member) = leader.members.get_mut(&message.from).filter(|member| member.follows(stream))
+        {
+            member.acknowledged(through, operations, self.now);
+            cx.context.credits.granted(self.me.device, message.from, grant);
+            release_credits(cx, self.me.device, message.from, &mut member.reserved, member.acked);
         }
     }
 
@@ -375,27 +383,33 @@ impl Replica {
             return;
         }
         let entries: Vec<Entry> = self.log.range(appended, last).cloned().collect();
-        let token = self.store(cx, Purpose::Journal, sds_api::store::Request::Append { entries });
+        let token = self.ask_store(cx, sds_api::store::Request::Append { entries });
         self.log.journal(token, last);
         self.lead().appended = last;
     }
 
     /// Sends each member what it has not got, within its window.
+    #[inline(always)]
     pub(crate) fn feed_members(&mut self, cx: &mut Cx<'_>) {
-        let devices: Members = self.lead().members.keys().copied().collect();
-        for device in devices {
-            while self.send_entries(cx, device) {}
-            self.send_commit(cx, device);
+        let last = self.log.last().seq;
+        let commit = self.log.committed();
+        for index in 0..self.lead().members.len() {
+            while self.lead().members.as_slice()[index].1.sent < last && self.send_entries(cx, index) {}
+            let &(device, ref member) = &self.lead().members.as_slice()[index];
+            if !member.knows_commit(commit) || member.wants_grant || !self.is_member_required(device) {
+                self.send_commit(cx, device);
+            }
         }
     }
 
     /// One message of entries. True if there may be more to send.
-    fn send_entries(&mut self, cx: &mut Cx<'_>, device: DeviceId) -> bool {
+    #[inline(never)]
+    fn send_entries(&mut self, cx: &mut Cx<'_>, index: usize) -> bool {
         let (last, commit, now) = (self.log.last().seq, self.log.committed(), self.now);
         let Some(leader) = self.leader.as_mut() else { return false };
         let term = leader.term;
-        let Some(member) = leader.members.get_mut(&device) else { return false };
-        if member.stage != Stage::Streaming || member.sent >= last || member.window_bytes() >= WINDOW_BYTES {
+        let Some((&device, member)) = leader.members.at_mut(index) else { return false };
+        if member.stage != Stage::Streaming || member.window_bytes() >= WINDOW_BYTES {
             return false;
         }
         if !self.log.holds_from(member.sent) {
@@ -430,8 +444,9 @@ impl Replica {
     /// when it receives something.
     ///
     /// A commit that no entry will carry is handed to the server at once, while the group is still in the processor's cache.
+    #[inline(never)]
     fn send_commit(&mut self, cx: &mut Cx<'_>, device: DeviceId) {
-        let (commit, now, is_learner) = (self.log.committed(), self.now, !self.is_required(device));
+        let (commit, now, is_learner) = (self.log.committed(), self.now, !self.is_member_required(device));
         let Some(leader) = self.leader.as_mut() else { return };
         let term = leader.term;
         let Some(member) = leader.members.get_mut(&device) else { return };
@@ -448,8 +463,11 @@ impl Replica {
             (member.sent_at, member.wants_grant) = (now, false);
         }
         let (stream, number) = (member.stream, member.next_number());
-        let message = self.message(device, term, PeerBody::Replicate { stream, number, commit, entries: vec![] });
-        cx.out.extend(message.map(if is_urgent { Action::Send } else { Action::SendCommit }));
+        if let Some(message) =
+            self.message(device, term, PeerBody::Replicate { stream, number, commit, entries: vec![] })
+        {
+            cx.out.push(if is_urgent { Action::Send(message) } else { Action::SendCommit(message) });
+        }
     }
 
     /// Moves on everything that an event may have made possible. The order of the calls is part of the protocol. Each
@@ -478,8 +496,7 @@ impl Replica {
     ///    advance_release     copies of former members (I46)                 17: its proposals come first
     /// 18 trim_log            committed entries that nobody needs any more    4: the commit; 10: what was sent
     /// ```
-    pub(crate) fn advance_leader(&mut self, cx: &mut Cx<'_>) {
-        self.lead().advanced_at = self.now;
+    pub(crate) fn advance_leader(&mut self, cx: &mut Cx<'_>, is_write_traffic: bool) {
         self.release_own_credits(cx);
         self.ask_members(cx);
         self.advance_activation(cx);
@@ -497,17 +514,21 @@ impl Replica {
         self.complete_fences(cx);
         self.advance_transfer(cx);
         self.retry_fetches(cx);
-        self.watch_members(cx);
+        if !is_write_traffic || !self.is_steady_now(cx.context.fast_writes) {
+            self.watch_members(cx);
+        }
         self.advance_comparison(cx);
         self.advance_release(cx);
         self.trim_log(cx);
     }
 
+    #[inline(always)]
     pub(crate) fn release_own_credits(&mut self, cx: &mut Cx<'_>) {
         let (own, durable) = (self.me.device, self.log.durable());
         release_credits(cx, own, own, &mut self.lead().own_reserved, durable);
     }
 
+    #[inline(always)]
     pub(crate) fn trim_log(&mut self, cx: &mut Cx<'_>) {
         let streaming = self.lead().members.values().filter(|member| member.stage == Stage::Streaming);
         let needed = streaming.map(|member| member.sent).min().unwrap_or(Seq(u64::MAX));
@@ -591,6 +612,7 @@ impl Replica {
 }
 
 /// Returns what was reserved for entries through `through`.
+#[inline]
 pub(crate) fn release_credits(
     cx: &mut Cx<'_>,
     primary: DeviceId,
@@ -598,5 +620,7 @@ pub(crate) fn release_credits(
     reserved: &mut Reservations,
     through: Seq,
 ) {
-    reserved.drain_through(&through).for_each(|cost| cx.context.credits.release(primary, member, cost));
+    while let Some(cost) = reserved.pop_through(&through) {
+        cx.context.credits.release(primary, member, cost);
+    }
 }

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use crate::RetainedBudget;
 use crate::limits::{LEARNER_LAG_BYTES_MAX, LEARNER_LAG_ENTRIES_MAX, RETAINED_BYTES_MAX, RETAINED_ENTRIES_MAX};
+use crate::small_map::pop_first_if;
 
 /// Something on its way into the journal.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +30,8 @@ struct Pending {
 #[derive(Clone, Default)]
 pub(crate) struct Log {
     base: Version,
+    /// Saves a look into the entries, which are seldom in the processor's cache.
+    last: Version,
     entries: VecDeque<Entry>,
     bytes: usize,
     history: Vec<TermStart>,
@@ -42,7 +45,7 @@ pub(crate) struct Log {
 /// Names the entries only: they hold megabytes of users' data.
 impl fmt::Debug for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { base, entries, bytes, history, durable, committed, whole_from, pending } = self;
+        let Self { base, last: _, entries, bytes, history, durable, committed, whole_from, pending } = self;
         f.debug_struct("Log")
             .field("base", base)
             .field("entries", &entries.len())
@@ -59,11 +62,19 @@ impl fmt::Debug for Log {
 impl Log {
     /// From a saved state: everything through `base` is durable and committed.
     pub(crate) fn at(base: Version, history: Vec<TermStart>) -> Self {
-        Self { base, history, durable: base.seq, committed: base.seq, whole_from: base.seq, ..Self::default() }
+        Self {
+            base,
+            last: base,
+            history,
+            durable: base.seq,
+            committed: base.seq,
+            whole_from: base.seq,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn last(&self) -> Version {
-        self.entries.back().map_or(self.base, |entry| entry.version)
+        self.last
     }
 
     pub(crate) fn durable(&self) -> Seq {
@@ -105,10 +116,10 @@ impl Log {
     }
 
     /// The entries in `(after, through]`.
+    #[inline]
     pub(crate) fn range(&self, after: Seq, through: Seq) -> impl Iterator<Item = &Entry> {
-        let skip = after.0.saturating_sub(self.base.seq.0) as usize;
-        let count = through.0.saturating_sub(after.0.max(self.base.seq.0)) as usize;
-        self.entries.iter().skip(skip).take(count)
+        let [first, end] = [after, through].map(|seq| seq.0.saturating_sub(self.base.seq.0) as usize);
+        (first..end.min(self.entries.len())).map(|index| &self.entries[index])
     }
 
     /// Entries and payload that are not committed.
@@ -136,6 +147,7 @@ impl Log {
         }
         self.bytes += entry.payload_bytes();
         budget.used += entry.payload_bytes();
+        self.last = entry.version;
         self.entries.push_back(entry);
     }
 
@@ -163,13 +175,18 @@ impl Log {
         }
     }
 
+    /// True if this is the token of a journal write in flight.
+    pub(crate) fn awaits(&self, token: Token) -> bool {
+        self.pending.iter().any(|pending| pending.token == token && !pending.done)
+    }
+
     /// A journal write is done. I8: the durable prefix moves over what is done without a gap.
+    #[inline(always)]
     pub(crate) fn journaled(&mut self, token: Token) {
         if let Some(pending) = self.pending.iter_mut().find(|pending| pending.token == token) {
             pending.done = true;
         }
-        let done = self.pending.iter().take_while(|pending| pending.done).count();
-        for pending in self.pending.drain(..done) {
+        while let Some(pending) = pop_first_if(&mut self.pending, |pending| pending.done) {
             self.durable = self.durable.max(pending.through);
         }
     }
@@ -192,6 +209,7 @@ impl Log {
         assert!(after >= self.committed, "a committed entry is never taken back");
         while self.last().seq > after {
             let Some(entry) = self.entries.pop_back() else { break };
+            self.last = self.entries.back().map_or(self.base, |entry| entry.version);
             self.bytes -= entry.payload_bytes();
             budget.used -= entry.payload_bytes();
         }
@@ -212,12 +230,10 @@ impl Log {
     }
 
     /// Lets go of committed entries that are beyond the bounds. `needed` is the last entry that a member being fed has.
+    #[inline(always)]
     pub(crate) fn trim(&mut self, needed: Seq, budget: &mut RetainedBudget) {
-        while let Some(front) = self.entries.front() {
-            if front.version.seq > self.committed {
-                break;
-            }
-            let fed = front.version.seq > needed;
+        while self.base.seq < self.committed {
+            let fed = self.base.seq >= needed;
             let over = if fed {
                 self.entries.len() > LEARNER_LAG_ENTRIES_MAX || self.bytes > LEARNER_LAG_BYTES_MAX
             } else {
@@ -225,14 +241,19 @@ impl Log {
                     || self.bytes > RETAINED_BYTES_MAX
                     || (self.bytes > 0 && budget.used > budget.limit)
             };
-            if !over {
+            if !over || self.drop_first(budget).is_none() {
                 break;
             }
-            self.base = front.version;
-            self.bytes -= front.payload_bytes();
-            budget.used -= front.payload_bytes();
-            self.entries.pop_front();
         }
+    }
+
+    #[inline(never)]
+    fn drop_first(&mut self, budget: &mut RetainedBudget) -> Option<()> {
+        let first = self.entries.pop_front()?;
+        self.base = first.version;
+        self.bytes -= first.payload_bytes();
+        budget.used -= first.payload_bytes();
+        Some(())
     }
 
     /// Gives back what it holds of the budget.
@@ -240,6 +261,7 @@ impl Log {
         budget.used -= self.bytes;
         self.bytes = 0;
         self.entries.clear();
+        self.last = self.base;
     }
 
     /// The last entry that this order and a member's have in common. Equal `(term, seq)` means equal entries and equal

@@ -19,6 +19,7 @@ use crate::budget::{ResyncBudget, Urgency};
 use crate::dedup::Sessions;
 use crate::digests::Gathering;
 use crate::event::{Event, Identity, MemberLocation, Recovered, StoreDone, StoreError};
+use crate::fast_writes::FastWrites;
 use crate::leader::Leader;
 use crate::limits::PEERS_MAX;
 use crate::local_reads::LocalRead;
@@ -54,11 +55,16 @@ pub(crate) struct Peer {
     pub(crate) since: Nanos,
 }
 
+impl Peer {
+    /// True if the message comes from the process that is connected now.
+    pub(crate) fn has_sent(&self, message: &PeerMessage) -> bool {
+        self.connected && self.incarnation == message.incarnation
+    }
+}
+
 /// Why the store was asked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
-    /// An entry, a truncation or a state in the order of the log.
-    Journal,
     Promise(Term),
     /// The group is being forgotten: this replica ends.
     Forget,
@@ -139,8 +145,7 @@ impl Purpose {
     /// True if the completion still means something when the term is over.
     pub(crate) fn outlives_leader(self) -> bool {
         match self {
-            Self::Journal
-            | Self::Promise(_)
+            Self::Promise(_)
             | Self::Forget
             | Self::Nothing
             | Self::Doubt
@@ -171,6 +176,8 @@ impl Purpose {
 pub struct Replica {
     pub(crate) me: Identity,
     pub(crate) role: Role,
+    /// See [`crate::fast_writes`]. Only general steps change it, and it is false while one runs.
+    pub(crate) is_steady: bool,
     pub(crate) now: Nanos,
     pub(crate) promised: Term,
     pub(crate) promise_durable: Term,
@@ -203,6 +210,7 @@ impl Replica {
         let mut replica = Self {
             me: identity,
             role: Role::Idle,
+            is_steady: false,
             now: Nanos(0),
             promised: Term(0),
             promise_durable: Term(0),
@@ -266,19 +274,34 @@ impl Replica {
         // What the store knows as committed stays so: it may be in its content already, and can never be dropped.
         self.log.commit(recovered.committed.min(self.log.last().seq));
         // All of it came from the journal.
-        let token = self.token(Purpose::Nothing);
+        let token = self.token();
         self.log.journal(token, self.log.last().seq);
         self.log.journaled(token);
-        self.tokens.remove(&token);
     }
 
     /// Something happened at `now`. What is to be done is appended to `out`.
-    pub fn step(&mut self, now: Nanos, event: Event, context: &mut Context, out: &mut Vec<Action>) {
-        if self.role == Role::Failed {
+    pub fn step(&mut self, now: Nanos, mut event: Event, context: &mut Context, out: &mut Vec<Action>) {
+        let is_done = match &mut event {
+            Event::Client { client, operation, identity: Some(identity), layer, .. } => {
+                self.step_write(now, *client, operation, identity, *layer, context, out)
+            }
+            Event::Peer(message) => self.step_message(now, message, context, out),
+            Event::Store { token, result: Ok(StoreDone::Durable) } => self.step_durable(now, *token, context, out),
+            _ => false,
+        };
+        if is_done || self.role == Role::Failed {
             return;
         }
         self.now = self.now.max(now);
-        let cx = &mut Cx { context, out };
+        let is_write_traffic = std::mem::take(&mut self.is_steady) && self.is_write_traffic(&event);
+        self.general_step(&mut Cx { context, out }, event, is_write_traffic);
+        self.is_steady = self.is_steady_now(context.fast_writes);
+    }
+
+    fn general_step(&mut self, cx: &mut Cx<'_>, event: Event, is_write_traffic: bool) {
+        if is_write_traffic {
+            self.start_watch();
+        }
         let only_reads = self.is_read(&event);
         if matches!(event, Event::Tick) && self.has_missed_credit(cx.context) {
             cx.context.credits.waits.resumed_by_timer += 1;
@@ -289,9 +312,7 @@ impl Replica {
                 self.on_config(cx, config, min_isr, locations);
             }
             Event::Client { client, operation, identity, layer, since } => {
-                if self.order_fast_write(cx, client, &operation, identity, layer).is_none()
-                    && let Err(error) = self.admit(cx, client, operation, identity, layer, since)
-                {
+                if let Err(error) = self.admit(cx, client, operation, identity, layer, since) {
                     cx.out.push(Action::Reply { client, result: Err(error) });
                 }
             }
@@ -325,10 +346,10 @@ impl Replica {
         if !self.trust.is_whole() && self.leader.is_none() {
             self.lead_with_a_part(cx);
         }
-        if self.is_steady(cx.context.fast_writes) {
-            self.advance_steady(cx);
+        if self.is_steady_now(cx.context.fast_writes) && cx.context.fast_writes != FastWrites::Off {
+            self.advance_steady(cx, is_write_traffic);
         } else if self.leader.is_some() {
-            self.advance_leader(cx);
+            self.advance_leader(cx, is_write_traffic);
         } else {
             self.advance_follower(cx);
         }
@@ -364,6 +385,7 @@ impl Replica {
 
     /// Gives back what it holds of shared budgets; the last call before it is dropped.
     pub fn close(&mut self, context: &mut Context) {
+        self.is_steady = false;
         self.end_leader(&mut Cx { context, out: &mut Vec::new() }, &Err(ClientError::Retry));
         self.log.close(&mut context.retained);
         context.leases.bind_until(self.me.pg, self.read_grants.given_until());
@@ -446,13 +468,17 @@ impl Replica {
         }
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
-    fn on_peer(&mut self, cx: &mut Cx<'_>, message: PeerMessage) {
-        let for_me = message.pg == self.me.pg
+    pub(crate) fn is_for_me(&self, message: &PeerMessage) -> bool {
+        message.pg == self.me.pg
             && message.to == self.me.device
             && message.to_incarnation == self.me.incarnation
-            && message.from != self.me.device;
-        if !for_me || self.forgetting {
+            && message.from != self.me.device
+            && !self.forgetting
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn on_peer(&mut self, cx: &mut Cx<'_>, message: PeerMessage) {
+        if !self.is_for_me(&message) {
             return;
         }
         match message.body {
@@ -517,7 +543,10 @@ impl Replica {
     }
 
     fn on_store(&mut self, cx: &mut Cx<'_>, token: Token, result: Result<StoreDone, StoreError>) {
-        let Some(purpose) = self.tokens.remove(&token) else { return };
+        let purpose = self.tokens.remove(&token);
+        if purpose.is_none() && !self.log.awaits(token) {
+            return;
+        }
         let done = match result {
             Ok(done) => done,
             Err(StoreError::DeviceFailed) => {
@@ -527,9 +556,14 @@ impl Replica {
                 return;
             }
         };
+        let Some(purpose) = purpose else {
+            return if done == StoreDone::Withdrawn {
+                self.append_withdrawn(cx, token)
+            } else {
+                self.log.journaled(token)
+            };
+        };
         match purpose {
-            Purpose::Journal if done == StoreDone::Withdrawn => self.append_withdrawn(cx, token),
-            Purpose::Journal => self.log.journaled(token),
             Purpose::Promise(term) => self.promise_durable = self.promise_durable.max(term),
             Purpose::Forget => cx.out.push(Action::Gone),
             Purpose::Nothing => {}
@@ -577,11 +611,9 @@ impl Replica {
         self.store(cx, Purpose::Promise(term), Request::Promise { pg: self.me.pg, term });
     }
 
-    fn token(&mut self, purpose: Purpose) -> Token {
+    fn token(&mut self) -> Token {
         self.next_token += 1;
-        let token = Token(self.next_token);
-        self.tokens.insert(token, purpose);
-        token
+        Token(self.next_token)
     }
 
     /// A number that this replica has not used before: for questions, streams, requests and locks.
@@ -591,22 +623,28 @@ impl Replica {
     }
 
     pub(crate) fn store(&mut self, cx: &mut Cx<'_>, purpose: Purpose, request: Request) -> Token {
-        let token = self.token(purpose);
+        let token = self.ask_store(cx, request);
+        self.tokens.insert(token, purpose);
+        token
+    }
+
+    /// The same for what has no completion, or one that the log waits for.
+    #[inline(always)]
+    pub(crate) fn ask_store(&mut self, cx: &mut Cx<'_>, request: Request) -> Token {
+        let token = self.token();
         cx.out.push(Action::Store { token, request });
         token
     }
 
-    /// The same for what has no completion.
-    pub(crate) fn notify_store(&mut self, cx: &mut Cx<'_>, request: Request) {
-        self.next_token += 1;
-        cx.out.push(Action::Store { token: Token(self.next_token), request });
-    }
-
+    #[inline(always)]
     pub(crate) fn send(&self, cx: &mut Cx<'_>, to: DeviceId, term: Term, body: PeerBody) {
-        cx.out.extend(self.message(to, term, body).map(Action::Send));
+        if let Some(message) = self.message(to, term, body) {
+            cx.out.push(Action::Send(message));
+        }
     }
 
     /// None if there is no connection to that member.
+    #[inline(always)]
     pub(crate) fn message(&self, to: DeviceId, term: Term, body: PeerBody) -> Option<PeerMessage> {
         let (pg, from, incarnation) = (self.me.pg, self.me.device, self.me.incarnation);
         let to_incarnation = self.peers.get(&to).filter(|peer| peer.connected)?.incarnation;
@@ -618,12 +656,13 @@ impl Replica {
     }
 
     /// Shows the store's readers, and this log, what is committed through `through`.
+    #[inline(always)]
     pub(crate) fn commit_to(&mut self, cx: &mut Cx<'_>, through: Seq) -> bool {
         let before = self.log.committed();
         let moved = self.log.commit(through);
         if moved {
             self.forget_overwritten(before, through);
-            self.notify_store(cx, Request::Commit { pg: self.me.pg, through });
+            self.ask_store(cx, Request::Commit { pg: self.me.pg, through });
         }
         moved
     }

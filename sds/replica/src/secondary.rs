@@ -86,6 +86,22 @@ impl Follower {
         self.term
     }
 
+    /// True if it has a stream, and neither copies nor a question in hand.
+    pub(crate) fn only_takes_entries(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.work.is_empty())
+            && self.running.is_none()
+            && self.asked.is_none()
+    }
+
+    /// True for the next message of its stream.
+    pub(crate) fn expects(&self, id: u64, number: u64) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.id == id && stream.next_number == number)
+    }
+
+    pub(crate) fn count_message(&mut self) {
+        self.stream.iter_mut().for_each(|stream| stream.next_number += 1);
+    }
+
     /// The last entry that may be committed while copies are open.
     pub(crate) fn commit_limit(&self) -> Seq {
         let queued = self.stream.as_ref().and_then(|stream| stream.work.front()).map(|work| work.position);
@@ -220,7 +236,7 @@ impl Replica {
         if self.leader.is_some() {
             // Appointed meanwhile: its whole log counts.
             let entries: Vec<Entry> = self.log.range(after, through).cloned().collect();
-            let again = self.store(cx, Purpose::Journal, Request::Append { entries });
+            let again = self.ask_store(cx, Request::Append { entries });
             self.log.journal_again(token, again);
             return;
         }
@@ -286,7 +302,7 @@ impl Replica {
             // The tail that no primary will ever commit.
             self.log.truncate(after, &mut cx.context.retained);
             self.sessions.truncate(after);
-            let token = self.store(cx, Purpose::Journal, Request::Truncate { pg: self.me.pg, after });
+            let token = self.ask_store(cx, Request::Truncate { pg: self.me.pg, after });
             self.log.journal(token, after);
         }
         self.start_stream(stream, commit);
@@ -327,19 +343,18 @@ impl Replica {
     pub(crate) fn begin_anew(&mut self, cx: &mut Cx<'_>, through: Version, history: Vec<TermStart>) {
         self.log.restart(through, history, &mut cx.context.retained);
         let request = self.state_request();
-        let token = self.store(cx, Purpose::Journal, request);
+        let token = self.ask_store(cx, request);
         self.log.journal(token, through.seq);
     }
 
     /// True if this is the next message of the current stream.
     fn takes(&mut self, cx: &mut Cx<'_>, from: DeviceId, id: u64, number: u64) -> bool {
-        match &mut self.follower.stream {
-            Some(stream) if stream.id == id && stream.next_number == number => {
-                stream.next_number += 1;
-                return true;
-            }
-            Some(stream) if stream.id > id || (stream.id == id && stream.next_number > number) => return false,
-            _ => {}
+        if self.follower.expects(id, number) {
+            self.follower.count_message();
+            return true;
+        }
+        if self.follower.stream.as_ref().is_some_and(|stream| (stream.id, stream.next_number) > (id, number)) {
+            return false;
         }
         if self.follower.asked.is_none() {
             self.follower.stream = None;
@@ -352,9 +367,20 @@ impl Replica {
         self.send(cx, from, self.promised, PeerBody::AskStream { stream });
     }
 
-    fn on_entries(&mut self, cx: &mut Cx<'_>, from: DeviceId, commit: Seq, entries: Vec<Entry>) {
+    fn on_entries(&mut self, cx: &mut Cx<'_>, from: DeviceId, commit: Seq, mut entries: Vec<Entry>) {
+        if self.accepts_entries(&entries) {
+            self.append_entries(cx, commit, &mut entries);
+        } else {
+            let stream = self.follower.stream.take().map_or(0, |stream| stream.id);
+            self.ask_stream(cx, from, stream);
+        }
+    }
+
+    /// True if they continue the log, and their data is intact.
+    #[inline]
+    pub(crate) fn accepts_entries(&self, entries: &[Entry]) -> bool {
         let mut last = self.log.last();
-        for entry in &entries {
+        entries.iter().all(|entry| {
             let follows = entry.pg == self.me.pg
                 && entry.version.seq == last.seq.next()
                 && entry.version.term >= last.term
@@ -363,13 +389,13 @@ impl Replica {
                 EntryBody::Write { checksums, data, .. } => first_mismatch(data, checksums).is_none(), // I21
                 _ => true,
             };
-            if !follows || !intact {
-                let stream = self.follower.stream.take().map_or(0, |stream| stream.id);
-                self.ask_stream(cx, from, stream);
-                return;
-            }
             last = entry.version;
-        }
+            follows && intact
+        })
+    }
+
+    #[inline(always)]
+    pub(crate) fn append_entries(&mut self, cx: &mut Cx<'_>, commit: Seq, entries: &mut Vec<Entry>) {
         if let Some(stream) = &mut self.follower.stream {
             // A message with nothing new asks for the grant. A primary that also had a commit to send asks again.
             if entries.is_empty() && commit <= stream.commit_received {
@@ -381,14 +407,15 @@ impl Replica {
         if entries.is_empty() {
             return;
         }
+        let entries = std::mem::take(entries);
         for entry in &entries {
             if let Some(identity) = &entry.identity {
                 self.sessions.record(identity, entry.version.seq);
             }
             self.log.push(entry.clone(), &mut cx.context.retained);
         }
-        let token = self.store(cx, Purpose::Journal, Request::Append { entries });
-        self.log.journal(token, last.seq);
+        let token = self.ask_store(cx, Request::Append { entries });
+        self.log.journal(token, self.log.last().seq);
     }
 
     fn follows_stream(&self, id: u64) -> bool {
@@ -478,18 +505,31 @@ impl Replica {
 
     /// After every event: commit what may be committed, go on with copies, answer and acknowledge.
     pub(crate) fn advance_follower(&mut self, cx: &mut Cx<'_>) {
-        if let Some(stream) = &self.follower.stream {
-            let received =
-                if mutants::is_on(Mutant::ApplyBeforeCommit) { self.log.durable() } else { stream.commit_received };
-            let through = received.min(self.log.durable()).min(self.follower.commit_limit());
-            if through > self.log.committed() {
-                self.commit_to(cx, through); // I10
-            }
-        }
+        self.follow_commit(cx, self.follower.commit_limit());
         self.run_stream_work(cx);
         self.answer_ask(cx);
         self.acknowledge(cx);
         self.log.trim(Seq(u64::MAX), &mut cx.context.retained);
+    }
+
+    /// The same without copies and questions.
+    #[inline(always)]
+    pub(crate) fn advance_steady_follower(&mut self, cx: &mut Cx<'_>) {
+        self.follow_commit(cx, Seq(u64::MAX));
+        self.acknowledge(cx);
+        self.log.trim(Seq(u64::MAX), &mut cx.context.retained);
+    }
+
+    #[inline]
+    fn follow_commit(&mut self, cx: &mut Cx<'_>, limit: Seq) {
+        if let Some(stream) = &self.follower.stream {
+            let received =
+                if mutants::is_on(Mutant::ApplyBeforeCommit) { self.log.durable() } else { stream.commit_received };
+            let through = received.min(self.log.durable()).min(limit);
+            if through > self.log.committed() {
+                self.commit_to(cx, through); // I10
+            }
+        }
     }
 
     /// True while a primary feeds it.
@@ -504,6 +544,7 @@ impl Replica {
         }
     }
 
+    #[inline(always)]
     fn acknowledge(&mut self, cx: &mut Cx<'_>) {
         let primary = self.config.as_ref().and_then(|config| config.primary);
         let (Some(stream), Some(primary)) = (&mut self.follower.stream, primary) else { return };

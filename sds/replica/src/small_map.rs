@@ -15,6 +15,20 @@ impl<A: Array> Default for SmallMap<A> {
     }
 }
 
+impl<A: Array<Item: Clone>> Clone for SmallMap<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<A: Array<Item: PartialEq>> PartialEq for SmallMap<A> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl<A: Array<Item: Eq>> Eq for SmallMap<A> {}
+
 impl<A: Array<Item: fmt::Debug>> fmt::Debug for SmallMap<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -22,8 +36,14 @@ impl<A: Array<Item: fmt::Debug>> fmt::Debug for SmallMap<A> {
 }
 
 impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> SmallMap<A> {
+    /// Most maps have one entry, or get their keys in order.
+    #[inline(always)]
     fn find(&self, key: &K) -> Result<usize, usize> {
-        self.0.binary_search_by(|(other, _)| other.cmp(key))
+        match self.0.split_last() {
+            Some(((last, _), others)) if last == key => Ok(others.len()),
+            Some(((last, _), others)) if last > key => others.binary_search_by(|(other, _)| other.cmp(key)),
+            _ => Err(self.0.len()),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -34,14 +54,25 @@ impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> SmallMap<A> {
         self.0.is_empty()
     }
 
+    pub(crate) fn as_slice(&self) -> &[(K, V)] {
+        &self.0
+    }
+
+    /// The entry at this index, in the order of the keys.
+    pub(crate) fn at_mut(&mut self, index: usize) -> Option<(&K, &mut V)> {
+        self.0.get_mut(index).map(|(key, value)| (&*key, value))
+    }
+
     pub(crate) fn contains_key(&self, key: &K) -> bool {
         self.find(key).is_ok()
     }
 
+    #[inline]
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         self.find(key).ok().map(|at| &self.0[at].1)
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.find(key).ok().map(|at| &mut self.0[at].1)
     }
@@ -55,9 +86,14 @@ impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> SmallMap<A> {
     }
 
     /// Returns the value that it replaces.
+    #[inline(always)]
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
             Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
+            Err(at) if at == self.0.len() => {
+                self.0.push((key, value));
+                None
+            }
             Err(at) => {
                 self.0.insert(at, (key, value));
                 None
@@ -69,10 +105,10 @@ impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> SmallMap<A> {
         self.find(key).ok().map(|at| self.0.remove(at).1)
     }
 
-    /// Removes the entries up to and including this key, and gives their values in order.
-    pub(crate) fn drain_through(&mut self, last: &K) -> impl Iterator<Item = V> {
-        let count = self.0.partition_point(|(key, _)| key <= last);
-        self.0.drain(..count).map(|(_, value)| value)
+    /// Removes the first entry, unless its key lies behind this one.
+    #[inline]
+    pub(crate) fn pop_through(&mut self, last: &K) -> Option<V> {
+        pop_first_if(&mut self.0, |(key, _)| key <= last).map(|(_, value)| value)
     }
 
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
@@ -97,6 +133,16 @@ impl<K: Ord + 'static, V: 'static, A: Array<Item = (K, V)>> SmallMap<A> {
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.iter_mut().map(|(_, value)| value)
+    }
+}
+
+/// Removes the first item of a short queue, if it is due.
+#[inline(always)]
+pub(crate) fn pop_first_if<A: Array>(queue: &mut SmallVec<A>, is_due: impl Fn(&A::Item) -> bool) -> Option<A::Item> {
+    match &queue[..] {
+        [only] if is_due(only) => queue.pop(),
+        [first, _, ..] if is_due(first) => Some(queue.remove(0)),
+        _ => None,
     }
 }
 
@@ -129,7 +175,8 @@ mod tests {
                     2 => prop_assert_eq!(small.remove(&key), map.remove(&key)),
                     _ => {
                         let rest = map.split_off(&(key + 1));
-                        prop_assert!(small.drain_through(&key).eq(std::mem::replace(&mut map, rest).into_values()));
+                        let popped = std::iter::from_fn(|| small.pop_through(&key));
+                        prop_assert!(popped.eq(std::mem::replace(&mut map, rest).into_values()));
                     }
                 }
                 prop_assert!(small.iter().eq(map.iter()));

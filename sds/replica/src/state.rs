@@ -11,6 +11,8 @@ use crate::log::Log;
 /// Version of the encoding. 1: the first.
 const STATE_VERSION: u8 = 1;
 
+/// Version, flags, last entry, and the length of the history.
+const FIXED_BYTES: usize = 22;
 /// Flag: all content is there, as of that entry.
 const COMPLETE: u8 = 1;
 /// Flag: something acknowledged may be missing (I12). Releases that do not know it take the state for unreadable, and
@@ -31,7 +33,8 @@ pub(crate) fn encode(log: &Log, sessions: &Sessions, complete: bool, suspect: bo
     let through = log.version_at(log.committed());
     let history = log.history_through(through.seq);
     let flags = if complete { COMPLETE } else { 0 } | if suspect { SUSPECT } else { 0 };
-    let mut out = vec![STATE_VERSION, flags];
+    let mut out = Vec::with_capacity(FIXED_BYTES + size_of_val(&history[..]) + sessions.encoded_bytes_max());
+    out.put_slice(&[STATE_VERSION, flags]);
     out.put_u64_le(through.term.0);
     out.put_u64_le(through.seq.0);
     out.put_u32_le(history.len() as u32);

@@ -291,9 +291,12 @@ impl Replica {
         {
             // Others live off the share of the journal that is kept for them.
             let (own, cost) = (self.me.device, cx.context.credits.charge(layer, cost(&entry)));
-            for member in self.required_others() {
-                cx.context.credits.reserve(own, member, cost);
-                if let Some(member) = self.lead().members.get_mut(&member) {
+            for index in 0..self.lead().members.len() {
+                let device = self.lead().members.as_slice()[index].0;
+                if self.is_member_required(device)
+                    && let Some((_, member)) = self.lead().members.at_mut(index)
+                {
+                    cx.context.credits.reserve(own, device, cost);
                     member.reserved.insert(seq, cost);
                 }
             }
@@ -314,19 +317,20 @@ impl Replica {
     }
 
     /// Commits what is durable on every member that is required (I9), and publishes it.
-    #[deny(clippy::wildcard_enum_match_arm)]
+    #[inline(always)]
     pub(crate) fn advance_commit(&mut self, cx: &mut Cx<'_>) {
-        let mut through = self.log.durable();
-        for device in self.required_others() {
-            through = through.min(self.lead().members.get(&device).map_or(Seq(0), |member| member.acked));
+        let through = self.required_others().map(|(_, member)| member.acked).fold(self.log.durable(), Seq::min);
+        if through > self.log.committed() && !self.has_reader_left_out() {
+            self.publish_commit(cx, through);
         }
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm)]
+    #[inline(never)]
+    fn publish_commit(&mut self, cx: &mut Cx<'_>, through: Seq) {
         let before = self.log.committed();
-        if through <= before || self.has_reader_left_out() {
-            return;
-        }
         self.commit_to(cx, through);
         let mut granted = Vec::new();
-        let mut dropped = Vec::new();
         if let Some(leader) = self.leader.as_mut() {
             for entry in self.log.range(before, through) {
                 match &entry.body {
@@ -335,13 +339,12 @@ impl Replica {
                     | EntryBody::Merge { target: layer, .. } => {
                         granted.extend(leader.overlaps.committed(layer.chunk, entry.version.seq));
                     }
-                    EntryBody::Drop { layers } => dropped.push(*layers),
+                    EntryBody::Drop { layers } => cx.out.push(Action::Dropped { layers: *layers }),
                     EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => {}
                     _ => unreachable!("clippy demands an arm for each variant"),
                 }
             }
         }
-        cx.out.extend(dropped.into_iter().map(|layers| Action::Dropped { layers }));
         let started = self.lead().epoch_start.is_some_and(|start| start <= through);
         if self.is_at(ActivationStep::CommitEpochStart) && started {
             self.become_role(Role::Primary); // I11
@@ -353,13 +356,14 @@ impl Replica {
 
     /// Answers the clients of what is committed. With fewer copies than the policy asks for, nothing is acknowledged: the
     /// answers wait until there are enough again.
+    #[inline(always)]
     pub(crate) fn answer_committed(&mut self, cx: &mut Cx<'_>) {
-        if !self.has_min_isr() || self.lead().replies.is_empty() {
-            return;
-        }
         let committed = self.log.committed();
-        let done = |client| Action::Reply { client, result: Ok(ClientAnswer::Done) };
-        cx.out.extend(self.lead().replies.drain_through(&committed).map(done));
+        while self.has_min_isr()
+            && let Some(client) = self.lead().replies.pop_through(&committed)
+        {
+            cx.out.push(Action::Reply { client, result: Ok(ClientAnswer::Done) });
+        }
     }
 
     /// Layers must go; ordered when nobody holds chunks of their tree.
