@@ -7,6 +7,7 @@ use mdm_api::ids::{DeviceId, KeyId, PgId, SdcId, VolumeId};
 use mdm_api::map::{MapDelta, MapKey};
 use mdm_api::model::AccessMode;
 use mdm_api::ticket::{Ticket, TicketError, client_proof, equal, server_proof};
+use sds_api::id_table::IdTable;
 use sds_api::open::OpenRefusal;
 use sds_replica::Event as ReplicaEvent;
 
@@ -46,7 +47,7 @@ pub(crate) struct InFlight {
 pub(crate) struct Client {
     pub(crate) handles: BTreeMap<u32, Handle>,
     next_handle: u32,
-    pub(crate) in_flight: BTreeMap<u64, InFlight>,
+    pub(crate) in_flight: IdTable<InFlight>,
 }
 
 #[derive(Default)]
@@ -99,7 +100,7 @@ impl Clients {
     /// A replica gets the request. `false`: its tag is in use.
     pub(crate) fn began(&mut self, connection: u64, tag: u64, request: InFlight) -> bool {
         let Some(client) = self.all.get_mut(&connection) else { return false };
-        if client.in_flight.contains_key(&tag) {
+        if client.in_flight.get(tag).is_some() {
             return false;
         }
         client.in_flight.insert(tag, request);
@@ -109,7 +110,7 @@ impl Clients {
 
     /// A replica has answered. `None`: nobody waits for it any more.
     pub(crate) fn ended(&mut self, connection: u64, tag: u64) -> Option<InFlight> {
-        let request = self.all.get_mut(&connection)?.in_flight.remove(&tag)?;
+        let request = self.all.get_mut(&connection)?.in_flight.remove(tag)?;
         self.requests -= 1;
         Some(request)
     }
@@ -118,7 +119,7 @@ impl Clients {
     pub(crate) fn held_by(&self, pg: PgId, device: DeviceId) -> Vec<(u64, u64)> {
         let of = |request: &InFlight| request.pg == pg && request.device == device;
         let tags = |(connection, client): (&u64, &Client)| -> Vec<(u64, u64)> {
-            client.in_flight.iter().filter(|(_, r)| of(r)).map(|(tag, _)| (*connection, *tag)).collect()
+            client.in_flight.iter().filter(|(_, r)| of(r)).map(|(tag, _)| (*connection, tag)).collect()
         };
         self.all.iter().flat_map(tags).collect()
     }

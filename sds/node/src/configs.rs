@@ -25,6 +25,7 @@ pub(crate) enum Scope {
 
 impl Node {
     pub(crate) fn delta(&mut self, delta: &MapDelta, out: &mut Vec<Action>) {
+        self.device_servers = Default::default();
         match self.map.apply(delta) {
             Ok(false) => return,
             Ok(true) => self.note_own_groups(delta),

@@ -1,58 +1,77 @@
 //! When each replica wants a tick.
 //!
-//! A write makes an idle replica busy for a moment, and each of its steps postpones the deadline. So near deadlines are kept apart from
-//! the others, and are not moved when they are postponed. A write then adds and removes one entry of a small set.
+//! A write makes an idle replica busy for a moment, and it then wants a tick [`RECHECK_MS`] later. Such deadlines come
+//! in order, so they wait in a queue. The replica keeps its entry in the tree meanwhile: a write changes no tree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use sds_replica::limits::RECHECK_MS;
 
-/// The deadline of one replica, and its entries in the two sets. An entry may be too early, but one of them is never too late.
+/// The deadline of one replica, and its entries. An entry may be too early, but one of them is never too late.
 #[derive(Clone, Copy)]
 pub(crate) struct Timer {
     due: Nanos,
-    /// [`Nanos::NEVER`] where it has no entry.
-    entries: [Nanos; 2],
+    /// These two are [`Nanos::NEVER`] where it has no entry.
+    in_tree: Nanos,
+    in_queue: Nanos,
+    position: u64,
 }
 
 impl Timer {
-    pub(crate) const UNSET: Self = Self { due: Nanos::NEVER, entries: [Nanos::NEVER; 2] };
+    pub(crate) const UNSET: Self =
+        Self { due: Nanos::NEVER, in_tree: Nanos::NEVER, in_queue: Nanos::NEVER, position: 0 };
 }
-
-const NEAR: usize = 0;
-const FAR: usize = 1;
 
 type Key = (PgId, DeviceId);
 
 #[derive(Default)]
-pub(crate) struct Deadlines([BTreeSet<(Nanos, Key)>; 2]);
+pub(crate) struct Deadlines {
+    tree: BTreeSet<(Nanos, Key)>,
+    /// Ascending. A cancelled entry has no key, and is never the first.
+    queue: VecDeque<(Nanos, Option<Key>)>,
+    first_position: u64,
+}
 
 impl Deadlines {
     /// The earliest entry.
     pub(crate) fn first(&self) -> Option<(Nanos, Key)> {
-        self.0.iter().filter_map(BTreeSet::first).min().copied()
+        let queued = self.queue.front().and_then(|(at, key)| Some((*at, (*key)?)));
+        queued.into_iter().chain(self.tree.first().copied()).min_by_key(|(at, _)| *at)
     }
 
-    fn move_entry(&mut self, set: usize, key: Key, timer: &mut Timer, to: Nanos) {
-        let from = std::mem::replace(&mut timer.entries[set], to);
-        if from != to && from != Nanos::NEVER {
-            self.0[set].remove(&(from, key));
+    #[cold]
+    fn move_in_tree(&mut self, key: Key, timer: &mut Timer, to: Nanos) {
+        self.tree.remove(&(std::mem::replace(&mut timer.in_tree, to), key));
+        if to != Nanos::NEVER {
+            self.tree.insert((to, key));
         }
-        if from != to && to != Nanos::NEVER {
-            self.0[set].insert((to, key));
+    }
+
+    fn leave_queue(&mut self, timer: &mut Timer) {
+        if std::mem::replace(&mut timer.in_queue, Nanos::NEVER) != Nanos::NEVER {
+            self.queue[(timer.position - self.first_position) as usize].1 = None;
+            while self.queue.pop_front_if(|(_, key)| key.is_none()).is_some() {
+                self.first_position += 1;
+            }
         }
     }
 
     /// [`Nanos::NEVER`] removes the replica's entries.
     pub(crate) fn set(&mut self, now: Nanos, key: Key, timer: &mut Timer, due: Nanos) {
         timer.due = due;
-        if due <= now.plus_ms(RECHECK_MS) {
-            self.move_entry(NEAR, key, timer, due.min(timer.entries[NEAR]));
-        } else {
-            self.move_entry(NEAR, key, timer, Nanos::NEVER);
-            self.move_entry(FAR, key, timer, due);
+        let is_near = due <= now.plus_ms(RECHECK_MS);
+        if is_near && timer.in_queue.min(timer.in_tree) <= due {
+            return;
+        }
+        self.leave_queue(timer);
+        if is_near && self.queue.back().is_none_or(|(last, _)| *last <= due) {
+            timer.in_queue = due;
+            timer.position = self.first_position + self.queue.len() as u64;
+            self.queue.push_back((due, Some(key)));
+        } else if timer.in_tree != due {
+            self.move_in_tree(key, timer, due);
         }
     }
 

@@ -418,7 +418,6 @@ impl Node {
         if let Some(slot) = self.devices.get_mut(&device) {
             slot.stage = stage;
             slot.outbox.extend(requests);
-            self.touched.insert(device);
         }
     }
 
@@ -429,28 +428,29 @@ impl Node {
                 slot.queue.ended(done.id);
             }
             slot.progress_at = Some(self.now);
-            self.touched.extend(slot.queue.has_waiting().then_some(device));
         }
         for done in done {
-            let Some(done) = self.end_fast_read(device, done, out) else { continue };
             let Some(slot) = self.devices.get_mut(&device) else { return };
             match &mut slot.stage {
+                Stage::Open(open) => match open.fast_reads.remove(done.id.0) {
+                    Some(read) => self.end_fast_read(device, read, done, out),
+                    None => open.store.disk(self.now, done, &mut self.outcomes),
+                },
                 Stage::Formatting { .. } => self.format_step(device, done, out),
                 Stage::Opening { .. } => self.open_step(device, done, out),
                 Stage::Loading { store, .. } => store.disk(self.now, done, &mut self.outcomes),
-                Stage::Open(open) => open.store.disk(self.now, done, &mut self.outcomes),
                 Stage::Requested | Stage::Absent { .. } | Stage::Stopped { .. } => {}
             }
-            self.queue_outcomes(device);
         }
-        self.run(out);
+        self.run_outcomes(device, out);
         self.release_held_requests(device);
     }
 
     /// What came out of the store is work to be done.
+    #[inline(always)]
     pub(crate) fn queue_outcomes(&mut self, device: DeviceId) {
-        for outcome in self.outcomes.drain(..) {
-            self.work.push_back(Work::Store { device, outcome });
+        if !self.outcomes.is_empty() {
+            self.work.extend(self.outcomes.drain(..).map(|outcome| Work::Store { device, outcome }));
         }
     }
 
@@ -472,7 +472,6 @@ impl Node {
             *ended = formatter.step(done, &mut requests).map(|result| result.map(|_| ()));
             slot.format_operations += requests.len();
             slot.outbox.extend(requests);
-            self.touched.insert(device);
         }
         if slot.format_operations > 0 {
             return;
@@ -495,7 +494,6 @@ impl Node {
         let mut requests = Vec::new();
         let result = opener.handle(done, &mut requests);
         slot.outbox.extend(requests);
-        self.touched.insert(device);
         match result {
             None => {}
             Some(Err(error)) => self.end_opening(device, error.to_string(), out),
@@ -518,7 +516,6 @@ impl Node {
         let Some(slot) = self.devices.get_mut(&device) else { return };
         let Stage::Opening { opener } = &mut slot.stage else { return };
         slot.progress_at = Some(self.now);
-        self.touched.insert(device);
         if let Err(error) = opener.run_slice(&mut slot.outbox) {
             self.end_opening(device, error.to_string(), out);
         } else if let Some(reason) = self.lack_of_memory() {

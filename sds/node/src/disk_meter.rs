@@ -2,16 +2,12 @@
 //!
 //! Discards are not measured: they may take long on a healthy disk, and nobody waits for them.
 
-use std::collections::BTreeMap;
-
 use mdm_api::epoch::Nanos;
 use mdm_api::latency::DiskTimes;
 use mdm_api::slow::DiskLoad;
 use mdm_api::usage::{BUCKETS, Latency};
+use sds_api::id_table::IdTable;
 use sds_store::io::{DiskOp, DiskRequest, OpId};
-
-/// Places for the operations in flight. They are numbered in order, so few meet at one place.
-const RING: usize = 256;
 
 /// How long a disk's reads and writes have taken since its device was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,16 +22,13 @@ pub struct DiskHistogram {
 
 #[derive(Clone, Copy, Debug)]
 struct Running {
-    id: OpId,
     since: Nanos,
     is_read: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskMeter {
-    ring: Vec<Option<Running>>,
-    /// Those whose place in the ring was taken.
-    overflow: BTreeMap<OpId, Running>,
+    running: IdTable<Running>,
     busy: BusyTime,
     pub(crate) histogram: DiskHistogram,
     /// As of the last [`Self::take_times`].
@@ -67,7 +60,6 @@ impl BusyTime {
 impl DiskMeter {
     pub(crate) fn began(&mut self, now: Nanos, requests: &[DiskRequest]) {
         self.busy.count(now);
-        self.ring.resize(RING, None);
         for request in requests {
             let (is_read, bytes) = match &request.op {
                 DiskOp::Read { length, .. } => (true, u64::from(*length)),
@@ -77,16 +69,12 @@ impl DiskMeter {
             };
             self.busy.in_flight += 1;
             self.busy.load.bytes += bytes;
-            let running = Running { id: request.id, since: now, is_read };
-            if let Some(older) = self.ring[request.id.0 as usize % RING].replace(running) {
-                self.overflow.insert(older.id, older);
-            }
+            self.running.insert(request.id.0, Running { since: now, is_read });
         }
     }
 
     pub(crate) fn ended(&mut self, now: Nanos, id: OpId) {
-        let in_ring = self.ring.get_mut(id.0 as usize % RING).and_then(|place| place.take_if(|one| one.id == id));
-        let Some(running) = in_ring.or_else(|| self.overflow.remove(&id)) else { return };
+        let Some(running) = self.running.remove(id.0) else { return };
         self.busy.count(now);
         self.busy.in_flight -= 1;
         self.busy.load.operations += 1;

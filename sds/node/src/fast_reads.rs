@@ -4,14 +4,13 @@
 //! It has no error handling. If anything is unusual, before or after the disk read, the replica gets the request as if it had just
 //! arrived. A property test compares both ways (`tests/server/fast_reads.rs`).
 
-use std::collections::BTreeMap;
-
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation};
+use sds_api::id_table::IdTable;
 use sds_replica::{ClientRef, Event as ReplicaEvent, Role, Settled};
 use sds_store::fast_read::FastRead;
-use sds_store::io::{DiskDone, OpId};
+use sds_store::io::DiskDone;
 
 use crate::action::Action;
 use crate::devices::Stage;
@@ -48,8 +47,7 @@ impl Read {
 }
 
 /// The reads that a device has in hand.
-#[derive(Default)]
-pub(crate) struct FastReads(BTreeMap<OpId, (Read, FastRead)>);
+pub(crate) type FastReads = IdTable<(Read, FastRead)>;
 
 impl Node {
     /// For tests: every read goes through the replica from now on.
@@ -71,11 +69,10 @@ impl Node {
         }
         let slot = self.devices.get_mut(&device)?;
         let Stage::Open(open) = &mut slot.stage else { return None };
-        let store = open.store.for_fast_reads().filter(|_| open.fast_reads.0.len() < FAST_READS_MAX)?;
+        let store = open.store.for_fast_reads().filter(|_| open.fast_reads.len() < FAST_READS_MAX)?;
         let (request, planned) = store.plan_fast_read(self.now, read.layer, blocks)?;
-        open.fast_reads.0.insert(request.id, (read, planned));
+        open.fast_reads.insert(request.id.0, (read, planned));
         slot.outbox.push(request);
-        self.touched.insert(device);
         self.keep_leases(read.pg, device, settled, out);
         self.stepped.push((read.pg, device));
         Some(())
@@ -102,17 +99,14 @@ impl Node {
         }
     }
 
-    /// Takes the completion if it is that of a fast read; gives it back otherwise.
+    /// Its disk read has ended.
     pub(crate) fn end_fast_read(
         &mut self,
         device: DeviceId,
+        (read, planned): (Read, FastRead),
         done: DiskDone,
         out: &mut Vec<Action>,
-    ) -> Option<DiskDone> {
-        let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else {
-            return Some(done);
-        };
-        let Some((read, planned)) = open.fast_reads.0.remove(&done.id) else { return Some(done) };
+    ) {
         // I13, I25: checked with the bytes in hand.
         let answer = done.result.ok().filter(|_| self.is_replica_current(read.pg, device)).and_then(|bytes| {
             let Stage::Open(open) = &mut self.devices.get_mut(&device)?.stage else { return None };
@@ -126,7 +120,6 @@ impl Node {
             }
             None => self.work.push_back(read.for_replica(device)),
         }
-        None
     }
 
     /// The group has a new configuration. A replica that does not go on as primary refuses its reads at once, as it does those that
@@ -134,13 +127,12 @@ impl Node {
     pub(crate) fn refuse_fast_reads(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
         let Some(replica) = self.groups.get(pg, device).map(|group| &group.replica) else { return };
         let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) else { return };
-        if replica.role() == Role::Primary || open.fast_reads.0.is_empty() {
+        if replica.role() == Role::Primary || open.fast_reads.is_empty() {
             return;
         }
         let error = ClientError::WrongPrimary(replica.config().cloned().map(Box::new));
-        let of_group = open.fast_reads.0.extract_if(.., |_, (read, _)| read.pg == pg);
-        for client in of_group.map(|(_, (read, _))| read.client).collect::<Vec<_>>() {
-            self.reply(client, Err(error.clone()), out);
+        for (_, (read, _)) in open.fast_reads.extract(|(read, _)| read.pg == pg) {
+            self.reply(read.client, Err(error.clone()), out);
         }
     }
 }

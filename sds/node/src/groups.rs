@@ -31,6 +31,8 @@ pub(crate) struct Group {
     is_reported: bool,
     /// The table of settled primaries may have its summary.
     is_summarised: bool,
+    /// A read has missed its summary since its last general step. Only then do writes renew the summary.
+    has_reads: bool,
     /// When a client last asked it for a read as a secondary.
     pub(crate) read_at: Nanos,
     /// Set only by [`Groups::set_config`].
@@ -104,6 +106,7 @@ impl Replicas {
         self.by_pg.get(&pg).map_or(&[], SmallVec::as_slice)
     }
 
+    #[inline(always)]
     fn get_mut(&mut self, pg: PgId, device: DeviceId) -> Option<&mut Group> {
         self.by_pg.get_mut(&pg)?.iter_mut().find(|(on, _)| *on == device).map(|(_, group)| &mut **group)
     }
@@ -161,6 +164,7 @@ impl Groups {
         self.all.of_pg(pg).iter().find(|(on, _)| *on == device).map(|(_, group)| &**group)
     }
 
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, pg: PgId, device: DeviceId) -> Option<&mut Group> {
         self.all.get_mut(pg, device).map(|group| group.for_change(pg, &mut self.settled))
     }
@@ -173,6 +177,7 @@ impl Groups {
     /// Stores the summary of a replica, if it is a settled primary.
     pub(crate) fn summarise(&mut self, pg: PgId, device: DeviceId) {
         if let Some(group) = self.all.get_mut(pg, device) {
+            group.has_reads = true;
             group.summarise(&mut self.settled);
         }
     }
@@ -252,6 +257,7 @@ impl Groups {
             timer: Timer::UNSET,
             is_reported: false,
             is_summarised: false,
+            has_reads: false,
             read_at: Nanos(0),
             last_sent: None,
             connected: BTreeMap::new(),
@@ -270,9 +276,19 @@ impl Groups {
         Some(group)
     }
 
+    /// A short step has begun the replica's first open write, or has ended its last one.
+    pub(crate) fn writes_changed(&mut self, now: Nanos, pg: PgId, device: DeviceId, context: &Context) {
+        let Some(group) = self.all.get_mut(pg, device) else { return };
+        if group.has_reads {
+            group.summarise(&mut self.settled);
+        }
+        self.deadlines.set(now, (pg, device), &mut group.timer, group.replica.deadline(context));
+    }
+
     /// The replica was stepped: it may want to be woken at another time, and to be reported or not.
     pub(crate) fn stepped(&mut self, now: Nanos, pg: PgId, device: DeviceId, context: &Context) {
         let Some(group) = self.all.get_mut(pg, device) else { return };
+        group.has_reads = false;
         group.summarise(&mut self.settled);
         self.deadlines.set(now, (pg, device), &mut group.timer, group.replica.deadline(context));
         let is_reported = group.is_to_be_reported(device);

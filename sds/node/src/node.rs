@@ -11,6 +11,7 @@ use mdm_api::ids::{DeviceId, KeyId, PgId, ProcessIncarnation, SdsId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::DomainKey;
 use mdm_api::timing::Timing;
+use sds_api::id_table::IdTable;
 use sds_api::peer::PeerFrame;
 use sds_replica::{Background, Context, Credits, FastWrites, Leases, RetainedBudget};
 
@@ -61,6 +62,8 @@ pub struct Node {
     pub(crate) settings: Settings,
     pub(crate) now: Nanos,
     pub(crate) map: ClusterMap,
+    /// The servers of the devices that were looked up since the map last changed.
+    pub(crate) device_servers: IdTable<SdsId>,
     /// The groups of the map that name a device of this server.
     pub(crate) own_groups: BTreeSet<PgId>,
     pub(crate) orphans: Orphans,
@@ -86,14 +89,14 @@ pub struct Node {
     pub(crate) layer_report: LayerReport,
     pub(crate) latencies: Latencies,
     pub(crate) work: VecDeque<Work>,
-    /// Devices with operations to hand out at the end of the step.
-    pub(crate) touched: BTreeSet<DeviceId>,
     pub(crate) replica_actions: Vec<sds_replica::Action>,
     pub(crate) outcomes: Vec<Outcome>,
     /// Replicas that had an event in the last step.
     pub(crate) stepped: Vec<(PgId, DeviceId)>,
     pub(crate) last_notice: Option<String>,
     pub(crate) next_store_tick: Nanos,
+    /// A replica has asked a store in this turn.
+    pub(crate) has_store_requests: bool,
     pub(crate) next_upkeep: Nanos,
     pub(crate) next_probe: Nanos,
     /// When something last happened that upkeep may follow from.
@@ -117,6 +120,7 @@ impl Node {
             settings,
             now: Nanos(0),
             map: ClusterMap::default(),
+            device_servers: IdTable::default(),
             own_groups: BTreeSet::new(),
             orphans: Orphans::default(),
             process: Process::Opening,
@@ -138,12 +142,12 @@ impl Node {
             layer_report: LayerReport::default(),
             latencies: Latencies::default(),
             work: VecDeque::new(),
-            touched: BTreeSet::new(),
             replica_actions: Vec::new(),
             outcomes: Vec::new(),
             stepped: Vec::new(),
             last_notice: None,
             next_store_tick: Nanos(0),
+            has_store_requests: false,
             next_upkeep: Nanos(0),
             next_probe: Nanos(0),
             last_event: Nanos(0),
@@ -217,11 +221,7 @@ impl Node {
             Event::PeerUp { sds, incarnation, version } => self.peer_up(sds, incarnation, version, out),
             Event::PeerDown { sds, reset } => self.peer_down(sds, reset),
             Event::PeerFrame { sds, incarnation, frame } => self.peer_frame(sds, incarnation, frame, out),
-            Event::PeerBatch { sds, incarnation, batch } => {
-                for message in batch.messages {
-                    self.peer_frame(sds, incarnation, PeerFrame::Replica(message), out);
-                }
-            }
+            Event::PeerBatch { sds, incarnation, batch } => self.peer_batch(sds, incarnation, batch, out),
             Event::Recall => out.push(Action::Recollect(Box::new(self.recollection()))),
             Event::Drain => self.drain(),
             Event::Tick => {}
@@ -311,7 +311,20 @@ impl Node {
     }
 
     /// Carries work out until there is none. Writes whose credit has come go first.
+    #[inline(always)]
     pub(crate) fn run(&mut self, out: &mut Vec<Action>) {
+        if self.has_work() {
+            self.run_queue(out);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        !self.work.is_empty() || self.context.as_ref().is_some_and(|context| context.credits.may_wake())
+    }
+
+    #[inline(never)]
+    fn run_queue(&mut self, out: &mut Vec<Action>) {
         if !self.work.is_empty() {
             self.pace_resync();
         }

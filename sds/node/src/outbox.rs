@@ -2,7 +2,7 @@
 //!
 //! Always true: messages to one server leave in the order in which they came; only commits wait longer than their turn.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::SdsId;
@@ -13,28 +13,31 @@ use sds_replica::limits::COMMIT_HEARTBEAT_MS;
 use crate::action::Action;
 use crate::node::Node;
 
-/// A queue keeps memory for so many messages while it is empty.
-const KEPT_CAPACITY: usize = 64;
+/// A queue starts with memory for as many messages as the one before it had, within these bounds.
+const CAPACITY_MIN: usize = 4;
+const CAPACITY_MAX: usize = 64;
 
 #[derive(Default)]
 struct Queue {
-    messages: VecDeque<PeerMessage>,
+    messages: Vec<PeerMessage>,
     /// It is to be sent at the end of this turn.
     is_due: bool,
+    /// Commits were queued since the last deadline.
+    has_commits: bool,
 }
 
 pub(crate) struct Outbox {
+    /// Only for servers that are connected.
     queues: BTreeMap<SdsId, Queue>,
     due: Vec<SdsId>,
-    /// Servers for which commits were queued since the last deadline.
-    with_commits: BTreeSet<SdsId>,
+    with_commits: Vec<SdsId>,
     /// When those are sent, if no other message has taken them along.
     deadline: Nanos,
 }
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self { queues: BTreeMap::new(), due: Vec::new(), with_commits: BTreeSet::new(), deadline: Nanos::NEVER }
+        Self { queues: BTreeMap::new(), due: Vec::new(), with_commits: Vec::new(), deadline: Nanos::NEVER }
     }
 }
 
@@ -43,27 +46,32 @@ impl Outbox {
         self.deadline
     }
 
-    /// Queues a message for the end of the turn.
-    pub(crate) fn push(&mut self, sds: SdsId, message: PeerMessage) {
-        let queue = self.queues.entry(sds).or_default();
-        queue.messages.push_back(message);
-        if !std::mem::replace(&mut queue.is_due, true) {
-            self.due.push(sds);
-        }
+    pub(crate) fn connected(&mut self, sds: SdsId) {
+        self.queues.insert(sds, Queue::default());
     }
 
-    /// Queues a commit for the next frame to that server.
-    pub(crate) fn push_commit(&mut self, now: Nanos, sds: SdsId, message: PeerMessage) {
-        self.queues.entry(sds).or_default().messages.push_back(message);
-        self.with_commits.insert(sds);
-        self.deadline = self.deadline.min(now.next_of_every(COMMIT_HEARTBEAT_MS));
+    /// Queues a message for the end of the turn, or a commit for the next frame to that server.
+    #[inline(always)]
+    pub(crate) fn push(&mut self, now: Nanos, sds: SdsId, message: PeerMessage, is_commit: bool) {
+        let Some(queue) = self.queues.get_mut(&sds) else { return };
+        queue.messages.push(message);
+        if !is_commit && !std::mem::replace(&mut queue.is_due, true) {
+            self.due.push(sds);
+        }
+        if is_commit && !std::mem::replace(&mut queue.has_commits, true) {
+            self.with_commits.push(sds);
+            self.deadline = self.deadline.min(now.next_of_every(COMMIT_HEARTBEAT_MS));
+        }
     }
 
     /// Commits that have waited long enough are sent at the end of this turn.
     pub(crate) fn expire(&mut self, now: Nanos) {
         if self.deadline <= now {
             self.deadline = Nanos::NEVER;
-            self.due.extend(std::mem::take(&mut self.with_commits));
+            for sds in self.with_commits.drain(..) {
+                self.queues.entry(sds).and_modify(|queue| queue.has_commits = false);
+                self.due.push(sds);
+            }
         }
     }
 
@@ -78,20 +86,35 @@ impl Node {
     pub(crate) fn flush_outbox(&mut self, out: &mut Vec<Action>) {
         let outbox = &mut self.outbox;
         for sds in outbox.due.drain(..) {
-            let Some(Queue { messages, is_due }) = outbox.queues.get_mut(&sds) else { continue };
+            let Some(queue) = outbox.queues.get_mut(&sds).filter(|queue| !queue.messages.is_empty()) else { continue };
+            queue.is_due = false;
             let takes_batches = self.peers.version(sds).is_some_and(|version| version >= BATCH_VERSION);
-            loop {
-                let count = if takes_batches { PeerBatch::fitting(&*messages) } else { 1 };
-                out.push(if count > 1 {
-                    Action::SendPeerBatch { sds, batch: PeerBatch { messages: messages.drain(..count).collect() } }
-                } else {
-                    let Some(message) = messages.pop_front() else { break };
-                    Action::SendPeer { sds, frame: PeerFrame::Replica(message) }
-                });
-                self.counters.peer_messages += 1;
-            }
-            messages.shrink_to(KEPT_CAPACITY);
-            *is_due = false;
+            let before = out.len();
+            queue.hand_out(sds, takes_batches, out);
+            self.counters.peer_messages += (out.len() - before) as u64;
         }
+    }
+}
+
+impl Queue {
+    fn hand_out(&mut self, sds: SdsId, takes_batches: bool, out: &mut Vec<Action>) {
+        let fitting = |messages: &[PeerMessage]| if takes_batches { PeerBatch::fitting(messages) } else { 1 };
+        if self.messages.len() > 1 && fitting(&self.messages) == self.messages.len() {
+            let next = Vec::with_capacity(self.messages.len().next_power_of_two().clamp(CAPACITY_MIN, CAPACITY_MAX));
+            let messages = std::mem::replace(&mut self.messages, next);
+            return out.push(Action::SendPeerBatch { sds, batch: PeerBatch { messages } });
+        }
+        let mut rest = self.messages.drain(..);
+        loop {
+            let count = fitting(rest.as_slice());
+            out.push(if count > 1 {
+                Action::SendPeerBatch { sds, batch: PeerBatch { messages: rest.by_ref().take(count).collect() } }
+            } else {
+                let Some(message) = rest.next() else { break };
+                Action::SendPeer { sds, frame: PeerFrame::Replica(message) }
+            });
+        }
+        drop(rest);
+        self.messages.shrink_to(CAPACITY_MAX);
     }
 }

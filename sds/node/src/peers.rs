@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
 use sds_api::open::SMALL_LAYERS_VERSION;
-use sds_api::peer::{LeaseMessage, PeerFrame};
+use sds_api::peer::{LeaseMessage, PeerBatch, PeerBody, PeerFrame, PeerMessage};
 use sds_replica::Background;
 use sds_replica::{Event as ReplicaEvent, Leases, MemberLocation};
 
@@ -200,6 +200,7 @@ impl Node {
         let Some(peer) = self.peers.all.get_mut(&sds) else { return };
         (peer.up, peer.version, peer.was_reset) = (Some(incarnation), version, false);
         peer.wanted_until = now.plus_ms(LEASES_WANTED_MS);
+        self.outbox.connected(sds);
         self.peers.probed.entry(sds).and_modify(|was_reached| *was_reached = true);
         if let Some(context) = self.context.as_mut() {
             self.peers.describe_versions(&mut context.background);
@@ -286,15 +287,44 @@ impl Node {
         match frame {
             PeerFrame::Lease(message) => self.lease_message(sds, incarnation, &message, out),
             PeerFrame::ReadGrant(message) => self.read_grant_message((sds, incarnation), message, out),
-            PeerFrame::Replica(message) => {
-                let is_theirs = self.map.device(message.from).is_some_and(|device| device.sds == sds);
-                if !is_theirs || message.incarnation != incarnation {
-                    self.counters.strange_messages += 1;
-                    return;
-                }
-                let (pg, device) = (message.pg, message.to);
-                self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::Peer(message) });
-            }
+            PeerFrame::Replica(mut message) => self.replica_message(sds, incarnation, &mut message, out),
+        }
+    }
+
+    pub(crate) fn peer_batch(
+        &mut self,
+        sds: SdsId,
+        incarnation: ProcessIncarnation,
+        mut batch: PeerBatch,
+        out: &mut Vec<Action>,
+    ) {
+        if self.peers.process(sds) == Some(incarnation) {
+            batch.messages.iter_mut().for_each(|message| self.replica_message(sds, incarnation, message, out));
+        }
+    }
+
+    #[inline(always)]
+    fn replica_message(
+        &mut self,
+        sds: SdsId,
+        incarnation: ProcessIncarnation,
+        message: &mut PeerMessage,
+        out: &mut Vec<Action>,
+    ) {
+        if self.server_of(message.from) != Some(sds) || message.incarnation != incarnation {
+            self.counters.strange_messages += 1;
+            return;
+        }
+        let PeerMessage { pg, to: device, .. } = *message;
+        if !self.short_step(pg, device, out, |replica, now, context, actions| {
+            replica.step_message(now, message, context, actions)
+        }) {
+            let body = std::mem::replace(&mut message.body, PeerBody::Release);
+            self.work.push_back(Work::Replica {
+                pg,
+                device,
+                event: ReplicaEvent::Peer(PeerMessage { body, ..*message }),
+            });
         }
     }
 

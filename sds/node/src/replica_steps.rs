@@ -2,22 +2,57 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::epoch::Nanos;
+use mdm_api::ids::{DeviceId, PgId, SdsId};
 use sds_api::block::LayerSet;
 use sds_api::open::CAPACITY_VERSION;
 use sds_api::peer::PeerMessage;
 use sds_api::store::{Request, Token};
-use sds_replica::{Event as ReplicaEvent, Replica};
+use sds_replica::{Action as ReplicaAction, Context, Event as ReplicaEvent, Replica, StoreDone};
 
 use crate::action::{Action, Severity};
 use crate::configs::Scope;
 use crate::devices::Stage;
 use crate::fences::is_over;
-use crate::limits::STORE_TICK_MS;
 use crate::node::{Node, Work};
 use crate::stores::{Outcome, is_for_clients};
 
 impl Node {
+    /// Runs one of the short steps of a steady replica. False if the event needs [`Self::step_replica`] instead.
+    #[inline(always)]
+    pub(crate) fn short_step(
+        &mut self,
+        pg: PgId,
+        device: DeviceId,
+        out: &mut Vec<Action>,
+        step: impl FnOnce(&mut Replica, Nanos, &mut Context, &mut Vec<ReplicaAction>) -> bool,
+    ) -> bool {
+        // It must not pass an earlier event of its replica.
+        if self.has_work() {
+            return false;
+        }
+        let (Some(group), Some(context)) = (self.groups.get_mut(pg, device), self.context.as_mut()) else {
+            return false;
+        };
+        let had_writes = group.replica.has_open_writes();
+        if !step(&mut group.replica, self.now, context, &mut self.replica_actions) {
+            return false;
+        }
+        self.stepped.push((pg, device));
+        if group.replica.has_open_writes() != had_writes {
+            if !had_writes {
+                for location in group.locations().iter().filter(|location| location.device != device) {
+                    self.peers.want_lease(self.now, location.server, (pg, device), &mut context.leases, out);
+                }
+            }
+            self.groups.writes_changed(self.now, pg, device, context);
+        }
+        if !self.replica_actions.is_empty() {
+            self.carry_out_short_step(pg, device, out);
+        }
+        true
+    }
+
     /// Gives one replica one event and carries out what it wants.
     pub(crate) fn step_replica(&mut self, pg: PgId, device: DeviceId, event: ReplicaEvent, out: &mut Vec<Action>) {
         let (Some(group), Some(context)) = (self.groups.get_mut(pg, device), self.context.as_mut()) else {
@@ -41,8 +76,7 @@ impl Node {
         }
         let is_config = matches!(event, ReplicaEvent::Config { .. });
         let epoch = group.replica.config().map(|config| config.epoch);
-        let mut actions = std::mem::take(&mut self.replica_actions);
-        group.replica.step(self.now, event, context, &mut actions);
+        group.replica.step(self.now, event, context, &mut self.replica_actions);
         // A configuration may mark a member's server as dead. An idle primary must then find out whether it still answers.
         if group.replica.needs_leases() || is_config && group.replica.role().leads() {
             for location in group.locations() {
@@ -54,14 +88,45 @@ impl Node {
         if is_new_epoch {
             self.refuse_fast_reads(pg, device, out);
         }
+        self.carry_out_actions(pg, device, out);
+    }
+
+    fn carry_out_actions(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
+        let mut actions = std::mem::take(&mut self.replica_actions);
         for action in actions.drain(..) {
             self.carry_out(pg, device, action, out);
         }
         self.replica_actions = actions;
     }
 
-    fn carry_out(&mut self, pg: PgId, device: DeviceId, action: sds_replica::Action, out: &mut Vec<Action>) {
-        use sds_replica::Action as ReplicaAction;
+    /// The same after a short step. Its actions step no replica, so they can stay in their list.
+    fn carry_out_short_step(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
+        for index in 0..self.replica_actions.len() {
+            let is_done = match &mut self.replica_actions[index] {
+                ReplicaAction::Store { token, request } => {
+                    let store = self.devices.get_mut(&device).and_then(|slot| slot.stage.store_mut());
+                    let is_for_clients = is_for_clients(request);
+                    let is_taken = store.is_some_and(|store| store.try_submit(self.now, pg, *token, request));
+                    if is_taken && is_for_clients {
+                        self.throttles.served(self.now);
+                    }
+                    self.has_store_requests = true;
+                    is_taken
+                }
+                _ => false,
+            };
+            if !is_done {
+                match std::mem::replace(&mut self.replica_actions[index], ReplicaAction::Withdraw) {
+                    ReplicaAction::Send(message) => self.send(message, false),
+                    ReplicaAction::SendCommit(message) => self.send(message, true),
+                    other => self.carry_out(pg, device, other, out),
+                }
+            }
+        }
+        self.replica_actions.clear();
+    }
+
+    fn carry_out(&mut self, pg: PgId, device: DeviceId, action: ReplicaAction, out: &mut Vec<Action>) {
         match action {
             ReplicaAction::Send(message) => self.send(message, false),
             ReplicaAction::SendCommit(message) => self.send(message, true),
@@ -112,19 +177,28 @@ impl Node {
     }
 
     /// To the replica on another device: of this server at once, else through its server.
+    #[inline(always)]
     fn send(&mut self, mut message: PeerMessage, is_commit: bool) {
-        let Some(server) = self.map.device(message.to).map(|device| device.sds) else { return };
+        let Some(server) = self.server_of(message.to) else { return };
         if message.body.is_extended() && self.peers.version(server).is_some_and(|version| version < CAPACITY_VERSION) {
             message.body.drop_extension();
         }
         if server == self.settings.sds {
             let (pg, device) = (message.pg, message.to);
             self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::Peer(message) });
-        } else if self.peers.is_up(server) && is_commit {
-            self.outbox.push_commit(self.now, server, message);
-        } else if self.peers.is_up(server) {
-            self.outbox.push(server, message);
+        } else {
+            self.outbox.push(self.now, server, message, is_commit);
         }
+    }
+
+    /// The server that has a device, by the map.
+    #[inline(always)]
+    pub(crate) fn server_of(&mut self, device: DeviceId) -> Option<SdsId> {
+        self.device_servers.get(device.0).copied().or_else(|| {
+            let server = self.map.device(device)?.sds;
+            self.device_servers.insert(device.0, server);
+            Some(server)
+        })
     }
 
     fn ask_store(&mut self, pg: PgId, device: DeviceId, token: Token, request: Request) {
@@ -132,23 +206,33 @@ impl Node {
         if is_for_clients(&request) {
             self.throttles.served(self.now);
         }
-        let takes_space = matches!(request, Request::Append { .. } | Request::Install { .. });
         open.store.submit(self.now, pg, token, request, &mut self.outcomes);
-        self.next_store_tick = self.next_store_tick.min(self.now.plus_ms(STORE_TICK_MS));
+        self.has_store_requests = true;
         self.queue_outcomes(device);
-        if takes_space {
-            self.share_out(device);
+    }
+
+    /// Carries out what has come out of a store. The entries of a durable frame do not pass the queue of work.
+    pub(crate) fn run_outcomes(&mut self, device: DeviceId, out: &mut Vec<Action>) {
+        let mut outcomes = std::mem::take(&mut self.outcomes);
+        for outcome in outcomes.drain(..) {
+            match outcome {
+                Outcome::Durable { pg, token }
+                    if self.short_step(pg, device, out, |replica, now, context, actions| {
+                        replica.step_durable(now, token, context, actions)
+                    }) => {}
+                outcome => self.work.push_back(Work::Store { device, outcome }),
+            }
+            self.run(out);
         }
+        self.outcomes = outcomes;
+        self.run(out);
     }
 
     /// Something came out of a store.
     pub(crate) fn store_outcome(&mut self, device: DeviceId, outcome: Outcome, out: &mut Vec<Action>) {
         match outcome {
-            Outcome::Disk(request) => {
-                if let Some(slot) = self.devices.get_mut(&device) {
-                    slot.outbox.push(request);
-                    self.touched.insert(device);
-                }
+            Outcome::Durable { pg, token } => {
+                self.step_replica(pg, device, ReplicaEvent::Store { token, result: Ok(StoreDone::Durable) }, out);
             }
             Outcome::Pack(task) => out.push(Action::Pack { device, task }),
             Outcome::Replica { pg, token, result } => {

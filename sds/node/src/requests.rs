@@ -49,7 +49,7 @@ struct Admitted {
 }
 
 impl Node {
-    pub(crate) fn client_request(&mut self, connection: u64, request: ClientRequest, out: &mut Vec<Action>) {
+    pub(crate) fn client_request(&mut self, connection: u64, mut request: ClientRequest, out: &mut Vec<Action>) {
         let (tag, pg) = (request.tag, request.pg);
         let Admitted { volume, device, is_at_secondary, layer, since, identity } =
             match self.admit(connection, &request) {
@@ -74,6 +74,13 @@ impl Node {
         let client = ClientRef { connection, tag };
         if let ClientOperation::Read { offset, length } = request.operation
             && self.begin_fast_read(device, Read { client, pg, layer, offset, length }, out).is_some()
+        {
+            return;
+        }
+        if let Some(identity) = &identity
+            && self.short_step(pg, device, out, |replica, now, context, actions| {
+                replica.step_write(now, client, &mut request.operation, identity, layer, context, actions)
+            })
         {
             return;
         }

@@ -85,8 +85,8 @@ impl Node {
         }
     }
 
-    /// Redistributes a device's remaining space after a request went to its store and before that is acknowledged, so that no
-    /// primary counts on space that is already taken (I24).
+    /// Redistributes a device's remaining space after each upkeep of its store. An upkeep lies between each request and
+    /// its acknowledgement, so no primary counts on space that is already taken (I24).
     pub(crate) fn share_out(&mut self, device: DeviceId) {
         let (Some(primaries), Some(context)) = (self.shares.primaries.get(&device), self.context.as_mut()) else {
             return;

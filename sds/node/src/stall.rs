@@ -101,7 +101,6 @@ impl Node {
         let Some(slot) = self.devices.get_mut(&device) else { return };
         slot.meter.set_paused(now, cause == Some(DiskError::NoSpace));
         slot.queue.is_bypassed = holds_writes;
-        self.touched.insert(device);
         if !slot.stalls.note(now, cause, holds_writes) {
             return;
         }

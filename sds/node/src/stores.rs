@@ -12,7 +12,8 @@ use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::branches::Branches;
-use sds_api::entry::{Entry, EntryBody};
+use sds_api::entry::Entry;
+use sds_api::id_table::IdTable;
 use sds_api::store::{Request, Token};
 use sds_replica::StoreDone;
 use sds_store::action::{Action, Answer, Damage, PieceContent};
@@ -31,8 +32,8 @@ use crate::translate;
 
 /// What came out of a store.
 pub(crate) enum Outcome {
-    /// To be carried out by the device.
-    Disk(DiskRequest),
+    /// What a replica has asked for is durable.
+    Durable { pg: PgId, token: Token },
     /// To be run beside the event loop.
     Pack(Box<PackTask>),
     /// For a replica.
@@ -53,13 +54,17 @@ pub(crate) enum Outcome {
 
 /// Why the store was asked.
 enum Purpose {
-    /// Something to be made durable. It is kept until it is answered where it may be refused for want of room.
+    Append {
+        pg: PgId,
+        token: Token,
+        /// Only for clients' entries.
+        began: Option<Nanos>,
+    },
+    /// Something else to be made durable. It is kept, because it may be refused for want of room.
     Durable {
         pg: PgId,
         token: Token,
-        kept: Option<Request>,
-        /// Only for an append of clients' entries.
-        began: Option<Nanos>,
+        kept: Option<Box<Request>>,
     },
     /// The last of several removals answers for all.
     Removal {
@@ -134,7 +139,9 @@ struct Forgetting {
 pub(crate) struct OpenStore {
     store: Store,
     next_token: u64,
-    pending: BTreeMap<Token, Purpose>,
+    pending: IdTable<Purpose>,
+    /// For the device, at the end of the turn.
+    pub(crate) disk_requests: Vec<DiskRequest>,
     held: BTreeMap<PgId, VecDeque<(Token, Request)>>,
     forgetting: BTreeMap<PgId, Forgetting>,
     /// Groups that came to the device since it was opened, and were never in sync. Their copies leave space for clients. A copy that
@@ -159,7 +166,8 @@ impl OpenStore {
         Self {
             store,
             next_token: 0,
-            pending: BTreeMap::new(),
+            pending: IdTable::default(),
+            disk_requests: Vec::new(),
             held: BTreeMap::new(),
             forgetting,
             new_copies: BTreeSet::new(),
@@ -226,7 +234,9 @@ impl OpenStore {
     }
 
     pub(crate) fn disk(&mut self, now: Nanos, done: DiskDone, out: &mut Vec<Outcome>) {
-        self.step(now, Event::Disk(done), out);
+        self.store.disk(now, done, &mut self.outputs);
+        self.needs_upkeep = true;
+        self.drain(now, out);
     }
 
     pub(crate) fn packed(&mut self, now: Nanos, done: Box<PackDone>, out: &mut Vec<Outcome>) {
@@ -332,6 +342,31 @@ impl OpenStore {
         }
     }
 
+    /// The same for an append or a commit that need not wait. If it returns false, nothing has changed.
+    #[inline(always)]
+    pub(crate) fn try_submit(&mut self, now: Nanos, pg: PgId, token: Token, request: &mut Request) -> bool {
+        if !self.forgetting.is_empty() || !self.held.is_empty() || !self.has_room(request) {
+            return false;
+        }
+        self.needs_upkeep = true;
+        match request {
+            Request::Commit { through, .. } => self.store.commit(pg, *through),
+            Request::Append { entries } => return self.append(now, pg, token, entries).is_ok(),
+            _ => return false,
+        }
+        true
+    }
+
+    /// A refusal leaves the entries. The next upkeep hands out the disk writes of large ones.
+    #[inline(always)]
+    fn append(&mut self, now: Nanos, pg: PgId, token: Token, entries: &mut Vec<Entry>) -> Result<(), StoreError> {
+        let began = entries.iter().any(|entry| entry.identity.is_some()).then_some(now);
+        let own = self.token();
+        self.store.append(now, own, entries, &mut self.outputs)?;
+        self.pending.insert(own.0, Purpose::Append { pg, token, began });
+        Ok(())
+    }
+
     /// Takes back the appends and copies of a group that wait for room; the rest goes on.
     pub(crate) fn withdraw(&mut self, now: Nanos, pg: PgId, out: &mut Vec<Outcome>) {
         let Some(held) = self.held.remove(&pg) else { return };
@@ -359,7 +394,7 @@ impl OpenStore {
 
     /// Forgets the pending requests of the group's replica, which is gone. The next replica may reuse the same tokens.
     fn disown(&mut self, pg: PgId) {
-        self.pending.retain(|_, purpose| purpose.replica().is_none_or(|(of, _)| of != pg));
+        self.pending.extract(|purpose| purpose.replica().is_some_and(|(of, _)| of == pg));
     }
 
     fn begin_to_forget(&mut self, now: Nanos, pg: PgId, out: &mut Vec<Outcome>) {
@@ -412,40 +447,29 @@ impl OpenStore {
     }
 
     /// Journal bytes that an append takes at most.
+    #[inline(always)]
     fn journal_bytes(request: &Request) -> u64 {
         let Request::Append { entries } = request else { return 0 };
         entries.iter().map(|entry| sds_replica::cost(entry).journal_bytes).sum()
     }
 
     /// A first check, so that what is sure to be refused is not even submitted. It also stops new copies at their limit.
+    #[inline(always)]
     fn has_room(&self, request: &Request) -> bool {
-        if self.is_beyond_limit(request) {
+        if !self.new_copies.is_empty() && self.is_beyond_limit(request) {
             return false;
         }
         let bytes = Self::journal_bytes(request);
-        bytes == 0 || self.store.space().journal_free >= bytes
+        bytes == 0 || self.store.journal_free() >= bytes
     }
 
-    fn submit_now(&mut self, now: Nanos, pg: PgId, token: Token, request: Request, out: &mut Vec<Outcome>) {
-        let kept = match &request {
+    fn submit_now(&mut self, now: Nanos, pg: PgId, token: Token, mut request: Request, out: &mut Vec<Outcome>) {
+        self.needs_upkeep = true;
+        let purpose = match &mut request {
+            Request::Commit { through, .. } => return self.store.commit(pg, *through),
             Request::Append { entries } => {
-                // Keep a copy for a retry only if space is short. That is rare and can be seen in advance, so most entries are not cloned.
-                let space = self.store.space();
-                let is_short = space.journal_free < 4 * Self::journal_bytes(&request)
-                    || space.aus_free < space.aus_total / 16
-                    || space.records_free < space.records_total / 16;
-                // A merge may wait for the format, or for units.
-                let has_merge = entries.iter().any(|entry| matches!(entry.body, EntryBody::Merge { .. }));
-                (is_short || has_merge).then(|| request.clone())
-            }
-            _ if is_journaled(&request) => Some(request.clone()),
-            _ => None,
-        };
-        let purpose = match &request {
-            Request::Commit { .. } => {
-                // No answer comes.
-                let token = self.token();
-                return self.step(now, Event::Request { token, request }, out);
+                let Err(error) = self.append(now, pg, token, entries) else { return };
+                return self.refused(now, Purpose::Durable { pg, token, kept: Some(Box::new(request)) }, error, out);
             }
             Request::Read { .. } => Purpose::Read { pg, token },
             Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
@@ -456,7 +480,7 @@ impl OpenStore {
             Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
             Request::Repair { .. } => Purpose::Repair { pg, token },
-            _ => Purpose::Durable { pg, token, kept, began: is_for_clients(&request).then_some(now) },
+            _ => Purpose::Durable { pg, token, kept: is_journaled(&request).then(|| Box::new(request.clone())) },
         };
         self.ask(now, purpose, request, out);
     }
@@ -489,7 +513,7 @@ impl OpenStore {
 
     fn ask(&mut self, now: Nanos, purpose: Purpose, request: Request, out: &mut Vec<Outcome>) {
         let token = self.token();
-        self.pending.insert(token, purpose);
+        self.pending.insert(token.0, purpose);
         self.step(now, Event::Request { token, request }, out);
     }
 
@@ -509,14 +533,18 @@ impl OpenStore {
         is_needed
     }
 
+    #[inline(always)]
     fn drain(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
-        if self.outputs.is_empty() {
-            return;
+        if !self.outputs.is_empty() {
+            self.take_outputs(now, out);
         }
+    }
+
+    fn take_outputs(&mut self, now: Nanos, out: &mut Vec<Outcome>) {
         let mut outputs = std::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             match output {
-                Action::Disk(request) => out.push(Outcome::Disk(request)),
+                Action::Disk(request) => self.disk_requests.push(request),
                 Action::Pack(task) => out.push(Outcome::Pack(task)),
                 // One that waits for room is answer enough.
                 Action::WantState { pg } if self.holds_state(pg) => {}
@@ -524,11 +552,17 @@ impl OpenStore {
                 Action::BadBlock { pg, layer, block } => out.push(Outcome::BadBlock { pg, layer, block }),
                 Action::Damaged { damage } => out.push(Outcome::Damaged { damage }),
                 Action::Failed { cause } => self.fail(cause.to_string(), out),
-                Action::Done { token, result } => {
-                    if let Some(purpose) = self.pending.remove(&token) {
-                        self.answered(now, purpose, result, out);
+                Action::Done { token, result } => match (self.pending.remove(token.0), result) {
+                    (Some(Purpose::Append { pg, token, began }), Ok(Answer::Done)) => {
+                        if let Some(began) = began {
+                            self.last_append_ns = now.0.saturating_sub(began.0);
+                            self.append_ns += self.last_append_ns;
+                        }
+                        out.push(Outcome::Durable { pg, token });
                     }
-                }
+                    (Some(purpose), result) => self.answered(now, purpose, result, out),
+                    (None, _) => {}
+                },
             }
         }
         if self.outputs.is_empty() {
@@ -559,14 +593,10 @@ impl OpenStore {
             Ok(answer) => answer,
             Err(error) => return self.refused(now, purpose, error, out),
         };
-        if let Purpose::Durable { began: Some(began), .. } = purpose {
-            self.last_append_ns = now.0.saturating_sub(began.0);
-            self.append_ns += self.last_append_ns;
-        }
         let mut done = |pg, token, done| out.push(Outcome::Replica { pg, token, result: Ok(done) });
         match (purpose, answer) {
             (Purpose::Durable { pg, token, .. } | Purpose::Repair { pg, token }, _) => {
-                done(pg, token, StoreDone::Durable);
+                out.push(Outcome::Durable { pg, token })
             }
             (Purpose::Removal { pg, token, last, .. }, _) => {
                 if last {
@@ -619,7 +649,7 @@ impl OpenStore {
                 Purpose::Durable { pg, token, kept: Some(request), .. },
                 StoreError::NoJournalSpace | StoreError::NoSpace | StoreError::Compressing,
             ) => {
-                self.held.entry(pg).or_default().push_front((token, request));
+                self.held.entry(pg).or_default().push_front((token, *request));
             }
             (Purpose::Removal { pg, token, layers, .. }, StoreError::NoJournalSpace) => {
                 self.held.entry(pg).or_default().push_front((token, Request::RemoveLayers { pg, layers }));
@@ -660,7 +690,8 @@ impl OpenStore {
 impl Purpose {
     fn replica(&self) -> Option<(PgId, Token)> {
         match self {
-            Self::Durable { pg, token, .. }
+            Self::Append { pg, token, .. }
+            | Self::Durable { pg, token, .. }
             | Self::Removal { pg, token, .. }
             | Self::Read { pg, token }
             | Self::Status { pg, token, .. }

@@ -70,19 +70,20 @@ fn opened() -> (OpenStore, Medium) {
 /// The answers to replicas, in order, once the disk has nothing more to do.
 fn answers(store: &mut OpenStore, medium: &mut Medium, out: &mut Vec<Outcome>) -> Vec<u64> {
     store.upkeep(Nanos(0), out);
-    let (mut answered, mut outcomes) = (Vec::new(), VecDeque::from(std::mem::take(out)));
-    while let Some(outcome) = outcomes.pop_front() {
-        match outcome {
-            Outcome::Disk(request) => store.disk(Nanos(0), medium.carry_out(&request), out),
-            Outcome::Replica { token, result: Ok(StoreDone::Durable), .. } => answered.push(token.0),
-            Outcome::Failed { reason } => panic!("{reason}"),
-            _ => {}
-        }
+    while !store.disk_requests.is_empty() {
+        let done = medium.carry_out(&store.disk_requests.remove(0));
+        store.disk(Nanos(0), done, out);
         store.begin_slice();
-        store.upkeep(Nanos(0), out);
-        outcomes.extend(out.drain(..));
+        while store.upkeep(Nanos(0), out) {}
     }
-    answered
+    let answer = |outcome| match outcome {
+        Outcome::Durable { token, .. } | Outcome::Replica { token, result: Ok(StoreDone::Durable), .. } => {
+            Some(token.0)
+        }
+        Outcome::Failed { reason } => panic!("{reason}"),
+        _ => None,
+    };
+    out.drain(..).filter_map(answer).collect()
 }
 
 fn append(pg: PgId, seq: u64) -> Request {
@@ -101,7 +102,7 @@ fn what_is_asked_for_a_group_that_is_being_forgotten_is_for_its_next_life() {
     store.forget(now, pg, &mut out);
     store.submit(now, pg, Token(1), Request::Promise { pg, term: Term(1) }, &mut out);
     store.submit(now, pg, Token(2), append(pg, 1), &mut out);
-    assert!(!out.iter().any(|outcome| matches!(outcome, Outcome::Replica { .. })));
+    assert!(!out.iter().any(|outcome| matches!(outcome, Outcome::Durable { .. } | Outcome::Replica { .. })));
     assert_eq!(answers(&mut store, &mut medium, &mut out), [1, 2]);
     // A replica begins anew, and is dropped at once: of what it wanted between, nothing is done.
     store.submit(now, pg, Token(3), Request::ForgetPg { pg }, &mut out);

@@ -7,7 +7,7 @@ use crate::world::{World, device, sds};
 
 const REQUESTS: u32 = 2000;
 /// For a write on two servers, with all that is done for it later; for a read. To be lowered with what makes them fewer.
-const WRITE_ALLOCATIONS: f64 = 19.5;
+const WRITE_ALLOCATIONS: f64 = 18.0;
 const READ_ALLOCATIONS: f64 = 2.1;
 
 #[test]
