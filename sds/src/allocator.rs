@@ -2,12 +2,16 @@
 //!
 //! mimalloc takes a tenth off the CPU time of a small write. But it returns memory by `madvise`, which fails in a process that has
 //! locked its memory. The system's allocator unmaps large allocations, so these stay with it.
+//!
+//! Small objects and the blocks of small buffers lie on huge pages where the kernel has them: a write touches many
+//! cold pages, and each costs a walk of the page tables.
 
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
 use mimalloc::MiMalloc;
+use sds_api::buf::HUGE_PAGE_BYTES;
 
 /// Includes the nodes of B-trees, but no aligned buffer.
 const SMALL_BYTES_MAX: usize = 4095;
@@ -26,6 +30,23 @@ pub fn keep_freed_memory() {
     unsafe { mimalloc::sys::mi_option_set(mimalloc::sys::mi_option_purge_delay, -1) }
 }
 
+/// Zeroed memory that is aligned to a huge page.
+///
+/// # Safety
+/// As for [`GlobalAlloc::alloc`].
+unsafe fn zeroed_on_huge_pages(layout: Layout) -> *mut u8 {
+    // SAFETY: the caller keeps the contract. The advice changes no content, and both calls stay within the allocation.
+    unsafe {
+        let pointer = System.alloc(layout);
+        if !pointer.is_null() {
+            // It fails on a kernel without huge pages. Small pages then serve as well.
+            libc::madvise(pointer.cast(), layout.size(), libc::MADV_HUGEPAGE);
+            pointer.write_bytes(0, layout.size());
+        }
+        pointer
+    }
+}
+
 // SAFETY: the size alone chooses the allocator, so memory goes back to the one that it came from.
 unsafe impl GlobalAlloc for Allocator {
     // SAFETY: the trait asks for it; the contract is passed on.
@@ -37,7 +58,15 @@ unsafe impl GlobalAlloc for Allocator {
     // SAFETY: the trait asks for it; the contract is passed on.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        unsafe { if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) } }
+        unsafe {
+            if is_small(layout.size()) {
+                MiMalloc.alloc_zeroed(layout)
+            } else if layout.align() == HUGE_PAGE_BYTES {
+                zeroed_on_huge_pages(layout)
+            } else {
+                System.alloc_zeroed(layout)
+            }
+        }
     }
 
     // SAFETY: the trait asks for it; the contract is passed on.
