@@ -9,10 +9,10 @@
 //! Only time during which this process was watching counts towards a stall. A suspended process (a debugger, a paused virtual
 //! machine) resumes with old completions still unread; that delay is not the disk's fault.
 
-use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use sds_api::id_table::IdTable;
 use sds_store::io::{DiskDone, DiskError, DiskOp, DiskRequest, OpId};
 
 use crate::{CompletionSink, SubmitError, limits};
@@ -67,7 +67,7 @@ pub(crate) struct InFlight {
 }
 
 struct State {
-    operations: BTreeMap<OpId, Pending>,
+    operations: IdTable<Pending>,
     statistics: Statistics,
     failed: Option<DiskError>,
     /// An operation is beyond its limit.
@@ -110,7 +110,7 @@ pub(crate) enum WatchStatus {
 impl InFlight {
     pub(crate) fn new(sink: CompletionSink, hang_limit: Duration) -> Self {
         let state = State {
-            operations: BTreeMap::new(),
+            operations: IdTable::default(),
             statistics: Statistics::default(),
             failed: None,
             silent: false,
@@ -148,14 +148,14 @@ impl InFlight {
         for (index, request) in batch.iter().enumerate() {
             let is_discard = matches!(request.op, DiskOp::Discard { .. });
             let timeout = self.hang_limit.saturating_mul(if is_discard { limits::DISCARD_TIMEOUT_FACTOR } else { 1 });
-            if state.operations.contains_key(&request.id) {
+            if state.operations.get(request.id.0).is_some() {
                 for admitted in batch.iter().take(index) {
-                    state.operations.remove(&admitted.id);
+                    state.operations.remove(admitted.id.0);
                 }
                 return Err(SubmitError::Duplicate(request.id));
             }
             let pending = Pending { since: now, watched_since: state.watched, timeout, is_discard };
-            state.operations.insert(request.id, pending);
+            state.operations.insert(request.id.0, pending);
         }
         count(&mut state.statistics, batch);
         Ok(())
@@ -176,7 +176,7 @@ impl InFlight {
         {
             let mut state = self.lock();
             state.waiting = state.waiting.saturating_sub(waited);
-            done.retain(|done| state.operations.remove(&done.id).is_some());
+            done.retain(|done| state.operations.remove(done.id.0).is_some());
             if done.is_empty() {
                 return;
             }
@@ -195,11 +195,11 @@ impl InFlight {
         let done: Vec<DiskDone> = {
             let mut state = self.lock();
             state.failed.get_or_insert(error);
-            let operations = std::mem::take(&mut state.operations);
+            let operations = state.operations.extract(|_| true);
             state.statistics.errors += operations.len() as u64;
             state.statistics.completed_batches += u64::from(!operations.is_empty());
             self.changed.notify_all();
-            operations.into_keys().map(|id| DiskDone { id, result: Err(error) }).collect()
+            operations.into_iter().map(|(id, _)| DiskDone { id: OpId(id), result: Err(error) }).collect()
         };
         if !done.is_empty() {
             (self.sink)(done);
@@ -304,10 +304,10 @@ impl State {
             now.saturating_duration_since(pending.since).min(watched.saturating_sub(pending.watched_since))
         };
         // Nobody waits for a discard, except to close the device.
-        let mut awaited = self.operations.iter().filter(|(_, pending)| !pending.is_discard || self.closing);
-        let overdue = awaited.find(|(_, pending)| aged(pending) > pending.timeout);
+        let awaited = self.operations.iter().filter(|(_, pending)| !pending.is_discard || self.closing);
+        let overdue = awaited.filter(|(_, pending)| aged(pending) > pending.timeout).min_by_key(|(id, _)| *id);
         if let Some((id, pending)) = overdue.filter(|_| self.waiting == 0) {
-            return WatchStatus::Silent(*id, aged(pending));
+            return WatchStatus::Silent(OpId(id), aged(pending));
         }
         match self.operations.values().map(aged).max() {
             Some(oldest) if oldest >= tick => WatchStatus::Slow,

@@ -4,7 +4,6 @@
 //! What a client may have under way is bounded: beyond that its socket is simply not read, and it waits.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use mdm_api::frame::{FrameBounds, FrameKind};
@@ -14,6 +13,7 @@ use mdm_api::ticket::Nonce;
 use mdm_net::admission::Stranger;
 use sds_api::client::{CONNECTION_BYTES_MAX, CONNECTION_REQUESTS_MAX, ClientReply, ClientRequest};
 use sds_api::client_codec::CLIENT_BOUNDS;
+use sds_api::id_table::IdTable;
 use sds_api::open::{OPEN_BOUNDS, OPEN_BYTES_MAX, OpenMessage};
 use sds_node::{ClientOpen, Event};
 use tokio::sync::Notify;
@@ -34,7 +34,7 @@ const BOUNDS: FrameBounds = FrameBounds {
 /// A client's connection.
 pub(crate) struct Client {
     socket: Rc<Socket>,
-    under_way: RefCell<BTreeMap<u64, usize>>,
+    under_way: RefCell<IdTable<usize>>,
     bytes: Cell<usize>,
     /// Memory for the header of an answer.
     header: RefCell<Vec<u8>>,
@@ -50,7 +50,7 @@ impl Client {
         header.clear();
         reply.encode_header(&mut header);
         self.socket.queue(FrameKind::ClientReply, &header, reply.payload());
-        if let Some(bytes) = self.under_way.borrow_mut().remove(&reply.tag) {
+        if let Some(bytes) = self.under_way.borrow_mut().remove(reply.tag) {
             self.bytes.set(self.bytes.get().saturating_sub(bytes));
             self.socket.made_room();
         }
@@ -94,7 +94,9 @@ impl Client {
 
     fn began(&self, request: &ClientRequest) {
         let bytes = request.operation.held_bytes();
-        if self.under_way.borrow_mut().insert(request.tag, bytes).is_none() {
+        let mut under_way = self.under_way.borrow_mut();
+        if under_way.get(request.tag).is_none() {
+            under_way.insert(request.tag, bytes);
             self.bytes.set(self.bytes.get() + bytes);
         }
     }
