@@ -67,6 +67,7 @@ mod rights;
 mod round_trips;
 mod settled;
 mod shares;
+mod short_steps;
 mod slices;
 mod stall;
 mod stores;

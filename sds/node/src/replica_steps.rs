@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, SdsId};
 use sds_api::block::LayerSet;
 use sds_api::open::CAPACITY_VERSION;
 use sds_api::peer::PeerMessage;
 use sds_api::store::{Request, Token};
-use sds_replica::{Action as ReplicaAction, Context, Event as ReplicaEvent, Replica, StoreDone};
+use sds_replica::{Action as ReplicaAction, Event as ReplicaEvent, Replica, StoreDone};
 
 use crate::action::{Action, Severity};
 use crate::configs::Scope;
@@ -18,41 +17,6 @@ use crate::node::{Node, Work};
 use crate::stores::{Outcome, is_for_clients};
 
 impl Node {
-    /// Runs one of the short steps of a steady replica. False if the event needs [`Self::step_replica`] instead.
-    #[inline(always)]
-    pub(crate) fn short_step(
-        &mut self,
-        pg: PgId,
-        device: DeviceId,
-        out: &mut Vec<Action>,
-        step: impl FnOnce(&mut Replica, Nanos, &mut Context, &mut Vec<ReplicaAction>) -> bool,
-    ) -> bool {
-        // It must not pass an earlier event of its replica.
-        if self.has_work() {
-            return false;
-        }
-        let (Some(group), Some(context)) = (self.groups.get_mut(pg, device), self.context.as_mut()) else {
-            return false;
-        };
-        let had_writes = group.replica.has_open_writes();
-        if !step(&mut group.replica, self.now, context, &mut self.replica_actions) {
-            return false;
-        }
-        self.stepped.push((pg, device));
-        if group.replica.has_open_writes() != had_writes {
-            if !had_writes {
-                for location in group.locations().iter().filter(|location| location.device != device) {
-                    self.peers.want_lease(self.now, location.server, (pg, device), &mut context.leases, out);
-                }
-            }
-            self.groups.writes_changed(self.now, pg, device, context);
-        }
-        if !self.replica_actions.is_empty() {
-            self.carry_out_short_step(pg, device, out);
-        }
-        true
-    }
-
     /// Gives one replica one event and carries out what it wants.
     pub(crate) fn step_replica(&mut self, pg: PgId, device: DeviceId, event: ReplicaEvent, out: &mut Vec<Action>) {
         let (Some(group), Some(context)) = (self.groups.get_mut(pg, device), self.context.as_mut()) else {
@@ -88,10 +52,6 @@ impl Node {
         if is_new_epoch {
             self.refuse_fast_reads(pg, device, out);
         }
-        self.carry_out_actions(pg, device, out);
-    }
-
-    fn carry_out_actions(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
         let mut actions = std::mem::take(&mut self.replica_actions);
         for action in actions.drain(..) {
             self.carry_out(pg, device, action, out);
@@ -99,34 +59,7 @@ impl Node {
         self.replica_actions = actions;
     }
 
-    /// The same after a short step. Its actions step no replica, so they can stay in their list.
-    fn carry_out_short_step(&mut self, pg: PgId, device: DeviceId, out: &mut Vec<Action>) {
-        for index in 0..self.replica_actions.len() {
-            let is_done = match &mut self.replica_actions[index] {
-                ReplicaAction::Store { token, request } => {
-                    let store = self.devices.get_mut(&device).and_then(|slot| slot.stage.store_mut());
-                    let is_for_clients = is_for_clients(request);
-                    let is_taken = store.is_some_and(|store| store.try_submit(self.now, pg, *token, request));
-                    if is_taken && is_for_clients {
-                        self.throttles.served(self.now);
-                    }
-                    self.has_store_requests = true;
-                    is_taken
-                }
-                _ => false,
-            };
-            if !is_done {
-                match std::mem::replace(&mut self.replica_actions[index], ReplicaAction::Withdraw) {
-                    ReplicaAction::Send(message) => self.send(message, false),
-                    ReplicaAction::SendCommit(message) => self.send(message, true),
-                    other => self.carry_out(pg, device, other, out),
-                }
-            }
-        }
-        self.replica_actions.clear();
-    }
-
-    fn carry_out(&mut self, pg: PgId, device: DeviceId, action: ReplicaAction, out: &mut Vec<Action>) {
+    pub(crate) fn carry_out(&mut self, pg: PgId, device: DeviceId, action: ReplicaAction, out: &mut Vec<Action>) {
         match action {
             ReplicaAction::Send(message) => self.send(message, false),
             ReplicaAction::SendCommit(message) => self.send(message, true),
@@ -178,7 +111,7 @@ impl Node {
 
     /// To the replica on another device: of this server at once, else through its server.
     #[inline(always)]
-    fn send(&mut self, mut message: PeerMessage, is_commit: bool) {
+    pub(crate) fn send(&mut self, mut message: PeerMessage, is_commit: bool) {
         let Some(server) = self.server_of(message.to) else { return };
         if message.body.is_extended() && self.peers.version(server).is_some_and(|version| version < CAPACITY_VERSION) {
             message.body.drop_extension();
@@ -194,9 +127,11 @@ impl Node {
     /// The server that has a device, by the map.
     #[inline(always)]
     pub(crate) fn server_of(&mut self, device: DeviceId) -> Option<SdsId> {
-        self.device_servers.get(device.0).copied().or_else(|| {
+        // Ids count up in their upper half.
+        let key = device.0 ^ device.0 >> 32;
+        self.device_servers.get(key).copied().or_else(|| {
             let server = self.map.device(device)?.sds;
-            self.device_servers.insert(device.0, server);
+            self.device_servers.insert(key, server);
             Some(server)
         })
     }
@@ -209,23 +144,6 @@ impl Node {
         open.store.submit(self.now, pg, token, request, &mut self.outcomes);
         self.has_store_requests = true;
         self.queue_outcomes(device);
-    }
-
-    /// Carries out what has come out of a store. The entries of a durable frame do not pass the queue of work.
-    pub(crate) fn run_outcomes(&mut self, device: DeviceId, out: &mut Vec<Action>) {
-        let mut outcomes = std::mem::take(&mut self.outcomes);
-        for outcome in outcomes.drain(..) {
-            match outcome {
-                Outcome::Durable { pg, token }
-                    if self.short_step(pg, device, out, |replica, now, context, actions| {
-                        replica.step_durable(now, token, context, actions)
-                    }) => {}
-                outcome => self.work.push_back(Work::Store { device, outcome }),
-            }
-            self.run(out);
-        }
-        self.outcomes = outcomes;
-        self.run(out);
     }
 
     /// Something came out of a store.

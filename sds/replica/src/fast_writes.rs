@@ -223,7 +223,7 @@ impl Replica {
         true
     }
 
-    /// The short step for [`Event::Store`] with [`crate::StoreDone::Durable`]. If it returns false, nothing has changed.
+    /// The short step for a request that has become durable. If it returns false, nothing has changed.
     pub fn step_durable(&mut self, now: Nanos, token: Token, context: &mut Context, out: &mut Vec<Action>) -> bool {
         let is_for_log = self.log.awaits(token);
         if !self.takes_short_steps(context) || !is_for_log && !self.is_ignored(token) {

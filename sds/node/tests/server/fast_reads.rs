@@ -1,4 +1,4 @@
-//! The short way of a read gives what the general way gives, at primaries and secondaries.
+//! The short ways of reads and writes give what the general ways give, at primaries and secondaries.
 
 use mdm_api::capacity::Compress;
 use mdm_api::map::MapObject;
@@ -27,8 +27,8 @@ struct Run {
 
 impl Run {
     /// Every layer is packed a second after its last change, if it is large enough.
-    fn packed(seed: u64, has_fast_reads: bool) -> Self {
-        let mut run = Self::new(seed, has_fast_reads);
+    fn packed(seed: u64, has_short_ways: bool) -> Self {
+        let mut run = Self::new(seed, has_short_ways);
         for chunk in 0..CHUNKS {
             run.world.write(sds(1), run.handles[0], chunk, 32 * 4096, &[200; 64 * 4096]);
         }
@@ -42,12 +42,18 @@ impl Run {
         run
     }
 
-    fn new(seed: u64, has_fast_reads: bool) -> Self {
+    fn new(seed: u64, has_short_ways: bool) -> Self {
         // Fast reads do not step the store, so a scrub would find a bad block at different times in the two runs.
         let mut world = World::without_scrub(2);
-        if !has_fast_reads {
-            world.servers.values_mut().for_each(|server| server.node.disable_fast_reads());
+        for id in [sds(1), sds(2)] {
+            world.kill(id);
+            world.start(id);
         }
+        for server in world.servers.values_mut().filter(|_| !has_short_ways) {
+            server.node.disable_fast_reads();
+            server.node.disable_fast_writes();
+        }
+        world.run_until("both have registered", |world| world.servers.values().all(|server| server.node.is_current()));
         world.place(&[device(1), device(2)], &[]);
         let handles = [world.open(sds(1)), world.open(sds(2))];
         for chunk in 0..CHUNKS {
@@ -167,7 +173,7 @@ impl Run {
 }
 
 #[test]
-fn fast_reads_give_the_answers_of_the_general_way() {
+fn fast_reads_and_writes_give_the_answers_of_the_general_way() {
     compare(Run::new, 20);
 }
 

@@ -127,3 +127,20 @@ fn the_short_path_equals_the_general_one_and_differs_without_any_of_its_conditio
     }
     assert_eq!(unnoticed, []);
 }
+
+#[test]
+fn writes_that_keep_coming_do_not_put_off_the_removal_of_a_silent_member() {
+    let mut world = World::healthy(Options::quiet(2));
+    let primary = world.primary().unwrap();
+    world.step(primary, write(1, false));
+    let deadline =
+        |world: &World| world.nodes[primary].replica.as_ref().unwrap().deadline(&world.nodes[primary].context);
+    let first_deadline = deadline(&world);
+    world.cut(1 - primary, primary, 60_000);
+    for number in 2..5 {
+        world.run(4, |_| false);
+        world.step(primary, write(number, false));
+        assert_eq!(deadline(&world), first_deadline);
+    }
+    assert!(world.run(1_500, |world| world.manager.config.isr.len() == 1), "{}", world.state());
+}
