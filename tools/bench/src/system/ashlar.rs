@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
@@ -84,7 +85,10 @@ pub fn start(
     let mut devices: Vec<String> = paths.iter().map(|path| format!("--device-path={}", path.display())).collect();
     // A discard would punch a hole into the fully written file under a loop device.
     devices.push(if paths.is_empty() {
-        format!("--device-size={}B", DEVICE_BYTES_MIN.max(if disks.is_sparse { size } else { 3 * size }))
+        format!(
+            "--device-size={}B",
+            DEVICE_BYTES_MIN.max(if disks.is_sparse { size } else { disks.volumes.max(3) * size })
+        )
     } else {
         "--no-discards".to_owned()
     });
@@ -112,17 +116,18 @@ pub fn start(
         system.daemons.iter().filter(|daemon| daemon.program != "sdc").cloned().collect();
     let servers = without_client.iter().filter(|daemon| daemon.program != "sdt").cloned().collect();
     let library = Library::open(&system.folder.join(client), other)?;
+    let system = Arc::new(system);
     let target = Target {
         name: "ashlar".to_owned(),
         about: "3 managers, 3 servers with a device each, 2 copies, 1 client, over NBD".to_owned(),
         sender: Sender::Fio(Reach::Nbd(served.nbd_uri)),
-        workers: Workers::System(system),
+        workers: Workers::System { system: system.clone(), volume: "bench", daemons: system.daemons.clone() },
     };
     let library = Target {
         name: "library".to_owned(),
         about: "the same system, the client within the measuring process, whose CPU stands under fio's".to_owned(),
         sender: Sender::Library(library),
-        workers: Workers::Shared(servers),
+        workers: Workers::System { system, volume: other, daemons: servers },
     };
     let nvme = nvme_host.map(|host| Target {
         name: "nvme".to_owned(),

@@ -30,8 +30,10 @@ pub struct Disks {
     medium: Medium,
     folder: PathBuf,
     loop_devices: Vec<PathBuf>,
-    /// Their files are not written before, and have room for only one volume.
+    /// Their files are not written before.
     pub is_sparse: bool,
+    /// The size of each of a target's three disks, in volumes.
+    pub volumes: u64,
 }
 
 impl Disks {
@@ -39,7 +41,7 @@ impl Disks {
         let is_root = rustix::process::geteuid().is_root();
         ensure!(medium == Medium::Files || is_root, "loop devices need root: run as root, or use --medium files");
         let folder = if medium == Medium::Memory { Path::new(MEMORY) } else { folder };
-        Ok(Self { medium, folder: folder.to_owned(), loop_devices: Vec::new(), is_sparse: false })
+        Ok(Self { medium, folder: folder.to_owned(), loop_devices: Vec::new(), is_sparse: false, volumes: 2 })
     }
 
     /// A blank disk.
@@ -58,10 +60,10 @@ impl Disks {
         device
     }
 
-    /// Three disks that have room for two copies of two volumes of this size. None if the medium is files.
+    /// Three disks for volumes of this size. None if the medium is files.
     pub fn create_three(&mut self, name: &str, volume_bytes: u64) -> anyhow::Result<Vec<PathBuf>> {
         let count = if self.medium == Medium::Files { 0 } else { 3 };
-        let bytes = if self.is_sparse { volume_bytes } else { 2 * volume_bytes };
+        let bytes = self.volumes * volume_bytes;
         (1..=count).map(|number| self.create(&format!("{name}{number}"), bytes.max(1 << 30))).collect()
     }
 

@@ -78,7 +78,7 @@ async fn find(link: &SystemLink, name: &str) -> anyhow::Result<VolumeId> {
 
 /// Where one of a cell's senders reads or writes: at random, or its part of what all do one behind the other.
 pub(super) fn places(cell: &Cell, size: u64, extent: Extent, sender: u64) -> Box<dyn Iterator<Item = u64> + Send> {
-    let (bytes, count, depth) = (cell.bytes, size / cell.bytes, cell.depth as usize);
+    let (bytes, count, depth) = (cell.stride, size / cell.stride, cell.depth as usize);
     let in_order = (sender..count).step_by(depth).map(move |place| place * bytes);
     match extent {
         Extent::Once => Box::new(in_order),

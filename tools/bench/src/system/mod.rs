@@ -76,7 +76,8 @@ pub struct Arguments {
     #[arg(long, value_name = "PATTERN")]
     cell: Vec<String>,
     /// Measure these cells instead, of Ashlar and the peers. Needs curl. For snapshots, a peer must put a program into
-    /// its folder, which runs as `./snapshot add NAME` and `./snapshot remove NAME`
+    /// its folder, which runs as `./snapshot add NAME` and `./snapshot remove NAME`. With `--without ashlar`, the
+    /// library sends the requests
     #[arg(long, conflicts_with_all = ["cell", "nvme", "calls"])]
     scene: Option<Scene>,
     /// The seconds between rolling snapshots
@@ -139,10 +140,15 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     };
     let is_wide = arguments.scene == Some(Scene::Wide);
     // Of a wide volume, mostly the journals take space.
-    let volume_bytes = if is_wide { arguments.size / 64 } else { arguments.size };
+    let volume_bytes = match arguments.scene {
+        Some(Scene::Wide) => arguments.size / 64,
+        Some(scene) => arguments.size * scene.volumes_per_disk() / 2,
+        None => arguments.size,
+    };
     let scratch = Scratch::make(&arguments.directory, volumes * volume_bytes + (1 << 30))?;
     let mut disks = Disks::new(arguments.medium, scratch.path())?;
     disks.is_sparse = is_wide;
+    disks.volumes = arguments.scene.map_or(disks.volumes, Scene::volumes_per_disk);
     let (targets, _unmeasured) = start(arguments, &dev, scratch.path(), &mut disks)?;
     if let Some(scene) = arguments.scene {
         let rows = scenes::measure(scene, arguments, &targets, scratch.path())?;
@@ -198,9 +204,9 @@ fn start(
     disks: &mut Disks,
 ) -> anyhow::Result<(Vec<Target>, Vec<Target>)> {
     let size = arguments.size;
-    let is_wanted = |name: &str| {
-        (arguments.scene.is_none() || name == "ashlar") && !arguments.without.iter().any(|left_out| left_out == name)
-    };
+    let is_left_out = |name: &str| arguments.without.iter().any(|left_out| left_out == name);
+    let in_scenes = if is_left_out("ashlar") { "library" } else { "ashlar" };
+    let is_wanted = |name: &str| (arguments.scene.is_none() || name == in_scenes) && !is_left_out(name);
     let written = if disks.is_sparse { Target::written_widely } else { Target::written_through };
     let (mut targets, mut unmeasured) = (Vec::new(), Vec::new());
     if is_wanted("raw") {

@@ -34,6 +34,13 @@ pub enum Scene {
     Wide,
 }
 
+impl Scene {
+    /// Each rolling snapshot may keep a whole volume. In a full pool, clients pause for a second.
+    pub fn volumes_per_disk(self) -> u64 {
+        if self == Self::Wide { 1 } else { u64::from(ROLLING) + 2 }
+    }
+}
+
 const FIGURES: [(&str, &str); 8] = [
     ("rate", "REQUESTS/S"),
     ("longest_ms", "LONGEST MS"),

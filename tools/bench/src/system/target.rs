@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -30,8 +31,8 @@ const LULL: Duration = Duration::from_millis(300);
 pub enum Workers {
     /// The kernel alone.
     Nobody,
-    /// The daemons of a system.
-    System(System),
+    /// The daemons of a system that serve one of its volumes.
+    System { system: Arc<System>, volume: &'static str, daemons: Vec<Process> },
     /// Those that another target stands for, too.
     Shared(Vec<Process>),
     /// A program, and all that it has started.
@@ -42,15 +43,17 @@ pub enum Workers {
 
 impl Workers {
     pub fn system(&self) -> Option<&System> {
-        if let Self::System(system) = self { Some(system) } else { None }
+        if let Self::System { system, .. } = self { Some(system) } else { None }
     }
 
     /// `verb` is `add` or `remove`.
     pub fn snapshot(&self, verb: &str, number: u32) -> anyhow::Result<()> {
         let name = format!("s{number}");
         match self {
-            Self::System(system) if verb == "add" => system.scli(&["snapshot", verb, "bench", "--name", &name]),
-            Self::System(system) => system.scli(&["snapshot", verb, &name]),
+            Self::System { system, volume, .. } if verb == "add" => {
+                system.scli(&["snapshot", verb, volume, "--name", &name])
+            }
+            Self::System { system, .. } => system.scli(&["snapshot", verb, &name]),
             Self::Peer(_, folder) => {
                 answer(Command::new(folder.join("snapshot")).args([verb, &name]).current_dir(folder))
             }
@@ -86,7 +89,7 @@ impl Target {
     pub fn processes(&self) -> Vec<Process> {
         match &self.workers {
             Workers::Nobody => vec![],
-            Workers::System(system) => system.daemons.clone(),
+            Workers::System { daemons, .. } => daemons.clone(),
             Workers::Shared(processes) => processes.clone(),
             Workers::Tree(program) | Workers::Peer(program, _) => tree(program.id()),
         }
@@ -108,7 +111,8 @@ impl Target {
     /// Writes the first block of each MiB.
     pub fn written_widely(self, size: u64, folder: &Path) -> anyhow::Result<Self> {
         eprintln!("writing {} widely", self.name);
-        self.ask(&cell("widely", "write:1020k", 4 << 10, 32), size, Extent::Requests(size / WIDE_STRIDE, 0), folder)?;
+        let widely = Cell { stride: WIDE_STRIDE, ..cell("widely", "write:1020k", 4 << 10, 32) };
+        self.ask(&widely, size, Extent::Requests(size / WIDE_STRIDE, 0), folder)?;
         Ok(self)
     }
 
