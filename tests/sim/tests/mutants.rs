@@ -180,6 +180,13 @@ fn a_story_finds_a_commit_during_a_read_grant() {
     assert!(failure.contains("not linearizable (P2)"), "{failure}");
 }
 
+#[test]
+#[ignore = "long: needs a build with mutants"]
+fn a_story_finds_a_read_without_a_lease() {
+    let failure = play_with(Mutant::ReadWithoutLease, include_str!("../stories/I13-old-primary-without-a-lease.txt"));
+    assert!(failure.contains("not linearizable (P2)"), "{failure}");
+}
+
 /// Why a story fails with a mutant.
 fn play_with(mutant: Mutant, story: &str) -> String {
     choose(Some(mutant));

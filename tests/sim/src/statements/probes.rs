@@ -65,7 +65,7 @@ impl World {
     /// A light load: a probe every two seconds.
     pub(crate) fn probe_for(&mut self, span: Time) {
         let end = self.core.now + span;
-        while self.core.now < end {
+        while self.core.now < end && self.core.watch.failure.is_none() {
             self.probe();
             self.run_for(2 * SECOND);
         }
@@ -167,5 +167,21 @@ impl World {
             }
         }
         self.wake_clients();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Plan;
+    use crate::trace::Trace;
+
+    #[test]
+    fn probes_end_when_a_failed_check_has_stopped_the_time() {
+        let mut world = World::new(1, Plan::with_disasters(1), Trace::new(false));
+        let failed_at = world.core.now;
+        world.core.watch.fail(failed_at, "a check".to_owned());
+        world.probe_for(SECOND);
+        assert_eq!(world.core.now, failed_at);
     }
 }
