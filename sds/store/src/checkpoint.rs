@@ -156,9 +156,11 @@ impl Store {
             return;
         }
         let record = |slot| {
-            let layer = self.layers.at(slot).filter(|layer| layer.recorded)?;
+            let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else {
+                return self.merges.sources.record(slot);
+            };
             let checksums = self.checksum_cache.get(slot).expect("the pages were read before");
-            Some(RecordParts { layer, checksums, lost: self.checksum_cache.lost(slot) })
+            Some(RecordParts { layer, checksums, lost: self.checksum_cache.lost(slot), is_kept_source: false })
         };
         checkpoint.writes.push_back(self.meta.encode_page(&self.super_block, page, record));
         self.change_log.page_encoded(page);

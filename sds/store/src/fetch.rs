@@ -103,7 +103,10 @@ impl Store {
 
     /// `has_changed`: some record of the page has, so this one may be gone.
     fn fill_checksums(&mut self, slot: u32, record: Option<ChunkRecord>, has_changed: bool) {
-        let Some(record) = record.filter(|_| self.checksum_cache.get(slot).is_none()) else { return };
+        let Some(record) = record.filter(|record| !record.is_kept_source && self.checksum_cache.get(slot).is_none())
+        else {
+            return;
+        };
         if has_changed {
             let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else { return };
             assert!(layer.key == record.layer, "a record changes its page's slot only with its checksums in memory");

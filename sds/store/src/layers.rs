@@ -192,7 +192,12 @@ impl Layers {
         self.recorded.end = count as u32;
     }
 
-    fn take_record(&mut self) -> Option<u32> {
+    /// For a slot that has no layer.
+    pub(crate) fn free_record(&mut self, slot: u32) {
+        self.recorded.give_back(slot);
+    }
+
+    pub(crate) fn take_record(&mut self) -> Option<u32> {
         if self.recorded.left() > self.withheld { self.recorded.take() } else { None }
     }
 
@@ -279,11 +284,16 @@ impl Layers {
         Some(slot)
     }
 
-    /// Takes a layer in, at the slot in which a page has it. Slots come in ascending order.
+    /// Takes a layer in, at the slot in which a page has it.
     pub(crate) fn load(&mut self, slot: u32, layer: Layer) {
+        self.claim_record(slot);
+        self.put(slot, layer);
+    }
+
+    /// Slots come in ascending order.
+    pub(crate) fn claim_record(&mut self, slot: u32) {
         self.recorded.free.insert_range(u64::from(self.recorded.next)..u64::from(slot));
         self.recorded.next = slot + 1;
-        self.put(slot, layer);
     }
 
     fn put(&mut self, slot: u32, mut layer: Layer) {

@@ -35,6 +35,27 @@ impl Placement {
         self.loose.address(&self.aus, block)
     }
 
+    /// The part of its pack that these blocks need.
+    pub(crate) fn pack_of(&self, blocks: BlockMap) -> Option<Box<Pack>> {
+        let mut pack = self.pack.clone()?;
+        pack.cold = pack.cold.intersection(blocks);
+        pack.release_unneeded(drop);
+        (!pack.cold.is_empty()).then_some(pack)
+    }
+
+    /// Only the places of these blocks.
+    pub(crate) fn restricted_to(&self, blocks: BlockMap) -> Self {
+        let plain = self.plain().intersection(blocks);
+        let mut loose = self.loose.clone();
+        loose.remove_if(|block| !blocks.contains(block)).for_each(drop);
+        Self {
+            maps: LayerMaps { present: self.maps.present.intersection(blocks), zeroed: BlockMap::EMPTY },
+            aus: std::array::from_fn(|segment| if plain.touches_au(segment) { self.aus[segment] } else { NO_AU }),
+            pack: self.pack_of(blocks),
+            loose,
+        }
+    }
+
     /// Its own units, with its containers.
     pub(crate) fn units(&self) -> impl Iterator<Item = u32> {
         self.aus.iter().copied().filter(|unit| *unit != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))

@@ -181,8 +181,8 @@ impl Store {
         self.start_read(ReadJob::new(None, Purpose::Check, layer, BlockRange::WHOLE), out);
     }
 
-    pub(crate) fn read_merged_layer(&mut self, layer: LayerKey, out: &mut Vec<Action>) {
-        self.start_read(ReadJob::new(None, Purpose::MergedLayer, layer, BlockRange::WHOLE), out);
+    pub(crate) fn read_merged_layer(&mut self, layer: LayerKey, blocks: BlockRange, out: &mut Vec<Action>) {
+        self.start_read(ReadJob::new(None, Purpose::MergedLayer, layer, blocks), out);
     }
 
     pub(crate) fn read_old_places(

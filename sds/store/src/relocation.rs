@@ -8,10 +8,11 @@ use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 
 use crate::action::{Action, Piece, PieceContent};
+use crate::checksum_cache::BlockChecksums;
 use crate::io::{DiskOp, IoClass};
 use crate::layer::Layer;
 use crate::limits::{APPLY_OPERATIONS_AT_EASE, APPLY_OPERATIONS_MAX};
-use crate::merge::sources::{UnreadBlocks, bad_blocks};
+use crate::merge::sources::bad_blocks;
 use crate::mutants::StoreMutant;
 use crate::operations::{Operation, for_each_run};
 use crate::parts::Source;
@@ -116,9 +117,9 @@ impl Store {
         match job.merge {
             Some(seq) => self.finish_merge(&job, seq),
             // The block may be readable again later, and this may be its last copy.
-            None if !job.bad_blocks.is_empty() => self.free_unless_in(&job.new, &job.old[0].1),
+            None if !job.bad_blocks.is_empty() => self.free_unless_in(&job.new, &[&job.old[0].1]),
             None => {
-                self.free_unless_in(&job.old[0].1, &job.new);
+                self.free_unless_in(&job.old[0].1, &[&job.new]);
                 self.repacker.blocks_moved();
                 self.edit_record(job.target, |layer| layer.set_placement(job.new.clone()));
             }
@@ -148,10 +149,10 @@ impl Store {
             kept.iter().map(usize::from).for_each(|block| checksums[block] = known[block]);
             lost = lost.difference(kept).union(self.checksum_cache.lost(layer.slot).intersection(kept));
         }
-        self.free_or_keep_sources(job, lost);
+        self.free_or_keep_sources(job, &checksums, lost);
         for (key, _) in &job.old {
             if *key != job.target {
-                self.merges.sources.follow_merge(*key, job.target);
+                self.retarget_sources(*key, job.target);
                 let slot = self.edit_record(*key, Layer::clear);
                 self.checksum_cache.clear(slot);
             }
@@ -173,15 +174,19 @@ impl Store {
     }
 
     /// `lost`: blocks without a checksum. Nothing could verify their old places.
-    fn free_or_keep_sources(&mut self, job: &Relocation, lost: BlockMap) {
-        let bad = job.bad_blocks.iter().copied().filter(|(block, _)| !lost.contains(*block));
-        let unread: UnreadBlocks =
-            bad.map(|(block, checksum)| (block, (self.old_places(job)(block), checksum))).collect();
-        let old = job.old.iter().map(|(_, old)| old);
-        if !unread.is_empty() && self.merges.sources.has_room() {
-            self.merges.sources.insert(job.target, unread, old.cloned().collect(), job.new.clone());
-        } else {
-            old.for_each(|old| self.free_unless_in(old, &job.new));
+    fn free_or_keep_sources(&mut self, job: &Relocation, checksums: &BlockChecksums, lost: BlockMap) {
+        let mut unread = job.bad_blocks.iter().map(|(block, _)| *block).collect::<BlockMap>().difference(lost);
+        for (_, old) in job.old.iter().rev() {
+            if !unread.intersects(&old.maps.present) {
+                self.free_unless_in(old, &[&job.new]);
+                continue;
+            }
+            let kept = old.restricted_to(unread);
+            unread = unread.difference(old.maps.present);
+            self.free_unless_in(old, &[&job.new, &kept]);
+            let mut places = Layer::new(job.pg, job.target);
+            places.set_placement(kept);
+            self.keep_source(places, checksums);
         }
     }
 
@@ -193,13 +198,14 @@ impl Store {
         slot
     }
 
-    pub(crate) fn free_unless_in(&mut self, old: &Placement, kept: &Placement) {
+    pub(crate) fn free_unless_in(&mut self, old: &Placement, kept: &[&Placement]) {
         // A running checkpoint may move the tail to the head, and it still has the old places.
         let until = if self.options.has(StoreMutant::FreeMovedBlocks) { 0 } else { self.journal.bound() + 1 };
-        for unit in old.units().filter(|unit| kept.units().all(|other| other != *unit)) {
+        for unit in old.units().filter(|unit| kept.iter().flat_map(|kept| kept.units()).all(|other| other != *unit)) {
             self.units.quarantine(unit, until);
         }
-        for (_, address) in old.loose.iter().filter(|(block, address)| kept.loose.get(*block) != Some(*address)) {
+        let is_gone = |&(block, address): &_| kept.iter().all(|kept| kept.loose.get(block) != Some(address));
+        for (_, address) in old.loose.iter().filter(is_gone) {
             self.release_loose(address, until);
         }
     }

@@ -150,12 +150,18 @@ impl Store {
     /// Takes a record from a page. False if it contradicts what is known: its layer is there twice.
     pub(crate) fn load_record(&mut self, slot: u32, record: ChunkRecord, replay: &mut Replay) -> bool {
         let key = record.layer;
-        if !is_valid(key.chunk) || !self.layers.is_record(slot) || self.layers.get(&key).is_some() {
+        let is_duplicate = !record.is_kept_source && self.layers.get(&key).is_some();
+        if !is_valid(key.chunk) || !self.layers.is_record(slot) || is_duplicate {
             return false;
         }
         let mut layer = Layer::of_record(&record);
         replay.twice += layer.units().filter(|au| !self.units.claim(*au)).count() as u64;
         self.claim_loose(&record.loose, replay);
+        if record.is_kept_source {
+            self.layers.claim_record(slot);
+            self.merges.sources.insert(layer, record.checksums, Some(slot));
+            return true;
+        }
         replay.note_base(record.pg, layer.base);
         self.reservations.recount(&mut layer);
         self.join_group(record.pg, key, Seq(0));
@@ -175,7 +181,8 @@ impl Store {
             layer.units().any(|unit| units.contains(&unit))
                 || loose.iter().any(|(block, address)| layer.loose().get(block) == Some(address))
         };
-        self.has_format_3 && self.layers.of_chunk(key.chunk).filter(|layer| layer.key != key).any(has_some)
+        let others = || self.layers.of_chunk(key.chunk).filter(|layer| layer.key != key);
+        self.has_format_3 && others().chain(self.merges.sources.of_chunk(key.chunk)).any(has_some)
     }
 
     /// Takes a frame. False if it contradicts what is known.

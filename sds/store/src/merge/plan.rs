@@ -4,7 +4,6 @@ use sds_api::block::CHUNK_AUS;
 use sds_api::blockmap::BlockMap;
 
 use crate::journal::record::NO_AU;
-use crate::pack::record::Pack;
 use crate::placement::Placement;
 use crate::sparse::loose::may_be_loose;
 
@@ -19,7 +18,7 @@ pub(crate) struct MergePlan {
 pub(crate) fn plan(older: &Placement, newer: &Placement) -> MergePlan {
     let hidden = newer.maps.hidden();
     // A layer has one pack, so the cold blocks of a second one become plain.
-    let pack = visible_pack(older, hidden).or_else(|| newer.pack.clone());
+    let pack = older.pack_of(BlockMap::ALL.difference(hidden)).or_else(|| newer.pack.clone());
     let merged = Placement { maps: newer.maps.over(older.maps), pack, ..Placement::default() };
     let mut plan = MergePlan { merged, fresh: 0, moved: BlockMap::EMPTY };
     let sides = [(older, older.plain().difference(hidden)), (newer, newer.plain())];
@@ -27,13 +26,6 @@ pub(crate) fn plan(older: &Placement, newer: &Placement) -> MergePlan {
         plan.place(segment, sides.map(|(layer, plain)| (layer, plain.in_segment(segment))));
     }
     plan
-}
-
-fn visible_pack(layer: &Placement, hidden: BlockMap) -> Option<Box<Pack>> {
-    let mut pack = layer.pack.clone()?;
-    pack.cold = pack.cold.difference(hidden);
-    pack.release_unneeded(drop);
-    (!pack.cold.is_empty()).then_some(pack)
 }
 
 impl MergePlan {

@@ -1,65 +1,94 @@
 //! Keeps the old places of blocks that a merge could not read (I46).
 //!
-//! The error may pass, and no other copy may have the block. So the merge frees nothing yet. From time to time, the
-//! store reads the block in the merged layer. While it is bad there, the store reads the old place, and repairs the
-//! block if that succeeds. Only memory has these places: an opening frees them.
+//! The error may pass, and no other copy may have the block. So these places get a record of their own, in the
+//! checkpoint of the merge. From time to time, the store reads the block in the merged layer. While it is bad there,
+//! the store reads the old place, and repairs the block if that succeeds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use mdm_api::epoch::{Nanos, Seq};
 use sds_api::block::{BlockRange, ChunkId, LayerKey};
+use sds_api::blockmap::BlockMap;
 
 use crate::action::{Action, Piece, PieceContent};
-use crate::parts::{Part, Source};
-use crate::placement::Placement;
+use crate::checksum_cache::BlockChecksums;
+use crate::layer::Layer;
+use crate::layout::RECORDS_PER_PAGE;
+use crate::meta::page::RecordParts;
+use crate::parts::Part;
 use crate::store::Store;
 
-/// Merges whose sources are kept. A disk with more is failing.
-const KEPT_MAX: usize = 1024;
 /// The pause between two attempts doubles: a hard disk takes seconds for a bad sector.
 const PAUSE_MS_MIN: u64 = 500;
 const PAUSE_MS_MAX: u64 = 64_000;
 
-/// For each block, its old place and its checksum.
-pub(crate) type UnreadBlocks = BTreeMap<u16, (Source, u32)>;
+type SourceId = (ChunkId, u64);
+
+fn ids_of(chunk: ChunkId) -> RangeInclusive<SourceId> {
+    (chunk, 0)..=(chunk, u64::MAX)
+}
 
 struct KeptSource {
-    /// The layer that has the blocks now.
-    layer: LayerKey,
-    unread: UnreadBlocks,
-    /// Both layers before the merge, the older one first; and its result.
-    old: Vec<Placement>,
-    new: Placement,
+    /// The old places, with the key of the layer that has the blocks now.
+    places: Layer,
+    checksums: Box<BlockChecksums>,
+    /// `None` while the chunk table is full.
+    slot: Option<u32>,
     due: Nanos,
     pause_ms: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct KeptSources {
-    waiting: Vec<KeptSource>,
-    reading: Option<KeptSource>,
+    by_id: BTreeMap<SourceId, KeptSource>,
+    by_slot: BTreeMap<u32, SourceId>,
+    by_due: BTreeSet<(Nanos, SourceId)>,
+    inserted: u64,
+    reading: Option<SourceId>,
 }
 
 impl KeptSources {
-    pub(crate) fn has_room(&self) -> bool {
-        self.waiting.len() < KEPT_MAX
+    pub(crate) fn insert(&mut self, places: Layer, checksums: Box<BlockChecksums>, slot: Option<u32>) -> SourceId {
+        let id = (places.key.chunk, self.inserted);
+        self.inserted += 1;
+        self.by_id.insert(id, KeptSource { places, checksums, slot, due: Nanos(0), pause_ms: PAUSE_MS_MIN });
+        self.by_slot.extend(slot.map(|slot| (slot, id)));
+        self.by_due.insert((Nanos(0), id));
+        id
     }
 
-    pub(crate) fn insert(&mut self, layer: LayerKey, unread: UnreadBlocks, old: Vec<Placement>, new: Placement) {
-        self.waiting.push(KeptSource { layer, unread, old, new, due: Nanos(0), pause_ms: PAUSE_MS_MIN });
+    pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = &Layer> {
+        self.by_id.range(ids_of(chunk)).map(|(_, kept)| &kept.places)
     }
 
-    fn all(&mut self) -> impl Iterator<Item = &mut KeptSource> {
-        self.waiting.iter_mut().chain(&mut self.reading)
-    }
-
-    pub(crate) fn follow_merge(&mut self, source: LayerKey, target: LayerKey) {
-        self.all().filter(|kept| kept.layer == source).for_each(|kept| kept.layer = target);
+    pub(crate) fn record(&self, slot: u32) -> Option<RecordParts<'_>> {
+        let kept = &self.by_id[self.by_slot.get(&slot)?];
+        Some(RecordParts {
+            layer: &kept.places,
+            checksums: &kept.checksums,
+            lost: BlockMap::EMPTY,
+            is_kept_source: true,
+        })
     }
 
     /// A layer of the chunk was repaired or removed.
     pub(crate) fn check_soon(&mut self, chunk: ChunkId) {
-        self.all().filter(|kept| kept.layer.chunk == chunk).for_each(|kept| kept.due = Nanos(0));
+        for (id, kept) in self.by_id.range_mut(ids_of(chunk)) {
+            self.by_due.remove(&(kept.due, *id));
+            kept.due = Nanos(0);
+            self.by_due.insert((kept.due, *id));
+        }
+    }
+
+    fn begin_attempt(&mut self, now: Nanos) -> Option<SourceId> {
+        let (_, id) = *self.by_due.first().filter(|(due, _)| *due <= now && self.reading.is_none())?;
+        let kept = self.by_id.get_mut(&id)?;
+        kept.due = now.plus_ms(kept.pause_ms);
+        kept.pause_ms = PAUSE_MS_MAX.min(2 * kept.pause_ms);
+        self.by_due.pop_first();
+        self.by_due.insert((kept.due, id));
+        Some(*self.reading.insert(id))
     }
 }
 
@@ -73,46 +102,92 @@ pub(crate) fn bad_blocks(pieces: &[Piece]) -> impl Iterator<Item = (u16, u32)> {
 }
 
 impl Store {
+    pub(crate) fn keep_source(&mut self, places: Layer, merged: &BlockChecksums) {
+        let mut checksums: Box<BlockChecksums> = Box::new([0; _]);
+        places.present.iter().map(usize::from).for_each(|block| checksums[block] = merged[block]);
+        let id = self.merges.sources.insert(places, checksums, None);
+        self.record_source(id);
+    }
+
+    fn record_source(&mut self, id: SourceId) {
+        if self.merges.sources.by_id[&id].slot.is_none()
+            && let Some(slot) = self.layers.take_record()
+        {
+            self.merges.sources.by_id.entry(id).and_modify(|kept| kept.slot = Some(slot));
+            self.prepare_source_change(id);
+            self.merges.sources.by_slot.insert(slot, id);
+        }
+    }
+
+    /// A running checkpoint gets the old record, and the next one the new.
+    fn prepare_source_change(&mut self, id: SourceId) {
+        if let Some(slot) = self.merges.sources.by_id[&id].slot {
+            self.encode_before_change(slot / RECORDS_PER_PAGE as u32);
+            self.touch(slot);
+        }
+    }
+
+    pub(crate) fn retarget_sources(&mut self, source: LayerKey, target: LayerKey) {
+        let in_chunk = self.merges.sources.by_id.range(ids_of(source.chunk));
+        for id in Vec::from_iter(in_chunk.filter(|(_, kept)| kept.places.key == source).map(|(id, _)| *id)) {
+            self.prepare_source_change(id);
+            self.merges.sources.by_id.entry(id).and_modify(|kept| kept.places.key = target);
+        }
+    }
+
+    fn free_source(&mut self, id: SourceId) {
+        self.prepare_source_change(id);
+        let Some(kept) = self.merges.sources.by_id.remove(&id) else { return };
+        self.merges.sources.by_due.remove(&(kept.due, id));
+        self.free_unless_in(&kept.places.placement(), &[]);
+        if let Some(slot) = kept.slot {
+            self.merges.sources.by_slot.remove(&slot);
+            self.layers.free_record(slot);
+            // Until the next checkpoint, an opening finds the record in use.
+            self.merges.note_end(id.0);
+            self.layers.withheld += 1;
+        }
+    }
+
     pub(crate) fn check_kept_source(&mut self, out: &mut Vec<Action>) {
-        let sources = &mut self.merges.sources;
-        if sources.reading.is_some() {
+        if self.options.only_reads || !self.may_change_records() {
             return;
         }
-        let Some(at) = sources.waiting.iter().position(|kept| kept.due <= self.now) else { return };
-        let kept = sources.reading.insert(sources.waiting.remove(at));
-        kept.due = self.now.plus_ms(kept.pause_ms);
-        kept.pause_ms = PAUSE_MS_MAX.min(2 * kept.pause_ms);
-        let layer = kept.layer;
-        self.read_merged_layer(self.final_target(layer, Seq(0)), out);
+        let Some(id) = self.merges.sources.begin_attempt(self.now) else { return };
+        self.record_source(id);
+        let places = &self.merges.sources.by_id[&id].places;
+        let first = places.present.iter().next().unwrap_or(0);
+        let blocks = places.present.iter().last().and_then(|last| BlockRange::new(first, last + 1 - first));
+        self.read_merged_layer(self.final_target(places.key, Seq(0)), blocks.unwrap_or(BlockRange::WHOLE), out);
     }
 
     pub(crate) fn merged_layer_read(&mut self, layer: LayerKey, pieces: &[Piece], out: &mut Vec<Action>) {
-        let Some(mut kept) = self.merges.sources.reading.take() else { return };
+        let Some(id) = self.merges.sources.reading.take() else { return };
+        let KeptSource { places, checksums, .. } = &self.merges.sources.by_id[&id];
         // After another merge, the read says nothing.
-        if self.final_target(kept.layer, Seq(0)) == layer {
-            let bad = BTreeMap::from_iter(bad_blocks(pieces));
-            kept.unread.retain(|block, (_, checksum)| bad.get(block) == Some(checksum));
-        }
-        if kept.unread.is_empty() {
-            kept.old.iter().for_each(|old| self.free_unless_in(old, &kept.new));
+        if self.final_target(places.key, Seq(0)) != layer {
             return;
         }
-        let parts = Vec::from_iter(kept.unread.iter().filter_map(|(block, (source, checksum))| {
-            Some(Part::waiting(BlockRange::new(*block, 1)?, *source, vec![*checksum]))
+        let is_kept =
+            |&(block, checksum): &_| places.present.contains(block) && checksums[usize::from(block)] == checksum;
+        let parts = Vec::from_iter(bad_blocks(pieces).filter(is_kept).filter_map(|(block, checksum)| {
+            Some(Part::waiting(BlockRange::new(block, 1)?, self.stored_at(places, block), vec![checksum]))
         }));
-        // The older layer's pack stays, so only the newer one's blocks have moved.
-        let pack = kept.old.last().and_then(|newer| newer.pack.clone());
-        self.merges.sources.reading = Some(kept);
+        if parts.is_empty() {
+            return self.free_source(id);
+        }
+        let pack = places.pack().cloned().map(Box::new);
+        self.merges.sources.reading = Some(id);
         self.read_old_places(layer, parts, pack, out);
     }
 
     pub(crate) fn old_places_read(&mut self, pieces: Vec<Piece>) {
-        let Some(kept) = self.merges.sources.reading.take() else { return };
+        let Some(id) = self.merges.sources.reading.take() else { return };
+        let layer = self.merges.sources.by_id[&id].places.key;
         for piece in pieces {
             if let PieceContent::Data { bytes, checksums } = piece.content {
-                self.repair_from_old_place(kept.layer, piece.blocks.first(), checksums[0], bytes);
+                self.repair_from_old_place(layer, piece.blocks.first(), checksums[0], bytes);
             }
         }
-        self.merges.sources.waiting.push(kept);
     }
 }

@@ -38,6 +38,8 @@ const LOOSE_SEGMENTS_AT: usize = CHECKSUMS_AT - 2;
 /// The first byte of a record. 3 is kept for layers in stripes, which need no more space than a pack.
 const PLAIN: u8 = 1;
 const PACKED: u8 = 2;
+/// A flag in that byte.
+const KEPT_SOURCE: u8 = 0x80;
 
 /// A page has the places of its packs before its records, where other blocks have the zeros of their heads.
 const PLACES_AT: usize = 40;
@@ -94,6 +96,8 @@ pub struct ChunkRecord {
     pub pack: Option<Box<Pack>>,
     /// Its blocks in shared units.
     pub loose: LooseBlocks,
+    /// This is no layer. It has the old places of blocks that a merge into the layer could not read.
+    pub is_kept_source: bool,
 }
 
 impl ChunkRecord {
@@ -111,6 +115,7 @@ impl ChunkRecord {
             lost: BlockMap::EMPTY,
             pack: None,
             loose: LooseBlocks::default(),
+            is_kept_source: false,
         }
     }
 
@@ -122,8 +127,9 @@ impl ChunkRecord {
     fn decode(slot: &[u8], places: &[u8]) -> Option<Option<Self>> {
         let (mut head, checksums) = slot.split_at_checked(CHECKSUMS_AT)?;
         let input = &mut head;
-        let is_packed = match input.get_u8() {
-            0 => return Some(None),
+        let kind = input.get_u8();
+        let is_packed = match kind & !KEPT_SOURCE {
+            0 if kind == 0 => return Some(None),
             PLAIN => false,
             PACKED => true,
             _ => return None,
@@ -131,6 +137,7 @@ impl ChunkRecord {
         let (pg, layer, version) = (get_pg(input).ok()?, get_layer(input).ok()?, get_version(input).ok()?);
         let mut record = Self::new(pg, layer, input.get_u64_le());
         record.version = version;
+        record.is_kept_source = kind & KEPT_SOURCE != 0;
         record.present = BlockMap::from_bytes(input.copy_to_bytes(BLOCK_MAP_BYTES).as_ref().try_into().ok()?);
         record.zeroed = BlockMap::from_bytes(input.copy_to_bytes(BLOCK_MAP_BYTES).as_ref().try_into().ok()?);
         record.aus.iter_mut().for_each(|au| *au = input.get_u32_le());
@@ -155,6 +162,7 @@ pub(crate) struct RecordParts<'a> {
     pub(crate) layer: &'a Layer,
     pub(crate) checksums: &'a BlockChecksums,
     pub(crate) lost: BlockMap,
+    pub(crate) is_kept_source: bool,
 }
 
 impl RecordParts<'_> {
@@ -165,7 +173,8 @@ impl RecordParts<'_> {
         let segments = layer.loose().write_to_record(&layer.present, &mut aus, &mut checksums);
         (&mut slot[LOOSE_SEGMENTS_AT..]).put_u16_le(segments);
         let mut head = Vec::with_capacity(CHECKSUMS_AT);
-        head.put_u8(if layer.pack().is_some() { PACKED } else { PLAIN });
+        let kind = if layer.pack().is_some() { PACKED } else { PLAIN };
+        head.put_u8(if self.is_kept_source { kind | KEPT_SOURCE } else { kind });
         put_pg(&mut head, layer.pg());
         put_layer(&mut head, layer.key);
         put_version(&mut head, layer.version);
@@ -304,7 +313,8 @@ mod tests {
         record.checksums[17] = 0xdead_beef;
         record.lost.insert(17);
         let known = Layer::of_record(&record);
-        let parts = RecordParts { layer: &known, checksums: &record.checksums, lost: record.lost };
+        let parts =
+            RecordParts { layer: &known, checksums: &record.checksums, lost: record.lost, is_kept_source: false };
         let (page, crc) = encode_page(9, 10, 11, [None, Some(parts), None].into_iter());
         let current = LocationRef { generation: 11, crc, location: 1 };
         assert!(is_current(&page, Kind::Page, 9, 10, &current));

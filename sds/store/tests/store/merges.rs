@@ -3,12 +3,14 @@
 use sds_api::store::Request;
 use sds_store::action::{Answer, PieceContent};
 use sds_store::error::StoreError;
+use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 
 use crate::support::FORCED;
 use crate::support::compare::touched;
 use crate::support::model::{layer, merge, pg};
 use crate::support::scene::Scene;
+use crate::support::{Machine, open};
 
 fn changed(chunks: u64) -> Scene {
     let mut scene = Scene::new(32, Options::default());
@@ -89,6 +91,60 @@ fn a_block_that_is_unreadable_during_its_merges_returns_when_the_error_passes() 
     (0..3).for_each(|_| scene.rest());
     scene.check();
     assert_eq!(scene.used_units(), 7);
+}
+
+fn restart(scene: &mut Scene) {
+    let mut disk = scene.machine.disk.without_cache();
+    let (store, recovered) = open(&mut disk, scene.options).unwrap();
+    disk.unreadable.clone_from(&scene.machine.disk.unreadable);
+    assert_eq!(recovered.verdict, Verdict::Clean);
+    scene.machine = Machine::new(disk, store);
+}
+
+#[test]
+fn unreadable_blocks_of_both_layers_outlast_merges_and_restarts() {
+    let mut scene = Scene::new(32, Options::default());
+    for (snapshot, first) in [(1, 0), (2, 6)] {
+        scene.write(layer(1, 0, snapshot), first, 6);
+    }
+    scene.write(layer(1, 0, 3), 14, 1);
+    scene.settle();
+    scene.machine.disk.unreadable = vec![scene.place_of(2), scene.place_of(9)];
+    for (source, target) in [(2, 1), (1, 3)] {
+        scene.merge(0, source, target);
+        scene.settle();
+        scene.rest();
+        restart(&mut scene);
+        assert!(scene.used_units() >= 3);
+    }
+    scene.machine.disk.unreadable.clear();
+    (0..3).for_each(|_| scene.rest());
+    restart(&mut scene);
+    scene.check();
+    assert_eq!(scene.used_units(), 1);
+}
+
+#[test]
+fn an_unreadable_pack_outlasts_its_merge_and_a_restart() {
+    let mut scene = Scene::new(32, Options::default());
+    scene.fill(1);
+    scene.write(layer(1, 0, 1), 6, 70);
+    scene.settle();
+    scene.machine.store.set_packing(FORCED);
+    scene.rest();
+    assert_eq!(scene.machine.store.counters().packs, 2);
+    scene.machine.store.set_packing(None);
+    let geometry = scene.machine.store.super_block().geometry;
+    let data_area = geometry.au_block(0, 0)..geometry.au_block(64, 0);
+    scene.machine.disk.unreadable = (data_area.start / 4096..data_area.end / 4096).collect();
+    scene.merge(0, 1, 0);
+    scene.settle();
+    scene.rest();
+    assert!(!scene.bad_blocks().is_empty());
+    restart(&mut scene);
+    scene.machine.disk.unreadable.clear();
+    (0..3).for_each(|_| scene.rest());
+    scene.check();
 }
 
 #[test]
