@@ -176,10 +176,7 @@ async fn preview(session: &Session, asked: &ReplicationCommand) -> anyhow::Resul
         bail!("unexpected answer")
     };
     let has_effect = !advice.message.is_empty() && !matches!(change, Test { .. });
-    let mut warnings = Vec::from_iter(advice.findings.into_iter().map(|own| own.text));
-    if has_effect && matches!(change, GiveBack { .. }) {
-        warnings.push("Backups since the failover hold the data that you give up: make new ones at the source".into());
-    }
+    let warnings = Vec::from_iter(advice.findings.into_iter().map(|own| own.text));
     Ok((has_effect.then_some(advice.message), warnings))
 }
 

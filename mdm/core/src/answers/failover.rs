@@ -40,7 +40,16 @@ pub fn preview(
             (state.effect_of_going_on(group), Vec::new())
         }
         GroupChange::Follow { .. } | GroupChange::GiveBack { .. } if group.role.is_open() => {
-            (state.effect_of_following(group), Vec::new())
+            let mut volumes = group.members.iter().filter_map(|member| state.volumes().get(&member.volume));
+            let has_backups = volumes.any(|volume| volume.extra.backups != Default::default());
+            let text = "Backups since the failover hold the data that you give up: make new ones at the source";
+            let warning = (has_backups && matches!(change, GroupChange::GiveBack { .. }))
+                .then(|| Finding::new("Backups", text.to_owned()));
+            return Ok(Advice {
+                may: true,
+                message: state.effect_of_following(group),
+                findings: warning.into_iter().collect(),
+            });
         }
         _ => Default::default(),
     };
