@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Verb;
+use super::quantities::{parse_rate, parse_size, parse_span, parse_time_of_day};
 use crate::calendar::{Weekdays, Zone};
 use crate::command::ObjectRef;
 use crate::error::{CommandError, ErrorCode};
@@ -59,7 +60,7 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// Given or not.
     Flag,
-    /// Hours and minutes in UTC: `02:30`.
+    /// Hours and minutes, perhaps with a time zone: `02:30`, `02:30 UTC`.
     TimeOfDay,
     /// An IPv4 or IPv6 address, without a port.
     Ip,
@@ -67,6 +68,8 @@ pub enum Kind {
     Weekdays,
     /// The IANA name of a time zone.
     TimeZone,
+    /// Bytes per second: `100MiB`, `100MB/s`.
+    Rate,
 }
 
 impl Kind {
@@ -74,7 +77,7 @@ impl Kind {
     pub const fn sample(self) -> &'static str {
         match self {
             Self::Name | Self::Text(_) | Self::Object => "thing",
-            Self::Size => "8GiB",
+            Self::Size | Self::Rate => "8GiB",
             Self::Span => "12h",
             Self::Number { .. } => "2",
             Self::Address => "10.0.0.1:7072",
@@ -117,6 +120,7 @@ impl Kind {
         let bad = |what: &str| Err(invalid(format!("--{name} {value}"), what.to_owned()));
         match self {
             Self::Size => parse_size(value).map(drop),
+            Self::Rate => parse_rate(value).map(drop),
             Self::Span => parse_span(value).map(drop),
             Self::TimeOfDay => parse_time_of_day(value).map(drop),
             Self::Weekdays => Weekdays::parse(value).map(drop),
@@ -144,51 +148,7 @@ impl Kind {
     }
 }
 
-/// Bytes of a size in words. A bare number is GiB, as in ScaleIO. All units are powers of 1,024, also `GB`, as in ScaleIO and
-/// Docker. The size is not rounded.
-pub fn parse_size(text: &str) -> Result<u64, CommandError> {
-    let bad = || invalid(format!("'{text}' is not a size"), "write it like 512MiB, 10GiB or 2TiB".to_owned());
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().map_err(|_| bad())?;
-    let unit: u64 = match text[digits..].trim().to_ascii_lowercase().as_str() {
-        "b" => 1,
-        "k" | "kb" | "ki" | "kib" => 1 << 10,
-        "m" | "mb" | "mi" | "mib" => 1 << 20,
-        "" | "g" | "gb" | "gi" | "gib" => 1 << 30,
-        "t" | "tb" | "ti" | "tib" => 1 << 40,
-        "p" | "pb" | "pi" | "pib" => 1 << 50,
-        _ => return Err(bad()),
-    };
-    number.checked_mul(unit).ok_or_else(bad)
-}
-
-/// Seconds of a span in words.
-pub fn parse_span(text: &str) -> Result<u64, CommandError> {
-    let bad = || invalid(format!("'{text}' is not a duration"), "write it like 90s, 30min, 12h or 7d".to_owned());
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().map_err(|_| bad())?;
-    let unit: u64 = match text[digits..].trim().to_ascii_lowercase().as_str() {
-        "s" => 1,
-        "min" => 60,
-        // A capital M often means months, and a lock of six months must not end after six minutes.
-        "m" if text.ends_with('m') => 60,
-        "h" => 3600,
-        "d" => 24 * 3600,
-        _ => return Err(bad()),
-    };
-    number.checked_mul(unit).ok_or_else(bad)
-}
-
-/// Seconds after midnight.
-pub(super) fn parse_time_of_day(text: &str) -> Result<u64, CommandError> {
-    let number =
-        |digits: &str, end| digits.parse::<u64>().ok().filter(|number| *number < end && !digits.starts_with('+'));
-    let parts = text.trim().split_once(':').filter(|(_, minutes)| minutes.len() == 2);
-    let seconds = parts.and_then(|(hours, minutes)| Some(number(hours, 24)? * 3600 + number(minutes, 60)? * 60));
-    seconds.ok_or_else(|| invalid(format!("'{text}' is not a time of day"), "write it like 02:30 or 23:00".to_owned()))
-}
-
-fn invalid(message: String, remedy: String) -> CommandError {
+pub(super) fn invalid(message: String, remedy: String) -> CommandError {
     CommandError::new(ErrorCode::InvalidArgument, message, remedy)
 }
 
@@ -279,34 +239,6 @@ impl Values {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_are_read_with_units_and_a_bare_number_is_gib() {
-        assert_eq!(parse_size("16"), Ok(16 << 30));
-        assert_eq!(parse_size("512MiB"), Ok(512 << 20));
-        assert_eq!(parse_size("2 tib"), Ok(2 << 40));
-        assert_eq!(["10GB", "10gb", "10G", "10Gi"].map(parse_size), [const { Ok(10 << 30) }; 4]);
-        for bad in ["", "GiB", "-1", "1.5GiB", "10XB", "99999999999PiB"] {
-            assert_eq!(parse_size(bad).unwrap_err().code, ErrorCode::InvalidArgument, "{bad}");
-        }
-    }
-
-    #[test]
-    fn spans_of_time_are_read_with_their_unit() {
-        assert_eq!(["90s", "30min", "12 h", "7d"].map(|text| parse_span(text).unwrap()), [90, 1800, 43_200, 604_800]);
-        assert_eq!(parse_span("1m"), Ok(60));
-        for bad in ["", "12", "h", "-1h", "6M", "99999999999999999999d"] {
-            assert!(parse_span(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn a_time_of_day_has_hours_and_minutes() {
-        assert_eq!(["0:00", "02:30", " 23:59"].map(|text| parse_time_of_day(text).unwrap()), [0, 9000, 86_340]);
-        for bad in ["", "2", "24:00", "2:3", "02:60", "2:30pm", "02:30:00"] {
-            assert!(parse_time_of_day(bad).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn a_value_that_is_too_long_is_refused_with_the_greatest_length() {

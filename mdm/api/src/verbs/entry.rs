@@ -1,6 +1,7 @@
 //! Short forms for the entries of the table of verbs.
 
-use super::arguments::{Argument, Kind, Values, parse_span};
+use super::arguments::{Argument, Kind, Values};
+use super::quantities::parse_span;
 use super::{Call, Verb};
 use crate::command::AdminCommand as Admin;
 use crate::error::{CommandError, ErrorCode as E};

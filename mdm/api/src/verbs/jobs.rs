@@ -1,10 +1,11 @@
 //! The table of verbs: jobs and policies.
 
 use super::Verb;
-use super::arguments::{Argument, Kind, Values, parse_span, parse_time_of_day};
+use super::arguments::{Argument, Kind, Values};
 use super::entry::{
     ADMINISTRATOR, CONFIGURE, Made, NAME, NEW_NAME, change, list, optional, required, show, target, verb,
 };
+use super::quantities::{parse_span, parse_time_of_day};
 use crate::calendar::{Weekdays, Zone};
 use crate::command::{AdminCommand as Admin, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
@@ -62,13 +63,22 @@ fn counts(v: &Values) -> Vec<u32> {
 
 fn update(v: &Values) -> Result<PolicyUpdate, CommandError> {
     let zone = v.text_opt(ZONE.name).map(|name| Zone::find(Some(name.trim()))).transpose()?;
+    let (at_s, zone_of_time) = v.text_opt("at").map(|text| parse_time_of_day(&text)).transpose()?.unzip();
+    let zone_of_time = zone_of_time.flatten();
+    if zone.as_ref().zip(zone_of_time.as_ref()).is_some_and(|(one, other)| one.name() != other.name()) {
+        return Err(CommandError::new(
+            E::InvalidArgument,
+            "--at and --time-zone name different zones",
+            "name the zone once",
+        ));
+    }
     Ok(PolicyUpdate {
         every_s: v.text_opt("every").map(|text| parse_span(&text)).transpose()?,
-        at_s: v.text_opt("at").map(|text| parse_time_of_day(&text)).transpose()?,
+        at_s,
         keep: counts(v),
         label: v.text_opt("label"),
         weekdays: v.text_opt(ON.name).map(|text| Weekdays::parse(&text)).transpose()?,
-        time_zone: zone.map(|zone| zone.name().to_owned()),
+        time_zone: zone.or(zone_of_time).map(|zone| zone.name().to_owned()),
         keep_by_date: [DAILY, WEEKLY, MONTHLY].map(|count| v.text_opt(count.name)?.parse().ok()),
         verifies: v.text_opt(VERIFY.name).map(|word| word == "on"),
     })

@@ -10,12 +10,14 @@ mod entry;
 mod jobs;
 mod nvme;
 mod projects;
+mod quantities;
 mod recovery;
 mod replication;
 mod table;
 mod trash;
 
-pub use arguments::{Argument, Kind, Values, parse_size, parse_span};
+pub use arguments::{Argument, Kind, Values};
+pub use quantities::{parse_rate, parse_size, parse_span};
 
 use crate::advice::Question;
 use crate::audit::AuditFilter;

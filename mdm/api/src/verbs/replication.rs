@@ -1,7 +1,8 @@
 //! The table of verbs: replication groups and peers.
 
-use super::arguments::{Argument, Kind, Values, parse_span};
+use super::arguments::{Argument, Kind, Values};
 use super::entry::{ADMINISTRATOR, MONITOR, Made, NEW_NAME, change, list, optional, required, show, target, verb};
+use super::quantities::{parse_rate, parse_span};
 use super::{Call, Verb};
 use crate::command::{AdminCommand, ObjectRef};
 use crate::error::{CommandError, ErrorCode as E};
@@ -15,7 +16,7 @@ const RPO: Argument =
     optional("rpo", Kind::Span, "Age of the target's data at which an alert begins; default five periods");
 const KEEP: Argument =
     optional("keep", Kind::Number { min: 1, max: KEEP_MAX as u64 }, "Cuts that the target keeps and locks; default 1");
-const BANDWIDTH: Argument = optional("bandwidth", Kind::Size, "Limit for the line per second, such as 10MiB; 0: none");
+const BANDWIDTH: Argument = optional("bandwidth", Kind::Rate, "Limit for the line per second, such as 10MiB; 0: none");
 const GUARD: Argument = optional(
     "guard",
     Kind::Choice(&["on", "off"]),
@@ -71,7 +72,7 @@ fn settings(v: &Values) -> Result<SettingsChange, CommandError> {
         period_s: span(PERIOD)?,
         rpo_s: span(RPO)?,
         keep: number(v, KEEP)?.map(|keep| keep as u32),
-        bandwidth_bytes_per_s: v.text_opt(BANDWIDTH.name).map(|_| v.size(BANDWIDTH.name)).transpose()?,
+        bandwidth_bytes_per_s: v.text_opt(BANDWIDTH.name).map(|text| parse_rate(&text)).transpose()?,
         has_guard: v.text_opt(GUARD.name).map(|word| word == "on"),
     })
 }

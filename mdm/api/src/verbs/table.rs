@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::arguments::{Argument, Kind, Values, parse_span};
+use super::arguments::{Argument, Kind, Values};
 use super::entry::{
     ADMINISTRATOR, CONFIGURE, MONITOR, NAME, NEW_NAME, SINCE, change, list, optional, required, show, since, target,
     verb,
 };
+use super::quantities::{parse_rate, parse_span};
 use super::{Call, HostMaintenance, Verb};
 use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Plan, Question};
@@ -44,7 +45,7 @@ const ACCEPT_LOSS: Argument = Argument {
 const ACCESS: Kind = Kind::Choice(&["read-write", "read-only"]);
 const IOPS: Argument = optional("iops", Kind::Number { min: 0, max: u64::MAX }, "Maximum IOPS; 0: no limit");
 const BANDWIDTH: Argument =
-    optional("bandwidth", Kind::Size, "Maximum bandwidth per second, such as 100MiB; 0: no limit");
+    optional("bandwidth", Kind::Rate, "Maximum bandwidth per second, such as 100MiB; 0: no limit");
 
 const HOST: Argument = target("host", "The host: its address, or the name of any of its data servers");
 const FOR: Argument = optional("for", Kind::Span, "Maximum duration, such as 30min or 12h; default 1h");
@@ -75,19 +76,10 @@ fn maintenance_s(v: &Values) -> Result<u64, CommandError> {
     v.text_opt(FOR.name).map_or(Ok(MAINTENANCE_S), |text| parse_span(&text))
 }
 
-/// A bare number is GiB, as everywhere. Nobody reads or writes so many in a second: from here on bytes are meant.
-const BARE_GIB_MAX: u64 = 4096;
-
 /// The limits that are given; `absent` for each other one.
 fn limits(v: &Values, absent: u64) -> Result<Limits, CommandError> {
     let iops = if v.text_opt("iops").is_some() { v.number("iops")? } else { absent };
-    let bandwidth_bytes_per_s = match v.text_opt("bandwidth") {
-        None => absent,
-        Some(text) => match text.parse() {
-            Ok(bytes) if bytes >= BARE_GIB_MAX => bytes,
-            _ => v.size("bandwidth")?,
-        },
-    };
+    let bandwidth_bytes_per_s = v.text_opt("bandwidth").map_or(Ok(absent), |text| parse_rate(&text))?;
     Ok(Limits { iops, bandwidth_bytes_per_s })
 }
 

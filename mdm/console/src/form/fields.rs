@@ -142,7 +142,7 @@ pub fn field(
                         option value=(id) selected[is_chosen(id, own)] { (own) @if !about.is_empty() { " (" (about) ")" } }
                     }
                 },
-                Kind::Size => {
+                Kind::Size | Kind::Rate => {
                     @let own = UNITS.into_iter().find_map(|unit| Some((value.strip_suffix(unit)?.trim_end(), unit)));
                     @let usual = if name == "bandwidth" { "MiB" } else { "GiB" };
                     @let (number, chosen) = own.unwrap_or((&value, given.text(&format!("{name}-unit")).unwrap_or(usual)));

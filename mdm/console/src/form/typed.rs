@@ -105,7 +105,8 @@ impl Typed {
         let texts = self
             .texts(argument.name)
             .flat_map(|text| if argument.repeated { text.lines().collect() } else { vec![text] });
-        let unit = self.text(&format!("{}-unit", argument.name)).filter(|_| argument.kind == Kind::Size);
+        let unit =
+            self.text(&format!("{}-unit", argument.name)).filter(|_| matches!(argument.kind, Kind::Size | Kind::Rate));
         texts.map(str::trim).filter(|text| !text.is_empty()).map(|text| with_unit(text, unit)).collect()
     }
 

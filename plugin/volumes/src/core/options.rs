@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::verbs::parse_size;
+use mdm_api::verbs::{parse_rate, parse_size};
 
 /// An option.
 struct Known {
@@ -137,7 +137,7 @@ impl Kind {
             // A small bare number is GiB, as for sizes. Nobody limits a volume to 1024 GiB/s or more.
             Self::Rate if value.parse::<u64>().is_ok_and(|bytes| bytes == 0 || bytes >= 1024) => number(u64::MAX),
             Self::Rate => {
-                parse_size(value).ok().filter(|bytes| *bytes == 0 || *bytes >= 1024).map(|bytes| bytes.to_string())
+                parse_rate(value).ok().filter(|bytes| *bytes == 0 || *bytes >= 1024).map(|bytes| bytes.to_string())
             }
             Self::Name => (!value.is_empty() && value.len() <= 64).then(|| value.to_owned()),
             Self::Key => {
