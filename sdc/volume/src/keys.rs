@@ -27,6 +27,8 @@ pub struct Encryption {
     /// Key sources by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     keys: BTreeMap<String, KeySource>,
+    /// Each file in it is a key of that name, also one that is added later.
+    key_directory: Option<PathBuf>,
     /// The key of volumes for which nobody names one; left out: these are not encrypted.
     default: Option<String>,
     /// Keys of single volumes, by the volumes' names; "none": not encrypted.
@@ -72,16 +74,16 @@ impl Encryption {
         }
         let named = self.volumes.values().filter(|name| *name != NONE).chain(&self.default);
         for name in named {
-            if !self.keys.contains_key(name) {
+            if !self.sources().contains_key(name) {
                 bail!("encryption names the key '{name}', which is not in encryption.keys");
             }
         }
         Ok(())
     }
 
-    /// True if only the labels of volumes choose their keys.
+    /// True if only the labels of volumes choose their keys, among [`Self::all_key_names`].
     pub fn follows_labels(&self) -> bool {
-        self.default.is_none() && self.volumes.is_empty()
+        self.default.is_none() && self.volumes.is_empty() && self.key_directory.is_none()
     }
 
     pub fn all_key_names(&self) -> impl Iterator<Item = &String> {
@@ -90,17 +92,29 @@ impl Encryption {
 
     /// The names of its keys, as many as a report to the leader can hold.
     pub fn key_names(&self) -> Vec<String> {
-        let fitting = self.keys.keys().scan(KEY_BYTES_MAX, |room, name| {
+        let fitting = self.sources().into_keys().scan(KEY_BYTES_MAX, |room, name| {
             *room = room.checked_sub(name.len() + 4)?;
-            Some(name.clone())
+            Some(name)
         });
         fitting.collect()
     }
 
     /// Tries to read the key files. Runs no command.
     pub fn unusable_files(&self) -> Vec<anyhow::Error> {
-        let files = self.keys.iter().filter_map(|(name, source)| Some((name, source.file.as_ref()?)));
-        files.filter_map(|(name, file)| read_file(file).with_context(|| format!("key '{name}'")).err()).collect()
+        let files = self.sources().into_iter().filter_map(|(name, source)| Some((name, source.file?)));
+        let unusable = files.filter_map(|(name, file)| read_file(&file).with_context(|| format!("key '{name}'")).err());
+        let unlisted = self.key_directory.iter().filter_map(|path| path.read_dir().context("key_directory").err());
+        unusable.chain(unlisted).collect()
+    }
+
+    /// A directory that cannot be read has no keys. Kubelet keeps entries of its own under names with dots in front.
+    fn sources(&self) -> BTreeMap<String, KeySource> {
+        let entries = self.key_directory.iter().flat_map(std::fs::read_dir).flatten().flatten();
+        let files = entries.filter_map(|entry| {
+            let name = entry.file_name().into_string().ok().filter(|name| !name.starts_with(".."))?;
+            Some((name, KeySource { file: Some(entry.path()), command: None }))
+        });
+        files.chain(self.keys.clone()).collect()
     }
 
     /// The name of a volume's key. This host's setting for the volume overrides its label. A label can select another key, but
@@ -114,7 +128,7 @@ impl Encryption {
     /// The keys of a volume; `None`: it is not encrypted.
     pub async fn cipher(&self, volume: &Volume) -> anyhow::Result<Option<VolumeCipher>> {
         let Some(name) = self.key_of(volume) else { return Ok(None) };
-        let Some(source) = self.keys.get(name) else {
+        let Some(source) = self.sources().remove(name) else {
             bail!(
                 "the volume is encrypted with the key '{name}', which this host does not have: add \
                  encryption.keys.{name}"
@@ -261,5 +275,14 @@ mod tests {
         assert!(error.contains("3") && error.contains("sealed"), "{error}");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
         assert!(of_file.read(&volume).await.unwrap_err().to_string().contains("chmod 600"));
+    }
+
+    #[test]
+    fn a_key_that_is_added_to_the_directory_needs_no_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let encryption = Encryption { key_directory: Some(folder.path().into()), ..Encryption::default() };
+        assert!(encryption.key_names().is_empty());
+        ["tenant", "..data"].iter().for_each(|name| std::fs::write(folder.path().join(name), "key").unwrap());
+        assert_eq!(encryption.key_names(), ["tenant"]);
     }
 }
