@@ -50,7 +50,8 @@ pub struct Limits {
     /// Payload bytes in flight on all connections of one export; at least [`MAX_PAYLOAD`] plus overhead. As much as a volume
     /// has under way at once: more would only wait here.
     pub bytes_per_export: u32,
-    /// Payload bytes in flight on all connections; beyond them each export may have one more request. At least [`MAX_PAYLOAD`] plus overhead.
+    /// Payload bytes in flight on all connections; beyond them each export may have 4 MiB, or one larger request.
+    /// At least [`MAX_PAYLOAD`] plus overhead.
     pub bytes_in_all: usize,
 }
 

@@ -1,13 +1,16 @@
 //! The memory that requests in flight take, of one export and of all together.
 //!
-//! Always true: an export whose requests do not end keeps no more than its own part, and whatever the others keep, one
-//! request of any size goes on in each export. So a pool that does not answer stalls nobody but its own volumes.
+//! Always true: an export whose requests do not end keeps no more than its own part, and whatever the others keep, each
+//! export has a spare share. So a pool that does not answer slows nobody but its own volumes.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::Limits;
+
+/// A larger request takes all of it.
+const SPARE_BYTES: u32 = 4 << 20;
 
 /// What the connections of one export share.
 #[derive(Debug)]
@@ -16,7 +19,7 @@ pub(super) struct Budget {
     all: Arc<Semaphore>,
     /// Bytes of this one.
     own: Arc<Semaphore>,
-    /// The one request for which the others have left no room.
+    /// Bytes for the requests for which the others have left no room.
     spare: Arc<Semaphore>,
 }
 
@@ -30,7 +33,7 @@ pub(super) struct Held {
 impl Budget {
     pub(super) fn new(all: Arc<Semaphore>, limits: &Limits) -> Self {
         let own = Arc::new(Semaphore::new(limits.bytes_per_export as usize));
-        Self { all, own, spare: Arc::new(Semaphore::new(1)) }
+        Self { all, own, spare: Arc::new(Semaphore::new(SPARE_BYTES as usize)) }
     }
 
     /// Waits until a request of so many bytes has room.
@@ -40,8 +43,27 @@ impl Budget {
         let all_or_spare = tokio::select! {
             biased;
             all = Arc::clone(&self.all).acquire_many_owned(bytes) => all,
-            spare = Arc::clone(&self.spare).acquire_owned() => spare,
+            spare = Arc::clone(&self.spare).acquire_many_owned(bytes.min(SPARE_BYTES)) => spare,
         };
         Held { _own: own, _all_or_spare: all_or_spare.expect(OPEN) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn an_export_keeps_a_deep_queue_while_others_hold_all_memory() {
+        let budget = Budget::new(Arc::new(Semaphore::new(0)), &Limits::default());
+        let take = |bytes| match pin!(budget.take(bytes)).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(held) => Some(held),
+            Poll::Pending => None,
+        };
+        let depth = |bytes| Vec::from_iter(std::iter::from_fn(|| take(bytes))).len();
+        assert_eq!([8 << 10, 32 << 20].map(depth), [512, 1]);
     }
 }
