@@ -75,7 +75,7 @@ metadata:
   namespace: kube-system
 spec:
   selector:
-    matchLabels: &labels
+    matchLabels:
       app.kubernetes.io/instance: ashlar-csi
       app.kubernetes.io/component: node
   # Volumes stay mounted while these pods are replaced.
@@ -83,7 +83,10 @@ spec:
     rollingUpdate: { maxUnavailable: 10% }
   template:
     metadata:
-      labels: *labels
+      labels:
+        app.kubernetes.io/instance: ashlar-csi
+        app.kubernetes.io/component: node
+        ashlar.csi/pod: driver
     spec:
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
@@ -193,6 +196,7 @@ spec:
             - name: ASHLAR_CSI_MDM
               valueFrom:
                 secretKeyRef: { name: ashlar-csi, key: managers }
+            - { name: ASHLAR_CSI_MDM_FILE, value: /etc/ashlar/managers }
           args: [controller]
           securityContext:
             allowPrivilegeEscalation: false

@@ -20,6 +20,9 @@ pub struct Common {
     /// The metadata managers, as host:port, separated by commas. On a node the default is those of its data client.
     #[arg(long, env = "ASHLAR_CSI_MDM", value_delimiter = ',')]
     pub mdm: Vec<String>,
+    /// A file with such a list. The driver follows its changes.
+    #[arg(long, env = "ASHLAR_CSI_MDM_FILE")]
+    pub mdm_file: Option<PathBuf>,
     /// The system's certificate authority, PEM.
     #[arg(long, env = "ASHLAR_CSI_CA", default_value = "/etc/ashlar/authority.pem")]
     pub ca: PathBuf,

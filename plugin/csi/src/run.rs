@@ -1,7 +1,9 @@
 //! Start and end of the driver.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail};
@@ -19,6 +21,7 @@ use crate::node::{Context, Node, Unstaged};
 use crate::server;
 use crate::turns::Turns;
 
+const MANAGERS_PAUSE: Duration = Duration::from_secs(5);
 /// A node never takes a volume from another one, and never releases one by itself.
 const NODE_POLICY: Policy = Policy { preempt: Preempt::Never, grace_ms: u64::MAX, release_unused_ms: None };
 
@@ -26,13 +29,16 @@ const NODE_POLICY: Policy = Policy { preempt: Preempt::Never, grace_ms: u64::MAX
 pub async fn run(mut common: Common, controller: Option<OfController>, node: Option<OfNode>) -> anyhow::Result<()> {
     // A variable that is set and empty gives one empty address.
     common.mdm.retain(|address| !address.is_empty());
-    if common.mdm.is_empty() && node.is_none() {
+    if common.mdm.is_empty() && common.mdm_file.is_none() && node.is_none() {
         bail!("the controller needs the addresses of the metadata managers: give --mdm");
     }
     let ca = std::fs::read_to_string(&common.ca).with_context(|| {
         format!("cannot read {}: copy authority.pem from an MDM's data directory", common.ca.display())
     })?;
     let system = Arc::new(System::new(&ca, common.mdm.clone(), common.user.clone(), common.password_file.clone())?);
+    if let Some(file) = common.mdm_file.clone() {
+        tokio::spawn(follow_managers(file, system.clone()));
+    }
     for directory in [common.state_directory.as_path()].into_iter().chain(common.endpoint.parent()) {
         std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     }
@@ -63,6 +69,21 @@ pub async fn run(mut common: Common, controller: Option<OfController>, node: Opt
     match std::fs::remove_file(&common.endpoint) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context("cannot remove the socket"),
         _ => Ok(()),
+    }
+}
+
+async fn follow_managers(file: PathBuf, system: Arc<System>) {
+    let mut known = String::new();
+    loop {
+        match tokio::fs::read_to_string(&file).await {
+            Ok(text) if text == known || text.trim().is_empty() => {}
+            Ok(text) => {
+                system.learn_members(text.replace(',', " ").split_whitespace().map(str::to_owned).collect());
+                known = text;
+            }
+            Err(error) => system.lacks_members(&format!("cannot read {}: {error}", file.display())),
+        }
+        tokio::time::sleep(MANAGERS_PAUSE).await;
     }
 }
 

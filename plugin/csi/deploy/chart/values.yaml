@@ -42,7 +42,7 @@ resources:
   sidecars:
     requests: { cpu: 10m, memory: 32Mi }
 
-# Needs the snapshot CRDs and a snapshot controller in the cluster.
+# Takes effect if the cluster has the snapshot CRDs when Helm runs. It also needs a snapshot controller.
 snapshots: true
 # Also needs the CRDs for group snapshots, and the same feature gate on the snapshot controller.
 groupSnapshots: false

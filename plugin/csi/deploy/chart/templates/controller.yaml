@@ -34,6 +34,7 @@ spec:
             - name: ASHLAR_CSI_MDM
               valueFrom:
                 secretKeyRef: { name: {{ .Values.secret }}, key: managers }
+            - { name: ASHLAR_CSI_MDM_FILE, value: /etc/ashlar/managers }
           args: [controller]
           {{- include "ashlar.unprivileged" . | nindent 10 }}
           livenessProbe:
@@ -49,7 +50,7 @@ spec:
         {{- $sidecars := dict "attacher" $leading "livenessprobe" list }}
         {{- $_ := set $sidecars "provisioner" (append $leading "--extra-create-metadata") }}
         {{- $_ := set $sidecars "resizer" (append $leading "--handle-volume-inuse-error=false") }}
-        {{- if .Values.snapshots }}
+        {{- if and .Values.snapshots (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}
         {{- $gate := printf "--feature-gates=CSIVolumeGroupSnapshot=%t" .Values.groupSnapshots }}
         {{- $_ := set $sidecars "snapshotter" (concat $leading (list "--extra-create-metadata" $gate)) }}
         {{- end }}

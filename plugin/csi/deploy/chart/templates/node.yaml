@@ -7,7 +7,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
 spec:
   selector:
-    matchLabels: &labels
+    matchLabels:
       app.kubernetes.io/instance: {{ .Release.Name }}
       app.kubernetes.io/component: node
   # Volumes stay mounted while these pods are replaced.
@@ -15,7 +15,10 @@ spec:
     rollingUpdate: { maxUnavailable: 10% }
   template:
     metadata:
-      labels: *labels
+      labels:
+        app.kubernetes.io/instance: {{ .Release.Name }}
+        app.kubernetes.io/component: node
+        ashlar.csi/pod: driver
     spec:
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
