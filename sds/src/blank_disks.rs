@@ -130,7 +130,9 @@ impl Host<'_> {
                 .lines()
                 .filter_map(|line| line.split_once('='))
                 .any(|(key, value)| ["E:ID_FS_TYPE", "E:ID_PART_TABLE_TYPE"].contains(&key) && !value.is_empty());
-        (is_disk && !is_used).then(|| BlankDisk {
+        let path = known.lines().find_map(|line| line.strip_prefix("E:ID_PATH=")).unwrap_or_default();
+        let has_remote_path = path.split('-').any(|part| ["iscsi", "fc"].contains(&part));
+        (is_disk && !is_used && !has_remote_path).then(|| BlankDisk {
             path: self.stable_link(name, &known).map_or(node, |id| format!("/dev/disk/by-id/{id}")),
             size_bytes,
             label: label::read(&self.root.join("sys/dev/block"), &udev, &number),
