@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the installation. Sizes and durations are a whole number with one unit: 1536MiB, 90m.
+# docs/kubernetes.md explains the installation. Sizes and durations have a unit: 1.5GiB, 1h30m.
 
 global:
   # Built by tools/image/kubernetes. The tag defaults to the chart's appVersion.
@@ -30,6 +30,26 @@ singleNode: false
 faultSetLabel: ""
 # The port of the console and the REST API on the managers' nodes. 0 turns them off.
 consolePort: 6643
+# The Service ashlar-console: ClusterIP, NodePort or LoadBalancer. An empty type creates none.
+consoleService:
+  type: ClusterIP
+  annotations: {}
+
+# The folder on each node for identities and device files. It cannot be changed later.
+stateDirectory: /var/lib/ashlar
+
+failover:
+  # Fences the volumes of a lost node and deletes their pods, so that they start on other nodes.
+  enabled: false
+
+# By name. `secret` has the entry `environment` for a bucket, and `key` if the store is encrypted.
+#   offsite: { url: "s3://backups/ashlar", secret: offsite, encrypted: true }
+#   nas: { url: "file:///mnt/nas/ashlar" }
+backupStores: {}
+# By name, with the fields every, keep, at, weekdays, timeZone, keepDaily, keepWeekly, keepMonthly, store, verify,
+# label, locked and writable. `scli policy add --help` explains them.
+#   nightly: { every: 1d, at: "02:30", keep: 14, store: offsite, label: csi.claim }
+policies: {}
 
 # The time after which a silent data server counts as dead: 1200 to 10000. Raise it on busy virtual machines.
 deadAfterMs: 1200
@@ -57,6 +77,8 @@ external: false
 deleteData: ""
 # Lets `helm uninstall` go on although volumes may be in use.
 forceUninstall: false
+# Stops all daemons, as the first step of uninstalling a chart that was rendered and applied.
+uninstall: false
 
 monitoring:
   # Serves metrics at the nodes' addresses, without authentication.

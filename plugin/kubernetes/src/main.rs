@@ -38,6 +38,20 @@ enum Command {
     },
     /// Do nothing until told to end.
     Guard,
+    /// Check the health of this node's disks regularly.
+    CheckDisks,
+    /// In a manager's pod: the next pod does not start the manager, until the node boots.
+    Hold,
+    /// Let a held manager start.
+    Release,
+    /// Run `mdm rescue`, in the pod of a held manager.
+    #[command(disable_help_flag = true)]
+    Rescue {
+        #[command(flatten)]
+        place: Place,
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Run scli as admin, in a manager's pod.
     #[command(disable_help_flag = true)]
     Scli {
@@ -68,6 +82,11 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Operator(identity) => runtime()?.block_on(operator::run(identity)),
         Command::Uninstall(identity) => runtime()?.block_on(operator::uninstall(identity)),
+        Command::CheckDisks => node::check_disks(),
+        Command::Hold => node::set_hold(true),
+        Command::Release => node::set_hold(false),
+        Command::Rescue { place, arguments } => Err(node::rescue(&place, &arguments)),
+        Command::Start { role: Role::Manager, .. } if !runtime()?.block_on(node::wait_for_release())? => Ok(()),
         Command::Start { role, place } => Err(node::start(role, &place)),
         Command::Task { task, place } => Ok(node::report(&node::carry_out(serde_json::from_str(&task)?, &place)?)?),
         Command::Guard => runtime()?.block_on(async {

@@ -96,6 +96,20 @@ impl Managers {
         Ok(self.client()?.request(request, COMMAND_TIMEOUT).await.map(drop)?)
     }
 
+    /// The managers answer when the fence holds.
+    pub async fn fence(&self, volume: String, client: String) -> anyhow::Result<()> {
+        let result =
+            self.command(AdminCommand::UnmapVolume { volume: ObjectRef(volume), sdc: Some(ObjectRef(client)) }).await;
+        result.or_else(|error| match error.downcast_ref() {
+            Some(ClientError::Refused(refusal))
+                if [ErrorCode::NotMapped, ErrorCode::VolumeNotFound].contains(&refusal.code) =>
+            {
+                Ok(())
+            }
+            _ => Err(error),
+        })
+    }
+
     /// A token for one daemon.
     pub async fn token(&self, invited: Invited) -> anyhow::Result<String> {
         let request = Request::NewJoinToken(TokenOrder { invited, uses: 1, valid_s: 0 });
@@ -144,6 +158,7 @@ fn system(view: &SystemView) -> System {
         version: version(PeerRole::Mdm(member.mdm.id)),
         is_connected: member.connected,
         is_learner: !member.mdm.voter,
+        addresses: vec![member.mdm.address.clone()],
         is_leader: view.cluster.leader == Some(member.mdm.id),
         ..Daemon::default()
     });
@@ -155,6 +170,7 @@ fn system(view: &SystemView) -> System {
         version: version(PeerRole::Sdc(client.sdc.id)),
         is_connected: client.connected,
         has_mappings: view.mappings.iter().any(|mapping| mapping.sdc == client.sdc.id),
+        silent_s: client.silent_ms / 1000,
         ..Daemon::default()
     });
     let mapped: std::collections::BTreeSet<_> = view.mappings.iter().map(|mapping| mapping.volume).collect();
@@ -165,6 +181,7 @@ fn system(view: &SystemView) -> System {
         fault_sets: view.fault_sets.iter().map(|set| set.name.clone()).collect(),
         daemons: managers.chain(servers).chain(clients).collect(),
         is_serving: pool.is_some_and(|pool| pool.unavailable_pgs == 0 && pool.data_room().capacity_bytes > 0),
+        policies: view.policies.iter().map(|own| (own.policy.name.clone(), own.policy.settings.clone())).collect(),
         unfinished: mdm_view::unfinished::unfinished(view),
         mapped: view
             .volumes
@@ -188,6 +205,7 @@ fn server(view: &SystemView, sds: &Sds) -> Daemon {
         id: sds.id.to_string(),
         name: sds.name.clone(),
         is_connected: sds.connected,
+        addresses: sds.addresses.clone(),
         is_in_maintenance: sds.maintenance.is_some(),
         fault_set: view.fault_sets.iter().find(|set| Some(set.id) == sds.fault_set).map(|set| set.name.clone()),
         devices: devices.collect(),

@@ -11,7 +11,9 @@ enableServiceLinks: false
 imagePullSecrets: {{ toJson $.Values.global.imagePullSecrets }}
 nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") $.Values.operator.nodeSelector | toJson }}
 affinity: {{ toJson $.Values.operator.affinity }}
-tolerations: {{ toJson $.Values.operator.tolerations }}
+{{- /* The drain of the only node evicts the operator, and cannot end without it. */}}
+{{- $cordon := list (dict "key" "node.kubernetes.io/unschedulable" "operator" "Exists" "effect" "NoSchedule") }}
+tolerations: {{ ternary $cordon list $.Values.drain.allowPause | concat $.Values.operator.tolerations | default list | toJson }}
 securityContext: { runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: { type: RuntimeDefault } }
 containers:
   - name: main
@@ -26,11 +28,36 @@ containers:
     terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
+{{- define "system.stateDirectory" -}}
+{{ .Values.stateDirectory | default "/var/lib/ashlar" }}
+{{- end }}
+
+{{/* The table backup_stores of a data client, as JSON. */}}
+{{- define "system.stores" -}}
+{{- $all := dict }}
+{{- range $name, $store := .Values.backupStores }}
+{{- $own := dict "url" $store.url }}
+{{- if hasPrefix "s3:" $store.url }}
+{{- $_ := set $own "environment_file" (printf "/run/secrets/stores/%s/environment" $name) }}
+{{- end }}
+{{- if $store.encrypted }}
+{{- $_ := set $own "key_file" (printf "/run/secrets/stores/%s/key" $name) }}
+{{- end }}
+{{- if and (gt (len $own) 1) (not $store.secret) }}
+{{- fail (printf "backupStores.%s needs a secret, because it is a bucket or is encrypted" $name) }}
+{{- end }}
+{{- $_ := set $all $name $own }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
 {{/* The pod of a daemon. Takes the chart's context, the role, and the port of its metrics. */}}
 {{- define "system.daemon" -}}
 {{- $ := index . 0 }}
 {{- $role := index . 1 }}
 {{- $kind := trimPrefix "second-" $role }}
+{{- /* `scli backup` runs in the pods of managers, and reads the stores too. */}}
+{{- $stores := ternary dict $.Values.backupStores (eq $kind "server") }}
 {{- $keys := and (eq $role "client") $.Values.encryption.secret -}}
 affinity:
   nodeAffinity:
@@ -40,6 +67,10 @@ affinity:
             - { key: ashlar.csi/{{ $role }}, operator: In, values: ["yes", remove] }
 # Storage traffic needs neither the pod network nor the cluster's DNS.
 hostNetwork: true
+{{- if and $stores (not $.Values.external) }}
+# A bucket may be a Service.
+dnsPolicy: ClusterFirstWithHostNet
+{{- end }}
 hostPID: {{ eq $role "client" }}
 priorityClassName: system-node-critical
 tolerations:
@@ -60,6 +91,9 @@ containers:
       - { name: PUBLIC_METRICS, value: {{ quote $.Values.monitoring.enabled }} }
       {{- if eq $role "manager" }}
       - { name: CONSOLE_PORT, value: {{ quote $.Values.consolePort }} }
+      {{- end }}
+      {{- if and (eq $role "client") $stores }}
+      - { name: BACKUP_STORES, value: {{ include "system.stores" $ | replace "$" "$$" | quote }} }
       {{- end }}
       {{- if and (ne $role "client") $.Values.deadAfterMs }}
       - { name: DEAD_AFTER_MS, value: {{ int $.Values.deadAfterMs | quote }} }
@@ -89,6 +123,8 @@ containers:
       - { name: join, mountPath: /run/secrets/join, readOnly: true }
       {{- if eq $role "manager" }}
       - { name: admin, mountPath: /run/secrets/admin, readOnly: true }
+      - { name: hold, mountPath: /run/ashlar-manager }
+      - { name: run, mountPath: /run/ashlar, mountPropagation: HostToContainer }
       {{- else }}
       - { name: dev, mountPath: /dev }
       {{- end }}
@@ -103,10 +139,28 @@ containers:
       {{- if $keys }}
       - { name: keys, mountPath: /run/secrets/keys, readOnly: true }
       {{- end }}
+      {{- range $name, $store := $stores }}
+      {{- if $store.secret }}
+      - { name: secret-{{ $name }}, mountPath: /run/secrets/stores/{{ $name }}, readOnly: true }
+      {{- end }}
+      {{- if hasPrefix "file:" $store.url }}
+      - { name: store-{{ $name }}, mountPath: {{ trimPrefix "file://" $store.url | quote }}, mountPropagation: HostToContainer }
+      {{- end }}
+      {{- end }}
 volumes:
-  - { name: state, hostPath: { path: /var/lib/ashlar, type: DirectoryOrCreate } }
+  {{- range $name, $store := $stores }}
+  {{- if $store.secret }}
+  {{- /* A missing Secret must stop backups, not volumes. */}}
+  - { name: secret-{{ $name }}, secret: { secretName: {{ quote $store.secret }}, optional: true, defaultMode: 0400 } }
+  {{- end }}
+  {{- if hasPrefix "file:" $store.url }}
+  - { name: store-{{ $name }}, hostPath: { path: {{ trimPrefix "file://" $store.url | quote }}, type: DirectoryOrCreate } }
+  {{- end }}
+  {{- end }}
+  - { name: state, hostPath: { path: {{ include "system.stateDirectory" $ | quote }}, type: DirectoryOrCreate } }
   {{- if eq $role "manager" }}
   - { name: join, secret: { secretName: ashlar-manager-join } }
+  - { name: hold, hostPath: { path: /run/ashlar-manager, type: DirectoryOrCreate } }
   - { name: admin, secret: { secretName: ashlar-admin, optional: true, items: [{ key: password, path: password }] } }
   {{- else }}
   - { name: join, secret: { secretName: ashlar-join, optional: true } }
@@ -115,8 +169,10 @@ volumes:
   {{- if eq $kind "server" }}
   - { name: udev, hostPath: { path: /run/udev } }
   {{- end }}
-  {{- if eq $role "client" }}
+  {{- if ne $kind "server" }}
   - { name: run, hostPath: { path: {{ $.Values.csi.node.sdcDirectory }}, type: DirectoryOrCreate } }
+  {{- end }}
+  {{- if eq $role "client" }}
   - { name: modules, hostPath: { path: /lib/modules } }
   - { name: cgroup, hostPath: { path: /sys/fs/cgroup, type: Directory } }
   {{- end }}

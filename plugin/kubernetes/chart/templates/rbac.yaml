@@ -11,6 +11,11 @@ metadata: { name: ashlar-operator }
 rules:
   - { apiGroups: [""], resources: [nodes], verbs: [list, patch] }
   - { apiGroups: [""], resources: [events], verbs: [create] }
+  {{- if (.Values.failover).enabled }}
+  - { apiGroups: [""], resources: [pods], verbs: [list, delete] }
+  - { apiGroups: [""], resources: [persistentvolumes], verbs: [list] }
+  - { apiGroups: [""], resources: [nodes/status], verbs: [get, patch] }
+  {{- end }}
   - { apiGroups: [""], resources: [namespaces], resourceNames: [{{ .Release.Namespace }}], verbs: [patch] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1

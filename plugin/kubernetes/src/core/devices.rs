@@ -4,7 +4,7 @@ use daemon::host_name::shortened;
 use mdm_api::command::AdminCommand;
 
 use super::facts::{Daemon, Node, System};
-use super::plan::{Planner, reference};
+use super::plan::{Action, Planner, reference};
 use super::role::{Label, Role};
 use super::task::Task;
 
@@ -92,17 +92,23 @@ impl Planner<'_> {
                 continue;
             }
             let same: Vec<_> = server.devices.iter().filter(|device| device.path == path).collect();
-            if same.iter().any(|device| device.is_working || file_bytes.is_none()) {
-                self.save(|state| state.node(&node.name).added.extend([path]));
+            let record = self.saving(|state| {
+                let known = state.node(&node.name);
+                known.first_disks.remove(&path);
+                known.added.insert(path.clone());
+            });
+            if same.iter().any(|device| device.is_working) {
+                self.step([record]);
             } else if file_bytes.is_none_or(|bytes| self.task(node, Task::CreateFile { role, bytes }).is_some()) {
-                self.command(match same.first() {
-                    // The node has lost the file.
+                let command = match same.first() {
+                    // The node has lost the file, or has a new disk in the same slot.
                     Some(lost) => AdminCommand::ReplaceDevice { device: reference(&lost.id), path },
                     None => {
                         let (sds, storage_pool) = (reference(&server.id), Some(reference(pool)));
                         AdminCommand::AddDevice { name: None, sds, storage_pool, path }
                     }
-                });
+                };
+                self.step([Action::Command(command), record]);
             }
         }
     }

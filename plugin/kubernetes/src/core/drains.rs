@@ -21,6 +21,14 @@ impl<'a> Planner<'a> {
         node.is_cordoned && matches!(self.known(&node.name).drain, Some(DrainStage::Released | DrainStage::Maintenance))
     }
 
+    /// True from the end of its drain until it is back. Tools cordon many nodes at once, so a cordon does not count.
+    pub(super) fn is_drained(&self, node: &str) -> bool {
+        match self.known(node).drain {
+            Some(DrainStage::Released) => self.pod(node, PodKind::Guard).is_none(),
+            stage => stage.is_some(),
+        }
+    }
+
     /// Keeps guards and budgets in place. This works without the managers.
     pub(super) fn guard_nodes(&mut self) {
         let facts = self.facts;
@@ -60,7 +68,7 @@ impl<'a> Planner<'a> {
         self.daemon(node, Role::Manager).into_iter().chain(self.servers(node)).collect()
     }
 
-    /// True if the node can stop beside all that have been released.
+    /// True if the node can stop beside all that are drained.
     fn may_stop(&mut self, node: &Node) -> bool {
         let state = &self.facts.state;
         if let Some(restart) =
@@ -73,8 +81,8 @@ impl<'a> Planner<'a> {
             );
             return false;
         }
-        let others = state.nodes.iter().filter(|(name, known)| known.drain.is_some() && **name != node.name);
-        let others: Vec<&str> = others.map(|(name, _)| name.as_str()).collect();
+        let others = state.nodes.keys().map(String::as_str);
+        let others: Vec<&str> = others.filter(|name| self.is_drained(name) && *name != node.name).collect();
         let own = self.stoppable(&node.name);
         if own.is_empty() || self.facts.settings.drain.allow_pause && others.is_empty() {
             return true;
@@ -89,16 +97,19 @@ impl<'a> Planner<'a> {
             let set = |planner: &Self, stage| planner.saving(|state| state.node(name).drain = stage);
             let guard = self.pod(name, PodKind::Guard);
             match stage {
+                Some(DrainStage::Released) if guard.is_some_and(|guard| !guard.is_terminating) => {
+                    if !node.is_cordoned || !self.may_stop(node) {
+                        self.step([set(self, None)]);
+                    }
+                }
                 _ if self.is_released(node) => {
                     // The cordon may be hours old.
                     let Some(guard) = guard.filter(|guard| guard.is_terminating && guard.has_finalizer) else {
                         continue;
                     };
                     if self.may_stop(node) {
-                        let mut step = self.maintenance_of(node);
-                        if !step.is_empty() {
-                            step.insert(0, set(self, Some(DrainStage::Maintenance)));
-                        }
+                        let mut step = vec![set(self, Some(DrainStage::Maintenance))];
+                        step.extend(self.maintenance_of(node));
                         step.push(Action::ReleaseGuard { name: guard.name.clone() });
                         self.step(step);
                     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::advice::{Advice, Question};
+use mdm_api::policy::PolicySettings;
 
 use super::role::{EXIT_NO_IDENTITY, Label, Role, address};
 use super::settings::{Disks, Settings};
@@ -18,6 +19,10 @@ pub struct Facts {
     pub nodes: Vec<Node>,
     /// Our pods, without the operator's and the driver's.
     pub pods: Vec<Pod>,
+    /// The pods of the CSI driver's node service.
+    pub drivers: Vec<Pod>,
+    /// For the nodes of [`Facts::may_fail_over`], their pods with our volumes. A node is missing if they are not known.
+    pub workloads: BTreeMap<String, Vec<Workload>>,
     /// What each DaemonSet would start now. One that its controller has not processed is missing.
     pub templates: BTreeMap<Role, Template>,
     /// The nodes whose guard has a disruption budget.
@@ -40,6 +45,12 @@ impl Facts {
         nodes.map(|node| node.address_of(Role::Manager)).collect()
     }
 
+    /// True if the decisions need to know the node's workloads.
+    pub fn may_fail_over(&self, node: &Node) -> bool {
+        let has_begun = self.state.nodes.get(&node.name).is_some_and(|known| !known.evicting.is_empty());
+        has_begun || self.settings.failover.enabled && !node.is_ready
+    }
+
     /// True if the accounts of the operator and the driver have the stored passwords.
     pub fn has_accounts(&self) -> bool {
         self.passwords.is_some() && self.state.accounts == self.passwords
@@ -59,6 +70,12 @@ pub struct Node {
     pub is_cordoned: bool,
     /// An administrator keeps pods off it. The taints that Kubernetes sets for failures do not count.
     pub is_tainted: bool,
+    /// The id of the data client that the CSI driver has reported to kubelet.
+    pub registered_client: Option<String>,
+    /// The ids of our volumes that kubelet has reported as mounted.
+    pub volumes_in_use: BTreeSet<String>,
+    /// Volumes of other drivers are attached to it.
+    pub has_other_volumes: bool,
 }
 
 impl Node {
@@ -90,6 +107,19 @@ pub enum PodKind {
     Daemon(Role),
     Guard,
     Task,
+    Driver,
+}
+
+/// A pod that uses our volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Workload {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    /// Their ids.
+    pub volumes: BTreeSet<String>,
+    /// Why it must stay on a lost node, if it must.
+    pub obstacle: Option<&'static str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,6 +216,7 @@ pub struct System {
     pub unfinished: Option<String>,
     /// The names of the volumes that are mapped.
     pub mapped: BTreeSet<String>,
+    pub policies: BTreeMap<String, PolicySettings>,
 }
 
 impl System {
@@ -208,7 +239,10 @@ pub struct Daemon {
     pub is_in_maintenance: bool,
     pub fault_set: Option<String>,
     pub devices: Vec<Device>,
+    pub addresses: Vec<String>,
     pub has_mappings: bool,
+    /// For how long a client has been silent.
+    pub silent_s: u64,
 }
 
 #[derive(Clone, Debug, Default)]

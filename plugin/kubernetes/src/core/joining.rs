@@ -82,6 +82,8 @@ impl<'a> Planner<'a> {
             self.save(|state| {
                 let known = state.node(&name);
                 known.daemons.remove(&role);
+                // It may be a new machine, with new disks.
+                known.disks.take_if(|_| role == Role::Server);
                 known.survey = None;
             });
         } else if node.label(role).is_none() {

@@ -11,23 +11,31 @@
 //! | `devices` | the pool, its fault sets and its devices |
 //! | `drains` | guards and budgets |
 //! | `upgrades` | replacing the daemons' pods |
+//! | `addresses` | pods that have started with what is no longer true |
+//! | `failover` | the pods of lost nodes |
+//! | `policies` | the chart's policies, and the runners of their backups |
 //! | `removal` | daemons and nodes that leave |
 //! | [`uninstall`] | the end of the release |
 //! | [`lease`] | which replica decides |
 //!
 //! Always true:
 //! - A system is created only if every selected node has reported that it has no identity, and only on the recorded founder.
-//! - A connected manager or data server is stopped only after a yes of the managers in the same pass, unless the settings allow a pause.
+//! - A connected manager or data server is stopped only after a yes of the managers in the same pass, unless the settings allow a pause
+//!   or its node has another address.
+//! - A pod of a lost node is deleted only after the managers have confirmed the fence of all its volumes.
 //! - No command erases a disk, forces a removal or accepts a loss.
 //! - The operator may be killed after any action.
 
+mod addresses;
 mod creation;
 mod devices;
 mod drains;
 pub mod facts;
+mod failover;
 mod joining;
 pub mod lease;
 pub mod plan;
+mod policies;
 mod removal;
 pub mod role;
 pub mod settings;
@@ -49,15 +57,22 @@ pub fn decide(facts: &Facts) -> Plan {
         return Plan::default();
     }
     Planner::run(facts, |planner| {
+        if facts.state.uninstalling.is_some() {
+            planner.save(|state| state.uninstalling = None);
+        }
+        planner.fail_over();
         planner.guard_nodes();
         planner.survey_nodes();
         planner.establish_system();
         planner.watch_pods();
+        planner.follow_addresses();
         let Some(system) = planner.system().filter(|_| facts.has_accounts()) else { return };
         planner.release_nodes(system);
         planner.remove_daemons(system);
         planner.join_daemons(system);
         planner.provide_devices(system);
+        planner.provide_policies(system);
+        planner.allow_backups();
         planner.upgrade(system);
         let is_done = planner.plan.steps.is_empty() && !planner.plan.is_waiting;
         if is_done && system.is_serving && !facts.state.is_installed {

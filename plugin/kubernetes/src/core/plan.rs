@@ -6,7 +6,7 @@ use mdm_api::advice::{Advice, Plan as Intent, Question};
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::invite::Invited;
 
-use super::facts::{Daemon, Facts, Link, Node, Pod, PodKind, Published, Run, System};
+use super::facts::{Daemon, Facts, Link, Node, Pod, PodKind, Published, Run, System, Workload};
 use super::role::{Label, Role, digest};
 use super::state::{NodeState, State};
 use super::task::Task;
@@ -63,6 +63,18 @@ pub enum Action {
     },
     DeleteBudget {
         node: String,
+    },
+    /// Succeeds once the client can no longer use the volume.
+    Fence {
+        volume: String,
+        client: String,
+    },
+    /// Does not wait for its kubelet.
+    DeleteWorkload(Workload),
+    /// Tells Kubernetes that the node no longer uses the volume. It would otherwise wait six minutes.
+    ReleaseVolume {
+        node: String,
+        volume: String,
     },
 }
 

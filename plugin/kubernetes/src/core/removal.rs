@@ -53,8 +53,9 @@ impl Planner<'_> {
 
     fn may_remove(&mut self, system: &System, node: &str, role: Role, daemon: &Daemon) -> bool {
         let state = &self.facts.state;
-        let is_busy =
-            |(name, known): (&String, &NodeState)| name != node && (known.drain.is_some() || !known.leaving.is_empty());
+        let is_busy = |(name, known): (&String, &NodeState)| {
+            name != node && self.node(name).is_some() && (self.is_drained(name) || !known.leaving.is_empty())
+        };
         let why = match role {
             Role::Client if daemon.has_mappings => "Volumes are mapped to its client: move their pods first".to_owned(),
             Role::Client => return true,
@@ -105,6 +106,19 @@ impl Planner<'_> {
         }
     }
 
+    /// The next drain needs a full set of managers, so that of a deleted node goes as soon as it can be replaced.
+    fn free_seat(&mut self, name: &str, known: &NodeState) {
+        let Some(manager) = self.any_daemon(name, Role::Manager).filter(|own| !own.is_connected) else { return };
+        let is_spare = |node: &Node| {
+            node.is_ready && !node.is_cordoned && !node.runs(Role::Manager) && self.can_take(node, Role::Manager)
+        };
+        if known.leaving.contains(&Role::Manager) {
+            self.remove(name, Role::Manager, manager);
+        } else if self.own_nodes().into_iter().any(is_spare) {
+            self.save(|state| state.node(name).leaving.extend([Role::Manager]));
+        }
+    }
+
     fn remove_deleted(&mut self, name: &str, known: &NodeState) {
         let (now_s, delay_s) = (self.facts.now_s, self.facts.settings.nodes.remove_after);
         let daemons: Vec<(Role, &Daemon)> =
@@ -119,7 +133,7 @@ impl Planner<'_> {
                 });
                 self.step(ends.chain([record]));
             }
-            Some(since_s) if now_s < since_s + delay_s => {}
+            Some(since_s) if now_s < since_s + delay_s => self.free_seat(name, known),
             Some(_) => {
                 for (role, daemon) in daemons.into_iter().filter(|(_, daemon)| !daemon.is_connected) {
                     let is_started = daemon.devices.iter().any(|device| device.is_leaving);

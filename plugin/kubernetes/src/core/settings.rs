@@ -27,6 +27,10 @@ pub struct Settings {
     pub upgrade: Upgrade,
     pub delete_data: String,
     pub force_uninstall: bool,
+    pub state_directory: Option<String>,
+    pub failover: Failover,
+    pub has_backup_stores: bool,
+    pub policies: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -51,6 +55,12 @@ pub struct Drain {
 #[serde(default, rename_all = "camelCase")]
 pub struct Upgrade {
     pub allow_pause: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Failover {
+    pub enabled: bool,
 }
 
 /// What a node stores data on.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::role::Role;
+use super::settings::Disks;
 use super::task::Survey;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +25,11 @@ pub struct State {
     pub restart: Option<Restart>,
     /// The revision of the release that is being uninstalled.
     pub uninstalling: Option<u64>,
+    /// The published addresses of the managers, and when the newest was first seen.
+    pub managers: BTreeSet<String>,
+    pub managers_since_s: u64,
+    /// The policies that come from the chart.
+    pub policies: BTreeSet<String>,
 }
 
 impl State {
@@ -55,15 +61,26 @@ pub struct NodeState {
     pub drain: Option<DrainStage>,
     /// Since when the Node object is missing.
     pub deleted_since_s: Option<u64>,
+    pub ip: String,
+    /// 0 if the address has never changed.
+    pub ip_since_s: u64,
+    /// The setting of the last survey.
+    pub disks: Option<Disks>,
+    /// With [`Disks::Blank`]: the disks of the first survey that are not devices yet.
+    pub first_disks: BTreeSet<String>,
+    /// The uids of the pods whose volumes are being fenced. They go even if the node returns.
+    pub evicting: BTreeSet<String>,
+    /// The id of its client, once that may run all backups.
+    pub runner: Option<String>,
 }
 
-/// In each stage, the node's daemons count as stopped when another node is drained.
+/// After the first stage, the node's daemons count as stopped when another node is drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DrainStage {
     /// Its guard may be evicted.
     Released,
-    /// The operator has started maintenance mode.
+    /// Its drain may end. The operator has started maintenance mode, if that is possible.
     Maintenance,
     /// It is back, and its copies may be incomplete.
     Returning,

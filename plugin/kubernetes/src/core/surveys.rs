@@ -3,10 +3,34 @@
 use super::facts::Node;
 use super::plan::Planner;
 use super::role::{Label, Role, STATE_DIRECTORY, digest};
+use super::settings::Disks;
+use super::state::NodeState;
 use super::task::{Survey, Task};
 
 /// How often a node that is left out is surveyed again.
 const REPEAT_S: u64 = 120;
+
+/// A blank disk that appears later may be a new volume of another driver. In a cloud, that looks like a local disk.
+fn keep_first_disks(node: &Node, known: &mut NodeState, survey: &mut Survey) {
+    let has_server = survey.identities.contains_key(&Role::Server);
+    let is_first = known.disks.as_ref().map_or(!has_server, |last| *last != Disks::Blank);
+    if is_first {
+        known.first_disks = survey.disks.iter().filter(|_| !node.has_other_volumes).cloned().collect();
+    }
+    let later = Vec::from_iter(survey.disks.extract_if(.., |disk| !known.first_disks.contains(disk)));
+    if later.is_empty() {
+        return;
+    }
+    let remedy = "To use them, name them in the node's annotation ashlar.csi/disks";
+    survey
+        .warnings
+        .push(format!("Blank disks may be of another driver, and are left alone: {}. {remedy}.", later.join(", ")));
+    for role in
+        Role::SERVERS.into_iter().filter(|role| survey.disks.is_empty() && !survey.identities.contains_key(role))
+    {
+        survey.obstacles.entry(role).or_insert_with(|| "its blank disks are left alone".to_owned());
+    }
+}
 
 impl<'a> Planner<'a> {
     /// The nodes that are selected, labelled by hand, or have daemons.
@@ -24,10 +48,14 @@ impl<'a> Planner<'a> {
         self.facts.settings.single_node && self.own_nodes().len() == 1
     }
 
+    fn disks_of(&self, node: &Node) -> Disks {
+        node.disks.clone().unwrap_or_else(|| self.facts.settings.disks.clone())
+    }
+
     fn survey_task(&self, node: &Node) -> (Task, String) {
         let settings = &self.facts.settings;
         let task = Task::Survey {
-            disks: node.disks.clone().unwrap_or_else(|| settings.disks.clone()),
+            disks: self.disks_of(node),
             file_size: settings.file_size,
             files: if settings.single_node { 2 } else { 1 },
             console_port: settings.console_port,
@@ -52,9 +80,14 @@ impl<'a> Planner<'a> {
                 }
             }
             let (task, key) = self.survey_task(node);
+            let disks = self.disks_of(node);
             match self.task(node, task).map(serde_json::from_str::<Survey>) {
-                Some(Ok(survey)) => self.save(|state| {
+                Some(Ok(mut survey)) => self.save(|state| {
                     let known = state.node(&node.name);
+                    if disks == Disks::Blank {
+                        keep_first_disks(node, known, &mut survey);
+                    }
+                    known.disks = Some(disks);
                     (known.survey, known.survey_key, known.surveyed_s) = (Some(survey), key, now_s);
                     known.added.clear();
                 }),

@@ -55,7 +55,7 @@ impl Planner<'_> {
                 PodKind::Guard if pod.has_finalizer => self.step([Action::ReleaseGuard { name: pod.name.clone() }]),
                 PodKind::Guard if !pod.is_terminating => self.step([delete(pod)]),
                 PodKind::Daemon(_) => self.plan.is_waiting |= self.node(&pod.node).is_some_and(|node| node.is_ready),
-                PodKind::Guard | PodKind::Task => {}
+                PodKind::Guard | PodKind::Task | PodKind::Driver => {}
             }
         }
     }

@@ -52,9 +52,9 @@ impl Planner<'_> {
             (rank, self.daemon(&pod.node, *role).is_some_and(|daemon| daemon.is_leader), &pod.node)
         });
         let Some((pod, role, _)) = next.filter(|(.., node)| self.current_survey(node).is_some()) else { return };
-        let drained = facts.state.nodes.iter().find(|(_, known)| known.drain.is_some());
+        let drained = facts.state.nodes.iter().find(|(name, _)| self.is_drained(name));
         match drained
-            .map(|(name, _)| format!("The node {name} is cordoned, or has not caught up"))
+            .map(|(name, _)| format!("The node {name} is drained, or has not caught up"))
             .or(system.unfinished.clone())
         {
             Some(why) => self.notice(None, WAITS, why),

@@ -19,23 +19,12 @@ const KEYS_DIRECTORY: &str = "/run/secrets/keys";
 /// Writes the daemon's file, and returns its path.
 pub(super) fn write(role: Role, place: &Place) -> anyhow::Result<PathBuf> {
     let path = std::env::temp_dir().join(format!("{}.toml", role.program()));
-    let text = toml::to_string(&table(role, place, &key_names()?))?;
+    let text = toml::to_string(&table(role, place))?;
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(path)
 }
 
-fn key_names() -> anyhow::Result<Vec<String>> {
-    let entries = match fs::read_dir(KEYS_DIRECTORY) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    let names: Vec<String> =
-        entries.map(|entry| Ok(entry?.file_name().display().to_string())).collect::<std::io::Result<_>>()?;
-    // Kubelet has entries of its own there.
-    Ok(names.into_iter().filter(|name| !name.starts_with("..")).collect())
-}
-
-fn table(role: Role, place: &Place, keys: &[String]) -> Table {
+fn table(role: Role, place: &Place) -> Table {
     let (name, directory, ports) = (role.daemon_name(&place.node), role.directory(), role.ports());
     let metrics = address(if place.public_metrics { &place.ip } else { "127.0.0.1" }, ports[ports.len() - 1]);
     let managers: Vec<&str> = place.managers.split(',').map(str::trim).filter(|one| !one.is_empty()).collect();
@@ -44,12 +33,8 @@ fn table(role: Role, place: &Place, keys: &[String]) -> Table {
     if role == Role::Client {
         set("holder_cgroup", "ashlar-holders".into());
         set("detach_at_shutdown", true.into());
-        let key = |name: &String| {
-            let file = format!("{KEYS_DIRECTORY}/{name}");
-            (name.clone(), toml! { file = file }.into())
-        };
-        let keys: Table = keys.iter().map(key).collect();
-        set("encryption", toml! { keys = keys }.into());
+        set("backup_stores", place.backup_stores.clone().unwrap_or_default().into());
+        set("encryption", toml! { key_directory = KEYS_DIRECTORY }.into());
     } else {
         set("listen", address(&place.ip, ports[0]).into());
     }
@@ -102,7 +87,7 @@ mod tests {
     #[test]
     fn a_daemon_gets_only_the_settings_that_it_knows() {
         let place = Place { dead_after_ms: Some(5000), memory_budget_mib: Some(900), ..Place::default() };
-        let has = |role| ["dead_after_ms", "memory_budget_mib"].map(|key| table(role, &place, &[]).contains_key(key));
+        let has = |role| ["dead_after_ms", "memory_budget_mib"].map(|key| table(role, &place).contains_key(key));
         assert_eq!([Role::Manager, Role::Server, Role::Client].map(has), [[true, false], [true, true], [false, false]]);
     }
 
@@ -110,10 +95,10 @@ mod tests {
     fn a_daemon_listens_at_an_ipv6_address_and_has_its_keys() {
         let (node, ip) = ("node1".to_owned(), "fd00::1".to_owned());
         let place = Place { node, ip, ..Place::default() };
-        let manager = table(Role::Manager, &place, &[]);
+        let manager = table(Role::Manager, &place);
         assert_eq!(manager["peer_listen"].as_str(), Some("[fd00::1]:9011"));
         assert_eq!((manager["metrics_listen"].as_str(), manager.get("gateway_listen")), (Some("127.0.0.1:9611"), None));
-        let client = table(Role::Client, &place, &["a.b".to_owned()]);
-        assert_eq!(client["encryption"]["keys"]["a.b"]["file"].as_str(), Some("/run/secrets/keys/a.b"));
+        let client = table(Role::Client, &place);
+        assert_eq!(client["encryption"]["key_directory"].as_str(), Some("/run/secrets/keys"));
     }
 }

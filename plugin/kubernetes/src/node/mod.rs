@@ -1,6 +1,7 @@
 //! What runs on a node. None of it uses the Kubernetes API.
 
 mod config;
+mod hold;
 mod start;
 mod survey;
 mod tasks;
@@ -8,7 +9,8 @@ mod tasks;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-pub use start::{NoIdentity, StoredToken, scli, start};
+pub use hold::{rescue, set_hold, wait_for_release};
+pub use start::{NoIdentity, StoredToken, check_disks, scli, start};
 pub use tasks::carry_out;
 
 /// Where the Secret with the password of `admin` is mounted.
@@ -44,6 +46,9 @@ pub struct Place {
     /// The memory of a data server for its index and its checksum cache.
     #[arg(long, env = "MEMORY_BUDGET_MIB")]
     pub memory_budget_mib: Option<u32>,
+    /// The table `backup_stores` of a data client, as JSON.
+    #[arg(long, env = "BACKUP_STORES", value_parser = |text: &str| serde_json::from_str::<toml::Table>(text))]
+    pub backup_stores: Option<toml::Table>,
 }
 
 /// Leaves a text in the pod's status, where the operator reads it.

@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use crate::core::role::{Role, address};
 const TOKENS_DIRECTORY: &str = "/run/secrets/join";
 /// The key of a token that an administrator has stored for all nodes.
 const SHARED_TOKEN: &str = "token";
+const DISK_CHECK_PAUSE: Duration = Duration::from_secs(600);
 
 /// A join token, as the operator stores it.
 #[derive(Serialize, Deserialize)]
@@ -38,6 +40,10 @@ pub fn start(role: Role, place: &Place) -> anyhow::Error {
         if config::identity(role)?.is_none() {
             join(role, place, &path).context(NoIdentity)?;
         }
+        if role == Role::Server {
+            // It ends with the container.
+            Command::new("ashlar-kube").arg("check-disks").spawn().context("cannot start the check of the disks")?;
+        }
         Ok(path)
     });
     if role == Role::Client {
@@ -47,6 +53,16 @@ pub fn start(role: Role, place: &Place) -> anyhow::Error {
         |error| error,
         |path| replace_with(Command::new(role.program()).args(["run", "--config"]).arg(path)),
     )
+}
+
+/// Does what the timer `ashlar-sds-health` does on a host with packages.
+pub fn check_disks() -> ! {
+    loop {
+        if let Err(error) = succeed(Command::new("sds").arg("health")) {
+            tracing::warn!("cannot check the health of the disks: {error:#}");
+        }
+        std::thread::sleep(DISK_CHECK_PAUSE);
+    }
 }
 
 fn join(role: Role, place: &Place, config: &Path) -> anyhow::Result<()> {
@@ -77,6 +93,6 @@ pub fn scli(place: &Place, arguments: &[String]) -> anyhow::Error {
         .map_or_else(|error| error, |_| replace_with(command().args(arguments)))
 }
 
-fn replace_with(command: &mut Command) -> anyhow::Error {
+pub(super) fn replace_with(command: &mut Command) -> anyhow::Error {
     anyhow::Error::new(command.exec()).context(format!("cannot run {}", command.get_program().display()))
 }

@@ -72,6 +72,9 @@ impl Operator {
                     Patch::Strategic(json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": [FINALIZER] } }));
                 own_pods.patch(&name, &PatchParams::default(), &patch).await?;
             }
+            Action::Fence { volume, client } => self.managers.fence(volume, client).await?,
+            Action::DeleteWorkload(pod) => cluster.delete_workload(pod).await?,
+            Action::ReleaseVolume { node, volume } => cluster.release_volume(&node, &volume).await?,
             Action::CreateBudget { node } => drop(budgets.create(create, &pods::budget(observed, &node)?).await?),
             Action::DeleteBudget { node } => drop(budgets.delete(&guard_name(&node), &DeleteParams::default()).await?),
         }

@@ -6,6 +6,7 @@
 //! | `observe` | facts from its objects |
 //! | `act` | actions |
 //! | `pods` | the pods of tasks and guards |
+//! | `workloads` | the pods that use our volumes |
 //! | `events` | notices as Events |
 //! | `election` | the Lease |
 
@@ -15,6 +16,7 @@ mod election;
 mod events;
 mod observe;
 mod pods;
+mod workloads;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};

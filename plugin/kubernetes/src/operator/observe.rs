@@ -13,6 +13,7 @@ use super::Operator;
 use super::cluster::{
     ADMIN_SECRET, DRIVER_SECRET, FINALIZER, JSON, KIND_LABEL, NODE_ANNOTATION, PASSWORDS, SETTINGS, token_secret,
 };
+use super::workloads::{DRIVER, VOLUME_PREFIX};
 use crate::core::facts::{Facts, Node, Pod, PodKind, Published, Run, Template};
 use crate::core::role::{Role, digest};
 use crate::core::settings::Disks;
@@ -21,6 +22,7 @@ use crate::node::StoredToken;
 
 const REVISION_ANNOTATION: &str = "ashlar.csi/revision";
 const DISKS_ANNOTATION: &str = "ashlar.csi/disks";
+const NODE_IDS_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// The facts, and what actions need beside them.
 pub(super) struct Observed {
@@ -72,6 +74,12 @@ impl Operator {
             published: published().filter(|_| driver.get("password") == of_driver),
             ..Facts::default()
         };
+        (facts.drivers, facts.pods) =
+            std::mem::take(&mut facts.pods).into_iter().partition(|pod| pod.kind == PodKind::Driver);
+        match cluster.workloads(&facts).await {
+            Ok(workloads) => facts.workloads = workloads,
+            Err(error) => tracing::warn!("cannot list the pods of lost nodes: {error:#}"),
+        }
         if let Some(login) = login(&facts, &passwords) {
             facts.link = self.managers.look(login).await;
         }
@@ -114,6 +122,9 @@ fn node(node: &k8s::Node) -> Node {
     let boot = status.and_then(|status| status.node_info.as_ref()).map(|info| info.boot_id.as_str());
     let keeps_pods_off =
         |taint: &k8s::Taint| taint.effect != "PreferNoSchedule" && !taint.key.starts_with("node.kubernetes.io/");
+    let ids = node.annotations().get(NODE_IDS_ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
+    let in_use = status.into_iter().flat_map(|status| status.volumes_in_use.iter().flatten());
+    let mut attached = status.into_iter().flat_map(|status| status.volumes_attached.iter().flatten());
     Node {
         name: node.name_any(),
         boot: format!("{} {}", node.uid().unwrap_or_default(), boot.unwrap_or_default()),
@@ -124,6 +135,9 @@ fn node(node: &k8s::Node) -> Node {
             && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
         is_cordoned: spec.unschedulable.unwrap_or(false),
         is_tainted: spec.taints.iter().flatten().any(keeps_pods_off),
+        registered_client: ids.and_then(|mut ids: BTreeMap<String, String>| ids.remove(DRIVER)),
+        volumes_in_use: in_use.filter_map(|name| name.strip_prefix(VOLUME_PREFIX)).map(str::to_owned).collect(),
+        has_other_volumes: attached.any(|volume| !volume.name.starts_with(VOLUME_PREFIX)),
     }
 }
 
@@ -136,6 +150,7 @@ fn pod(pod: &k8s::Pod) -> Option<Pod> {
     let kind = match pod.labels().get(KIND_LABEL)?.as_str() {
         "guard" => PodKind::Guard,
         "task" => PodKind::Task,
+        "driver" => PodKind::Driver,
         word => PodKind::Daemon(role(word)?),
     };
     let status = pod.status.as_ref()?;

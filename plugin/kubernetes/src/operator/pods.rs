@@ -38,7 +38,8 @@ pub(super) fn task(observed: &Observed, name: &str, node: &str, task: &Task) -> 
     let mut spec = spec(observed, node, &["task", &serde_json::to_string(task)?.replace('$', "$$")]);
     let host =
         |name, path: &str, kind| (json!({ "name": name, "hostPath": { "path": path, "type": kind } }), path.to_owned());
-    let mut volumes = vec![host("state", STATE_DIRECTORY, "DirectoryOrCreate")];
+    let on_node = observed.facts.settings.state_directory.as_deref().unwrap_or(STATE_DIRECTORY);
+    let mut volumes = vec![(host("state", on_node, "DirectoryOrCreate").0, STATE_DIRECTORY.to_owned())];
     match task {
         Task::Survey { .. } | Task::Erase { .. } => {
             volumes.extend([

@@ -1,5 +1,7 @@
 //! The operator's decisions in a model of a cluster: single cases, and random ones from seeds.
 
+mod changes;
+mod failover;
 mod world;
 
 use kubernetes::core::facts::PodKind;
@@ -67,7 +69,11 @@ impl World {
         let may_lose = self.facts.nodes.iter().all(|node| node.is_ready)
             && self.behind.is_empty()
             && self.daemons(Role::Manager).iter().filter(|manager| manager.is_connected).count() == 3;
-        match self.random.below(12) {
+        match self.random.below(14) {
+            12 | 13 => {
+                let volume = self.facts.now_s.to_string();
+                self.start_pod(&name, &[&volume], None);
+            }
             0 | 1 => self.drain(&name),
             2 => self.node(&name).is_cordoned = true,
             3 | 4 => self.uncordon(&name),
@@ -100,6 +106,7 @@ fn random_kills_drains_upgrades_and_losses_stop_nothing_after_a_no_and_end_healt
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut world = World::new(seed, 3 + seed as usize % 2);
+        world.facts.settings.failover.enabled = true;
         for _ in 0..600 {
             if world.random.chance(if seed % 2 == 0 { 3 } else { 10 }) {
                 world.disturb();
@@ -134,6 +141,8 @@ fn random_kills_drains_upgrades_and_losses_stop_nothing_after_a_no_and_end_healt
             "{:?}",
             world.facts
         );
+        let mut joined = world.workloads.iter().filter(|(node, _)| world.is_registered(node));
+        assert!(joined.all(|(_, pod)| pod.volumes.is_disjoint(&world.fenced)), "a pod runs with a fenced volume");
         restarts += world.restarted.len();
     }
     assert!(

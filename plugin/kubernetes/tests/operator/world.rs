@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kubernetes::core::facts::{Daemon, Device, Facts, Link, Node, Pod, PodKind, Run, System, Template};
+use kubernetes::core::facts::{Daemon, Device, Facts, Link, Node, Pod, PodKind, Run, System, Template, Workload};
 use kubernetes::core::plan::{Action, Notice, Plan};
 use kubernetes::core::role::{EXIT_NO_IDENTITY, Role};
-use kubernetes::core::settings::Settings;
+use kubernetes::core::settings::{Disks, Settings};
 use kubernetes::core::task::{Identity, Survey, Task};
 use mdm_api::advice::{Advice, Plan as Intent, Question};
 use mdm_api::command::AdminCommand;
+use mdm_api::policy::PolicyChange;
 use random::Random;
 
 /// What a node keeps on its disk.
@@ -19,6 +20,7 @@ pub struct Host {
     pub identities: BTreeMap<Role, Identity>,
     pub files: BTreeSet<Role>,
     pub obstacles: BTreeMap<Role, String>,
+    pub blank_disks: Vec<String>,
 }
 
 pub struct World {
@@ -33,6 +35,9 @@ pub struct World {
     pub notices: Vec<Notice>,
     /// The pods of daemons that the operator has deleted while they were ready.
     pub restarted: Vec<Role>,
+    /// Each with its node.
+    pub workloads: Vec<(String, Workload)>,
+    pub fenced: BTreeSet<String>,
     tasks: BTreeMap<String, Task>,
     next_id: u64,
 }
@@ -51,6 +56,8 @@ impl World {
             drains: BTreeMap::new(),
             notices: Vec::new(),
             restarted: Vec::new(),
+            workloads: Vec::new(),
+            fenced: BTreeSet::new(),
             tasks: BTreeMap::new(),
             next_id: 0,
         };
@@ -149,6 +156,15 @@ impl World {
     pub fn pass(&mut self, decide: impl Fn(&Facts) -> Plan, is_unlucky: bool) -> Plan {
         self.facts.now_s += 2;
         self.facts.answers.clear();
+        for daemon in self.system.iter_mut().flat_map(|system| &mut system.daemons) {
+            daemon.silent_s = if daemon.is_connected { 0 } else { daemon.silent_s + 2 };
+        }
+        let on = |node: &Node| {
+            Vec::from_iter(self.workloads.iter().filter(|(own, _)| *own == node.name).map(|(_, pod)| pod.clone()))
+        };
+        let watched = self.facts.nodes.iter().filter(|node| self.facts.may_fail_over(node));
+        self.facts.workloads = watched.map(|node| (node.name.clone(), on(node))).collect();
+
         self.facts.link = self.link();
         let mut plan = decide(&self.facts);
         while !plan.questions.is_empty() {
@@ -246,6 +262,14 @@ impl World {
                     self.drains.insert(node, true);
                 }
             }
+            Action::Fence { volume, .. } => self.fenced.extend([volume]),
+            Action::DeleteWorkload(pod) => {
+                assert!(pod.volumes.is_subset(&self.fenced), "{pod:?} was deleted before its fence");
+                self.workloads.retain(|(_, other)| *other != pod);
+            }
+            Action::ReleaseVolume { node, volume } => {
+                assert!(self.fenced.contains(&volume) && self.node(&node).volumes_in_use.remove(&volume));
+            }
             Action::CreateBudget { node } => assert!(self.facts.budgets.insert(node)),
             Action::DeleteBudget { node } => assert!(self.facts.budgets.remove(&node)),
         }
@@ -290,6 +314,13 @@ impl World {
             | AdminCommand::RemoveSdc { sdc: id } => {
                 system.daemons.retain(|daemon| daemon.id != id.0);
                 self.behind.remove(&id.0);
+            }
+            AdminCommand::AddPolicy { name, settings, .. } => assert!(system.policies.insert(name, settings).is_none()),
+            AdminCommand::ChangePolicy { policy, change: PolicyChange::Update(update) } => {
+                update.apply(system.policies.get_mut(&policy.0).expect("a policy"))
+            }
+            AdminCommand::ChangePolicy { policy, change: PolicyChange::Remove } => {
+                assert!(system.policies.remove(&policy.0).is_some())
             }
             other => panic!("the operator must never send {other:?}"),
         }
@@ -337,7 +368,7 @@ impl World {
             PodKind::Daemon(role) if !self.has_identity(&pod.node, role) => {
                 (Run::Ended { code: EXIT_NO_IDENTITY.into(), message: "no token".to_owned() }, false, false)
             }
-            PodKind::Daemon(_) | PodKind::Guard => (Run::Running, true, false),
+            PodKind::Daemon(_) | PodKind::Guard | PodKind::Driver => (Run::Running, true, false),
         };
     }
 
@@ -373,7 +404,7 @@ impl World {
     fn carry_out(&mut self, pod: &Pod) -> String {
         let (node, identities) = (&pod.node, self.hosts[&pod.node].identities.clone());
         match self.tasks[&pod.name].clone() {
-            Task::Survey { files, .. } => {
+            Task::Survey { files, disks, .. } => {
                 let authority_pem = identities.get(&Role::Manager).map(|_| "authority".to_owned());
                 let is_in_use = |role: &Role| {
                     let own = self
@@ -383,7 +414,7 @@ impl World {
                     own.flat_map(|server| &server.devices).any(|device| device.is_working)
                 };
                 let blank = Role::SERVERS.into_iter().take(files as usize).filter(|role| !is_in_use(role));
-                let files = blank.map(|role| (role, 1 << 30)).collect();
+                let files = blank.filter(|_| disks == Disks::File).map(|role| (role, 1 << 30)).collect();
                 let obstacles = self.hosts[node].obstacles.clone();
                 let survey = Survey {
                     version: pod.revision.clone(),
@@ -391,6 +422,7 @@ impl World {
                     identities,
                     authority_pem,
                     files,
+                    disks: self.hosts[node].blank_disks.clone(),
                     ..Survey::default()
                 };
                 return serde_json::to_string(&survey).expect("JSON");
