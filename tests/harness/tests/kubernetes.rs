@@ -50,3 +50,27 @@ fn nodes_leave_and_return_without_a_loss() {
 fn uninstalling_keeps_the_data_unless_told_otherwise() {
     story("uninstall");
 }
+
+#[test]
+#[ignore = "long: three nodes"]
+fn a_pod_leaves_a_node_that_is_cut_off_with_all_synced_data() {
+    story("lost-node");
+}
+
+#[test]
+#[ignore = "long: six nodes"]
+fn all_nodes_are_replaced_one_by_one_under_a_writer() {
+    story("replacement");
+}
+
+#[test]
+#[ignore = "long: two clusters"]
+fn a_claim_is_backed_up_over_https_and_restored_in_a_new_cluster() {
+    story("backups");
+}
+
+#[test]
+#[ignore = "long: three nodes"]
+fn a_system_survives_a_shutdown_with_new_addresses_and_a_rescue_in_pods() {
+    story("outages");
+}
