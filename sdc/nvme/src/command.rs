@@ -81,6 +81,12 @@ impl Command {
         self.0[39] == DATA_IN_CAPSULE && self.0.u64_at(24) == 0 && data.len() == self.data_bytes()
     }
 
+    pub(crate) fn with_data_in_capsule(mut self) -> Self {
+        self.0[24..32].fill(0);
+        self.0[39] = DATA_IN_CAPSULE;
+        self
+    }
+
     pub fn uses_transport(&self) -> bool {
         self.0[39] == DATA_IN_TRANSPORT
     }
@@ -179,11 +185,17 @@ pub mod log {
 
 /// Features.
 pub mod feature {
+    pub const ARBITRATION: u8 = 0x01;
+    pub const POWER: u8 = 0x02;
+    pub const TEMPERATURE: u8 = 0x04;
+    pub const ERROR_RECOVERY: u8 = 0x05;
     pub const WRITE_CACHE: u8 = 0x06;
     pub const QUEUES: u8 = 0x07;
+    pub const WRITE_ATOMICITY: u8 = 0x0a;
     pub const EVENTS: u8 = 0x0b;
     pub const KEEP_ALIVE: u8 = 0x0f;
     pub const HOST_ID: u8 = 0x81;
+    pub const RESERVATION_MASK: u8 = 0x82;
     pub const RESERVATION_PERSISTENCE: u8 = 0x83;
 }
 

@@ -14,14 +14,24 @@ pub const LOG_BYTES_MAX: usize = 256 << 10;
 pub const DISCARD_BYTES_MAX: u64 = 1 << 30;
 /// Commands in one queue.
 pub const QUEUE_DEPTH_MAX: u16 = 128;
-/// I/O queues of one controller. One thread serves them all, so more would gain nothing.
-pub const QUEUES_MAX: u16 = 16;
+/// I/O queues of one controller. A host fills them with data unasked, so they bound its memory. One thread serves all.
+pub const QUEUES_MAX: u16 = 4;
 /// I/O controllers of one host at one target, and as many for discovery.
 pub const CONTROLLERS_PER_HOST_MAX: usize = 16;
-/// Data under way on one path to one volume.
+/// Data under way that a path can always have: once for its writes, and once for all else.
+pub const OWN_BYTES: usize = 2 << 20;
+/// The same with what it borrows.
 pub const PATH_BYTES_MAX: usize = 64 << 20;
-/// Data under way in the whole target.
-pub const TARGET_BYTES_MAX: usize = 512 << 20;
+/// What all paths together can borrow.
+pub const SHARED_BYTES_MAX: usize = 256 << 20;
+
+/// The most memory that a target takes with so many I/O controllers and paths, as docs/sizing.md explains it.
+pub const fn memory_bound(controllers: usize, paths: usize) -> usize {
+    const PROCESS_BYTES: usize = 128 << 20;
+    let capsule_bytes = QUEUES_MAX as usize * QUEUE_DEPTH_MAX as usize * CAPSULE_DATA_BYTES_MAX;
+    // Buffers and encryption can hold all data a second time.
+    PROCESS_BYTES + 2 * (SHARED_BYTES_MAX + controllers * capsule_bytes + paths * 2 * OWN_BYTES)
+}
 
 /// The interval of [`crate::target::Event::Tick`].
 pub const TICK_MS: u64 = 100;
@@ -51,3 +61,5 @@ pub const PROBE_MS: u64 = 2000;
 pub const PROBE_IDLE_MS: u64 = 5000;
 /// After a volume could not be decrypted, it is inaccessible here for this time.
 pub const LOCKED_MS: u64 = 30_000;
+/// A host with native multipath reads the ANA log within this time.
+pub const ANA_READ_MS: u64 = 3000;

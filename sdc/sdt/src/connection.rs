@@ -18,7 +18,7 @@ use crate::server::{Server, State};
 
 /// While more than this waits to be sent, nothing more is read.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
-/// The room for one read from a host, and from a stranger.
+/// The room for one read from a host, and for all input of a stranger.
 const READ_BYTES: usize = 256 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 const SLICES_MAX: usize = 128;
@@ -55,7 +55,7 @@ impl Output {
     }
 
     fn takes_input(&self) -> bool {
-        !self.is_closed && self.outbox.remaining() <= UNSENT_BYTES_MAX
+        !self.is_closed && self.outbox.remaining() <= if self.is_admitted { UNSENT_BYTES_MAX } else { 0 }
     }
 
     /// Writes as much as the socket takes. True if it took any.
@@ -103,9 +103,7 @@ impl Connection {
         self.server.handle(Event::Accepted { connection: self.id, from, to });
         let (mut reader, writer) = stream.split();
         while let Some(takes_input) = self.exchange(writer.as_ref())? {
-            if self.input.capacity() - self.input.len() < READ_BYTES_MIN {
-                self.input.reserve(if self.stranger.is_some() { READ_BYTES_MIN } else { READ_BYTES });
-            }
+            self.make_room()?;
             let blocked = async {
                 let deadline = self.blocked_since? + Duration::from_millis(DATA_MS);
                 Some(tokio::time::timeout_at(deadline, writer.writable()).await)
@@ -122,6 +120,16 @@ impl Connection {
                 }
                 () = changed.notified() => {}
             }
+        }
+        Ok(())
+    }
+
+    fn make_room(&mut self) -> io::Result<()> {
+        if self.stranger.is_some() {
+            let room = READ_BYTES_MIN.checked_sub(self.input.len()).filter(|room| *room > 0);
+            self.input.reserve(room.ok_or_else(|| io::Error::other("too much input before Connect"))?);
+        } else if self.input.capacity() - self.input.len() < READ_BYTES_MIN {
+            self.input.reserve(READ_BYTES);
         }
         Ok(())
     }

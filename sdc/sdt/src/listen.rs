@@ -9,11 +9,11 @@ use std::time::Duration;
 use mdm_net::admission::next_caller;
 use sdc_client::runtime::Cluster;
 use sdc_nvme::target::ConnectionId;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::AbortHandle;
 
 use crate::connection;
-use crate::server::Server;
+use crate::server::{STRANGERS_MAX, Server};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ pub(crate) async fn follow_addresses(server: Arc<Server>) {
             if listeners.contains_key(&address) {
                 continue;
             }
-            match TcpListener::bind(address).await {
+            match bind(address) {
                 Ok(listener) => {
                     tracing::info!(%address, "listening for NVMe hosts");
                     listeners.insert(address, tokio::spawn(accept(server.clone(), listener)).abort_handle());
@@ -49,6 +49,14 @@ pub(crate) async fn follow_addresses(server: Arc<Server>) {
             else => return,
         }
     }
+}
+
+/// After a restart, all hosts call at the same moment.
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(STRANGERS_MAX as u32)
 }
 
 async fn accept(server: Arc<Server>, listener: TcpListener) {

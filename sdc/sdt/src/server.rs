@@ -27,8 +27,8 @@ use crate::connection::Output;
 use crate::managers::Managers;
 use crate::session;
 
-/// Connections that have not been admitted.
-const STRANGERS_MAX: usize = 256;
+/// Connections that have not been admitted. Linux opens the sockets of all its queues before it connects any.
+pub(crate) const STRANGERS_MAX: usize = 2048;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Server {

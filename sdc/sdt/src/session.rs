@@ -19,6 +19,9 @@ use sdc_volume::volume::{OpenVolume, policy};
 
 use crate::server::Server;
 
+/// Longer than the failover of a data server, and shorter than [`sdc_nvme::limits::STUCK_MS`].
+const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(4);
+
 enum Failure {
     /// The core tries again if the host still asks.
     Passing(OpenError),
@@ -34,7 +37,13 @@ impl<E: Into<OpenError>> From<E> for Failure {
 /// Opens the volume, and returns when the session has failed.
 pub(crate) async fn run(server: Arc<Server>, opening: Opening) -> Event {
     let ended = match open(&server, opening).await {
-        Ok(volume) => follow(&server, opening, Arc::new(volume)).await.into(),
+        Ok((volume, is_checked)) => {
+            let stored = volume.stored().clone();
+            tokio::select! {
+                error = follow(&server, opening, Arc::new(volume)) => error.into(),
+                Err(failure) = unlock(stored, None), if !is_checked => failure,
+            }
+        }
         Err(failure) => failure,
     };
     match ended {
@@ -46,16 +55,20 @@ pub(crate) async fn run(server: Arc<Server>, opening: Opening) -> Event {
     }
 }
 
-async fn open(server: &Arc<Server>, opening: Opening) -> Result<OpenVolume, Failure> {
+/// Also returns whether the first block was checked.
+async fn open(server: &Arc<Server>, opening: Opening) -> Result<(OpenVolume, bool), Failure> {
     let map = server.lock().map.clone();
     let record = map.volume(opening.volume).ok_or(IoError::VolumeGone)?;
-    let limits = map.mapping(opening.volume, opening.host).ok_or(IoError::Revoked)?.limits;
+    let mapping = map.mapping(opening.volume, opening.host).ok_or(IoError::Revoked)?;
     // A target without the key must not take the volume from one that has it.
     let cipher = server.encryption.cipher(record).await.map_err(Failure::Lasting)?;
     let opened = server.managers.open(opening).await?;
     let stored = server.client.open_for(opening.host, opening.volume, opened, policy(record)).await?;
-    let content = tokio::select! {
-        content = unlock(stored.clone(), cipher) => content?,
+    // In a failover, one unavailable group must not block the whole volume.
+    let may_check_later = cipher.is_none() && mapping.opened_by != 0;
+    let (content, is_checked) = tokio::select! {
+        content = unlock(stored.clone(), cipher) => (content?, true),
+        () = tokio::time::sleep(FIRST_BLOCK_TIMEOUT), if may_check_later => (Content::plain(stored.clone()), false),
         error = report_waiting(server, opening.opener, &stored) => return Err(error.into()),
     };
     let metrics = match server.lock().hosts.entry(opening.host) {
@@ -64,7 +77,7 @@ async fn open(server: &Arc<Server>, opening: Opening) -> Result<OpenVolume, Fail
             new.insert(IoReports::new(Metrics::new().map_err(Failure::Lasting)?)).metrics().of_volume(opening.volume)
         }
     };
-    Ok(OpenVolume::new(content, record, limits, metrics))
+    Ok((OpenVolume::new(content, record, mapping.limits, metrics), is_checked))
 }
 
 /// Only the first block shows whether a volume without a label is encrypted, so this waits for it.
@@ -125,7 +138,7 @@ pub(crate) async fn execute(volume: Option<Arc<OpenVolume>>, work: Work) -> Resu
         Work::Discard(ranges) => {
             for (offset, length) in ranges {
                 wait_for_size(&volume, offset + length).await?;
-                volume.trim(offset, length).await?;
+                volume.zero(offset, length).await?;
             }
             return Ok(IoOutput::Done);
         }

@@ -139,6 +139,8 @@ fn a_host_sees_its_own_volumes_as_they_are_mapped_grown_and_unmapped() -> anyhow
         let data: Vec<u8> = (0..1_u32 << 20).map(|at| (at % 251) as u8).collect();
         path.call(&write(NSID, 512, data.clone().into()))?;
         assert!(path.call(&read(NSID, 512, 1 << 20))? == data && site.read_at_data_client(512, 1 << 20)? == data);
+        path.call(&discard(NSID, 1024, 512))?;
+        assert_eq!(path.call(&read(NSID, 512, 1024))?, [&data[..512], &[0; 512]].concat());
         path.call(&discard(NSID, 0, 2 << 20))?;
         assert!(path.call(&read(NSID, 0, 1 << 20))?.iter().all(|byte| *byte == 0));
 
@@ -457,5 +459,20 @@ fn nonsense_and_silent_connections_disturb_no_host() -> anyhow::Result<()> {
                 .all(|target| site.system.metrics(target).is_ok_and(|text| text.contains("ashlar_sdt_buffer_bytes 0")))
         );
         Ok(())
+    })
+}
+
+#[test]
+fn the_target_of_a_host_without_multipath_cannot_be_stopped() -> anyhow::Result<()> {
+    with_site(|site| {
+        let host = site.add_host("web")?;
+        TARGETS.iter().try_for_each(|target| site.connect(&host, target).map(drop))?;
+        let host = Host { has_multipath: false, ..host };
+        let mut used = host.connect(site.address("sdt1")?)?;
+        let _unused = host.connect(site.address("sdt2")?)?;
+        put(&mut used, 1)?;
+        site.wait_for_text("-o json alert list", "nvme_core.multipath=Y")?;
+        assert!(site.refusal("sdt maintenance sdt1")?.contains("no path"));
+        site.scli("can stop sdt2").map(drop)
     })
 }

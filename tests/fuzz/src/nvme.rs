@@ -17,7 +17,7 @@ use sdc_client::io::{IoOutput, IoRequest};
 use sdc_nvme::auth;
 use sdc_nvme::command::log;
 use sdc_nvme::host::{self, Identity, NEW_CONTROLLER, Request};
-use sdc_nvme::limits::TARGET_BYTES_MAX;
+use sdc_nvme::limits::SHARED_BYTES_MAX;
 use sdc_nvme::target::{Action, ConnectionId, Event, Target, Work};
 use sdc_nvme::wire::{Decoder, Digests, Outbox, Pdu};
 
@@ -86,7 +86,7 @@ impl Run {
         while let Some(event) = events.pop_front() {
             let mut actions = Vec::new();
             self.target.step(self.now, &MAP, event, &mut actions);
-            assert!(self.target.load().1 <= TARGET_BYTES_MAX);
+            assert!(self.target.load().1 <= SHARED_BYTES_MAX);
             events.extend(actions.into_iter().filter_map(|action| self.execute(action)));
         }
     }

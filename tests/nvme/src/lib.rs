@@ -38,6 +38,10 @@ pub struct Host {
     pub nqn: String,
     pub id: [u8; 16],
     pub secret: Option<Secret>,
+    /// The I/O queues of each controller.
+    pub queues: u16,
+    /// Without it, the host never reads the ANA log, and knows no namespaces.
+    pub has_multipath: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,13 +56,14 @@ type Namespaces = Arc<Mutex<BTreeMap<VolumeId, Namespace>>>;
 /// A thread serves its admin queue, as a kernel would.
 pub struct Controller {
     pub io: Queue,
+    pub other_queues: Vec<Queue>,
     admin: TcpStream,
     namespaces: Namespaces,
 }
 
 impl Host {
     pub fn named(name: &str) -> Self {
-        Self { nqn: format!("nqn.2026-01.example:{name}"), id: [1; 16], secret: None }
+        Self { nqn: format!("nqn.2026-01.example:{name}"), id: [1; 16], secret: None, queues: 1, has_multipath: true }
     }
 
     fn identity(&self, subsystem_nqn: &str) -> Identity {
@@ -72,7 +77,7 @@ impl Host {
 
     /// The subsystem and address of each entry in the discovery log.
     pub fn discover(&self, address: SocketAddr) -> anyhow::Result<Vec<(String, SocketAddr)>> {
-        let (mut admin, _) = self.connect_queue(address, DISCOVERY_NQN, NEW_CONTROLLER, 0)?;
+        let (mut admin, _) = self.connect_queue(Queue::open(address)?, DISCOVERY_NQN, NEW_CONTROLLER, 0)?;
         admin.call(host::enable())?;
         let log = admin.call(host::get_log(log::DISCOVERY, 64 << 10))?.data;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches([' ', '\0']).to_owned();
@@ -92,26 +97,32 @@ impl Host {
     }
 
     pub fn connect_to(&self, address: SocketAddr, subsystem: &str) -> anyhow::Result<Controller> {
-        let (mut admin, id) = self.connect_queue(address, subsystem, NEW_CONTROLLER, 0)?;
+        let (mut admin, id) = self.connect_queue(Queue::open(address)?, subsystem, NEW_CONTROLLER, 0)?;
         host::set_up().into_iter().try_for_each(|request| admin.call(request).map(drop))?;
-        let (io, _) = self.connect_queue(address, subsystem, id, 1)?;
-        let namespaces = Arc::new(Mutex::new(scan(&mut admin)?));
+        // As Linux does: first the sockets of all queues, then their Connect commands.
+        let sockets: Vec<Queue> = (0..self.queues).map(|_| Queue::open(address)).collect::<Result<_, _>>()?;
+        let connected =
+            sockets.into_iter().zip(1..).map(|(queue, number)| Ok(self.connect_queue(queue, subsystem, id, number)?.0));
+        let mut other_queues: Vec<Queue> = connected.collect::<anyhow::Result<_>>()?;
+        let io = other_queues.remove(0);
+        let has_multipath = self.has_multipath;
+        let namespaces = Arc::new(Mutex::new(scan(&mut admin, has_multipath)?));
         let event = admin.submit(host::event_request());
         admin.flush()?;
-        let controller = Controller { io, admin: admin.stream().try_clone()?, namespaces: namespaces.clone() };
+        let controller =
+            Controller { io, other_queues, admin: admin.stream().try_clone()?, namespaces: namespaces.clone() };
         // It ends with its connection.
-        std::thread::spawn(move || follow_events(admin, event, &namespaces));
+        std::thread::spawn(move || follow_events(admin, event, &namespaces, has_multipath));
         Ok(controller)
     }
 
     fn connect_queue(
         &self,
-        address: SocketAddr,
+        mut queue: Queue,
         subsystem: &str,
         controller: u16,
         number: u16,
     ) -> anyhow::Result<(Queue, u16)> {
-        let mut queue = Queue::open(address)?;
         let result = queue.call(host::connect(&self.identity(subsystem), controller, number))?.result;
         if result & MUST_AUTHENTICATE != 0 {
             let secret = self.secret.as_ref().ok_or(Refused(Status::AUTHENTICATION_REQUIRED))?;
@@ -126,9 +137,12 @@ impl Host {
     }
 }
 
-fn scan(admin: &mut Queue) -> anyhow::Result<BTreeMap<VolumeId, Namespace>> {
+fn scan(admin: &mut Queue, has_multipath: bool) -> anyhow::Result<BTreeMap<VolumeId, Namespace>> {
     admin.call(host::get_log(log::CHANGED_NAMESPACES, 4096))?;
     let mut all = BTreeMap::new();
+    if !has_multipath {
+        return Ok(all);
+    }
     for (nsid, state) in host::ana_states(&admin.call(host::get_ana_log())?.data) {
         let data = admin.call(host::identify(0, nsid))?.data;
         let (sectors, volume) =
@@ -138,7 +152,7 @@ fn scan(admin: &mut Queue) -> anyhow::Result<BTreeMap<VolumeId, Namespace>> {
     Ok(all)
 }
 
-fn follow_events(mut admin: Queue, mut event: u16, namespaces: &Namespaces) -> anyhow::Result<()> {
+fn follow_events(mut admin: Queue, mut event: u16, namespaces: &Namespaces, has_multipath: bool) -> anyhow::Result<()> {
     loop {
         admin.stream().set_read_timeout(Some(KEEP_ALIVE_PAUSE))?;
         let answer = admin.wait_for(event);
@@ -146,7 +160,7 @@ fn follow_events(mut admin: Queue, mut event: u16, namespaces: &Namespaces) -> a
         match answer {
             Ok(_) => {
                 event = admin.submit(host::event_request());
-                let found = scan(&mut admin)?;
+                let found = scan(&mut admin, has_multipath)?;
                 *namespaces.lock().unwrap_or_else(PoisonError::into_inner) = found;
             }
             Err(error)

@@ -9,7 +9,7 @@ use nvme_host::sample::{self, HOST_NQN, HOST_WITH_SECRET_NQN, SDT};
 use sdc_client::io::{IoError, IoId, IoOutput};
 use sdc_nvme::command::{AnaState, Status};
 use sdc_nvme::host::{self, Identity, NEW_CONTROLLER, Request};
-use sdc_nvme::limits::{COMMAND_MS, DATA_MS, FUSED_MS, PATH_BYTES_MAX, STUCK_MS};
+use sdc_nvme::limits::{COMMAND_MS, DATA_MS, FUSED_MS, OWN_BYTES, STUCK_MS};
 use sdc_nvme::target::{Action, ConnectionId, Event, SessionId, Target};
 use sdc_nvme::wire::Pdu;
 
@@ -231,9 +231,42 @@ fn a_host_that_does_not_read_its_answers_holds_bounded_memory() {
     (0..100).for_each(|_| _ = rig.send(IO, &host::read(1, 0, 1 << 20)));
     let answer = data(1 << 20);
     rig.submitted().into_iter().for_each(|id| rig.step(Event::Done(id, Ok(IoOutput::Data(vec![answer.clone()])))));
-    assert_eq!((rig.submitted().len() << 20, rig.target.load().1), (PATH_BYTES_MAX, PATH_BYTES_MAX));
+    assert_eq!((rig.submitted().len() << 20, rig.target.load().1), (OWN_BYTES, OWN_BYTES));
     rig.step(Event::Flushed(IO));
-    assert_eq!(rig.submitted().len(), 100);
+    assert_eq!(rig.target.load().1, 2 * OWN_BYTES, "it borrows as much as it has completed");
+}
+
+#[test]
+fn writes_that_wait_borrow_nothing_and_hold_up_no_read() {
+    let mut rig = Rig::serving();
+    (0..100).for_each(|_| _ = rig.send(IO, &host::write(1, 0, data(1 << 20))));
+    rig.send(IO, &host::read(1, 0, 512));
+    assert_eq!((rig.submitted().len(), rig.target.load().1), (1, OWN_BYTES + 512));
+}
+
+#[test]
+fn a_connect_may_send_its_data_outside_the_capsule() {
+    let mut rig = Rig::new();
+    let request = host::connect(&sample::identity(HOST_NQN), NEW_CONTROLLER, 0);
+    let Pdu::Command { mut command, .. } = request.capsule(999) else { panic!("no command") };
+    command.0[39] = 0x5a;
+    rig.step(Event::Accepted {
+        connection: OTHER,
+        from: Ipv4Addr::LOCALHOST.into(),
+        to: (Ipv4Addr::LOCALHOST, 4420).into(),
+    });
+    rig.step(Event::Received(OTHER, Pdu::Command { command, data: Bytes::new(), is_damaged: false }));
+    request.transfer(999, rig.tag()).for_each(|pdu| rig.step(Event::Received(OTHER, pdu)));
+    assert_eq!(rig.status(999), Some(Status::SUCCESS));
+}
+
+#[test]
+fn the_mandatory_features_can_be_read() {
+    let mut rig = Rig::new();
+    for feature in [1, 2, 4, 5, 7, 0x0a, 0x0b, 0x82] {
+        let id = rig.send(ADMIN, &Request::new(sdc_nvme::command::opcode::GET_FEATURES, 0, &[feature]));
+        assert_eq!(rig.status(id), Some(Status::SUCCESS), "{feature}");
+    }
 }
 
 #[test]

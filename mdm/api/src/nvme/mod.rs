@@ -25,6 +25,8 @@ pub const NVME_PORT: u16 = 4420;
 pub const DISCOVERY_PORT: u16 = 8009;
 /// Each target has this many controller ids.
 pub const CONTROLLERS_PER_TARGET: u16 = 2048;
+/// Why a target could not take over the volumes of a host that never reads the states of its paths.
+pub const NO_MULTIPATH: &str = "the host would not use its path, because it has no multipath";
 /// Controller ids end at 0xFFEF.
 pub const TARGETS_MAX: usize = 31;
 /// Addresses of one target.

@@ -87,7 +87,10 @@ impl Target {
             controller.events.log_read(page, keeps_mask && page != log::DISCOVERY);
             match page {
                 log::CHANGED_NAMESPACES if !keeps_mask => controller.changed_namespaces.clear(),
-                log::ANA => controller.log_generation_read = controller.log_generation,
+                log::ANA => {
+                    controller.log_generation_read = controller.log_generation;
+                    controller.has_read_ana_log = true;
+                }
                 _ => {}
             }
         }
@@ -116,7 +119,17 @@ impl Target {
             feature::EVENTS => controller.events.enabled.into(),
             feature::KEEP_ALIVE => controller.keep_alive_ms.into(),
             _ if controller.is_discovery => return Err(Status::INVALID_FIELD),
-            feature::WRITE_CACHE => 0,
+            // Bursts have no limit.
+            feature::ARBITRATION => 7,
+            // The upper threshold, in kelvins. The lower one is 0.
+            feature::TEMPERATURE if command.dword(11) >> 20 & 3 == 0 => 0xffff,
+            feature::POWER
+            | feature::TEMPERATURE
+            | feature::ERROR_RECOVERY
+            | feature::WRITE_CACHE
+            | feature::WRITE_ATOMICITY => 0,
+            // No notice of a reservation is sent.
+            feature::RESERVATION_MASK => 0b1110,
             feature::QUEUES => queue_counts(controller.queues_granted),
             feature::RESERVATION_PERSISTENCE => 1,
             feature::HOST_ID if command.data_bytes() == 16 => {

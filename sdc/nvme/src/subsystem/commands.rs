@@ -8,10 +8,11 @@ use bytes::{Bytes, BytesMut};
 use mdm_api::epoch::Nanos;
 use sdc_client::io::IoId;
 
+use super::memory::Lane;
 use super::paths::PathKey;
 use super::{Action, ConnectionId, SessionId, Step, Target};
 use crate::command::{AnaState, Command, FUSED_FIRST, FUSED_SECOND, Status, opcode};
-use crate::limits::{CAPSULE_DATA_BYTES_MAX, PATH_BYTES_MAX, TARGET_BYTES_MAX, TRANSFER_BYTES_MAX};
+use crate::limits::{CAPSULE_DATA_BYTES_MAX, TRANSFER_BYTES_MAX};
 use crate::wire::{Fatal, Pdu};
 
 pub(super) enum State {
@@ -234,32 +235,6 @@ impl Target {
         self.ready.push(io.path);
     }
 
-    /// False if the command must wait for memory.
-    pub(super) fn reserve_memory(&mut self, id: IoId) -> bool {
-        let Some(io) = self.commands.get_mut(&id).filter(|io| io.bytes == 0) else { return true };
-        let Some(path) = self.paths.get_mut(&io.path) else { return false };
-        let bytes = if io.command.opcode() == opcode::WRITE_ZEROES { 0 } else { io.command.data_bytes() };
-        if path.bytes + bytes > PATH_BYTES_MAX || self.bytes + bytes > TARGET_BYTES_MAX {
-            self.starved.insert(io.path);
-            return false;
-        }
-        (io.bytes, path.bytes, self.bytes) = (bytes, path.bytes + bytes, self.bytes + bytes);
-        true
-    }
-
-    fn release_memory(&mut self, key: PathKey, bytes: usize) {
-        self.bytes -= bytes;
-        // The path may be gone, or new.
-        self.paths.entry(key).and_modify(|path| path.bytes = path.bytes.saturating_sub(bytes));
-        self.ready.extend(std::mem::take(&mut self.starved));
-    }
-
-    pub(super) fn release_unsent(&mut self, connection: ConnectionId) {
-        while let Some((key, bytes)) = self.connections.get_mut(&connection).and_then(|own| own.unsent.pop_first()) {
-            self.release_memory(key, bytes);
-        }
-    }
-
     /// Answers a command, and the other half of its pair.
     pub(super) fn finish(&mut self, step: &mut Step<'_>, id: IoId, mut status: Status, data: Vec<Bytes>) {
         let Some(io) = self.commands.get_mut(&id) else { return };
@@ -288,7 +263,7 @@ impl Target {
             self.respond(step, io.connection, io.command.id(), status, 0);
         }
         if freed > 0 {
-            self.release_memory(io.path, freed);
+            self.release_memory(io.path, Lane::of(&io.command), freed);
         }
     }
 
@@ -305,6 +280,7 @@ impl Target {
             matches!(io.state, State::Reserving) || matches!(io.state, State::Running(_)) && io.partner.is_some();
         if let State::Running(session) = io.state {
             step.out.push(Action::Cancel(session, id));
+            self.abandon_memory(id);
         }
         self.finish(step, id, status, Vec::new());
         if must_fence {

@@ -13,6 +13,7 @@ use crate::command::{Command, Fields, Status, opcode, property};
 use crate::host::{MUST_AUTHENTICATE, NEW_CONTROLLER};
 use crate::limits::{CONTROLLERS_PER_HOST_MAX, QUEUE_DEPTH_MAX, QUEUES_MAX};
 use crate::page::window;
+use crate::wire::{Fatal, Pdu};
 
 /// The longest message of an authentication.
 const AUTH_BYTES_MAX: usize = 4096;
@@ -79,6 +80,13 @@ impl Target {
         data: &[u8],
     ) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
+        let lacks_data =
+            matches!(kind, opcode::CONNECT | opcode::AUTH_SEND) && command.uses_transport() && data.is_empty();
+        if lacks_data && (1..=AUTH_BYTES_MAX).contains(&command.data_bytes()) && connection.incomplete.is_none() {
+            connection.incomplete = Some((*command, Vec::new()));
+            let pdu = Pdu::ReadyToTransfer { id: command.id(), tag: 0, length: command.data_bytes() as u32 };
+            return step.out.push(Action::Send(id, pdu));
+        }
         let Some(queue) = &mut connection.queue else {
             return match kind {
                 opcode::CONNECT => self.connect(step, id, command, data),
@@ -105,6 +113,26 @@ impl Target {
         };
         self.answer(step, id, command.id(), answer);
         self.finish_authentication(step, id);
+    }
+
+    pub(super) fn receive_fabrics_data(
+        &mut self,
+        step: &mut Step<'_>,
+        id: ConnectionId,
+        offset: u32,
+        data: &[u8],
+        is_damaged: bool,
+    ) {
+        let Some(incomplete) = self.connections.get_mut(&id).map(|own| &mut own.incomplete) else { return };
+        let Some((command, mut all)) = incomplete.take() else { return };
+        if is_damaged || offset as usize != all.len() || all.len() + data.len() > command.data_bytes() {
+            return self.terminate(step, id, Fatal::DataOutOfRange);
+        }
+        all.extend_from_slice(data);
+        match command.fabrics_type().filter(|_| all.len() == command.data_bytes()) {
+            Some(kind) => self.fabrics_command(step, id, kind, &command.with_data_in_capsule(), &all),
+            None => *incomplete = Some((command, all)),
+        }
     }
 
     fn connect(&mut self, step: &mut Step<'_>, id: ConnectionId, command: &Command, data: &[u8]) {
@@ -190,6 +218,7 @@ impl Target {
             changed_namespaces: BTreeSet::new(),
             log_generation: 1,
             log_generation_read: 1,
+            has_read_ana_log: false,
             discovery_entries: if is_discovery { pages::discovery_entries(step.map, host) } else { Vec::new() },
         };
         self.make_room(step, id, &controller)?;

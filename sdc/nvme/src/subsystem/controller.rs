@@ -37,6 +37,7 @@ pub(super) struct Controller {
     /// The generation of its ANA log or discovery log, and the last one that the host has read.
     pub(super) log_generation: u64,
     pub(super) log_generation_read: u64,
+    pub(super) has_read_ana_log: bool,
     /// The entries of the discovery log.
     pub(super) discovery_entries: Vec<u8>,
 }

@@ -9,6 +9,7 @@ use mdm_api::nvme::{Reservation, ReservationAction, Rights, TargetCommand};
 use sdc_client::io::{IoError, IoId, IoOutput, IoRequest};
 
 use super::commands::{Io, State};
+use super::memory::Lane;
 use super::paths::{Facts, PathKey};
 use super::{Action, SessionId, Step, Target, Work, reservations};
 use crate::command::{Fields, Status, opcode};
@@ -65,11 +66,8 @@ impl Target {
         session: SessionId,
         generation: AttachGeneration,
     ) {
-        while let Some((facts, id)) = self.paths.get(&key).and_then(|path| Some((path.facts, *path.queue.front()?))) {
-            if !self.reserve_memory(id) {
-                return;
-            }
-            self.paths.entry(key).and_modify(|path| _ = path.queue.pop_front());
+        while let Some(id) = self.next_with_memory(key) {
+            let facts = self.paths[&key].facts;
             let Some(io) = self.commands.get(&id) else { continue };
             let state = match self.plan(step, io, facts) {
                 Ok(Plan::Submit(work)) => {
@@ -158,6 +156,7 @@ impl Target {
         };
         if let Some(path) = self.paths.get_mut(&key) {
             path.is_doubted = false;
+            path.shares[Lane::of(&io.command) as usize].note_completed(io.bytes);
             self.troubles.note_answered(path.facts, &io.command);
         }
         self.finish(step, id, status, data);

@@ -57,7 +57,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     Io(IoRequest),
-    /// Frees the whole blocks of these offsets and lengths.
+    /// Zeroes these offsets and lengths, and frees their whole blocks.
     Discard(Vec<(u64, u64)>),
 }
 

@@ -18,6 +18,7 @@ mod events;
 mod execute;
 mod interface;
 mod links;
+mod memory;
 mod pages;
 mod paths;
 mod report;
@@ -42,6 +43,7 @@ pub use self::interface::{Action, ConnectionId, Counters, Event, SessionId, Work
 use self::links::Links;
 use self::paths::{Path, PathKey};
 use self::report::Troubles;
+use crate::command::Command;
 use crate::command::{Completion, Status};
 use crate::wire::{Fatal, Pdu};
 
@@ -56,6 +58,8 @@ struct Connection {
     fused: Option<IoId>,
     /// Data of reads that the socket has not taken yet.
     unsent: BTreeMap<PathKey, usize>,
+    /// A fabrics command whose data is being sent, and what has come of it.
+    incomplete: Option<(Command, Vec<u8>)>,
 }
 
 /// What a step works with.
@@ -87,8 +91,8 @@ pub struct Target {
     bytes: usize,
     /// Paths that may be able to go on, before this step ends.
     ready: Vec<PathKey>,
-    /// Paths that wait for memory.
-    starved: BTreeSet<PathKey>,
+    /// What paths have beyond their own shares.
+    borrowed: usize,
     confirmations: Confirmations,
     troubles: Troubles,
     links: Links,
@@ -113,7 +117,7 @@ impl Target {
             last_io: 0,
             bytes: 0,
             ready: Vec::new(),
-            starved: BTreeSet::new(),
+            borrowed: 0,
             confirmations: Confirmations::default(),
             troubles: Troubles::default(),
             links: Links::default(),
@@ -135,8 +139,10 @@ impl Target {
         match event {
             Event::Accepted { connection, from, to } => {
                 let (commands, unsent) = (BTreeMap::new(), BTreeMap::new());
-                self.connections
-                    .insert(connection, Connection { from, to, queue: None, commands, fused: None, unsent });
+                self.connections.insert(
+                    connection,
+                    Connection { from, to, queue: None, commands, fused: None, unsent, incomplete: None },
+                );
             }
             Event::Received(connection, pdu) => self.receive(step, connection, pdu),
             Event::Malformed(connection, fatal) => self.terminate(step, connection, fatal),
@@ -147,8 +153,11 @@ impl Target {
             Event::Opened(session, generation) => self.opened(step, session, generation),
             Event::Ended(session, problem) => self.session_failed(step, session, problem),
             Event::Waiting(session, waiting) => {
-                if let Some(path) = self.sessions.get(&session).and_then(|key| self.paths.get_mut(key)) {
-                    path.waiting = waiting;
+                if let Some(&key) = self.sessions.get(&session) {
+                    if waiting.as_ref().is_none_or(|waiting| waiting.write_ms == 0) {
+                        self.release_abandoned(key);
+                    }
+                    self.paths.entry(key).and_modify(|path| path.waiting = waiting);
                 }
             }
             Event::Done(id, result) => self.done(step, id, result),
@@ -199,6 +208,11 @@ impl Target {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let (command, data, is_damaged) = match pdu {
             Pdu::InitRequest(digests) => return step.out.push(Action::Send(id, Pdu::InitResponse(digests))),
+            Pdu::HostData { id: command, offset, data, is_damaged, .. }
+                if connection.incomplete.as_ref().is_some_and(|(own, _)| own.id() == command) =>
+            {
+                return self.receive_fabrics_data(step, id, offset, &data, is_damaged);
+            }
             Pdu::HostData { id: command, tag, offset, data, is_damaged } => {
                 return self.receive_data(step, id, (command, tag, offset), &data, is_damaged);
             }

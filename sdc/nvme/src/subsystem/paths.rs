@@ -12,6 +12,7 @@ use sdc_client::io::IoId;
 
 use super::connect::find_host;
 use super::events::Notice;
+use super::memory::Share;
 use super::take_over::Stage;
 use super::{Step, Target, pages};
 use crate::command::{AnaState, Status};
@@ -42,8 +43,10 @@ pub(super) struct Path {
     pub(super) stage: Stage,
     /// Commands that wait for the session or for memory. Some may have ended since.
     pub(super) queue: VecDeque<IoId>,
-    /// Data under way.
-    pub(super) bytes: usize,
+    /// Writes that wait for memory while the path serves. Other commands pass them.
+    pub(super) starved_writes: VecDeque<IoId>,
+    /// One for each lane.
+    pub(super) shares: [Share; 2],
     /// When it last got or lost the session.
     pub(super) changed_at: Option<Nanos>,
     /// The next opening is not before this.
@@ -59,13 +62,18 @@ pub(super) struct Path {
 }
 
 impl Path {
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queue.is_empty() || !self.starved_writes.is_empty()
+    }
+
     fn new(facts: Facts) -> Self {
         Self {
             facts,
             ana: AnaState::Inaccessible,
             stage: Stage::Idle,
             queue: VecDeque::new(),
-            bytes: 0,
+            starved_writes: VecDeque::new(),
+            shares: Default::default(),
             changed_at: None,
             retry_at: Nanos(0),
             avoided_until: Nanos(0),
@@ -165,7 +173,7 @@ impl Target {
         for (key, _, state) in states.filter(|(_, before, now)| before != now).collect::<Vec<_>>() {
             self.set_ana_state(step, key, state);
         }
-        self.ready.extend(self.paths.iter().filter(|(_, path)| !path.queue.is_empty()).map(|(key, _)| *key));
+        self.ready.extend(self.paths.iter().filter(|(_, path)| path.has_queued()).map(|(key, _)| *key));
         for controller in self.controllers.keys().copied().collect::<Vec<_>>() {
             self.send_event(step, controller);
         }

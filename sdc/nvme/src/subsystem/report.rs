@@ -10,14 +10,14 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::io::{IoReport, Unserved, Waiting};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::{KEY_LABEL, Limits};
-use mdm_api::nvme::{HostPath, HostReport, TargetReport};
+use mdm_api::nvme::{HostPath, HostReport, NO_MULTIPATH, TargetReport};
 
 use super::Target;
 use super::commands::Io;
 use super::paths::{Facts, Path};
 use super::take_over::Stage;
 use crate::command::{Command, opcode};
-use crate::limits::{AVOID_MS, COMMAND_MS};
+use crate::limits::{ANA_READ_MS, AVOID_MS, COMMAND_MS};
 
 /// A host that alternates between its paths comes back within this time, and so does a refused one.
 const REMEMBERED_MS: u64 = 40_000;
@@ -81,11 +81,16 @@ impl Target {
         for ((host, _), waiting) in self.waiting(now, map) {
             hosts.entry(host).or_default().waiting.push(waiting);
         }
-        for path in self.paths.values() {
+        for (key, path) in &self.paths {
             let Facts { host, volume, lacks_key, .. } = path.facts;
             let missing_key = map.volume(volume).filter(|_| lacks_key).and_then(|volume| volume.labels.get(KEY_LABEL));
             let missing_key = missing_key.map(|key| format!("the key '{key}' is not in the target's sdt.toml"));
-            if let Some(reason) = missing_key.or_else(|| path.problem.clone()) {
+            let controller = &self.controllers[&key.controller];
+            let is_set_up = !controller.queues.is_empty() && now.ms_since(controller.created_at) >= ANA_READ_MS;
+            let used = map.namespace(volume).and_then(|namespace| namespace.preferred.get(&host));
+            let stands_by = used.is_some_and(|target| *target != self.id) && path.stage.session().is_none();
+            let unusable = (is_set_up && stands_by && !controller.has_read_ana_log).then(|| NO_MULTIPATH.to_owned());
+            if let Some(reason) = missing_key.or_else(|| path.problem.clone()).or(unusable) {
                 hosts.entry(host).or_default().unserved.push(Unserved { volume, reason });
             }
         }

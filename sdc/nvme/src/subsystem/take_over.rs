@@ -151,6 +151,8 @@ impl Target {
             return;
         }
         path.changed_at = Some(step.now);
+        path.queue.append(&mut path.starved_writes);
+        self.release_abandoned(key);
         let running = self.running_on(key);
         if mutants::is_on(Mutant::ReopenSession) && !running.is_empty() {
             running.into_iter().for_each(|id| self.enqueue(id));

@@ -15,6 +15,7 @@ impl Target {
     pub(super) fn tick(&mut self, step: &mut Step<'_>) {
         self.close_silent_controllers(step);
         self.time_commands_out(step);
+        self.decay_credits();
         self.retry_confirmations(step);
         self.links.probe(step);
         self.troubles.expire(step.now);

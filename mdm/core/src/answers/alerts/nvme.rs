@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::Severity;
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{SdcId, SdtId, VolumeId};
-use mdm_api::nvme::{HostPath, Target, TargetState};
+use mdm_api::nvme::{HostPath, NO_MULTIPATH, Target, TargetState};
 use mdm_api::remedy::Remedy;
 
 use super::remedies::Daemon;
@@ -114,6 +114,7 @@ fn unserved(facts: &Facts<'_>, severity: Severity) -> Vec<Problem> {
     let problem = |((host, target), (reason, volumes)): ((SdcId, &str), (&str, Vec<VolumeId>))| {
         let effect = if is_critical { "hang" } else { "have one path fewer" };
         let message = format!("Its volumes {} {effect}. At SDT {target}, {reason}", volume_names(facts, &volumes));
+        let remedy = if reason == NO_MULTIPATH { "boot the host with nvme_core.multipath=Y" } else { remedy };
         alert(severity, "volume_not_served", host_title(facts, host), message, remedy).into()
     };
     found.into_iter().map(problem).collect()
