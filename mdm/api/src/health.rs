@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 pub const WORN_PERCENT: u8 = 90;
 /// A disk is failing if it gets this many new defects within a day.
 pub const NEW_DEFECTS_MAX: u64 = 10;
+/// A hard disk is failing with this many defects. An SSD replaces blocks in normal use.
+const HARD_DISK_DEFECTS_MAX: u64 = 100;
 
 /// A kind of disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +109,12 @@ impl DiskHealth {
     /// Why the disk is likely to fail, if it is.
     pub fn failure(&self) -> Option<String> {
         let text = match self.verdict.unwrap_or(Verdict::Passed) {
-            Verdict::Passed => return self.new_defects.map(|count| format!("It got {count} new defects within a day")),
+            Verdict::Passed => {
+                let grown = self.new_defects.map(|count| format!("It got {count} new defects within a day"));
+                let many =
+                    self.defects.filter(|count| *count >= HARD_DISK_DEFECTS_MAX && self.media == Some(Media::Hdd));
+                return grown.or(many.map(|count| format!("It has {count} defects")));
+            }
             Verdict::Failing => "It predicts its own failure",
             Verdict::SpareLow => "It has few spare blocks left",
             Verdict::ReadOnly => "It has made itself read-only",

@@ -4,15 +4,16 @@
 
 mod record;
 mod smartctl;
+mod wear;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use mdm_api::health::DiskHealth;
+use mdm_api::health::{CheckError, DiskHealth};
 use mdm_net::clock::wall_s;
 use sds_node::Event;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_EVERY: Duration = Duration::from_secs(10);
 /// An older file says nothing: the timer has stopped.
 const VALID_S: u64 = 3600;
+/// By then the timer has run twice.
+const FIRST_CHECK_WITHIN: Duration = Duration::from_secs(900);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Results {
@@ -97,9 +100,17 @@ async fn ask_all(program: &Path, disks: &BTreeMap<String, PathBuf>, mut before: 
     Results { checked_s, disks: checks.join_all().await.into_iter().collect() }
 }
 
+/// Without /sys/block, no device has a serial number either.
+fn unchecked_disks() -> BTreeMap<String, DiskHealth> {
+    let mut health = DiskHealth::default();
+    health.error = Some(CheckError::NotInstalled);
+    host_disks().unwrap_or_default().into_keys().map(|serial| (serial, health)).collect()
+}
+
 /// Tells the data server whenever the results change.
 pub(crate) async fn watch(events: mpsc::Sender<Event>) {
     let (mut period, mut told) = (tokio::time::interval(READ_EVERY), BTreeMap::new());
+    let started = Instant::now();
     loop {
         period.tick().await;
         let loaded = spawn_blocking(|| Results::load(Path::new(FILE))).await;
@@ -110,6 +121,8 @@ pub(crate) async fn watch(events: mpsc::Sender<Event>) {
                 BTreeMap::new()
             }
         };
+        let is_unchecked = found.is_empty() && started.elapsed() >= FIRST_CHECK_WITHIN;
+        let found = if is_unchecked { spawn_blocking(unchecked_disks).await.unwrap_or_default() } else { found };
         if found != told && events.send(Event::DiskHealth(found.clone())).await.is_err() {
             return;
         }

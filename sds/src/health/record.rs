@@ -72,13 +72,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_quick_growth_of_defects_is_a_failure_and_it_is_not_forgotten() {
+    fn a_quick_growth_of_defects_is_a_failure_and_it_is_not_forgotten() {
         let mut record = Record::default();
-        assert!((0..30).all(|day| check(&mut record, 24 * day, 30, 500 + 9 * day) == Some("good")));
-        assert_eq!(check(&mut record, 24 * 29 + 3, 30, 500 + 9 * 29 + 10), Some("failing"));
-        assert_eq!(check(&mut record, 24 * 40, 30, 500 + 9 * 29 + 10), Some("failing"));
+        assert!((0..30).all(|day| check(&mut record, 24 * day, 30, 2 * day) == Some("good")));
+        assert_eq!(check(&mut record, 24 * 29 + 3, 30, 2 * 29 + 10), Some("failing"));
+        assert_eq!(check(&mut record, 24 * 40, 30, 2 * 29 + 10), Some("failing"));
         record.update(Err(CheckError::TimedOut), 0);
         assert_eq!(record.health.word(), Some("failing"));
+    }
+
+    #[test]
+    fn a_hard_disk_that_comes_with_many_defects_is_failing() {
+        assert_eq!([99, 100].map(|count| check(&mut Record::default(), 0, 30, count).unwrap()), ["good", "failing"]);
     }
 
     #[test]

@@ -9,6 +9,8 @@ use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
+use super::wear;
+
 /// Real answers have some KiB.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// The bits of NVMe's critical warning that are faults, the worst first.
@@ -19,9 +21,6 @@ const NVME_HOT: u64 = 2;
 const ATA_DEFECTS: [u64; 4] = [5, 187, 197, 198];
 /// Attributes of heat, which can fail the overall test too.
 const ATA_HEAT: [u64; 2] = [190, 194];
-/// Vendors use different numbers for wear. These attributes count down from 100.
-const ATA_LIFE_LEFT: [&str; 4] =
-    ["Media_Wearout_Indicator", "Wear_Leveling_Count", "Percent_Lifetime_Remain", "SSD_Life_Left"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reading {
@@ -40,7 +39,7 @@ pub(super) async fn run(
     timeout: Duration,
 ) -> Result<Reading, CheckError> {
     let mut command = Command::new(program);
-    command.args(["--json=c", "-i", "-H", "-A", "-l", "error", "-n", "standby,0"]);
+    command.args(["--json=c", "-i", "-H", "-A", "-l", "error", "-l", "devstat", "-n", "standby,0"]);
     command.args(protocol.into_iter().flat_map(|protocol| ["-d", protocol])).arg(disk);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|_| CheckError::NotInstalled)?;
@@ -70,6 +69,7 @@ fn parse(output: &[u8]) -> Result<Reading, CheckError> {
         read_nvme(log, &mut health);
     } else if let Some(attributes) = json.get("ata_smart_attributes") {
         read_ata(&attributes["table"], &mut health);
+        health.wear_percent = wear::percent_used(&json).filter(|_| health.media != Some(Media::Hdd)).map(percent);
     } else {
         read_scsi(&json, &mut health);
     }
@@ -78,7 +78,7 @@ fn parse(output: &[u8]) -> Result<Reading, CheckError> {
     Ok(Reading::Awake { health, protocol: protocol.map(str::to_owned) })
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
@@ -102,10 +102,6 @@ fn read_ata(table: &Value, health: &mut DiskHealth) {
     // Some vendors keep other counts in the upper bits.
     let counts = list(table).filter(|one| is_among(&ATA_DEFECTS, one)).filter_map(|one| one["raw"]["value"].as_u64());
     health.defects = counts.map(|count| count & 0xffff).reduce(u64::saturating_add);
-    let life = list(table).find(|one| one["name"].as_str().is_some_and(|name| ATA_LIFE_LEFT.contains(&name)));
-    // A worn disk stays at 1. 0 means that the attribute is not kept.
-    let left = life.and_then(|one| one["value"].as_u64()).filter(|left| (1..=100).contains(left));
-    health.wear_percent = left.map(|left| percent(100 - left));
     let failed = list(table).filter(|one| one["when_failed"] == "now");
     let (heat, others): (Vec<_>, Vec<_>) = failed.partition(|one| is_among(&ATA_HEAT, one));
     health.is_hot = !heat.is_empty();
