@@ -94,6 +94,10 @@ impl Daemon {
     }
 }
 
+const INSTALL_SMARTCTL: &str = "get='apt-get -q -y --no-install-recommends -o DPkg::Lock::Timeout=300'
+    [ -x /usr/sbin/smartctl ] || $get install smartmontools ||
+        { timeout 120 $get update && $get install smartmontools; } || echo cannot install smartmontools >&2";
+
 /// Packages by name: their versions and files.
 pub type Packages = BTreeMap<String, (String, PathBuf)>;
 
@@ -183,15 +187,18 @@ impl Install<'_> {
         self.run(host, "creating a directory for packages", "mkdir -p /var/cache/ashlar")?;
         for package in packages {
             let (_, file) = self.packages.get(*package).with_context(|| format!("there is no package {package}"))?;
-            self.ssh.send(&host.node, file, &format!("/var/cache/ashlar/{package}.deb"))?;
+            self.ssh.send(&host.node, &host.facts.own_build(file), &format!("/var/cache/ashlar/{package}.deb"))?;
         }
         let files: Vec<String> = packages.iter().map(|package| format!("/var/cache/ashlar/{package}.deb")).collect();
         let files = files.join(" ");
+        // A host may have no package sources. The alert `health_not_checked` then says what is missing.
+        let smartctl = if packages.contains(&"ashlar-sds") { INSTALL_SMARTCTL } else { "" };
         let script = format!(
             "export DEBIAN_FRONTEND=noninteractive
             # What an earlier run has begun may still be under way.
             for second in $(seq 300); do dpkg --configure -a && break; sleep 1; done
             apt-get install -q -y --no-install-recommends -o DPkg::Lock::Timeout=300 {files}
+            {smartctl}
             rm -r /var/cache/ashlar"
         );
         self.run(host, &format!("installing {}", packages.join(", ")), &script).map(drop)

@@ -1,6 +1,7 @@
 //! A look at a host before anything is done to it.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use crate::disks::{EMPTY_ENDS, FIND_END, IS_ASHLAR};
 use crate::plan::Node;
@@ -22,6 +23,8 @@ pub struct Facts {
     pub name: String,
     /// Versions of our packages that it has.
     pub packages: BTreeMap<String, String>,
+    /// As dpkg names it.
+    pub architecture: String,
     /// How many processors it has.
     pub processors: usize,
     /// True if it belongs to a system already.
@@ -38,6 +41,17 @@ pub struct Facts {
     pub problems: Vec<String>,
 }
 
+impl Facts {
+    /// The file with the same package and version for this host's architecture.
+    pub fn own_build(&self, package: &Path) -> PathBuf {
+        let name = package.file_name().unwrap_or_default().to_string_lossy();
+        match name.rsplit_once('_').filter(|(stem, _)| stem.contains('_') && !self.architecture.is_empty()) {
+            Some((stem, _)) => package.with_file_name(format!("{stem}_{}.deb", self.architecture)),
+            None => package.to_owned(),
+        }
+    }
+}
+
 /// Looks, and changes nothing.
 pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
     let disks = check_disks(node.server.as_ref().map_or(&[], |server| &server.devices));
@@ -48,6 +62,7 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
             . /etc/os-release; echo system $ID
             command -v dpkg >/dev/null || echo problem dpkg is missing: only Debian-based systems are supported
             [ -d /run/systemd/system ] || echo problem it does not run systemd
+            echo architecture $(dpkg --print-architecture)
             echo clock $(date +%s)
             echo processors $(nproc)
             ! command -v dockerd >/dev/null || echo engine
@@ -130,6 +145,7 @@ fn facts(said: &str, now_s: u64) -> Facts {
         let number = value.parse::<u64>().unwrap_or_default();
         match key {
             "name" => value.clone_into(&mut facts.name),
+            "architecture" => value.clone_into(&mut facts.architecture),
             "member" => facts.is_member = true,
             "manager" => facts.is_manager = true,
             "engine" => facts.has_engine = true,

@@ -114,7 +114,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     let (mut hosts, mut wrong): (Vec<Host>, usize) = (Vec::new(), 0);
     for (node, facts) in nodes.into_iter().zip(looked) {
-        let problems = match &facts {
+        let mut problems = match &facts {
             Ok(facts) => facts.problems.clone(),
             Err(error) => vec![format!("{error:#}")],
         };
@@ -149,6 +149,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
             println!("        same name {} as row {}: set another name for one of them", host.name(), twin.node.row);
             wrong += 1;
         }
+        let new = host.packages().into_iter().filter_map(|name| {
+            packages.get(name).filter(|(version, _)| host.facts.packages.get(name) != Some(version))
+        });
+        let missing = new.map(|(_, file)| host.facts.own_build(file)).filter(|file| !file.exists());
+        problems.extend(missing.map(|file| format!("its architecture needs {}, which is missing", file.display())));
         problems.iter().for_each(|problem| println!("        {problem}"));
         wrong += problems.len();
         hosts.push(host);
