@@ -438,6 +438,9 @@ pub struct HeartbeatExtra {
     /// Data that waits for a person's decision.
     #[serde(default, skip_serializing_if = "is_default")]
     pub leftovers: Leftovers,
+    /// The servers to which it loses packets, each with the percentage.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lossy_peers: Vec<(SdsId, u8)>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

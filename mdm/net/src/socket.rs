@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -184,6 +184,33 @@ impl AsyncWrite for Writer {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(rustix::net::shutdown(&self.socket, Shutdown::Write)?))
     }
+}
+
+/// The packets that a TCP connection has sent. The counts wrap.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Segments {
+    /// Acknowledged.
+    pub delivered: u32,
+    /// Sent again, and not reported as duplicates.
+    pub lost: u32,
+}
+
+/// Asks the kernel.
+pub fn segments(socket: &OwnedFd) -> io::Result<Segments> {
+    let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: the structure has only integers, and the kernel writes at most `length` bytes of it.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let status = libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut length,
+        );
+        (status == 0).then_some(info).ok_or_else(io::Error::last_os_error)?
+    };
+    Ok(Segments { delivered: info.tcpi_delivered, lost: info.tcpi_total_retrans.wrapping_sub(info.tcpi_dsack_dups) })
 }
 
 #[cfg(test)]

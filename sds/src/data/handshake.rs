@@ -123,6 +123,7 @@ enum Caller {
 }
 
 async fn accepted(shared: &Rc<Shared>, socket: OwnedFd, stranger: Stranger) -> anyhow::Result<()> {
+    let tcp = socket.try_clone()?;
     let (socket, reader) = socket::open(socket)?;
     let handshake = challenge(shared, socket.clone(), reader);
     let (caller, socket, reader) = match stranger.during(handshake).await {
@@ -130,7 +131,10 @@ async fn accepted(shared: &Rc<Shared>, socket: OwnedFd, stranger: Stranger) -> a
         Err(why) => return Err(refuse(&socket, why.to_string())),
     };
     match caller {
-        Caller::Client { sdc, nonces } => client::serve(shared, socket, reader, sdc, nonces, stranger).await,
+        Caller::Client { sdc, nonces } => {
+            drop(tcp);
+            client::serve(shared, socket, reader, sdc, nonces, stranger).await;
+        }
         Caller::Server { identity, answer, sealer } => {
             let Ok(_place) = shared.places.peers.try_acquire() else {
                 return Err(refuse(&socket, MustGo::Full.to_string()));
@@ -140,7 +144,7 @@ async fn accepted(shared: &Rc<Shared>, socket: OwnedFd, stranger: Stranger) -> a
                 send(socket, &OpenMessage::PeerWelcome { proof: answer });
                 sealer.into_iter().for_each(|sealer| socket.seal(sealer));
             };
-            if !links::serve(shared, identity, socket.clone(), reader, welcome).await {
+            if !links::serve(shared, identity, socket.clone(), reader, tcp, welcome).await {
                 let text = format!(
                     "server {} shares no placement group with this server, or its key is no longer valid",
                     identity.sds
@@ -291,7 +295,8 @@ pub(crate) async fn dial(shared: Rc<Shared>, peer: SdsId, link: PeerLink) {
 
 async fn called(shared: &Rc<Shared>, peer: SdsId, link: PeerLink, stream: TcpStream) -> anyhow::Result<()> {
     tune(shared, &stream)?;
-    let (mut socket, mut reader) = socket::open(stream.into_std()?)?;
+    let tcp = OwnedFd::from(stream.into_std()?);
+    let (mut socket, mut reader) = socket::open(tcp.try_clone()?)?;
     let mut _end = ClosedAtEnd(socket.clone());
     let challenge = challenged(shared, peer, &socket, &mut reader).await?;
     let transport = protect::required_transport(shared, challenge.version)?;
@@ -302,7 +307,7 @@ async fn called(shared: &Rc<Shared>, peer: SdsId, link: PeerLink, stream: TcpStr
     let key = authenticate(shared, peer, link, transport, &challenge, &socket, &mut reader).await?;
     let identity =
         PeerIdentity { sds: peer, incarnation: challenge.incarnation, link, key, version: challenge.version };
-    links::serve(shared, identity, socket, reader, |_| {}).await;
+    links::serve(shared, identity, socket, reader, tcp, |_| {}).await;
     Ok(())
 }
 

@@ -2,16 +2,19 @@
 //!
 //! The two live and die together: only when both lead to the same process is the peer up, and when one breaks both go.
 
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
 use mdm_api::frame::{FrameBounds, FrameKind};
 use mdm_api::ids::{KeyId, ProcessIncarnation, SdsId};
 use mdm_api::model::Transport;
+use mdm_net::socket::{Segments, segments};
 use sds_api::open::PeerLink;
 use sds_api::peer::{EncodedPeer, PEER_HEADER_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX};
 use sds_node::Event;
 use tokio::task::AbortHandle;
 
+use super::losses::Losses;
 use super::shared::Shared;
 use super::socket::{FrameReader, Socket};
 
@@ -37,6 +40,9 @@ pub(crate) struct PeerIdentity {
 pub(crate) struct Connected {
     socket: Rc<Socket>,
     key: KeyId,
+    /// A second descriptor, because TLS takes the first one to another thread.
+    tcp: OwnedFd,
+    segments: Segments,
 }
 
 /// The connections to one server.
@@ -49,6 +55,7 @@ pub(crate) struct Links {
     is_up: bool,
     /// It was reported that the peer cannot be reached, and it has not been up since.
     was_reported: bool,
+    losses: Losses,
     pub(crate) dialers: Vec<AbortHandle>,
 }
 
@@ -98,7 +105,7 @@ pub(crate) fn send(shared: &Shared, sds: SdsId, link: PeerLink, encoded: &mut En
 
 /// The handshake of a connection is done. `false`: no connection with that server is wanted, or its key was dropped
 /// meanwhile.
-fn link_up(shared: &Shared, identity: PeerIdentity, socket: &Rc<Socket>) -> bool {
+fn link_up(shared: &Shared, identity: PeerIdentity, socket: &Rc<Socket>, tcp: OwnedFd) -> bool {
     let PeerIdentity { sds, incarnation, link, key, version } = identity;
     if shared.node.borrow().domain_key(key).is_none() {
         return false;
@@ -112,7 +119,7 @@ fn link_up(shared: &Shared, identity: PeerIdentity, socket: &Rc<Socket>) -> bool
         }
     }
     links.incarnation = Some(incarnation);
-    *links.slot(link) = Some(Connected { socket: socket.clone(), key });
+    *links.slot(link) = Some(Connected { socket: socket.clone(), key, tcp, segments: Segments::default() });
     if links.control.is_some() && links.bulk.is_some() {
         (links.is_up, links.was_reported) = (true, false);
         tracing::info!(%sds, %incarnation, "connected");
@@ -132,6 +139,23 @@ fn link_down(shared: &Shared, sds: SdsId, socket: &Rc<Socket>, reset: bool) {
     }
 }
 
+/// Due every second.
+pub(crate) fn count_losses(shared: &Shared) {
+    for links in shared.links.borrow_mut().values_mut() {
+        for connected in [&mut links.control, &mut links.bulk].into_iter().flatten() {
+            match segments(&connected.tcp) {
+                Ok(now) => links.losses.note(std::mem::replace(&mut connected.segments, now), now),
+                Err(error) => tracing::debug!(%error, "cannot count the lost packets of a connection"),
+            }
+        }
+        links.losses.end_second();
+    }
+}
+
+pub(crate) fn lossy_peers(shared: &Shared) -> Vec<(SdsId, u8)> {
+    shared.links.borrow().iter().filter_map(|(sds, links)| Some((*sds, links.losses.percent()?))).collect()
+}
+
 /// A connection that may have to end.
 pub(crate) struct LinkInfo {
     pub(crate) transport: Transport,
@@ -146,7 +170,7 @@ pub(crate) fn end(shared: &Shared, is_over: impl Fn(&LinkInfo) -> bool) {
         let is_caller = shared.sds < *sds;
         let is_any = |links: &Links| {
             let mut connected = [&links.control, &links.bulk].into_iter().flatten();
-            connected.any(|Connected { socket, key }| {
+            connected.any(|Connected { socket, key, .. }| {
                 is_over(&LinkInfo { transport: socket.transport(), key: *key, is_caller })
             })
         };
@@ -175,9 +199,10 @@ pub(crate) async fn serve(
     identity: PeerIdentity,
     socket: Rc<Socket>,
     mut reader: FrameReader,
+    tcp: OwnedFd,
     welcome: impl FnOnce(&Socket),
 ) -> bool {
-    if !link_up(shared, identity, &socket) {
+    if !link_up(shared, identity, &socket, tcp) {
         return false;
     }
     let PeerIdentity { sds, incarnation, .. } = identity;

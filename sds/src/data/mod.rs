@@ -5,6 +5,7 @@ mod alarm;
 mod client;
 mod handshake;
 mod links;
+mod losses;
 mod packing;
 mod paths;
 mod places;
@@ -246,11 +247,13 @@ impl EventLoop {
             let mut heartbeat = self.shared.node.borrow().heartbeat(now);
             heartbeat.paths.silent.clone_from(&self.shared.silent_addresses.borrow());
             heartbeat.paths.small_mtu = mtu::mismatches();
+            heartbeat.extra.lossy_peers = links::lossy_peers(&self.shared);
             self.wiring.heartbeats.send_replace(Some(heartbeat));
         }
         if self.next_stats <= now {
             self.next_stats = now.next_of_every(STATS_MS);
             sds_api::buf::trim_pool();
+            links::count_losses(&self.shared);
             let metrics = self.shared.node.borrow().stats();
             self.wiring.metrics.send_replace(Some(metrics));
         }

@@ -1,7 +1,7 @@
 //! Finds disks and data servers that are much slower than their peers.
 //!
 //! Time is divided into windows. In each, a disk has a *cost*: its busy time for each unit of work. A longer queue raises the latency
-//! but not the cost, so a busy disk does not look slow. A server is judged by the round trips that other servers report.
+//! but not the cost, so a busy disk does not look slow. A server is judged by round trips and lost packets.
 //!
 //! Every member keeps this record, so a new leader continues with it. [`crate::planning::reconcile::slow`] acts on it.
 
@@ -62,6 +62,8 @@ pub(crate) enum Evidence {
     Disk { latency_us: u64, peer_latency_us: u64 },
     /// The round trip to its server.
     Server { round_trip_us: u64 },
+    /// The share of packets that are lost to or from its server.
+    Loss { percent: u8 },
 }
 
 /// Which of the last windows were slow, the newest in the lowest bit.
@@ -103,6 +105,10 @@ impl Track {
     /// True if an unmarked device deserves the mark.
     pub(crate) fn is_lastingly_slow(&self) -> bool {
         self.recent.is_lasting()
+    }
+
+    pub(crate) fn loses_packets(&self) -> bool {
+        matches!(self.evidence, Some(Evidence::Loss { .. }))
     }
 
     pub(crate) fn is_slow_now(&self) -> bool {
@@ -175,6 +181,7 @@ impl Slowness {
         let pools: Vec<(StoragePoolId, Vec<Sample<'_>>)> =
             pools.map(|pool| (*pool, survey.in_pool(*pool).filter_map(sample).collect())).collect();
         let mut servers = slow_servers(state, observed, now);
+        servers.extend(lossy_servers(state, observed, now));
         let busy_bytes = BUSY_SERVER_BYTES_PER_S * now.ms_since(self.measured_at) / 1000;
         let mut moved: BTreeMap<SdsId, u64> = servers.keys().map(|sds| (*sds, 0)).collect();
         for sample in pools.iter().flat_map(|(_, samples)| samples) {
@@ -270,4 +277,24 @@ fn slow_servers(state: &State, observed: &Observed, now: Nanos) -> BTreeMap<SdsI
         (units.len() >= 2 && 2 * reports.len() >= partners).then_some((sds, Evidence::Server { round_trip_us }))
     };
     reports.into_iter().filter_map(confirmed).collect()
+}
+
+/// Servers whose links to at least two other fault units, and to half of their partners, lose packets.
+fn lossy_servers(state: &State, observed: &Observed, now: Nanos) -> BTreeMap<SdsId, Evidence> {
+    let mut links: BTreeMap<SdsId, BTreeMap<SdsId, u8>> = BTreeMap::new();
+    for (sender, last) in observed.heartbeat_records().filter(|(_, last)| now.ms_since(last.at) < WINDOW_S * 500) {
+        for (receiver, percent) in &last.heartbeat.extra.lossy_peers {
+            for (end, other) in [(sender, receiver), (receiver, sender)] {
+                let worst = links.entry(*end).or_default().entry(*other).or_default();
+                *worst = (*percent).max(*worst);
+            }
+        }
+    }
+    let confirmed = |(sds, links): (SdsId, BTreeMap<SdsId, u8>)| {
+        let units = BTreeSet::from_iter(links.keys().filter_map(|other| state.sds().get(other)).map(FaultUnit::of));
+        let partners = observed.heartbeat_record(sds)?.heartbeat.leases_with.len();
+        (units.len() >= 2 && 2 * links.len() >= partners)
+            .then_some((sds, Evidence::Loss { percent: *links.values().min()? }))
+    };
+    links.into_iter().filter_map(confirmed).collect()
 }

@@ -42,7 +42,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
 fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem> {
     let (state, sds) = (facts.state, row.sds?);
     let (code, object) = match track.evidence {
-        Some(Evidence::Server { .. }) => ("sds_slow", format!("SDS {}", sds.name)),
+        Some(Evidence::Server { .. } | Evidence::Loss { .. }) => ("sds_slow", format!("SDS {}", sds.name)),
         _ => ("device_slow", device_title(state, row.id)),
     };
     let fast_s = track.fast_windows * WINDOW_S;
@@ -54,6 +54,9 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
         Some(Evidence::Server { round_trip_us }) => {
             let finding = format!("It takes {} to answer other servers", milliseconds(round_trip_us));
             (finding, vec![Remedy::CheckServer { sds: sds.id }])
+        }
+        Some(Evidence::Loss { percent }) => {
+            (format!("Its network link loses {percent} % of the packets"), vec![Remedy::CheckServer { sds: sds.id }])
         }
         None if track.fast_windows >= FAST_WINDOWS_MIN => {
             let left = span(recovery_s(row.device.slow).saturating_sub(fast_s).max(WINDOW_S));

@@ -35,6 +35,7 @@ struct Pool {
     rotational: [bool; 4],
     /// The servers that find the first one slow.
     witnesses: Vec<usize>,
+    lossy_links: Vec<(usize, usize)>,
     used_percent: u64,
 }
 
@@ -49,6 +50,7 @@ impl Pool {
             totals: [[0; 4]; 4],
             rotational: [false; 4],
             witnesses: Vec::new(),
+            lossy_links: Vec::new(),
             used_percent: 1,
         };
         pool.run(2, [idle(); 4]);
@@ -72,6 +74,8 @@ impl Pool {
                     ..DeviceReport::default()
                 }];
                 heartbeat.slow_peers.extend(self.witnesses.contains(&place).then_some((devices[0].sds, 80_000)));
+                let lossy = self.lossy_links.iter().filter(|(from, _)| *from == place);
+                heartbeat.extra.lossy_peers = lossy.map(|(_, to)| (devices[*to].sds, 20)).collect();
                 self.observed.heartbeat(self.now, heartbeat, u64::MAX);
             }
             self.observed.note_registered(&self.world.state, self.now);
@@ -199,4 +203,15 @@ fn a_server_is_slow_if_most_others_say_so_and_it_is_not_busy() {
     assert!(pool.is_unmarked());
     pool.run(3, [fast(); 4]);
     assert_eq!(pool.stages(), [Some(SlowStage::Demoted), None, None, None]);
+}
+
+#[test]
+fn a_server_that_loses_packets_in_either_direction_is_evacuated_after_half_a_minute() {
+    let evacuated = Some(SlowStage::Evacuated);
+    for (links, stage) in [([(1, 0), (2, 0)], evacuated), ([(0, 1), (0, 2)], evacuated), ([(0, 1), (1, 0)], None)] {
+        let mut pool = Pool::new();
+        pool.lossy_links = links.into();
+        pool.run(3, [idle(); 4]);
+        assert_eq!(pool.stages(), [stage, None, None, None]);
+    }
 }

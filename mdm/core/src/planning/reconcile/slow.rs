@@ -64,10 +64,11 @@ pub fn marks(state: &State, observed: &Observed) -> Option<Command> {
         })
         .filter(|change| change.from.stage != change.to)
         .collect();
-    for (device, _) in new.into_iter().filter(|(_, track)| track.is_lastingly_slow()) {
+    for (device, track) in new.into_iter().filter(|(_, track)| track.is_lastingly_slow()) {
         let unit = state.fault_unit(device.id);
         if *avoided.entry(device.pool).or_insert(unit) == unit {
-            changes.push(SlowChange { device: device.id, from: device.slow, to: Some(SlowStage::Demoted) });
+            let to = if track.loses_packets() { next(state, &survey, device, track) } else { Some(SlowStage::Demoted) };
+            changes.push(SlowChange { device: device.id, from: device.slow, to });
         }
     }
     (!changes.is_empty()).then_some(Command::Leader(LeaderCommand::MarkSlowDevices(changes)))
@@ -78,7 +79,9 @@ fn next(state: &State, survey: &Survey<'_>, device: &Device, track: &Track) -> O
     if track.fast_windows * WINDOW_S >= recovery_s(device.slow) {
         return None;
     }
-    let has_lasted = track.is_slow_now() && track.slow_windows * WINDOW_S >= EVACUATE_AFTER_S;
+    // Each lost packet can pause a write for seconds, so that is not waited out.
+    let has_lasted =
+        track.is_slow_now() && (track.loses_packets() || track.slow_windows * WINDOW_S >= EVACUATE_AFTER_S);
     // The mark does not change with each outage of another device.
     let is_evacuated = (has_lasted || state.is_evacuated(device.id))
         && can_evacuate(state, survey, state.storage_pools().get(&device.pool)?, device.slow, |_| true);
