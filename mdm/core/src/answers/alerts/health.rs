@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use mdm_api::command::Severity;
-use mdm_api::health::{DiskHealth, Media};
+use mdm_api::health::{CheckError, DiskHealth, Media};
 use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
 use mdm_api::remedy::Remedy;
@@ -20,13 +20,23 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
     let working = facts.survey.all().iter().filter(|row| row.is_fit && !facts.causes.broken_devices.contains(&row.id));
     let known = working.filter_map(|row| Some((row, row.health()?)));
     let mut all = Vec::new();
+    let mut unchecked = BTreeSet::new();
     for (row, health) in known {
+        let has_no_check = matches!(health.error, Some(CheckError::NotInstalled | CheckError::Unreadable));
+        unchecked.extend(row.sds.filter(|_| has_no_check).map(|sds| sds.name.as_str()));
         all.extend(worn_or_failing(facts, row, health));
         all.extend(health.is_hot.then(|| hot(facts, row, health)));
     }
     all.sort_by_key(|problem| problem.alert.code != "device_failing");
+    all.extend(unchecked.into_iter().map(not_checked));
     all.extend(facts.pools.iter().filter_map(|own| wrong_media(facts, own.pool)));
     all
+}
+
+fn not_checked(server: &str) -> Problem {
+    let message = "Nothing checks the health of its disks, so they can wear out without a warning".to_owned();
+    let remedy = "install smartmontools 7.0 or later on its host, and run `systemctl restart ashlar-sds-health.timer`";
+    alert(Severity::Warning, "health_not_checked", format!("SDS {server}"), message, remedy).into()
 }
 
 fn worn_or_failing(facts: &Facts<'_>, row: &Row<'_>, health: &DiskHealth) -> Option<Problem> {
