@@ -66,6 +66,9 @@ pub enum ConfigError {
     /// The settings for mail cannot work.
     #[error("{0}: in [events.mail]: {1}")]
     Mail(PathBuf, String),
+    /// The settings for the webhook cannot work.
+    #[error("{0}: in [events]: {1}")]
+    Webhook(PathBuf, String),
     /// A time is out of range.
     #[error("{0}: {1}")]
     Timing(PathBuf, DeadAfterError),
@@ -101,6 +104,7 @@ impl Config {
         if config.events.certificate.is_some() != config.events.key.is_some() {
             return Err(ConfigError::HalfCertificate(path.to_owned(), "certificate and key of [events]"));
         }
+        config.events.check_webhook().map_err(|error| ConfigError::Webhook(path.to_owned(), error.to_string()))?;
         if let Some(mail) = &config.events.mail {
             mail.check().map_err(|error| ConfigError::Mail(path.to_owned(), error.to_string()))?;
         }

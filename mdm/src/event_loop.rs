@@ -200,9 +200,8 @@ impl EventLoop {
                 }
                 Ok(())
             }
-            Input::Entries(EntriesRequest { to, got, answer }) => {
-                let system = self.node.state().system().map(|record| record.system.name.clone()).unwrap_or_default();
-                if answer.send(Pending { system, entries: self.node.entries_for(to, got) }).is_err() {
+            Input::Entries(EntriesRequest { to, got, wants_open, answer }) => {
+                if answer.send(Pending::of(&self.node, to, got, wants_open)).is_err() {
                     tracing::debug!("the request for events was cancelled");
                 }
                 Ok(())

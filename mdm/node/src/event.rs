@@ -160,6 +160,12 @@ pub enum Event {
         /// Why, in words.
         reason: String,
     },
+    /// An entry was given up.
+    Rejected {
+        to: Receiver,
+        /// Why, in words. `None`: the receiver takes entries again.
+        reason: Option<String>,
+    },
 }
 
 /// What counts of a caller's certificate, besides whom it names.

@@ -10,7 +10,7 @@ use mdm_api::protection::Protection;
 use mdm_api::replication::GroupView;
 use mdm_core::alerts::{self, Counts};
 use mdm_core::assessment::{Report, Summary, assess};
-use mdm_core::events::{AlertKey, Entry, Receiver, key};
+use mdm_core::events::{AlertKey, Entry, Failure, Receiver, key};
 use mdm_core::rules::EVENTS;
 use mdm_core::view::{PoolCount, pool_counts};
 use mdm_core::{Command, LeaderCommand};
@@ -171,14 +171,21 @@ impl Node {
     /// A receiver takes nothing at present.
     pub(crate) fn not_delivered(&mut self, to: Receiver, reason: &str) {
         if let Some(leadership) = &mut self.leadership {
-            leadership.undelivered.insert(to, clip(reason));
+            leadership.undelivered.insert((to, Failure::Delayed), clip(reason));
+        }
+    }
+
+    pub(crate) fn note_rejection(&mut self, to: Receiver, reason: Option<&str>) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.undelivered.remove(&(to, Failure::Rejected));
+            leadership.undelivered.extend(reason.map(|reason| ((to, Failure::Rejected), clip(reason))));
         }
     }
 
     /// A receiver has got all up to that number.
     pub(crate) fn entries_sent(&mut self, clock: Clock, to: Receiver, through: u64) {
         if let Some(leadership) = &mut self.leadership {
-            leadership.undelivered.remove(&to);
+            leadership.undelivered.remove(&(to, Failure::Delayed));
         }
         if self.leads_current() && self.state.log_rules() >= EVENTS {
             // Refused while a member does not know this kind of receiver. The next look at the alerts tries again.

@@ -12,7 +12,7 @@ use mdm_api::ids::{MdmId, SdcId};
 use mdm_api::launcher::Launcher;
 use mdm_api::model::Volume;
 use mdm_core::alerts::LeaderView;
-use mdm_core::events::Receiver;
+use mdm_core::events::{Failure, Receiver};
 use mdm_core::mutes::mark_summaries;
 use mdm_core::reconcile::jobs::JobReconciler;
 use mdm_core::reconcile::trash::Purger;
@@ -63,7 +63,7 @@ pub(crate) struct Leadership {
     group_at: Nanos,
     pub(crate) alert_watch: AlertWatch,
     /// Receivers to which events cannot be delivered, and why.
-    pub(crate) undelivered: BTreeMap<Receiver, String>,
+    pub(crate) undelivered: BTreeMap<(Receiver, Failure), String>,
 }
 
 impl Leadership {

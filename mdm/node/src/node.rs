@@ -305,6 +305,7 @@ impl Node {
             Event::DirectoryAnswered { key, answer } => self.directory_answered(clock, key, answer, out),
             Event::LookedUp { task, person, answer } => self.looked_up(clock, task, &person, &answer),
             Event::EntriesSent { to, through } => self.entries_sent(clock, to, through),
+            Event::Rejected { to, reason } => self.note_rejection(to, reason.as_deref()),
             Event::NotDelivered { to, reason } => self.not_delivered(to, &reason),
             Event::AuthorityMade { key, request_id, authority } => match authority {
                 Ok(authority) => {

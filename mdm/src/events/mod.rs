@@ -3,7 +3,10 @@
 //! The leading member sends them, in order, and then records how far each receiver has got, so that the next leader goes on
 //! from there. What was sent just before a leader is lost comes twice, under the same number.
 
+mod formats;
 mod mail;
+mod pending;
+mod rejections;
 mod send;
 mod tester;
 mod text;
@@ -15,21 +18,28 @@ use std::time::Duration;
 
 use daemon::config::HIDDEN;
 use hyper::Uri;
-use mdm_core::events::{Entry, Receiver};
+use mdm_core::events::Receiver;
+use mdm_net::clock;
 use mdm_node::Event;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::event_loop::Input;
+pub use formats::{EntryKind, Format, MinSeverity};
 pub(crate) use mail::Backlog;
 pub use mail::{MailConfig, Security};
+pub(crate) use pending::Pending;
+use rejections::{Rejected, Rejections};
 use send::Address;
 pub(crate) use tester::Tester;
 
 /// Pauses after failures: each twice as long as the one before, until something is taken.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Alertmanager ends an alert that is not repeated, by default after five minutes.
+const REPEAT: Duration = Duration::from_secs(60);
 
 /// The section `[events]` of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -38,9 +48,15 @@ pub struct EventsConfig {
     /// `tcp://HOST:PORT` or `tls://HOST:PORT` of a log server that reads RFC 5424.
     #[serde(default, deserialize_with = "syslog", serialize_with = "without_secrets")]
     pub syslog: Option<Uri>,
-    /// `http://..` or `https://..` of a web service that takes JSON. Often a secret.
+    /// `http://..` or `https://..` of a web service. Often a secret.
     #[serde(default, deserialize_with = "webhook", serialize_with = "without_secrets")]
     pub webhook: Option<Uri>,
+    /// What it takes; by default Ashlar's own JSON.
+    pub webhook_format: Option<Format>,
+    /// It gets the alerts from this severity on; by default all.
+    pub webhook_severity: Option<MinSeverity>,
+    /// It gets the entries of these kinds; by default all.
+    pub webhook_kinds: Option<Vec<EntryKind>>,
     /// File with the certificates of the authorities that theirs may come from; otherwise those that this host trusts.
     pub authority: Option<PathBuf>,
     /// File with the certificate that is shown to them, and its chain.
@@ -75,6 +91,21 @@ fn without_secrets<S: Serializer>(uri: &Option<Uri>, serializer: S) -> Result<S:
 }
 
 impl EventsConfig {
+    /// Refuses settings of the webhook that would have no effect.
+    pub(crate) fn check_webhook(&self) -> anyhow::Result<()> {
+        let has_settings =
+            self.webhook_format.is_some() || self.webhook_severity.is_some() || self.webhook_kinds.is_some();
+        anyhow::ensure!(
+            self.webhook.is_some() || !has_settings,
+            "the format and the filter of a webhook need `webhook`"
+        );
+        let Some(kinds) = &self.webhook_kinds else { return Ok(()) };
+        anyhow::ensure!(!kinds.is_empty(), "webhook_kinds is empty: name alert, change or both");
+        let takes_changes = self.webhook_format != Some(Format::Alertmanager);
+        anyhow::ensure!(takes_changes || !kinds.contains(&EntryKind::Change), "Alertmanager takes only the kind alert");
+        Ok(())
+    }
+
     /// The certificate that is shown, and its key.
     pub(crate) fn identity(&self) -> Option<(&Path, &Path)> {
         self.certificate.as_deref().zip(self.key.as_deref())
@@ -108,13 +139,8 @@ pub(crate) struct EntriesRequest {
     pub(crate) to: Receiver,
     /// Up to which number the receiver has got all, as far as is known here.
     pub(crate) got: u64,
+    pub(crate) wants_open: bool,
     pub(crate) answer: oneshot::Sender<Pending>,
-}
-
-/// What a receiver still has to get.
-pub(crate) struct Pending {
-    pub(crate) system: String,
-    pub(crate) entries: Vec<Entry>,
 }
 
 /// Starts a task for each receiver. `newest`: the number of the newest entry while this member leads.
@@ -136,21 +162,46 @@ fn host_name() -> String {
 async fn pass_on(receiver: Address, inbox: mpsc::Sender<Input>, mut newest: watch::Receiver<u64>) {
     let (to, host) = (receiver.to, receiver.uri.host().unwrap_or_default());
     let (mut got, mut pause, mut is_refused) = (0, PAUSE, false);
+    let mut rejections = Rejections::default();
+    let repeats = to == Receiver::Webhook && receiver.config.webhook_format == Some(Format::Alertmanager);
+    let mut next_repeat = Instant::now();
     loop {
         newest.mark_unchanged();
+        if let Some(reason) = rejections.take_change(clock::now())
+            && inbox.send(Input::Event(Event::Rejected { to, reason })).await.is_err()
+        {
+            return;
+        }
+        let wants_open = repeats && next_repeat <= Instant::now();
         let (answer, pending) = oneshot::channel();
-        if inbox.send(Input::Entries(EntriesRequest { to, got, answer })).await.is_err() {
+        if inbox.send(Input::Entries(EntriesRequest { to, got, wants_open, answer })).await.is_err() {
             return;
         }
         let Ok(pending) = pending.await else { return };
         if pending.entries.is_empty() {
-            if newest.changed().await.is_err() {
+            if let Err(error) = receiver.repeat(&pending).await {
+                tracing::warn!(host, "cannot repeat the open alerts: {error:#}");
+            }
+            if wants_open || !repeats {
+                next_repeat = Instant::now() + REPEAT;
+            }
+            if let Ok(Err(_)) = tokio::time::timeout_at(next_repeat, newest.changed()).await {
                 return;
             }
             continue;
         }
         let before = got;
         let sent = receiver.send(&pending, &mut got).await;
+        if pending.wanted(&receiver.config).any(|entry| entry.number() <= got) {
+            rejections.note_accepted();
+        }
+        if let Some(rejected) = sent.as_ref().err().and_then(|error| error.downcast_ref::<Rejected>())
+            && rejections.gives_up(clock::now(), rejected)
+        {
+            tracing::warn!(host, error = %rejected, "the web service rejected an event; it is not sent again");
+            got = rejected.number;
+        }
+
         if got > before && inbox.send(Input::Event(Event::EntriesSent { to, through: got })).await.is_err() {
             return;
         }

@@ -63,6 +63,10 @@ impl Address {
         Ok(())
     }
 
+    pub(super) async fn repeat(&self, pending: &Pending) -> anyhow::Result<()> {
+        if pending.open.is_empty() { Ok(()) } else { Webhook::new(&self.uri, &self.config)?.repeat(pending).await }
+    }
+
     /// Sends a test message in the same way.
     pub(super) async fn test(&self, message: &TestMessage) -> anyhow::Result<()> {
         if self.to == Receiver::Webhook {
@@ -153,7 +157,11 @@ mod tests {
     }
 
     fn pending(numbers: &[u64]) -> Pending {
-        Pending { system: "house".to_owned(), entries: numbers.iter().copied().map(line).collect() }
+        Pending {
+            system: "house".to_owned(),
+            entries: numbers.iter().copied().map(line).collect(),
+            ..Pending::default()
+        }
     }
 
     /// Answers one request of each connection; gives the requests.
@@ -191,14 +199,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rejected_event_is_dropped_and_a_rejected_test_fails() {
+    async fn a_rejected_event_is_not_delivered_and_a_rejected_test_fails() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let uri = format!("http://{}/hook", listener.local_addr().unwrap()).parse().unwrap();
         let answering = answering(vec!["HTTP/1.0 400 Bad Request\r\n\r\n".to_owned(); 2], listener);
         let address = Address { to: Receiver::Webhook, uri, config: EventsConfig::default() };
         let mut got = 0;
-        address.send(&pending(&[7]), &mut got).await.unwrap();
-        assert_eq!(got, 7);
+        assert!(address.send(&pending(&[7]), &mut got).await.unwrap_err().is::<crate::events::Rejected>());
+        assert_eq!(got, 0);
         let message = TestMessage { system: "house".to_owned(), mdm: "mdm1".to_owned(), at_s: 0 };
         let error = address.test(&message).await.unwrap_err().to_string();
         assert!(error.contains("400"), "{error}");

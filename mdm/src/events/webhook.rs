@@ -6,12 +6,17 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use hyper::Uri;
+use mdm_api::command::{Alert, Severity};
+use mdm_core::events::Entry;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
 use serde_json::Value;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
+use super::formats::{Format, firing, transitions};
+use super::pending::is_severe_enough;
+use super::rejections::Rejected;
 use super::send::TIMEOUT;
 use super::text::TestMessage;
 use super::{EventsConfig, Pending, text};
@@ -35,37 +40,54 @@ impl<'a> Webhook<'a> {
         Ok(Self { client: client(&url, config)?, url, config })
     }
 
-    /// Posts entries in order. `got` follows what has been taken.
+    fn format(&self) -> Format {
+        self.config.webhook_format.unwrap_or_default()
+    }
+
+    /// Posts entries in order. `got` follows what has been taken, or was not wanted.
     pub(super) async fn post_all(&self, pending: &Pending, got: &mut u64) -> anyhow::Result<()> {
-        for entry in &pending.entries {
-            let status = self.deliver(&text::json(entry, &pending.system)).await?;
-            if !status.is_success() {
-                let host = self.url.host_str();
-                tracing::warn!(%status, host, "the web service rejected an event; it is not sent again");
-            }
+        for entry in pending.wanted(self.config) {
+            let alerts = match entry {
+                Entry::Event(event) => transitions(event, &pending.system, is_severe_enough(self.config, &event.alert)),
+                Entry::Audit(_) => Vec::new(),
+            };
+            self.deliver(entry.number(), &self.format().body(text::json(entry, &pending.system), alerts)).await?;
             *got = entry.number();
         }
+        *got = pending.entries.last().map_or(*got, Entry::number);
         Ok(())
     }
 
-    pub(super) async fn test(&self, message: &TestMessage) -> anyhow::Result<()> {
-        match self.deliver(&message.json()).await? {
-            status if status.is_success() => Ok(()),
-            status => bail!("it responds with status {status}"),
-        }
+    /// Tells Alertmanager that these alerts are still open.
+    pub(super) async fn repeat(&self, pending: &Pending) -> anyhow::Result<()> {
+        let open = pending.open.iter().filter(|alert| is_severe_enough(self.config, alert));
+        self.deliver(0, &Value::from_iter(open.map(|alert| firing(alert, &pending.system))).to_string()).await
     }
 
-    /// Posts one event, and again where the service redirects to. Gives the status that ends its delivery.
-    async fn deliver(&self, body: &Value) -> anyhow::Result<StatusCode> {
+    pub(super) async fn test(&self, message: &TestMessage) -> anyhow::Result<()> {
+        let object = format!("MDM {}", message.mdm);
+        let alert = Alert {
+            severity: Severity::Warning,
+            code: "test".to_owned(),
+            object,
+            message: message.sentence(),
+            remedy: String::new(),
+        };
+        self.deliver(0, &self.format().body(message.json(), vec![firing(&alert, &message.system)])).await
+    }
+
+    /// Posts one event, and again where the service redirects to.
+    async fn deliver(&self, number: u64, body: &str) -> anyhow::Result<()> {
         let (mut url, mut sender, mut came_from) = (self.url.clone(), self.client.clone(), None);
         for _ in 0..=REDIRECTS_MAX {
-            let answer = match post(&sender, with_login(&url, &self.url), body).await {
+            let answer = match post(&sender, with_login(&url, &self.url), self.format(), body).await {
                 Err(error) if error.is_timeout() => bail!("it does not respond"),
                 // The address can be a secret.
                 answer => answer.map_err(reqwest::Error::without_url)?,
             };
             match judge(&url, came_from, &answer)? {
-                Verdict::Taken | Verdict::PassedOver => return Ok(answer.status),
+                Verdict::Taken => return Ok(()),
+                Verdict::Rejected => return Err(Rejected { number, status: answer.status }.into()),
                 Verdict::Moved(to) => (sender, url, came_from) = (client(&to, self.config)?, to, Some(answer.status)),
             }
         }
@@ -100,7 +122,7 @@ struct Answer {
 enum Verdict {
     Taken,
     /// It is refused, and would be again; others may be taken.
-    PassedOver,
+    Rejected,
     /// To be posted there.
     Moved(Url),
 }
@@ -127,10 +149,10 @@ fn judge(asked: &Url, came_from: Option<StatusCode>, answer: &Answer) -> anyhow:
         StatusCode::BAD_REQUEST
         | StatusCode::CONFLICT
         | StatusCode::PAYLOAD_TOO_LARGE
-        | StatusCode::UNPROCESSABLE_ENTITY => Ok(Verdict::PassedOver),
+        | StatusCode::UNPROCESSABLE_ENTITY => Ok(Verdict::Rejected),
         // Some take an event and then redirect to a page about it, as Google's Apps Script does.
         StatusCode::METHOD_NOT_ALLOWED if matches!(came_from, Some(StatusCode::FOUND | StatusCode::SEE_OTHER)) => {
-            Ok(Verdict::PassedOver)
+            Ok(Verdict::Taken)
         }
         _ => bail!("it responds with status {status}"),
     }
@@ -147,8 +169,9 @@ fn with_login(url: &Url, configured: &Url) -> Url {
 }
 
 /// One request. The library sends a login in the address as basic authentication.
-async fn post(client: &Client, url: Url, body: &Value) -> reqwest::Result<Answer> {
-    let mut response = client.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string()).send().await?;
+async fn post(client: &Client, url: Url, format: Format, body: &str) -> reqwest::Result<Answer> {
+    let mut response =
+        client.post(url).header(CONTENT_TYPE, format.content_type()).body(body.to_owned()).send().await?;
     let location = response.headers().get(LOCATION).and_then(|location| Some(location.to_str().ok()?.to_owned()));
     // The connection is used again only if the answer was read to its end.
     let mut bytes = 0;
@@ -177,7 +200,7 @@ mod tests {
             assert_eq!(judged(None, status, None).unwrap(), Verdict::Taken);
         }
         for status in [400, 413, 422] {
-            assert_eq!(judged(None, status, None).unwrap(), Verdict::PassedOver);
+            assert_eq!(judged(None, status, None).unwrap(), Verdict::Rejected);
         }
         // A password or an address that is wrong, a service that is down: all events would get that.
         for status in [304, 401, 403, 404, 405, 408, 410, 429, 500, 503] {
@@ -202,7 +225,7 @@ mod tests {
         }
         let answer = Answer { status: StatusCode::FOUND, location: Some("http://hooks.example/".to_owned()) };
         assert!(judge(&"https://hooks.example/".parse().unwrap(), None, &answer).is_err(), "not without TLS");
-        assert_eq!(judged(Some(StatusCode::FOUND), 405, None).unwrap(), Verdict::PassedOver);
+        assert_eq!(judged(Some(StatusCode::FOUND), 405, None).unwrap(), Verdict::Taken);
     }
 
     #[test]

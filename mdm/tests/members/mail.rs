@@ -157,3 +157,20 @@ async fn an_alert_that_one_leader_could_not_mail_is_mailed_by_the_next() {
     let mail = server.recorded("mails").remove(0);
     assert!(mail["body"].as_str().unwrap().contains(&format!("mdm_away on {object}\r\n  ")), "{mail}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deferred_recipient_gets_the_mail_later_and_a_rejected_one_is_an_alert() {
+    let server = MailServer::new().started(&["tls"]);
+    let (mut members, _, client) =
+        three_with(&server.section("tls").replace("ann@", "gone@example.org', 'late@")).await;
+    members[2].kill();
+    until("the first mail has reached both", async || {
+        let mails = server.recorded("mails");
+        mails.iter().any(|mail| mail["to"] == json!(["late@example.org"]) && mail["body"] == mails[0]["body"])
+    })
+    .await;
+    until("an alert names the third", async || {
+        system(&client).await.alerts.iter().any(|alert| alert.message.contains("gone@"))
+    })
+    .await;
+}

@@ -27,9 +27,14 @@ def authenticate(_server, _session, _envelope, mechanism, login):
 
 
 class Mailbox:
+    deferrals = 2
+
     async def handle_RCPT(self, _server, _session, envelope, address, _options):
         if address.startswith("gone@"):
             return "550 5.1.1 No such user"
+        if address.startswith("late@") and self.deferrals:
+            self.deferrals -= 1
+            return "451 4.7.1 Try again later"
         envelope.rcpt_tos.append(address)
         return "250 OK"
 

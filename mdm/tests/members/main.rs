@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends")]
 
+mod alertmanager;
 mod commands;
 mod common;
 mod daemon;

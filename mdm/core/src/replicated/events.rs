@@ -17,6 +17,15 @@ use crate::replicated::state::State;
 /// What an alert is known by: its code and its object.
 pub type AlertKey = (String, String);
 
+/// How the delivery of events has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Failure {
+    /// One was given up.
+    Rejected,
+    /// They are sent again.
+    Delayed,
+}
+
 /// Who gets events and lines of the audit from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Receiver {

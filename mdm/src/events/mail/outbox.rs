@@ -20,7 +20,11 @@ const HOLD_S: u64 = 3600;
 const PAUSE_MS_MIN: u64 = 1000;
 const PAUSE_MS_MAX: u64 = 60_000;
 /// How long attempts must fail before that is an alert. The age of the events does not tell, because they wait on purpose.
-const OUTAGE_MS: u64 = 300_000;
+pub(super) const OUTAGE_MS: u64 = 300_000;
+
+pub(super) fn retry_pause_ms(outage_ms: u64) -> u64 {
+    outage_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)
+}
 
 /// What the leader knows while some events are not mailed.
 #[derive(Clone, Debug, Default)]
@@ -133,7 +137,7 @@ impl Outbox {
     pub(super) fn failed(&mut self, now: Nanos) -> bool {
         let since = self.outage.map_or(now, |outage| outage.since);
         let outage_ms = now.ms_since(since);
-        self.outage = Some(Outage { since, next_attempt: now.plus_ms(outage_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)) });
+        self.outage = Some(Outage { since, next_attempt: now.plus_ms(retry_pause_ms(outage_ms)) });
         outage_ms >= OUTAGE_MS
     }
 }

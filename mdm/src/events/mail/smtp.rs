@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use daemon::printing::printable;
+use lettre::Address;
 use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, AsyncTokioStream};
@@ -36,16 +37,33 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Succeeds if the server has accepted the mail for at least one recipient. Gives an error text for each of the others.
-pub(super) async fn send(mail: &MailConfig, config: &EventsConfig, message: &Message) -> anyhow::Result<Vec<String>> {
+/// A recipient that has not got a mail.
+pub(super) struct Refusal {
+    pub(super) to: Address,
+    pub(super) reason: String,
+    pub(super) is_permanent: bool,
+}
+
+/// Succeeds if the server has accepted the mail for all these recipients but those that are returned.
+pub(super) async fn send(
+    mail: &MailConfig,
+    config: &EventsConfig,
+    message: &Message,
+    recipients: &[Address],
+) -> anyhow::Result<Vec<Refusal>> {
     let text = message.encode(&mail.from, &mail.to)?;
     let opened = timeout(OPEN_TIMEOUT, open(mail, config)).await;
     let mut connection = opened.context("it does not respond: check host, port and security")??;
-    let sent = timeout(SEND_TIMEOUT, submit(&mut connection, mail, &text)).await.context("it does not respond")?;
+    let sent =
+        timeout(SEND_TIMEOUT, submit(&mut connection, mail, recipients, &text)).await.context("it does not respond")?;
     if timeout(QUIT_TIMEOUT, connection.abort()).await.is_err() {
         tracing::debug!("the mail server did not respond to QUIT");
     }
     sent
+}
+
+pub(super) fn reasons(refusals: &[Refusal]) -> String {
+    Vec::from_iter(refusals.iter().map(|refusal| refusal.reason.as_str())).join("; ")
 }
 
 /// Connects, encrypts and logs in.
@@ -92,27 +110,51 @@ async fn log_in(connection: &mut AsyncSmtpConnection, credentials: &Credentials)
     let mechanism = mechanism.context("it offers no login by PLAIN or LOGIN")?;
     // Only the code is reported: the text of a response can quote the command, and with it the password.
     connection.auth(&[mechanism], credentials).await.map(drop).map_err(|error| match error.status() {
-        Some(code) if error.is_permanent() => anyhow!("it rejected the login ({code}): check user and password_file"),
+        Some(code) if error.is_permanent() => {
+            anyhow!("it rejected the login ({code}): {}", login_advice(&error.to_string()))
+        }
         Some(code) => anyhow!("it cannot check the login at present ({code})"),
         None => anyhow!("it gave no valid response to the login"),
     })
 }
 
+/// By the enhanced status code in a response.
+fn login_advice(response: &str) -> &'static str {
+    let has = |code| response.split_whitespace().any(|word| word == code);
+    if has("5.7.139") || has("5.7.30") {
+        "Microsoft 365 may allow no password for this account. Check it, or use a relay that needs no login"
+    } else if has("5.7.9") || has("5.7.14") {
+        "the account allows no login with its usual password. Create an app password, or use a relay"
+    } else {
+        "check user and password_file"
+    }
+}
+
 /// Unlike the library's `send`, this goes on after a rejected recipient: one closed mailbox must not stop the alerts for all.
-async fn submit(connection: &mut AsyncSmtpConnection, mail: &MailConfig, text: &str) -> anyhow::Result<Vec<String>> {
+async fn submit(
+    connection: &mut AsyncSmtpConnection,
+    mail: &MailConfig,
+    recipients: &[Address],
+    text: &str,
+) -> anyhow::Result<Vec<Refusal>> {
     let sender = Mail::new(Some(mail.from.clone()), Vec::new());
     connection.command(sender).await.map_err(failed("it did not accept the sender"))?;
     let mut rejected = Vec::new();
-    for to in &mail.to {
+    for to in recipients {
         match connection.command(Rcpt::new(to.clone(), Vec::new())).await {
             Ok(_) => {}
             Err(error) if error.status().is_some() => {
-                rejected.push(failed(&format!("it rejected {to}"))(error).to_string())
+                let is_permanent = error.is_permanent();
+                let reason = failed(&format!("it rejected {to}"))(error).to_string();
+                rejected.push(Refusal { to: to.clone(), reason, is_permanent });
             }
             Err(error) => return Err(failed("the connection failed")(error)),
         }
     }
-    ensure!(rejected.len() < mail.to.len(), "{}", rejected.join("; "));
+    ensure!(rejected.len() < mail.to.len(), "{}", reasons(&rejected));
+    if rejected.len() == recipients.len() {
+        return Ok(rejected);
+    }
     let refused = failed("it did not accept the mail");
     let response = connection.command(Data).await.map_err(&refused)?;
     ensure!(response.has_code(354), "it responded to DATA with {}", response.code());

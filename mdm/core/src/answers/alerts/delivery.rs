@@ -1,9 +1,11 @@
 //! Alerts for events and audit lines that cannot be delivered to a log server or a web service.
 
+use std::collections::BTreeMap;
+
 use mdm_api::command::{Alert, Severity};
 
 use super::{LeaderView, alert};
-use crate::replicated::events::{Entry, Receiver};
+use crate::replicated::events::{Entry, Failure, Receiver};
 use crate::replicated::state::State;
 
 /// A receiver may restart.
@@ -14,17 +16,20 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
         let oldest = state.sent_to(to).and_then(|sent| state.entries_for(to, sent, 1).first().map(Entry::at_s));
         oldest.is_some_and(|at_s| view.time_s.saturating_sub(at_s) >= DELIVERY_S)
     };
-    let late = view.undelivered.iter().filter(|(to, _)| is_late(**to));
-    late.map(|(to, reason)| {
+    let due = view.undelivered.iter().filter(|((to, failure), _)| *failure == Failure::Rejected || is_late(*to));
+    let latest = BTreeMap::from_iter(due.map(|((to, failure), reason)| (to, (failure, reason))));
+    latest.into_iter().map(|(to, (failure, reason))| {
         let object = match to {
             Receiver::Syslog => "log server",
             Receiver::Webhook => "web service",
             Receiver::Mail => "mail server",
         };
-        let message = format!(
-            "Events could not be delivered for more than 5 minutes: {reason}. Delivery is retried until it succeeds"
-        );
-        let remedy = "start it, or correct the section [events] in mdm.toml of all metadata managers and restart them";
+        let message = match failure {
+Failure::Rejected => format!("An event was not delivered, and is not sent again: {reason}"),
+Failure::Delayed => format!("Events could not be delivered for more than 5 minutes: {reason}. Delivery is retried until it succeeds"),
+};
+let first = if *failure == Failure::Delayed { "start it" } else { "see its log" };
+let remedy = format!("{first}, or correct the section [events] in mdm.toml of all metadata managers and restart them");
         alert(Severity::Warning, "events_not_delivered", object.to_owned(), message, remedy)
     })
     .collect()

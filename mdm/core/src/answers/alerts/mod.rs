@@ -39,7 +39,7 @@ use mdm_api::remedy::Remedy;
 use crate::answers::assessment::{Facts, assess};
 use crate::answers::view::Clients;
 use crate::observed::Observed;
-use crate::replicated::events::Receiver;
+use crate::replicated::events::{Failure, Receiver};
 use crate::replicated::state::State;
 
 /// Alerts of one kind that are listed one by one; the others are summed up in one more.
@@ -59,7 +59,7 @@ pub struct LeaderView<'a> {
     /// Seconds between the members' clocks and the time that they agree on, as far as they have said.
     pub clocks_apart_s: &'a BTreeMap<MdmId, u64>,
     /// Receivers to which events cannot be delivered, and why.
-    pub undelivered: &'a BTreeMap<Receiver, String>,
+    pub undelivered: &'a BTreeMap<(Receiver, Failure), String>,
     /// The time.
     pub now: Nanos,
     /// The same as the members agree on it: seconds since 1970. 0: not known.

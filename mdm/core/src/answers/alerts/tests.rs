@@ -21,7 +21,7 @@ struct Watch {
     clients: Clients,
     seconds: Vec<SecondHost>,
     clocks_apart_s: BTreeMap<MdmId, u64>,
-    undelivered: BTreeMap<Receiver, String>,
+    undelivered: BTreeMap<(Receiver, Failure), String>,
     time_s: u64,
 }
 
@@ -597,7 +597,7 @@ fn clocks_and_doubled_identities_are_named() {
 #[test]
 fn a_receiver_that_takes_no_events_for_minutes_is_named_with_the_reason() {
     let mut watch = Watch::new(3);
-    watch.undelivered.insert(Receiver::Webhook, "it responds with status 404".to_owned());
+    watch.undelivered.insert((Receiver::Webhook, Failure::Delayed), "it responds with status 404".to_owned());
     let sent = LeaderCommand::EntriesSent { to: Receiver::Webhook, through: watch.live.world.state.last_entry() };
     watch.live.world.leader(sent).unwrap();
     watch.time_s = u64::MAX;
