@@ -485,7 +485,7 @@ impl Store {
     }
 
     /// Asks for the repair of the bad blocks that the store has found by itself.
-    fn report_bad_blocks(&self, layer: LayerKey, pieces: &[Piece], out: &mut Vec<Action>) {
+    pub(crate) fn report_bad_blocks(&self, layer: LayerKey, pieces: &[Piece], out: &mut Vec<Action>) {
         let Some(pg) = self.layers.get(&layer).map(Layer::pg) else { return };
         let bad =
             pieces.iter().filter(|piece| matches!(piece.content, PieceContent::Bad { .. }) && !is_out_of_reach(piece));

@@ -176,6 +176,8 @@ impl Store {
         if parts.is_empty() {
             return self.free_source(id);
         }
+        // After a restart, nobody else knows of them.
+        self.report_bad_blocks(layer, pieces, out);
         let pack = places.pack().cloned().map(Box::new);
         self.merges.sources.reading = Some(id);
         self.read_old_places(layer, parts, pack, out);

@@ -116,6 +116,8 @@ fn unreadable_blocks_of_both_layers_outlast_merges_and_restarts() {
         scene.rest();
         restart(&mut scene);
         assert!(scene.used_units() >= 3);
+        scene.rest();
+        assert!(scene.bad_blocks().contains(&(layer(1, 0, target), 8)));
     }
     scene.machine.disk.unreadable.clear();
     (0..3).for_each(|_| scene.rest());
