@@ -19,6 +19,8 @@ use sdc_volume::volume::{OpenVolume, policy};
 
 use crate::server::Server;
 
+/// The physical block of a namespace.
+const BLOCK: u64 = 4096;
 /// Longer than the failover of a data server, and shorter than [`sdc_nvme::limits::STUCK_MS`].
 const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -131,17 +133,28 @@ async fn follow(server: &Arc<Server>, opening: Opening, volume: Arc<OpenVolume>)
     }
 }
 
+/// Whole blocks go first. Zeros in a part of a block are a write, which waits in a full pool.
+async fn discard(volume: &OpenVolume, ranges: &[(u64, u64)]) -> Result<(), IoError> {
+    for &(offset, length) in ranges {
+        wait_for_size(volume, offset + length).await?;
+        volume.trim(offset, length).await?;
+    }
+    for &(offset, length) in ranges {
+        let end = offset + length;
+        let head = offset..offset.next_multiple_of(BLOCK).min(end);
+        let tail = (end / BLOCK * BLOCK).max(head.end)..end;
+        for part in [head, tail].into_iter().filter(|part| !part.is_empty()) {
+            volume.zero(part.start, part.end - part.start).await?;
+        }
+    }
+    Ok(())
+}
+
 pub(crate) async fn execute(volume: Option<Arc<OpenVolume>>, work: Work) -> Result<IoOutput, IoError> {
     let volume = volume.ok_or(IoError::Closed)?;
     let request = match work {
         Work::Io(request) => request,
-        Work::Discard(ranges) => {
-            for (offset, length) in ranges {
-                wait_for_size(&volume, offset + length).await?;
-                volume.zero(offset, length).await?;
-            }
-            return Ok(IoOutput::Done);
-        }
+        Work::Discard(ranges) => return discard(&volume, &ranges).await.map(|()| IoOutput::Done),
     };
     let (offset, length) = request.range();
     wait_for_size(&volume, offset + length).await?;

@@ -139,8 +139,12 @@ fn a_host_sees_its_own_volumes_as_they_are_mapped_grown_and_unmapped() -> anyhow
         let data: Vec<u8> = (0..1_u32 << 20).map(|at| (at % 251) as u8).collect();
         path.call(&write(NSID, 512, data.clone().into()))?;
         assert!(path.call(&read(NSID, 512, 1 << 20))? == data && site.read_at_data_client(512, 1 << 20)? == data);
-        path.call(&discard(NSID, 1024, 512))?;
-        assert_eq!(path.call(&read(NSID, 512, 1024))?, [&data[..512], &[0; 512]].concat());
+        for length in [512, 4096, 12_288] {
+            path.call(&discard(NSID, 1024, length as _))?;
+            let mut expected = data[..16_384].to_vec();
+            expected[512..][..length].fill(0);
+            assert!(path.call(&read(NSID, 512, 16_384))? == expected);
+        }
         path.call(&discard(NSID, 0, 2 << 20))?;
         assert!(path.call(&read(NSID, 0, 1 << 20))?.iter().all(|byte| *byte == 0));
 
