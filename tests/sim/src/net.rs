@@ -262,7 +262,13 @@ impl Net {
 
     /// True if packets in this direction are delayed.
     pub fn is_slow(&self, from: NodeId, to: NodeId) -> bool {
-        self.links[from * self.nodes + to].slowness > 1
+        self.links[from * self.nodes + to].slowness > 1 || self.loss_percent(from, to).is_some()
+    }
+
+    /// The loss that the sender would report from its kernel's counts.
+    pub fn loss_percent(&self, from: NodeId, to: NodeId) -> Option<u8> {
+        let link = &self.links[from * self.nodes + to];
+        Some((link.loss_ppm / 10_000) as u8).filter(|percent| *percent >= 3 && !link.cut)
     }
 
     fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {

@@ -19,6 +19,7 @@
 //! disk sds0 is-failing       it says so itself; also is-worn, is-hot and is-good
 //! disk sds0 doubles          its size does; grow sds0 lets the device use it
 //! disk leader hangs          the disk of a manager
+//! lossy-network sds0         its links to other servers lose a tenth of the packets
 //! slow-network sds0          its round trips to other servers take 30 ms
 //! flap sds0                  its link is down for 2 s of every 6
 //! drop-jumbo-frames sds0     its switch port does
@@ -202,6 +203,7 @@ impl Story {
             ["start", host] => self.at(host, World::start),
             ["power-off", host] => self.at(host, |world, node| world.crash(node, true)),
             ["power-on", host] => self.at(host, World::power_on),
+            ["lossy-network", host] => self.at(host, |world, node| world.set_server_loss(node, 10)),
             ["slow-network", host] => self.at(host, |world, node| world.set_server_slowness(node, 500)),
             ["flap", host] => self.at(host, |world, node| _ = world.flap(node, u64::MAX)),
             ["drop-jumbo-frames", host] => self.at(host, |world, node| _ = world.core.net.paths.bad_ports.insert(node)),

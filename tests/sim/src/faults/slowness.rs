@@ -22,6 +22,20 @@ impl World {
         self.core.watch.slowed.extend((factor > 1).then_some(server));
     }
 
+    /// This data server loses so many of the packets between it and the others.
+    pub(crate) fn set_server_loss(&mut self, server: NodeId, percent: u64) {
+        for other in self.core.directory.sds_nodes.clone().into_iter().filter(|other| *other != server) {
+            self.core.net.link(server, other).loss_ppm = percent * 10_000;
+            self.core.net.link(other, server).loss_ppm = percent * 10_000;
+        }
+        self.core.watch.slowed.extend((percent > 0).then_some(server));
+    }
+
+    pub(crate) fn repair_server_link(&mut self, server: NodeId) {
+        self.set_server_slowness(server, 1);
+        self.set_server_loss(server, 0);
+    }
+
     /// False if the manager does not run.
     pub(crate) fn hang_manager_disk(&mut self, manager: NodeId) -> bool {
         let Host::Mdm(host) = &mut self.hosts[manager] else { return false };
@@ -42,7 +56,7 @@ impl World {
 
     pub(crate) fn end_slowness(&mut self) {
         for server in self.core.directory.sds_nodes.clone() {
-            self.set_server_slowness(server, 1);
+            self.repair_server_link(server);
             (0..self.slots_of(server)).for_each(|slot| self.set_disk_slowness(server, slot, 1));
         }
     }

@@ -362,6 +362,9 @@ impl SdsHost {
             core.marks
                 .hit_if("I44", heartbeat.devices.iter().any(|device| device.full && device.capacity.thick_bytes > 0));
             heartbeat.paths = core.net.paths.report(core.now, self.node, &core.directory);
+            let peers = core.directory.sds_ids.iter().filter(|(_, node)| core.reach[**node].running);
+            let lossy = peers.filter_map(|(sds, node)| Some((*sds, core.net.loss_percent(self.node, *node)?)));
+            heartbeat.extra.lossy_peers = lossy.collect();
             control.beat(core, &heartbeat);
         }
         if let (Some(data_node), Some(links)) = (&self.data_node, &mut self.links) {

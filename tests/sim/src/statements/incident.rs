@@ -183,6 +183,10 @@ impl World {
                 self.set_disk_slowness(server, slot, 1500);
                 self.probe_for(SLOW_NOTICED_WITHIN);
             }
+            Lasting::SlowServer if is_hard => {
+                self.set_server_loss(server, 5);
+                self.probe_for(SLOW_NOTICED_WITHIN);
+            }
             Lasting::SlowServer => {
                 self.set_server_slowness(server, 500);
                 self.probe_for(SLOW_NOTICED_WITHIN);

@@ -165,7 +165,7 @@ impl World {
                 }
                 self.add_disks(view, 0)?;
             }
-            Remedy::CheckServer { sds } => self.set_server_slowness(node_of(PeerRole::Sds(sds))?, 1),
+            Remedy::CheckServer { sds } => self.repair_server_link(node_of(PeerRole::Sds(sds))?),
             Remedy::Manual => self.follow_text(&view.alerts[0])?,
             Remedy::ResumePool { .. } => {
                 let resume = self.resume_command();
