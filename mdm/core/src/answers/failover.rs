@@ -41,7 +41,7 @@ pub fn preview(
         }
         GroupChange::Follow { .. } | GroupChange::GiveBack { .. } if group.role.is_open() => {
             let mut volumes = group.members.iter().filter_map(|member| state.volumes().get(&member.volume));
-            let has_backups = volumes.any(|volume| volume.extra.backups != Default::default());
+            let has_backups = volumes.any(|volume| state.backup_stores(volume).next().is_some());
             let text = "Backups since the failover hold the data that you give up: make new ones at the source";
             let warning = (has_backups && matches!(change, GroupChange::GiveBack { .. }))
                 .then(|| Finding::new("Backups", text.to_owned()));

@@ -36,7 +36,7 @@ impl State {
     }
 
     /// The stores that its records or its bases name, some of them twice.
-    fn backup_stores<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a String> {
+    pub(crate) fn backup_stores<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a String> {
         let store_of = |copy: &'a Volume| copy.labels_before_removal().get(BACKUP_STORE_LABEL);
         volume.extra.backups.keys().chain(self.volumes.copies_of(volume.id).filter_map(store_of))
     }

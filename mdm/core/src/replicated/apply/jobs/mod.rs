@@ -35,7 +35,7 @@ impl State {
         }
     }
 
-    pub(super) fn change_volume(&mut self, id: VolumeId, change: impl FnOnce(&mut Volume)) {
+    pub(crate) fn change_volume(&mut self, id: VolumeId, change: impl FnOnce(&mut Volume)) {
         if let Some(volume) = self.volumes.get_mut(&id) {
             change(volume);
             self.touch(MapKey::Volume(id));

@@ -137,6 +137,20 @@ fn a_test_names_all_that_a_failover_would_lack() {
 }
 
 #[test]
+fn giving_a_group_back_warns_of_its_backups() {
+    let (mut a, mut b) = sites(|_, _| {});
+    b.change(FAILOVER).unwrap();
+    settle(&mut a, &mut b);
+    let live = crate::testing::Live::new(World::new(2, 1, 2, 4));
+    let back = Change::GiveBack { is_confirmed: false, force: false };
+    let warnings = |site: &Site| preview(&site.world.state, &live.observed, &"shop".into(), &back, 0).unwrap().findings;
+    assert!(warnings(&b).is_empty());
+    let id = b.volume("db").id;
+    b.world.state.change_volume(id, |volume| volume.extra.backups.extend([("nas".to_owned(), Default::default())]));
+    assert_eq!(warnings(&b)[0].title, "Backups");
+}
+
+#[test]
 fn a_project_cannot_remove_what_was_put_aside() {
     let (mut a, mut b) = sites(|a, _| {
         a.add_project("red");
