@@ -32,8 +32,8 @@ class Mailbox:
     async def handle_RCPT(self, _server, _session, envelope, address, _options):
         if address.startswith("gone@"):
             return "550 5.1.1 No such user"
-        if address.startswith("late@") and self.deferrals:
-            self.deferrals -= 1
+        if address.startswith("late@") and Mailbox.deferrals:
+            Mailbox.deferrals -= 1
             return "451 4.7.1 Try again later"
         envelope.rcpt_tos.append(address)
         return "250 OK"

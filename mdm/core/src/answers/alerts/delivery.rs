@@ -18,19 +18,23 @@ pub(super) fn check(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
     };
     let due = view.undelivered.iter().filter(|((to, failure), _)| *failure == Failure::Rejected || is_late(*to));
     let latest = BTreeMap::from_iter(due.map(|((to, failure), reason)| (to, (failure, reason))));
-    latest.into_iter().map(|(to, (failure, reason))| {
-        let object = match to {
-            Receiver::Syslog => "log server",
-            Receiver::Webhook => "web service",
-            Receiver::Mail => "mail server",
-        };
-        let message = match failure {
-Failure::Rejected => format!("An event was not delivered, and is not sent again: {reason}"),
-Failure::Delayed => format!("Events could not be delivered for more than 5 minutes: {reason}. Delivery is retried until it succeeds"),
-};
-let first = if *failure == Failure::Delayed { "start it" } else { "see its log" };
-let remedy = format!("{first}, or correct the section [events] in mdm.toml of all metadata managers and restart them");
-        alert(Severity::Warning, "events_not_delivered", object.to_owned(), message, remedy)
-    })
-    .collect()
+    latest
+        .into_iter()
+        .map(|(to, (failure, reason))| {
+            let object = match to {
+                Receiver::Syslog => "log server",
+                Receiver::Webhook => "web service",
+                Receiver::Mail => "mail server",
+            };
+            let (finding, first_step) = match failure {
+                Failure::Rejected => ("An event was not delivered, and is not sent again", "see its log"),
+                Failure::Delayed => ("Events could not be delivered for more than 5 minutes", "start it"),
+            };
+            let outlook = if *failure == Failure::Delayed { ". Delivery is retried until it succeeds" } else { "" };
+            let message = format!("{finding}: {reason}{outlook}");
+            let second_step = "correct the section [events] in mdm.toml of all metadata managers and restart them";
+            let remedy = format!("{first_step}, or {second_step}");
+            alert(Severity::Warning, "events_not_delivered", object.to_owned(), message, remedy)
+        })
+        .collect()
 }
