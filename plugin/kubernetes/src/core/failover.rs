@@ -57,9 +57,11 @@ impl<'a> Planner<'a> {
     }
 
     fn choose_workloads(&mut self, node: &Node, workloads: &[Workload]) {
-        if let Some((pod, why)) = workloads.iter().find_map(|pod| Some((pod, pod.obstacle?))) {
-            let text = format!("The pod {}/{} stays, and so do pods that share its volumes", pod.namespace, pod.name);
-            self.notice(Some(&node.name), WAITS, format!("{text}: {why}. See \"Node failure\" in docs/csi.md"));
+        let named = |pod: &Workload| Some(format!("{}/{} ({})", pod.namespace, pod.name, pod.obstacle?));
+        let staying = Vec::from_iter(workloads.iter().filter_map(named));
+        if !staying.is_empty() {
+            let text = "These pods stay, with those that share their volumes; see \"Node failure\" in docs/csi.md";
+            self.notice(Some(&node.name), WAITS, format!("{text}: {}", staying.join(", ")));
         }
         let held = held_volumes(workloads);
         let leaving = workloads.iter().filter(|pod| pod.volumes.is_disjoint(&held));

@@ -20,8 +20,8 @@
 //!
 //! Always true:
 //! - A system is created only if every selected node has reported that it has no identity, and only on the recorded founder.
-//! - A connected manager or data server is stopped only after a yes of the managers in the same pass, unless the settings allow a pause
-//!   or its node has another address.
+//! - A connected manager or data server is stopped only after a yes of the managers in the same pass, unless the
+//!   settings allow a pause or its node has another address.
 //! - A pod of a lost node is deleted only after the managers have confirmed the fence of all its volumes.
 //! - No command erases a disk, forces a removal or accepts a loss.
 //! - The operator may be killed after any action.

@@ -9,7 +9,7 @@ use mdm_api::verbs::{self, Call, Values};
 use serde_json::Value;
 
 use super::facts::System;
-use super::plan::{Action, Planner, reference};
+use super::plan::{Action, Notice, Planner, reference};
 use super::role::Role;
 
 /// Reads the fields as `scli policy add` reads its flags.
@@ -22,6 +22,10 @@ fn read_settings(name: &str, fields: &BTreeMap<String, Value>) -> anyhow::Result
         let flag = if field == "weekdays" { "on" } else { field };
         let argument = verb.arguments.iter().find(|own| own.name.replace('-', "").eq_ignore_ascii_case(flag));
         let argument = argument.with_context(|| format!("it has no field {field}"))?;
+        if let Some(days) = value.as_array().filter(|_| flag == "on") {
+            values.set(argument.name, Vec::from_iter(days.iter().filter_map(Value::as_str)).join(","));
+            continue;
+        }
         for value in value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice) {
             let text = match value {
                 Value::Bool(is_on) if field == "verify" => if *is_on { "on" } else { "off" }.to_owned(),
@@ -58,12 +62,30 @@ fn update(old: &PolicySettings, new: &PolicySettings) -> anyhow::Result<PolicyCh
     Ok(PolicyChange::Update(Box::new(update)))
 }
 
+impl Action {
+    /// The policy of the chart that it changes.
+    pub fn policy(&self) -> Option<&str> {
+        match self {
+            Self::Command(AdminCommand::AddPolicy { name, .. }) => Some(name),
+            Self::Command(AdminCommand::ChangePolicy { policy, .. }) => Some(&policy.0),
+            _ => None,
+        }
+    }
+}
+
+impl Notice {
+    pub fn invalid_policy(name: &str, error: &anyhow::Error) -> Self {
+        let message = format!("The value policies.{name} is not in effect: {error}");
+        Self { node: None, reason: "PolicyInvalid", message }
+    }
+}
+
 impl Planner<'_> {
     pub(super) fn provide_policies(&mut self, system: &System) {
         let wanted = &self.facts.settings.policies;
         for (name, fields) in wanted {
             if let Err(error) = read_settings(name, fields).and_then(|new| self.provide_policy(system, name, new)) {
-                self.notice(None, "PolicyInvalid", format!("The value policies.{name} is not in effect: {error}"));
+                self.plan.notices.push(Notice::invalid_policy(name, &error));
             }
         }
         for name in self.facts.state.policies.iter().filter(|name| !wanted.contains_key(*name)) {

@@ -38,7 +38,9 @@ impl Planner<'_> {
             {
                 self.save(|state| state.node(name).leaving.extend([role]));
             }
-            (None, _) if has_joined => {
+            (None, _)
+                if has_joined && self.pod(name, PodKind::Daemon(role)).is_none_or(|pod| !pod.lacks_identity()) =>
+            {
                 let text = format!("The system has removed the {} whose identity this node has", role.word());
                 let remedy = format!("the label {}=remove deletes that identity and its device file", role.label());
                 self.notice(Some(name), "OldIdentity", format!("{text}: {remedy}"));

@@ -1,6 +1,6 @@
 //! Notices as Events. One that lasts is sent again before Kubernetes forgets it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Event;
@@ -24,6 +24,17 @@ pub(super) struct Events {
     sent: BTreeMap<(Option<String>, &'static str), (String, Instant)>,
 }
 
+/// One notice for each node and reason. Otherwise the first two texts would take turns, and hide the rest.
+fn combined(notices: &[Notice]) -> Vec<Notice> {
+    let mut texts: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
+    for notice in notices {
+        texts.entry((notice.node.clone(), notice.reason)).or_default().insert(&notice.message);
+    }
+    let notice =
+        |((node, reason), all): (_, BTreeSet<&str>)| Notice { node, reason, message: Vec::from_iter(all).join(" | ") };
+    texts.into_iter().map(notice).collect()
+}
+
 impl Events {
     pub fn new(pod: String) -> Self {
         Self { pod, sent: BTreeMap::new() }
@@ -32,7 +43,7 @@ impl Events {
     /// An Event that cannot be sent holds up nothing.
     pub async fn send(&mut self, cluster: &Cluster, notices: &[Notice]) {
         self.sent.retain(|_, (_, at)| at.elapsed() < REPEAT);
-        for notice in notices {
+        for notice in &combined(notices) {
             let key = (notice.node.clone(), notice.reason);
             if self.sent.get(&key).is_some_and(|(text, at)| *text == notice.message || at.elapsed() < CHANGE_PAUSE) {
                 continue;
@@ -69,5 +80,16 @@ impl Events {
             "count": 1,
         }))?;
         Ok(Api::namespaced(cluster.client.clone(), namespace).create(&PostParams::default(), &event).await.map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_notice_hides_another_with_the_same_reason() {
+        let notices = ["a", "b", "a", "c"].map(|text| Notice { node: None, reason: "Any", message: text.to_owned() });
+        assert_eq!(Vec::from_iter(combined(&notices).into_iter().map(|notice| notice.message)), ["a | b | c"]);
     }
 }

@@ -54,8 +54,15 @@ struct Operator {
     cluster: Cluster,
     managers: Managers,
     events: Events,
-    /// The steps that have failed, by their description: when each may be tried again, and its last pause.
-    failed: BTreeMap<String, (Instant, Duration)>,
+    /// The steps that have failed, by their description.
+    failed: BTreeMap<String, Failure>,
+}
+
+struct Failure {
+    retry_at: Instant,
+    pause: Duration,
+    /// The first failure has none. It is often a race that the next pass sees.
+    notice: Option<Notice>,
 }
 
 /// Decides for as long as this replica holds the Lease, until told to end.
@@ -140,24 +147,25 @@ impl Operator {
     }
 
     /// Sends the notices, and carries out the first step that has not failed lately. True if there was one.
-    async fn follow(&mut self, plan: Plan, observed: &mut Observed) -> bool {
+    async fn follow(&mut self, mut plan: Plan, observed: &mut Observed) -> bool {
+        self.failed.retain(|_, failure| failure.retry_at.elapsed() < RETRY_MAX);
+        let steps = Vec::from_iter(plan.steps.into_iter().map(|step| (describe(&step), step)));
+        plan.notices.extend(steps.iter().filter_map(|(text, _)| self.failed.get(text)?.notice.clone()));
         self.events.send(&self.cluster, &plan.notices).await;
-        self.failed.retain(|_, (at, _)| at.elapsed() < RETRY_MAX);
-        let mut steps = plan.steps.into_iter().map(|step| (describe(&step), step));
-        let due = steps.find(|(text, _)| self.failed.get(text).is_none_or(|(at, _)| *at <= Instant::now()));
-        let Some((text, step)) = due else { return false };
+        let is_due = |text: &str| self.failed.get(text).is_none_or(|failure| failure.retry_at <= Instant::now());
+        let Some((text, step)) = steps.into_iter().find(|(text, _)| is_due(text)) else { return false };
         tracing::info!("step: {text}");
+        let last_pause = self.failed.remove(&text).map(|failure| failure.pause);
         for action in step {
+            let policy = action.policy().map(str::to_owned);
             if let Err(error) = self.act(action, observed).await {
-                let last = self.failed.get(&text).map(|(_, pause)| *pause);
-                let pause = last.map_or(PAUSE / 2, |pause| RETRY_MAX.min(2 * pause));
-                let message = format!("{text}: {error:#}");
-                tracing::warn!("step failed: {message}");
-                // The first failure is often a race that the next pass sees.
-                if last.is_some() {
-                    self.events.send(&self.cluster, &[Notice { node: None, reason: "StepFailed", message }]).await;
-                }
-                self.failed.insert(text, (Instant::now() + pause, pause));
+                tracing::warn!("step failed: {text}: {error:#}");
+                let pause = last_pause.map_or(PAUSE / 2, |pause| RETRY_MAX.min(2 * pause));
+                let notice = last_pause.map(|_| match policy {
+                    Some(name) => Notice::invalid_policy(&name, &error),
+                    None => Notice { node: None, reason: "StepFailed", message: format!("{text}: {error:#}") },
+                });
+                self.failed.insert(text, Failure { retry_at: Instant::now() + pause, pause, notice });
                 break;
             }
         }

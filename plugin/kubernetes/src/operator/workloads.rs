@@ -45,7 +45,10 @@ impl Cluster {
         let Node { metadata, status, .. } = nodes.get_status(node).await?;
         let mut in_use = status.and_then(|status| status.volumes_in_use).unwrap_or_default();
         in_use.retain(|name| name.strip_prefix(VOLUME_PREFIX) != Some(volume));
-        let patch = json!({ "metadata": { "resourceVersion": metadata.resource_version }, "status": { "volumesInUse": in_use } });
+        let patch = json!({
+            "metadata": { "resourceVersion": metadata.resource_version },
+            "status": { "volumesInUse": in_use },
+        });
         Ok(nodes.patch_status(node, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)?)
     }
 }

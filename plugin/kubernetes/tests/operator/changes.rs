@@ -74,8 +74,7 @@ fn the_policies_of_the_chart_follow_its_values_and_others_stay() {
         (Vec::from_iter(policies.map(|settings| settings.every_s)), world.says("PolicyInvalid", "new name"))
     };
     assert_eq!(set(json!({ "own": { "every": "1h", "keep": [24, 7] } })), (vec![0, 3600], false));
-    let daily =
-        json!({ "every": "daily", "keep": 3, "timeZone": "europe/berlin", "weekdays": "mon-fri", "keepWeekly": 4 });
+    let daily = json!({ "every": "daily", "keep": 3, "timeZone": "europe/berlin", "weekdays": ["mon-wed", "sat"], "keepWeekly": 4 });
     assert_eq!(set(json!({ "own": daily })), (vec![0, 86_400], false));
     assert_eq!(
         set(json!({ "own": { "every": "1h", "keep": 3, "store": "nas", "verify": true } })),
