@@ -32,11 +32,20 @@ containers:
 {{ .Values.stateDirectory | default "/var/lib/ashlar" }}
 {{- end }}
 
+{{/* Pods mount the parent of a store's folder. Kubelet would create a missing folder, and so hide a missing mount. */}}
+{{- define "system.storeParent" -}}
+{{- $parent := trimPrefix "file://" .url | clean | dir }}
+{{- if eq $parent "/" }}
+{{- fail (printf "the store %s must be a folder below the mount point of its file server" .url) }}
+{{- end }}
+{{- $parent }}
+{{- end }}
+
 {{/* The table backup_stores of a data client, as JSON. */}}
 {{- define "system.stores" -}}
 {{- $all := dict }}
 {{- range $name, $store := .Values.backupStores }}
-{{- $own := dict "url" $store.url }}
+{{- $own := dict "url" (replace "file://" (print "file:///stores/" $name) $store.url) }}
 {{- if hasPrefix "s3:" $store.url }}
 {{- $_ := set $own "environment_file" (printf "/run/secrets/stores/%s/environment" $name) }}
 {{- end }}
@@ -144,7 +153,7 @@ containers:
       - { name: secret-{{ $name }}, mountPath: /run/secrets/stores/{{ $name }}, readOnly: true }
       {{- end }}
       {{- if hasPrefix "file:" $store.url }}
-      - { name: store-{{ $name }}, mountPath: {{ trimPrefix "file://" $store.url | quote }}, mountPropagation: HostToContainer }
+      - { name: store-{{ $name }}, mountPath: {{ include "system.storeParent" $store | print "/stores/" $name | quote }}, mountPropagation: HostToContainer }
       {{- end }}
       {{- end }}
 volumes:
@@ -154,7 +163,7 @@ volumes:
   - { name: secret-{{ $name }}, secret: { secretName: {{ quote $store.secret }}, optional: true, defaultMode: 0400 } }
   {{- end }}
   {{- if hasPrefix "file:" $store.url }}
-  - { name: store-{{ $name }}, hostPath: { path: {{ trimPrefix "file://" $store.url | quote }}, type: DirectoryOrCreate } }
+  - { name: store-{{ $name }}, hostPath: { path: {{ include "system.storeParent" $store | quote }}, type: DirectoryOrCreate } }
   {{- end }}
   {{- end }}
   - { name: state, hostPath: { path: {{ include "system.stateDirectory" $ | quote }}, type: DirectoryOrCreate } }
