@@ -85,7 +85,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::CheckDisks => node::check_disks(),
         Command::Hold => node::set_hold(true),
         Command::Release => node::set_hold(false),
-        Command::Rescue { place, arguments } => Err(node::rescue(&place, &arguments)),
+        Command::Rescue { place, arguments } => node::rescue(&place, &arguments),
         Command::Start { role: Role::Manager, .. } if !runtime()?.block_on(node::wait_for_release())? => Ok(()),
         Command::Start { role, place } => Err(node::start(role, &place)),
         Command::Task { task, place } => Ok(node::report(&node::carry_out(serde_json::from_str(&task)?, &place)?)?),

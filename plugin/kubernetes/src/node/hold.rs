@@ -4,9 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, ensure};
 
-use super::start::replace_with;
 use super::{Place, config};
 use crate::core::role::Role;
 
@@ -40,13 +39,12 @@ pub async fn wait_for_release() -> anyhow::Result<bool> {
     }
 }
 
-/// Runs `mdm rescue`. Returns only if it cannot.
-pub fn rescue(place: &Place, arguments: &[String]) -> anyhow::Error {
-    if !Path::new(MARKER).exists() {
-        return anyhow!("stop this manager first: run `ashlar-kube hold`, and delete its pod");
-    }
-    match config::write(Role::Manager, place) {
-        Ok(path) => replace_with(Command::new("mdm").args(["rescue", "--config"]).arg(path).args(arguments)),
-        Err(error) => error,
-    }
+/// Runs `mdm rescue`.
+pub fn rescue(place: &Place, arguments: &[String]) -> anyhow::Result<()> {
+    ensure!(Path::new(MARKER).exists(), "stop this manager first: run `ashlar-kube hold`, and delete its pod");
+    let path = config::write(Role::Manager, place)?;
+    let status = Command::new("mdm").args(["rescue", "--config"]).arg(path).args(arguments).status();
+    ensure!(status.context("cannot run mdm")?.success(), "the rescue has failed");
+    eprintln!("In a pod, start the manager with `ashlar-kube release`. The operator joins the other managers.");
+    Ok(())
 }

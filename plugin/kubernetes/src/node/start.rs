@@ -15,6 +15,8 @@ use crate::core::role::{Role, address};
 const TOKENS_DIRECTORY: &str = "/run/secrets/join";
 /// The key of a token that an administrator has stored for all nodes.
 const SHARED_TOKEN: &str = "token";
+/// The key of a token for daemons that have an identity, after the loss of all managers.
+const REJOIN_TOKEN: &str = "rejoin";
 const DISK_CHECK_PAUSE: Duration = Duration::from_secs(600);
 
 /// A join token, as the operator stores it.
@@ -39,6 +41,10 @@ pub fn start(role: Role, place: &Place) -> anyhow::Error {
     let prepared = config::write(role, place).and_then(|path| {
         if config::identity(role)?.is_none() {
             join(role, place, &path).context(NoIdentity)?;
+        } else if let Ok(token) = read_token(REJOIN_TOKEN)
+            && let Err(error) = join_with(&token, role, &path)
+        {
+            tracing::warn!("cannot join with the token '{REJOIN_TOKEN}', so the identity stays: {error:#}");
         }
         if role == Role::Server {
             // It ends with the container.
@@ -65,12 +71,19 @@ pub fn check_disks() -> ! {
     }
 }
 
+fn read_token(key: &str) -> std::io::Result<String> {
+    std::fs::read_to_string(Path::new(TOKENS_DIRECTORY).join(key))
+}
+
 fn join(role: Role, place: &Place, config: &Path) -> anyhow::Result<()> {
-    let read = |key: &str| std::fs::read_to_string(Path::new(TOKENS_DIRECTORY).join(key));
-    let token = match read(&role.token_key(&place.node)) {
+    let token = match read_token(&role.token_key(&place.node)) {
         Ok(text) => serde_json::from_str::<StoredToken>(&text)?.token,
-        Err(_) => read(SHARED_TOKEN).ok().context("there is no join token for it")?,
+        Err(_) => read_token(SHARED_TOKEN).ok().context("there is no join token for it")?,
     };
+    join_with(&token, role, config)
+}
+
+fn join_with(token: &str, role: Role, config: &Path) -> anyhow::Result<()> {
     let mut command = Command::new(role.program());
     let joined = succeed(command.args(["join", "--config"]).arg(config).env("ASHLAR_JOIN_TOKEN", token.trim()))?;
     tracing::info!("{}", joined.lines().next().unwrap_or_default());
@@ -93,6 +106,6 @@ pub fn scli(place: &Place, arguments: &[String]) -> anyhow::Error {
         .map_or_else(|error| error, |_| replace_with(command().args(arguments)))
 }
 
-pub(super) fn replace_with(command: &mut Command) -> anyhow::Error {
+fn replace_with(command: &mut Command) -> anyhow::Error {
     anyhow::Error::new(command.exec()).context(format!("cannot run {}", command.get_program().display()))
 }
