@@ -74,7 +74,9 @@ pub fn decide(facts: &Facts) -> Plan {
         planner.provide_policies(system);
         planner.allow_backups();
         planner.upgrade(system);
-        let is_done = planner.plan.steps.is_empty() && !planner.plan.is_waiting;
+        // The managers may refuse a policy for ever. Its step comes first, so a good one is there in time.
+        let has_work = planner.plan.steps.iter().flatten().any(|action| action.policy().is_none());
+        let is_done = !has_work && !planner.plan.is_waiting;
         if is_done && system.is_serving && !facts.state.is_installed {
             planner.save(|state| state.is_installed = true);
         }

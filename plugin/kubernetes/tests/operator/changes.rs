@@ -82,3 +82,13 @@ fn the_policies_of_the_chart_follow_its_values_and_others_stay() {
     );
     assert_eq!(set(json!({})), (vec![0], false));
 }
+
+#[test]
+fn a_policy_that_cannot_be_added_does_not_hold_up_the_installation() {
+    let mut world = World::installed(1, 3);
+    world.facts.settings.policies = serde_json::from_value(json!({ "own": { "every": "1h", "keep": 3 } })).unwrap();
+    world.facts.state.policies.insert("own".to_owned());
+    world.facts.state.is_installed = false;
+    let actions = decide(&world.facts).steps.concat();
+    assert!(matches!(&actions[..], [Action::Command(_), Action::Save(state)] if state.is_installed), "{actions:?}");
+}
