@@ -23,6 +23,7 @@
 
 pub mod eras;
 mod local_reads;
+pub mod shares;
 mod state;
 mod steps;
 pub mod take_over;
