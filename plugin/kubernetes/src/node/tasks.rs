@@ -11,7 +11,7 @@ use rustix::fs::FallocateFlags;
 
 use super::survey::{Wishes, survey};
 use super::{ADMIN_DIRECTORY, Place, config, succeed};
-use crate::core::role::Role;
+use crate::core::role::{Role, STATE_DIRECTORY};
 use crate::core::task::Task;
 
 /// The name of a new system.
@@ -72,6 +72,10 @@ fn forget(role: Role) -> anyhow::Result<()> {
         result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
     };
     unless_missing(file).with_context(|| format!("cannot delete {}", role.device_file()))?;
+    if role == Role::Server {
+        let health = format!("{STATE_DIRECTORY}/health");
+        unless_missing(fs::remove_dir_all(&health)).with_context(|| format!("cannot delete {health}"))?;
+    }
     unless_missing(fs::remove_dir_all(role.directory())).with_context(|| format!("cannot delete {}", role.directory()))
 }
 
