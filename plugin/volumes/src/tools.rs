@@ -242,7 +242,9 @@ async fn mount_with(
         Some(FileSystem::Xfs) if ignores_journal => options.extend(["norecovery", "nouuid"]),
         // A container may still hold the dead mount of an earlier mapping.
         Some(FileSystem::Xfs) => options.push("nouuid"),
-        Some(FileSystem::Ext4) | None => {}
+        // Without it, ext4 can confirm an `fsync` that was waiting when its journal failed, as at a fence.
+        Some(FileSystem::Ext4) => options.push("dioread_lock"),
+        None => {}
     }
     if !spec.mount_options.is_empty() {
         options.push(&spec.mount_options);

@@ -82,7 +82,7 @@ pub fn mount(state: &State, name: &str, device: &str) -> anyhow::Result<PathBuf>
     // Blocks as the volume has them: small file systems get smaller ones otherwise.
     run("mkfs.ext4", &["-q", "-F", "-b", "4096", "-E", "nodiscard", device])?;
     let path = target.display().to_string();
-    run("mount", &[device, &path])?;
+    run("mount", &["-o", "dioread_lock", device, &path])?;
     Ok(target)
 }
 

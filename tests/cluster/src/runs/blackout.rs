@@ -99,11 +99,11 @@ fn black_out(
     })?;
     let device = device.context("attached")?.display().to_string();
     // Mounting replays the file system's journal; after that it must be clean.
-    shell::succeed("mount", &[&device, &mount.display().to_string()])?;
+    shell::succeed("mount", &["-o", "dioread_lock", &device, &mount.display().to_string()])?;
     acknowledged.check()?;
     shell::succeed("umount", &[&mount.display().to_string()])?;
     shell::succeed("e2fsck", &["-fn", &device])?;
-    shell::succeed("mount", &[&device, &mount.display().to_string()])?;
+    shell::succeed("mount", &["-o", "dioread_lock", &device, &mount.display().to_string()])?;
     outcome.records += acknowledged.total();
     outcome.writes += expected.answered();
     outcome.healing.push(span);

@@ -60,7 +60,7 @@ END
         scli volume map own --sdc own
         until [ -b /dev/ashlar/own ]; do sleep 1; done
         mke2fs -q -t ext4 -b 4096 -N 8192 /dev/ashlar/own
-        echo \"/dev/ashlar/own /srv/data ext4 _netdev,nofail,x-systemd.device-timeout=infinity 0 2\" >>/etc/fstab
+        echo \"/dev/ashlar/own /srv/data ext4 _netdev,dioread_lock,nofail,x-systemd.device-timeout=infinity 0 2\" >>/etc/fstab
         systemctl daemon-reload
         mount /srv/data
         sync",
