@@ -1,6 +1,6 @@
 //! Volumes come out of devices alone, when no daemon runs any more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -185,18 +185,37 @@ fn from_one_server(dead: &Dead) -> anyhow::Result<()> {
         let is_right = if is_here { part[range.clone()] == whole[range] } else { part[range].iter().all(|b| *b == 0) };
         ensure!(is_right, "chunk {chunk} is not as it should be");
     }
-    // The other disks turn up. If only they have the write that got no answer, the first disk looks out of date.
+    // The other disks turn up. If only they have the last write or merge, the first disk looks out of date.
     let resume = || dead.export(&["--volume", "db", "--to", "part.img"], &dead.devices.concat());
-    let exported = dead.expected.unanswered(160 * MIB).filter(|block| !missing.contains(&(block.start as u64 / MIB)));
-    let [newest, first] = ["again.img", "part.img"].map(|name| std::fs::read(dead.folder.join(name)));
-    let (newest, first) = (newest?, first?);
-    if exported.is_some_and(|block| newest[block.clone()] != first[block]) {
-        let refusal = String::from_utf8(shell::output(&mut resume()?)?.stderr)?;
-        ensure!(refusal.contains("remove it and start again"), "{refusal}");
+    let resumed = shell::output(&mut resume()?)?;
+    if !resumed.status.success() {
+        let refusal = String::from_utf8(resumed.stderr)?;
+        ensure!(refusal.contains("remove it and start again") && is_behind(only, &dead.devices.concat())?, "{refusal}");
         std::fs::remove_file(dead.folder.join("part.img"))?;
+        shell::run(&mut resume()?)?;
     }
-    shell::run(&mut resume()?)?;
-    dead.check_image("part.img")
+    same(&dead.folder.join("part.img"), &dead.folder.join("again.img"))
+}
+
+/// True if one of `all` devices has a later entry in a placement group of `some`.
+fn is_behind(some: &[PathBuf], all: &[PathBuf]) -> anyhow::Result<bool> {
+    let newest = last_entries(all)?;
+    Ok(last_entries(some)?.iter().any(|(group, last)| *last < newest[group]))
+}
+
+fn last_entries(devices: &[PathBuf]) -> anyhow::Result<BTreeMap<String, u64>> {
+    let mut entries = BTreeMap::new();
+    for device in devices {
+        let verdict =
+            shell::output(Command::new(programs::path("inspect")?).args(["verdict", "-o", "json"]).arg(device))?;
+        for group in answer(&verdict)?.as_array().context("no groups")? {
+            let logged = group["last_entry"].as_str().and_then(|version| version.split_once('/')?.1.parse().ok());
+            let last = logged.max(group["committed"].as_u64()).context("no last entry")?;
+            let newest = entries.entry(group["placement_group"].to_string()).or_default();
+            *newest = last.max(*newest);
+        }
+    }
+    Ok(entries)
 }
 
 fn served(dead: &Dead) -> anyhow::Result<()> {
