@@ -197,7 +197,12 @@ impl Layers {
         self.recorded.give_back(slot);
     }
 
-    pub(crate) fn take_record(&mut self) -> Option<u32> {
+    /// Also a withheld one. For a record that no replay makes: its checkpoint has the ended merges too.
+    pub(crate) fn take_any_record(&mut self) -> Option<u32> {
+        self.recorded.take()
+    }
+
+    fn take_record(&mut self) -> Option<u32> {
         if self.recorded.left() > self.withheld { self.recorded.take() } else { None }
     }
 

@@ -135,6 +135,7 @@ impl Store {
         }
         self.wake_merges();
         if !job.bad_blocks.is_empty() {
+            self.record_sources(job.target.chunk);
             // After a crash, they may only have been overwritten by later entries.
             self.check_layer(self.final_target(job.target, Seq(0)), out);
         }

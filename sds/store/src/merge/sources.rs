@@ -49,13 +49,12 @@ pub(crate) struct KeptSources {
 }
 
 impl KeptSources {
-    pub(crate) fn insert(&mut self, places: Layer, checksums: Box<BlockChecksums>, slot: Option<u32>) -> SourceId {
+    pub(crate) fn insert(&mut self, places: Layer, checksums: Box<BlockChecksums>, slot: Option<u32>) {
         let id = (places.key.chunk, self.inserted);
         self.inserted += 1;
         self.by_id.insert(id, KeptSource { places, checksums, slot, due: Nanos(0), pause_ms: PAUSE_MS_MIN });
         self.by_slot.extend(slot.map(|slot| (slot, id)));
         self.by_due.insert((Nanos(0), id));
-        id
     }
 
     pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = &Layer> {
@@ -105,13 +104,19 @@ impl Store {
     pub(crate) fn keep_source(&mut self, places: Layer, merged: &BlockChecksums) {
         let mut checksums: Box<BlockChecksums> = Box::new([0; _]);
         places.present.iter().map(usize::from).for_each(|block| checksums[block] = merged[block]);
-        let id = self.merges.sources.insert(places, checksums, None);
-        self.record_source(id);
+        self.merges.sources.insert(places, checksums, None);
+    }
+
+    /// Runs after a merge has freed the record of its source, which may be the only free one.
+    pub(crate) fn record_sources(&mut self, chunk: ChunkId) {
+        for id in Vec::from_iter(self.merges.sources.by_id.range(ids_of(chunk)).map(|(id, _)| *id)) {
+            self.record_source(id);
+        }
     }
 
     fn record_source(&mut self, id: SourceId) {
         if self.merges.sources.by_id[&id].slot.is_none()
-            && let Some(slot) = self.layers.take_record()
+            && let Some(slot) = self.layers.take_any_record()
         {
             self.merges.sources.by_id.entry(id).and_modify(|kept| kept.slot = Some(slot));
             self.prepare_source_change(id);

@@ -127,6 +127,24 @@ fn unreadable_blocks_of_both_layers_outlast_merges_and_restarts() {
 }
 
 #[test]
+fn an_unreadable_block_outlasts_its_merge_and_a_restart_in_a_full_chunk_table() {
+    let mut scene = Scene::new(16, Options::default());
+    scene.fill(1);
+    scene.write(layer(1, 0, 1), 6, 1);
+    (1..=scene.machine.store.space().records_free).for_each(|chunk| scene.zero(layer(1, chunk, 0), 0, 1));
+    scene.settle();
+    assert_eq!(scene.machine.store.space().records_free, 0);
+    scene.machine.disk.unreadable = vec![scene.place_of(scene.value)];
+    scene.merge(0, 1, 0);
+    scene.settle();
+    assert!(!scene.bad_blocks().is_empty());
+    restart(&mut scene);
+    scene.machine.disk.unreadable.clear();
+    (0..3).for_each(|_| scene.rest());
+    scene.check();
+}
+
+#[test]
 fn an_unreadable_pack_outlasts_its_merge_and_a_restart() {
     let mut scene = Scene::new(32, Options::default());
     scene.fill(1);
