@@ -145,7 +145,8 @@ async fn submit(
             Ok(_) => {}
             Err(error) if error.status().is_some() => {
                 let is_permanent = error.is_permanent();
-                let reason = failed(&format!("it rejected {to}"))(error).to_string();
+                let verb = if is_permanent { "rejected" } else { "deferred" };
+                let reason = failed(&format!("it {verb} {to}"))(error).to_string();
                 rejected.push(Refusal { to: to.clone(), reason, is_permanent });
             }
             Err(error) => return Err(failed("the connection failed")(error)),
