@@ -37,7 +37,7 @@ pub struct Metrics {
 }
 
 /// Name, help and source of each gauge.
-const GAUGES: [(&str, &str, fn(&Stats) -> u64); 16] = [
+const GAUGES: [(&str, &str, fn(&Stats) -> u64); 17] = [
     ("leader", "1 if this MDM is the leader", |f| u64::from(f.leads)),
     ("raft_term", "Current Raft term", |f| f.term),
     ("raft_committed_index", "Index of the last committed Raft entry known to this MDM", |f| f.committed),
@@ -51,6 +51,7 @@ const GAUGES: [(&str, &str, fn(&Stats) -> u64); 16] = [
     ("sds_connected", "Connected data servers", |f| f.connected_sds as u64),
     ("volumes", "Volumes", |f| f.volumes as u64),
     ("mappings", "Mappings", |f| f.mappings as u64),
+    ("shares", "Volumes that are in use as shares", |f| f.shares as u64),
     ("connections", "Open control connections to this MDM", |f| f.connections as u64),
     ("followers", "Connections that receive cluster map updates from this MDM", |f| f.followers as u64),
     ("requests_waiting", "Requests waiting to be committed, or to take effect after the commit", |f| {

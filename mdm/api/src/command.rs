@@ -41,6 +41,7 @@ use crate::protection::Protection;
 use crate::recovery::RecoveryCommand;
 use crate::release::DaemonVersion;
 use crate::replication::{Goal, GroupChange, ReplicationCommand, ReplicationView, ReplicatorCommand};
+use crate::share::{ShareAssignments, ShareCommand, ShareReport, ShareView};
 use crate::task::{TaskEvent, TaskId};
 use crate::trash::{TrashCommand, TrashView};
 
@@ -482,6 +483,8 @@ pub enum AdminCommand {
     Recovery(RecoveryCommand),
     /// About removed volumes that can be restored.
     Trash(TrashCommand),
+    /// About volumes whose files several hosts use.
+    Share(ShareCommand),
 }
 
 impl AdminCommand {
@@ -681,6 +684,8 @@ pub enum Query {
     Protection,
     /// What would this change of a group's roles do, and what stands in its way? Answered by [`QueryAnswer::May`].
     RoleChange(ObjectRef, GroupChange),
+    /// Which shares do I own and use? Only a data client asks this.
+    Shares(ShareReport),
 }
 
 /// An answer to a question.
@@ -709,6 +714,8 @@ pub enum QueryAnswer {
     Scope(Option<String>),
     /// In the order of the volumes' ids.
     Protection(Vec<Protection>),
+    /// To `Shares`.
+    Shares(ShareAssignments),
 }
 
 /// Everything there is to see, at one revision.
@@ -803,6 +810,9 @@ pub struct ViewExtra {
     /// See [`SystemView::trash`]. `None` until all managers know the trash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trash: Option<Vec<TrashView>>,
+    /// See [`SystemView::share`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shares: Vec<ShareView>,
 }
 
 impl SystemView {

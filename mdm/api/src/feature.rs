@@ -58,6 +58,8 @@ pub enum Feature {
     CutBudgets,
     /// Devices share units between sparse layers, merge by themselves, and log the changes of their metadata.
     DeviceFormat3,
+    /// Several hosts use a volume's files through its owner.
+    Shares,
 }
 
 impl Feature {
@@ -87,6 +89,7 @@ impl Feature {
             KeptCuts => (19, 10, [0, 4]),
             CutBudgets => (20, 10, [0, 4]),
             DeviceFormat3 => (21, 1, [0, 4]),
+            Shares => (22, 10, [0, 4]),
         }
     }
 

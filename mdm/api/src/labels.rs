@@ -4,6 +4,15 @@ use crate::footprint::Use;
 use crate::model::{KEY_LABEL, LOCK_LABEL, SERIES_KEEP_LABEL, WHEN_FULL_FAIL, WHEN_FULL_LABEL};
 use crate::policy::{CONTAINER_POLICY_LABELS, POLICY_SNAPSHOT_LABEL};
 
+/// How far the creation of a file system is: Docker's label, and CSI's. A volume has at most one of them.
+pub const FORMAT_STATE_LABELS: [&str; 2] = ["docker.state", "csi.state"];
+/// Their value from before the first write until the file system is complete.
+pub const FORMAT_BEGUN: &str = "making";
+/// Their value afterwards.
+pub const FORMAT_DONE: &str = "made";
+/// Set for good when the file system is complete.
+pub const FORMATTED_LABEL: &str = "filesystem.created";
+
 /// What a label may be set to. The leader checks new values. Stored ones are never checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -60,6 +60,7 @@ pub mod removal;
 pub mod replication;
 pub mod rights;
 pub mod roles;
+pub mod share;
 pub mod slow;
 pub mod space;
 pub mod task;

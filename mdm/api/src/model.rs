@@ -19,6 +19,7 @@ use crate::nvme::NvmeHost;
 use crate::protection::{Backups, Identity};
 use crate::recollection::RescueNotes;
 use crate::replication::{Part, Replica, ReplicaNotes};
+use crate::share::Share;
 use crate::slow::SlowMark;
 use crate::trash::Trashed;
 
@@ -523,6 +524,9 @@ pub struct VolumeExtra {
     /// What replication has noted.
     #[serde(skip_serializing_if = "is_default")]
     pub replica: ReplicaNotes,
+    /// Set while it has users as a share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<Box<Share>>,
 }
 
 impl VolumeExtra {

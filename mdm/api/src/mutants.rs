@@ -123,11 +123,17 @@ pub enum Mutant {
     ForgetFormerReplica,
     /// A failover removes the volumes that its cut lacks (I47).
     DropLateMember,
+    /// The owner of a share answers without a lease (I51).
+    ShareWithoutLease,
+    /// A new owner does not wait for the lease of the last one (I51).
+    ShareWithoutWait,
+    /// The leader does not wait for the owner when it removes a user (I52).
+    RemoveUserAtOnce,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 60] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -185,6 +191,9 @@ impl Mutant {
         Self::TrustBaseAfterLoss,
         Self::ForgetFormerReplica,
         Self::DropLateMember,
+        Self::ShareWithoutLease,
+        Self::ShareWithoutWait,
+        Self::RemoveUserAtOnce,
     ];
 }
 

@@ -6,6 +6,7 @@ use crate::feature::Feature;
 use crate::invite::Invited;
 use crate::model::UserRole::{self, Administrator, Configure, Monitor, Security, SuperUser};
 use crate::nvme::TargetCommand;
+use crate::share::ShareCommand;
 use crate::trash::TrashCommand;
 
 impl UserRole {
@@ -127,6 +128,8 @@ impl AdminCommand {
             Self::Trash(TrashCommand::Restore { .. }) => ("restore_from_trash", Configure),
             Self::Trash(TrashCommand::Empty { .. }) => ("empty_trash", Configure),
             Self::Trash(TrashCommand::KeepFor { .. }) => ("set_trash", Administrator),
+            Self::Share(ShareCommand::AddUser { .. }) => ("add_share_user", Configure),
+            Self::Share(ShareCommand::HandOver { .. }) => ("hand_over_share", Configure),
             Self::Recovery(command) => (command.name(), Administrator),
             Self::Replication(command) => (command.name(), Administrator),
         }
@@ -172,6 +175,7 @@ impl Request {
                 | Query::Protection
                 | Query::RoleChange(..),
             ) => Some(Monitor),
+            Self::Query(Query::Shares(_)) => None,
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),

@@ -15,7 +15,11 @@ use crate::{SCRIPT, STYLE, links, words};
 /// The groups of the navigation: title, path, and the kinds of objects below it.
 const GROUPS: [(&str, &str, &[&str]); 5] = [
     ("Overview", "", &[]),
-    ("Volumes", "/list/volume", &["snapshot", "trash", "protection", "policy", "replication", "sdc", "nvme-host"]),
+    (
+        "Volumes",
+        "/list/volume",
+        &["snapshot", "share", "trash", "protection", "policy", "replication", "sdc", "nvme-host"],
+    ),
     ("Storage", "/storage", &["storage-pool", "sds", "device", "mdm", "sdt"]),
     ("Activity", "/activity", &["job", "event", "audit"]),
     ("Settings", "/settings", &["user", "project", "peer", "join-token"]),

@@ -54,6 +54,9 @@ pub fn names<'a>(view: &'a SystemView, noun: &str) -> Box<dyn Iterator<Item = (u
         "policy" => Box::new(view.policies.iter().map(|one| (one.policy.id.0, one.policy.name.as_str()))),
         "replication" => Box::new(view.replication.groups.iter().map(|one| (one.group.id.0, one.group.name.as_str()))),
         "peer" => Box::new(view.replication.peers.iter().map(|one| (one.peer.id.0, one.peer.name.as_str()))),
+        "share" => {
+            Box::new(view.volumes.iter().filter(|one| one.share().is_some()).map(|one| (one.id.0, one.name.as_str())))
+        }
         "trash" => Box::new(view.trash().iter().map(|one| (one.id.0, one.name.as_str()))),
         "project" => Box::new(view.projects.iter().map(|one| (one.id.0, one.name.as_str()))),
         "job" => Box::new(view.jobs.iter().map(|one| (one.id.0, one.kind.word()))),

@@ -52,6 +52,12 @@ fn usual(noun: &str) -> Usual {
             &["state"],
             &[],
         ),
+        "share" => usual(
+            &["name", "state", "owner", "users", "standbys", "problem"],
+            "name",
+            &["state"],
+            &[("share", "hand-over")],
+        ),
         "trash" => usual(
             &["name", "removed_s", "data_bytes", "container_name", "expires_s", "removed_by", "project"],
             "-removed_s",

@@ -5,11 +5,12 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 24] = [
+const NOUNS: [(&str, &str, &str); 25] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
     ("protection", "volume", "Protection"),
+    ("share", "share", "Shares"),
     ("trash", "removed volume", "Trash"),
     ("job", "job", "Jobs"),
     ("replication", "replication group", "Replication groups"),
@@ -99,6 +100,7 @@ pub fn button(verb: &Verb) -> String {
         ("volume", "set-access") => "Change access",
         ("volume", "set-access-limit") => "Read-only or writable",
         ("volume", "backup") => "Back up",
+        ("share", "hand-over") => "Hand over",
         ("trash", "empty") => "Delete for good",
         ("storage-pool", "set-trash") => "Time in the trash",
         ("job", "cancel") => "Cancel job",
@@ -173,6 +175,7 @@ pub fn done(verb: &Verb) -> String {
         ("snapshot", "add") => "The snapshot was taken.".to_owned(),
         ("alert", "mute") => "The alert is muted.".to_owned(),
         ("alert", "unmute") => "The alert is no longer muted.".to_owned(),
+        ("share", "hand-over") => "The handover has started.".to_owned(),
         ("trash", "empty") => "Deleted.".to_owned(),
         ("snapshot" | "trash", "restore") => "The volume was restored.".to_owned(),
         ("volume", "resize") => "The volume has its new size. Now grow its file system on the client.".to_owned(),

@@ -28,7 +28,7 @@ mod testing;
 #[cfg(test)]
 mod volume_table;
 
-pub use answers::{admit, advice, alerts, assessment, places, view, why_slow};
+pub use answers::{admit, advice, alerts, assessment, places, shares, view, why_slow};
 pub use observed::Observed;
 pub use observed::{capacity, latencies, renewals, versions, waits};
 pub use planning::{detector, first_table, reconcile, rescue};

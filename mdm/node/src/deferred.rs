@@ -223,7 +223,7 @@ fn decide(
             let is_gone = |sdc: &SdcId| {
                 state.mappings().get(&(*volume, *sdc)).is_none_or(|mapping| !mapping.revoked && mapping.fenced)
             };
-            sdcs.iter().all(is_gone).then(|| Ok(command_answer(waiting)))
+            (sdcs.iter().all(is_gone) && !is_leaving_share(state, *volume, sdcs)).then(|| Ok(command_answer(waiting)))
         }
         Until::Removed { volume } => (!state.volumes().contains_key(volume)).then(|| Ok(command_answer(waiting))),
         Until::Snapshots { taken, volumes } => {
@@ -241,6 +241,13 @@ fn decide(
             usable(state, *volume, *sdc, *opener, ticket)
         }
     }
+}
+
+/// I52. After the last user, the answer also waits for the end of the share, so that the volume can be removed.
+fn is_leaving_share(state: &State, volume: VolumeId, sdcs: &[SdcId]) -> bool {
+    state.share(volume).is_some_and(|share| {
+        share.users.is_empty() || sdcs.iter().filter_map(|sdc| share.users.get(sdc)).any(|user| user.is_leaving)
+    })
 }
 
 /// The credential of a mapping, once nothing older can write any more (I17).
@@ -348,6 +355,11 @@ fn time_out(state: &State, observed: &Observed, waiting: &Waiting) -> Result<Box
             ErrorCode::TimedOut,
             format!("Do not stop this SDS yet: {} placement groups still need it", state.groups_that_need(*sds)),
             "other servers are taking over; repeat the command until it succeeds",
+        )),
+        Until::Unmapped { volume, sdcs, .. } if is_leaving_share(state, *volume, sdcs) => Err(CommandError::new(
+            ErrorCode::NotFenced,
+            "Not complete: the owner of the share may still carry out requests of this host",
+            "resolve the alerts of `scli status`, then repeat the command",
         )),
         Until::Unmapped { volume, fence_revision, .. } => Err(not_fenced(state, observed, *volume, *fence_revision)),
         Until::Snapshots { taken, volumes } => match volumes.first() {

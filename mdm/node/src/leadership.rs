@@ -15,6 +15,7 @@ use mdm_core::alerts::LeaderView;
 use mdm_core::events::{Failure, Receiver};
 use mdm_core::mutes::mark_summaries;
 use mdm_core::reconcile::jobs::JobReconciler;
+use mdm_core::reconcile::shares::ShareReconciler;
 use mdm_core::reconcile::trash::Purger;
 use mdm_core::reconcile::{Reconcilers, comparison, maintenance, pause, trust};
 use mdm_core::replication::Replicators;
@@ -52,6 +53,7 @@ pub(crate) struct Leadership {
     pub(crate) is_current: bool,
     reconcilers: Reconcilers,
     jobs: JobReconciler,
+    shares: ShareReconciler,
     /// Commands of the last batch that are undecided.
     reconciling: usize,
     /// The second in which it last checked whether comparisons are due.
@@ -72,6 +74,7 @@ impl Leadership {
             is_current: false,
             reconcilers: Reconcilers::default(),
             jobs: JobReconciler::default(),
+            shares: ShareReconciler::default(),
             reconciling: 0,
             comparisons_checked_s: 0,
             purger: Purger::default(),
@@ -163,6 +166,7 @@ impl Node {
         commands.extend(leadership.jobs.propose(&self.state, &mut self.observed, clock.now, clock.wall_s));
 
         commands.extend(Replicators::propose(&self.state, &self.observed, clock.now, time, is_new_second));
+        commands.extend(leadership.shares.propose(&self.state, &mut self.observed, clock.now));
         commands.extend(table_part);
         leadership.reconciling = commands.len();
         for command in commands {

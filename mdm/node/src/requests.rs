@@ -16,7 +16,7 @@ use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
 use mdm_core::replication::Replicators;
 use mdm_core::view::volumes_since;
-use mdm_core::{Command, LogEntry, admit, jobs, mutes, projects};
+use mdm_core::{Command, LogEntry, admit, jobs, mutes, projects, shares};
 use mdm_raft::DropReason;
 
 use crate::action::Action;
@@ -109,6 +109,10 @@ impl Node {
                 }
                 self.demand_managed(connection, wall_s, command)
             }
+            Request::Query(Query::Shares(_)) => match connection.peer {
+                PeerRole::Sdc(_) => Ok(()),
+                _ => Err(not_yours("only a data client may send this request")),
+            },
             Request::Query(Query::Audit(_)) if self.present_scope(connection).is_some() => person(UserRole::Monitor),
             Request::JoinToken
             | Request::NewJoinToken(_)
@@ -263,6 +267,14 @@ impl Node {
                     Err(error) => self.answer(key, Err(error), out),
                 },
                 _ => self.answer(key, Err(not_yours("only a metadata manager may announce its address")), out),
+            },
+            Request::Query(Query::Shares(report)) => match (peer, self.demand_one_client(clock.now, key, peer)) {
+                (PeerRole::Sdc(sdc), Ok(())) => {
+                    let assignments = shares::report(&self.state, &mut self.observed, sdc, report, clock.now);
+                    self.answer_ok(key, Response::Query(QueryAnswer::Shares(assignments)), out);
+                }
+                (_, Ok(())) => self.answer(key, Err(not_yours("only a data client may serve shares")), out),
+                (_, Err(error)) => self.answer(key, Err(error), out),
             },
             Request::Query(query) => self.read(clock, Read::Query(key, query)),
             Request::Credential { volume, opener } => match peer {
@@ -439,6 +451,7 @@ impl Node {
                         mdm_core::replication::preview(&self.state, &self.observed, &group, &change, clock.wall_s)
                             .map(QueryAnswer::May)
                     }
+                    Query::Shares(_) => unreachable!("it is answered without a read"),
                     Query::Protection => {
                         Ok(QueryAnswer::Protection(jobs::protection(&self.state, scope, clock.wall_s)))
                     }

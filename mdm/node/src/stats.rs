@@ -30,6 +30,7 @@ pub struct Stats {
     pub connected_sds: usize,
     pub volumes: usize,
     pub mappings: usize,
+    pub shares: usize,
     /// Control connections.
     pub connections: usize,
     /// Followers of the map.
@@ -59,6 +60,7 @@ impl Node {
             connected_sds: self.state.sds().values().filter(|sds| sds.connected).count(),
             volumes: self.state.volume_count(),
             mappings: self.state.mappings().len(),
+            shares: self.state.share_count(),
             connections: self.connections.len(),
             followers: self.followers.len(),
             proposals: self.proposals.len(),

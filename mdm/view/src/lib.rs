@@ -9,5 +9,6 @@ pub mod nvme;
 pub mod remedy;
 pub mod replication;
 pub mod rows;
+mod shares;
 pub mod status;
 pub mod unfinished;

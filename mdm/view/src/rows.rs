@@ -85,6 +85,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "peer" => crate::replication::peer_rows(view),
         "job" => crate::jobs::jobs(view),
         "policy" => crate::jobs::policies(view),
+        "share" => crate::shares::rows(view),
         "trash" => view.trash().iter().map(|entry| trashed(view, entry)).collect(),
         "project" => view.projects.iter().map(project).collect(),
         _ => Vec::new(),

@@ -176,7 +176,11 @@ fn data(view: &SystemView, facts: &Assessment) -> String {
         0 => String::new(),
         count => format!(", and {count} more in the trash"),
     };
-    format!("{amount} in {volumes} volume{}{trash}.", if volumes == 1 { "" } else { "s" })
+    let shares = match view.extra.shares.len() {
+        0 => String::new(),
+        count => format!(" ({count} shared)"),
+    };
+    format!("{amount} in {volumes} volume{}{shares}{trash}.", if volumes == 1 { "" } else { "s" })
 }
 
 fn space(view: &SystemView) -> String {

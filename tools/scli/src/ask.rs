@@ -332,6 +332,10 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
                 fields: vec![("id", format!("{id:016x}"))],
             }
         }
+        CommandAnswer::Object { id } if verb.noun == "share" => Outcome::Done {
+            text: "share hand-over: started. `scli share list` shows the new owner.".to_owned(),
+            fields: vec![("id", format!("{id:016x}"))],
+        },
         CommandAnswer::Object { id } if is_queued => Outcome::Done {
             text: "policy run: started. `scli policy list` shows its state.".to_owned(),
             fields: vec![("id", format!("{id:016x}"))],

@@ -3,7 +3,7 @@
 use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Daily use", &["status", "volume", "snapshot", "trash", "login", "logout"]),
+    ("Daily use", &["status", "volume", "snapshot", "share", "trash", "login", "logout"]),
     ("Monitoring", &["alert", "event", "top", "job", "wait", "can", "rehearse"]),
     ("Data protection", &["protection", "policy", "backup", "protect", "rollback", "replication", "peer"]),
     ("Servers and disks", &["storage-pool", "device", "host", "sds", "mdm", "fault-set", "protection-domain"]),

@@ -65,15 +65,15 @@ pub async fn write_out(session: &Session, volumes: impl IntoIterator<Item = &Obj
 fn writers(view: &SystemView, here: Option<&LocalStatus>, volume: VolumeId) -> Writers {
     let own = here.and_then(|here| here.systems.iter().find(|system| system.system == view.system.id));
     let mut writers = Writers::default();
-    let mappings = view.mappings.iter().filter(|mapping| mapping.volume == volume && !mapping.revoked);
-    for mapping in mappings.filter(|mapping| mapping.access != AccessMode::ReadOnly) {
-        if own.is_some_and(|own| own.sdc == mapping.sdc) {
+    let hosts = view.volumes.iter().filter(|own| own.id == volume).flat_map(|own| view.hosts_using(own));
+    for (sdc, _) in hosts.filter(|(_, access)| *access != AccessMode::ReadOnly) {
+        if own.is_some_and(|own| own.sdc == sdc) {
             let local = here.and_then(|here| here.volumes.iter().find(|local| local.volume == volume));
             writers.device = local.and_then(|local| local.device.as_ref()).map(PathBuf::from);
         } else {
-            let client = view.sdcs.iter().find(|client| client.sdc.id == mapping.sdc);
+            let client = view.sdcs.iter().find(|client| client.sdc.id == sdc);
             let name = client.and_then(|client| client.sdc.name.clone());
-            writers.others.insert(name.unwrap_or_else(|| mapping.sdc.to_string()));
+            writers.others.insert(name.unwrap_or_else(|| sdc.to_string()));
         }
     }
     writers

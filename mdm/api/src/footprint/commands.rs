@@ -15,6 +15,7 @@ use crate::nvme::{NvmeCommand, TargetChange};
 use crate::policy::PolicyChange;
 use crate::recovery::RecoveryCommand;
 use crate::replication::{GroupChange, ReplicationCommand};
+use crate::share::ShareCommand;
 use crate::trash::TrashCommand;
 
 impl AdminCommand {
@@ -159,6 +160,10 @@ impl AdminCommand {
             Self::Replication(command) => of_replication(command),
             Self::Recovery(command) => of_recovery(command),
             Self::Trash(command) => of_trash(command),
+            Self::Share(ShareCommand::AddUser { volume, sdc, .. }) => {
+                on_volume(Shares, Use::Share, volume).client(sdc).adds_metadata()
+            }
+            Self::Share(ShareCommand::HandOver { volume, .. }) => on_volume(Shares, Use::Share, volume),
         }
     }
 }

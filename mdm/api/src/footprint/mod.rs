@@ -51,6 +51,8 @@ pub enum Use {
     LeaveGroup,
     AttachPolicy,
     DetachPolicy,
+    /// It gets a user or another owner as a share.
+    Share,
 }
 
 impl Use {
@@ -62,7 +64,7 @@ impl Use {
             Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | Move | Flatten | Switch => true,
             SetAccess(_) | Limit | Unmap | AllowWrites | ForbidWrites | Resize | Rename | Label | Lock | SetKey
             | LabelBackup | MakeThick | MakeThin | SetProject | Remove | MoveAlong | JoinGroup | LeaveGroup
-            | AttachPolicy | DetachPolicy => false,
+            | AttachPolicy | DetachPolicy | Share => false,
         }
     }
 }

@@ -47,6 +47,8 @@ pub enum VolumeRole<'a> {
     Snapshot,
     /// Replication has put it aside, and it may be the last copy of its data (I40).
     SetAside,
+    /// It has users as a share. Only the leader maps it (I51).
+    Share,
 }
 
 /// Who uses a volume.
@@ -139,6 +141,7 @@ pub fn roles<'a>(records: &'a dyn Records, volume: &'a Volume, now_s: u64) -> Ve
     }
     roles.extend(store_of_base(records, volume).map(VolumeRole::BackupBase));
     roles.extend(volume.extra.replica.is_set_aside.then_some(VolumeRole::SetAside));
+    roles.extend(volume.share().map(|_| VolumeRole::Share));
     roles.extend(lock_role(volume, now_s));
     roles.extend(volume.snapshot_origin().map(|_| VolumeRole::Snapshot));
     roles

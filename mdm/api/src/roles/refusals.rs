@@ -63,6 +63,13 @@ impl VolumeRole<'_> {
                 let message = format!("Replication has put '{name}' aside, and it may be the last copy of its data");
                 CommandError::new(PermissionDenied, message, "ask an administrator")
             }
+            Self::Share => {
+                let remedy = "stop its containers first; `scli share list` shows their hosts";
+                CommandError::new(VolumeMapped, format!("Volume '{name}' is in use as a share"), remedy)
+            }
+            Self::Snapshot if usage == Use::Share => {
+                CommandError::new(WrongState, format!("'{name}' is a snapshot"), "clone it, and share the clone")
+            }
             Self::Locked(left_s) => locked(name, left_s),
             Self::Snapshot if usage == Use::MakeThick => {
                 let message = format!("'{name}' is a snapshot, and snapshots are always thin");

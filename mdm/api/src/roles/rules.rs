@@ -24,6 +24,7 @@ impl VolumeRole<'_> {
             | Self::BackupBase(_)
             | Self::Locked(_)
             | Self::SetAside
+            | Self::Share
             | Self::Snapshot => None,
         }
     }
@@ -33,7 +34,7 @@ impl VolumeRole<'_> {
         let is_before = |feature: Feature| attempt.log_rules < feature.log_rules();
         match self {
             Self::UsedByJob(_) => match usage {
-                Map(_) => false,
+                Map(_) | Share => false,
                 Snapshot | RestoreFrom | Overwrite | Backup | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
                 | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
@@ -41,15 +42,14 @@ impl VolumeRole<'_> {
             },
             Self::Temporary { is_needed, .. } => match usage {
                 Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
-                | Move | Flatten | JoinGroup | Map(_) | SetAccess(_) | Rename | Label | Lock | SetKey | LabelBackup => {
-                    false
-                }
+                | Move | Flatten | JoinGroup | Map(_) | SetAccess(_) | Rename | Label | Lock | SetKey | LabelBackup
+                | Share => false,
                 Remove => !is_needed,
                 MakeThick | AttachPolicy => is_before(Feature::GuardedJobVolumes),
                 Limit | Unmap | MakeThin | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
             },
             Self::Leftover(_) => match usage {
-                Backup | Move | Flatten | JoinGroup => false,
+                Backup | Move | Flatten | JoinGroup | Share => false,
                 Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Map(_)
                 | SetAccess(_) | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | AttachPolicy => {
                     is_before(Feature::GuardedJobVolumes)
@@ -58,7 +58,7 @@ impl VolumeRole<'_> {
             },
             Self::Moving { takes_host, .. } => match usage {
                 Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
-                | Move | Flatten | JoinGroup | Remove => false,
+                | Move | Flatten | JoinGroup | Remove | Share => false,
                 Map(_) => takes_host,
                 // The space of the new pool was checked when the move began.
                 MakeThick => is_before(Feature::GuardedJobVolumes),
@@ -66,13 +66,14 @@ impl VolumeRole<'_> {
                 | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::MovingByTool(_) => match usage {
-                Snapshot | RestoreFrom | Backup | AllowWrites | ForbidWrites | Resize | Remove => false,
+                Snapshot | RestoreFrom | Backup | AllowWrites | ForbidWrites | Resize | Remove | Share => false,
                 Map(access) | SetAccess(access) => access == AccessMode::ReadOnly,
                 Overwrite | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
                 | SetProject | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
                 | DetachPolicy => true,
             },
             Self::Namespace(_) => match usage {
+                Share => false,
                 // Two targets would serve different content for a moment.
                 SetKey => false,
                 // Only a data client can switch an open volume over.
@@ -82,6 +83,7 @@ impl VolumeRole<'_> {
                 | Remove | Move | Flatten | MoveAlong | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Reserved => match usage {
+                Share => false,
                 Map(_) => attempt.client.is_none_or(|kind| kind == SdcKind::NvmeHost),
                 Snapshot | RestoreFrom | Overwrite | Backup | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
@@ -90,7 +92,7 @@ impl VolumeRole<'_> {
             },
             Self::Closed { group, .. } => match usage {
                 RestoreFrom | Overwrite | Backup | Map(_) | AllowWrites | ForbidWrites | Resize | Label | SetKey
-                | LabelBackup | Move | Flatten | MoveAlong => false,
+                | LabelBackup | Move | Flatten | MoveAlong | Share => false,
                 // During a switchover it still has whole data, and its policy must not fail.
                 Snapshot => attempt.actor == Actor::Policy && !group.role.is_target(),
                 // These belong to this system, and prepare a failover.
@@ -103,17 +105,17 @@ impl VolumeRole<'_> {
                 Move | Flatten | MoveAlong => group.pause.is_some(),
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | SetProject | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => true,
             },
             Self::Cut(_) => match usage {
-                Overwrite | AllowWrites | ForbidWrites | Resize | Label | SetKey | LabelBackup | Remove | Flatten => {
-                    false
-                }
+                Overwrite | AllowWrites | ForbidWrites | Resize | Label | SetKey | LabelBackup | Remove | Flatten
+                | Share => false,
                 Rename | SetProject | AttachPolicy => is_before(Feature::GuardedCuts),
                 Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | Lock | MakeThick
                 | MakeThin | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | DetachPolicy => true,
             },
             Self::BackupBase(_) => match usage {
+                Share => false,
                 Overwrite | AllowWrites | Resize | LabelBackup | Flatten => is_before(Feature::GuardedBackupBases),
                 // The next backup then reads the whole volume.
                 Remove => true,
@@ -122,7 +124,7 @@ impl VolumeRole<'_> {
                 | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Locked(_) => match usage {
-                AllowWrites | Remove => false,
+                AllowWrites | Remove | Share => false,
                 // A flattened snapshot can no longer restore its volume.
                 Resize | Flatten => is_before(Feature::LockedSizes),
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites
@@ -134,10 +136,21 @@ impl VolumeRole<'_> {
                 Remove | AllowWrites | Overwrite | Resize | Label | SetKey => !attempt.is_of_project,
                 Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites | Rename
                 | Lock | LabelBackup | MakeThick | MakeThin | SetProject | Move | Flatten | MoveAlong | Switch
-                | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => true,
+            },
+            Self::Share => match usage {
+                Map(_) | SetAccess(_) | Overwrite | ForbidWrites | SetKey | Remove => false,
+                // Its users would keep their access.
+                SetProject => false,
+                // A move needs one host that sees all writes, and a share may change its owner at any time.
+                Move | Flatten | MoveAlong | Switch => false,
+                Snapshot | RestoreFrom | Backup | Limit | Unmap | AllowWrites | Resize | Rename | Label | Lock
+                | LabelBackup | MakeThick | MakeThin | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => {
+                    true
+                }
             },
             Self::Snapshot => match usage {
-                MakeThick | JoinGroup => false,
+                MakeThick | JoinGroup | Share => false,
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | SetProject
                 | Remove | Move | Flatten | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,

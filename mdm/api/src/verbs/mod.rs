@@ -13,6 +13,7 @@ mod projects;
 mod quantities;
 mod recovery;
 mod replication;
+mod shares;
 mod table;
 mod trash;
 
@@ -34,6 +35,7 @@ pub static VERBS: &[Verb] = &joined::<
     {
         table::VERBS.len()
             + trash::VERBS.len()
+            + shares::VERBS.len()
             + recovery::VERBS.len()
             + jobs::VERBS.len()
             + nvme::VERBS.len()
@@ -44,6 +46,7 @@ pub static VERBS: &[Verb] = &joined::<
 >([
     table::VERBS,
     trash::VERBS,
+    shares::VERBS,
     recovery::VERBS,
     nvme::VERBS,
     jobs::VERBS,
@@ -52,7 +55,7 @@ pub static VERBS: &[Verb] = &joined::<
     access::VERBS,
 ]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 8]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 9]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {
@@ -217,6 +220,7 @@ fn about_noun(noun: &str) -> &'static str {
         "nvme-host" => "NVMe hosts: hosts that use volumes over NVMe/TCP, without a data client",
         "volume" => "Volumes and their mappings to data clients and NVMe hosts",
         "snapshot" => "Snapshots and clones",
+        "share" => "Volumes that containers on several hosts use at once",
         "trash" => "Removed volumes that can still be restored",
         "job" => "Jobs: moves, backups and restores that the system carries out",
         "policy" => "Policies: snapshots and backups on a schedule",

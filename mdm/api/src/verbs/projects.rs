@@ -34,7 +34,7 @@ impl Verb {
             _ if !is_limited => role.includes(self.role),
             ("audit", "list") => true,
             ("volume", "where" | "move" | "flatten" | "backup") => false,
-            ("volume" | "snapshot" | "trash" | "protection" | "status", _)
+            ("volume" | "snapshot" | "share" | "trash" | "protection" | "status", _)
             | (
                 "system" | "mdm" | "protection-domain" | "storage-pool" | "sdc" | "nvme-host" | "job" | "policy"
                 | "project",

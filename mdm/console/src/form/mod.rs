@@ -24,7 +24,7 @@ fn target(verb: &Verb) -> Option<&'static Argument> {
 fn noun_of(verb: &Verb, argument: &Argument) -> &'static str {
     match argument.name {
         "token" | "objects" | "group" => verb.noun,
-        "volume" if verb.noun == "trash" => verb.noun,
+        "volume" if matches!(verb.noun, "share" | "trash") => verb.noun,
         "accept-loss" | "snapshot" => "volume",
         name => name,
     }

@@ -10,6 +10,7 @@ pub mod places;
 pub(crate) mod projects;
 pub(crate) mod protection;
 pub(crate) mod replication;
+pub mod shares;
 mod trash;
 pub mod view;
 pub mod why_slow;

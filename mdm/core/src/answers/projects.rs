@@ -34,6 +34,7 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
         (pool.awaited, pool.comparison) = (Vec::new(), None);
     }
     let mut extra = ViewExtra::default();
+    extra.shares = kept(view.extra.shares, |one| is_own(&one.volume));
     extra.trash = view.extra.trash.map(|trash| kept(trash, |one| one.project.as_deref() == Some(project)));
     SystemView {
         system,

@@ -178,6 +178,7 @@ pub fn assessed_view(
     let mut volume_use = volume_use(state, observed);
     let mut extra = ViewExtra::default();
     extra.trash = super::trash::views(state, &volume_use);
+    extra.shares = super::shares::views(state, view.observed, view.now);
     volumes.retain(|volume| !volume.is_trashed());
     if state.volume_count() < state.volumes.len() {
         volume_use.retain(|used| !state.volumes[&used.volume].is_trashed());

@@ -22,6 +22,7 @@ pub mod renewals;
 pub(crate) mod replicators;
 pub(crate) mod room;
 pub(crate) mod runners;
+pub(crate) mod shares;
 pub(crate) mod slowness;
 pub(crate) mod survey;
 pub(crate) mod trash;
@@ -48,6 +49,7 @@ use crate::observed::pace::Paces;
 use crate::observed::renewals::Renewals;
 use crate::observed::replicators::Replicators;
 use crate::observed::runners::Runners;
+use crate::observed::shares::ShareReports;
 use crate::observed::slowness::Slowness;
 use crate::observed::versions::Versions;
 use crate::observed::volume_use::Layers;
@@ -127,6 +129,8 @@ pub struct Observed {
     pub renewals: Renewals,
     /// Data clients that run jobs.
     pub runners: Runners,
+    /// The owners and users of shares.
+    pub shares: ShareReports,
     /// Replicators, and the lines to peers.
     pub replicators: Replicators,
     /// NVMe targets and their hosts.
@@ -183,6 +187,7 @@ impl Observed {
         (self.looked_at, self.looked_before) = (now, now);
         self.others_through = None;
         self.runners = Runners::new(now);
+        self.shares = ShareReports::default();
         self.replicators = Replicators::new(now);
     }
 

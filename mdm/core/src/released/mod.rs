@@ -18,6 +18,7 @@ mod protection;
 mod records;
 mod recovery;
 mod replication;
+mod shares;
 mod state;
 mod trash;
 

@@ -18,6 +18,7 @@ use mdm_api::policy::{PolicyChange, PolicyUpdate};
 use mdm_api::project::NO_PROJECT;
 use mdm_api::recovery::RecoveryCommand;
 use mdm_api::replication::{GroupChange, ReplicationCommand};
+use mdm_api::share::ShareCommand;
 use mdm_api::trash::TrashCommand;
 use serde::{Deserialize, Serialize};
 
@@ -376,6 +377,14 @@ impl Subject<'_> {
                 RecoveryCommand::AcknowledgeRescue => (vec![self.system()], String::new()),
                 _ => unreachable!("clippy demands an arm for each variant"),
             },
+            Admin::Share(ShareCommand::AddUser { volume, sdc, access, .. }) => {
+                (vec![self.volume(volume), self.sdc(sdc)], format!("{access:?}"))
+            }
+            Admin::Share(ShareCommand::HandOver { volume, sdc }) => {
+                let successor = sdc.iter().map(|sdc| self.sdc(sdc));
+                ([self.volume(volume)].into_iter().chain(successor).collect(), String::new())
+            }
+            Admin::Share(_) => unreachable!("all commands of shares are named above"),
             Admin::Trash(command) => match command {
                 TrashCommand::Put { volume } => (vec![self.volume(volume)], String::new()),
                 TrashCommand::Restore { volume, name, .. } => {

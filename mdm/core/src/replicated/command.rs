@@ -14,6 +14,7 @@ use mdm_api::replication::{CutId, Space};
 use mdm_api::slow::{SlowMark, SlowStage};
 use serde::{Deserialize, Serialize};
 
+use crate::replicated::apply::shares::ShareStep;
 use crate::replicated::events::{AlertKey, Receiver};
 use crate::replicated::jobs::JobAction;
 use crate::replicated::policies::PolicyAction;
@@ -279,6 +280,8 @@ pub enum LeaderCommand {
     GuardGroups,
     /// Deletes volumes in the trash. Each comes with the time of its removal.
     PurgeTrash { volumes: Vec<(VolumeId, u64)>, reason: PurgeReason },
+    /// A step of a share. It is skipped unless the share still has this version.
+    StepShare { volume: VolumeId, version: Revision, step: ShareStep },
     /// The pool of a group has another fill level.
     SetGroupSpace { group: GroupId, space: Space },
     /// A source gives up a cut, so that its hosts can write.
@@ -350,6 +353,7 @@ impl LeaderCommand {
             Self::ReleaseCut { .. } => "release_cut",
             Self::UpgradeDevices => "upgrade_devices",
             Self::PurgeTrash { .. } => "purge_trash",
+            Self::StepShare { .. } => "step_share",
             Self::GuardGroups => "guard_groups",
         }
     }

@@ -8,6 +8,7 @@ use mdm_api::model::AccessMode::{ReadOnly, ReadWrite};
 use mdm_api::model::{KEY_LABEL, LOCK_LABEL, Limits, SERIES_KEEP_LABEL, SERIES_LABEL, Volume, WHEN_FULL_LABEL};
 use mdm_api::policy::{PolicyChange, PolicySettings};
 use mdm_api::replication::ReplicationCommand;
+use mdm_api::share::ShareCommand;
 
 use super::kinds::Case;
 use crate::replicated::jobs::Runner;
@@ -17,6 +18,10 @@ use crate::{Command, LeaderCommand};
 
 pub(super) fn map(volume: ObjectRef, sdc: &str) -> Admin {
     Admin::MapVolume { volume, sdc: sdc.into(), access: ReadWrite, limits: Limits::default(), allow_multiple: true }
+}
+
+pub(super) fn share(volume: ObjectRef) -> Admin {
+    Admin::Share(ShareCommand::AddUser { volume, sdc: "client".into(), access: ReadWrite, limits: Limits::default() })
 }
 
 pub(super) fn label(volume: ObjectRef, key: &str, value: &str) -> Admin {
@@ -94,6 +99,7 @@ pub(super) fn of_users(case: &Case) -> Vec<(&'static str, Admin)> {
         ("attach", policy(PolicyChange::Attach { volume: own() })),
         ("detach", policy(PolicyChange::Detach { volume: own(), remove_snapshots: true })),
         ("replicate", add_group("new", own())),
+        ("share", share(own())),
     ]
 }
 

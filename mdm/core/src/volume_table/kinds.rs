@@ -9,7 +9,7 @@ use mdm_api::model::{LOCK_LABEL, MOVE_LABEL, Volume};
 use mdm_api::nvme::{NvmeCommand, ReservationType};
 use mdm_api::replication::{GroupChange, Part, ReplicationCommand};
 
-use super::commands::{add_policy, backup, flatten, label, map, move_away};
+use super::commands::{add_policy, backup, flatten, label, map, move_away, share};
 use crate::replicated::jobs::site::{START_S, Site};
 use crate::replicated::replication::tests::worlds;
 use crate::testing::{GIB, World, id};
@@ -104,6 +104,7 @@ pub(super) fn all() -> Vec<(&'static str, Case)> {
     let mut all = vec![
         ("plain", plain.clone()),
         ("mapped", plain.after(map("db".into(), "client"))),
+        ("share", plain.after(share("db".into()))),
         ("thick", plain.after(Admin::SetThick { volume: "db".into(), is_thick: true })),
         ("being removed", plain.after(Admin::RemoveVolume { volume: "db".into(), only_snapshot: false })),
         ("clone", plain.at(|volume| volume.name == "test")),

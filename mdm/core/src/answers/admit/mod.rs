@@ -16,6 +16,7 @@ use mdm_api::ids::MdmId;
 use mdm_api::invite::{Invited, TOKEN_S, TOKEN_S_MAX, TOKEN_USES_MAX, TokenOrder};
 use mdm_api::model::{Device, DeviceState, LIMIT_AS_IT_IS, Limits, MOVE_LABEL, Mdm, Volume};
 use mdm_api::roles::VolumeRole;
+use mdm_api::share::ShareCommand;
 use mdm_api::task::TaskEvent;
 
 use crate::replicated::command::NewToken;
@@ -75,6 +76,8 @@ pub fn admit(
     let command = growth(state, saved_bytes, command)?;
     command.footprint().stopped_server.map_or(Ok(()), |sds| leader.check_stop(now, sds))?;
     let command = crate::observed::nvme::admit(state, observed, now, command)?;
+    let command =
+        if state.remembers(request_id) { command } else { super::shares::admit(state, observed, command, now)? };
     by_servers(state, observed, command)
 }
 
@@ -112,7 +115,8 @@ pub fn person(state: &State, connected: &BTreeSet<MdmId>, now_s: u64, command: A
             let sdc = client(sdc);
             let now = state.find_volume(&volume).ok().zip(state.find_sdc(&sdc).ok());
             let now = now.and_then(|(volume, sdc)| state.mappings().get(&(volume.id, sdc.id)));
-            let now = now.map(|mapping| mapping.limits).unwrap_or_default();
+            let of_share = state.find_share(&volume).ok().map(|(_, share)| share.limits);
+            let now = of_share.or(now.map(|mapping| mapping.limits)).unwrap_or_default();
             let limit = |asked, now| if asked == LIMIT_AS_IT_IS { now } else { asked };
             let limits = Limits {
                 iops: limit(limits.iops, now.iops),
@@ -124,6 +128,9 @@ pub fn person(state: &State, connected: &BTreeSet<MdmId>, now_s: u64, command: A
             Admin::MapVolume { volume, sdc: client(sdc), access, limits, allow_multiple }
         }
         Admin::UnmapVolume { volume, sdc } => Admin::UnmapVolume { volume, sdc: sdc.map(client) },
+        Admin::Share(ShareCommand::HandOver { volume, sdc }) => {
+            Admin::Share(ShareCommand::HandOver { volume, sdc: sdc.map(client) })
+        }
         Admin::RenameSdc { sdc, name } => Admin::RenameSdc { sdc: client(sdc), name },
         Admin::RemoveSdc { sdc } => Admin::RemoveSdc { sdc: client(sdc) },
         Admin::ResetSdc { sdc } => Admin::ResetSdc { sdc: client(sdc) },

@@ -2,6 +2,7 @@
 //! of the commands themselves, so an answer and what then happens agree.
 
 mod parts;
+mod shares;
 mod stop;
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,9 @@ impl Asked<'_> {
         if let Err(error) = self.check_paths() {
             return refused(format!("Do not stop {names}. Volumes of NVMe hosts would become unavailable."), &error);
         }
+        if let Err(error) = self.check_shares() {
+            return refused(format!("Do not stop {names}. Shares would become unavailable."), &error);
+        }
         let mut findings: Vec<Finding> = self.neighbours().into_iter().collect();
         if !self.devices.is_empty() {
             let thinned = self.thinned();
@@ -43,6 +46,7 @@ impl Asked<'_> {
         }
         findings.extend(self.managers_left());
         findings.extend(self.volumes_in_use());
+        findings.extend(self.moving_shares());
         findings.extend(self.more());
         let effect = if self.facts.volumes.is_empty() {
             "All volumes stay available"
@@ -134,7 +138,7 @@ impl Asked<'_> {
         let others = whole.parts.daemons().filter(|daemon| self.parts.daemons().all(|own| own != *daemon));
         let others = Some(named(others.map(|other| Daemon::of(state, other).title()))).filter(|all| !all.is_empty())?;
         let checked = whole.check_copies(&whole.stopped_groups()).and_then(|()| whole.check_majority());
-        let verdict = match checked.and_then(|()| whole.check_paths()) {
+        let verdict = match checked.and_then(|()| whole.check_paths()).and_then(|()| whole.check_shares()) {
             Ok(()) => "You can stop the whole host".to_owned(),
             Err(error) => format!("Do not stop the whole host. {}", error.message),
         };
@@ -147,6 +151,9 @@ impl Asked<'_> {
         let mappings = state.mappings().values().filter(|mapping| self.parts.clients.contains(&mapping.sdc));
         let in_use = mappings.filter(|mapping| !mapping.revoked && mapping.opened_by != 0);
         let volumes = in_use.filter_map(|mapping| state.volumes().get(&mapping.volume));
+        let shares = state.volumes.shares();
+        let used = shares.filter(|(_, share)| self.parts.clients.iter().any(|sdc| share.active_user(*sdc).is_some()));
+        let volumes = volumes.filter(|volume| volume.share().is_none()).chain(used.map(|(volume, _)| volume));
         let names = named(volumes.map(|volume| &volume.name).collect::<BTreeSet<_>>());
         let text = format!("The volumes {names} are mapped to it: first stop the programs that use them.");
         (!names.is_empty()).then(|| Finding::new("Clients", text))

@@ -22,6 +22,7 @@ mod recovery;
 pub(crate) mod remedies;
 mod replica_names;
 mod replication;
+mod shares;
 mod slow;
 mod space;
 #[cfg(test)]
@@ -154,6 +155,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(facts.pools.iter().filter_map(|pool| comparison::check(state, pool)).map(Problem::from));
     all.extend(daemons::outages(facts));
     all.extend(devices::check(facts));
+    all.extend(shares::check(facts));
     all.extend(clients::unusable(facts));
     all.extend(nvme::warnings(facts));
     all.extend(slow::check(facts));

@@ -20,6 +20,7 @@ use mdm_api::model::Volume;
 
 use crate::answers::alerts;
 use crate::answers::alerts::LeaderView;
+use crate::observed::shares::ShareFacts;
 use crate::observed::survey::Survey;
 use crate::observed::waits::Hang;
 use crate::replicated::affected::volumes_in;
@@ -108,6 +109,10 @@ impl<'a> Facts<'a> {
         facts
     }
 
+    pub(crate) fn shares(&self) -> impl Iterator<Item = ShareFacts<'a>> + use<'a> {
+        ShareFacts::all(self.state, self.view.observed, self.view.now)
+    }
+
     fn find_volumes(&mut self) {
         let state = self.state;
         for pool in &self.pools {
@@ -127,6 +132,9 @@ impl<'a> Facts<'a> {
             self.volumes.entry(hang.volume).or_insert(Impact::HangsAtClient);
         }
         self.find_pathless();
+        for share in self.shares().filter(|share| share.outage().is_some() || !share.cut_off_users().is_empty()) {
+            self.volumes.entry(share.volume.id).or_insert(Impact::HangsAtClient);
+        }
         for row in self.survey.all().iter().filter(|row| row.is_fit && row.copies > 0) {
             let Some(report) = row.report.filter(|report| report.lost_blocks > 0) else { continue };
             let volumes =

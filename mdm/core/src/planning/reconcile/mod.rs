@@ -19,6 +19,7 @@ pub mod pause;
 mod policies;
 pub mod repair;
 pub mod roles;
+pub mod shares;
 pub mod slow;
 pub mod snapshot;
 pub mod stalled;

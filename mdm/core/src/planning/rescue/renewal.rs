@@ -169,6 +169,7 @@ impl Rescue {
         state.fail_jobs("the metadata managers were rescued while it ran", at_s);
         state.pause_rescued_groups(at_s);
         state.doubt_backup_bases(|_| true);
+        state.doubt_share_leases();
         if let Some(record) = &mut state.system {
             let notes = record.system.rescue_notes.get_or_insert_default();
             notes.rescued_at = state.revision;

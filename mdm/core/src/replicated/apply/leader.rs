@@ -75,6 +75,9 @@ impl State {
                 self.assign_replicator(*group, *generation, *runner)
             }
             LeaderCommand::GiveUpCut { group, cut } => self.give_up_cut(*group, *cut, context.at_s),
+            LeaderCommand::StepShare { volume, version, step } => {
+                self.step_share(*volume, *version, *step, context.at_s)
+            }
             LeaderCommand::PurgeTrash { volumes, reason } => self.purge_trash(volumes, *reason, context.at_s),
             LeaderCommand::SetGroupSpace { group, space } => self.set_group_space(*group, *space, context.at_s),
             LeaderCommand::ReleaseCut { group, cut } => self.release_cut(*group, *cut, context.at_s),

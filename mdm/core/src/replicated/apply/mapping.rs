@@ -92,10 +92,14 @@ impl State {
         Ok(answer)
     }
 
-    /// Revokes one mapping of the volume, or all.
+    /// Revokes one mapping of the volume, or all. Of a share, it removes users, and the leader looks after the owner.
     pub(super) fn unmap_volume(&mut self, volume: &ObjectRef, sdc: Option<&ObjectRef>, at_s: u64) -> CommandResult {
         let volume = self.find_volume(volume)?.id;
         let only = sdc.map(|sdc| self.find_sdc(sdc).map(|sdc| sdc.id)).transpose()?;
+        let users = self.remove_share_users(volume, only);
+        if !users.is_empty() {
+            return Ok(CommandAnswer::Unmapping { volume, sdcs: users, fence_revision: self.revision });
+        }
         let sdcs: Vec<SdcId> = self
             .mappings_of(volume)
             .filter(|mapping| only.is_none_or(|only| only == mapping.sdc))
@@ -136,6 +140,9 @@ impl State {
     pub(super) fn set_mapping_limits(&mut self, volume: &ObjectRef, sdc: &ObjectRef, limits: Limits) -> CommandResult {
         let volume = self.find_open_volume(volume)?.id;
         let sdc = self.find_sdc(sdc)?.id;
+        if self.share(volume).is_some() {
+            return self.set_share_limits(volume, limits);
+        }
         let Some(mapping) = self.mappings.get_mut(&(volume, sdc)).filter(|mapping| !mapping.revoked) else {
             return not_mapped(volume, sdc);
         };

@@ -39,6 +39,7 @@ mod returning;
 mod sdc;
 mod sds;
 mod session;
+pub(crate) mod shares;
 mod slow;
 mod snapshot;
 mod system;
@@ -324,6 +325,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
             state.add_project_user(name, *role, password_hash, project)
         }
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
+        A::Share(command) => state.share_command(command),
         A::Trash(command) => state.trash_command(command, context),
         A::Recovery(command) => state.recovery_command(command),
         A::Nvme(command) => state.nvme_command(command),

@@ -110,6 +110,7 @@ impl State {
     pub(super) fn remove_sdc(&mut self, sdc: &ObjectRef) -> CommandResult {
         let sdc = self.find_sdc(sdc)?;
         let id = sdc.id;
+        self.check_no_shares(id)?;
         let mapped = self.mappings.keys().filter(|(_, mapped)| *mapped == id).count();
         if mapped > 0 {
             let name = sdc.name.clone().unwrap_or_else(|| id.to_string());

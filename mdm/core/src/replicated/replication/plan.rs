@@ -104,7 +104,10 @@ pub(crate) fn is_busy(state: &State, group: &Group) -> bool {
 }
 
 fn is_unmapped(state: &State, group: &Group) -> bool {
-    group.members.iter().all(|member| state.mappings_of(member.volume).next().is_none())
+    group
+        .members
+        .iter()
+        .all(|member| state.mappings_of(member.volume).next().is_none() && state.share(member.volume).is_none())
 }
 
 fn source_step(state: &State, group: &Group, now_s: u64) -> Option<Step> {

@@ -75,6 +75,12 @@ impl State {
         is_newer || self.trust.certificates.get(&daemon).is_none_or(|given| given.holds.contains(&serial))
     }
 
+    /// The numbers of all certificates that the daemon may show, if they are known.
+    pub(crate) fn certificate_serials(&self, daemon: u64) -> Option<Vec<u64>> {
+        let given = self.trust.certificates.get(&daemon).filter(|_| !self.trust.accepted_from.contains_key(&daemon));
+        given.map(|given| given.holds.clone())
+    }
+
     /// True if the daemon has yet to say that it holds the certificate of that number.
     pub fn is_certificate_new(&self, daemon: u64, serial: u64) -> bool {
         let given = self.trust.certificates.get(&daemon);

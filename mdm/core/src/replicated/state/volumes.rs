@@ -1,7 +1,7 @@
 //! All volumes, with indexes that spare frequent steps a pass over them. Policies make tens of thousands of snapshots.
 //!
-//! The indexes are not stored. A volume never changes its origin, and becomes thick, thin or trashed only through
-//! [`Volumes::put`].
+//! The indexes are not stored. A volume never changes its origin, and becomes thick, thin, trashed or shared only
+//! through [`Volumes::put`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -9,6 +9,7 @@ use std::ops::Deref;
 use mdm_api::ids::VolumeId;
 use mdm_api::job::OLD_MOVE_LABEL;
 use mdm_api::model::Volume;
+use mdm_api::share::Share;
 use mdm_api::trash::Trashed;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -19,6 +20,7 @@ pub(crate) struct Volumes {
     /// Snapshots and clones, after the volumes that they were taken of.
     by_origin: BTreeSet<(VolumeId, VolumeId)>,
     thick: BTreeSet<VolumeId>,
+    shares: BTreeSet<VolumeId>,
     /// After the times of their removal.
     trashed: BTreeSet<(u64, VolumeId)>,
     /// Correct for all volumes but those in `changed`.
@@ -42,6 +44,7 @@ impl Volumes {
         self.by_origin.extend(volume.origin.map(|origin| (origin.volume, volume.id)));
         self.transient.extend(is_transient(&volume).then_some(volume.id));
         self.thick.extend(volume.is_thick.then_some(volume.id));
+        self.shares.extend(volume.share().map(|_| volume.id));
         self.trashed.extend(trash_key(&volume));
         self.records.insert(volume.id, volume);
     }
@@ -50,6 +53,7 @@ impl Volumes {
         self.transient.remove(id);
         self.changed.remove(id);
         self.thick.remove(id);
+        self.shares.remove(id);
         if let Some(key) = self.records.get(id).and_then(trash_key) {
             self.trashed.remove(&key);
         }
@@ -81,6 +85,11 @@ impl Volumes {
     /// Those that reserve space, in order.
     pub(crate) fn thick(&self) -> impl Iterator<Item = &Volume> {
         self.thick.iter().map(|id| &self.records[id]).filter(|volume| volume.reserves_space())
+    }
+
+    /// Those that are shares, in order.
+    pub(crate) fn shares(&self) -> impl Iterator<Item = (&Volume, &Share)> {
+        self.shares.iter().map(|id| &self.records[id]).filter_map(|volume| Some((volume, volume.share()?)))
     }
 
     /// Those that can be restored from the trash, the oldest first.
@@ -124,6 +133,7 @@ impl PartialEq for Volumes {
         self.records == other.records
             && self.by_origin == other.by_origin
             && self.thick == other.thick
+            && self.shares == other.shares
             && self.trashed == other.trashed
             && self.transient().eq(other.transient())
     }
@@ -135,7 +145,8 @@ impl From<BTreeMap<VolumeId, Volume>> for Volumes {
         let transient = records.values().filter(|volume| is_transient(volume)).map(|volume| volume.id).collect();
         let thick = records.values().filter(|volume| volume.is_thick).map(|volume| volume.id).collect();
         let trashed = records.values().filter_map(trash_key).collect();
-        Self { records, by_origin, thick, trashed, transient, changed: BTreeSet::new() }
+        let shares = records.values().filter(|volume| volume.share().is_some()).map(|volume| volume.id).collect();
+        Self { records, by_origin, thick, shares, trashed, transient, changed: BTreeSet::new() }
     }
 }
 

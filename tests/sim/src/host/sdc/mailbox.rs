@@ -22,7 +22,7 @@ pub type Mapped = (TaskVolume, Revision);
 #[derive(Default)]
 pub struct Mailbox {
     count: u64,
-    questions: Vec<(u64, Request)>,
+    questions: Vec<(u64, Request, u64)>,
     queued: Vec<(u64, Mapped, IoRequest)>,
     /// The session of each request in progress: its place among the host's volumes, and its generation.
     running: BTreeMap<u64, (usize, AttachGeneration)>,
@@ -35,8 +35,12 @@ pub struct Mailbox {
 impl Mailbox {
     /// Returns the key of the answer.
     pub fn ask(&mut self, request: Request) -> u64 {
+        self.ask_within(request, QUESTION_MS)
+    }
+
+    pub fn ask_within(&mut self, request: Request, timeout_ms: u64) -> u64 {
         self.count += 1;
-        self.questions.push((KEY_MAILBOX + self.count, request));
+        self.questions.push((KEY_MAILBOX + self.count, request, timeout_ms));
         KEY_MAILBOX + self.count
     }
 
@@ -63,8 +67,8 @@ impl Mailbox {
 impl SdcHost {
     pub(super) fn run_mailbox(&mut self, core: &mut Core) {
         let Some(control) = self.control.as_mut().filter(|_| self.mailbox.count > 0) else { return };
-        for (key, request) in std::mem::take(&mut self.mailbox.questions) {
-            control.ask(core, key, request, QUESTION_MS);
+        for (key, request, timeout_ms) in std::mem::take(&mut self.mailbox.questions) {
+            control.ask(core, key, request, timeout_ms);
         }
         for (key, (volume, revision), request) in std::mem::take(&mut self.mailbox.queued) {
             if self.map.revision() < revision {

@@ -14,6 +14,7 @@ use mdm_api::replication::{
     PERIOD_S_MIN, Part, Pause, Role, Settings, SettingsChange,
 };
 use mdm_api::roles::Actor;
+use mdm_api::roles::VolumeRole;
 
 use super::cuts::chosen_cut;
 use crate::replicated::apply::name::{check_name, in_use};
@@ -322,6 +323,7 @@ impl State {
         }
         for clone in clones.iter().map(|id| &self.volumes[id]) {
             self.check_job_roles(clone, Use::Remove)?;
+            self.check_roles(clone.share().map(|_| VolumeRole::Share), clone, Use::Remove)?;
             lock::check_unlocked(clone, at_s)?;
             if let Some(mapping) = self.mappings_of(clone.id).next() {
                 let message = format!("Volume is mapped: '{}' to {}", clone.name, self.client_title(mapping.sdc));

@@ -59,7 +59,8 @@ impl State {
         }
         let is_free = |own: &&Volume| {
             let has_job = self.active_jobs().any(|job| job.volume == own.id) || self.move_of(own.id).is_some();
-            let is_used = has_job || own.locked_until().is_some() || self.mappings_of(own.id).any(|one| !one.revoked);
+            let has_hosts = own.share().is_some() || self.mappings_of(own.id).any(|one| !one.revoked);
+            let is_used = has_job || own.locked_until().is_some() || has_hosts;
             own.replica.is_none() && own.extra.replica.former_peer == Some(group.peer) && !is_used
         };
         Ok(same.into_iter().filter(is_free).max_by_key(|volume| volume.created_s).map(|volume| volume.id))

@@ -7,6 +7,7 @@ use mdm_api::ids::GroupId;
 use mdm_api::map::MapKey;
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::replication::{Content, Cut, CutId, Goal, Group, Part, Pause, Role};
+use mdm_api::roles::VolumeRole;
 
 use super::cuts::chosen_cut;
 use super::groups::roles_are_changing;
@@ -276,6 +277,9 @@ impl State {
     /// Refuses to take volumes away from their hosts or jobs.
     fn check_closable(&self, group: &Group, force: bool) -> Result<(), CommandError> {
         self.check_no_jobs(group)?;
+        if let Some(shared) = self.member_volumes(group).find(|volume| volume.share().is_some() && !force) {
+            return self.check_roles([VolumeRole::Share], shared, Use::Overwrite);
+        }
         let mut mappings =
             self.member_volumes(group).flat_map(|volume| self.mappings_of(volume.id).map(move |own| (volume, own)));
         match mappings.find(|(_, mapping)| !mapping.revoked && !force) {
@@ -301,6 +305,7 @@ impl State {
     }
 
     fn unmap_members(&mut self, group: &Group, at_s: u64) {
+        group.members.iter().for_each(|member| _ = self.remove_share_users(member.volume, None));
         let mappings = group.members.iter().flat_map(|member| self.mappings_of(member.volume));
         for (volume, sdc) in Vec::from_iter(mappings.filter(|own| !own.revoked).map(|own| (own.volume, own.sdc))) {
             self.revoke(volume, sdc);

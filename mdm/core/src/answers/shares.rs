@@ -1,0 +1,148 @@
+//! What the leader says about shares, to data clients and to people.
+
+use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::epoch::Nanos;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::SdcId;
+use mdm_api::share::{
+    OwnedShare, ShareAssignments, ShareCommand, SharePeer, ShareReport, ShareRoute, ShareView, UsedShare,
+};
+
+use crate::observed::Observed;
+use crate::observed::shares::{ShareFacts, Trouble};
+use crate::replicated::names::client_name;
+use crate::replicated::state::State;
+
+/// A share that has not been served for so long is unavailable. No failover takes this time.
+const OUTAGE_MS: u64 = 15_000;
+/// The hosts whose obstacles a message names.
+const NAMED_MAX: usize = 3;
+
+pub(crate) const ADD_STANDBY: &str = "install the package ashlar-shares on another host that uses the share, \
+    or on one that may run jobs (`scli sdc allow-jobs`)";
+
+/// Takes a client's report, and answers it.
+pub fn report(state: &State, observed: &mut Observed, sdc: SdcId, report: ShareReport, now: Nanos) -> ShareAssignments {
+    let process = report.process;
+    observed.shares.note(sdc, report, now);
+    let mut assignments = ShareAssignments::default();
+    assignments.revision = state.revision();
+    for facts in ShareFacts::all(state, observed, now) {
+        assignments.owned.extend(facts.for_owner(sdc, process));
+        assignments.used.extend(facts.for_user(sdc));
+    }
+    assignments
+}
+
+/// Refuses a handover that nobody could take, and names the successor.
+pub(super) fn admit(
+    state: &State,
+    observed: &Observed,
+    command: AdminCommand,
+    now: Nanos,
+) -> Result<AdminCommand, CommandError> {
+    let AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc }) = command else { return Ok(command) };
+    let (volume, share) = state.find_share(&reference)?;
+    let facts = ShareFacts { state, observed, volume, share, now };
+    let named = sdc.map(|sdc| state.find_sdc(&sdc).map(|sdc| sdc.id)).transpose()?;
+    let Some(successor) = named.or(facts.standbys().first().copied()) else {
+        let message = format!("No other host can serve share '{}'", volume.name);
+        return Err(CommandError::new(ErrorCode::WrongState, message, ADD_STANDBY));
+    };
+    if let Some(obstacle) = facts.obstacle(successor) {
+        let message = format!("{} cannot serve share '{}': {obstacle}", facts.host(successor), volume.name);
+        return Err(CommandError::new(ErrorCode::WrongState, message, "choose a standby from `scli share list`"));
+    }
+    Ok(AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc: Some(ObjectRef(successor.to_string())) }))
+}
+
+pub(super) fn views(state: &State, observed: &Observed, now: Nanos) -> Vec<ShareView> {
+    let view = |facts: ShareFacts<'_>| {
+        let mut view = ShareView::default();
+        view.volume = facts.volume.id;
+        view.problem = facts.trouble().map(|trouble| facts.describe(trouble));
+        view.address = facts.address();
+        view.standbys = facts.standbys();
+        view
+    };
+    ShareFacts::all(state, observed, now).map(view).collect()
+}
+
+impl<'a> ShareFacts<'a> {
+    fn for_owner(&self, sdc: SdcId, process: u64) -> Option<OwnedShare> {
+        self.share.owner.filter(|owner| *owner == sdc)?;
+        let mut owned = OwnedShare::default();
+        owned.volume = self.volume.id;
+        owned.mapped = self.state.owner_mapping(self.volume)?.mapped;
+        owned.since = self.share.since;
+        owned.version = self.share.version;
+        owned.is_stopping = self.share.is_stopping;
+        owned.is_spared = self.share.spared_process == Some(process);
+        owned.users =
+            self.share.active_users().map(|(sdc, user)| (self.peer(sdc), user.since, user.access())).collect();
+        Some(owned)
+    }
+
+    fn for_user(&self, sdc: SdcId) -> Option<UsedShare> {
+        let mut used = UsedShare::default();
+        used.user = self.share.active_user(sdc)?.clone();
+        used.volume = self.volume.id;
+        used.name.clone_from(&self.volume.name);
+        used.size_bytes = self.volume.size_bytes;
+        used.route = self.state.owner_mapping(self.volume).map(|mapping| {
+            let mut route = ShareRoute::default();
+            route.owner = self.peer(mapping.sdc);
+            route.mapped = mapping.mapped;
+            route.address = self.address();
+            route
+        });
+        let trouble = self.trouble();
+        used.problem = trouble.map(|trouble| self.describe(trouble));
+        used.needs_person = matches!(trouble, Some(Trouble::NoCandidate | Trouble::Failed(..)))
+            && self.standbys().iter().all(|standby| self.has_failed(*standby));
+        Some(used)
+    }
+
+    fn peer(&self, sdc: SdcId) -> SharePeer {
+        let mut peer = SharePeer::default();
+        peer.sdc = sdc;
+        peer.serials = self.state.certificate_serials(sdc.0);
+        peer
+    }
+
+    pub(crate) fn host(&self, sdc: SdcId) -> String {
+        format!("SDC {}", self.state.sdcs().get(&sdc).map_or_else(|| sdc.to_string(), client_name))
+    }
+
+    /// The users whose hosts run.
+    pub(crate) fn live_users(&self) -> impl Iterator<Item = SdcId> {
+        self.share.active_users().map(|(sdc, _)| sdc).filter(|sdc| !self.is_silent(*sdc))
+    }
+
+    /// A trouble that has lasted, and for whose end somebody waits.
+    pub(crate) fn outage(&self) -> Option<Trouble<'a>> {
+        let has_lasted = self.unserved_ms() >= OUTAGE_MS && self.live_users().next().is_some();
+        has_lasted.then(|| self.trouble()).flatten()
+    }
+
+    /// The users that cannot reach an owner that serves.
+    pub(crate) fn cut_off_users(&self) -> Vec<SdcId> {
+        let complains = |sdc: &SdcId| self.report_of(*sdc).is_some_and(|own| own.unreachable.contains(&self.volume.id));
+        self.live_users().filter(|sdc| complains(sdc) && self.trouble().is_none()).collect()
+    }
+
+    pub(crate) fn describe(&self, trouble: Trouble<'_>) -> String {
+        match trouble {
+            Trouble::NoCandidate => {
+                let users = self.share.active_users().take(NAMED_MAX);
+                let reasons = users.filter_map(|(sdc, _)| Some(format!("{}: {}", self.host(sdc), self.obstacle(sdc)?)));
+                format!("no host can serve it ({})", Vec::from_iter(reasons).join("; "))
+            }
+            Trouble::ChangingOwner => "its owner is changing".to_owned(),
+            Trouble::Silent(owner) => format!("its owner, {}, is disconnected", self.host(owner)),
+            Trouble::CutOff(owner) => format!("its owner, {}, cannot reach all data servers", self.host(owner)),
+            Trouble::Failed(owner, reason) => format!("{} cannot serve it: {reason}", self.host(owner)),
+            Trouble::Starting(owner) => format!("{} is starting it, or waits for its volume", self.host(owner)),
+        }
+    }
+}
