@@ -30,6 +30,7 @@ mod ordered;
 pub mod route;
 pub mod runner;
 pub mod session;
+pub mod share;
 pub mod split;
 pub mod stats;
 
