@@ -1,6 +1,7 @@
 //! Adapts an open volume to the NBD server.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use mdm_api::ids::VtreeId;
@@ -16,41 +17,60 @@ pub use sdc_volume::volume::{is_copy, policy};
 use tokio::runtime::Handle;
 
 /// An open volume behind an export. Its own methods are those of [`OpenVolume`], under the names of release 0.2.0.
-pub struct VolumeExport(Arc<OpenVolume>);
+pub struct VolumeExport {
+    open: Arc<OpenVolume>,
+    has_ended: AtomicBool,
+}
 
 impl From<Arc<OpenVolume>> for VolumeExport {
     fn from(volume: Arc<OpenVolume>) -> Self {
-        Self(volume)
+        Self { open: volume, has_ended: AtomicBool::new(false) }
     }
 }
 
 impl VolumeExport {
     pub fn new(content: Content, record: &VolumeRecord, limits: Limits, metrics: IoMetrics) -> Self {
-        Self(Arc::new(OpenVolume::new(content, record, limits, metrics)))
+        Self::from(Arc::new(OpenVolume::new(content, record, limits, metrics)))
     }
 
     pub fn volume(&self) -> &Volume {
-        self.0.stored()
+        self.open.stored()
     }
 
     pub fn is_related(&self, other: &Self) -> bool {
-        self.0.is_related(&other.0)
+        self.open.is_related(&other.open)
     }
 
     pub fn is_served(&self) -> bool {
-        !self.0.is_copy()
+        !self.open.is_copy()
+    }
+
+    /// True from before the first error that the end of its session causes.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn note_end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
+    }
+
+    fn failed(&self, error: IoError) -> ExportError {
+        if matches!(error, IoError::Revoked | IoError::VolumeGone) {
+            self.note_end();
+        }
+        nbd_error(error)
     }
 
     pub fn policy(&self) -> Policy {
-        self.0.policy()
+        self.open.policy()
     }
 
     pub fn set_tree(&self, vtree: VtreeId) {
-        self.0.set_tree(vtree);
+        self.open.set_tree(vtree);
     }
 
     pub fn set_limits(&self, limits: Limits) {
-        self.0.set_limits(limits);
+        self.open.set_limits(limits);
     }
 }
 
@@ -77,55 +97,55 @@ fn nbd_error(error: IoError) -> ExportError {
 
 impl Export for VolumeExport {
     fn size_bytes(&self) -> u64 {
-        self.0.size_bytes()
+        self.open.size_bytes()
     }
 
     fn read_only(&self) -> bool {
-        self.0.is_read_only()
+        self.open.is_read_only()
     }
 
     fn runtime(&self) -> Option<&Handle> {
-        Some(self.0.runtime())
+        Some(self.open.runtime())
     }
 
     async fn read(&self, offset: u64, length: u32, pieces: &mut Vec<Piece>) -> Result<(), ExportError> {
-        let data = self.0.read(offset, u64::from(length)).await.map_err(nbd_error)?;
+        let data = self.open.read(offset, u64::from(length)).await.map_err(|error| self.failed(error))?;
         pieces.extend(data.into_iter().map(Piece::Data));
         Ok(())
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), ExportError> {
-        self.0.write(offset, data).await.map_err(nbd_error)
+        self.open.write(offset, data).await.map_err(|error| self.failed(error))
     }
 
     async fn write_zeroes(&self, offset: u64, length: u64, how: Zeroing) -> Result<(), ExportError> {
         match (how.keep_allocated, how.fast_only) {
-            (false, _) => self.0.zero(offset, length).await.map_err(nbd_error),
-            (true, false) => self.0.write_zeros(offset, length).await.map_err(nbd_error),
+            (false, _) => self.open.zero(offset, length).await.map_err(|error| self.failed(error)),
+            (true, false) => self.open.write_zeros(offset, length).await.map_err(|error| self.failed(error)),
             // Taking space means writing, which is no faster than the client could do itself.
             (true, true) => Err(ExportError::NotSupported),
         }
     }
 
     async fn trim(&self, offset: u64, length: u64) -> Result<(), ExportError> {
-        self.0.trim(offset, length).await.map_err(nbd_error)
+        self.open.trim(offset, length).await.map_err(|error| self.failed(error))
     }
 
     async fn flush(&self) -> Result<(), ExportError> {
-        self.0.flush().await.map_err(nbd_error)
+        self.open.flush().await.map_err(|error| self.failed(error))
     }
 
     async fn cache(&self, offset: u64, length: u64) -> Result<(), ExportError> {
-        self.0.prefetch(offset, length).await.map_err(nbd_error)
+        self.open.prefetch(offset, length).await.map_err(|error| self.failed(error))
     }
 
     async fn block_status(&self, offset: u64, length: u64, extents: &mut Vec<Extent>) -> Result<(), ExportError> {
-        let runs = self.0.allocation(offset, length).await.map_err(nbd_error)?.into_iter();
+        let runs = self.open.allocation(offset, length).await.map_err(|error| self.failed(error))?.into_iter();
         extents.extend(runs.map(|(length, holds_data)| Extent { length, hole: !holds_data, zero: !holds_data }));
         Ok(())
     }
 
     async fn differences(&self, other: &Self, offset: u64, length: u64) -> Result<Vec<(u64, bool)>, ExportError> {
-        self.0.differences(&other.0, offset, length).await.map_err(nbd_error)
+        self.open.differences(&other.open, offset, length).await.map_err(|error| self.failed(error))
     }
 }

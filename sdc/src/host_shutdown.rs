@@ -16,6 +16,7 @@ const ORDER_UNIT: &str = "ashlar-pods.service";
 const ORDER: [&str; 2] = ["--property=After=network.target network-online.target", "--property=Before=kubepods.slice"];
 /// Where the container and the host have their programs.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+const STATE_QUERY: [&str; 2] = ["systemctl", "is-system-running"];
 const ATTEMPTS: usize = 10;
 /// How long the host's systemd may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,10 +54,16 @@ pub async fn detach_if_stopping(control_socket: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// True if the host's systemd says that it is shutting down. A host may have none.
+pub async fn has_begun(is_in_pod: bool) -> bool {
+    let answer = if is_in_pod { on_host(&STATE_QUERY).await } else { run(&STATE_QUERY).await };
+    answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
+}
+
 async fn is_stopping() -> anyhow::Result<bool> {
     // systemd signals every process of the container until it finds no new one, so it may hit the question too.
     for _ in 0..ATTEMPTS {
-        let answer = on_host(&["systemctl", "is-system-running"]).await?;
+        let answer = on_host(&STATE_QUERY).await?;
         if answer.status.signal().is_none() {
             let state = String::from_utf8_lossy(&answer.stdout);
             tracing::info!(state = state.trim(), "asked the host's systemd for its state");
@@ -67,11 +74,15 @@ async fn is_stopping() -> anyhow::Result<bool> {
 }
 
 async fn on_host(words: &[&str]) -> anyhow::Result<Output> {
-    let mut command = Command::new("nsenter");
+    run(&[&["nsenter", "--mount", "--target=1"], words].concat()).await
+}
+
+async fn run(words: &[&str]) -> anyhow::Result<Output> {
+    let mut command = Command::new(words[0]);
     command.env("PATH", PATH);
-    let output = command.args(["--mount", "--target=1"]).args(words).stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true).output();
     tokio::time::timeout(TIMEOUT, output)
         .await
         .context("the host's systemd does not answer")?
-        .context("cannot run nsenter")
+        .with_context(|| format!("cannot run {}", words[0]))
 }

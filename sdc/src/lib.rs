@@ -10,6 +10,7 @@
 //! | [`volume_task`] | the task of one mapped volume: serve, attach, resize, take away |
 //! | [`jobs`] | the tasks of moves, backups and restores |
 //! | [`mover`] | moves that `scli` 0.2.0 orders |
+//! | [`shares`] | the shares that this host serves or uses |
 //! | [`table`] | the mapped volumes, and what each has here |
 //! | [`adopted`] | devices that an earlier start left |
 //! | [`manager`] | what is done with them; answers to tools |
@@ -30,6 +31,7 @@ pub mod manager;
 pub mod mover;
 pub mod run;
 pub mod scini;
+pub mod shares;
 pub mod table;
 pub mod volume_task;
 

@@ -55,6 +55,13 @@ enum Command {
         /// Socket, export, size in bytes, threads.
         arguments: Vec<std::ffi::OsString>,
     },
+    /// Serve a share over NFS; started by the data client.
+    #[command(hide = true)]
+    ServeShare {
+        /// Move into this control group first.
+        #[arg(long)]
+        cgroup: Option<String>,
+    },
     /// Print the man page.
     #[command(hide = true)]
     Man {
@@ -86,6 +93,10 @@ fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
         Command::Hold { cgroup, arguments } => {
             cgroup.as_deref().map(cgroup::join).transpose()?;
             Ok(sdc_nbd::hold::main(arguments.into_iter())?)
+        }
+        Command::ServeShare { cgroup } => {
+            cgroup.as_deref().map(cgroup::join).transpose()?;
+            sdc::shares::server::main()
         }
         Command::Man { directory } => daemon::manual::write(Arguments::command(), directory.as_deref()),
     }

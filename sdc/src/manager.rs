@@ -9,6 +9,7 @@ use mdm_api::epoch::AttachGeneration;
 use mdm_api::ids::{Guid, SdcId, SystemId, VolumeId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::AccessMode;
+use sdc_api::share::{OWNER_MECHANISM, REQUEST_PREFIX};
 use sdc_api::{LocalAnswer, LocalError, LocalErrorCode, LocalRequest, LocalStatus, LocalSystem, LocalVolume};
 use sdc_client::runtime::{Cluster, Volume};
 use sdc_nbd::attach::{AttachConfig, AttachError, Attached, Attacher, WriteCache, probe};
@@ -27,6 +28,7 @@ use crate::keys::Encryption;
 use crate::link::{Reasons, SystemLink};
 use crate::metrics::Metrics;
 use crate::mover::Mover;
+use crate::shares::Shares;
 use crate::table::{Refusal, Slot, Table};
 use crate::volume_task;
 
@@ -50,6 +52,7 @@ pub struct Manager {
     adopted: Adopted,
     mover: Mover,
     stores: Stores,
+    shares: Shares,
 }
 
 impl Manager {
@@ -68,6 +71,7 @@ impl Manager {
         let attacher = OnceLock::new();
         Self {
             host: Host::new(link, threads, metrics, config.encryption.clone()),
+            shares: Shares::new(&config),
             stores: Stores::new(config.backup_stores.clone(), config.control_socket.with_extension("stores")),
             config,
             guid,
@@ -89,6 +93,10 @@ impl Manager {
     /// What all volumes share.
     pub(crate) fn host(&self) -> &Arc<Host> {
         &self.host
+    }
+
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.shares
     }
 
     pub(crate) fn stores(&self) -> &Stores {
@@ -298,7 +306,16 @@ impl Manager {
         mapped: AttachGeneration,
         within: Duration,
     ) -> Option<Volume> {
-        let open = |slot: &Slot| Some(slot.export.as_ref().filter(|_| slot.under == mapped)?.volume().clone());
+        Some(self.served_export(id, mapped, within).await?.volume().clone())
+    }
+
+    pub(crate) async fn served_export(
+        &self,
+        id: VolumeId,
+        mapped: AttachGeneration,
+        within: Duration,
+    ) -> Option<Arc<VolumeExport>> {
+        let open = |slot: &Slot| slot.export.clone().filter(|_| slot.under == mapped);
         self.until(Instant::now() + within, || self.table.look(id, open).flatten()).await
     }
 
@@ -395,8 +412,14 @@ impl Manager {
     pub async fn answer(self: Arc<Self>, request: LocalRequest) -> LocalAnswer {
         match request {
             LocalRequest::Status => LocalAnswer::Status(Box::new(self.status())),
-            LocalRequest::Attach { volume, revision } => self.attach(&volume, revision).await,
-            LocalRequest::Detach { volume, force } => self.detach(&volume, force).await,
+            LocalRequest::Attach { volume, revision } => match volume.strip_prefix(REQUEST_PREFIX) {
+                Some(id) => self.shares.attach(self.system, id, revision).await.unwrap_or_else(LocalAnswer::Refused),
+                None => self.attach(&volume, revision).await,
+            },
+            LocalRequest::Detach { volume, force } => match volume.strip_prefix(REQUEST_PREFIX) {
+                Some(id) => self.shares.detach(id, force).await.unwrap_or_else(LocalAnswer::Refused),
+                None => self.detach(&volume, force).await,
+            },
             LocalRequest::Move(order) => self.mover.answer(&self, order).await,
             LocalRequest::AddBackupStore(store) => self.stores.add(store).map_or_else(failed, |()| LocalAnswer::Done),
             LocalRequest::BackupStore { name } => self.stores.get(&name).map_or_else(failed, LocalAnswer::BackupStore),
@@ -419,8 +442,11 @@ impl Manager {
             mdms: self.host.link.members.addresses(),
             connected: map.system().is_some(),
         };
+        let shares = self.shares.attached(self.system);
         let slots = self.table.lock();
-        let volumes = slots.iter().map(|(volume, slot)| self.local_volume(&map, *volume, slot)).collect();
+        let others = slots.iter().filter(|(volume, _)| shares.iter().all(|share| share.volume != **volume));
+        let mut volumes = Vec::from_iter(others.map(|(volume, slot)| self.local_volume(&map, *volume, slot)));
+        volumes.extend(shares);
         let version = env!("CARGO_PKG_VERSION").to_owned();
         LocalStatus { guid: self.guid, systems: vec![system], volumes, version }
     }
@@ -432,6 +458,9 @@ impl Manager {
             (None, None) => Some("the volume is being opened".to_owned()),
             (None, Some(_)) => None,
         };
+        let is_share = map.volume(volume).is_some_and(|record| record.share().is_some());
+        let mechanism =
+            slot.device.as_ref().map(|device| if is_share { OWNER_MECHANISM } else { device.mechanism.name() });
         LocalVolume {
             system: self.system,
             volume,
@@ -440,7 +469,7 @@ impl Manager {
             access: map.mapping(volume, self.sdc()).map_or(AccessMode::ReadWrite, |mapping| mapping.access),
             nbd_uri: sdc_api::uri::nbd_unix(&slot.name, &self.config.nbd_socket),
             device: slot.device.as_ref().map(|device| device.device.display().to_string()),
-            mechanism: slot.device.as_ref().map(|device| device.mechanism.name().to_owned()),
+            mechanism: mechanism.map(str::to_owned),
             problem,
         }
     }
@@ -511,7 +540,7 @@ impl Manager {
         })
     }
 
-    async fn attach(self: &Arc<Self>, name: &str, revision: u64) -> LocalAnswer {
+    pub(crate) async fn attach(self: &Arc<Self>, name: &str, revision: u64) -> LocalAnswer {
         let deadline = Instant::now() + ATTACH_TIMEOUT;
         let volume = match self.find_current(name, revision, deadline).await {
             Ok(volume) => volume,
@@ -570,6 +599,9 @@ impl Manager {
             Ok(volume) => volume,
             Err(refused) => return LocalAnswer::Refused(refused),
         };
+        if self.shares.resign(volume).await {
+            return LocalAnswer::Done;
+        }
         // From here on its task makes no new one, and takes away what it is just making.
         let leave = |slot: &mut Slot| {
             slot.is_leaving = slot.device.is_some();

@@ -89,6 +89,7 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
         let serving = manager.clone();
         tokio::spawn(async move { wait_for_port(listener, &network).await.run(serving.server()).await });
     }
+    crate::shares::start(&manager)?;
     tokio::spawn(local::serve(control, manager.clone()));
 
     scini::start(guid, manager.clone()).context("cannot start a thread")?;

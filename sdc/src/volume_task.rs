@@ -47,6 +47,7 @@ impl Frontend for NbdFrontend<'_> {
         let export = Arc::new(VolumeExport::from(session.volume().clone()));
         self.manager.serve(self.volume, session.name(), &export);
         self.follow(&mut session).await;
+        export.note_end();
         // Connections hold on to the session that has ended. Their clients come back for the next one.
         self.manager.unserve(self.volume);
         self.manager.server().evict(&export, Ending::Resume, EVICT_GRACE).await;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 pub mod client;
 #[cfg(feature = "client")]
 pub mod mounts;
+pub mod share;
 pub mod uri;
 
 /// The longest line, either way: the status of 10,000 volumes is below 8 MiB.

@@ -5,6 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::share::parse_mount_name;
+
 /// Major and minor number of a device.
 pub type DeviceNumber = (u32, u32);
 
@@ -17,6 +19,19 @@ pub struct Mount {
     pub point: String,
     /// What was mounted, such as `/dev/nbd0`.
     pub source: String,
+}
+
+impl Mount {
+    /// The [name](crate::share::mount_name) of the share that is mounted, if it is one. A share may hang, so nobody
+    /// should touch it without a deadline.
+    pub fn share(&self) -> Option<&str> {
+        self.source.split_once(':').map(|(server, _)| server).filter(|name| parse_mount_name(name).is_some())
+    }
+
+    /// True for a mount of the share that the data client has mounted at this path.
+    pub fn is_share_of(&self, path: &Path) -> bool {
+        self.share().is_some_and(|name| path.ends_with(name))
+    }
 }
 
 /// Reads a whole table. Lines that do not read are left out: the kernel writes none.
@@ -61,6 +76,9 @@ fn unescape(text: &str) -> String {
 /// One path into each file system that is mounted from a device, from a partition of it, or from what is made of these (device mapper,
 /// md), in any mount namespace. Whoever asks has to be root to see those of others.
 pub fn file_systems(device: &Path) -> io::Result<Vec<PathBuf>> {
+    if device.file_name().and_then(|name| parse_mount_name(name.to_str()?)).is_some() {
+        return Ok(vec![device.to_owned()]);
+    }
     let classes = Path::new("/sys/class/block");
     let name = fs::canonicalize(device)?.file_name().map(PathBuf::from).unwrap_or_default();
     let mut wanted = BTreeSet::new();

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use daemon::printing::print;
-use mdm_api::ids::VolumeId;
 use sdc_api::client::{ask_here, status_here};
-use sdc_api::mounts::file_systems;
-use sdc_api::{LocalAnswer, LocalRequest, LocalStatus};
+use sdc_api::mounts::{file_systems, parse};
+use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus};
 use sdc_nbd::attach::links::Links;
 
 /// How long users of a device may take to end when the host does.
@@ -112,8 +111,11 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
 fn detach_all(grace: Duration, mounts: Mounts) -> anyhow::Result<String> {
     let deadline = Instant::now() + grace;
     loop {
-        let devices: Vec<_> =
-            status_here()?.volumes.into_iter().filter_map(|volume| Some((volume.volume, volume.device?))).collect();
+        let devices: Vec<_> = status_here()?
+            .volumes
+            .into_iter()
+            .filter_map(|volume| Some((volume.request_name(), volume.device?)))
+            .collect();
         if devices.is_empty() {
             return Ok(String::new());
         }
@@ -121,7 +123,7 @@ fn detach_all(grace: Duration, mounts: Mounts) -> anyhow::Result<String> {
         std::thread::scope(|scope| {
             for (volume, device) in devices {
                 scope.spawn(move || {
-                    if let Err(error) = detach(volume, Path::new(&device), deadline, mounts) {
+                    if let Err(error) = detach(&volume, Path::new(&device), deadline, mounts) {
                         eprintln!("drv_cfg: {error:#}");
                     }
                 });
@@ -131,7 +133,7 @@ fn detach_all(grace: Duration, mounts: Mounts) -> anyhow::Result<String> {
     }
 }
 
-fn detach(volume: VolumeId, device: &Path, deadline: Instant, mounts: Mounts) -> anyhow::Result<()> {
+fn detach(volume: &str, device: &Path, deadline: Instant, mounts: Mounts) -> anyhow::Result<()> {
     loop {
         for point in mount_points(device, mounts)? {
             // What is still in use is tried again, and `umount` says by whom. It may wait for writes that nobody answers any more.
@@ -141,7 +143,9 @@ fn detach(volume: VolumeId, device: &Path, deadline: Instant, mounts: Mounts) ->
         if force && let Err(error) = write_out(device, deadline + WRITTEN_WITHIN) {
             eprintln!("drv_cfg: the last writes to {} may be lost: {error:#}", device.display());
         }
-        match ask_here(&LocalRequest::Detach { volume: volume.to_string(), force })? {
+        match ask_here(&LocalRequest::Detach { volume: volume.to_owned(), force })? {
+            // A share that was handed over loses its device by itself.
+            LocalAnswer::Refused(error) if error.code == LocalErrorCode::NotMapped => return Ok(()),
             LocalAnswer::Refused(error) if force => return Err(error.into()),
             LocalAnswer::Refused(error) => eprintln!("drv_cfg: {error}"),
             _ => return Ok(()),
@@ -157,7 +161,9 @@ fn write_out(device: &Path, until: Instant) -> anyhow::Result<()> {
         is_written &= run_until(Command::new("sync").arg("-f").arg(path), until)?;
     }
     // For a raw device, and for a file system that was unmounted lazily and is in no table any more.
-    is_written &= run_until(Command::new("blockdev").arg("--flushbufs").arg(device), until)?;
+    if device.starts_with("/dev") {
+        is_written &= run_until(Command::new("blockdev").arg("--flushbufs").arg(device), until)?;
+    }
     ensure!(is_written, "the sync failed or did not end in time");
     Ok(())
 }
@@ -183,7 +189,9 @@ fn mount_points(device: &Path, mounts: Mounts) -> anyhow::Result<Vec<PathBuf>> {
         let disk = std::fs::read_link(folder).unwrap_or_default();
         disk.components().any(|part| part.as_os_str() == name)
     };
-    let mut points = Vec::new();
+    // The data client ends its own mount of a share.
+    let of_share = parse(&table).filter(|own| own.is_share_of(device) && !own.is_share_of(own.point.as_ref()));
+    let mut points = Vec::from_iter(of_share.map(|mount| PathBuf::from(mount.point)));
     for line in table.lines() {
         let fields: Vec<&str> = line.split(' ').collect();
         let [_, _, number, _, point, ..] = fields[..] else { continue };

@@ -105,7 +105,7 @@ fn detach_all(socket: &Path) {
         return;
     };
     for volume in status.volumes.iter().filter(|v| v.device.is_some()) {
-        let detach = LocalRequest::Detach { volume: volume.volume.to_string(), force: true };
+        let detach = LocalRequest::Detach { volume: volume.request_name(), force: true };
         if let Err(error) = ask(socket, &detach) {
             eprintln!("dev: {}: {error:#}", volume.name);
         }

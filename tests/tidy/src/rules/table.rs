@@ -122,6 +122,7 @@ pub const PLACES: &[Place] = &[
             "sdc-volume",
             "backup",
             "daemon",
+            "plugin-volumes",
         ],
     ),
     place(

@@ -5,10 +5,11 @@ use crate::names::tokens;
 use crate::violation::Violation;
 
 /// Where code may be unsafe: disk engines, the kernel's side of NBD, sockets of data, aligned buffers, the calls that
-/// prepare a process for carrying I/O, and the allocators of the data server and of tests.
+/// prepare a process for carrying I/O or create namespaces, and the allocators of the data server and of tests.
 const PLACES: &[&str] = &[
     "sds/disk/src/",
     "sdc/nbd/src/",
+    "sdc/src/shares/namespace.rs",
     "mdm/net/src/socket.rs",
     "sds/api/src/buf",
     "sds/src/allocator.rs",

@@ -1,0 +1,110 @@
+//! The data client's own NFS mount of a share, with the network namespace in which it connects.
+
+use std::ffi::CString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use mdm_api::epoch::Revision;
+use mdm_api::ids::{SdcId, VolumeId};
+use plugin_volumes::core::mounts;
+use plugin_volumes::scan::all_mounts;
+use plugin_volumes::tools::{self, DATA};
+use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::thread::UnshareFlags;
+use sdc_api::share::{mount_name, parse_mount_name};
+
+use super::namespace::{self, NFS_ADDRESS, Namespace};
+
+/// A soft mount could lose writes. With `lookupcache=positive`, a file that another host creates is there at once.
+const OPTIONS: &str = "vers=4.1,hard,proto=tcp,sec=sys,lookupcache=positive";
+
+/// The users whose mounts an earlier daemon has set up.
+pub(super) fn left_behind(directory: &Path) -> io::Result<Vec<(VolumeId, Revision)>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let names = entries.iter().filter_map(|entry| parse_mount_name(entry.file_name().to_str()?.strip_suffix(".net")?));
+    Ok(names.map(|(volume, since)| (volume, Revision(since))).collect())
+}
+
+#[derive(Clone)]
+pub(super) struct ShareMount {
+    pub(super) point: PathBuf,
+    source: String,
+    /// The kernel identifies itself to the server by its host name.
+    client_name: String,
+    namespace: Namespace,
+}
+
+impl ShareMount {
+    pub(super) fn prepare(directory: &Path, sdc: SdcId, (volume, since): (VolumeId, Revision)) -> io::Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let name = mount_name(volume, since.0);
+        let point = directory.canonicalize()?.join(&name);
+        let namespace = Namespace::pinned(&point.with_extension("net"))?;
+        Ok(Self {
+            point,
+            source: format!("{name}:/{DATA}"),
+            client_name: format!("ashlar-{sdc}-{}", since.0),
+            namespace,
+        })
+    }
+
+    pub(super) fn listen(&self) -> io::Result<tokio::net::TcpListener> {
+        let listener = self.namespace.within(|| TcpListener::bind(NFS_ADDRESS))?;
+        listener.set_nonblocking(true)?;
+        tokio::net::TcpListener::from_std(listener)
+    }
+
+    pub(super) fn is_mounted(&self) -> io::Result<bool> {
+        Ok(mounts::at(&tools::own_mounts()?, &self.point.to_string_lossy()).is_some())
+    }
+
+    /// Where else it is mounted, in any mount namespace.
+    pub(super) async fn other_point(&self) -> io::Result<Option<String>> {
+        let tables = tokio::task::spawn_blocking(all_mounts).await??;
+        let mut all = tables.iter().flat_map(|table| mounts::parse(table));
+        Ok(all.find(|own| own.is_share_of(&self.point) && !own.is_share_of(own.point.as_ref())).map(|own| own.point))
+    }
+
+    /// It changes the namespaces of the calling thread, and waits for the owner.
+    pub(super) fn mount(&self, is_read_only: bool) -> io::Result<()> {
+        if self.is_mounted()? {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.point)?;
+        self.namespace.enter()?;
+        namespace::unshare(UnshareFlags::NEWUTS)?;
+        rustix::system::sethostname(self.client_name.as_bytes())?;
+        let options = CString::new(format!("{OPTIONS},addr={0},clientaddr={0}", NFS_ADDRESS.ip()))?;
+        let flags = if is_read_only { MountFlags::NODEV | MountFlags::RDONLY } else { MountFlags::NODEV };
+        Ok(rustix::mount::mount(&self.source, &self.point, "nfs4", flags, options.as_c_str())?)
+    }
+
+    /// The last unmount writes out cached data, which no kill interrupts. So another process does it.
+    pub(super) async fn unmount(&self, force: bool) -> io::Result<()> {
+        if self.is_mounted()? {
+            let point = self.point.to_string_lossy();
+            let how: &[&str] = if force { &["--force", "--lazy"] } else { &[] };
+            let arguments = [how, &["--internal-only", "--no-canonicalize", &point]].concat();
+            tools::succeed("umount", &arguments).await.map_err(|failure| io::Error::other(failure.text))?;
+        }
+        // This ends its copies in other mount namespaces.
+        if self.point.try_exists()? {
+            tools::succeed("rmdir", &[&self.point.to_string_lossy()])
+                .await
+                .map_err(|own| io::Error::other(own.text))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_namespace(&self) -> io::Result<()> {
+        let pin = self.point.with_extension("net");
+        rustix::mount::unmount(&pin, UnmountFlags::DETACH)?;
+        fs::remove_file(pin)
+    }
+}

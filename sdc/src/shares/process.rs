@@ -1,0 +1,143 @@
+//! One run of a share's [server](super::server), as the daemon sees it.
+
+use std::convert::Infallible;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use mdm_api::map::ClusterMap;
+use mdm_api::share::{FormatStage, OwnedShare};
+use sdc_api::LocalAnswer;
+use sdc_client::runtime::Cluster;
+use sdc_client::share::OwnerEvent;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::sync::{Notify, mpsc, watch};
+
+use super::namespace::Namespace;
+use super::port::Port;
+use super::relay::{Endpoint, Gate};
+use super::server::{Message, Order};
+use crate::export::VolumeExport;
+use crate::manager::Manager;
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the process may take to end by itself.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How far a run is.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) format: Option<FormatStage>,
+    pub(super) endpoint: Option<Arc<Endpoint>>,
+}
+
+pub(super) struct ServerProcess {
+    pub(super) manager: Arc<Manager>,
+    pub(super) share: OwnedShare,
+    pub(super) gate: watch::Receiver<Gate>,
+    pub(super) probe: Arc<Notify>,
+    pub(super) progress: watch::Sender<Progress>,
+    pub(super) events: mpsc::Sender<OwnerEvent>,
+}
+
+impl ServerProcess {
+    /// Runs until the server fails or the gate is dropped.
+    pub(super) async fn run(self) {
+        let volume = self.share.volume;
+        let mut child = None;
+        let mut gate = self.gate.clone();
+        let reason = tokio::select! {
+            Err(error) = self.serve(&mut child) => format!("{error:#}"),
+            () = async { while gate.changed().await.is_ok() {} } => "it was stopped".to_owned(),
+        };
+        tracing::info!(%volume, %reason, "the server of a share ends");
+        // Its standard input has closed.
+        if let Some(mut child) = child
+            && tokio::time::timeout(END_TIMEOUT, child.wait()).await.is_err()
+            && let Err(error) = child.kill().await
+        {
+            tracing::error!(%volume, %error, "cannot kill the server of a share");
+        }
+        if self.events.send(OwnerEvent::Ended(reason)).await.is_err() {
+            tracing::info!(%volume, "the share has another owner, or none");
+        }
+    }
+
+    async fn serve(&self, child: &mut Option<Child>) -> anyhow::Result<Infallible> {
+        self.open_port().context("cannot open a port for shares")?;
+        let (export, order) = self.open_volume().await?;
+        let child = child.insert(self.command().spawn().context("cannot start a process")?);
+        let mut input = child.stdin.take().context("the process has no input")?;
+        let mut output = BufReader::new(child.stdout.take().context("the process has no output")?).lines();
+        input.write_all(format!("{}\n", serde_json::to_string(&order)?).as_bytes()).await?;
+        loop {
+            let line = tokio::select! {
+                line = output.next_line() => line?.context("its process has ended")?,
+                () = self.probe.notified() => {
+                    input.write_all(b"\n").await?;
+                    continue;
+                }
+            };
+            ensure!(!export.has_ended(), "its volume was closed");
+            match serde_json::from_str(&line)? {
+                Message::Opened => self.events.send(OwnerEvent::Opened).await?,
+                Message::Format(stage) => {
+                    self.record(stage).await?;
+                    input.write_all(b"\n").await?;
+                }
+                Message::Started => {
+                    let namespace = Namespace::open(format!("/proc/{}/ns/net", child.id().context("it has ended")?))?;
+                    let endpoint = Endpoint::new(namespace, export.clone(), self.gate.clone());
+                    self.progress.send_modify(|progress| progress.endpoint = Some(Arc::new(endpoint)));
+                    self.events.send(OwnerEvent::Started).await?;
+                }
+                Message::Probed => self.events.send(OwnerEvent::Probed).await?,
+                Message::Failed(reason) => bail!(reason),
+            }
+        }
+    }
+
+    fn open_port(&self) -> std::io::Result<()> {
+        let mut table = self.manager.shares().table();
+        if table.port.is_none() {
+            table.port = Some(Port::open(self.manager.clone())?);
+        }
+        Ok(())
+    }
+
+    async fn open_volume(&self) -> anyhow::Result<(Arc<VolumeExport>, Order)> {
+        let OwnedShare { volume, mapped, since, .. } = self.share;
+        let device = match self.manager.attach(&volume.to_string(), mapped.0).await {
+            LocalAnswer::Attached(local) => local.device,
+            LocalAnswer::Refused(error) => bail!(error),
+            _ => None,
+        };
+        let device = device.context("its volume has no device")?;
+        let export =
+            self.manager.served_export(volume, mapped, OPEN_TIMEOUT).await.context("its volume does not open")?;
+        // The labels decide whether the volume is formatted, so they must be no older than the opening.
+        let opened = export.volume().generation().0;
+        let map = self.manager.link().map().wait_for(|map| map.revision().0 >= opened).await?.clone();
+        let record = map.volume(volume).context("its volume was unmapped")?;
+        Ok((export, Order { volume, name: record.name.clone(), labels: record.labels.clone(), device, since }))
+    }
+
+    fn command(&self) -> Command {
+        // After an upgrade of the package, the file of this name is still this version.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("sdc").arg("serve-share").process_group(0);
+        command.args(self.manager.shares().cgroup.as_ref().map(|name| format!("--cgroup={name}")));
+        command.env("PATH", super::server::search_path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+    }
+
+    /// Waits until the leader has put the stage into the volume's labels.
+    async fn record(&self, stage: FormatStage) -> anyhow::Result<()> {
+        self.progress.send_modify(|progress| progress.format = Some(stage));
+        let has_it = |map: &Arc<ClusterMap>| map.volume(self.share.volume).is_some_and(|own| stage.is_recorded(own));
+        self.manager.link().map().wait_for(has_it).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,180 @@
+//! The owner's end of a user's connection. It passes bytes only under a lease (I51), and only for a user (I52).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures_util::FutureExt;
+use mdm_api::epoch::{Nanos, Revision};
+use mdm_api::ids::SdcId;
+use mdm_api::model::AccessMode;
+use mdm_api::share::{SharePeer, USERS_MAX};
+use mdm_net::clock;
+use sdc_client::share::DRAIN_MS;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::timeout;
+
+use super::namespace::{NFS_ADDRESS, Namespace};
+use super::rpc::{CALL, REPLY, Scanner};
+use crate::export::VolumeExport;
+
+pub(super) const BUFFER_BYTES: usize = 128 << 10;
+/// Ganesha lets only 127.0.0.1 write.
+const READER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// A user's kernel has one connection, and the one before may still be ending.
+const CONNECTIONS_MAX: usize = 4 * USERS_MAX;
+
+/// Who calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Caller {
+    pub(super) sdc: SdcId,
+    pub(super) since: Revision,
+    /// The number of its certificate. `None` for this host.
+    pub(super) serial: Option<u64>,
+}
+
+/// What may pass. All connections end when its sender is dropped.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Gate {
+    /// Empty until it has begun.
+    pub(super) lease: Range<Nanos>,
+    pub(super) users: Vec<(SharePeer, Revision, AccessMode)>,
+}
+
+impl Gate {
+    fn access(&self, caller: Caller) -> Option<AccessMode> {
+        let is_caller =
+            |peer: &SharePeer| caller.serial.map_or(peer.sdc == caller.sdc, |own| peer.holds(caller.sdc, own));
+        self.users.iter().find(|(peer, since, _)| *since == caller.since && is_caller(peer)).map(|user| user.2)
+    }
+}
+
+/// One run of an NFS server, as connections see it.
+pub(super) struct Endpoint {
+    namespace: Namespace,
+    export: Arc<VolumeExport>,
+    gate: watch::Receiver<Gate>,
+    /// Each user's connections whose requests may be in progress.
+    unfinished: watch::Sender<BTreeMap<(SdcId, Revision), usize>>,
+    places: Arc<Semaphore>,
+}
+
+impl Endpoint {
+    pub(super) fn new(namespace: Namespace, export: Arc<VolumeExport>, gate: watch::Receiver<Gate>) -> Self {
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Self { namespace, export, gate, unfinished: watch::Sender::default(), places }
+    }
+
+    /// True if the server works for nobody who has been removed.
+    pub(super) fn is_drained(&self) -> bool {
+        let gate = self.gate.borrow();
+        self.unfinished.borrow().keys().all(|&(sdc, since)| gate.access(Caller { sdc, since, serial: None }).is_some())
+    }
+
+    /// Waits until the caller's bytes may pass.
+    async fn admit(&self, caller: Caller) -> anyhow::Result<AccessMode> {
+        let mut gate = self.gate.clone();
+        let is_decided = |gate: &Gate| gate.lease.contains(&clock::now()) || gate.access(caller).is_none();
+        let access = gate.wait_for(is_decided).await?.access(caller).context("the caller is no user of the share")?;
+        // A fenced volume gives Ganesha errors. The user must not get them: the next owner answers instead.
+        ensure!(gate.has_changed().is_ok() && !self.export.has_ended(), "the server has ended");
+        Ok(access)
+    }
+
+    pub(super) async fn connect(self: Arc<Self>, caller: Caller) -> anyhow::Result<Connection> {
+        let is_read_only = self.admit(caller).await? == AccessMode::ReadOnly;
+        let place = self.places.clone().try_acquire_owned().context("the share has too many connections")?;
+        let socket = self.namespace.within(TcpSocket::new_v4)?;
+        socket.bind((if is_read_only { READER_ADDRESS } else { Ipv4Addr::LOCALHOST }, 0).into())?;
+        let server = socket.connect(NFS_ADDRESS).await?;
+        server.set_nodelay(true)?;
+        Ok(Connection { endpoint: self, caller, server, _place: place })
+    }
+
+    async fn pass(
+        &self,
+        caller: Caller,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+        scanner: &mut Scanner,
+    ) -> anyhow::Result<()> {
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        while fill(&mut from, &mut buffer).await? {
+            scanner.scan(&buffer, drop);
+            self.admit(caller).await?;
+            to.write_all(&buffer).await?;
+            to.flush().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads all that has arrived, as far as it fits. TLS gives only one record at a time. False at the end of the stream.
+async fn fill(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>) -> io::Result<bool> {
+    buffer.clear();
+    let mut length = from.read_buf(buffer).await?;
+    while length > 0 && buffer.len() < BUFFER_BYTES {
+        length = from.read_buf(buffer).now_or_never().unwrap_or(Ok(0))?;
+    }
+    Ok(!buffer.is_empty())
+}
+
+/// Passes bytes on without any check.
+pub(super) async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> anyhow::Result<()> {
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+    while fill(&mut from, &mut buffer).await? {
+        to.write_all(&buffer).await?;
+        to.flush().await?;
+    }
+    Ok(())
+}
+
+/// A user's connection to the NFS server.
+pub(super) struct Connection {
+    endpoint: Arc<Endpoint>,
+    caller: Caller,
+    server: TcpStream,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Connection {
+    /// If this is cancelled, the user counts as unfinished until the server ends.
+    pub(super) async fn relay(mut self, user: impl AsyncRead + AsyncWrite) -> anyhow::Result<()> {
+        let caller = self.caller;
+        let key = (caller.sdc, caller.since);
+        self.endpoint.unfinished.send_modify(|all| *all.entry(key).or_default() += 1);
+        let mut calls = Scanner::new(CALL);
+        let mut replies = Scanner::new(REPLY);
+        let mut gate = self.endpoint.gate.clone();
+        let (from_user, to_user) = tokio::io::split(user);
+        let (from_server, to_server) = self.server.split();
+        let result = tokio::select! {
+            result = self.endpoint.pass(caller, from_user, to_server, &mut calls) => result,
+            result = self.endpoint.pass(caller, from_server, to_user, &mut replies) => result,
+            () = async { drop(gate.wait_for(|gate| gate.access(caller).is_none()).await) } => Ok(()),
+        };
+        timeout(Duration::from_millis(DRAIN_MS), self.drain(calls.count, replies)).await??;
+        self.endpoint.unfinished.send_modify(|all| {
+            all.entry(key).and_modify(|count| *count -= 1);
+            all.retain(|_, count| *count > 0);
+        });
+        result
+    }
+
+    async fn drain(&mut self, calls: u64, mut replies: Scanner) -> io::Result<()> {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while replies.count < calls {
+            match self.server.read(&mut buffer).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                length => replies.scan(&buffer[..length], drop),
+            }
+        }
+        Ok(())
+    }
+}

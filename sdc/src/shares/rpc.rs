@@ -1,0 +1,126 @@
+//! The little of ONC RPC over TCP (RFC 5531) that a relay needs: where messages end, and two fixed messages.
+
+const LAST_FRAGMENT: u32 = 1 << 31;
+pub(super) const CALL: u32 = 0;
+pub(super) const REPLY: u32 = 1;
+
+/// Finds the messages of one kind in a stream, wherever that is cut into pieces. It keeps no data.
+pub(super) struct Scanner {
+    kind: u32,
+    /// The header of the fragment, as far as it has come.
+    mark: Vec<u8>,
+    fragment_left: usize,
+    /// The id and the kind of the message, as far as they have come.
+    head: Vec<u8>,
+    /// The complete messages so far.
+    pub(super) count: u64,
+}
+
+impl Scanner {
+    pub(super) fn new(kind: u32) -> Self {
+        Self { kind, mark: Vec::new(), fragment_left: 0, head: Vec::new(), count: 0 }
+    }
+
+    /// Calls `found` with the id of each message that ends in this piece.
+    pub(super) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(u32)) {
+        while let Some(first) = bytes.first() {
+            if self.mark.len() < 4 {
+                self.mark.push(*first);
+                self.fragment_left = word(&self.mark, 0).map_or(0, |mark| (mark & !LAST_FRAGMENT) as usize);
+                bytes = &bytes[1..];
+            } else {
+                let length = self.fragment_left.min(bytes.len());
+                self.head.extend(&bytes[..length.min(8 - self.head.len())]);
+                self.fragment_left -= length;
+                bytes = &bytes[length..];
+            }
+            if let Some(id) = self.end_fragment() {
+                self.count += 1;
+                found(id);
+            }
+        }
+    }
+
+    fn end_fragment(&mut self) -> Option<u32> {
+        let mark = word(&self.mark, 0).filter(|_| self.fragment_left == 0)?;
+        self.mark.clear();
+        if mark & LAST_FRAGMENT == 0 {
+            return None;
+        }
+        let id = word(&self.head, 0).filter(|_| word(&self.head, 1) == Some(self.kind));
+        self.head.clear();
+        id
+    }
+}
+
+fn word(bytes: &[u8], index: usize) -> Option<u32> {
+    bytes.as_chunks().0.get(index).copied().map(u32::from_be_bytes)
+}
+
+fn message(words: &[u32]) -> Vec<u8> {
+    [LAST_FRAGMENT | (4 * words.len() as u32)].iter().chain(words).flat_map(|word| word.to_be_bytes()).collect()
+}
+
+/// The reply `SYSTEM_ERR`, which even a hard mount gives to its program as an I/O error.
+pub(super) fn failure(id: u32) -> Vec<u8> {
+    const SYSTEM_ERR: u32 = 5;
+    message(&[id, REPLY, 0, 0, 0, SYSTEM_ERR])
+}
+
+/// A call of NFS 4.0, which needs no session, that looks up the export.
+pub(super) fn look_up_export() -> Vec<u8> {
+    const PUTROOTFH: u32 = 24;
+    const LOOKUP: u32 = 15;
+    let compound_of_nfs_4 = [1, CALL, 2, 100_003, 4, 1];
+    let as_root = [1, 20, 0, 0, 0, 0, 0, 0, 0];
+    let operations = [0, 0, 2, PUTROOTFH, LOOKUP, 4, u32::from_be_bytes(*b"data")];
+    message(&[&compound_of_nfs_4[..], &as_root, &operations].concat())
+}
+
+/// True if this reply, with its header, was accepted and has the status `NFS4_OK`.
+pub(super) fn is_success(reply: &[u8]) -> bool {
+    (3..8).all(|index| word(reply, index) == Some(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::{any, proptest};
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn calls_are_found_however_the_stream_is_cut(
+            messages in vec((any::<u32>(), CALL..=REPLY, vec(any::<u8>(), 0..40), 1..60_usize), 0..8),
+            piece in 1..80_usize,
+        ) {
+            let mut stream = Vec::new();
+            for (id, kind, body, fragment) in &messages {
+                let whole = [&id.to_be_bytes()[..], &kind.to_be_bytes(), body].concat();
+                for start in (0..=whole.len()).step_by(*fragment) {
+                    let part = &whole[start..whole.len().min(start + fragment)];
+                    let last = if part.len() < *fragment { LAST_FRAGMENT } else { 0 };
+                    stream.extend((last | part.len() as u32).to_be_bytes());
+                    stream.extend(part);
+                }
+            }
+            // The server never sees a call that is not complete.
+            stream.extend(&look_up_export()[..20]);
+            let mut scanner = Scanner::new(CALL);
+            let mut found = Vec::new();
+            stream.chunks(piece).for_each(|piece| scanner.scan(piece, |id| found.push(id)));
+            assert_eq!(found, Vec::from_iter(messages.iter().filter(|one| one.1 == CALL).map(|one| one.0)));
+        }
+
+        #[test]
+        fn any_bytes_take_bounded_memory(bytes in vec(0..3_usize, 0..200)) {
+            let mut scanner = Scanner::new(CALL);
+            scanner.scan(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])), drop);
+            assert!(scanner.head.len() <= 8 && scanner.mark.len() <= 4);
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The ext4 of a share. Users get its directory `data`. The directory `share` beside it has the owner's records.
+
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
+use mdm_api::epoch::Revision;
+use mdm_api::share::FormatStage;
+use plugin_volumes::core::content::Content;
+use plugin_volumes::core::facts::Device;
+use plugin_volumes::core::labels::{self, FileSystem, MakeState, Owner, Spec};
+use plugin_volumes::core::machine::Failure;
+use plugin_volumes::host::block_device;
+use plugin_volumes::tools::{self, DATA};
+use rustix::mount::MountFlags;
+use sds_api::block::BLOCK_BYTES;
+use sds_api::buf::AlignedBuf;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Order;
+
+pub(super) const MOUNT_POINT: &str = "/run/volume";
+/// Ganesha's records of who may reclaim locks.
+pub(super) const CLIENTS: &str = "/run/volume/share/clients";
+const LEASE_FILE: &str = "/run/volume/share/lease";
+/// NFS clients take a change of a directory as durable, and Ganesha syncs none, not even for its own records.
+const MOUNT_OPTIONS: &str = "dirsync,commit=1,errors=remount-ro,noatime";
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+const GROWTH_PAUSE: Duration = Duration::from_secs(1);
+const GROWTH_RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+fn failed(failure: Failure) -> anyhow::Error {
+    anyhow!(failure.text)
+}
+
+/// An earlier server keeps the device mounted until its last thread has ended.
+pub(super) async fn wait_for_device(path: &str) -> anyhow::Result<Device> {
+    loop {
+        match tokio::fs::File::options().read(true).custom_flags(libc::O_EXCL).open(path).await {
+            Ok(_) => return block_device(path, 0).map_err(failed),
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => sleep(BUSY_PAUSE).await,
+            Err(error) => return Err(error).with_context(|| format!("cannot open {path}")),
+        }
+    }
+}
+
+/// Creates or checks the file system, and mounts it. Returns its size.
+pub(super) async fn mount(
+    order: &Order,
+    device: &Device,
+    record: impl AsyncFn(FormatStage) -> anyhow::Result<()>,
+) -> anyhow::Result<u64> {
+    let spec = spec(order)?;
+    let point = Path::new(MOUNT_POINT);
+    let size_bytes = match (spec.state, tools::probe(device).await.map_err(failed)?) {
+        (MakeState::New | MakeState::Given, Content::Blank) | (MakeState::Making, _) => {
+            record(FormatStage::Begun).await?;
+            tools::make(device, &spec, point, (0, 0)).await.map_err(failed)?;
+            record(FormatStage::Done).await?;
+            device.size_bytes
+        }
+        (MakeState::Made, Content::Ext4 { size_bytes }) => {
+            tools::check(&order.name, device, FileSystem::Ext4).await.map_err(failed)?;
+            size_bytes
+        }
+        (_, Content::Ext4 { .. }) => {
+            bail!("its file system was not created for containers: copy its files to a new share")
+        }
+        (_, content) => bail!("a share needs ext4, and the volume is {}", content.word()),
+    };
+    tools::mount(device, &spec, Some(FileSystem::Ext4), point).await.map_err(failed)?;
+    // Whoever had the volume before could have left links to the files of this host.
+    let flags = MountFlags::BIND | MountFlags::NOSYMFOLLOW | MountFlags::NODEV | MountFlags::NOSUID;
+    rustix::mount::mount_remount(point, flags, "")?;
+    let has_data = tokio::fs::symlink_metadata(point.join(DATA)).await.is_ok_and(|data| data.is_dir());
+    ensure!(has_data, "its file system has no directory '{DATA}'");
+    Ok(size_bytes)
+}
+
+fn spec(order: &Order) -> anyhow::Result<Spec> {
+    let owner = if order.labels.contains_key(labels::NAME) { Owner::Docker } else { Owner::Csi };
+    let spec = Spec { filesystem: FileSystem::Ext4, read_only: false, ..Spec::for_owner(owner, &order.labels) };
+    if let Some(refusal) = spec.refusal {
+        bail!(refusal);
+    }
+    let spec = spec.with_discard();
+    Ok(Spec { mount_options: format!("{},{MOUNT_OPTIONS}", spec.mount_options), ..spec })
+}
+
+/// Lets the file system grow with its device.
+pub(super) async fn keep_grown(path: &str, mut size_bytes: u64) -> anyhow::Result<Infallible> {
+    loop {
+        sleep(GROWTH_PAUSE).await;
+        let device = block_device(path, 0).map_err(failed)?;
+        if device.size_bytes > size_bytes {
+            match tools::grow(&device, FileSystem::Ext4, Path::new(MOUNT_POINT)).await {
+                Ok(()) => size_bytes = device.size_bytes,
+                Err(failure) => {
+                    eprintln!("sdc: the share on {path} cannot grow: {}", failure.text);
+                    sleep(GROWTH_RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// One block with two numbers, little-endian: the server's epoch, and when the share got its first user.
+pub(super) struct LeaseFile {
+    file: Arc<File>,
+    block: Bytes,
+    pub(super) epoch: u64,
+}
+
+impl LeaseFile {
+    /// The volume counts the epochs, so a server restarts without the managers. The fence orders the owners' writes.
+    pub(super) async fn with_next_epoch(since: Revision) -> io::Result<Self> {
+        spawn_blocking(move || Self::open(since)).await?
+    }
+
+    fn open(since: Revision) -> io::Result<Self> {
+        fs::create_dir_all(CLIENTS)?;
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        let mut numbers = [[0; 8]; 2];
+        let is_new = options.open(LEASE_FILE)?.read_at(numbers.as_flattened_mut(), 0)? == 0;
+        let [last_epoch, last_since] = numbers.map(u64::from_le_bytes);
+        if !is_new && last_since != since.0 {
+            // These users are gone, or are those of a clone's source. They would cause a full grace period.
+            fs::remove_dir_all(CLIENTS)?;
+            fs::create_dir(CLIENTS)?;
+        }
+        let epoch = last_epoch.wrapping_add(1);
+        let mut block = [epoch, since.0].map(u64::to_le_bytes).concat();
+        block.resize(BLOCK_BYTES, 0);
+        let block = AlignedBuf::copy_of(&block).freeze();
+        let file = options.custom_flags(libc::O_DIRECT).open(LEASE_FILE)?;
+        file.write_all_at(&block, 0)?;
+        file.sync_all()?;
+        Ok(Self { file: Arc::new(file), block, epoch })
+    }
+
+    /// Succeeds only if the data servers take the write. With `data=journal`, it needs the sync to reach them.
+    pub(super) async fn write(&self) -> io::Result<()> {
+        let file = self.file.clone();
+        let block = self.block.clone();
+        spawn_blocking(move || file.write_all_at(&block, 0).and_then(|()| file.sync_data())).await?
+    }
+}
