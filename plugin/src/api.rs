@@ -7,7 +7,7 @@
 //! local volume. So a plugin that knows nothing, or whose login is refused, claims the name, and the mount says what is
 //! wrong. In an outage it answers from its list, so that containers with new local volumes still start.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,8 +177,9 @@ impl Api {
     /// Where the volume is mounted on this host; empty if it is not.
     fn mountpoint(&self, name: &str, is_made: bool) -> String {
         let point = self.volumes.context().host.mount_point(name).display().to_string();
-        let mounted = tools::own_mounts().is_ok_and(|table| mounts::at(&table, &point).is_some());
-        if mounted { self.given(name, is_made) } else { String::new() }
+        let table = tools::own_mounts().unwrap_or_default();
+        let in_data = is_made && !mounts::is_share_at(&table, &point);
+        if mounts::at(&table, &point).is_some() { self.given(name, in_data) } else { String::new() }
     }
 
     /// The system as it is.
@@ -244,7 +245,8 @@ impl Api {
     async fn shown(&self, view: &SystemView, volume: &Volume, name: &str) -> Value {
         let mountpoint = self.mountpoint(name, is_made(volume));
         let point = self.volumes.context().host.mount_point(name);
-        let usage = if mountpoint.is_empty() { None } else { tools::usage(&point).ok() };
+        let may_hang = tools::own_mounts().is_ok_and(|table| mounts::is_share_at(&table, &point.to_string_lossy()));
+        let usage = if mountpoint.is_empty() || may_hang { None } else { tools::usage(&point).ok() };
         let mounts = self.volumes.count(name).await;
         json!({
             "Name": name,
@@ -261,13 +263,14 @@ impl Api {
             None => self.volumes.context().memory.known(),
         };
         let table = tools::own_mounts().unwrap_or_default();
-        let mounted: BTreeSet<String> = mounts::parse(&table).map(|mount| mount.point).collect();
+        let is_share = BTreeMap::from_iter(mounts::parse(&table).map(|own| (own.point.clone(), own.share().is_some())));
         let volumes: Vec<Value> = known
             .iter()
             .map(|(name, volume)| {
                 let point = self.volumes.context().host.mount_point(name).display().to_string();
-                let mountpoint =
-                    if mounted.contains(&point) { self.given(name, volume.is_made) } else { String::new() };
+                let mountpoint = is_share
+                    .get(&point)
+                    .map_or_else(String::new, |is_share| self.given(name, volume.is_made && !is_share));
                 json!({ "Name": name, "Mountpoint": mountpoint, "CreatedAt": moment(volume.created_s) })
             })
             .collect();

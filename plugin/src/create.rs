@@ -9,7 +9,7 @@ use std::path::Path;
 use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef, SystemView};
 use mdm_api::error::ErrorCode;
 use mdm_api::limits::VOLUME_GRANULE_BYTES;
-use mdm_api::model::{AccessMode, Mapping, Volume};
+use mdm_api::model::{AccessMode, Volume};
 use mdm_client::ClientError;
 use tokio::time::Instant;
 
@@ -137,16 +137,15 @@ async fn make_thick(system: &System, name: &str, until: Instant) -> Result<(), S
 /// What programs wrote to files may still be in the memory of the host that has the volume mounted. This host writes it out, so that the
 /// copy has it.
 async fn write_out(context: &TaskContext, view: &SystemView, source: &Volume, until: Instant) -> Result<(), String> {
-    let writes =
-        |mapping: &&Mapping| mapping.volume == source.id && !mapping.revoked && mapping.access == AccessMode::ReadWrite;
-    let mut mappings = view.mappings.iter().filter(writes).peekable();
-    if mappings.peek().is_none() {
+    let mut writers = view.hosts_using(source);
+    writers.retain(|(_, access)| *access == AccessMode::ReadWrite);
+    if writers.is_empty() {
         return Ok(());
     }
     let own = context.host.sdc().await.map_err(|failure| failure.text)?;
-    for mapping in mappings {
-        if mapping.sdc != own {
-            let client = view.sdcs.iter().find(|client| client.sdc.id == mapping.sdc);
+    for (sdc, _) in writers {
+        if sdc != own {
+            let client = view.sdcs.iter().find(|client| client.sdc.id == sdc);
             let host = client.and_then(|client| client.sdc.name.as_deref()).unwrap_or("another host");
             tracing::warn!(volume = %source.name, host, "the clone may lack data that this other host wrote in the last few seconds");
             continue;
@@ -200,12 +199,11 @@ pub async fn remove(system: &System, name: &str, until: Instant) -> Result<(), S
         return Err(format!("there is no volume '{name}'"));
     };
     let hosts: Vec<String> = view
-        .mappings
-        .iter()
-        .filter(|mapping| mapping.volume == volume.id && !mapping.revoked)
-        .map(|mapping| {
-            let client = view.sdcs.iter().find(|client| client.sdc.id == mapping.sdc);
-            client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| mapping.sdc.to_string())
+        .hosts_using(volume)
+        .into_iter()
+        .map(|(sdc, _)| {
+            let client = view.sdcs.iter().find(|client| client.sdc.id == sdc);
+            client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| sdc.to_string())
         })
         .collect();
     if !hosts.is_empty() {

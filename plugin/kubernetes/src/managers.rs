@@ -163,13 +163,16 @@ fn system(view: &SystemView) -> System {
         ..Daemon::default()
     });
     let servers = view.sds.iter().map(|sds| Daemon { version: version(PeerRole::Sds(sds.id)), ..server(view, sds) });
+    let share_users = view.volumes.iter().filter_map(|volume| volume.share()).flat_map(|share| share.users.keys());
+    let in_use =
+        std::collections::BTreeSet::from_iter(view.mappings.iter().map(|mapping| &mapping.sdc).chain(share_users));
     let clients = view.sdcs.iter().filter(|client| client.sdc.kind() != SdcKind::NvmeHost).map(|client| Daemon {
         program: Role::Client.program(),
         id: client.sdc.id.to_string(),
         name: client.sdc.name.clone().unwrap_or_default(),
         version: version(PeerRole::Sdc(client.sdc.id)),
         is_connected: client.connected,
-        has_mappings: view.mappings.iter().any(|mapping| mapping.sdc == client.sdc.id),
+        has_mappings: in_use.contains(&client.sdc.id),
         silent_s: client.silent_ms / 1000,
         ..Daemon::default()
     });
@@ -186,7 +189,7 @@ fn system(view: &SystemView) -> System {
         mapped: view
             .volumes
             .iter()
-            .filter(|volume| mapped.contains(&volume.id))
+            .filter(|volume| mapped.contains(&volume.id) || volume.share().is_some())
             .map(|volume| volume.name.clone())
             .collect(),
     }

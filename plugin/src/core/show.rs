@@ -45,6 +45,7 @@ pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: 
         "mounts-here": mounts,
         "read-only": spec.read_only,
         "shared": spec.shared,
+    "access": if spec.is_share { "many" } else { "one" },
         "iops": spec.limits.iops,
         "bandwidth-bytes-per-s": spec.limits.bandwidth_bytes_per_s,
     })

@@ -5,12 +5,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use mdm_api::ids::{SdcId, VolumeId};
-use sdc_api::mounts::file_systems;
-use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus, LocalVolume, client};
+use sdc_api::mounts::{file_systems, parse};
+use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus, LocalVolume, client, share};
 
 use crate::core::facts::Device;
 use crate::core::machine::Failure;
-use crate::tools::{blocking, definite, device_number, passing, succeed};
+use crate::tools::{blocking, definite, device_number, own_mounts, passing, succeed};
 
 /// How long the data client may take for what needs no other host.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,6 +100,16 @@ impl Host {
         }
     }
 
+    /// Has the data client mount a share of which this host is a user.
+    pub async fn attach_share(&self, volume: VolumeId, revision: u64) -> Result<Device, Failure> {
+        let request = LocalRequest::Attach { volume: share::request_name(volume), revision };
+        let unseen = "the data client's mount of the share is not visible here: bind /run/ashlar with rslave";
+        match self.ask(request, DEVICE_TIMEOUT).await? {
+            LocalAnswer::Attached(volume) => device_of(&volume)?.ok_or_else(|| definite(unseen)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Writes out what this host holds for the file systems on a volume.
     pub async fn write_out(&self, volume: VolumeId) -> Result<(), Failure> {
         let status = self.status().await?;
@@ -115,7 +125,10 @@ impl Host {
     /// Takes the block device away. One that is gone already is success.
     pub async fn detach(&self, volume: VolumeId) -> Result<(), Failure> {
         let socket = self.socket.clone();
-        let request = LocalRequest::Detach { volume: volume.to_string(), force: false };
+        let local =
+            self.status().await?.volumes.into_iter().find(|local| local.volume == volume && !is_served_share(local));
+        let Some(local) = local else { return Ok(()) };
+        let request = LocalRequest::Detach { volume: local.request_name(), force: false };
         blocking(move || match client::ask(&socket, &request, DEVICE_TIMEOUT) {
             Ok(LocalAnswer::Done) => Ok(()),
             Ok(LocalAnswer::Refused(error)) if error.code == LocalErrorCode::NotMapped => Ok(()),
@@ -133,11 +146,27 @@ fn unexpected(answer: &LocalAnswer) -> Failure {
 
 /// A volume's block device, if it has one.
 pub fn device_of(volume: &LocalVolume) -> Result<Option<Device>, Failure> {
-    let Some(path) = &volume.device else { return Ok(None) };
+    let Some(path) = volume.device.as_ref().filter(|_| !is_served_share(volume)) else { return Ok(None) };
+    if !volume.is_share() {
+        return block_device(path, volume.size_bytes).map(Some);
+    }
+    // A container may have the data client's directory at another path.
+    let table = own_mounts().map_err(|error| passing(format!("cannot read the mount table: {error}")))?;
+    let mount = parse(&table).find(|own| own.is_share_of(path.as_ref()) && own.is_share_of(own.point.as_ref()));
+    Ok(mount.map(|mount| Device { path: mount.point, number: mount.device, size_bytes: volume.size_bytes }))
+}
+
+/// Only the share's server may use that block device.
+fn is_served_share(volume: &LocalVolume) -> bool {
+    volume.mechanism.as_deref() == Some(share::OWNER_MECHANISM)
+}
+
+/// The block device at a path. `size_bytes` counts if the kernel tells no size.
+pub fn block_device(path: &str, size_bytes: u64) -> Result<Device, Failure> {
     let number = device_number(path).map_err(|error| passing(format!("cannot access {path}: {error}")))?;
     // As the kernel has it: after the volume has grown it takes a moment until the device does.
     let size = std::fs::read_to_string(format!("/sys/dev/block/{}:{}/size", number.0, number.1));
     let sectors = size.ok().and_then(|size| size.trim().parse::<u64>().ok());
-    let size_bytes = sectors.map_or(volume.size_bytes, |sectors| sectors * 512);
-    Ok(Some(Device { path: path.clone(), number, size_bytes }))
+    let size_bytes = sectors.map_or(size_bytes, |sectors| sectors * 512);
+    Ok(Device { path: path.to_owned(), number, size_bytes })
 }

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::io::Errno;
@@ -192,6 +192,13 @@ pub async fn check(name: &str, device: &Device, filesystem: FileSystem) -> Resul
 /// Mounts a file system. A read-only mount writes nothing, and so ignores the journal.
 pub async fn mount(device: &Device, spec: &Spec, filesystem: Option<FileSystem>, point: &Path) -> Result<(), Failure> {
     mount_with(device, spec, filesystem, point, spec.read_only).await
+}
+
+/// Shows the data client's mount of a share at another point.
+pub async fn bind_share(share: Device, point: PathBuf) -> Result<(), Failure> {
+    make_directory(&point)?;
+    let failed = |error| passing(format!("cannot bind the data client's mount of the share: {error}"));
+    blocking(move || rustix::mount::mount_bind(&share.path, &point).map_err(failed)).await
 }
 
 /// True if the kernel mounts the file system without writing to it. `staging` is an empty directory of ours.

@@ -11,6 +11,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits, Volume};
+use mdm_api::share::ShareCommand;
 use mdm_client::ClientError;
 use rustix::mount::UnmountFlags;
 use tokio::sync::{mpsc, oneshot};
@@ -262,12 +263,20 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
         Step::Map { volume, access, limits, allow_multiple } => {
             map(context, volume, access, limits, allow_multiple).await
         }
+        Step::JoinShare { volume, access, limits } => {
+            let sdc = reference(context.host().sdc().await?);
+            let add = ShareCommand::AddUser { volume: reference(volume), sdc, access, limits };
+            change(context, AdminCommand::Share(add)).await.map(|_| Outcome::Done)
+        }
         Step::Limit { volume, limits } => {
             let sdc = reference(context.host().sdc().await?);
             let command = AdminCommand::SetMappingLimits { volume: reference(volume), sdc, limits };
             change(context, command).await.map(|_| Outcome::Done)
         }
         Step::Unmap { volume, from } => unmap(context, volume, from).await,
+        Step::Attach { volume, revision } if last_seen(context, name, |volume| volume.share().is_some())? => {
+            context.host().attach_share(volume, revision).await.map(Outcome::Attached)
+        }
         Step::Attach { volume, revision } => context.host().attach(volume, revision).await.map(Outcome::Attached),
         Step::Detach { volume } => {
             blocking(move || remove_mount_points(&point)).await?;
@@ -289,6 +298,7 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
         Step::Check { device, filesystem } => {
             tools::check(&last_seen(context, name, |volume| volume.name.clone())?, &device, filesystem).await.map(done)
         }
+        Step::Mount { device, .. } if device.is_share() => tools::bind_share(device, point).await.map(done),
         Step::Mount { device, spec, filesystem } => {
             // With CSI, the storage class decides this.
             let spec = if C::OWNER == Owner::Docker && filesystem.is_some() { spec.with_discard() } else { spec };
@@ -390,6 +400,8 @@ async fn gather_facts<C: FrontEnd>(context: &C, name: &str) -> std::result::Resu
             None => Ok(None),
         },
     };
+    let in_system = system.as_ref().ok().and_then(Option::as_ref);
+    let device = device.map(|found| found.filter(|device| in_system.is_none_or(|system| system.may_have(device))));
     let unread = |error: std::io::Error| passing(format!("cannot read the mount tables: {error}"));
     let point = context.host().mount_point(name).display().to_string();
     let mounted = mounts::at(&tools::own_mounts().map_err(unread)?, &point);

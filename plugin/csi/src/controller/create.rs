@@ -127,8 +127,9 @@ impl Controller {
                 Code::ResourceExhausted => Status::out_of_range(error.message()),
                 _ => error,
             })?;
-            // Also for raw volumes: only the node knows when its device has the new size.
-            Ok(ControllerExpandVolumeResponse { capacity_bytes: signed(size_bytes), node_expansion_required: true })
+            // Also for raw volumes: only the node knows when its device has the new size. A share's owner grows it.
+            let node_expansion_required = volume.share().is_none();
+            Ok(ControllerExpandVolumeResponse { capacity_bytes: signed(size_bytes), node_expansion_required })
         };
         self.turns.run(&key, until, work).await
     }

@@ -28,6 +28,9 @@ fn published(view: &SystemView) -> Published {
     for mapping in view.mappings.iter().filter(|mapping| !mapping.revoked) {
         nodes.entry(mapping.volume).or_default().push(mapping.sdc.to_string());
     }
+    for share in view.volumes.iter().filter(|volume| volume.share().is_some()) {
+        nodes.insert(share.id, view.hosts_using(share).iter().map(|(sdc, _)| sdc.to_string()).collect());
+    }
     nodes
 }
 

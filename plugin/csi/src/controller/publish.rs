@@ -8,6 +8,7 @@ use mdm_api::command::{AdminCommand, SystemView};
 use mdm_api::error::ErrorCode;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::AccessMode;
+use mdm_api::share::ShareCommand;
 use plugin_volumes::core::conflict::{Conflict, conflict};
 use plugin_volumes::core::facts::InSystem;
 use plugin_volumes::core::labels::Owner;
@@ -51,7 +52,17 @@ impl Controller {
             let node = find_node(&view, &request.node_id)?;
             let mut system = InSystem::of(&view, volume, node, Owner::Csi);
             system.spec.read_only = request.readonly || access.is_read_only() || volume.is_read_only();
-            system.spec.shared = access.mode == Mode::MultiNodeMultiWriter;
+            system.spec.shared = access.mode == Mode::MultiNodeMultiWriter && !access.is_share();
+            let is_published_otherwise = if access.is_share() {
+                !system.spec.is_share && system.own_mapping.is_some_and(|own| !own.is_going)
+            } else {
+                system.spec.is_share
+            };
+            if is_published_otherwise {
+                let text =
+                    format!("volume '{}' is published with another access mode: unpublish it first", volume.name);
+                return Err(Status::failed_precondition(text));
+            }
             let wanted = system.spec.access();
             let leaving = system.holders.iter().find(|holder| holder.is_going).map(|holder| holder.sdc);
             let in_the_way = match system.own_mapping {
@@ -85,6 +96,12 @@ impl Controller {
             self.ensure(replay::withdraw(system.volume, node), &[], until).await?;
         }
         let spec = &system.spec;
+        if access.is_share() {
+            let volume = reference(system.volume);
+            let add =
+                ShareCommand::AddUser { volume, sdc: reference(node), access: spec.access(), limits: spec.limits };
+            return self.ensure(AdminCommand::Share(add), &[], until).await;
+        }
         let command = AdminCommand::MapVolume {
             volume: reference(system.volume),
             sdc: reference(node),

@@ -27,10 +27,13 @@ impl Access {
         let mode = capability.access_mode.as_ref().map_or(Mode::Unknown, |access| access.mode());
         match mode {
             Mode::Unknown => Err(missing("known access mode")),
-            Mode::MultiNodeMultiWriter if purpose == Purpose::Block => Ok(Self { purpose, mode }),
-            Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter => Err(Status::invalid_argument(
-                "ext4 and xfs cannot be written while another node has them: use ReadWriteOnce, ReadOnlyMany, \
-                 or a raw block volume with ReadWriteMany",
+            Mode::MultiNodeMultiWriter
+                if matches!(purpose, Purpose::FileSystem { kind: Some(FileSystem::Xfs), .. }) =>
+            {
+                Err(needs_ext4())
+            }
+            Mode::MultiNodeSingleWriter => Err(Status::invalid_argument(
+                "one writer beside readers is not supported: use ReadWriteOnce, ReadOnlyMany or ReadWriteMany",
             )),
             _ => Ok(Self { purpose, mode }),
         }
@@ -42,6 +45,11 @@ impl Access {
             return Err(missing("volume capabilities"));
         }
         capabilities.iter().map(|capability| Self::of(Some(capability))).collect()
+    }
+
+    /// True if nodes use its files over NFS.
+    pub fn is_share(&self) -> bool {
+        self.mode == Mode::MultiNodeMultiWriter && self.purpose != Purpose::Block
     }
 
     /// True if nobody writes.
@@ -56,6 +64,10 @@ impl Access {
             Purpose::FileSystem { kind, .. } => kind,
         }
     }
+}
+
+pub(super) fn needs_ext4() -> Status {
+    Status::invalid_argument("ReadWriteMany needs ext4: use a storage class without xfs")
 }
 
 fn file_system(mount: &MountVolume) -> Result<Purpose, Status> {
@@ -83,9 +95,11 @@ mod tests {
     }
 
     #[test]
-    fn only_raw_volumes_have_writers_on_several_nodes() {
+    fn raw_volumes_and_shares_of_ext4_have_writers_on_several_nodes() {
+        assert!(mount("", &[], Mode::MultiNodeMultiWriter).unwrap().is_share());
         assert!(
-            mount("", &[], Mode::MultiNodeMultiWriter).is_err() && mount("", &[], Mode::MultiNodeSingleWriter).is_err()
+            mount("xfs", &[], Mode::MultiNodeMultiWriter).is_err()
+                && mount("", &[], Mode::MultiNodeSingleWriter).is_err()
         );
         assert!(mount("XFS", &["noatime"], Mode::MultiNodeReaderOnly).unwrap().is_read_only());
         let access_mode = Some(AccessMode { mode: Mode::MultiNodeMultiWriter.into() });

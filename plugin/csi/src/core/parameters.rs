@@ -20,6 +20,7 @@ const NOT_HERE: &[(&str, &str)] = &[
     ("from-volume", "name the volume as the claim's data source"),
     ("from-snapshot", "name the snapshot as the claim's data source"),
     ("read-only", "use the access mode ReadOnlyMany"),
+    ("access", "use the access mode ReadWriteMany"),
     ("shared", "use a raw block volume with the access mode ReadWriteMany"),
 ];
 

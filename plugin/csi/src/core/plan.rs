@@ -10,7 +10,7 @@ use plugin_volumes::volume_task::reference;
 use sdc_client::cipher::HEADER_BYTES;
 use tonic::Status;
 
-use super::capability::Access;
+use super::capability::{Access, needs_ext4};
 use super::size::{Range, usable};
 use super::status::{of_option, required};
 use super::{names, parameters, show};
@@ -62,6 +62,11 @@ impl Plan {
         if named.any(|other| Some(other) != filesystem) {
             return Err(Status::invalid_argument("the request names both ext4 and xfs: choose one file system"));
         }
+        let is_share = accesses.iter().any(Access::is_share);
+        if is_share && filesystem == Some(FileSystem::Xfs) {
+            return Err(needs_ext4());
+        }
+        let filesystem = filesystem.or(is_share.then_some(FileSystem::Ext4));
         let source = match request.volume_content_source.as_ref().map(|source| (&source.snapshot, &source.volume)) {
             None => None,
             Some((Some(snapshot), None)) => Some(Source::Snapshot(required("snapshot id", &snapshot.id)?.to_owned())),

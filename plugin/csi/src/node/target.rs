@@ -28,9 +28,10 @@ pub fn mounted(path: &Path) -> Result<Option<DeviceNumber>, Status> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("access", parent, error)),
     };
-    Ok(mounts::at(&own_mounts()?, &real).map(|number| match number {
+    let table = own_mounts()?;
+    Ok(mounts::at(&table, &real).map(|number| match number {
         // `/dev` is a file system without a device.
-        (0, _) => device_number(&real).unwrap_or(number),
+        (0, _) if !mounts::is_share_at(&table, &real) => device_number(&real).unwrap_or(number),
         _ => number,
     }))
 }
@@ -78,7 +79,7 @@ pub fn flush(point: &Path) -> Result<(), Status> {
 
 /// How the file system at the driver's own mount point has failed, if one is mounted there and has.
 pub fn failure(point: &Path) -> Result<Option<&'static str>, Status> {
-    if mounted(point)?.is_none() {
+    if mounted(point)?.is_none() || mounts::is_share_at(&own_mounts()?, &point.to_string_lossy()) {
         return Ok(None);
     }
     // After a shutdown, ext4 still answers `stat`, but no request for an attribute.

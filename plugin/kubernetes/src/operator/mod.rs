@@ -161,7 +161,8 @@ impl Operator {
             if let Err(error) = self.act(action, observed).await {
                 tracing::warn!("step failed: {text}: {error:#}");
                 let pause = last_pause.map_or(PAUSE / 2, |pause| RETRY_MAX.min(2 * pause));
-                let notice = last_pause.map(|_| match policy {
+                let is_refused = matches!(error.downcast_ref(), Some(mdm_client::ClientError::Refused(_)));
+                let notice = last_pause.map(|_| match policy.filter(|_| is_refused) {
                     Some(name) => Notice::invalid_policy(&name, &error),
                     None => Notice { node: None, reason: "StepFailed", message: format!("{text}: {error:#}") },
                 });

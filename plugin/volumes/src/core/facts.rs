@@ -5,20 +5,29 @@
 use mdm_api::command::SystemView;
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits, Mapping, Volume};
+use mdm_api::share::Share;
+use sdc_api::share::mount_name;
 
-use super::labels::{Owner, Spec};
+use super::labels::{MakeState, Owner, Spec};
 use super::replay::Replays;
 
 /// Major and minor number of a block device.
 pub type DeviceNumber = (u32, u32);
 
-/// A block device of this host.
+/// A block device of this host, or the data client's mount of a share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
     pub path: String,
     /// Its number, which a mount shows.
     pub number: DeviceNumber,
     pub size_bytes: u64,
+}
+
+impl Device {
+    /// File systems without a block device have the major number 0.
+    pub fn is_share(&self) -> bool {
+        self.number.0 == 0
+    }
 }
 
 /// Another host that has the volume mapped.
@@ -105,7 +114,31 @@ impl InSystem {
         let mut spec = Spec::for_owner(owner, &volume.labels);
         // Nobody gets more of it than its limit allows.
         spec.read_only |= volume.is_read_only();
-        Self { volume: volume.id, size_bytes: volume.size_bytes, spec, own_mapping, holders, replays }
+        // A changed label waits until the volume is no longer in use. With CSI, the controller decides.
+        spec.is_share = volume.share().is_some() || (spec.is_share && own_mapping.is_none() && owner == Owner::Docker);
+        let system = Self { volume: volume.id, size_bytes: volume.size_bytes, spec, own_mapping, holders, replays };
+        if system.spec.is_share { system.for_share_user(volume.share(), own) } else { system }
+    }
+
+    /// To be a user stands for the mapping. The file system is the owner's business, and users get only its data.
+    fn for_share_user(mut self, share: Option<&Share>, own: SdcId) -> Self {
+        self.spec.state = MakeState::Given;
+        if let Some(share) = share {
+            self.holders.clear();
+            self.own_mapping = share.users.get(&own).map(|user| OwnMapping {
+                access: user.access(),
+                limits: share.limits,
+                is_going: user.is_leaving,
+                revision: user.since.0,
+            });
+        }
+        self
+    }
+
+    /// False for what an earlier use has left: a device of the other kind, or the mount of a removed user.
+    pub fn may_have(&self, device: &Device) -> bool {
+        let is_own_mount = |own: OwnMapping| device.path.ends_with(&mount_name(self.volume, own.revision));
+        if self.spec.is_share { self.own_mapping.is_some_and(is_own_mount) } else { !device.is_share() }
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::command::SystemView;
 use mdm_api::ids::VolumeId;
+use mdm_api::labels::{FORMAT_BEGUN, FORMAT_DONE, FORMAT_STATE_LABELS, FORMATTED_LABEL};
 use mdm_api::model::{AccessMode, CSI_NAME_LABEL, KEY_LABEL, Limits, Volume};
 use serde::{Deserialize, Serialize};
 
@@ -16,12 +17,12 @@ use super::options::{self, Given, default_of};
 /// Label of the full name.
 pub const NAME: &str = mdm_api::model::DOCKER_NAME_LABEL;
 /// Label of the file system's state.
-pub const STATE: &str = "docker.state";
+pub const STATE: &str = FORMAT_STATE_LABELS[0];
 /// The same label of a volume that the CSI driver created or formatted.
-pub const CSI_STATE: &str = "csi.state";
+pub const CSI_STATE: &str = FORMAT_STATE_LABELS[1];
 /// Set after the state has become `made`, and never changed. A host that was cut off can deliver its `making` after another host has
 /// created the file system and stored data in it; without this label the next mount would then format the volume again.
-pub const FORMATTED: &str = "filesystem.created";
+pub const FORMATTED: &str = FORMATTED_LABEL;
 const PREFIX: &str = "docker.";
 
 /// The front end that a volume is used through.
@@ -71,6 +72,7 @@ impl Owner {
 
     /// The labels of a new volume.
     pub fn labels_of_new(self, name: &str, given: &Given, default_filesystem: &str) -> BTreeMap<String, String> {
+        let default_filesystem = if given.is_share() { FileSystem::Ext4.name() } else { default_filesystem };
         let name_label = if self == Self::Docker { NAME } else { CSI_NAME_LABEL };
         let mut labels = BTreeMap::from([
             (name_label.to_owned(), name.to_owned()),
@@ -120,8 +122,8 @@ impl MakeState {
         match self {
             Self::Given => "",
             Self::New => "new",
-            Self::Making => "making",
-            Self::Made => "made",
+            Self::Making => FORMAT_BEGUN,
+            Self::Made => FORMAT_DONE,
         }
     }
 
@@ -133,7 +135,7 @@ impl MakeState {
     fn of(labels: &BTreeMap<String, String>) -> Self {
         match labels.get(STATE).or_else(|| labels.get(CSI_STATE)).map(String::as_str) {
             Some("new") => Self::New,
-            Some("making") if !labels.contains_key(FORMATTED) => Self::Making,
+            Some(FORMAT_BEGUN) if !labels.contains_key(FORMATTED) => Self::Making,
             // A word of a later version: whatever it means, nothing is made over what is there.
             Some(_) => Self::Made,
             None => Self::Given,
@@ -180,6 +182,8 @@ pub struct Spec {
     pub read_only: bool,
     /// Several hosts may have it at once.
     pub shared: bool,
+    /// Hosts use its files over NFS, as a share.
+    pub is_share: bool,
     /// How far the file system is.
     pub state: MakeState,
     /// Why the volume cannot be mounted: a label is none that an option could have left. All else is then as if no
@@ -194,7 +198,7 @@ impl Spec {
     }
 
     /// The same with the mount option by which deleted files free their space, unless the user has decided that.
-    pub(crate) fn with_discard(mut self) -> Self {
+    pub fn with_discard(mut self) -> Self {
         let is_decided = self.mount_options.split(',').any(|option| matches!(option, "discard" | "nodiscard"));
         if !is_decided && !self.read_only {
             self.mount_options += if self.mount_options.is_empty() { "discard" } else { ",discard" };
@@ -236,6 +240,7 @@ impl Spec {
             mode: u32::from_str_radix(text("mode"), 8).unwrap_or(0o755),
             read_only: text("read-only") == "true",
             shared: text("shared") == "true",
+            is_share: text("access") == "many",
             state,
             refusal,
         }

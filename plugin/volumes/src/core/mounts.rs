@@ -9,11 +9,17 @@ pub fn at(mountinfo: &str, point: &str) -> Option<DeviceNumber> {
     parse(mountinfo).filter(|mount| mount.point == point).last().map(|mount| mount.device)
 }
 
+/// True if a share is mounted at a point. A call on it may then hang.
+pub fn is_share_at(mountinfo: &str, point: &str) -> bool {
+    parse(mountinfo).any(|mount| mount.point == point && mount.share().is_some())
+}
+
 /// The plugin's own mount of a volume: the same in every mount namespace that copied it, below the root of another one in
 /// a container that was given the host's files, and as dockerd shows it where the plugin runs as one of its own.
 fn is_own(mount: &Mount, point: &str) -> bool {
     let name = point.rsplit('/').next().unwrap_or(point);
-    mount.point.ends_with(point) || mount.point.ends_with(&format!("/propagated-mount/{name}"))
+    let is_of_data_client = mount.is_share_of(mount.point.as_ref());
+    is_of_data_client || mount.point.ends_with(point) || mount.point.ends_with(&format!("/propagated-mount/{name}"))
 }
 
 /// How the path of the CSI driver's own mount ends. Its beginning may differ between the host and the driver's container, and its last

@@ -24,6 +24,7 @@ enum Kind {
     Size,
     Name,
     Copies,
+    Access,
     FileSystem,
     MakeArguments,
     MountOptions,
@@ -60,6 +61,7 @@ const KNOWN: &[Known] = &[
     known("gid", Kind::Id, Some("0"), "numeric group id of the root directory"),
     known("mode", Kind::Mode, Some("0755"), "permissions of the root directory, octal"),
     known("read-only", Kind::Flag, Some("false"), "true or false"),
+    known("access", Kind::Access, Some("one"), "one, or many: containers on several hosts use its files at once"),
     known("shared", Kind::Flag, Some("false"), "true: several hosts may mount it at once; needs a cluster file system"),
     known(
         "encryption-key",
@@ -105,7 +107,12 @@ pub fn parse_except(options: &BTreeMap<String, String>, except: &[(&str, &str)])
         };
         values.insert(option.name, option.check(value)?);
     }
-    Ok(Given { values })
+    let given = Given { values };
+    let conflict = [("fstype", "xfs"), ("shared", "true")].into_iter().find(|(name, own)| given.get(name) == Some(own));
+    match conflict.filter(|_| given.is_share()) {
+        Some((name, value)) => Err(BadOption(format!("access=many serves ext4 over NFS: omit {name}={value}"))),
+        None => Ok(given),
+    }
 }
 
 fn list(except: &[(&str, &str)]) -> String {
@@ -149,6 +156,7 @@ impl Kind {
                 let is_valid = names.iter().all(|name| mdm_api::name::check(name).is_ok());
                 Some(Vec::from_iter(names).join(",")).filter(|names| is_valid && names.len() <= 200)
             }
+            Self::Access => Some(value.to_ascii_lowercase()).filter(|word| word == "one" || word == "many"),
             Self::Copies => matches!(value, "2" | "3").then(|| value.to_owned()),
             Self::FileSystem => matches!(value, "ext4" | "xfs").then(|| value.to_owned()),
             Self::MakeArguments => make_arguments(value),
@@ -288,6 +296,10 @@ impl Given {
         self.get("thick").map(|flag| flag == "true")
     }
 
+    pub fn is_share(&self) -> bool {
+        self.get("access") == Some("many")
+    }
+
     /// The number of copies.
     pub fn copies(&self) -> Option<u8> {
         self.get("copies").and_then(|text| text.parse().ok())
@@ -345,6 +357,7 @@ pub(super) const BAD: &[(&str, &str)] = &[
     ("mode", "17777"),
     ("uid", "-1"),
     ("uid", "4294967295"),
+    ("access", "all"),
     ("copies", "1"),
     ("fstype", "ext3"),
     ("read-only", "maybe"),

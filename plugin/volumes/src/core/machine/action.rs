@@ -23,6 +23,12 @@ pub enum Step {
         limits: Limits,
         allow_multiple: bool,
     },
+    /// Make this host a user of the share.
+    JoinShare {
+        volume: VolumeId,
+        access: AccessMode,
+        limits: Limits,
+    },
     /// Change the limits of the mapping.
     Limit {
         volume: VolumeId,
@@ -170,6 +176,7 @@ pub(super) fn describe(step: &Step) -> String {
         Step::Forget => "remove the volume's state file".to_owned(),
         Step::GatherFacts => "query the state of the volume".to_owned(),
         Step::Map { .. } => "map the volume to this host".to_owned(),
+        Step::JoinShare { .. } => "add this host to the users of the share".to_owned(),
         Step::Limit { .. } => "set the limits of the mapping".to_owned(),
         Step::Unmap { from: None, .. } => "unmap the volume from this host".to_owned(),
         Step::Unmap { from: Some(sdc), .. } => format!("unmap the volume from host {sdc} and block its writes"),

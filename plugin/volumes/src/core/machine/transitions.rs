@@ -53,6 +53,7 @@ impl Machine {
             return Next::Do(Step::DropMount);
         }
         if facts.mounted.is_none()
+            && !system.spec.is_share
             && let Some(next) = self.replay(facts, system, own_mapping.revision)
         {
             return next;
@@ -103,6 +104,9 @@ impl Machine {
                     let spec = &system.spec;
                     let allow_multiple = spec.shared || spec.read_only;
                     let (access, limits) = (spec.access(), spec.mapping_limits());
+                    if spec.is_share {
+                        return Next::Do(Step::JoinShare { volume: system.volume, access, limits });
+                    }
                     Next::Do(Step::Map { volume: system.volume, access, limits, allow_multiple })
                 }),
             })),
@@ -114,7 +118,10 @@ impl Machine {
         Some(match conflict(&self.policy, system)? {
             Conflict::TakeFrom(sdc) => Next::Do(Step::Unmap { volume: system.volume, from: Some(sdc) }),
             Conflict::Wait(why) => Next::Wait { pause_ms: CONFLICT_PAUSE_MS, why },
-            Conflict::Taken { why, is_heard } => Next::Taken { why, is_heard },
+            Conflict::Taken { why, is_heard } if system.spec.is_share => Next::Taken { why, is_heard },
+            Conflict::Taken { why, is_heard } => {
+                Next::Taken { why: format!("{why}. Only a volume with access=many serves several hosts"), is_heard }
+            }
         })
     }
 
@@ -122,16 +129,19 @@ impl Machine {
     fn fill(&self, system: &InSystem, device: &Device) -> Next {
         let spec = &system.spec;
         let mount = |filesystem| Next::Do(Step::Mount { device: device.clone(), spec: spec.clone(), filesystem });
+        if spec.is_share {
+            return mount(None);
+        }
         if spec.shared && !spec.read_only {
             // A cluster's file system is made and checked by those who run the cluster.
             return match self.content {
                 None => Next::Do(Step::Probe { device: device.clone() }),
                 Some(Content::Ext4 { .. } | Content::Xfs { .. }) => Next::unfit(format!(
-                    "volume '{}' is shared, but its file system supports only one writing host: use a cluster file system, or read-only=true",
+                    "volume '{}' is shared, but its file system supports only one writing host: use access=many instead, a cluster file system, or read-only=true",
                     self.record.name
                 )),
                 Some(Content::Blank) => Next::unfit(format!(
-                    "volume '{}' is shared and has no file system: create its cluster file system first",
+                    "volume '{}' is shared and has no file system: create its cluster file system first, or use access=many instead",
                     self.record.name
                 )),
                 Some(Content::Other) => mount(None),
@@ -185,7 +195,8 @@ impl Machine {
     fn grow(&self, system: &InSystem, device: &Device) -> Option<Step> {
         let spec = &system.spec;
         let is_put_off = self.grow_after.is_some();
-        if spec.read_only || spec.shared || is_put_off || device.size_bytes <= self.grown_to_bytes {
+        let is_grown_here = !(spec.read_only || spec.shared || spec.is_share);
+        if !is_grown_here || is_put_off || device.size_bytes <= self.grown_to_bytes {
             return None;
         }
         let Some(content) = self.content else { return Some(Step::Probe { device: device.clone() }) };
