@@ -94,9 +94,16 @@ impl Daemon {
     }
 }
 
-const INSTALL_SMARTCTL: &str = "get='apt-get -q -y --no-install-recommends -o DPkg::Lock::Timeout=300'
-    [ -x /usr/sbin/smartctl ] || $get install smartmontools ||
-        { timeout 120 $get update && $get install smartmontools; } || echo cannot install smartmontools >&2";
+const SHARES: &str = "ashlar-shares";
+
+/// A script that installs a package from Debian's sources if the host has any. Alerts later say what is missing.
+fn try_to_install(package: &str) -> String {
+    format!(
+        "{{ get='apt-get -q -y --no-install-recommends -o DPkg::Lock::Timeout=300'
+        $get install {package} || {{ timeout 120 $get update && $get install {package}; }} ||
+        echo cannot install {package} >&2; }}"
+    )
+}
 
 /// Packages by name: their versions and files.
 pub type Packages = BTreeMap<String, (String, PathBuf)>;
@@ -185,20 +192,24 @@ impl Install<'_> {
             return Ok(());
         }
         self.run(host, "creating a directory for packages", "mkdir -p /var/cache/ashlar")?;
-        for package in packages {
+        let adds_shares = packages.contains(&"ashlar-docker") && self.packages.contains_key(SHARES);
+        for package in packages.iter().chain(adds_shares.then_some(&SHARES)) {
             let (_, file) = self.packages.get(*package).with_context(|| format!("there is no package {package}"))?;
             self.ssh.send(&host.node, &host.facts.own_build(file), &format!("/var/cache/ashlar/{package}.deb"))?;
         }
         let files: Vec<String> = packages.iter().map(|package| format!("/var/cache/ashlar/{package}.deb")).collect();
         let files = files.join(" ");
-        // A host may have no package sources. The alert `health_not_checked` then says what is missing.
-        let smartctl = if packages.contains(&"ashlar-sds") { INSTALL_SMARTCTL } else { "" };
+        let smartctl = packages
+            .contains(&"ashlar-sds")
+            .then(|| format!("[ -x /usr/sbin/smartctl ] || {}", try_to_install("smartmontools")));
+        let shares = adds_shares.then(|| try_to_install(&format!("/var/cache/ashlar/{SHARES}.deb")));
+        let optional = Vec::from_iter(smartctl.into_iter().chain(shares)).join("\n");
         let script = format!(
             "export DEBIAN_FRONTEND=noninteractive
             # What an earlier run has begun may still be under way.
             for second in $(seq 300); do dpkg --configure -a && break; sleep 1; done
             apt-get install -q -y --no-install-recommends -o DPkg::Lock::Timeout=300 {files}
-            {smartctl}
+            {optional}
             rm -r /var/cache/ashlar"
         );
         self.run(host, &format!("installing {}", packages.join(", ")), &script).map(drop)

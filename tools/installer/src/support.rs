@@ -35,7 +35,7 @@ impl Install<'_> {
     pub fn uninstall(&self) -> anyhow::Result<()> {
         let all: Vec<&Host> = self.hosts.iter().collect();
         for packages in [
-            "ashlar-docker ashlar-sdc ashlar-sdt ashlar-replicator",
+            "ashlar-docker ashlar-shares ashlar-sdc ashlar-sdt ashlar-replicator",
             "ashlar-sds",
             "ashlar-mdm ashlar-scli ashlar-inspect",
         ] {
