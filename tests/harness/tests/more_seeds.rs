@@ -54,6 +54,17 @@ fn two_sites_keep_all_promises_in_2000_seeds() {
 }
 
 #[test]
+fn a_share_has_one_owner_and_loses_no_synced_write() {
+    run("tests/sim/run", &["--shares", "--seed", "1", "--seeds", &cases(40).to_string()]);
+}
+
+#[test]
+#[ignore = "long: some minutes"]
+fn shares_keep_all_promises_in_2000_seeds() {
+    run("tests/sim/run", &["--shares", "--seed", "1", "--seeds", "2000"]);
+}
+
+#[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
     run("tests/sim/run", &["--jobs", "--seed", "1", "--seeds", &cases(40).to_string()]);
 }

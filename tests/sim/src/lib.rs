@@ -23,6 +23,7 @@ pub mod plan;
 pub mod report;
 pub mod rng;
 pub mod run;
+pub mod shares;
 pub mod shrink;
 pub mod sites;
 pub mod statements;

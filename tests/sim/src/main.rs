@@ -17,12 +17,11 @@ use sim::plan::Fault;
 use sim::report::Report;
 use sim::run::{Options, run};
 use sim::shrink::{parse_ranges, ranges, shrink};
-use sim::sites::REACHED;
 
 /// So many seeds with jobs must kill a runner and a leader at every stage.
 const COVERING_SEEDS: u64 = 3000;
 
-/// So many seeds with replication must reach every kind of event.
+/// So many seeds with replication or shares must reach every kind of event.
 const REACHING_SEEDS: u64 = 200;
 /// For more seeds than this, an optimised build pays.
 const QUICK_SEEDS_MAX: u64 = 50;
@@ -70,6 +69,9 @@ struct Args {
     /// Run two systems that replicate, with faults in both and on the line.
     #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs"])]
     replication: bool,
+    /// Run a share whose owner fails and whose users come and go.
+    #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication"])]
+    shares: bool,
 }
 
 fn main() -> ExitCode {
@@ -84,7 +86,8 @@ fn main() -> ExitCode {
     let options = Options { skip: args.skip.clone(), with: args.with.clone(), prints: args.trace };
     match (args.seed, args.seeds, args.minutes) {
         _ if args.jobs => jobs(&args),
-        _ if args.replication => replication(&args),
+        _ if args.replication => scenario(&args, "replication", replication_seed, &sim::sites::REACHED),
+        _ if args.shares => scenario(&args, "shares", share_seed, &sim::shares::REACHED),
         (Some(seed), None, None) if args.shrink => shrink_one(seed, &options),
         (Some(seed), None, None) => one(seed, &options),
         _ => many(&args),
@@ -215,23 +218,32 @@ fn jobs(args: &Args) -> ExitCode {
     if failures.is_empty() && count > 0 && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn replication(args: &Args) -> ExitCode {
+fn replication_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
+    let outcome = sim::sites::run(seed, prints);
+    (outcome.marks, outcome.failure)
+}
+
+fn share_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
+    let outcome = sim::shares::run(seed, prints);
+    (outcome.marks, outcome.failure)
+}
+
+fn scenario(args: &Args, flag: &str, run: fn(u64, bool) -> (Marks, Option<String>), reached: &[&str]) -> ExitCode {
     let (begun, sum): (_, Mutex<(u64, Marks)>) = (Instant::now(), Mutex::default());
     let failures = for_seeds(args, |seed| {
-        let outcome = sim::sites::run(seed, args.trace);
+        let (marks, failure) = run(seed, args.trace);
         if let Ok(mut sum) = sum.lock() {
             sum.0 += 1;
-            sum.1.add(&outcome.marks);
+            sum.1.add(&marks);
         }
-        let print =
-            |text| println!("seed {seed} FAILS {text}\n  replay: cargo sim --replication --seed {seed} --trace");
-        outcome.failure.map(print).is_none()
+        let print = |text| println!("seed {seed} FAILS {text}\n  replay: cargo sim --{flag} --seed {seed} --trace");
+        failure.map(print).is_none()
     });
     let (count, marks) = sum.into_inner().unwrap_or_default();
-    REACHED.iter().for_each(|what| println!("{:>8}  {what}", marks.count(what)));
+    reached.iter().for_each(|what| println!("{:>8}  {what}", marks.count(what)));
     println!("{count} seeds in {:.0} s", begun.elapsed().as_secs_f64());
     print_failures(&failures, count);
-    let is_covered = count < REACHING_SEEDS || REACHED.iter().all(|what| marks.count(what) > 0);
+    let is_covered = count < REACHING_SEEDS || reached.iter().all(|what| marks.count(what) > 0);
     if failures.is_empty() && count > 0 && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

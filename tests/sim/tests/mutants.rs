@@ -105,7 +105,12 @@ const OF_REPLICATION: [Mutant; 12] = [
     Mutant::TrustBaseAfterLoss,
 ];
 
+const OF_SHARES: [Mutant; 3] = [Mutant::ShareWithoutLease, Mutant::ShareWithoutWait, Mutant::RemoveUserAtOnce];
+
 fn failure(mutant: Mutant, seed: u64, prints: bool) -> Option<String> {
+    if OF_SHARES.contains(&mutant) {
+        return sim::shares::run(seed, prints).failure;
+    }
     if OF_REPLICATION.contains(&mutant) {
         return sim::sites::run(seed, prints).failure;
     }
