@@ -61,6 +61,14 @@ pub fn claim(name: &str, kind: &str, size_mib: i64) -> CreateVolumeRequest {
     }
 }
 
+/// The same for ReadWriteMany.
+pub fn shared_claim(name: &str, size_mib: i64) -> CreateVolumeRequest {
+    CreateVolumeRequest {
+        volume_capabilities: vec![capability("", Mode::MultiNodeMultiWriter)],
+        ..claim(name, "", size_mib)
+    }
+}
+
 pub fn from_snapshot(id: &str) -> Option<VolumeContentSource> {
     Some(VolumeContentSource { snapshot: Some(by_id(id)), volume: None })
 }

@@ -5,12 +5,14 @@
 //! | [`driver`] | a process of the driver: started, called, killed at a step |
 //! | [`site`] | a system, a controller and two nodes |
 //! | [`calls`] | the usual requests |
+//! | [`in_guest`] | one pod on the host that runs this |
 //! | [`stories`] | what is tried, and what must come of it |
 //!
 //! Always true: only processes of the site are signalled, and whatever was made is gone at the end.
 
 mod calls;
 mod driver;
+mod in_guest;
 mod site;
 mod stories;
 
@@ -26,14 +28,33 @@ struct Arguments {
     /// Run with the full numbers: 20 cuts, 100 volumes, and kills for xfs and raw volumes too.
     #[arg(long)]
     long: bool,
+    /// Measure a share, instead of running stories.
+    #[arg(long)]
+    share_rates: bool,
+    /// In a guest of tests/guest: start or stop a pod there.
+    #[arg(long, hide = true)]
+    pod: Option<in_guest::PodEvent>,
     /// Only stories whose name contains one of these.
     names: Vec<String>,
 }
 
 fn main() -> ExitCode {
-    let Arguments { long, names } = Arguments::parse();
+    let Arguments { long, share_rates, pod, names } = Arguments::parse();
+    let result = match pod {
+        Some(event) => in_guest::run(event),
+        None if share_rates => site::with_site(long, stories::shares::print_rates),
+        None => run_stories(long, &names),
+    };
+    if let Err(error) = result {
+        eprintln!("csi: {error:#}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn run_stories(long: bool, names: &[String]) -> anyhow::Result<()> {
     let is_named = |name: &str| names.is_empty() || names.iter().any(|wanted| name.contains(wanted.as_str()));
-    let result = site::with_site(long, |site| {
+    site::with_site(long, |site| {
         let mut count = 0;
         // A failed story leaves volumes behind, which the next would be blamed for.
         for (name, story) in stories::ALL.iter().filter(|(name, _)| is_named(name)) {
@@ -43,16 +64,7 @@ fn main() -> ExitCode {
             count += 1;
         }
         anyhow::ensure!(count > 0, "no story has such a name");
-        Ok(count)
-    });
-    match result {
-        Ok(count) => {
-            println!("csi: {count} passed, 0 failed");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("csi: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+        println!("csi: {count} passed, 0 failed");
+        Ok(())
+    })
 }

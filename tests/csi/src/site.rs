@@ -152,6 +152,14 @@ impl Node<'_> {
         Ok(client.kill().and_then(|()| client.wait()).map(drop)?)
     }
 
+    /// The process id of the NFS server of the one share that the node owns.
+    pub fn nfs_server(&self) -> anyhow::Result<String> {
+        let client =
+            self.client.lock().unwrap_or_else(PoisonError::into_inner).as_ref().context("it does not run")?.id();
+        let child = |parent: &str, name| shell::succeed("pgrep", &["--parent", parent.trim(), "--full", name]);
+        Ok(child(&child(&client.to_string(), "serve-share")?, "ganesha")?.trim().to_owned())
+    }
+
     /// A path in the node's folder.
     pub fn own(&self, path: &str) -> String {
         self.machine.home().join(path).display().to_string()

@@ -4,6 +4,7 @@ mod failures;
 mod kubelet;
 mod outside;
 mod refusals;
+pub mod shares;
 mod sources;
 mod usual;
 
@@ -43,5 +44,6 @@ stories! {
     kubelet::a_claim_can_be_corrected_and_changed_while_it_is_in_use,
     kubelet::a_snapshot_is_restored_by_its_class_although_the_volume_left_that_pool,
     kubelet::a_driver_with_a_wrong_password_is_not_ready,
+    shares::a_share_serves_only_its_users_and_outlasts_its_owner,
     outside::csi_sanity_passes_where_it_is_installed,
 }

@@ -27,7 +27,7 @@ pub fn wrong_requests_get_their_code_and_leave_nothing(site: &Site) -> anyhow::R
     let with = |key, value| CreateVolumeRequest { parameters: map(&[(key, value)]), ..good() };
     let elsewhere = TopologyRequirement { requisite: vec![Topology { segments: map(&[("ashlar.csi/system", "0")]) }] };
     let exactly = Some(CapacityRange { required_bytes: 1000, limit_bytes: 1000 });
-    let volume_capabilities = vec![capability("ext4", Mode::MultiNodeMultiWriter)];
+    let volume_capabilities = vec![capability("xfs", Mode::MultiNodeMultiWriter)];
     let volume = site.create(&claim("taken", "ext4", 64))?;
     for (request, code, words) in [
         (with("colour", "red"), InvalidArgument, "valid options"),
@@ -35,7 +35,7 @@ pub fn wrong_requests_get_their_code_and_leave_nothing(site: &Site) -> anyhow::R
         (with("fstype", "xfs"), InvalidArgument, "both ext4 and xfs"),
         (with("policy", "hourly"), InvalidArgument, "no policy 'hourly'"),
         (with("mkfs-opts", "-O nonsense"), InvalidArgument, "mkfs.ext4"),
-        (CreateVolumeRequest { volume_capabilities, ..good() }, InvalidArgument, "ReadWriteOnce"),
+        (CreateVolumeRequest { volume_capabilities, ..good() }, InvalidArgument, "needs ext4"),
         (CreateVolumeRequest { capacity_range: exactly, ..good() }, Code::OutOfRange, "multiples of 1 MiB"),
         (
             CreateVolumeRequest { accessibility_requirements: Some(elsewhere), ..good() },

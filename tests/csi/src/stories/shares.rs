@@ -1,0 +1,113 @@
+//! Shares with the real NFS server. libnfs stands in for the kernel's NFS client, which `tests/guest` has.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use anyhow::{Context, ensure};
+use cluster::shell::{self, wait_until};
+use csi::proto::{ControllerPublishVolumeRequest, Mode};
+use serde_json::Value;
+use tonic::Code;
+
+use crate::calls::{ATTACH, DELETE, DETACH, Pod, STAGE, Volume, by_id, capability, shared_claim};
+use crate::site::{Node, Site, TIMEOUT};
+
+/// Debian's libnfs cannot write more than about 4,000 bytes at once.
+const SAMPLE: &str = "/etc/os-release";
+
+/// Runs a program in the network namespace of the node's one share.
+fn as_user(node: &Node, line: &str) -> anyhow::Result<String> {
+    node.machine.bash(&format!("timeout 120 nsenter --net=$(echo {}/*.net) {line}", node.own("run/sdc.shares")))
+}
+
+fn url(file: &str) -> String {
+    format!("'nfs://127.0.0.1/data{file}?version=4'")
+}
+
+fn wait_for_file(node: &Node, file: &str) -> anyhow::Result<()> {
+    wait_until(
+        "the share lists the file",
+        TIMEOUT,
+        || Ok(as_user(node, &format!("nfs-ls {}", url("")))?.contains(file)),
+    )
+}
+
+fn served_by(site: &Site, node: &Node) -> anyhow::Result<Value> {
+    let mut share = Value::Null;
+    let served = wait_until("the node serves the share", TIMEOUT, || {
+        share = site.json(&["share", "list"])?[0].take();
+        Ok(share["state"] == "serving" && share["owner"] == node.machine.name.as_str())
+    });
+    served.with_context(|| share.to_string()).map(|()| share)
+}
+
+/// The first node becomes the owner.
+fn publish<'a>(site: &'a Site, volume: &Volume, second_reads_only: bool) -> anyhow::Result<[Pod<'a>; 2]> {
+    let pods = [0, 1].map(|node| site.pod(node, volume, "web"));
+    site.controller.ask(ATTACH, &pods[0].attach())?;
+    served_by(site, pods[0].node)?;
+    site.controller.ask(ATTACH, &ControllerPublishVolumeRequest { readonly: second_reads_only, ..pods[1].attach() })?;
+    pods.iter().try_for_each(|pod| wait_for_file(pod.node, ""))?;
+    Ok(pods)
+}
+
+pub fn a_share_serves_only_its_users_and_outlasts_its_owner(site: &Site) -> anyhow::Result<()> {
+    let volume = site.create(&shared_claim("uploads", 64))?;
+    let [writer, reader] = publish(site, &volume, true)?;
+    as_user(writer.node, &format!("nfs-cp {SAMPLE} {}", url("/file")))?;
+    as_user(reader.node, &format!("nfs-cat {} | cmp {SAMPLE}", url("/file")))?;
+    let refusal = as_user(reader.node, &format!("nfs-cp {SAMPLE} {} 2>&1 || true", url("/other")))?;
+    ensure!(refusal.contains("ROFS"), "a reader is not refused: {refusal}");
+    let address = served_by(site, writer.node)?["address"].as_str().context("no address")?.to_owned();
+    strangers_get_nothing(writer.node, &address)?;
+    let exclusive = Volume { capability: capability("", Mode::SingleNodeMultiWriter), ..volume.clone() };
+    let alone = site.pod(0, &exclusive, "alone");
+    site.controller.refuses(ATTACH, &alone.attach(), Code::FailedPrecondition, "another access mode")?;
+    site.controller.refuses(DELETE, &by_id(&volume.id), Code::FailedPrecondition, "in use as a share")?;
+    if let Err(error) = reader.node.driver.ask(STAGE, &reader.stage()) {
+        ensure!(error.to_string().contains("its kernel has no NFS"), "{error:#}");
+    }
+    reader.leave()?;
+
+    shell::succeed("kill", &["-KILL", &writer.node.nfs_server()?])?;
+    wait_for_file(reader.node, "file")?;
+    writer.node.kill_client()?;
+    served_by(site, reader.node)?;
+    writer.node.start_client()?;
+    wait_for_file(writer.node, "file")?;
+    // The owner leaves, as in a drain.
+    site.controller.ask(DETACH, &reader.detach())?;
+    served_by(site, writer.node)?;
+    site.controller.ask(DETACH, &writer.detach())?;
+    wait_until("the port has closed", TIMEOUT, || Ok(TcpStream::connect(&address).is_err()))?;
+
+    let alone = alone.start()?;
+    ensure!(std::fs::read(alone.file())? == std::fs::read(SAMPLE)?, "the file has changed");
+    alone.stop()?;
+    site.delete(&volume)
+}
+
+fn strangers_get_nothing(owner: &Node, address: &str) -> anyhow::Result<()> {
+    ensure!(owner.machine.bash("ss -Hltn sport = 2049")?.is_empty(), "local users can reach NFS");
+    let mut stranger = TcpStream::connect(address)?;
+    stranger.write_all(&[0x80; 44])?;
+    let mut answer = Vec::new();
+    stranger.read_to_end(&mut answer)?;
+    ensure!(answer.len() <= 7, "a stranger gets more than an alert of TLS: {answer:?}");
+    Ok(())
+}
+
+/// Prints the rates of one share: directly at Ganesha, through the owner's relay, and through both relays with TLS.
+pub fn print_rates(site: &Site) -> anyhow::Result<()> {
+    let volume = site.create(&shared_claim("rates", 2048))?;
+    let pods = publish(site, &volume, false)?;
+    let mut namespaces = vec![format!("direct=/proc/{}/ns/net", pods[0].node.nfs_server()?)];
+    for (name, Pod { node, .. }) in ["owner", "other host"].into_iter().zip(&pods) {
+        let pin = node.machine.bash(&format!("echo {}/*.net", node.own("run/sdc.shares")))?;
+        namespaces.push(format!("{name}={}", node.machine.path(pin.trim()).display()));
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/share-rates");
+    print!("{}", shell::run(std::process::Command::new(script).args(namespaces))?);
+    pods.iter().try_for_each(Pod::stop)?;
+    site.delete(&volume)
+}
