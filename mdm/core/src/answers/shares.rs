@@ -50,8 +50,8 @@ pub(super) fn admit(
         return Err(CommandError::new(ErrorCode::WrongState, message, ADD_STANDBY));
     };
     if let Some(obstacle) = facts.obstacle(successor) {
-        let message = format!("{} cannot serve share '{}': {obstacle}", facts.host(successor), volume.name);
-        return Err(CommandError::new(ErrorCode::WrongState, message, "choose a standby from `scli share list`"));
+        let message = format!("{} cannot serve share '{}' ({obstacle})", facts.host(successor), volume.name);
+        return Err(CommandError::new(ErrorCode::WrongState, message, "fix that, or choose another host"));
     }
     Ok(AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc: Some(ObjectRef(successor.to_string())) }))
 }
@@ -142,6 +142,9 @@ impl<'a> ShareFacts<'a> {
             Trouble::Silent(owner) => format!("its owner, {}, is disconnected", self.host(owner)),
             Trouble::CutOff(owner) => format!("its owner, {}, cannot reach all data servers", self.host(owner)),
             Trouble::Failed(owner, reason) => format!("{} cannot serve it: {reason}", self.host(owner)),
+            Trouble::Starting(owner) if self.is_formatting() => {
+                format!("{} is still creating its file system", self.host(owner))
+            }
             Trouble::Starting(owner) => format!("{} is starting it, or waits for its volume", self.host(owner)),
         }
     }

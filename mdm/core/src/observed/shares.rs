@@ -1,12 +1,11 @@
 //! What the leader knows of shares besides the state: who serves them, who could, and why nobody does.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{KEY_LABEL, Volume};
-use mdm_api::share::{OWNED_MAX, OwnerReport, OwnerStage, Share, ShareReport};
+use mdm_api::share::{FormatStage, OWNED_MAX, OwnerReport, OwnerStage, Share, ShareReport};
 
 use crate::observed::Observed;
 use crate::replicated::state::State;
@@ -115,7 +114,14 @@ impl<'a> ShareFacts<'a> {
         let owner = self.state.owner_mapping(self.volume)?.sdc;
         let port = self.observed.shares.reports.get(&owner)?.1.port?;
         let host = self.state.sdcs().get(&owner)?.host();
-        Some(host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string()))
+        let needs_brackets = host.contains(':') && !host.starts_with('[');
+        Some(if needs_brackets { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    }
+
+    pub(crate) fn is_formatting(&self) -> bool {
+        let is_unfinished = |stage: FormatStage| stage == FormatStage::Begun || !stage.is_recorded(self.volume);
+        self.owner_report()
+            .is_some_and(|own| own.stage == OwnerStage::Starting && own.format.is_some_and(is_unfinished))
     }
 
     pub(crate) fn unchanged_ms(&self) -> u64 {

@@ -45,5 +45,6 @@ stories! {
     kubelet::a_snapshot_is_restored_by_its_class_although_the_volume_left_that_pool,
     kubelet::a_driver_with_a_wrong_password_is_not_ready,
     shares::a_share_serves_only_its_users_and_outlasts_its_owner,
+    shares::a_share_finishes_a_slow_format_after_its_user_has_given_up,
     outside::csi_sanity_passes_where_it_is_installed,
 }

@@ -87,6 +87,20 @@ pub fn a_share_serves_only_its_users_and_outlasts_its_owner(site: &Site) -> anyh
     site.delete(&volume)
 }
 
+pub fn a_share_finishes_a_slow_format_after_its_user_has_given_up(site: &Site) -> anyhow::Result<()> {
+    let mut claim = shared_claim("slow", 64);
+    claim.parameters.insert("bandwidth".to_owned(), "512KiB".to_owned());
+    let volume = site.create(&claim)?;
+    let pod = site.pod(0, &volume, "web");
+    let state = || anyhow::Ok(site.json(&["volume", "show", "slow"])?["labels"]["csi.state"].take());
+    site.controller.ask(ATTACH, &pod.attach())?;
+    wait_until("the format has begun", TIMEOUT, || Ok(matches!(state()?.as_str(), Some("making" | "made"))))?;
+    site.controller.ask(DETACH, &pod.detach())?;
+    wait_until("the share has ended", TIMEOUT, || Ok(site.json(&["share", "list"])?[0].is_null()))?;
+    ensure!(state()? == "made", "the format was abandoned");
+    site.delete(&volume)
+}
+
 fn strangers_get_nothing(owner: &Node, address: &str) -> anyhow::Result<()> {
     ensure!(owner.machine.bash("ss -Hltn sport = 2049")?.is_empty(), "local users can reach NFS");
     let mut stranger = TcpStream::connect(address)?;

@@ -14,6 +14,8 @@ use crate::replicated::state::State;
 const PASS_MS: u64 = 100;
 /// An owner is fenced if it has not stopped, or has not shut out a removed user, within this time.
 const CONFIRMATION_MS: u64 = 15_000;
+/// An owner without users may format for so long. Otherwise each mount that gives up would start that anew.
+const FORMAT_MS: u64 = 600_000;
 
 /// The reconciler of shares.
 #[derive(Clone, Debug, Default)]
@@ -83,7 +85,9 @@ fn with_owner(facts: ShareFacts<'_>, owner: SdcId) -> Option<ShareStep> {
     if share.is_stopping {
         return None;
     }
-    if share.active_users().next().is_none() || should_hand_over(facts, owner) {
+    let may_finish = facts.is_formatting() && facts.unchanged_ms() < FORMAT_MS;
+    let is_unused = share.active_users().next().is_none() && !may_finish;
+    if is_unused || should_hand_over(facts, owner) {
         return Some(ShareStep::Stop);
     }
     let report = report?;
