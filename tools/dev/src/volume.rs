@@ -89,9 +89,14 @@ pub fn mount(state: &State, name: &str, device: &str) -> anyhow::Result<PathBuf>
 /// Unmounts and detaches everything that this system's client has; complains, but goes on.
 pub fn release_all(state: &State) {
     let own = state.saved.volumes.iter().filter_map(|volume| volume.mount.clone());
-    let stuck: Vec<Child> = own.chain(crate::docker::mount_points(state)).filter_map(|path| unmount(&path)).collect();
+    let mut stuck: Vec<Child> =
+        own.chain(crate::docker::mount_points(state)).filter_map(|path| unmount(&path)).collect();
     for node in state.saved.nodes.iter().filter(|node| node.role == Role::Sdc) {
-        detach_all(Path::new(&node.address));
+        let socket = Path::new(&node.address);
+        detach_all(socket);
+        // The network namespaces of shares are mounts too.
+        let namespaces = std::fs::read_dir(socket.with_extension("shares")).into_iter().flatten().flatten();
+        stuck.extend(namespaces.filter_map(|entry| unmount(&entry.path())));
     }
     for mut child in stuck {
         if wait(&mut child, UNMOUNT_TIMEOUT).is_none() {
