@@ -34,7 +34,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
 /// A user that has waited so long for an owner that serves is cut off from it.
 const CUT_OFF: Duration = Duration::from_secs(10);
 /// At shutdown, a mount that has hung for so long gets errors.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(45);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(45);
 /// The kernel connects again within this time if it still has requests.
 const LINGER: Duration = Duration::from_secs(30);
 
@@ -209,7 +209,7 @@ impl User {
     async fn keep_alive(&self) {
         loop {
             sleep(RENEWAL_PAUSE).await;
-            let is_hung = self.state.borrow().waiting_since.is_some_and(|at| at.elapsed() >= SHUTDOWN_PATIENCE);
+            let is_hung = self.state.borrow().waiting_since.is_some_and(|at| at.elapsed() >= SHUTDOWN_TIMEOUT);
             if is_hung && host_shutdown::has_begun(self.manager.shares().is_in_pod).await {
                 tracing::warn!(volume = %self.volume, "the host shuts down, and a share hangs: its I/O now fails");
                 self.state.send_modify(|state| state.is_failed = true);

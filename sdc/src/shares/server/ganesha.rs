@@ -17,7 +17,7 @@ use crate::shares::rpc;
 const PROGRAM: &str = "ganesha.nfsd";
 const CONFIG_FILE: &str = "/run/ganesha.conf";
 /// Marks of routine lines in its log, and of complaints about D-Bus, Kerberos and rpcbind, which are not used.
-const NOISE: [&str; 7] = [":EVENT ", ":NULL ", ":DBUS ", "RADOS", "krb5", "keytab", "Register_program"];
+const NOISE: [&str; 8] = [":EVENT ", ":NULL ", ":DBUS ", ":NFS CB ", "RADOS", "krb5", "keytab", "Register_program"];
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
