@@ -163,7 +163,8 @@ impl World {
                 let facts = Facts { system, device: Ok(self.device.clone()), mounted: self.mounted, used: self.used };
                 return Outcome::Facts(Box::new(facts));
             }
-            Step::Map { access, limits, .. } => {
+            Step::Map { access, limits, .. } | Step::JoinShare { access, limits, .. } => {
+                assert_eq!(self.system().spec.is_share, matches!(step, Step::JoinShare { .. }));
                 assert!(self.on_disk.is_some(), "mapped before the record was kept");
                 let reads = |holder: &Holder| (holder.access, access) == (AccessMode::ReadOnly, AccessMode::ReadOnly);
                 assert!(self.system().holders.iter().all(reads), "mapped while another host has it");
@@ -312,6 +313,19 @@ impl World {
         let unmapped = self.system.as_ref().is_none_or(|system| system.own_mapping.is_none());
         self.mounted.is_none() && self.device.is_none() && unmapped && self.on_disk.is_none() && self.machine.is_idle()
     }
+}
+
+#[test]
+fn a_user_of_a_share_leaves_the_file_system_to_the_owner() {
+    let mut world = World::new(Preempt::WhenUnreachable, MakeState::New, Content::Blank);
+    world.system().spec.is_share = true;
+    world.mount(1, "a");
+    world.run_until_idle(1);
+    assert_eq!(world.answers[&1], Ok(Answer::Mounted { in_data: false }));
+    assert_eq!(world.content, Content::Blank);
+    world.unmount(2, "a");
+    world.run_until_idle(1);
+    assert!(world.is_clean());
 }
 
 #[test]
