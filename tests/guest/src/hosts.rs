@@ -11,6 +11,7 @@ use cluster::system::{Options, System, with_system};
 pub mod disks;
 pub mod initiator;
 pub mod pods;
+pub mod shares;
 mod whole;
 
 use crate::initrd;

@@ -104,6 +104,28 @@ enum Command {
         #[arg(long)]
         disk: PathBuf,
     },
+    /// Boot two hosts with Docker that use one share.
+    Shares {
+        /// A kernel package of Debian, unpacked; one host gets the first, and the other the last.
+        #[arg(long, required = true)]
+        kernel: Vec<PathBuf>,
+        /// The disk that `tests/guest/image` has made.
+        #[arg(long)]
+        disk: PathBuf,
+        /// How many owners are killed.
+        #[arg(long, default_value_t = 20)]
+        kills: usize,
+        /// Run only the stories whose names contain one of these, after the first.
+        #[arg(long)]
+        only: Vec<String>,
+    },
+    /// In the guest: lock a file, and append synced lines to it for ever.
+    Lines {
+        /// The file.
+        file: PathBuf,
+        /// Where the progress is noted.
+        progress: PathBuf,
+    },
     /// Boot a guest that connects to two NVMe targets.
     Nvme {
         /// A kernel package of Debian, unpacked; only the last one is used, unless --every-kernel is given.
@@ -180,6 +202,8 @@ fn main() -> ExitCode {
                 nvme::run(kernel, &extent)
             })
         }
+        Command::Shares { kernel, disk, kills, only } => hosts::shares::run(&kernel, &disk, kills, &only),
+        Command::Lines { file, progress } => work::lines::run(&file, &progress),
         Command::ReadAll { devices } => work::read_all(&devices),
         Command::Ask { request } => work::ask(&request),
         Command::Churn { directory, until, threads } => work::churn::run(&directory, &until, threads),

@@ -39,6 +39,12 @@ fn an_nvme_host_mounts_its_volume_again_after_a_reboot() {
 }
 
 #[test]
+#[ignore = "long: two emulated hosts with Docker, and 20 failovers"]
+fn a_share_keeps_synced_lines_and_locks_when_its_owners_die() {
+    run("tests/guest/run", &["shares"]);
+}
+
+#[test]
 fn linux_uses_volumes_over_nvme_and_fails_over_between_targets() {
     run("tests/guest/run", &["nvme"]);
 }

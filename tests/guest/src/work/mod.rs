@@ -2,6 +2,7 @@
 
 pub mod churn;
 pub mod fio;
+pub mod lines;
 pub mod stamp;
 
 use std::fs::{File, OpenOptions};
