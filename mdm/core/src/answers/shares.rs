@@ -41,8 +41,11 @@ pub(super) fn admit(
     command: AdminCommand,
     now: Nanos,
 ) -> Result<AdminCommand, CommandError> {
-    let AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc }) = command else { return Ok(command) };
-    let (volume, share) = state.find_share(&reference)?;
+    let AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc }) = command.clone() else {
+        return Ok(command);
+    };
+    // The state refuses it, which leaves a line in the audit log.
+    let Ok((volume, share)) = state.find_share(&reference) else { return Ok(command) };
     let facts = ShareFacts { state, observed, volume, share, now };
     let named = sdc.map(|sdc| state.find_sdc(&sdc).map(|sdc| sdc.id)).transpose()?;
     let Some(successor) = named.or(facts.standbys().first().copied()) else {
