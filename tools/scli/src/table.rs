@@ -52,7 +52,7 @@ fn layout(command: &str) -> Option<Layout> {
             &["claim", "size_bytes", "state", "mapped_to"],
             &["project", "replication", "storage_pool", "own_bytes", "shared_bytes", "provisioning"],
         ),
-        "share list" => named(&["state", "owner", "users", "standbys", "problem"], &["address"]),
+        "share list" => named(&["state", "owner", "users", "problem"], &["standbys", "address"]),
         "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
         "protection list" => of(
             &["volume"],
