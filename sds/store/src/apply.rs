@@ -46,6 +46,11 @@ impl Content {
             Self::There { checksum } | Self::Data { checksum, .. } => *checksum,
         }
     }
+
+    fn take_bytes(&mut self) -> Option<Bytes> {
+        let Self::Data { bytes, .. } = self else { return None };
+        bytes.take()
+    }
 }
 
 /// A block and what becomes of it.
@@ -73,7 +78,7 @@ pub(crate) struct Job {
     fetches: Vec<Fetch>,
     /// Units of the chunk and what takes their place: unused ones.
     fresh: Vec<(usize, u32)>,
-    /// New blocks in shared units.
+    /// New blocks in shared units, ascending.
     loose: Vec<(u16, Address)>,
     /// The same: units of large writes.
     taken: Vec<(usize, u32, Seq)>,
@@ -343,14 +348,14 @@ impl Store {
 
     /// What must be read: runs of blocks that lie together.
     fn find_fetches(&self, job: &mut Job) {
-        let mut end = u64::MAX;
-        for (index, target) in job.targets.iter().enumerate() {
-            let Content::Data { bytes: None, offset, .. } = &target.content else { continue };
-            match job.fetches.last_mut() {
-                Some(last) if *offset == end => last.targets.push(index),
-                _ => job.fetches.push(Fetch { offset: *offset, targets: vec![index] }),
-            }
-            end = offset + BLOCK_BYTES as u64;
+        let missing = job.targets.iter().enumerate().filter_map(|(index, target)| {
+            let Content::Data { bytes: None, offset, .. } = target.content else { return None };
+            Some((offset, index))
+        });
+        let mut missing = Vec::from_iter(missing);
+        missing.sort_unstable();
+        for run in missing.chunk_by(|one, next| one.0 + BLOCK_BYTES as u64 == next.0) {
+            job.fetches.push(Fetch { offset: run[0].0, targets: run.iter().map(|(_, index)| *index).collect() });
         }
     }
 
@@ -385,20 +390,27 @@ impl Store {
         let layer = self.layers.at(job.slot).expect("a busy layer stays");
         let mut aus = layer.aus;
         job.fresh.iter().for_each(|(au, unit)| aus[*au] = *unit);
-        let mut new_loose = job.loose.iter().peekable();
-        let blocks = job.targets.iter_mut().filter_map(|target| {
-            let new = new_loose.next_if(|(block, _)| *block == target.block).map(|(_, address)| *address);
-            let Content::Data { bytes, .. } = &mut target.content else { return None };
-            let address = new.or_else(|| layer.loose().address(&aus, target.block)).expect("the job has found room");
-            Some((address.offset(&self.super_block.geometry), bytes.take()?))
-        });
-        for_each_run(blocks, |offset, buffers| {
+        let geometry = &self.super_block.geometry;
+        let mut write = |offset, buffers: Vec<Bytes>| {
             job.operations_left += 1;
             self.counters.in_place_writes += 1;
             self.counters.in_place_bytes += (buffers.len() * BLOCK_BYTES) as u64;
             let op = DiskOp::Write { offset, buffers, durable: false };
             self.operations.submit(Operation::JobWrite(id), IoClass::Apply, op, out);
+        };
+        // New loose blocks lie together. In the order of the chunk, each other block would split their write.
+        let mut targets = job.targets.iter_mut();
+        let new_loose = job.loose.iter().filter_map(|(block, address)| {
+            let target = targets.find(|target| target.block == *block).expect("both are ascending");
+            Some((address.offset(geometry), target.content.take_bytes()?))
         });
+        for_each_run(new_loose, &mut write);
+        let others = job.targets.iter_mut().filter_map(|target| {
+            let bytes = target.content.take_bytes()?;
+            let address = layer.loose().address(&aus, target.block).expect("the job has found room");
+            Some((address.offset(geometry), bytes))
+        });
+        for_each_run(others, write);
         if job.operations_left == 0 {
             self.apply_queue.needs_no_disk = true;
             self.finish_job(id);

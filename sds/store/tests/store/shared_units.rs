@@ -63,6 +63,33 @@ fn a_large_read_takes_the_base_in_one_piece() {
     assert!(scene.machine.store.counters().disk_reads - before <= 1 + 6);
 }
 
+fn write_single_blocks(scene: &mut Scene, blocks: impl IntoIterator<Item = u16>) {
+    blocks.into_iter().for_each(|block| scene.write(layer(1, 0, 1), block, 1));
+    scene.settle();
+}
+
+#[test]
+fn new_loose_blocks_take_one_disk_write_despite_overwrites_between_them() {
+    let mut scene = with_snapshots(0);
+    write_single_blocks(&mut scene, [10, 20, 30]);
+    let before = scene.machine.store.counters().in_place_writes;
+    write_single_blocks(&mut scene, [5, 10, 15, 30, 35]);
+    assert_eq!(scene.machine.store.counters().in_place_writes - before, 1 + 2);
+    scene.check();
+}
+
+#[test]
+fn a_segment_that_gets_its_own_unit_reads_adjacent_loose_blocks_at_once() {
+    let mut scene = with_snapshots(0);
+    write_single_blocks(&mut scene, [1, 3, 5, 7]);
+    write_single_blocks(&mut scene, [0, 2, 4, 6]);
+    let before = scene.machine.store.counters().disk_reads;
+    write_single_blocks(&mut scene, [8]);
+    assert_eq!(scene.machine.store.counters().disk_reads - before, 1);
+    assert_eq!(scene.machine.store.space().loose_blocks, 0);
+    scene.check();
+}
+
 #[test]
 fn a_copy_of_sparse_layers_takes_no_more_space() {
     let mut scene = with_snapshots(3);
