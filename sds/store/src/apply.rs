@@ -76,6 +76,8 @@ pub(crate) struct Job {
     /// Ascending.
     targets: Vec<Target>,
     fetches: Vec<Fetch>,
+    /// Blocks that move to a fresh unit, until they are read. If that fails, they keep their old places too (I46).
+    unread: BlockMap,
     /// Units of the chunk and what takes their place: unused ones.
     fresh: Vec<(usize, u32)>,
     /// New blocks in shared units, ascending.
@@ -221,6 +223,7 @@ impl Store {
             version: None,
             targets: Vec::with_capacity(active.pending.len()),
             fetches: Vec::new(),
+            unread: BlockMap::EMPTY,
             fresh: Vec::new(),
             loose: Vec::new(),
             taken: Vec::new(),
@@ -342,6 +345,10 @@ impl Store {
                 let offset = layer.address(block).offset(&self.super_block.geometry);
                 let content = Content::Data { checksum: checksums[usize::from(block)], bytes: None, offset };
                 job.targets.push(Target { block, content });
+                // Older formats have no record for old places.
+                if self.has_format_3 {
+                    job.unread.insert(block);
+                }
             }
         }
     }
@@ -368,12 +375,15 @@ impl Store {
     ) {
         let Some(job) = self.apply_queue.jobs.get_mut(id) else { return };
         for (index, target) in job.fetches[part].targets.iter().enumerate() {
-            let Content::Data { checksum, bytes, .. } = &mut job.targets[*target].content else { continue };
+            let Target { block, content } = &mut job.targets[*target];
+            let Content::Data { checksum, bytes, .. } = content else { continue };
             let found = result.as_ref().ok().and_then(|all| {
                 let range = index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES;
                 (all.len() >= range.end).then(|| all.slice(range)).filter(|found| crc32c(found) == *checksum)
             });
-            if found.is_none() {
+            if found.is_some() {
+                job.unread.remove(*block);
+            } else {
                 self.counters.bad_blocks += 1;
             }
             *bytes = found;
@@ -436,6 +446,9 @@ impl Store {
         if only_overwrites {
             self.encode_before_change(job.slot / RECORDS_PER_PAGE as u32);
         } else {
+            if !job.unread.is_empty() {
+                self.keep_old_places(job.slot, job.unread);
+            }
             self.change_record(job.slot, |store| {
                 store.change_units(&job, until);
                 store.change_blocks(&job, only_adds, until);
@@ -489,7 +502,7 @@ impl Store {
         let fresh = job.fresh.iter().map(|(au, unit)| (*au, *unit, None));
         let taken = job.taken.iter().map(|(au, unit, seq)| (*au, *unit, Some(*seq)));
         for (au, unit, seq) in fresh.chain(taken) {
-            if layer.aus[au] != NO_AU {
+            if layer.aus[au] != NO_AU && !job.unread.touches_au(au) {
                 self.units.quarantine(layer.aus[au], until);
             }
             layer.aus[au] = unit;
@@ -529,6 +542,7 @@ impl Store {
         }
         let mut loose = layer.take_loose();
         if !only_adds {
+            loose.remove_if(|block| job.unread.contains(block)).for_each(drop);
             let is_gone = |block| !layer.present.contains(block) || layer.aus[segment_of(block)] != NO_AU;
             loose.remove_if(is_gone).for_each(|address| self.shared.release(address, &mut self.units, until));
         }

@@ -1,7 +1,7 @@
-//! Keeps the old places of blocks that a merge could not read (I46).
+//! Keeps the old places of blocks that a merge, or the move of a segment to a fresh unit, could not read (I46).
 //!
 //! The error may pass, and no other copy may have the block. So these places get a record of their own, in the
-//! checkpoint of the merge. From time to time, the store reads the block in the merged layer. While it is bad there,
+//! checkpoint that has the new ones. From time to time, the store reads the block in its layer. While it is bad there,
 //! the store reads the old place, and repairs the block if that succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,7 +107,19 @@ impl Store {
         self.merges.sources.insert(places, checksums, None);
     }
 
-    /// Runs after a merge has freed the record of its source, which may be the only free one.
+    /// An apply job is about to give these blocks new places. It must not free the old ones.
+    #[cold]
+    pub(crate) fn keep_old_places(&mut self, slot: u32, unread: BlockMap) {
+        let layer = self.layers.at(slot).expect("a busy layer stays");
+        let chunk = layer.key.chunk;
+        let mut places = Layer::new(layer.pg(), layer.key);
+        places.set_placement(layer.placement().restricted_to(unread));
+        let checksums = *self.checksum_cache.get(slot).expect("the page is pinned");
+        self.keep_source(places, &checksums);
+        self.record_sources(chunk);
+    }
+
+    /// A merge calls this after it has freed the record of its source, which may be the only free one.
     pub(crate) fn record_sources(&mut self, chunk: ChunkId) {
         for id in Vec::from_iter(self.merges.sources.by_id.range(ids_of(chunk)).map(|(id, _)| *id)) {
             self.record_source(id);

@@ -11,6 +11,7 @@ mod golden;
 mod growth;
 mod killed;
 mod merges;
+mod moved_segments;
 mod packs;
 mod passing_errors;
 mod repair;

@@ -3,14 +3,12 @@
 use sds_api::store::Request;
 use sds_store::action::{Answer, PieceContent};
 use sds_store::error::StoreError;
-use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 
 use crate::support::FORCED;
 use crate::support::compare::touched;
 use crate::support::model::{layer, merge, pg};
 use crate::support::scene::Scene;
-use crate::support::{Machine, open};
 
 fn changed(chunks: u64) -> Scene {
     let mut scene = Scene::new(32, Options::default());
@@ -93,14 +91,6 @@ fn a_block_that_is_unreadable_during_its_merges_returns_when_the_error_passes() 
     assert_eq!(scene.used_units(), 7);
 }
 
-fn restart(scene: &mut Scene) {
-    let mut disk = scene.machine.disk.without_cache();
-    let (store, recovered) = open(&mut disk, scene.options).unwrap();
-    disk.unreadable.clone_from(&scene.machine.disk.unreadable);
-    assert_eq!(recovered.verdict, Verdict::Clean);
-    scene.machine = Machine::new(disk, store);
-}
-
 #[test]
 fn unreadable_blocks_of_both_layers_outlast_merges_and_restarts() {
     let mut scene = Scene::new(32, Options::default());
@@ -114,14 +104,14 @@ fn unreadable_blocks_of_both_layers_outlast_merges_and_restarts() {
         scene.merge(0, source, target);
         scene.settle();
         scene.rest();
-        restart(&mut scene);
+        scene.restart();
         assert!(scene.used_units() >= 3);
         scene.rest();
         assert!(scene.bad_blocks().contains(&(layer(1, 0, target), 8)));
     }
     scene.machine.disk.unreadable.clear();
     (0..3).for_each(|_| scene.rest());
-    restart(&mut scene);
+    scene.restart();
     scene.check();
     assert_eq!(scene.used_units(), 1);
 }
@@ -138,7 +128,7 @@ fn an_unreadable_block_outlasts_its_merge_and_a_restart_in_a_full_chunk_table() 
     scene.merge(0, 1, 0);
     scene.settle();
     assert!(!scene.bad_blocks().is_empty());
-    restart(&mut scene);
+    scene.restart();
     scene.machine.disk.unreadable.clear();
     (0..3).for_each(|_| scene.rest());
     scene.check();
@@ -161,7 +151,7 @@ fn an_unreadable_pack_outlasts_its_merge_and_a_restart() {
     scene.settle();
     scene.rest();
     assert!(!scene.bad_blocks().is_empty());
-    restart(&mut scene);
+    scene.restart();
     scene.machine.disk.unreadable.clear();
     (0..3).for_each(|_| scene.rest());
     scene.check();

@@ -86,10 +86,15 @@ impl Scene {
 
     /// The same, and checks what a power cut may leave after each disk operation.
     pub fn rest_with_power_cuts(&mut self) {
+        self.rest_with_images(|scene, disk| drop(scene.check_image(disk)));
+    }
+
+    /// The same with another check.
+    pub fn rest_with_images(&mut self, check: impl Fn(&Self, Disk)) {
         let mut random = Random(self.value);
         for _ in 0..100 {
             while !self.machine.disk.in_flight.is_empty() {
-                self.check_image(self.machine.disk.crash(&mut random));
+                check(self, self.machine.disk.crash(&mut random));
                 self.machine.complete(random.index(self.machine.disk.in_flight.len()));
             }
             self.machine.tick(300);
@@ -111,6 +116,15 @@ impl Scene {
     pub fn check(&mut self) {
         compare_contents(&mut self.machine, 0, &self.model.folded, true).unwrap();
         self.check_image(self.machine.disk.without_cache());
+    }
+
+    /// Unreadable blocks stay so.
+    pub fn restart(&mut self) {
+        let mut disk = self.machine.disk.without_cache();
+        let (store, recovered) = open(&mut disk, self.options).unwrap();
+        disk.unreadable.clone_from(&self.machine.disk.unreadable);
+        assert_eq!(recovered.verdict, Verdict::Clean);
+        self.machine = Machine::new(disk, store);
     }
 
     pub fn used_units(&self) -> u64 {
