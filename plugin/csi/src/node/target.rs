@@ -79,14 +79,18 @@ pub fn flush(point: &Path) -> Result<(), Status> {
 
 /// How the file system at the driver's own mount point has failed, if one is mounted there and has.
 pub fn failure(point: &Path) -> Result<Option<&'static str>, Status> {
-    if mounted(point)?.is_none() || mounts::is_share_at(&own_mounts()?, &point.to_string_lossy()) {
+    if mounted(point)?.is_none() {
+        return Ok(None);
+    }
+    let table = own_mounts()?;
+    if mounts::is_share_at(&table, &point.to_string_lossy()) {
         return Ok(None);
     }
     // After a shutdown, ext4 still answers `stat`, but no request for an attribute.
     if rustix::fs::getxattr(point, "user.ashlar", &mut [0; 0]) == Err(Errno::IO) {
         return Ok(Some("the volume's file system has shut down"));
     }
-    let has_stopped = mounts::has_stopped_writing(&own_mounts()?, &point.display().to_string());
+    let has_stopped = mounts::has_stopped_writing(&table, &point.display().to_string());
     Ok(has_stopped.then_some("the volume's file system has become read-only after an error"))
 }
 
