@@ -80,7 +80,7 @@ pub struct Arguments {
     /// library sends the requests
     #[arg(long, conflicts_with_all = ["cell", "nvme", "calls"])]
     scene: Option<Scene>,
-    /// The seconds between rolling snapshots
+    /// The seconds between rolling snapshots. That turn lasts six periods, and the plain writes around it three each
     #[arg(long, default_value_t = 10, requires = "scene", value_parser = clap::value_parser!(u64).range(1..=3600))]
     snapshot_period: u64,
     /// One more to measure; may be repeated. The shell runs COMMAND in an empty folder on the same disk. It serves a volume of

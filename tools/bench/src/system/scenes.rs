@@ -41,7 +41,7 @@ impl Scene {
     }
 }
 
-const FIGURES: [(&str, &str); 8] = [
+const FIGURES: [(&str, &str); 9] = [
     ("rate", "REQUESTS/S"),
     ("longest_ms", "LONGEST MS"),
     ("servers_cpu_us", "SERVERS' CPU US"),
@@ -50,14 +50,34 @@ const FIGURES: [(&str, &str); 8] = [
     ("written", "WRITTEN"),
     ("sent", "SENT"),
     ("space", "SPACE"),
+    ("cpu_ratio", "CPU RATIO"),
 ];
+/// Positions in [`FIGURES`].
+const CPU: usize = 2;
+const CPU_RATIO: usize = 8;
 const LEGEND: &str = "CPU time and disk operations are for each request, with the work that follows. WRITTEN, SENT and SPACE are bytes of\n\
-one copy for each changed byte. The requests of a removal are the writes before it.";
+one copy for each changed byte. The requests of a removal are the writes before it. CPU RATIO compares a turn\n\
+with the mean of the turns without snapshots before and after it.";
 
 struct Row {
     cell: &'static str,
     target: String,
     figures: [Option<f64>; FIGURES.len()],
+}
+
+impl Row {
+    /// A machine's speed drifts within minutes. A plain turn on each side cancels most of that.
+    fn between(mut self, before: Self, after: Self) -> [Self; 3] {
+        let plain = before.figures[CPU].zip(after.figures[CPU]).map(|(before, after)| before.midpoint(after));
+        self.figures[CPU_RATIO] = self.figures[CPU].zip(plain).map(|(own, plain)| own / plain);
+        [before, self, after]
+    }
+
+    /// Shows how much single turns differ, which the medians hide.
+    fn progress(&self) -> String {
+        let ratio = self.figures[CPU_RATIO].map(|ratio| format!(", ratio {ratio:.2}")).unwrap_or_default();
+        format!("{}: {:.1} us of CPU{ratio}", self.cell, self.figures[CPU].unwrap_or_default())
+    }
 }
 
 /// All turns.
@@ -85,7 +105,10 @@ pub fn measure(scene: Scene, arguments: &super::Arguments, targets: &[Target], f
                 folder,
                 seed: 100 * round,
             };
-            rows.extend(if scene == Scene::Wide { stage.wide()? } else { stage.snapshots()? });
+            for row in if scene == Scene::Wide { stage.wide()? } else { stage.snapshots()? } {
+                eprintln!("  {}", row.progress());
+                rows.push(row);
+            }
         }
     }
     Ok(Rows(rows))
@@ -98,26 +121,46 @@ impl Stage<'_> {
     }
 
     fn snapshots(&self) -> anyhow::Result<Vec<Row>> {
-        let mut rows = vec![
-            self.row("write", || self.timed(WRITE, 0))?,
-            self.row("write-rolling", || self.rolling())?,
-            self.removal()?,
-            self.row("read", || self.timed(READ, 1))?,
-        ];
-        rows.push(self.row("8k-write-24-snapshots", || {
-            let mut all = Outcome::default();
-            for number in 0..KEPT_SNAPSHOTS {
-                let one = self.snapshot_and_change(number, PAGES, CHANGED_PART)?;
-                all.requests += one.requests;
-                all.bytes += one.bytes;
-                all.seconds += one.seconds;
-                all.longest_us = all.longest_us.max(one.longest_us);
-            }
-            Ok(all)
-        })?);
-        rows.push(self.row("read-24-snapshots", || self.timed(READ, 2))?);
+        let mut rows = Vec::from(self.writes()?);
+        rows.push(self.removal()?);
+        let plain_reads = |turn| self.row("read", || self.timed(READ, turn));
+        let before = plain_reads(1)?;
+        rows.push(self.row("8k-write-24-snapshots", || self.scattered_writes())?);
+        let layered = self.row("read-24-snapshots", || self.timed(READ, 2))?;
         self.remove(0..KEPT_SNAPSHOTS)?;
+        rows.extend(layered.between(before, plain_reads(4)?));
         Ok(rows)
+    }
+
+    fn writes(&self) -> anyhow::Result<[Row; 3]> {
+        let before = self.plain_writes(0)?;
+        let rolling = self.row("write-rolling", || self.rolling())?;
+        Ok(rolling.between(before, self.plain_writes(6)?))
+    }
+
+    /// Two such turns last as long as the rolling one. In a short turn, the idle time after it would count.
+    fn plain_writes(&self, turn: usize) -> anyhow::Result<Row> {
+        // The warm-up pays for the servers' buffers. After its merges, each chunk has only the layer that is written.
+        self.target.workers.snapshot("add", 0)?;
+        self.writes_for(1, 5)?;
+        self.remove(0..1)?;
+        self.row("write", || self.writes_for(ROLLING_PERIODS / 2, turn))
+    }
+
+    fn writes_for(&self, periods: u64, turn: usize) -> anyhow::Result<Outcome> {
+        Stage { seconds: periods * self.period_s, ..*self }.timed(WRITE, turn)
+    }
+
+    fn scattered_writes(&self) -> anyhow::Result<Outcome> {
+        let mut all = Outcome::default();
+        for number in 0..KEPT_SNAPSHOTS {
+            let one = self.snapshot_and_change(number, PAGES, CHANGED_PART)?;
+            all.requests += one.requests;
+            all.bytes += one.bytes;
+            all.seconds += one.seconds;
+            all.longest_us = all.longest_us.max(one.longest_us);
+        }
+        Ok(all)
     }
 
     fn timed(&self, cell: Cell, turn: usize) -> anyhow::Result<Outcome> {
@@ -151,7 +194,7 @@ impl Stage<'_> {
         workers.snapshot("add", 0)?;
         let (outcome, taken) = std::thread::scope(|scope| {
             let rolling = scope.spawn(roll);
-            let outcome = Stage { seconds: ROLLING_PERIODS * self.period_s, ..*self }.timed(WRITE, 3);
+            let outcome = self.writes_for(ROLLING_PERIODS, 3);
             drop(stop);
             (outcome, rolling.join().map_err(|_| anyhow!("the thread of the snapshots has panicked")))
         });
@@ -196,6 +239,7 @@ impl Stage<'_> {
             growth(|own| own.written_bytes, copied_bytes),
             growth(|own| own.payload_bytes, copied_bytes),
             growth(|own| -own.free_bytes, copied_bytes),
+            None,
         ];
         Ok(Row { cell, target: self.target.name.clone(), figures })
     }
@@ -231,5 +275,26 @@ impl Rows {
             object
         };
         self.medians().into_iter().map(object).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn turn(cell: &'static str, cpu_us: f64) -> Row {
+        let figures = FIGURES.map(|(key, _)| (key == "servers_cpu_us").then_some(cpu_us));
+        Row { cell, target: "library".to_owned(), figures }
+    }
+
+    #[test]
+    fn a_drifting_machine_and_one_disturbed_round_do_not_change_the_cpu_ratio() {
+        let round = |[before, rolling, after]: [f64; 3]| {
+            turn("write-rolling", rolling).between(turn("write", before), turn("write", after))
+        };
+        let rounds = [[60.0, 100.0, 100.0], [140.0, 150.0, 100.0], [60.0, 200.0, 60.0]];
+        let shown = Rows(rounds.into_iter().flat_map(round).collect()).json();
+        assert!(shown[0]["cpu_ratio"].is_null());
+        assert_eq!(shown[1]["cpu_ratio"], 1.25);
     }
 }
