@@ -7,7 +7,6 @@ use cluster::blocks::Writer;
 use cluster::file_system::FileSystem;
 use cluster::gaps;
 use cluster::nbd::Client;
-use cluster::runs::rebuild::copied;
 use cluster::system::{Options, System, with_system};
 use cluster::{copies, shell};
 use harness::time_limit;
@@ -78,11 +77,6 @@ impl Data {
         }
         Ok(())
     }
-}
-
-/// Bytes that all servers have copied to each other.
-fn all_copied(system: &System) -> anyhow::Result<u64> {
-    Ok(copied(system, &["sds1", "sds2", "sds3"])?.iter().sum())
 }
 
 /// A server fails for good, and everybody is told so.
@@ -243,23 +237,12 @@ fn a_client_that_is_cut_off_from_the_leader_and_a_server_is_said_to_hang() {
     .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-/// Starts to remove a device, and keeps it after 32 MiB were copied. False if the removal had ended by then.
-fn remove_and_keep(system: &System, device: &str) -> anyhow::Result<bool> {
-    let copied_before = all_copied(system)?;
-    system.scli(&["device", "remove", device])?;
-    shell::wait_until("32 MiB are copied", TIMEOUT, || Ok(all_copied(system)? - copied_before > 32 * MIB))?;
-    let mut is_kept = false;
-    // It may be refused for a moment, while another copy of a group moves.
-    shell::wait_until("it is kept or gone", TIMEOUT, || {
-        let answer = system.scli(&["device", "keep", device]);
-        is_kept = answer.is_ok();
-        if system.scli(&["device", "list"])?.contains(device) { answer.map(|_| true) } else { Ok(true) }
-    })?;
-    Ok(is_kept)
+fn used_bytes_of(system: &System, device: &str) -> anyhow::Result<u64> {
+    json(system, &["device", "show", device])?["used_bytes"].as_u64().context("no size")
 }
 
 #[test]
-fn a_failed_disk_is_replaced_by_one_command_and_an_evacuation_is_called_off() {
+fn a_failed_disk_is_replaced_by_one_command() {
     let Some(broken) = FileSystem::make(1100).unwrap() else { return };
     let options = Options { mdm: 1, devices: 1, volumes: vec!["demo:192MiB"], ..Options::default() };
     with_system(&options, |system| {
@@ -291,22 +274,40 @@ fn a_failed_disk_is_replaced_by_one_command_and_an_evacuation_is_called_off() {
         ensure!(show("broken")?["path"] == new.as_str(), "the new one has another name");
 
         // Four devices share two copies of 192 MiB.
-        let has_share = |name: &str| Ok(show(name)?["used_bytes"].as_u64().is_some_and(|used| used > 96 * MIB * 3 / 4));
-        shell::wait_until("the new disk has its share", TIMEOUT, || has_share("broken"))?;
-        let path = show("sds2-device1")?["path"].as_str().context("a device has a path")?.to_owned();
-        for attempt in 1.. {
-            if remove_and_keep(system, "sds2-device1")? {
-                break;
-            }
-            ensure!(attempt < 5, "every evacuation ended before it could be called off");
-            let device = ["--name", "sds2-device1", "--sds", "sds2", "--storage-pool", "pool1", "--path", &path];
-            let add = [&["device", "add", "--erase"], &device[..]].concat();
-            shell::wait_until("it is added again", TIMEOUT, || system.scli(&add).map(|_| true))?;
-            shell::wait_until("it has its share again", TIMEOUT, || has_share("sds2-device1"))?;
-        }
+        let has_share = || Ok(used_bytes_of(system, "broken")? > 96 * MIB * 3 / 4);
+        shell::wait_until("the new disk has its share", TIMEOUT, has_share)?;
+        let expected = blocks.finish()?;
+        ensure!(!expected.has_failed() && expected.answered() > 0, "a write failed");
+        expected.check(&system.nbd("demo")?)
+    })
+    .unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+fn data_moves_back_when_the_removal_of_a_disk_is_cancelled() {
+    let options = Options { mdm: 1, devices: 1, volumes: vec!["demo:192MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let device = "sds2-device1";
+        Client::connect(&system.nbd("demo")?)?.fill()?;
         system.wait_healthy(TIMEOUT)?;
-        shell::wait_until("what had left is back", TIMEOUT, || has_share("sds2-device1"))?;
-        ensure!(show("sds2-device1")?["state"] == "normal", "{}", show("sds2-device1")?);
+        let blocks = Writer::start(&system.nbd("demo")?, 192)?;
+        // Three devices share two copies of 192 MiB.
+        let share = 128 * MIB;
+        let has_share = || Ok(used_bytes_of(system, device)? > share * 7 / 8);
+        shell::wait_until("the disk has its share", TIMEOUT, has_share)?;
+
+        // A server in maintenance mode takes no new copies. So only half of the data can move, however long this takes.
+        system.scli(&["sds", "maintenance", "sds3"])?;
+        system.scli(&["device", "remove", device])?;
+        shell::wait_until("a quarter has moved", TIMEOUT, || Ok(used_bytes_of(system, device)? < share * 3 / 4))?;
+        // It may be refused for a moment, while another copy of a group moves.
+        shell::wait_until("the disk is kept", TIMEOUT, || system.scli(&["device", "keep", device]).map(|_| true))?;
+        system.scli(&["sds", "maintenance", "sds3", "--end"])?;
+
+        system.wait_healthy(TIMEOUT)?;
+        shell::wait_until("the data is back", TIMEOUT, has_share)?;
+        let shown = json(system, &["device", "show", device])?;
+        ensure!(shown["state"] == "normal", "{shown}");
         let expected = blocks.finish()?;
         ensure!(!expected.has_failed() && expected.answered() > 0, "a write failed");
         expected.check(&system.nbd("demo")?)
