@@ -157,7 +157,7 @@ impl Store {
         }
         let record = |slot| {
             let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else {
-                return self.merges.sources.record(slot);
+                return self.kept_sources.record(slot);
             };
             let checksums = self.checksum_cache.get(slot).expect("the pages were read before");
             Some(RecordParts { layer, checksums, lost: self.checksum_cache.lost(slot), is_kept_source: false })

@@ -139,7 +139,7 @@ impl Store {
     pub(crate) fn release_space(&mut self, slot: u32, until: u64) {
         let Some(layer) = self.layers.at(slot) else { return };
         layer.units().for_each(|unit| self.units.quarantine(unit, until));
-        self.merges.sources.check_soon(layer.key.chunk);
+        self.kept_sources.check_soon(layer.key.chunk);
         layer.loose().clone().addresses().for_each(|address| self.release_loose(address, until));
     }
 

@@ -59,6 +59,7 @@ mod index;
 mod install;
 pub mod io;
 pub mod journal;
+mod kept_sources;
 mod layer;
 mod layers;
 pub mod layout;

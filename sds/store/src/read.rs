@@ -38,7 +38,7 @@ enum Purpose {
     /// A whole layer, to report its bad blocks.
     Check,
     Relocation(u64),
-    /// These two are for [`crate::merge::sources`]. Old places may be in a pack that no layer has any more.
+    /// These two are for [`crate::kept_sources`]. Old places may be in a pack that no layer has any more.
     MergedLayer,
     OldPlaces(Option<Box<Pack>>),
     /// Without a token: for packing.

@@ -10,9 +10,9 @@ use sds_api::blockmap::BlockMap;
 use crate::action::{Action, Piece, PieceContent};
 use crate::checksum_cache::BlockChecksums;
 use crate::io::{DiskOp, IoClass};
+use crate::kept_sources::bad_blocks;
 use crate::layer::Layer;
 use crate::limits::{APPLY_OPERATIONS_AT_EASE, APPLY_OPERATIONS_MAX};
-use crate::merge::sources::bad_blocks;
 use crate::mutants::StoreMutant;
 use crate::operations::{Operation, for_each_run};
 use crate::parts::Source;
@@ -185,9 +185,7 @@ impl Store {
             let kept = old.restricted_to(unread);
             unread = unread.difference(old.maps.present);
             self.free_unless_in(old, &[&job.new, &kept]);
-            let mut places = Layer::new(job.pg, job.target);
-            places.set_placement(kept);
-            self.keep_source(places, checksums);
+            self.keep_source(job.pg, job.target, kept, checksums);
         }
     }
 

@@ -125,7 +125,7 @@ impl Store {
         let layer = self.layers.at_mut(slot).ok_or(StoreError::Changed)?;
         self.resident += data.len();
         layer.active_mut().repairs.push(Repair { over, lsn, block, checksum, data, is_sure });
-        self.merges.sources.check_soon(key.chunk);
+        self.kept_sources.check_soon(key.chunk);
         self.queue_layer(key);
         Ok(Answer::Done)
     }

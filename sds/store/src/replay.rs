@@ -99,6 +99,7 @@ impl Store {
             shared: SharedUnits::for_replay(),
             repacker: Default::default(),
             merges: Default::default(),
+            kept_sources: Default::default(),
             relocations: BTreeMap::new(),
             has_format_3: super_block.change_log.is_some(),
             checksum_cache: ChecksumCache::new(options.checksum_cache_bytes),
@@ -159,7 +160,7 @@ impl Store {
         self.claim_loose(&record.loose, replay);
         if record.is_kept_source {
             self.layers.claim_record(slot);
-            self.merges.sources.insert(layer, record.checksums, Some(slot));
+            self.kept_sources.insert(layer, record.checksums, Some(slot));
             return true;
         }
         replay.note_base(record.pg, layer.base);
@@ -182,7 +183,7 @@ impl Store {
                 || loose.iter().any(|(block, address)| layer.loose().get(block) == Some(address))
         };
         let others = || self.layers.of_chunk(key.chunk).filter(|layer| layer.key != key);
-        self.has_format_3 && others().chain(self.merges.sources.of_chunk(key.chunk)).any(has_some)
+        self.has_format_3 && others().chain(self.kept_sources.of_chunk(key.chunk)).any(has_some)
     }
 
     /// Takes a frame. False if it contradicts what is known.

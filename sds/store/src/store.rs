@@ -36,6 +36,7 @@ use crate::index::Totals;
 use crate::install::Install;
 use crate::io::{DiskDone, DiskError};
 use crate::journal::{Journal, Purpose};
+use crate::kept_sources::KeptSources;
 use crate::layers::Layers;
 use crate::layout::Geometry;
 use crate::limits::{
@@ -136,6 +137,7 @@ pub struct Store {
     pub(crate) shared: SharedUnits,
     pub(crate) repacker: Repacker,
     pub(crate) merges: Merges,
+    pub(crate) kept_sources: KeptSources,
     pub(crate) relocations: BTreeMap<u64, Relocation>,
     /// All super blocks say so.
     pub(crate) has_format_3: bool,

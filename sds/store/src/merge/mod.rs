@@ -10,5 +10,4 @@
 
 mod entries;
 pub(crate) mod plan;
-pub(crate) mod sources;
 pub(crate) mod table;

@@ -8,8 +8,6 @@ use sds_api::block::{ChunkId, LayerKey};
 use sds_api::entry::{Entry, EntryBody};
 use smallvec::SmallVec;
 
-use super::sources::KeptSources;
-
 pub(crate) type MergeId = (ChunkId, Seq);
 
 /// `None` for other entries.
@@ -39,7 +37,6 @@ pub(crate) struct Merges {
     being_recorded: BTreeMap<ChunkId, u64>,
     /// A request waits for the next checkpoint.
     pub(crate) wants_checkpoint: bool,
-    pub(crate) sources: KeptSources,
 }
 
 impl Merges {

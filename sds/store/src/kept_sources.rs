@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use mdm_api::epoch::{Nanos, Seq};
+use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 
@@ -17,6 +18,7 @@ use crate::layer::Layer;
 use crate::layout::RECORDS_PER_PAGE;
 use crate::meta::page::RecordParts;
 use crate::parts::Part;
+use crate::placement::Placement;
 use crate::store::Store;
 
 /// The pause between two attempts doubles: a hard disk takes seconds for a bad sector.
@@ -101,64 +103,64 @@ pub(crate) fn bad_blocks(pieces: &[Piece]) -> impl Iterator<Item = (u16, u32)> {
 }
 
 impl Store {
-    pub(crate) fn keep_source(&mut self, places: Layer, merged: &BlockChecksums) {
+    pub(crate) fn keep_source(&mut self, pg: PgId, key: LayerKey, old: Placement, all_checksums: &BlockChecksums) {
+        let mut places = Layer::new(pg, key);
+        places.set_placement(old);
         let mut checksums: Box<BlockChecksums> = Box::new([0; _]);
-        places.present.iter().map(usize::from).for_each(|block| checksums[block] = merged[block]);
-        self.merges.sources.insert(places, checksums, None);
+        places.present.iter().map(usize::from).for_each(|block| checksums[block] = all_checksums[block]);
+        self.kept_sources.insert(places, checksums, None);
     }
 
     /// An apply job is about to give these blocks new places. It must not free the old ones.
     #[cold]
     pub(crate) fn keep_old_places(&mut self, slot: u32, unread: BlockMap) {
         let layer = self.layers.at(slot).expect("a busy layer stays");
-        let chunk = layer.key.chunk;
-        let mut places = Layer::new(layer.pg(), layer.key);
-        places.set_placement(layer.placement().restricted_to(unread));
+        let key = layer.key;
         let checksums = *self.checksum_cache.get(slot).expect("the page is pinned");
-        self.keep_source(places, &checksums);
-        self.record_sources(chunk);
+        self.keep_source(layer.pg(), key, layer.placement().restricted_to(unread), &checksums);
+        self.record_sources(key.chunk);
     }
 
     /// A merge calls this after it has freed the record of its source, which may be the only free one.
     pub(crate) fn record_sources(&mut self, chunk: ChunkId) {
-        for id in Vec::from_iter(self.merges.sources.by_id.range(ids_of(chunk)).map(|(id, _)| *id)) {
+        for id in Vec::from_iter(self.kept_sources.by_id.range(ids_of(chunk)).map(|(id, _)| *id)) {
             self.record_source(id);
         }
     }
 
     fn record_source(&mut self, id: SourceId) {
-        if self.merges.sources.by_id[&id].slot.is_none()
+        if self.kept_sources.by_id[&id].slot.is_none()
             && let Some(slot) = self.layers.take_any_record()
         {
-            self.merges.sources.by_id.entry(id).and_modify(|kept| kept.slot = Some(slot));
+            self.kept_sources.by_id.entry(id).and_modify(|kept| kept.slot = Some(slot));
             self.prepare_source_change(id);
-            self.merges.sources.by_slot.insert(slot, id);
+            self.kept_sources.by_slot.insert(slot, id);
         }
     }
 
     /// A running checkpoint gets the old record, and the next one the new.
     fn prepare_source_change(&mut self, id: SourceId) {
-        if let Some(slot) = self.merges.sources.by_id[&id].slot {
+        if let Some(slot) = self.kept_sources.by_id[&id].slot {
             self.encode_before_change(slot / RECORDS_PER_PAGE as u32);
             self.touch(slot);
         }
     }
 
     pub(crate) fn retarget_sources(&mut self, source: LayerKey, target: LayerKey) {
-        let in_chunk = self.merges.sources.by_id.range(ids_of(source.chunk));
+        let in_chunk = self.kept_sources.by_id.range(ids_of(source.chunk));
         for id in Vec::from_iter(in_chunk.filter(|(_, kept)| kept.places.key == source).map(|(id, _)| *id)) {
             self.prepare_source_change(id);
-            self.merges.sources.by_id.entry(id).and_modify(|kept| kept.places.key = target);
+            self.kept_sources.by_id.entry(id).and_modify(|kept| kept.places.key = target);
         }
     }
 
     fn free_source(&mut self, id: SourceId) {
         self.prepare_source_change(id);
-        let Some(kept) = self.merges.sources.by_id.remove(&id) else { return };
-        self.merges.sources.by_due.remove(&(kept.due, id));
+        let Some(kept) = self.kept_sources.by_id.remove(&id) else { return };
+        self.kept_sources.by_due.remove(&(kept.due, id));
         self.free_unless_in(&kept.places.placement(), &[]);
         if let Some(slot) = kept.slot {
-            self.merges.sources.by_slot.remove(&slot);
+            self.kept_sources.by_slot.remove(&slot);
             self.layers.free_record(slot);
             // Until the next checkpoint, an opening finds the record in use.
             self.merges.note_end(id.0);
@@ -170,17 +172,17 @@ impl Store {
         if self.options.only_reads || !self.may_change_records() {
             return;
         }
-        let Some(id) = self.merges.sources.begin_attempt(self.now) else { return };
+        let Some(id) = self.kept_sources.begin_attempt(self.now) else { return };
         self.record_source(id);
-        let places = &self.merges.sources.by_id[&id].places;
+        let places = &self.kept_sources.by_id[&id].places;
         let first = places.present.iter().next().unwrap_or(0);
         let blocks = places.present.iter().last().and_then(|last| BlockRange::new(first, last + 1 - first));
         self.read_merged_layer(self.final_target(places.key, Seq(0)), blocks.unwrap_or(BlockRange::WHOLE), out);
     }
 
     pub(crate) fn merged_layer_read(&mut self, layer: LayerKey, pieces: &[Piece], out: &mut Vec<Action>) {
-        let Some(id) = self.merges.sources.reading.take() else { return };
-        let KeptSource { places, checksums, .. } = &self.merges.sources.by_id[&id];
+        let Some(id) = self.kept_sources.reading.take() else { return };
+        let KeptSource { places, checksums, .. } = &self.kept_sources.by_id[&id];
         // After another merge, the read says nothing.
         if self.final_target(places.key, Seq(0)) != layer {
             return;
@@ -196,13 +198,13 @@ impl Store {
         // After a restart, nobody else knows of them.
         self.report_bad_blocks(layer, pieces, out);
         let pack = places.pack().cloned().map(Box::new);
-        self.merges.sources.reading = Some(id);
+        self.kept_sources.reading = Some(id);
         self.read_old_places(layer, parts, pack, out);
     }
 
     pub(crate) fn old_places_read(&mut self, pieces: Vec<Piece>) {
-        let Some(id) = self.merges.sources.reading.take() else { return };
-        let layer = self.merges.sources.by_id[&id].places.key;
+        let Some(id) = self.kept_sources.reading.take() else { return };
+        let layer = self.kept_sources.by_id[&id].places.key;
         for piece in pieces {
             if let PieceContent::Data { bytes, checksums } = piece.content {
                 self.repair_from_old_place(layer, piece.blocks.first(), checksums[0], bytes);
