@@ -54,3 +54,56 @@ fn an_unreadable_block_outlasts_a_power_cut_at_every_write() {
         assert_eq!(scene.bad_blocks(), [(layer(1, 0, 1), 7)]);
     }
 }
+
+/// A write has moved the unreadable block 7 while so many records were free.
+fn moved_in_full_table(records_free: u64) -> Scene {
+    let mut scene = Scene::new(16, Options::default());
+    scene.write(layer(1, 0, 1), 0, 8);
+    scene.zero(layer(1, 1, 1), 0, 1);
+    (1..=scene.machine.store.space().records_free - records_free)
+        .for_each(|chunk| scene.zero(layer(1, chunk, 0), 0, 1));
+    scene.settle();
+    assert_eq!(scene.machine.store.space().records_free, records_free);
+    scene.machine.disk.unreadable = vec![scene.place_of(8)];
+    scene.write(layer(1, 0, 1), 8, 1);
+    scene.settle();
+    scene.rest();
+    assert_eq!(scene.bad_blocks(), [(layer(1, 0, 1), 7)]);
+    assert_eq!(scene.machine.store.space().records_free, 0);
+    scene
+}
+
+fn check_after_error_has_passed(scene: &mut Scene) {
+    scene.machine.disk.unreadable.clear();
+    (0..3).for_each(|_| scene.rest());
+    scene.check();
+}
+
+#[test]
+fn an_unreadable_block_returns_in_a_full_chunk_table() {
+    let mut scene = moved_in_full_table(0);
+    check_after_error_has_passed(&mut scene);
+    assert_eq!(scene.used_units(), 1);
+}
+
+#[test]
+fn an_old_place_gets_the_next_free_record_and_then_outlasts_a_restart() {
+    let mut scene = moved_in_full_table(0);
+    scene.merge(1, 1, 0);
+    scene.settle();
+    (0..3).for_each(|_| scene.rest());
+    scene.restart();
+    check_after_error_has_passed(&mut scene);
+}
+
+#[test]
+fn zeros_wait_for_the_last_record_until_an_old_place_gives_it_back() {
+    let mut scene = moved_in_full_table(1);
+    scene.zero(layer(2, 0, 0), 0, 1);
+    scene.rest();
+    scene.restart();
+    scene.machine.request(Request::Commit { pg: pg(0), through: scene.model.committed });
+    check_after_error_has_passed(&mut scene);
+    scene.settle();
+    assert_eq!(scene.used_units(), 1);
+}
