@@ -33,9 +33,10 @@ fn lost_blocks(facts: &Facts<'_>, device: DeviceId, count: u64, volumes: &[&Volu
     let configs = configs.filter(|config| damaged.is_empty() || damaged.contains(&config.pg));
     let absent = BTreeSet::from_iter(configs.flat_map(|config| config.holders()).filter(|other| !state.is_fit(*other)));
     let they_are = if count == 1 { "it is" } else { "they are" };
+    let noun = if volumes.len() == 1 { "volume" } else { "volumes" };
     let place = if absent.is_empty() { "left" } else { "online" };
     let message = format!(
-        "{blocks} no good copy {place}: reads of the volumes {names} fail there until {they_are} written again"
+        "{blocks} no good copy {place}: reads of the {noun} {names} fail there until {they_are} repaired or overwritten"
     );
     let comeback = |other: &DeviceId| facts.causes.servers.get(&state.sds_of(*other)?.id).copied();
     let remedies = best(&absent.iter().filter_map(comeback).chain([Remedy::RestoreBackup]).collect());

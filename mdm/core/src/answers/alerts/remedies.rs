@@ -187,7 +187,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             "wait for the failover; if it takes a minute, check the logs of the data servers".to_owned()
         }
         Remedy::RestoreBackup => {
-            "restore the affected files from a backup; `inspect verify` lists the blocks".to_owned()
+            "read the affected files again, and restore from a backup those that still fail; `inspect verify` lists the blocks".to_owned()
         }
         Remedy::AcceptLoss { device } => format!(
             "the last copies, on {}, are damaged: restore from a backup, or accept data loss with `{}`",
