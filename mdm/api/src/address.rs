@@ -1,5 +1,7 @@
 //! The addresses of daemons: their hosts, and who uses them.
 
+use std::fmt::Display;
+
 use serde::{Deserialize, Serialize};
 
 /// Who connects to an address of a data server.
@@ -48,6 +50,12 @@ pub enum AddressChange {
 /// An address without its port.
 pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// `host:port`. An IPv6 address gets brackets unless it has them.
+pub fn join_host_port(host: &str, port: impl Display) -> String {
+    let needs_brackets = host.contains(':') && !host.starts_with('[');
+    if needs_brackets { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// True for the address that all daemons of a trial system have. They stand for separate hosts there.

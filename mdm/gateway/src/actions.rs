@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::address::AddressRole;
+use mdm_api::address::{AddressRole, join_host_port};
 use mdm_api::command::{AdminCommand, CommandAnswer, NewSnapshot, ObjectRef};
 use mdm_api::limits::LOCK_S_MAX;
 use mdm_api::model::{LOCK_LABEL, RebuildSpeed};
@@ -376,9 +376,7 @@ const MAP: &[(&str, From)] = &[
 
 fn addresses(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let port = fields.number("sdsPort")?.unwrap_or(SDS_PORT);
-    let ips: Vec<String> = ip_list(fields).filter_map(|entry| entry.text("ip")).collect();
-    let bracketed = |ip: &String| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-    Ok(ips.iter().map(bracketed).collect())
+    Ok(ip_list(fields).filter_map(|entry| entry.text("ip")).map(|ip| join_host_port(&ip, port)).collect())
 }
 
 /// The entries that have an address. One client puts each in an object of its own.
@@ -856,6 +854,15 @@ mod tests {
                 AdminCommand::AddSds { addresses, .. } => assert_eq!(addresses, ["10.0.0.1:7072"]),
                 other => panic!("{other:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn an_ipv6_address_may_come_with_or_without_brackets() {
+        let body = r#"{"name": "s", "sdsIpList": [{"ip": "fd00::1"}, {"ip": "[fd00::2]"}]}"#;
+        match command(ask(Sds, None, "", body)) {
+            AdminCommand::AddSds { addresses, .. } => assert_eq!(addresses, ["[fd00::1]:7072", "[fd00::2]:7072"]),
+            other => panic!("{other:?}"),
         }
     }
 

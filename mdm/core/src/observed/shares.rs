@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::address::join_host_port;
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{KEY_LABEL, Volume};
@@ -113,9 +114,7 @@ impl<'a> ShareFacts<'a> {
     pub(crate) fn address(&self) -> Option<String> {
         let owner = self.state.owner_mapping(self.volume)?.sdc;
         let port = self.observed.shares.reports.get(&owner)?.1.port?;
-        let host = self.state.sdcs().get(&owner)?.host();
-        let needs_brackets = host.contains(':') && !host.starts_with('[');
-        Some(if needs_brackets { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+        Some(join_host_port(self.state.sdcs().get(&owner)?.host(), port))
     }
 
     pub(crate) fn is_formatting(&self) -> bool {

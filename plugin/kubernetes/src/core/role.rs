@@ -98,7 +98,7 @@ impl Label {
 
 /// `ip:port`, for both versions of IP.
 pub fn address(ip: &str, port: u16) -> String {
-    if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
+    mdm_api::address::join_host_port(ip, port)
 }
 
 /// A short digest, for names of objects.
