@@ -79,7 +79,7 @@ impl OfflineStore {
         };
         let mut opener = Opener::new(OpenParameters { size_bytes: image.size(), options, ..OpenParameters::default() });
         let mut requests = Vec::new();
-        opener.start(&mut requests)?;
+        opener.start(&mut requests).with_context(|| path.display().to_string())?;
         let mut at = 0;
         loop {
             let Some(request) = requests.get(at).cloned() else { bail!("{}: recovery did not finish", path.display()) };
@@ -150,5 +150,20 @@ impl OfflineStore {
     /// The open device, its store and what was found, for those who read several at a time.
     pub fn into_parts(self) -> (File, Store, Recovered) {
         (self.image.device.into_file(), self.store, self.recovered)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_no_device_is_named_whatever_its_size() {
+        for size in [0, 4096, 16 << 20] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            file.as_file().set_len(size).unwrap();
+            let message = format!("{:#}", OfflineStore::open(file.path()).err().unwrap());
+            assert!(message.contains(file.path().to_str().unwrap()), "{size} bytes: {message}");
+        }
     }
 }
