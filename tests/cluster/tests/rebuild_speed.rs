@@ -89,7 +89,9 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         add_device(system, "sds3", "three")?;
         system.scli(&["device", "remove", "one"])?;
         ensure!(rate(system, "paused")? == 0.0, "copied during a pause though each group has two copies");
-        shell::wait_until("copying goes on after the pause", TIMEOUT, || Ok(rate(system, "gentle")? > 0.0))?;
+        let copied_before = all_copied(system)?;
+        set(system, "gentle")?;
+        shell::wait_until("copying goes on after the pause", TIMEOUT, || Ok(all_copied(system)? > copied_before))?;
         writer.finish()?.map(drop)
     })
     .unwrap_or_else(|error| panic!("{error:#}"));
