@@ -36,7 +36,7 @@ use mdm_api::ticket::{Nonce, TICKET_BYTES};
 use crate::entry::{EntryDecodeError, get_u8, get_u16, get_u32, get_u64};
 
 /// The newest version of the data protocol.
-pub const OPEN_VERSION: u16 = 8;
+pub const OPEN_VERSION: u16 = 9;
 /// The oldest that is still spoken.
 pub const OPEN_VERSION_MIN: u16 = 1;
 /// The first that knows transports besides `crc`.
@@ -53,6 +53,8 @@ pub const BATCH_VERSION: u16 = 6;
 pub const CAPACITY_VERSION: u16 = 7;
 /// From this version on, a server takes many small copies at once, and writes to a layer that was dropped before.
 pub const SMALL_LAYERS_VERSION: u16 = 8;
+/// From this version on, servers compare copies by digests that leave out zeros with nothing to hide.
+pub const CONTENT_DIGEST_VERSION: u16 = 9;
 /// Longest reason in words: a line for a log.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// Longest ticket that is looked at; today's are [`TICKET_BYTES`] long.
@@ -547,9 +549,9 @@ mod tests {
 
     #[test]
     fn two_sides_speak_the_newest_version_that_both_know_or_none() {
-        assert_eq!(common_version(1, 9), Some(OPEN_VERSION));
+        assert_eq!(common_version(1, u16::MAX), Some(OPEN_VERSION));
         assert_eq!(common_version(1, 1), Some(1));
-        assert_eq!(common_version(OPEN_VERSION + 1, 9), None);
+        assert_eq!(common_version(OPEN_VERSION + 1, u16::MAX), None);
         assert_eq!(common_version(0, 0), None);
     }
 

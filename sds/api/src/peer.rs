@@ -348,6 +348,16 @@ pub enum PeerBody {
         /// Which blocks.
         blocks: BlockRange,
     },
+    /// As [`PeerBody::AskDigests`], for the digests of [`crate::store::Request::ContentDigest`]. Only to servers that speak
+    /// [`crate::open::CONTENT_DIGEST_VERSION`].
+    AskContentDigests {
+        /// Number of the question.
+        ask: u64,
+        /// The first layer.
+        from: LayerKey,
+        /// The last one.
+        through: LayerKey,
+    },
 }
 
 /// Between servers: who may serve reads, and until when. I13 to I15.

@@ -96,6 +96,7 @@ pub enum Request {
         pg: PgId,
     },
     /// A digest of one layer, not read through, from what metadata says of it. Answer: [`Answer::Digest`].
+    /// Zeroed blocks count, except in the first layer of a tree.
     Digest {
         /// The layer.
         layer: LayerKey,
@@ -170,6 +171,14 @@ pub enum Request {
     },
     /// The checksums of one layer's blocks, not read through. It reads no data.
     Checksums {
+        /// The layer.
+        layer: LayerKey,
+    },
+    /// As [`Request::Digest`], but zeroed blocks count only if an older layer of the chunk has data.
+    ///
+    /// Otherwise they hide nothing, and equal copies may have different ones: a copy of a tree's first layer travels
+    /// without its zeros, and a merge takes each device's own zeros into the next layer.
+    ContentDigest {
         /// The layer.
         layer: LayerKey,
     },

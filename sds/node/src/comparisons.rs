@@ -6,7 +6,7 @@ use mdm_api::comparison::{ComparisonReport, DIFFERENCES_MAX, Difference};
 use mdm_api::epoch::{Nanos, Term};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use sds_api::block::LayerKey;
-use sds_api::open::COMPARISON_VERSION;
+use sds_api::open::CONTENT_DIGEST_VERSION;
 use sds_replica::Event as ReplicaEvent;
 
 use crate::groups::Group;
@@ -83,12 +83,14 @@ impl Node {
         self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::Compare { number, members } });
     }
 
-    /// The other in-sync members whose servers compare copies. `None`: one is not connected now.
+    /// The other in-sync members whose servers compare copies by their content. `None`: one is not connected now.
+    ///
+    /// The digests of earlier releases can differ for equal copies, so those servers are not asked.
     fn comparable_members(&self, pg: PgId, device: DeviceId) -> Option<BTreeSet<DeviceId>> {
         let mut members = BTreeSet::new();
         for member in self.map.pg(pg)?.isr.iter().copied().filter(|member| *member != device) {
             let server = self.map.device(member)?.sds;
-            if server == self.settings.sds || self.peers.version(server)? >= COMPARISON_VERSION {
+            if server == self.settings.sds || self.peers.version(server)? >= CONTENT_DIGEST_VERSION {
                 members.insert(member);
             }
         }

@@ -475,7 +475,9 @@ impl OpenStore {
             Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
             Request::Maps { .. } => Purpose::Maps { pg, token },
             Request::List { .. } => Purpose::List { pg, token },
-            Request::Checksums { .. } | Request::Digest { .. } => Purpose::Digest { pg, token },
+            Request::Checksums { .. } | Request::Digest { .. } | Request::ContentDigest { .. } => {
+                Purpose::Digest { pg, token }
+            }
             Request::Capture { layer } => Purpose::Capture { pg, token, layer: *layer, tries: 1 },
             Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
@@ -747,6 +749,7 @@ fn is_journaled(request: &Request) -> bool {
         | Request::List { .. }
         | Request::Maps { .. }
         | Request::Digest { .. }
+        | Request::ContentDigest { .. }
         | Request::Checksums { .. }
         | Request::Capture { .. }
         | Request::Salvage { .. }

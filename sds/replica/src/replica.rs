@@ -503,6 +503,7 @@ impl Replica {
             | PeerBody::ListChunks { .. }
             | PeerBody::FetchBlocks { .. }
             | PeerBody::AskDigests { .. }
+            | PeerBody::AskContentDigests { .. }
             | PeerBody::Release => self.on_primary_message(cx, message),
             PeerBody::Tail { .. }
             | PeerBody::Refused { .. }

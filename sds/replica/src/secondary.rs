@@ -22,6 +22,7 @@ use sds_api::store::{Request, Token};
 
 use crate::action::Action;
 use crate::copies::{Patch, Running, StreamWork, Work};
+use crate::digests::DigestKind;
 use crate::event::StoreDone;
 use crate::replica::{Cx, Purpose, Replica};
 use crate::state;
@@ -176,7 +177,10 @@ impl Replica {
                 self.on_fetch(cx, from, term, request, layer, blocks, commit);
             }
             PeerBody::AskDigests { ask, from: first, through } => {
-                self.on_ask_digests(cx, (from, term, ask), first, through);
+                self.on_ask_digests(cx, (from, term, ask), DigestKind::AllZeros, first, through);
+            }
+            PeerBody::AskContentDigests { ask, from: first, through } => {
+                self.on_ask_digests(cx, (from, term, ask), DigestKind::Content, first, through);
             }
             PeerBody::Repaired { layer, blocks } => blocks.iter().for_each(|block| self.repair_anew(layer, block)),
             PeerBody::Release => {

@@ -2,15 +2,13 @@
 //!
 //! Copies that have the same blocks with the same checksums have the same digest, whether these are applied or not.
 
-use mdm_api::epoch::SnapSeq;
-use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::Digest;
 
 use crate::parts::Part;
 
-/// The digest of a layer that consists of these parts, and of these blocks that read as zeros.
-pub(crate) fn digest(layer: LayerKey, parts: &[Part], zeroed: &BlockMap) -> Digest {
+/// The digest of a layer that consists of these parts, and that hides these blocks of older layers with zeros.
+pub(crate) fn digest(parts: &[Part], hides: BlockMap) -> Digest {
     let (mut present, mut hasher) = (BlockMap::EMPTY, blake3::Hasher::new());
     for part in parts.iter().filter(|part| part.first.data_layer().is_some()) {
         let Some(checksums) = part.checksums.as_ref().filter(|_| !part.blocks.iter().any(|b| part.lost.contains(b)))
@@ -20,8 +18,6 @@ pub(crate) fn digest(layer: LayerKey, parts: &[Part], zeroed: &BlockMap) -> Dige
         present.insert_range(part.blocks);
         checksums.iter().for_each(|sum| _ = hasher.update(&sum.to_le_bytes()));
     }
-    // The first layer of a tree hides nothing, and not every copy has its zeros.
-    let hides = if layer.snap_seq == SnapSeq(0) { BlockMap::EMPTY } else { *zeroed };
     if present.is_empty() && hides.is_empty() {
         return Digest::NOTHING;
     }

@@ -54,6 +54,7 @@ enum Purpose {
     Digest {
         version: Version,
         zeroed: BlockMap,
+        counts_zeros: bool,
     },
     /// An entry's payload, from the journal; without a token to be written again at the head.
     Entry {
@@ -225,8 +226,8 @@ impl Store {
         self.start_read(ReadJob::new(Some(token), Purpose::Checksums, layer, BlockRange::WHOLE), out);
     }
 
-    pub(crate) fn read_digest(&mut self, token: Token, layer: LayerKey, out: &mut Vec<Action>) {
-        let purpose = Purpose::Digest { version: Version::default(), zeroed: BlockMap::EMPTY };
+    pub(crate) fn read_digest(&mut self, token: Token, layer: LayerKey, counts_zeros: bool, out: &mut Vec<Action>) {
+        let purpose = Purpose::Digest { version: Version::default(), zeroed: BlockMap::EMPTY, counts_zeros };
         self.start_read(ReadJob::new(Some(token), purpose, layer, BlockRange::WHOLE), out);
     }
 
@@ -243,7 +244,7 @@ impl Store {
                 other => matches!(other, Source::Packed { .. }),
             });
         }
-        if let Purpose::Capture { version, zeroed, .. } | Purpose::Digest { version, zeroed } = &mut job.purpose {
+        if let Purpose::Capture { version, zeroed, .. } | Purpose::Digest { version, zeroed, .. } = &mut job.purpose {
             *version = self.layers.get(&job.layer).map(|layer| self.version_of(layer)).unwrap_or_default();
             let sources = self.resolve(job.layer, BlockRange::WHOLE, false);
             let zeros = (0..CHUNK_BLOCKS).zip(sources).filter(|(_, source)| matches!(source, Source::Zero(_)));
@@ -426,8 +427,8 @@ impl Store {
             let known = job.parts.iter().flat_map(Part::known_checksums).collect();
             return self.answer_entry(job.token, Ok(Answer::Checksums(known)), out);
         }
-        if let Purpose::Digest { version, zeroed } = &job.purpose {
-            let digest = digest(job.layer, &job.parts, zeroed);
+        if let Purpose::Digest { version, zeroed, counts_zeros } = &job.purpose {
+            let digest = digest(&job.parts, if *counts_zeros { *zeroed } else { BlockMap::EMPTY });
             let found = LayerDigest { layer: job.layer, version: *version, digest };
             return self.answer_entry(job.token, Ok(Answer::Digest(found)), out);
         }

@@ -3,6 +3,7 @@
 use mdm_api::epoch::{Seq, Version};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
+use sds_api::merge::LayerMaps;
 
 use crate::action::Answer;
 use crate::layer::{Effect, Layer, Pending};
@@ -161,10 +162,20 @@ impl Store {
         pairs.filter(|(_, (one, other))| one != other).map(|(block, _)| block).collect()
     }
 
+    fn committed_maps(&self, layer: LayerKey) -> LayerMaps {
+        let pg = self.layers.get(&layer).and_then(|layer| self.pgs.get(&layer.pg()));
+        self.maps_through(layer, pg.map_or(Seq(0), |pg| pg.committed.min(pg.durable)))
+    }
+
+    /// True if an older layer of the chunk has data, which the zeros of this layer may hide.
+    pub(crate) fn has_older_data(&self, layer: LayerKey) -> bool {
+        let mut older = self.layers.through(layer).filter(|found| found.key != layer);
+        older.any(|found| !self.committed_maps(found.key).present.is_empty())
+    }
+
     /// Of one layer, not read through: blocks with data, and those that hide older layers.
     pub(crate) fn maps(&self, layer: LayerKey) -> Answer {
-        let pg = self.layers.get(&layer).and_then(|layer| self.pgs.get(&layer.pg()));
-        let maps = self.maps_through(layer, pg.map_or(Seq(0), |pg| pg.committed.min(pg.durable)));
+        let maps = self.committed_maps(layer);
         Answer::Maps { present: maps.present, has_packs: self.has_packs_in_chunk(layer), zeroed: maps.zeroed }
     }
 }

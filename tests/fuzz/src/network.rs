@@ -198,6 +198,7 @@ fn peers() -> Vec<PeerFrame> {
         PeerBody::Blocks { request: 1, content: Some(content) },
         PeerBody::Release,
         PeerBody::AskDigests { ask: 1, from: layer(), through: layer() },
+        PeerBody::AskContentDigests { ask: 1, from: layer(), through: layer() },
         PeerBody::AskKept { commit: Seq(5), history: vec![TermStart { term: Term(2), first: Seq(1) }] },
         PeerBody::FetchSpare { request: 1, layer: layer(), blocks: BlockRange::WHOLE },
         PeerBody::Repaired { layer: layer(), blocks: BlockRange::WHOLE },

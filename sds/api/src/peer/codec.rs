@@ -70,6 +70,8 @@ mod kind {
     pub(super) const ASK_KEPT: u8 = 22;
     pub(super) const FETCH_SPARE: u8 = 23;
     pub(super) const REPAIRED: u8 = 24;
+    /// Nor is this one.
+    pub(super) const ASK_CONTENT_DIGESTS: u8 = 25;
     /// Added to the kind of a `TAIL` or `DURABLE` whose grant has its own share for thick volumes, and to that of a copy or patch of a
     /// compressed layer. Not sent to servers of earlier releases.
     pub(super) const EXTENDED: u8 = 32;
@@ -124,6 +126,7 @@ impl PeerBody {
             Self::Blocks { .. } => kind::BLOCKS,
             Self::Release => kind::RELEASE,
             Self::AskDigests { .. } => kind::ASK_DIGESTS,
+            Self::AskContentDigests { .. } => kind::ASK_CONTENT_DIGESTS,
             Self::Digests { .. } => kind::DIGESTS,
             Self::AskKept { .. } => kind::ASK_KEPT,
             Self::FetchSpare { .. } => kind::FETCH_SPARE,
@@ -336,7 +339,7 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             put_layer(out, *layer);
             put_range(out, *blocks);
         }
-        PeerBody::AskDigests { ask, from, through } => {
+        PeerBody::AskDigests { ask, from, through } | PeerBody::AskContentDigests { ask, from, through } => {
             out.put_u64_le(*ask);
             put_layer(out, *from);
             put_layer(out, *through);
@@ -671,6 +674,9 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
         kind::REPAIRED => PeerBody::Repaired { layer: reader.layer()?, blocks: get_range(&mut reader.input)? },
         kind::ASK_DIGESTS => {
             PeerBody::AskDigests { ask: reader.u64()?, from: reader.layer()?, through: reader.layer()? }
+        }
+        kind::ASK_CONTENT_DIGESTS => {
+            PeerBody::AskContentDigests { ask: reader.u64()?, from: reader.layer()?, through: reader.layer()? }
         }
         kind::DIGESTS => {
             let ask = reader.u64()?;

@@ -163,6 +163,11 @@ fn body() -> impl Strategy<Value = PeerBody> {
         (n(), proptest::option::of(blocks(2))).prop_map(|(n, content)| PeerBody::Blocks { request: n[0], content }),
         Just(PeerBody::Release),
         (any::<u64>(), layer(), layer()).prop_map(|(ask, from, through)| PeerBody::AskDigests { ask, from, through }),
+        (any::<u64>(), layer(), layer()).prop_map(|(ask, from, through)| PeerBody::AskContentDigests {
+            ask,
+            from,
+            through
+        }),
         any::<[u64; 3]>().prop_map(|[commit, term, first]| PeerBody::AskKept {
             commit: Seq(commit),
             history: vec![TermStart { term: Term(term), first: Seq(first) }],

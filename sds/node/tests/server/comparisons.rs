@@ -2,7 +2,7 @@
 
 use mdm_api::comparison::ComparisonReport;
 use mdm_api::map::MapObject;
-use sds_api::open::{COMPARISON_VERSION, OPEN_VERSION};
+use sds_api::open::{CONTENT_DIGEST_VERSION, OPEN_VERSION};
 
 use crate::world::{POOL, World, device, sds};
 
@@ -12,7 +12,7 @@ fn report(world: &World) -> Option<ComparisonReport> {
 
 #[test]
 fn servers_of_earlier_releases_are_not_asked_for_a_comparison_and_it_says_so() {
-    for version in [OPEN_VERSION, COMPARISON_VERSION - 1] {
+    for version in [OPEN_VERSION, CONTENT_DIGEST_VERSION - 1] {
         let mut world = World::new(2);
         world.version = version;
         world.place(&[device(1), device(2)], &[]);
@@ -24,7 +24,7 @@ fn servers_of_earlier_releases_are_not_asked_for_a_comparison_and_it_says_so() {
         world.change(vec![MapObject::StoragePool(pool.clone())], vec![]);
         world.run_until("the copies are compared", |world| report(world).is_some_and(|report| report.is_done));
         let ComparisonReport { number, skipped, differences, .. } = report(&world).unwrap();
-        assert_eq!((number, skipped > 0, differences), (7, version < COMPARISON_VERSION, vec![]));
+        assert_eq!((number, skipped > 0, differences), (7, version < CONTENT_DIGEST_VERSION, vec![]));
         pool.comparing = None;
         world.change(vec![MapObject::StoragePool(pool)], vec![]);
         world.run_until("nobody wants to know any more", |world| report(world).is_none());

@@ -205,3 +205,38 @@ fn the_first_merge_waits_for_the_new_format_which_survives_a_power_cut_at_every_
     scene.merge(0, 1, 0);
     assert_eq!(scene.check_image(scene.machine.disk.without_cache()).store.super_block().version(), 3);
 }
+
+fn digests(scene: &mut Scene, snapshot: u64) -> [Answer; 2] {
+    let layer = layer(1, 0, snapshot);
+    [Request::ContentDigest { layer }, Request::Digest { layer }].map(|request| scene.machine.call(request).unwrap())
+}
+
+/// Two devices with the same entries, except that they zero different empty blocks of one layer.
+fn with_other_zeros(snapshot: u64) -> [Scene; 2] {
+    [20, 40].map(|first| {
+        let mut scene = Scene::new(32, Options::default());
+        scene.zero(layer(1, 0, snapshot), first, 2);
+        scene.write(layer(1, 0, 0), 0, 2);
+        scene.write(layer(1, 0, 1), 4, 2);
+        scene
+    })
+}
+
+#[test]
+fn zeros_that_a_merge_takes_from_the_first_layer_do_not_change_the_content_digest() {
+    let mut scenes = with_other_zeros(0);
+    scenes.iter_mut().for_each(|scene| scene.merge(0, 0, 1));
+    // While the merge is only an entry, and after it is done.
+    for _ in 0..2 {
+        let [one, other] = scenes.each_mut().map(|scene| digests(scene, 1));
+        assert_eq!(one[0], other[0]);
+        assert_ne!(one[1], other[1], "earlier releases count these zeros, and get the digests that they expect");
+        scenes.iter_mut().for_each(Scene::settle);
+    }
+}
+
+#[test]
+fn zeros_above_a_layer_with_data_are_part_of_the_content_digest() {
+    let [one, other] = with_other_zeros(1).each_mut().map(|scene| digests(scene, 1));
+    assert_ne!(one[0], other[0]);
+}

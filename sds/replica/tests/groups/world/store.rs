@@ -233,7 +233,7 @@ impl Store {
                     has_packs: false,
                 });
             }
-            Request::Digest { layer } => {
+            Request::Digest { layer } | Request::ContentDigest { layer } => {
                 let held = self.live.layers.get(&layer);
                 let blocks = held.into_iter().flat_map(|layer| &layer.blocks);
                 let sums: Vec<u8> =
