@@ -33,8 +33,9 @@ pub(super) fn judge(
     copies: &[CopyReport],
     is_known: impl Fn(DeviceId) -> bool,
 ) -> Judgement {
-    // A member that has promised a newer term to a primary that never led would reject any primary of this term (I7).
-    let has_promised = |copy: &CopyReport| config.names(copy.device) && copy.promised > config.term;
+    // A copy that has promised a newer term to a primary that never led would reject any primary of this term (I7).
+    let is_held = |copy: &CopyReport| config.holders().any(|device| device == copy.device);
+    let has_promised = |copy: &CopyReport| is_held(copy) && copy.promised > config.term;
     match find_in_sync(config, is_led, copies, is_known) {
         Judgement::Stands if copies.iter().any(has_promised) => Judgement::InSync(config.isr.clone()),
         judgement => judgement,

@@ -237,15 +237,20 @@ impl Rescue {
     }
 
     /// Lost configurations may have named these copies, so they stay until a primary has checked its group (I46).
+    ///
+    /// Such a group gets a new term. Its old one may be below a term that the copy has promised to a lost primary (I1, I7).
     fn keep_unnamed_copies(&self, state: &mut State) {
-        let epoch = Epoch(state.revision.0);
+        let revision = state.revision;
         let copies = self.told.values().flat_map(|told| &told.copies);
         for copy in copies.filter(|copy| state.devices.contains_key(&copy.device)) {
             if state.pgs.get(&copy.pg).is_some_and(|record| record.config.holders().all(|device| device != copy.device))
             {
                 state.pgs.edit(copy.pg, |record| {
+                    if record.config.primary.is_some() {
+                        leave_unled(record, record.config.isr.clone(), revision);
+                    }
                     record.config.keep(copy.device, false);
-                    record.config.epoch = epoch;
+                    (record.config.epoch, record.config.term) = (Epoch(revision.0), Term(revision.0));
                 });
             }
         }

@@ -269,9 +269,9 @@ fn copy(device: u64, term: u64, seq: u64, content: CopyContent) -> CopyReport {
     CopyReport { pg: PgId::default(), device: DeviceId(device), tail, promised: Term(term), content }
 }
 
-/// A group of term 5 that device 1 leads, with device 2 in sync and device 3 learning.
+/// A group of term 5 that device 1 leads, with device 2 in sync, device 3 learning, and a kept copy on device 4.
 fn judged(is_led: bool, copies: &[CopyReport]) -> Judgement {
-    let config = PgConfig {
+    let mut config = PgConfig {
         pg: PgId::default(),
         epoch: Epoch(6),
         term: Term(5),
@@ -284,6 +284,7 @@ fn judged(is_led: bool, copies: &[CopyReport]) -> Judgement {
         rest_given_up: false,
         extra: Default::default(),
     };
+    config.keep(DeviceId(4), false);
     judge(&config, is_led, copies, |device| device.0 < 9)
 }
 
@@ -298,6 +299,7 @@ fn only_copies_that_have_every_acknowledged_write_are_in_sync_afterwards() {
         (false, vec![copy(1, 0, 0, Whole)], Stands),
         (true, vec![copy(1, 5, 7, Whole), copy(2, 5, 9, Whole)], Stands),
         (true, vec![copy(1, 5, 7, Whole), CopyReport { promised: Term(7), ..copy(2, 5, 7, Whole) }], of(&[1, 2])),
+        (true, vec![copy(1, 5, 7, Whole), CopyReport { promised: Term(7), ..copy(4, 5, 2, Whole) }], of(&[1, 2])),
         // It has ordered nothing in its term, so the configuration before it holds as well.
         (false, vec![copy(1, 4, 7, Whole), copy(2, 4, 9, Whole)], Stands),
         // It has ended: it may have gone on alone, or with the learner.
