@@ -391,6 +391,6 @@ fn not_fenced(state: &State, observed: &Observed, volume: VolumeId, fence: Revis
     CommandError::new(
         ErrorCode::NotFenced,
         format!("Not complete: waiting for {whom}{more} to block old writes ({} placement groups)", waiting.pgs),
-        "start these servers, then repeat the command",
+        "start these servers, then repeat the command. If they are running, see `scli status`",
     )
 }
