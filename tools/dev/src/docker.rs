@@ -53,7 +53,7 @@ pub fn is_listening() -> bool {
 /// Says what the plugin would lack, before anything is built.
 pub fn check_machine() -> anyhow::Result<()> {
     if let Some(why) = volume::why_no_device() {
-        bail!("--docker needs block devices: {why}");
+        bail!("--docker must mount volumes: {why}");
     }
     let managed = docker(&["plugin", "ls", "--format", "{{.Name}}"])
         .context("--docker needs a running Docker Engine, such as that of `apt-get install docker.io`")?;

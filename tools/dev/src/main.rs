@@ -10,6 +10,7 @@
 mod admin;
 mod build;
 mod docker;
+mod needs;
 mod network;
 mod node;
 mod peer;

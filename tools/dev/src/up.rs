@@ -18,7 +18,7 @@ use mdm_api::nvme::{DISCOVERY_PORT, IpRole, NVME_PORT, NvmeCommand, TargetState,
 use crate::admin::Admin;
 use crate::progress::Progress;
 use crate::state::{MadeVolume, Node, Role, Saved, State, sockets};
-use crate::{build, docker, network, node, status, volume};
+use crate::{build, docker, needs, network, node, status, volume};
 
 /// What to start.
 #[derive(Args)]
@@ -140,6 +140,11 @@ pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
     let root = rustix::process::geteuid().is_root();
     if arguments.isolate && !root {
         bail!("--isolate creates network namespaces, which needs root: run it as root, or leave the option out");
+    }
+    if arguments.isolate
+        && let Some(why) = needs::missing(needs::TO_ISOLATE)
+    {
+        bail!("--isolate cannot create network namespaces: {why}");
     }
     if arguments.docker {
         docker::check_machine()?;

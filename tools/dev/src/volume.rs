@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use sdc_api::{LocalAnswer, LocalRequest, LocalVolume, client};
 
+use crate::needs;
 use crate::state::{Role, State};
 
 /// How long an unmounting may take before the device is taken away under it.
@@ -67,12 +68,12 @@ pub fn wait_served(socket: &Path, name: &str, attached: bool, timeout: Duration)
     }
 }
 
-/// Why this machine cannot make block devices of volumes, if it cannot. The data client asks the same.
+/// Why this machine cannot attach and mount volumes, if it cannot.
 pub fn why_no_device() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("only root can attach and mount volumes".to_owned());
     }
-    sdc_nbd::attach::probe().err().map(|error| error.to_string())
+    sdc_nbd::attach::probe().err().map(|error| error.to_string()).or_else(|| needs::missing(needs::TO_MOUNT))
 }
 
 /// Makes ext4 on the device and mounts it.
