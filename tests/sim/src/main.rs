@@ -1,6 +1,7 @@
 //! `cargo sim`: replays one seed with a trace, or runs many and reports.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,8 +33,8 @@ type Skip = BTreeSet<u64>;
 #[derive(Parser)]
 #[command(name = "sim")]
 struct Args {
-    /// The seed to run, or the first of many.
-    #[arg(long)]
+    /// The seed to run, or the first of many. `random` chooses one that nobody has run, and prints it.
+    #[arg(long, value_parser = first_seed)]
     seed: Option<u64>,
     /// How many seeds to run, one after another.
     #[arg(long)]
@@ -92,6 +93,16 @@ fn main() -> ExitCode {
         (Some(seed), None, None) => one(seed, &options),
         _ => many(&args),
     }
+}
+
+fn first_seed(text: &str) -> Result<u64, String> {
+    if text != "random" {
+        return text.parse().map_err(|_| "use a whole number, or `random`".to_owned());
+    }
+    // 48 bits leave room for any number of seeds after it.
+    let seed = RandomState::new().hash_one(()) >> 16;
+    println!("the random seed is {seed}; repeat this run with --seed {seed}");
+    Ok(seed)
 }
 
 fn skipped(text: &str) -> Result<Skip, String> {

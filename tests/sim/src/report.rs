@@ -3,18 +3,44 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::check::{NOT_LINEARIZABLE, WRONG_BYTES};
 use crate::clock::SECOND;
 use crate::marks::{ELSEWHERE, INVARIANTS, Marks, ROWS};
 use crate::plan::Fault;
 use crate::run::Outcome;
 
+/// Why a seed has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Failure {
+    LostOrStale,
+    CorruptServed,
+    Liveness,
+    FalseStatement,
+    /// Any other check, or an assertion of the code. No client has seen wrong data.
+    Invariant,
+}
+
+impl Failure {
+    fn of(text: &str) -> Self {
+        if text.contains(NOT_LINEARIZABLE) {
+            Self::LostOrStale
+        } else if text.contains(WRONG_BYTES) {
+            Self::CorruptServed
+        } else if text.contains("liveness: ") {
+            Self::Liveness
+        } else if (1..=9).any(|number| text.contains(&format!(": S{number}: "))) {
+            Self::FalseStatement
+        } else {
+            Self::Invariant
+        }
+    }
+}
+
 /// The sums of many seeds.
 #[derive(Debug, Default)]
 pub struct Report {
     seeds: u64,
-    unsafe_seeds: u64,
-    stuck_seeds: u64,
-    false_statements: u64,
+    failures: BTreeMap<Failure, u64>,
     events: u64,
     simulated_s: u64,
     answered: u64,
@@ -43,12 +69,7 @@ impl Report {
     pub fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         if let Some(failure) = &outcome.failure {
-            let is_statement = (1..=9).any(|number| failure.contains(&format!(": S{number}: ")));
-            match failure.contains("liveness: ") {
-                true => self.stuck_seeds += 1,
-                false if is_statement => self.false_statements += 1,
-                false => self.unsafe_seeds += 1,
-            }
+            *self.failures.entry(Failure::of(failure)).or_default() += 1;
         }
         self.events += outcome.events;
         self.simulated_s += outcome.simulated / SECOND;
@@ -132,31 +153,63 @@ impl Report {
             self.frames,
             self.copied_bytes >> 10
         );
+        println!("{}", self.last_line(took));
+    }
+
+    fn last_line(&self, took: Duration) -> String {
         let seconds = took.as_secs_f64().max(0.001);
         let rate = (self.seeds as f64 / seconds * 3600.0) as u64;
         // No failure in n seeds bounds the chance of one at 3/n (95 %).
-        let bound = match self.unsafe_seeds + self.stuck_seeds + self.false_statements {
-            0 => format!("bound 3/{}", self.seeds),
-            _ => "no bound".to_owned(),
-        };
-        // Wrong or stale bytes and lost writes are broken promises, each of which ends its seed.
-        let broken = self.unsafe_seeds;
+        let bound = if self.failures.is_empty() { format!("bound 3/{}", self.seeds) } else { "no bound".to_owned() };
+        let failed = |failure| self.failures.get(&failure).copied().unwrap_or(0);
         let faults: u64 = self.faults.values().sum();
-        println!(
+        format!(
             "{} seeds, {} simulated hours, {} operations checked, {faults} faults of {} kinds, {} black-outs, acknowledged \
-             lost or stale {broken}, corrupt injected/detected/repaired/served {}/{}/{}/{broken}, liveness failures {}, \
-             false statements {}, {bound}, {} events/s, {rate} seeds/h",
+             lost or stale {}, corrupt injected/detected/repaired/served {}/{}/{}/{}, liveness failures {}, \
+             false statements {}, other broken invariants {}, {bound}, {} events/s, {rate} seeds/h",
             self.seeds,
             self.simulated_s / 3600,
             self.steps,
             self.faults.len(),
             self.faults.get(&Fault::PowerAll).copied().unwrap_or(0),
+            failed(Failure::LostOrStale),
             self.rotten,
             self.bad_blocks,
             self.repaired_blocks,
-            self.stuck_seeds,
-            self.false_statements,
+            failed(Failure::CorruptServed),
+            failed(Failure::Liveness),
+            failed(Failure::FalseStatement),
+            failed(Failure::Invariant),
             (self.events as f64 / seconds) as u64,
-        );
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn last_line(failures: &[&str]) -> String {
+        let mut report = Report::default();
+        for text in failures {
+            report.add(&Outcome { failure: Some(format!("at 1.000: {text}")), ..Outcome::default() });
+        }
+        report.last_line(Duration::from_secs(1))
+    }
+
+    #[test]
+    fn a_broken_invariant_is_not_counted_as_lost_or_wrong_data() {
+        let line = last_line(&["I1: epochs and terms grow"]);
+        let counts = "stale 0, corrupt injected/detected/repaired/served 0/0/0/0, liveness failures 0, \
+                      false statements 0, other broken invariants 1, no bound";
+        assert!(line.contains(counts), "{line}");
+    }
+
+    #[test]
+    fn each_failure_is_counted_once_under_its_own_name() {
+        let line = last_line(&[NOT_LINEARIZABLE, NOT_LINEARIZABLE, WRONG_BYTES, "liveness: no answer", "S2: no alert"]);
+        let counts = "stale 2, corrupt injected/detected/repaired/served 0/0/0/1, liveness failures 1, \
+                      false statements 1, other broken invariants 0, no bound";
+        assert!(line.contains(counts), "{line}");
     }
 }

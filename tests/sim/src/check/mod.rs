@@ -32,6 +32,11 @@ const TIME_WRONG_S_MAX: u64 = 120;
 /// In place of a failure: faults have taken acknowledged writes from every copy that could be used. The run ends there.
 pub const BEYOND_REPAIR: &str = "acknowledged writes are beyond repair";
 
+/// Begins a failure in which a client has read old data, or has lost a write.
+pub const NOT_LINEARIZABLE: &str = "not linearizable (P2)";
+/// Begins a failure in which a client has read bytes that nobody wrote there.
+pub const WRONG_BYTES: &str = "wrong bytes were served (P3)";
+
 /// What is watched all the time.
 #[derive(Debug, Default)]
 pub struct Watch {

@@ -8,6 +8,7 @@ use mdm_api::ticket::Credential;
 use sdc_client::io::{IoError, IoId, IoOutput, IoRequest};
 use sdc_client::session::{Session, TrimMethod};
 
+use crate::check::WRONG_BYTES;
 use crate::clock::SECOND;
 use crate::core::Core;
 use crate::history::{Cell, History, Kind, seen};
@@ -347,7 +348,7 @@ impl Volume {
                     (Ok(cells), Some(op), _) => core.history.done(op, Some(cells)),
                     (Ok(cells), None, Some(all)) => all.extend(cells),
                     (Ok(_), None, None) => {}
-                    (Err(error), op, _) => core.watch.fail(core.now, format!("op {op:?}: {error}")),
+                    (Err(error), op, _) => core.watch.fail(core.now, format!("{WRONG_BYTES}: op {op:?}: {error}")),
                 }
             }
             (Ok(_), Some(op)) => core.history.done(op, None),
