@@ -261,7 +261,7 @@ impl World {
             Undo::Stall => self.unstall(),
             Undo::Blackout(late) => self.continue_blackout(late),
             Undo::ResumePool => {
-                let resume = self.resume_command();
+                let resume = self.resume_command("pool".into());
                 self.operator().command(resume);
             }
             Undo::Errors(disks) => self.end_errors(&disks),

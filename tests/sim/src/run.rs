@@ -6,14 +6,13 @@ use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::comparison::Difference;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::DeviceState;
-
+use sds_api::open::CONTENT_DIGEST_VERSION;
 use sds_replica::Role;
 use sds_store::recovered::Verdict;
 
-use crate::check::BEYOND_REPAIR;
 use crate::check::copies::{Content, Copy, compare};
 use crate::check::linear::{self, Checked};
-use crate::check::{describe, seconds};
+use crate::check::{BEYOND_REPAIR, NOT_LINEARIZABLE, describe, seconds};
 use crate::clock::{SECOND, Time};
 use crate::cluster;
 use crate::core::Input;
@@ -205,7 +204,7 @@ impl World {
                 return Err(format!("I23: the system says that copies differ, and they are alike: {found:?}"));
             }
         }
-        outcome.checked = linear::check(&self.core.history).map_err(|text| format!("not linearizable (P2): {text}"))?;
+        outcome.checked = linear::check(&self.core.history).map_err(|text| format!("{NOT_LINEARIZABLE}: {text}"))?;
         Ok(())
     }
 
@@ -227,7 +226,7 @@ impl World {
     fn map_again(&mut self) -> Result<bool, String> {
         let mut is_mapped = true;
         self.lift_limits(ANSWERED_WITHIN)?;
-        let end = self.core.now + ANSWERED_WITHIN;
+        let mut end = self.core.now + ANSWERED_WITHIN;
         self.run_until(ANSWERED_WITHIN, |world| !world.unmaps_are_under_way());
         for (volume, sdc) in self.core.directory.mappings.clone() {
             loop {
@@ -239,6 +238,9 @@ impl World {
                     Err(_) if self.core.now > end && self.has_lost_groups() => {
                         is_mapped = false;
                         break;
+                    }
+                    Err(_) if self.core.now > end && self.resume_pool_with_lost_disk()? => {
+                        end = self.core.now + ANSWERED_WITHIN;
                     }
                     Err(text) if self.core.now > end || self.core.watch.failure.is_some() => {
                         return Err(format!("liveness: {text}: {}", self.situation()));
@@ -476,7 +478,9 @@ impl World {
         self.wait(COMPARED_WITHIN, "the copies are not compared", is_over)?;
         let state = self.state().ok_or("nobody leads")?;
         let comparisons = state.storage_pools().keys().filter_map(|pool| state.comparison(*pool));
-        if let Some(comparison) = comparisons.clone().find(|comparison| comparison.skipped > 0) {
+        // Servers of earlier releases are not asked, and the result says so.
+        let asks_all = self.core.plan.peer_version >= CONTENT_DIGEST_VERSION;
+        if let Some(comparison) = comparisons.clone().find(|comparison| asks_all && comparison.skipped > 0) {
             return Err(format!("{} groups were left out of the comparison", comparison.skipped));
         }
         Ok(comparisons.flat_map(|comparison| comparison.differences.clone()).collect())

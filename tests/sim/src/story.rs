@@ -55,7 +55,7 @@ use mdm_api::ids::DeviceId;
 use sds_node::Stats;
 
 use crate::check::copies::Copy;
-use crate::check::linear;
+use crate::check::{NOT_LINEARIZABLE, linear};
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::{self, add_device, command, map_command};
 use crate::core::Input;
@@ -100,7 +100,7 @@ pub fn play(text: &str, prints: bool) -> Result<String, String> {
         }
     }
     let story = story.ok_or("a story begins with its cluster")?;
-    linear::check(&story.world.core.history).map_err(|text| format!("not linearizable (P2): {text}"))?;
+    linear::check(&story.world.core.history).map_err(|text| format!("{NOT_LINEARIZABLE}: {text}"))?;
     Ok(out)
 }
 

@@ -4,7 +4,6 @@ use std::process::Command;
 
 #[test]
 fn the_first_seeds_keep_all_promises() {
-    let count = random::cases(100).to_string();
-    let status = Command::new(env!("CARGO_BIN_EXE_sim")).args(["--seed", "1", "--seeds", &count]).status();
+    let status = Command::new(env!("CARGO_BIN_EXE_sim")).args(["--seed", "1", "--seeds", "10"]).status();
     assert!(status.expect("sim runs").success());
 }

@@ -1,4 +1,5 @@
 //! Scripted runs: every story in `stories/` ends as its file says. `UPDATE=1` writes what happened into the files.
+//! `STORY=TEXT` plays only those with that text in their names, and `TRACE=1` prints their events.
 
 use std::path::Path;
 
@@ -14,6 +15,10 @@ fn stories_end_as_they_are_told() {
         .collect();
     files.sort();
     assert!(files.len() >= 10, "stories are missing");
+    if let Ok(text) = std::env::var("STORY") {
+        files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&text)));
+        assert!(!files.is_empty(), "no story has '{text}' in its name");
+    }
     let mut wrong = Vec::new();
     for path in files {
         let told = std::fs::read_to_string(&path).expect("a story can be read");

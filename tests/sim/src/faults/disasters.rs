@@ -1,10 +1,13 @@
 //! Two faults at once that are known for losing mirrored data.
 
-use mdm_api::command::AdminCommand;
+use mdm_api::command::{AdminCommand, ObjectRef};
+use mdm_api::ids::DeviceId;
 use mdm_api::recovery::RecoveryCommand;
+use mdm_api::remedy::Remedy;
 
 use super::Undo;
 use crate::clock::{MS, SECOND};
+use crate::cluster::command;
 use crate::net::NodeId;
 use crate::plan::Fault;
 use crate::world::World;
@@ -60,9 +63,24 @@ impl World {
         self.undo_after(9 * SECOND, Undo::Power(late));
     }
 
-    pub(crate) fn resume_command(&mut self) -> AdminCommand {
+    pub(crate) fn resume_command(&mut self, storage_pool: ObjectRef) -> AdminCommand {
         self.core.watch.was_resumed = true;
-        AdminCommand::Recovery(RecoveryCommand::ResumePool { storage_pool: "pool".into() })
+        AdminCommand::Recovery(RecoveryCommand::ResumePool { storage_pool })
+    }
+
+    /// A copy with a torn journal waits for a second one, and so do fences. If that one is lost for good, the operator
+    /// resumes the pool, as an alert must advise. False if no group waits for such a disk.
+    pub(crate) fn resume_pool_with_lost_disk(&mut self) -> Result<bool, String> {
+        let (Some(state), Some(view)) = (self.state(), self.view()) else { return Ok(false) };
+        let is_lost =
+            |device: &DeviceId| self.slot_of(*device).is_none_or(|slot| slot.is_lost || slot.is_dead_for_good());
+        let mut waiting = state.pgs().values().filter(|record| record.config.primary.is_none());
+        let is_advised =
+            |pool| (0..view.alerts.len()).any(|alert| view.remedies(alert).contains(&Remedy::ResumePool { pool }));
+        let found = waiting.find(|record| record.config.isr.iter().any(is_lost) && is_advised(record.config.pg.pool));
+        let Some(pool) = found.map(|record| record.config.pg.pool) else { return Ok(false) };
+        let resume = self.resume_command(ObjectRef(pool.to_string()));
+        command(self, resume).map(|_| true)
     }
 
     /// A server has moved to a new machine, with a copy of its disks. The old machine is kept.

@@ -168,7 +168,7 @@ impl World {
             Remedy::CheckServer { sds } => self.repair_server_link(node_of(PeerRole::Sds(sds))?),
             Remedy::Manual => self.follow_text(&view.alerts[0])?,
             Remedy::ResumePool { .. } => {
-                let resume = self.resume_command();
+                let resume = self.resume_command("pool".into());
                 command(self, resume)?;
             }
             Remedy::Wait { .. } => {}

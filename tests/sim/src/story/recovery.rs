@@ -49,7 +49,7 @@ impl Story {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 AdminCommand::Recovery(RecoveryCommand::DropKeptCopies { device })
             }
-            ["resume-pool"] => self.world.resume_command(),
+            ["resume-pool"] => self.world.resume_command("pool".into()),
             ["remove-device", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 AdminCommand::RemoveDevice { device, force: false, accept_loss: Vec::new() }

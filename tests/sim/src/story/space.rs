@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! fill v1                    all chunks of one volume are written; `fill v1 10` writes its first ten
-//! discard v1                 the whole volume
+//! discard v1                 the whole volume; `discard block 7` discards one block of the first volume
 //! records                    the used records in the chunk tables of all running servers
 //! copies 3                   the pool's number of copies; `rebuild paused` and `rebuild fast` set its speed
 //! compress on                or `off`: the pool compresses after a second. `data dense` and `data compressible` choose what is written
@@ -46,12 +46,8 @@ impl Story {
         match words {
             ["fill", volume] => self.fill_volume(number(volume)?, chunks),
             ["fill", volume, count] => self.fill_volume(number(volume)?, number(count)?),
-            ["discard", volume] => {
-                let (volume, length) = (number(volume)?, chunks * CHUNK);
-                let writes = written(volume as u8, 0, length as usize, 0);
-                let drawn = Drawn { request: IoRequest::Zero { offset: 0, length }, writes, reads: 0, offset: 0 };
-                self.ask(volume as usize, drawn, "discard".to_owned(), &[])
-            }
+            ["discard", volume] => self.discard(number(volume)?, 0, chunks * CHUNK),
+            ["discard", "block", block] => self.discard(0, number(block)? * BLOCK as u64, BLOCK as u64),
             ["records"] => {
                 let used = self.sum(|stats| {
                     let spaces = stats.devices.iter().filter_map(|device| device.store);
@@ -123,6 +119,12 @@ impl Story {
             }
             _ => Err("no such command".to_owned()),
         }
+    }
+
+    fn discard(&mut self, volume: u64, offset: u64, length: u64) -> Result<Vec<String>, String> {
+        let writes = written(volume as u8, offset, length as usize, 0);
+        let drawn = Drawn { request: IoRequest::Zero { offset, length }, writes, reads: 0, offset };
+        self.ask(volume as usize, drawn, "discard".to_owned(), &[])
     }
 
     fn fill_volume(&mut self, volume: u64, chunks: u64) -> Result<Vec<String>, String> {
