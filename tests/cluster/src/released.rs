@@ -21,7 +21,7 @@ pub struct Release {
     home: &'static str,
     /// The same folder within the archive.
     inner: &'static str,
-    /// The programs that the stored system consists of.
+    /// The daemons that it has.
     daemons: &'static [&'static str],
 }
 
@@ -52,18 +52,29 @@ pub const THIRD: Release = Release {
     inner: "stored-d5f0eab3",
     daemons: &DAEMONS,
 };
-/// The one before this. Its system has a peer.
-pub const LATEST: Release = Release {
+/// The first one with replication. Its system has a peer.
+pub const FOURTH: Release = Release {
     commit: "ce1ce86150",
     version: "0.3.0",
     name: "ce1ce86",
     home: "/tmp/stored-ce1ce861",
     inner: "stored-ce1ce861",
-    daemons: &["mdm", "sds", "sdc", "sdt", "replicator"],
+    daemons: &ALL_DAEMONS,
+};
+/// The one before this. Its devices have format 3, and its system has a trash.
+pub const LATEST: Release = Release {
+    commit: "849385ba3a",
+    version: "0.4.0",
+    name: "849385b",
+    home: "/tmp/stored-849385ba",
+    inner: "stored-849385ba",
+    daemons: &ALL_DAEMONS,
 };
 
 /// Programs that every system consists of.
 const DAEMONS: [&str; 3] = ["mdm", "sds", "sdc"];
+/// The same with the optional ones.
+const ALL_DAEMONS: [&str; 5] = ["mdm", "sds", "sdc", "sdt", "replicator"];
 /// Those that people and scripts call beside them, in every release.
 const TOOLS: [&str; 2] = ["scli", "dev"];
 /// Those that came later.

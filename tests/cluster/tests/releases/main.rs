@@ -1,6 +1,7 @@
 //! What earlier releases stored and started goes on under this one.
 
 mod formats;
+mod latest;
 mod peers;
 
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use cluster::blocks::Writer;
 use cluster::nbd::{Address, Client};
-use cluster::released::{Daemons, FIRST, LATEST, Release, SECOND, THIRD};
+use cluster::released::{Daemons, FIRST, FOURTH, LATEST, Release, SECOND, THIRD};
 use cluster::system::{System, with_stored};
 use cluster::{interface, programs, shell};
 use mdm_api::release::VERSION;
@@ -214,22 +215,30 @@ fn a_system_that_the_third_release_stored_opens_whole() {
 }
 
 /// What it offered is recorded in a file, which `UPDATE=1` writes by its programs.
-fn still_offers(release: &Release, wait: impl Fn(&System) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    with_stored(release, &programs::path("dev")?, |system| {
-        wait(system)?;
-        if std::env::var_os("UPDATE").is_some() {
-            let programs = release.folder()?;
-            system.dev(&["kill", "all"])?;
-            system.dev_of(&programs.join("dev"), &["start", "all"])?;
-            wait(system)?;
-            let mut offered = interface::of(system, &programs)?;
-            for (page, headings) in interface::PAGES {
-                offered.extend(interface::settings(&release.page(page)?, headings));
-            }
-            std::fs::write(release.record(), offered.into_iter().map(|piece| piece + "\n").collect::<String>())?;
-            return Ok(());
+fn still_offers(release: &Release, prepare: impl FnOnce(&System) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    still_offers_on(release, release, prepare)
+}
+
+/// The same on the system that another release stored.
+fn still_offers_on(
+    stored: &Release,
+    release: &Release,
+    prepare: impl FnOnce(&System) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    if std::env::var_os("UPDATE").is_none() {
+        return with_stored(stored, &programs::path("dev")?, |system| {
+            prepare(system)?;
+            check_offered(release, system)
+        });
+    }
+    let programs = release.folder()?;
+    with_stored(stored, &programs.join("dev"), |system| {
+        prepare(system)?;
+        let mut offered = interface::of(system, &programs)?;
+        for (page, headings) in interface::PAGES {
+            offered.extend(interface::settings(&release.page(page)?, headings));
         }
-        check_offered(release, system)
+        Ok(std::fs::write(release.record(), offered.into_iter().map(|piece| piece + "\n").collect::<String>())?)
     })
 }
 
@@ -267,13 +276,24 @@ fn what_programs_relied_on_in_the_third_release_is_still_offered() {
     still_offers(&THIRD, |system| wait_whole(system).and_then(|()| raise_alert(system))).unwrap();
 }
 
+fn fill_lists_of_fourth(system: &System) -> anyhow::Result<()> {
+    peers::wait_whole(system)?;
+    // The stored ones expire.
+    system.scli(&["system", "join-token"])?;
+    raise_alert(system)
+}
+
+#[test]
+fn what_programs_relied_on_in_the_fourth_release_is_still_offered() {
+    still_offers(&FOURTH, fill_lists_of_fourth).unwrap();
+}
+
+/// Only the system of the fourth release has a peer, a replicator and an NVMe target, with their fields and metrics.
 #[test]
 fn what_programs_relied_on_in_the_latest_release_is_still_offered() {
-    still_offers(&LATEST, |system| {
-        peers::wait_whole(system)?;
-        // The stored ones expire.
-        system.scli(&["system", "join-token"])?;
-        raise_alert(system)
+    still_offers_on(&FOURTH, &LATEST, |system| {
+        fill_lists_of_fourth(system)?;
+        latest::add_new_objects(system)
     })
     .unwrap();
 }
@@ -283,6 +303,15 @@ type Wait = fn(&System) -> anyhow::Result<()>;
 
 fn wait_healthy(system: &System) -> anyhow::Result<()> {
     system.wait_healthy(TIMEOUT).map(drop)
+}
+
+/// The same for a system whose NVMe host or peer is away, or whose backups are overdue.
+fn wait_despite_alerts(system: &System) -> anyhow::Result<()> {
+    shell::wait_until("all nodes are healthy", TIMEOUT, || {
+        let status = system.status()?;
+        Ok(status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["state"] == "healthy")))
+    })?;
+    peers::wait_whole(system)
 }
 
 /// Ends a daemon in good order and starts the one that is beside a `dev`.
@@ -360,14 +389,14 @@ fn a_running_system_of_the_third_release_is_upgraded_daemon_by_daemon_and_back()
 
 #[test]
 #[ignore = "long: builds another release"]
+fn a_running_system_of_the_fourth_release_is_upgraded_daemon_by_daemon_and_back() {
+    upgrade(&FOURTH, ("keep", "b9457cb64ee0f36f125ebace878b1d9f73700b6ba8deaf9d02f9562f75760ff4"), wait_despite_alerts)
+        .unwrap();
+}
+
+#[test]
+#[ignore = "long: builds another release"]
 fn a_running_system_of_the_latest_release_is_upgraded_daemon_by_daemon_and_back() {
-    // Its NVMe host and its peer are away, so it always has alerts.
-    let wait: Wait = |system| {
-        shell::wait_until("all nodes are healthy", TIMEOUT, || {
-            let status = system.status()?;
-            Ok(status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["state"] == "healthy")))
-        })?;
-        peers::wait_whole(system)
-    };
-    upgrade(&LATEST, ("keep", "b9457cb64ee0f36f125ebace878b1d9f73700b6ba8deaf9d02f9562f75760ff4"), wait).unwrap();
+    upgrade(&LATEST, ("db", "d00e1cc89d18f739e09845259fe8bd85c5537838eab1c5974947559862ad6c75"), wait_despite_alerts)
+        .unwrap();
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use cluster::clocks::Clocks;
 use cluster::figures::metric;
 use cluster::nbd::Client;
-use cluster::released::{Daemons, LATEST};
+use cluster::released::{Daemons, FOURTH, LATEST, Release};
 use cluster::shell;
 use cluster::system::{System, with_stored_peers};
 use serde_json::Value;
@@ -39,8 +39,8 @@ const EXPECTED_ALERTS: [&str; 5] =
 const MOVING: [&str; 2] = ["moving", "waits"];
 
 #[test]
-fn two_peers_that_the_latest_release_stored_open_whole() {
-    with_stored_peers(&LATEST, |source, target| {
+fn two_peers_that_the_fourth_release_stored_open_whole() {
+    with_stored_peers(&FOURTH, |source, target| {
         check_peers(source, target, || source.start("all"), || target.start("all"))
     })
     .unwrap();
@@ -48,7 +48,7 @@ fn two_peers_that_the_latest_release_stored_open_whole() {
 
 #[test]
 fn they_also_open_a_year_later_with_expired_certificates_and_due_policies() {
-    with_stored_peers(&LATEST, |source, target| {
+    with_stored_peers(&FOURTH, |source, target| {
         let source_clocks = Clocks::of_stopped(source)?;
         let target_clocks = Clocks::of_stopped(target)?;
         let start = |clocks: &Clocks<'_>| clocks.set(&["all"], 366).and_then(|()| clocks.start("all"));
@@ -60,9 +60,20 @@ fn they_also_open_a_year_later_with_expired_certificates_and_due_policies() {
 
 #[test]
 #[ignore = "long: builds another release"]
+fn an_upgraded_site_works_with_a_peer_of_the_fourth_release_in_both_roles() {
+    work_with_peer_of(&FOURTH).unwrap();
+}
+
+#[test]
+#[ignore = "long: builds another release"]
 fn an_upgraded_site_works_with_a_peer_of_the_latest_release_in_both_roles() {
-    let Some(released) = Daemons::build(&LATEST).unwrap() else { return };
-    with_stored_peers(&LATEST, |new, old| {
+    work_with_peer_of(&LATEST).unwrap();
+}
+
+/// One of the stored peers runs the daemons of a release, and the other those of today.
+fn work_with_peer_of(release: &Release) -> anyhow::Result<()> {
+    let Some(released) = Daemons::build(release)? else { return Ok(()) };
+    with_stored_peers(&FOURTH, |new, old| {
         old.dev_of(&released.dev(), &["start", "all"])?;
         new.start("all")?;
         [new, old].into_iter().try_for_each(wait_whole)?;
@@ -86,7 +97,6 @@ fn an_upgraded_site_works_with_a_peer_of_the_latest_release_in_both_roles() {
         }
         Ok(())
     })
-    .unwrap();
 }
 
 fn check_peers(
@@ -114,7 +124,7 @@ fn check_peers(
     check_failover(target, "shop", &["db", "db-log"], "checksums")?;
     check_goes_on_by_differences(source, target)?;
     [source, target].into_iter().try_for_each(wait_for_devices)?;
-    check_project_account(source)
+    check_project_account(source, "db", "keep")
 }
 
 /// Waits until all data has its copies, and there is no alert besides the expected ones.
@@ -227,23 +237,30 @@ fn check_goes_on_by_differences(source: &System, target: &System) -> anyhow::Res
     Ok(())
 }
 
-fn check_project_account(system: &System) -> anyhow::Result<()> {
+/// The account `shop` sees a volume of its project, and not another one.
+pub fn check_project_account(system: &System, own: &str, other: &str) -> anyhow::Result<()> {
     let password = beside(system, "password");
     std::fs::write(&password, "Stored-shop-1")?;
     system.scli(&["login", "--username", "shop", "--password-file", &password])?;
     let volumes = list(system, "volume")?;
     let sees = |name: &str| volumes.iter().any(|volume| volume["name"] == name);
-    ensure!(sees("db") && !sees("keep"), "the account of the project sees {volumes:#?}");
+    ensure!(sees(own) && !sees(other), "the account of the project sees {volumes:#?}");
     system.scli(&["login", "--username", "admin", "--password-file", &beside(system, "sys/admin-password")]).map(drop)
 }
 
-fn check_policies_ran_after(system: &System, after_s: u64) -> anyhow::Result<()> {
+/// A policy has taken a snapshot since then, and the named one a backup.
+pub fn wait_for_policies(system: &System, backup_policy: &str, after_s: u64) -> anyhow::Result<()> {
+    let requester = format!("policy {backup_policy}");
     let is_new = |object: &Value| object["created_s"].as_u64().is_some_and(|created_s| created_s > after_s);
     shell::wait_until("the policies have taken a snapshot and a backup", TIMEOUT, || {
         let is_snapshot = |volume: &Value| is_new(volume) && volume["labels"]["snapshot.policy"].is_string();
-        let is_backup = |job: &Value| is_new(job) && job["requester"] == "policy nightly" && job["state"] == "done";
+        let is_backup = |job: &Value| is_new(job) && job["requester"] == requester && job["state"] == "done";
         Ok(list(system, "snapshot")?.iter().any(is_snapshot) && list(system, "job")?.iter().any(is_backup))
-    })?;
+    })
+}
+
+fn check_policies_ran_after(system: &System, after_s: u64) -> anyhow::Result<()> {
+    wait_for_policies(system, "nightly", after_s)?;
     let is_still_paused = |policy: &Value| policy["name"] == "paused" && policy["last_run_s"].is_null();
     ensure!(list(system, "policy")?.iter().any(is_still_paused), "the paused policy has run");
     Ok(())
