@@ -4,7 +4,8 @@
 //! Every write has a value of its own, which fills its block, so that a torn block is recognised too.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -23,6 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(4);
 /// Clients at work.
 pub struct Registers {
     clients: Vec<Worker<anyhow::Result<Vec<(u64, Step)>>>>,
+    answered: Arc<AtomicU64>,
 }
 
 /// What was checked.
@@ -36,15 +38,21 @@ pub struct Checked {
 impl Registers {
     /// Starts so many clients, in turn at each of the addresses, which are of one volume.
     pub fn start(addresses: &[Address], clients: u64, seed: u64) -> anyhow::Result<Self> {
-        let begun = Instant::now();
+        let (begun, answered) = (Instant::now(), Arc::new(AtomicU64::new(0)));
         let start = |(number, address): (u64, &Address)| -> anyhow::Result<_> {
             let client = Client::connect(address)?;
             let moments = Moments::new(seed.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
-            Ok(Worker::start(move |stop| work(client, number, stop, begun, moments)))
+            let answered = Arc::clone(&answered);
+            Ok(Worker::start(move |stop| work(client, number, stop, &answered, begun, moments)))
         };
         let each = (1..=clients).zip(addresses.iter().cycle());
         let clients = each.map(start).collect::<anyhow::Result<Vec<_>>>()?;
-        Ok(Self { clients })
+        Ok(Self { clients, answered })
+    }
+
+    /// Requests that were answered so far.
+    pub fn steps(&self) -> u64 {
+        self.answered.load(Ordering::Relaxed)
     }
 
     /// Ends them and checks what they saw. Any I/O error is an error.
@@ -69,6 +77,7 @@ fn work(
     mut client: Client,
     number: u64,
     stop: &AtomicBool,
+    answered: &AtomicU64,
     begun: Instant,
     mut moments: Moments,
 ) -> anyhow::Result<Vec<(u64, Step)>> {
@@ -92,6 +101,7 @@ fn work(
             whole(&block).with_context(|| format!("register {index}"))?
         };
         steps.push((index, Step { writes, value, start, end: now(), certain: true }));
+        answered.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(moments.below(PAUSE_MAX));
     }
     client.close()?;

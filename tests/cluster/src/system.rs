@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::nbd::{Address, Client};
 use crate::released::{Release, Stored};
-use crate::{programs, shell};
+use crate::{patient, programs, shell};
 
 /// What to start.
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ pub struct Options {
     pub isolate: bool,
     /// `ASHLAR_LOG` for the daemons that start with the system.
     pub log: Option<&'static str>,
+    /// A silent data server counts as dead only after 10 s: see [`patient`]. Not for tests that are about silence.
+    pub patient: bool,
 }
 
 impl Default for Options {
@@ -54,6 +56,7 @@ impl Default for Options {
             attach: false,
             isolate: false,
             log: None,
+            patient: !harness::checks_speed(),
         }
     }
 }
@@ -141,7 +144,9 @@ impl System {
         }
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let log = options.log.map(|filter| ("ASHLAR_LOG", filter));
-        shell::run(self.dev_command(&arguments)?.envs(log)).map(drop)
+        let mut command = self.dev_command(&arguments)?;
+        command.envs(log);
+        if options.patient { patient::up(&command) } else { shell::run(&mut command) }.map(drop)
     }
 
     /// Runs another `dev`, which starts the daemons that are beside it.

@@ -178,7 +178,8 @@ fn copies_are_added_and_taken_away_under_load_and_while_servers_die() {
 
 #[test]
 fn after_a_yes_a_server_dies_without_an_outage_and_the_status_follows() {
-    let options = Options { devices: 1, volumes: vec!["demo:64MiB"], ..Options::default() };
+    // A rehearsal is five seconds of silence.
+    let options = Options { devices: 1, volumes: vec!["demo:64MiB"], patient: false, ..Options::default() };
     with_system(&options, |system| {
         system.wait_healthy(TIMEOUT)?;
         wait_status(system, SAFE)?;

@@ -36,5 +36,5 @@ fn what_clients_on_two_hosts_share_stays_one_copy_under_kills_pauses_and_cuts() 
         return;
     }
     let outcome = chaos::run(&chaos::SHORT).unwrap();
-    assert!(outcome.checked.steps > 100 && outcome.fio.rounds >= 1, "{outcome:?}");
+    assert!(outcome.checked.steps > chaos::STEPS_MIN && outcome.fio.rounds >= 1, "{outcome:?}");
 }

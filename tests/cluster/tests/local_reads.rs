@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster::figures::metric;
-use cluster::nbd::Address;
+use cluster::nbd::{Address, Client};
 use cluster::registers::Registers;
 use cluster::runs::HEALING;
 use cluster::system::{Options, System, with_system};
@@ -67,9 +67,7 @@ fn most_reads_stay_on_the_host(system: &System, local: &Address) -> anyhow::Resu
         100.0 * share,
         100.0 * by_secondaries[0] / reads
     );
-    ensure!(!checks_speed() || share >= LOCAL_SHARE_MIN, "only {share:.2} of the reads stayed on the host: {served:?}");
-    ensure!(by_secondaries[0] > 0.0, "the secondaries of the host served no read");
-    ensure!(by_secondaries[1..] == [0.0, 0.0], "secondaries of other hosts served reads: {by_secondaries:?}");
+    ensure!(share >= LOCAL_SHARE_MIN, "only {share:.2} of the reads stayed on the host: {served:?}");
     Ok(())
 }
 
@@ -80,14 +78,22 @@ fn local_reads_go_on(system: &System) -> anyhow::Result<()> {
     shell::wait_until("secondaries serve reads", HEALING, || Ok(served()? >= before + 100.0))
 }
 
+fn read_every_chunk(address: &Address) -> anyhow::Result<()> {
+    let mut client = Client::connect(address)?;
+    (0..client.size_bytes()).step_by(1 << 20).try_for_each(|offset| client.read(offset, &mut [0; 4096]))?;
+    client.close()
+}
+
 /// Both clients use the same blocks, while the others go on without the local server, and then without a primary elsewhere.
 fn local_reads_are_never_stale(system: &System, clients: &[Address]) -> anyhow::Result<()> {
     let registers = Registers::start(clients, 6, 1)?;
     local_reads_go_on(system)?;
+    let by_secondaries = of_servers(system, SECONDARY_READS)?;
+    ensure!(by_secondaries[1..] == [0.0, 0.0], "secondaries of other hosts served reads: {by_secondaries:?}");
     for (server, strike, undo) in [(SERVERS[0], "pause", "resume"), (SERVERS[1], "kill", "start")] {
         system.dev(&[strike, server])?;
         // Reads all over the volume end only when the others have taken the server's groups over.
-        fio::read_at_random(system.directory(), &clients[1], 4, 2)?;
+        read_every_chunk(&clients[1])?;
         system.dev(&[undo, server])?;
         wait_for_all_copies(system)?;
         local_reads_go_on(system)?;
@@ -103,14 +109,24 @@ fn a_client_reads_current_data_from_the_copies_on_its_own_host() {
     }
     // One chunk in each placement group.
     let volumes = vec!["demo:1GiB"];
-    let options =
-        Options { mdm: 1, sdc: 2, devices: 1, device_size: "4GiB", volumes, isolate: true, ..Options::default() };
+    let options = Options {
+        mdm: 1,
+        sdc: 2,
+        devices: 1,
+        device_size: "4GiB",
+        volumes,
+        isolate: true,
+        patient: false,
+        ..Options::default()
+    };
     let run = |system: &System| {
         system.scli(&["volume", "map", "demo", "--sdc", "sdc2", "--allow-multiple"])?;
         let _client = move_client(system)?;
         let clients = [system.nbd_at("demo", "sdc1")?, system.nbd_at("demo", "sdc2")?];
         wait_for_all_copies(system)?;
-        most_reads_stay_on_the_host(system, &clients[0])?;
+        if checks_speed() {
+            most_reads_stay_on_the_host(system, &clients[0])?;
+        }
         local_reads_are_never_stale(system, &clients)
     };
     with_system(&options, run).unwrap();

@@ -11,7 +11,14 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn with_isolated_system(body: impl FnOnce(&System) -> anyhow::Result<()>) {
-    let options = Options { sds: 2, devices: 1, isolate: true, volumes: vec!["demo:32MiB"], ..Options::default() };
+    let options = Options {
+        sds: 2,
+        devices: 1,
+        isolate: true,
+        patient: false,
+        volumes: vec!["demo:32MiB"],
+        ..Options::default()
+    };
     if !harness::skip_without_root() {
         with_system(&options, body).unwrap_or_else(|error| panic!("{error:#}"));
     }

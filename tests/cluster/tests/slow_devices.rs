@@ -15,7 +15,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const LONG: Duration = Duration::from_secs(8);
 
 fn options() -> Options {
-    Options { mdm: 1, sds: 2, devices: 1, device_size: "512MiB", volumes: vec!["demo:32MiB"], ..Options::default() }
+    Options {
+        mdm: 1,
+        sds: 2,
+        devices: 1,
+        device_size: "512MiB",
+        volumes: vec!["demo:32MiB"],
+        patient: false,
+        ..Options::default()
+    }
 }
 
 /// A volume whose copies are on these devices of the two servers alone.

@@ -60,7 +60,8 @@ impl Site {
         let more = ["--replicators", &replicators, "--volume", "demo:64MiB", "--no-attach", "--isolate", "--detach"];
         let pool = harness::pool_options();
         let pool: Vec<&str> = pool.iter().map(String::as_str).collect();
-        self.dev(&[&["up"], &options[..], &more[..], &pool].concat())?;
+        let mut up = self.dev_command(&[&["up"], &options[..], &more[..], &pool].concat());
+        if harness::checks_speed() { shell::run(&mut up) } else { cluster::patient::up(&up) }?;
         for line in self.dev(&["env"])?.lines() {
             if let Some((name, value)) = line.strip_prefix("export ").and_then(|line| line.split_once('=')) {
                 self.environment.push((name.to_owned(), value.trim_matches('\'').to_owned()));
@@ -136,10 +137,15 @@ impl Site {
 
     /// Runs `dev` on the system.
     pub fn dev(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        shell::run(&mut self.dev_command(arguments))
+    }
+
+    fn dev_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.programs.join("dev"));
         // Under cargo it would build what has been built.
         command.env_remove("CARGO").env_remove("CARGO_MANIFEST_DIR");
-        shell::run(command.args(arguments).arg("--dir").arg(self.directory()))
+        command.args(arguments).arg("--dir").arg(self.directory());
+        command
     }
 
     /// The directory of its system.

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::fio;
 use crate::gaps::Writer;
 use crate::registers::{Checked, Registers};
 use crate::runs::faults::Fault;
 use crate::runs::{HEALING, Moments, let_pass, show};
 use crate::system::{Options, System, with_system};
+use crate::{fio, shell};
 
 /// How much.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +28,8 @@ pub const FULL: Extent = Extent { faults: 100, span: Duration::from_secs(1200) }
 
 /// Clients of the registers.
 const CLIENTS: u64 = 12;
+/// The registers are used until they have had more requests than this, however slow the machine is.
+pub const STEPS_MIN: u64 = 100;
 /// How long a fault lasts.
 const FAULT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(6));
 
@@ -51,7 +53,7 @@ pub struct Outcome {
 
 pub fn run(extent: &Extent) -> anyhow::Result<Outcome> {
     let volumes = vec!["demo:64MiB", "checked:64MiB", "shared:16MiB"];
-    let options = Options { sdc: 2, isolate: true, volumes, ..Options::default() };
+    let options = Options { sdc: 2, isolate: true, patient: false, volumes, ..Options::default() };
     with_system(&options, |system| {
         system.wait_healthy(HEALING)?;
         let folder = tempfile::tempdir()?;
@@ -96,8 +98,9 @@ fn storm(
         let due = extent.span.mul_f64((number + 1) as f64 / extent.faults as f64);
         let_pass(due.saturating_sub(begun.elapsed()));
     }
+    let used = shell::wait_until("the registers are used", HEALING, || Ok(registers.steps() > STEPS_MIN));
     outcome.span = begun.elapsed();
     outcome.writes = writer.finish()?;
     outcome.checked = registers.finish()?;
-    Ok(outcome)
+    used.map(|()| outcome)
 }

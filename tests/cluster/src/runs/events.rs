@@ -96,7 +96,7 @@ impl Gaps {
 
 pub fn run(extent: &Extent) -> anyhow::Result<Vec<Gaps>> {
     let volumes = vec!["demo:256MiB", "other:64MiB"];
-    let options = Options { sdc: 2, isolate: true, volumes, ..Options::default() };
+    let options = Options { sdc: 2, isolate: true, patient: false, volumes, ..Options::default() };
     with_system(&options, |system| {
         system.wait_healthy(HEALING)?;
         // The host that is cut off has users too; they must find everything as it was.

@@ -42,7 +42,7 @@ impl Outcome {
 }
 
 pub fn run(extent: &Extent) -> anyhow::Result<Outcome> {
-    let options = Options { volumes: vec!["demo:256MiB"], ..Options::default() };
+    let options = Options { volumes: vec!["demo:256MiB"], patient: false, ..Options::default() };
     with_system(&options, |system| {
         system.wait_healthy(HEALING)?;
         let writer = Writer::start(&system.nbd("demo")?)?;
