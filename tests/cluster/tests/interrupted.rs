@@ -1,8 +1,10 @@
-//! Long commands that are killed at every step, again and again, and then run to their end.
+//! Long commands that are killed at every step until the system has their job, and then run to their end.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Output, Stdio};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::time::Duration;
@@ -14,9 +16,11 @@ use cluster::system::{Options, System, with_system};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-const MIB: usize = 1 << 20;
+const VOLUME_BYTES: u64 = 8 << 20;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Passes on what tools say to a metadata manager, and kills one of them as soon as it has said something for the n-th time.
+/// Passes on what tools say to a metadata manager, and kills one of them when it says something for the n-th time: before it can
+/// have an answer.
 struct Gate {
     address: String,
     /// How often something may still be said.
@@ -34,25 +38,11 @@ impl Gate {
         std::thread::spawn(move || {
             for caller in listener.incoming().flatten() {
                 let Ok(callee) = TcpStream::connect(&manager) else { continue };
-                let (Ok(from), Ok(to)) = (callee.try_clone(), caller.try_clone()) else { continue };
-                std::thread::spawn(move || pass_on(from, to, || ()));
-                let (counted, killed) = (Arc::clone(&counted), Arc::clone(&killed));
+                let (Ok(mut from), Ok(mut to)) = (callee.try_clone(), caller.try_clone()) else { continue };
+                std::thread::spawn(move || (std::io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
+                let (left, process) = (Arc::clone(&counted), Arc::clone(&killed));
                 std::thread::spawn(move || {
-                    pass_on(caller, callee, || {
-                        let is_last =
-                            counted.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
-                        if is_last != Ok(1) {
-                            return;
-                        }
-                        // It calls before its starter knows its number.
-                        while killed.load(Ordering::SeqCst) == 0 {
-                            std::thread::yield_now();
-                        }
-                        if let Some(process) = Pid::from_raw(killed.load(Ordering::SeqCst)) {
-                            // It may have ended by itself.
-                            let _ = kill_process(process, Signal::KILL);
-                        }
-                    });
+                    (pass_on(&caller, &callee, &left, &process), callee.shutdown(Shutdown::Write))
                 });
             }
         });
@@ -73,71 +63,164 @@ impl Gate {
     }
 }
 
-/// Runs a command until it comes to its end, and kills it when it has said one thing, two, and so on: how often that was. `look` is taken
-/// after each time. `done`: what it says where it had come to its end when it was killed.
-fn kill_at_every_step(
-    system: &System,
-    arguments: &[&str],
-    done: &str,
-    look: impl Fn() -> anyhow::Result<()>,
-) -> anyhow::Result<u32> {
-    let gate = Gate::before(&system.addresses("mdm1")?.0)?;
-    for says in 1..200 {
-        let ended = gate.run(system, arguments, says)?;
-        let said = String::from_utf8_lossy(&ended.stderr);
-        if ended.status.success() || said.contains(done) {
-            return Ok(says - 1);
+/// Passes on one record of TLS after the other, until the tool ends or is killed. Unlike the pieces that arrive, records do not
+/// depend on timing.
+fn pass_on(mut from: &TcpStream, mut to: &TcpStream, left: &AtomicU32, process: &AtomicI32) -> anyhow::Result<()> {
+    const HEADER_BYTES: usize = 5;
+    to.set_nodelay(true)?;
+    loop {
+        let mut record = vec![0; HEADER_BYTES];
+        from.read_exact(&mut record)?;
+        record.resize(HEADER_BYTES + usize::from(u16::from_be_bytes([record[3], record[4]])), 0);
+        from.read_exact(&mut record[HEADER_BYTES..])?;
+        if left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) == Ok(1) {
+            // It calls before its starter knows its number.
+            while process.load(Ordering::SeqCst) == 0 {
+                std::thread::yield_now();
+            }
+            kill_process(Pid::from_raw(process.load(Ordering::SeqCst)).context("no process id")?, Signal::KILL)?;
+            return Ok(to.write_all(&record)?);
         }
-        ensure!(ended.status.code().is_none(), "it fails by itself: {said}");
-        look().with_context(|| format!("killed after {says} steps"))?;
+        to.write_all(&record)?;
     }
-    bail!("it does not end")
 }
 
-/// Passes on what one side says until it ends.
-fn pass_on(mut from: TcpStream, mut to: TcpStream, said: impl Fn()) {
-    let mut bytes = vec![0; 64 << 10];
-    while let Ok(length @ 1..) = from.read(&mut bytes) {
-        if to.write_all(&bytes[..length]).is_err() {
-            break;
-        }
-        said();
+/// A command of `scli` that starts a job and follows it.
+struct JobCommand<'a> {
+    system: &'a System,
+    arguments: &'a [&'a str],
+    /// As `job list` shows it.
+    kind: &'a str,
+    /// How it is refused once its job is done, if it is.
+    refusal: Option<&'a str>,
+}
+
+impl JobCommand<'_> {
+    fn jobs(&self) -> anyhow::Result<Vec<Value>> {
+        Ok(list(self.system, &["job", "list"])?.into_iter().filter(|job| job["kind"] == self.kind).collect())
     }
-    // Either may be gone already.
-    let _ = to.shutdown(std::net::Shutdown::Write);
+
+    fn is_refused_as_done(&self, ended: &Output) -> bool {
+        self.refusal.is_some_and(|words| String::from_utf8_lossy(&ended.stderr).contains(words))
+    }
+
+    /// Kills it when it has said one thing, two, and so on: before its job exists, and twice afterwards. `look` is taken after each time.
+    fn kill_at_every_step(&self, look: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let gate = Gate::before(&self.system.addresses("mdm1")?.0)?;
+        let kill_at = |step: u32| {
+            let ended = gate.run(self.system, self.arguments, step)?;
+            // A job that an earlier attempt has started may be done by now.
+            ensure!(ended.status.code().is_none() || self.is_refused_as_done(&ended), "step {step}: {ended:?}");
+            look().with_context(|| format!("killed at step {step}"))
+        };
+        for step in 1..200 {
+            kill_at(step)?;
+            if !self.jobs()?.is_empty() {
+                ensure!(step > 1, "it was never killed before its job existed");
+                return kill_at(step);
+            }
+        }
+        bail!("it starts no job")
+    }
+
+    /// Runs it to its end, and waits until its jobs have cleaned up.
+    fn finish(&self) -> anyhow::Result<()> {
+        let ended = self.system.try_scli(self.arguments)?;
+        ensure!(ended.status.success() || self.is_refused_as_done(&ended), "{ended:?}");
+        shell::wait_until("its jobs have ended", TIMEOUT, || {
+            Ok(self.jobs()?.iter().all(|job| !job["ended_s"].is_null()))
+        })
+    }
+}
+
+/// A block of a backup, replaced by a pipe: whoever restores the backup waits there for ever.
+struct HeldBlock {
+    path: PathBuf,
+    aside: PathBuf,
+}
+
+impl HeldBlock {
+    fn in_store(store: &Path) -> anyhow::Result<Self> {
+        // Lists of blocks are smaller.
+        let blocks = shell::run(Command::new("find").arg(store.join("objects")).args(["-type", "f", "-size", "+16k"]))?;
+        let path = PathBuf::from(blocks.lines().next().context("the store has no block")?);
+        let aside = path.with_extension("aside");
+        std::fs::rename(&path, &aside)?;
+        shell::run(Command::new("mkfifo").arg(&path))?;
+        Ok(Self { path, aside })
+    }
+
+    /// For those who come later.
+    fn put_back(self) -> anyhow::Result<()> {
+        Ok(std::fs::rename(self.aside, self.path)?)
+    }
+}
+
+fn list(system: &System, arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+    serde_json::from_str(&system.scli(&[&["--output", "json"], arguments].concat())?).context("a list")
 }
 
 /// All volumes that are no snapshots.
 fn volumes_of(system: &System) -> anyhow::Result<Vec<Value>> {
-    let all: Vec<Value> =
-        serde_json::from_str(&system.scli(&["--output", "json", "volume", "list"])?).context("a list")?;
-    Ok(all.into_iter().filter(|row| row["taken_of"].is_null()).collect())
+    Ok(list(system, &["volume", "list"])?.into_iter().filter(|row| row["taken_of"].is_null()).collect())
 }
 
 fn names(rows: &[Value]) -> Vec<&str> {
     rows.iter().filter_map(|row| row["name"].as_str()).collect()
 }
 
-#[test]
-fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing_else() {
-    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:24MiB"], ..Options::default() };
+/// Runs a system with the volume `data`. The body gets its content.
+fn with_data(body: impl FnOnce(&System, &[u8]) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
     with_system(&options, |system| {
-        let folder = tempfile::tempdir()?;
-        let target = &format!("file://{}", folder.path().display());
+        let content: Vec<u8> = (0..VOLUME_BYTES / 8).flat_map(|at| ((at * at) | 1).to_le_bytes()).collect();
         let mut data = Client::connect(&system.nbd("data")?)?;
-        let content: Vec<u8> = (0..24 * MIB as u64 / 8).flat_map(|at| ((at * at) | 1).to_le_bytes()).collect();
         data.write(0, &content)?;
         data.close()?;
+        body(system, &content)
+    })
+}
+
+#[test]
+fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing_else() {
+    with_data(|system, content| {
+        let folder = tempfile::tempdir()?;
+        let target = &format!("file://{}", folder.path().display());
         system.scli(&["volume", "label", "data", "--key", "docker.name", "--value", "data"])?;
         system.scli(&["backup", "add", "data", "--to", target])?;
-        let restore = ["backup", "restore", "data", "--from", target, "--name", "copy"];
-        let killed = kill_at_every_step(system, &restore, "There is a volume copy already", || {
+        let held = HeldBlock::in_store(folder.path())?;
+
+        let arguments = &["backup", "restore", "data", "--from", target, "--name", "copy"];
+        let restore =
+            JobCommand { system, arguments, kind: "restore", refusal: Some("There is a volume copy already") };
+        restore.kill_at_every_step(|| {
             let volumes = volumes_of(system)?;
             let unfinished = names(&volumes).into_iter().filter(|name| name.starts_with("restoring-")).count();
             ensure!(unfinished <= 1, "each attempt continues with the same one: {volumes:#?}");
+            ensure!(!names(&volumes).contains(&"copy"), "an incomplete volume has its name");
             Ok(())
         })?;
-        ensure!(killed > 10, "killed {killed} times");
+
+        // What a kill has left of a file is not taken for the whole.
+        let (image, unfinished) = (folder.path().join("image"), folder.path().join("image.restoring"));
+        let path = image.display().to_string();
+        let to_file = ["backup", "restore", "data", "--from", target, "--to-file", &path];
+        let mut child = system.scli_command(&to_file)?.spawn()?;
+        let begun = shell::wait_until("a part is written", TIMEOUT, || Ok(unfinished.metadata()?.blocks() > 0));
+        child.kill()?;
+        ensure!(child.wait()?.code().is_none(), "it has ended by itself");
+        begun?;
+        ensure!(!image.exists(), "an incomplete file has its name");
+
+        held.put_back()?;
+        system.scli(&to_file)?;
+        ensure!(std::fs::read(&image)? == content && !unfinished.exists(), "the file is what was backed up");
+
+        // The job's runner still waits at the pipe.
+        system.kill("sdc1")?;
+        system.start("sdc1")?;
+        system.nbd("data")?;
+        restore.finish()?;
         let volumes = volumes_of(system)?;
         ensure!(names(&volumes) == ["data", "copy"], "{volumes:#?}");
         let labels = &volumes[1]["labels"];
@@ -149,28 +232,6 @@ fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing
         ensure!(mapped.is_none_or(Vec::is_empty), "{volumes:#?}");
         system.scli(&["volume", "map", "copy", "--sdc", "sdc1"])?;
         ensure!(Client::connect(&system.nbd("copy")?)?.read_all()? == content, "it is what was backed up");
-        // What a kill has left of a file is not taken for the whole.
-        let (image, unfinished) = (folder.path().join("image"), folder.path().join("image.restoring"));
-        let path = image.display().to_string();
-        let to_file = ["backup", "restore", "data", "--from", target, "--to-file", &path];
-        let mut killed = 0;
-        for wait_us in (0..).map(|attempt| attempt * 3000) {
-            let mut child = system.scli_command(&to_file)?.stderr(Stdio::null()).spawn()?;
-            shell::wait_until("it has begun", Duration::from_secs(20), || {
-                Ok(unfinished.exists() || child.try_wait()?.is_some())
-            })?;
-            std::thread::sleep(Duration::from_micros(wait_us));
-            child.kill()?;
-            if child.wait()?.success() {
-                break;
-            }
-            killed += 1;
-            ensure!(!image.exists() || std::fs::read(&image)? == content, "killed {killed} times");
-            if image.exists() {
-                break;
-            }
-        }
-        ensure!(killed > 0 && std::fs::read(&image)? == content && !unfinished.exists(), "killed {killed} times");
         Ok(())
     })
     .unwrap();
@@ -178,32 +239,30 @@ fn a_restore_that_is_killed_at_every_step_leaves_one_complete_volume_and_nothing
 
 #[test]
 fn a_backup_and_a_move_that_are_killed_at_every_step_come_to_their_end_and_leave_nothing() {
-    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
-    with_system(&options, |system| {
+    with_data(|system, content| {
         let folder = tempfile::tempdir()?;
         let target = &format!("file://{}", folder.path().display());
-        let content: Vec<u8> = (0..8 * MIB as u64 / 8).flat_map(|at| ((at * at) | 1).to_le_bytes()).collect();
-        let mut data = Client::connect(&system.nbd("data")?)?;
-        data.write(0, &content)?;
-        data.close()?;
-        let all = || -> anyhow::Result<Vec<Value>> {
-            Ok(serde_json::from_str(&system.scli(&["--output", "json", "volume", "list"])?)?)
-        };
+        let all = || list(system, &["volume", "list"]);
         let is_mapped = |row: &&Value| row["mapped_to"].as_array().is_some_and(|clients| !clients.is_empty());
 
-        let add = ["backup", "add", "data", "--to", target];
         // Once one is complete, the next attempt makes another one.
-        let killed = kill_at_every_step(system, &add, "done already", || Ok(()))?;
-        ensure!(killed > 10, "killed {killed} times");
-        let backups: Vec<Value> =
-            serde_json::from_str(&system.scli(&["--output", "json", "backup", "list", "--from", target])?)?;
-        ensure!((1..killed as usize / 2).contains(&backups.len()), "killed {killed} times: {backups:#?}");
-        let image = folder.path().join("image");
-        system.scli(&["backup", "restore", "data", "--from", target, "--to-file", &image.display().to_string()])?;
-        ensure!(std::fs::read(&image)? == content, "it is what was backed up");
-        let left = all()?;
-        let mapped = left.iter().filter(is_mapped).count();
-        ensure!(left.len() == 2 && mapped == 1, "the volume and the snapshot for the next backup: {left:#?}");
+        let add =
+            JobCommand { system, arguments: &["backup", "add", "data", "--to", target], kind: "backup", refusal: None };
+        add.kill_at_every_step(|| Ok(()))?;
+        add.finish()?;
+        let backups = list(system, &["backup", "list", "--from", target])?;
+        ensure!(!backups.is_empty(), "there is no backup");
+        for backup in &backups {
+            let (id, image) = (backup["id"].as_str().context("a backup has an id")?, folder.path().join("image"));
+            system.scli(&["backup", "restore", id, "--from", target, "--to-file", &image.display().to_string()])?;
+            ensure!(std::fs::read(&image)? == content, "{id} is not what was backed up");
+            std::fs::remove_file(&image)?;
+        }
+        shell::wait_until("the volume and the snapshot for the next backup are left", TIMEOUT, || {
+            let left = all()?;
+            ensure!(left.len() == 2 && left.iter().filter(is_mapped).count() == 1, "{left:#?}");
+            Ok(true)
+        })?;
 
         system.scli(&["storage-pool", "add", "--name", "fast", "--copies", "2", "--placement-groups", "64"])?;
         for server in ["sds1", "sds2"] {
@@ -212,22 +271,20 @@ fn a_backup_and_a_move_that_are_killed_at_every_step_come_to_their_end_and_leave
             let path = path.display().to_string();
             system.scli(&["device", "add", "--sds", server, "--storage-pool", "fast", "--path", &path])?;
         }
-        let killed = kill_at_every_step(
-            system,
-            &["volume", "move", "data", "--storage-pool", "fast"],
-            "is there already",
-            || {
-                ensure!(Client::connect(&system.nbd("data")?)?.read_all()? == content, "it has another content");
-                Ok(())
-            },
-        )?;
-        ensure!(killed > 5, "killed {killed} times");
-        shell::wait_until("nothing is left of it", Duration::from_secs(60), || {
+        let data = system.nbd("data")?;
+        let check_content = || {
+            ensure!(Client::connect(&data)?.read_all()? == content, "it has another content");
+            Ok(())
+        };
+        let arguments = &["volume", "move", "data", "--storage-pool", "fast"];
+        let moving = JobCommand { system, arguments, kind: "move", refusal: Some("is there already") };
+        moving.kill_at_every_step(check_content)?;
+        moving.finish()?;
+        shell::wait_until("nothing is left of it", TIMEOUT, || {
             let volumes = all()?;
             Ok(volumes.len() == 2 && volumes.iter().all(|row| row["storage_pool"] == "fast"))
         })?;
-        ensure!(Client::connect(&system.nbd("data")?)?.read_all()? == content, "it has another content");
-        Ok(())
+        check_content()
     })
     .unwrap();
 }
