@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use anyhow::{Context, bail};
@@ -16,6 +16,7 @@ const RECORD_BYTES: usize = 5000;
 pub struct Writers {
     folder: PathBuf,
     stop: Arc<AtomicBool>,
+    total: Arc<AtomicU64>,
     threads: Vec<JoinHandle<u64>>,
 }
 
@@ -43,14 +44,14 @@ fn path(folder: &Path, writer: usize) -> PathBuf {
 impl Writers {
     /// Starts so many in a folder. They end at the first error, or when told.
     pub fn start(folder: &Path, count: usize) -> anyhow::Result<Self> {
-        let stop = Arc::new(AtomicBool::new(false));
+        let (stop, total) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let mut threads = Vec::new();
         for writer in 0..count {
             let name = path(folder, writer);
             let mut file = File::create_new(&name).with_context(|| format!("cannot make {}", name.display()))?;
             // The file's name must be durable before its records count.
             file.sync_all().and_then(|()| File::open(folder)?.sync_all()).context("cannot sync")?;
-            let flag = Arc::clone(&stop);
+            let (flag, total) = (Arc::clone(&stop), Arc::clone(&total));
             threads.push(std::thread::spawn(move || {
                 let mut acknowledged = 0;
                 while !flag.load(Ordering::Relaxed) {
@@ -59,11 +60,17 @@ impl Writers {
                         break;
                     }
                     acknowledged += 1;
+                    total.fetch_add(1, Ordering::Relaxed);
                 }
                 acknowledged
             }));
         }
-        Ok(Self { folder: folder.to_owned(), stop, threads })
+        Ok(Self { folder: folder.to_owned(), stop, total, threads })
+    }
+
+    /// Records that were acknowledged so far.
+    pub fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
     }
 
     /// Waits for their end.

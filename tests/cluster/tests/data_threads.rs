@@ -1,12 +1,14 @@
 //! One volume on two data threads, beside the same volume on one.
 
+use std::time::Instant;
+
 use anyhow::ensure;
 use cluster::figures::{cpu_ns, metric};
 use cluster::fio;
 use cluster::nbd::{Address, Client};
 use cluster::runs::HEALING;
 use cluster::system::{Options, System, with_system};
-use harness::checks_speed;
+use harness::{DEADLINE_MIN, checks_speed};
 
 const DEPTH: u32 = 64;
 /// Single rounds vary by a tenth, so their mean has a standard error of about 0.01.
@@ -52,7 +54,11 @@ fn two_threads_share_the_reads_of_a_deep_queue() {
         let shallow = fio::read_at_random(system.directory(), &two, 1, 1)? as f64;
         let counts = served(system)?;
         ensure!(counts.contains(&0.0) && counts.contains(&shallow), "one thread serves depth 1, not {counts:?}");
-        fio::read_at_random(system.directory(), &two, DEPTH, 4)?;
+        // Until a count is reached: the machine may be much busier now than it was at depth 1.
+        let (deadline, seconds) = (Instant::now() + DEADLINE_MIN, if checks_speed() { 4 } else { 1 });
+        while served(system)?.iter().any(|count| *count <= shallow) && Instant::now() < deadline {
+            fio::read_at_random(system.directory(), &two, DEPTH, seconds)?;
+        }
         check_shares(system, shallow)
     })
     .unwrap();

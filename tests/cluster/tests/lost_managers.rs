@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use cluster::blocks::Writer;
 use cluster::nbd::Client;
-use cluster::runs::let_pass;
 use cluster::system::{Options, System, with_system};
 use cluster::{copies, programs, shell};
 
@@ -28,11 +27,16 @@ fn rescue(system: &System, mdm: &str) -> anyhow::Result<Command> {
 
 /// Data servers are killed and started again, one after the other.
 fn restart_servers(system: &System) -> anyhow::Result<()> {
+    let has_all_copies = || {
+        let groups = system.status()?["placement_groups"].take();
+        let count = |state: &str| groups[state].as_u64().context("no manager responds");
+        anyhow::Ok(count("degraded")? + count("dark")? == 0)
+    };
     for server in system.nodes("sds")? {
         system.kill(&server)?;
-        let_pass(Duration::from_secs(2));
+        shell::wait_until("its copies are missed", TIMEOUT, || Ok(!has_all_copies()?))?;
         system.start(&server)?;
-        let_pass(Duration::from_secs(5));
+        shell::wait_until("its copies are in sync", TIMEOUT, has_all_copies)?;
     }
     Ok(())
 }

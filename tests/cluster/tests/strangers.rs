@@ -5,7 +5,8 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster::hostile::{Silent, receive};
@@ -101,23 +102,24 @@ fn servers_find_each_other_again_among_silent_callers_as_fast_as_without() {
     with_system(&small(), |system| {
         let alone = returns(system)?;
         let servers = ["sds1", "sds2", "sds3"].map(|name| system.addresses(name).unwrap().0.parse().unwrap());
+        let most = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&most);
         let others = Worker::start(move |stop| {
             let mut silent: [Silent; 3] = Default::default();
-            let mut most = 0;
             while !stop.load(Ordering::Relaxed) {
                 for (silent, address) in silent.iter_mut().zip(servers) {
                     // One of them is away for a moment.
                     let _ = silent.fill(address, 300);
-                    most = most.max(silent.held());
+                    counted.fetch_max(silent.held(), Ordering::Relaxed);
                 }
                 std::thread::sleep(Duration::from_millis(100));
             }
-            most
         });
+        shell::wait_until("200 callers are silent", TIMEOUT, || Ok(most.load(Ordering::Relaxed) >= 200))?;
         let crowded = returns(system)?;
-        let most = others.finish()?;
+        others.finish()?;
+        let most = most.load(Ordering::Relaxed);
         println!("healthy after {alone:?} without, {crowded:?} with {most} silent connections to each server");
-        assert!(most >= 200, "only {most} were silent");
         assert!(crowded < time_limit(2 * alone + Duration::from_secs(2)), "{crowded:?} instead of {alone:?}");
         Ok(())
     })

@@ -79,6 +79,7 @@ fn black_out(
     let files = records::Writers::start(&folder, 4)?;
     let plain = blocks::Writer::start(&system.nbd("plain")?, 512)?;
     let_pass(extent.before + moments.below(extent.before));
+    shell::wait_until("both volumes are written", HEALING, || Ok(files.total() > 0 && plain.rounds() > 0))?;
     system.kill("all")?;
     kill_holders(&system.directory().join("run"))?;
     let (acknowledged, expected) = (files.finish()?, plain.finish()?);

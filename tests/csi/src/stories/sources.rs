@@ -50,7 +50,7 @@ pub fn a_snapshot_is_restored_into_a_larger_volume(site: &Site) -> anyhow::Resul
         CreateSnapshotRequest { source_volume_id: clone.id.clone(), name: "first".to_owned(), parameters: Map::new() };
     site.controller.refuses(SNAPSHOT, &of_clone, Code::AlreadyExists, "other source volumes")?;
     site.controller.refuses(DELETE, &by_id(&snapshot), Code::FailedPrecondition, "is a snapshot")?;
-    let locked = site.snapshot(&clone, "locked", map(&[("locked-for", "3s")]))?;
+    let locked = site.snapshot(&clone, "locked", map(&[("locked-for", "15s")]))?;
     site.controller.refuses(DELETE_SNAPSHOT, &by_id(&locked), Code::FailedPrecondition, "is locked")?;
     pod.stop().and_then(|()| site.delete(&volume))?;
     let request = ListSnapshotsRequest { source_volume_id: volume.id.clone(), ..Default::default() };

@@ -8,12 +8,13 @@ use harness::time_limit;
 use crate::host::Daemon;
 use crate::shell::wait_until;
 use crate::site::Site;
+use crate::stories::checklist::sleeper;
 
 /// A living host keeps its volume, whoever else wants it.
 pub fn a_volume_is_on_one_host_at_a_time(site: &mut Site) -> anyhow::Result<()> {
     let [one, two, ..] = &site.hosts[..] else { anyhow::bail!("a site has two hosts") };
-    let run = ["run", "--detach", "--network", "none", "--name", "c1", "--volume-driver", "ashlar", "-v", "moved:/d"];
-    one.docker(&[&run[..], &["bb:1", "sh", "-c", "echo one > /d/f; sync -f /d; sleep 1000"]].concat())?;
+    sleeper(one, "c1", &["--volume-driver", "ashlar", "-v", "moved:/d"])?;
+    one.docker(&["exec", "c1", "sh", "-c", "echo one > /d/f && sync -f /d"])?;
     let begun = Instant::now();
     let why = two.docker_refused(&["run", "--rm", "--network", "none", "-v", "moved:/d", "bb:1", "cat", "/d/f"])?;
     ensure!(why.contains("in use: it is mapped to host host1"), "{why}");
@@ -36,10 +37,10 @@ pub fn a_host_that_is_cut_off_loses_the_volume_and_cleans_up(site: &mut Site) ->
     let run = ["run", "--detach", "--network", "none", "--name", "c1", "--volume-driver", "ashlar", "-v", "taken:/d"];
     // Writes a file after the other; says in its own memory what it could and could not.
     let script = "i=0; bad=0; while :; do i=$((i+1)); if echo $i > /d/f$i 2>/dev/null && sync -d /d/f$i 2>/dev/null; then \
-                  echo $i > /tmp/good; else bad=$((bad+1)); echo $bad > /tmp/bad; fi; sleep 0.1; done";
+                  echo $i >> /tmp/good; else bad=$((bad+1)); echo $bad >> /tmp/bad; fi; sleep 0.1; done";
     one.docker(&[&run[..], &["bb:1", "sh", "-c", script]].concat())?;
     let inside = |file: &str| -> anyhow::Result<u64> {
-        let text = one.docker(&["exec", "c1", "sh", "-c", &format!("cat {file} 2>/dev/null || echo 0")])?;
+        let text = one.docker(&["exec", "c1", "sh", "-c", &format!("tail -n 1 {file} 2>/dev/null || echo 0")])?;
         text.trim().parse().context("no number")
     };
     wait_until("the container writes", Duration::from_secs(20), || Ok(inside("/tmp/good")? > 5))?;
