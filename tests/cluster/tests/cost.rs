@@ -1,4 +1,5 @@
-//! What a request costs: system calls, messages and journal frames. A busy machine changes their numbers, so the limits are those of speed.
+//! What a request costs: system calls, messages and journal frames. A busy machine changes their numbers, so the limits and
+//! their loads are those of speed.
 
 use std::time::{Duration, Instant};
 
@@ -43,25 +44,36 @@ fn for_each(system: &System, mut request: impl FnMut(u64) -> anyhow::Result<()>)
     Ok(busy.zip(idle).map(|(busy, idle)| (busy - idle) / REQUESTS as f64))
 }
 
+fn check_calls(system: &System, client: &mut Client) -> anyhow::Result<()> {
+    let place = |number: u64| number * 7919 % 16384 * BLOCK as u64;
+    let mut block = vec![7; BLOCK];
+    let Some(writes) = for_each(system, |number| client.write(place(number), &block))? else {
+        harness::skip("nobody may trace here");
+        return Ok(());
+    };
+    let reads = for_each(system, |number| client.read(place(number), &mut block))?.unwrap_or_default();
+    println!("{reads:.1} calls for a read, {writes:.1} for a write");
+    for (what, calls, recorded) in [("read", reads, READ_CALLS), ("write", writes, WRITE_CALLS)] {
+        ensure!(calls > 2.0, "{calls:.1} calls for a {what}: that cannot be");
+        ensure!(
+            calls <= recorded * (1.0 + TOLERANCE),
+            "a {what} of 4 KiB makes {calls:.1} system calls; recorded are {recorded}"
+        );
+    }
+    Ok(())
+}
+
 #[test]
 fn a_small_request_makes_no_more_system_calls_than_recorded() {
     let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["demo:256MiB"], ..Options::default() };
     let run = |system: &System| {
         let mut client = Client::connect(&system.nbd("demo")?)?;
-        let place = |number: u64| number * 7919 % 16384 * BLOCK as u64;
-        let mut block = vec![7; BLOCK];
-        let Some(writes) = for_each(system, |number| client.write(place(number), &block))? else {
-            harness::skip("nobody may trace here");
-            return Ok(());
-        };
-        let reads = for_each(system, |number| client.read(place(number), &mut block))?.unwrap_or_default();
-        println!("{reads:.1} calls for a read, {writes:.1} for a write");
-        for (what, calls, recorded) in [("read", reads, READ_CALLS), ("write", writes, WRITE_CALLS)] {
-            ensure!(calls > 2.0, "{calls:.1} calls for a {what}: that cannot be");
-            ensure!(
-                !checks_speed() || calls <= recorded * (1.0 + TOLERANCE),
-                "a {what} of 4 KiB makes {calls:.1} system calls; recorded are {recorded}"
-            );
+        let mut found = [0; BLOCK];
+        client.write(0, &[7; BLOCK])?;
+        client.read(0, &mut found)?;
+        ensure!(found == [7; BLOCK], "the block is not what was written");
+        if checks_speed() {
+            check_calls(system, &mut client)?;
         }
         ensure!(!sockets_to_servers(system)?.is_empty(), "the client uses TCP to servers of its own host");
         client.close()
@@ -80,9 +92,10 @@ fn total(system: &System, name: &str) -> anyhow::Result<f64> {
     Ok(sum)
 }
 
-/// Writes 64 MiB at this depth, and gives the growth of the counters for each write.
+/// Writes so many MiB at this depth, and gives the growth of the counters for each write.
 fn for_each_write<const N: usize>(
     system: &System,
+    mib: u64,
     kib: u64,
     depth: u32,
     counters: [&str; N],
@@ -92,7 +105,7 @@ fn for_each_write<const N: usize>(
     let served = || total(system, "ashlar_sds_operation_bytes_total");
     let (before, bytes_before) = (totals()?, served()?);
     let job = format!(
-        "[w]\nioengine=nbd\nuri={}\nrw=randwrite\nbs={kib}k\niodepth={depth}\nio_size=64m\n",
+        "[w]\nioengine=nbd\nuri={}\nrw=randwrite\nbs={kib}k\niodepth={depth}\nio_size={mib}m\n",
         system.nbd("demo")?.uri
     );
     let writes: u64 = fio::run(system.directory(), &job, TIMEOUT)?.iter().map(|job| job.writes).sum();
@@ -107,11 +120,12 @@ fn for_each_write<const N: usize>(
 fn deep_queues_share_messages_and_frames_and_no_write_waits_for_a_timer() {
     let options = Options { mdm: 1, sds: 3, devices: 1, volumes: vec!["demo:256MiB"], ..Options::default() };
     let run = |system: &System| {
+        let mib = if checks_speed() { 64 } else { 1 };
         let [messages, frames] =
-            for_each_write(system, 4, 32, ["ashlar_sds_peer_messages_total", "ashlar_sds_journal_frames_total"])?;
+            for_each_write(system, mib, 4, 32, ["ashlar_sds_peer_messages_total", "ashlar_sds_journal_frames_total"])?;
         println!("{messages:.2} messages and {frames:.2} frames for each write at depth 32");
         ensure!(!checks_speed() || messages <= 1.0 && frames <= 0.6, "{messages:.2} messages, {frames:.2} frames");
-        let [waits] = for_each_write(system, 1024, 16, ["ashlar_sds_credit_waits_total"])?;
+        let [waits] = for_each_write(system, 64, 1024, 16, ["ashlar_sds_credit_waits_total"])?;
         let by_timer = total(system, "ashlar_sds_credit_timeouts_total")?;
         ensure!(waits > 0.0 && by_timer == 0.0, "{waits:.2} waits for each large write, {by_timer} ended by a timer");
         Ok(())

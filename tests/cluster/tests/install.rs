@@ -1,37 +1,11 @@
-//! The installation guide is carried out on three hosts, block by block, as it is written.
+//! The installation guide: its units, and the hosts that it is tried on. `operate.rs` carries all of it out, as it is written.
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use cluster::document::Action;
 use cluster::hosts::{Hosts, SOURCE_TREE};
 use cluster::{document, programs, shell};
-
-#[test]
-fn the_installation_guide_ends_with_a_mounted_volume() {
-    if harness::skip_without_root() {
-        return;
-    }
-    let guide = std::fs::read_to_string(programs::root().join("docs").join("install.md")).unwrap();
-    let steps = document::steps(&guide).unwrap();
-    assert!(steps.len() > 10, "the guide has only {} steps", steps.len());
-    let addresses = [("host1", "10.0.0.1"), ("host2", "10.0.0.2"), ("host3", "10.0.0.3")];
-    let hosts = Hosts::create(&addresses, &programs::folder().unwrap().canonicalize().unwrap()).unwrap();
-    for step in &steps {
-        if let Err(error) = hosts.carry_out(step) {
-            hosts.complain();
-            panic!("docs/install.md: {error:#}");
-        }
-    }
-    // The guide ends by removing its volume.
-    let is_gone = || hosts.type_on("host1", "[ ! -L /dev/ashlar/data ]").map(|_| true);
-    let gone = shell::wait_until("the block device is gone", Duration::from_secs(10), is_gone);
-    if let Err(error) = gone {
-        hosts.complain();
-        panic!("{error:#}");
-    }
-}
 
 /// Makes of a manager one as it was before it had a user, in another folder, and upgrades it as its package does.
 const UPGRADE: &str = "

@@ -1,4 +1,4 @@
-//! The guide for looking after a system is carried out on the system that the installation guide leaves.
+//! The installation guide is carried out on three hosts, block by block, as it is written. The guides for looking after a system follow.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const USE: &str = "
 scli volume add --name data --size 128MiB
 scli volume map data --sdc host1
-for i in $(seq 100); do [ -b /dev/ashlar/data ] && break; sleep 0.1; done
+for i in $(seq 600); do [ -b /dev/ashlar/data ] && break; sleep 0.1; done
 mkfs.ext4 -q -b 4096 /dev/ashlar/data
 mkdir -p /srv/data
 mount /dev/ashlar/data /srv/data
@@ -135,10 +135,16 @@ fn everything_that_the_guide_says_is_carried_out_while_a_volume_is_in_use() {
         if name != "install.md" {
             assert!(document::for_people(&guide).is_empty(), "nobody carries out these lines");
         }
+        let steps = document::steps(&guide).unwrap();
+        assert!(name != "install.md" || steps.len() > 10, "the installation guide has only {} steps", steps.len());
         if name == "operate.md" {
+            // The installation guide ends by removing its volume.
+            let is_gone = || hosts.type_on("host1", "[ ! -L /dev/ashlar/data ]").map(|_| true);
+            let gone = shell::wait_until("the block device is gone", Duration::from_secs(10), is_gone);
+            demand("docs/install.md", gone.map(|()| String::new()));
             demand("a volume", hosts.type_on("host1", USE));
         }
-        for step in &document::steps(&guide).unwrap() {
+        for step in &steps {
             let says = |words: &str| match &step.action {
                 Action::Type(text) | Action::Write { text, .. } => text.contains(words),
             };

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use cluster::nbd::Client;
+use cluster::gaps::Writer;
+use cluster::nbd::{Address, Client};
 use cluster::runs::let_pass;
 use cluster::runs::rebuild::{copied, of_a_lost_device, write_at_random};
 use cluster::shell;
@@ -45,6 +46,16 @@ fn rate(system: &System, speed: &str) -> anyhow::Result<f64> {
     Ok(best.iter().sum::<u64>() as f64)
 }
 
+/// Beside a writer that never rests.
+fn compare_speeds(system: &System, address: &Address) -> anyhow::Result<()> {
+    let writer = write_at_random(address)?;
+    let (gentle, fast) = (rate(system, "gentle")?, rate(system, "fast")?);
+    let mib = f64::from(1 << 20);
+    println!("gentle {:.0} MiB/s, fast {:.0} MiB/s", gentle / mib, fast / mib);
+    ensure!(gentle > 0.0 && fast > 3.0 * gentle, "fast is not three times as fast as gentle");
+    writer.finish()?.map(drop)
+}
+
 fn add_device(system: &System, server: &str, name: &str) -> anyhow::Result<()> {
     let path: PathBuf = system.directory().join(server).join(name);
     std::fs::File::create(&path)?.set_len(3 << 30)?;
@@ -62,8 +73,8 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         system.scli(&["storage-pool", "add", "--name", "data", "--placement-groups", "32"])?;
         add_device(system, "sds1", "one")?;
         add_device(system, "sds2", "two")?;
-        // Enough for both speeds to be watched.
-        let size = if checks_speed() { "1536MiB" } else { "256MiB" };
+        // Enough for both speeds to be watched, or else more than the 64 MiB that a server keeps in memory for an absent one.
+        let size = if checks_speed() { "1536MiB" } else { "128MiB" };
         system.scli(&["volume", "add", "--name", "data", "--storage-pool", "data", "--size", size])?;
         system.scli(&["volume", "map", "data", "--sdc", "sdc1"])?;
         let address = system.nbd_at("data", "sdc1")?;
@@ -72,16 +83,16 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         // Only sds1 gets the data, so only sds1 copies. Several fast servers would be limited by the one disk that they share here.
         system.kill("sds2")?;
         Client::connect(&address)?.fill()?;
-        let writer = write_at_random(&address)?;
+        let writer = Writer::start_with_pauses(&address, Duration::from_millis(50))?;
         set(system, "paused")?;
         ensure!(system.scli(&["alert", "list"])?.contains("rebuild_paused"), "nobody is reminded of the pause");
         system.start("sds2")?;
         shell::wait_until("the last copies are copied", TIMEOUT, || Ok(all_copied(system)? > 16 << 20))?;
 
-        let (gentle, fast) = (rate(system, "gentle")?, rate(system, "fast")?);
-        let mib = f64::from(1 << 20);
-        println!("gentle {:.0} MiB/s, fast {:.0} MiB/s", gentle / mib, fast / mib);
-        ensure!(!checks_speed() || gentle > 0.0 && fast > 3.0 * gentle, "fast is not three times as fast as gentle");
+        if checks_speed() {
+            compare_speeds(system, &address)?;
+        }
+        set(system, "fast")?;
         system.wait_healthy(TIMEOUT)?;
         shell::wait_until("the counters include the whole rebuild", TIMEOUT, || Ok(rate(system, "fast")? == 0.0))?;
 
@@ -92,7 +103,7 @@ fn a_pause_holds_for_all_but_the_last_copies_and_fast_is_three_times_as_fast_as_
         let copied_before = all_copied(system)?;
         set(system, "gentle")?;
         shell::wait_until("copying goes on after the pause", TIMEOUT, || Ok(all_copied(system)? > copied_before))?;
-        writer.finish()?.map(drop)
+        writer.finish().map(drop)
     })
     .unwrap_or_else(|error| panic!("{error:#}"));
 }
