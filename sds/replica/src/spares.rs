@@ -48,7 +48,8 @@ impl Replica {
         let Some((leader, config)) = self.leader.as_ref().zip(self.config.as_ref()) else { return Vec::new() };
         let is_fed = |id: &DeviceId| leader.members.get(id).is_some_and(|member| member.stage == Stage::Streaming);
         let learners = config.learners.iter().copied().filter(is_fed);
-        learners.chain(self.present_former_members()).filter(|spare| self.knows_small_layers(cx, *spare)).collect()
+        let kept = self.present_kept_copies().map(|kept| kept.device);
+        learners.chain(kept).filter(|spare| self.knows_small_layers(cx, *spare)).collect()
     }
 
     /// Asks the next spare for a block that no in-sync copy has. False if none is left.

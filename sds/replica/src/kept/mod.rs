@@ -2,6 +2,7 @@
 //! it (I46):
 //!
 //! 1. The copy says where its log ends. If it has committed entries that the primary lacks, it stays for a person.
+//!    It still repairs lost blocks.
 //! 2. The primary reads the whole group (`check`), and repairs bad blocks, also from this copy.
 //! 3. If no block is lost, the primary proposes its release. The next configuration makes its server delete it.
 
@@ -9,7 +10,7 @@ mod check;
 
 use std::collections::BTreeMap;
 
-use mdm_api::config::PgChangeKind;
+use mdm_api::config::{KeptCopy, PgChangeKind};
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::{DeviceId, ProcessIncarnation};
 use mdm_api::mutants::{self, Mutant};
@@ -37,9 +38,13 @@ struct Holder {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HolderLog {
-    Unknown { ask_at: Nanos },
+    Unknown {
+        ask_at: Nanos,
+    },
     Older,
     Newer,
+    /// The configuration says already that it is newer.
+    SetAside,
 }
 
 impl Release {
@@ -105,10 +110,15 @@ impl Replica {
         }
     }
 
-    pub(crate) fn present_former_members(&self) -> impl Iterator<Item = DeviceId> {
-        let kept = self.config.iter().flat_map(|config| &config.extra.kept).filter(|kept| !kept.is_newer);
+    pub(crate) fn present_kept_copies(&self) -> impl Iterator<Item = &KeptCopy> {
         let is_connected = |device: &DeviceId| self.peers.get(device).is_some_and(|peer| peer.connected);
-        kept.map(|kept| kept.device).filter(|device| self.locations.contains_key(device)).filter(is_connected)
+        let kept = self.config.iter().flat_map(|config| &config.extra.kept);
+        kept.filter(move |kept| self.locations.contains_key(&kept.device) && is_connected(&kept.device))
+    }
+
+    /// Those that give a primary work. A newer one is never released, so it matters only while blocks are lost.
+    fn present_former_members(&self) -> impl Iterator<Item = &KeptCopy> {
+        self.present_kept_copies().filter(|kept| !kept.is_newer || self.lost.count() > 0)
     }
 
     /// True if [`Self::advance_release`] may have work.
@@ -129,7 +139,11 @@ impl Replica {
         let Some(release) = &self.lead().release else { return };
         let with_log = |log| release.holders.iter().find(|(_, holder)| holder.log == log).map(|(device, _)| *device);
         let newer = with_log(HolderLog::Newer).map(PgChangeKind::KeepNewer);
-        let older = with_log(HolderLog::Older).filter(|_| self.is_intact(cx)).map(PgChangeKind::Release);
+        let (older, set_aside) = (with_log(HolderLog::Older), with_log(HolderLog::SetAside));
+        if older.is_none() && set_aside.is_some() {
+            self.advance_check(cx);
+        }
+        let older = older.filter(|_| self.is_intact(cx)).map(PgChangeKind::Release);
         let Some(change) = newer.or(older) else { return };
         // Changes of the members come first.
         let now = self.now;
@@ -154,14 +168,16 @@ impl Replica {
         let mut release = self.lead().release.take().unwrap_or_default();
         let term = self.lead().term;
         let known = std::mem::take(&mut release.holders);
-        for device in self.present_former_members() {
+        for &KeptCopy { device, is_newer, .. } in self.present_former_members() {
             let process = self.peers.get(&device).map(|peer| peer.incarnation).unwrap_or_default();
             let known = known.get(&device).filter(|holder| holder.process == process);
             if known.is_none() {
                 release.check.try_again();
             }
             let mut log = known.map_or(HolderLog::Unknown { ask_at: self.now }, |holder| holder.log);
-            if matches!(log, HolderLog::Unknown { ask_at } if ask_at <= self.now) {
+            if is_newer {
+                log = HolderLog::SetAside;
+            } else if matches!(log, HolderLog::Unknown { ask_at } if ask_at <= self.now) {
                 if self.knows_small_layers(cx, device) {
                     let commit = self.log.committed();
                     self.send(
