@@ -11,7 +11,7 @@ use mdm_api::text::size;
 use super::Problem;
 use super::remedies::{best, device_title, text};
 use crate::answers::assessment::Facts;
-use crate::observed::kept::groups_with_lost_blocks;
+use crate::observed::kept::{groups_with_lost_blocks, is_needed};
 use crate::planning::reconcile::garbage::{missing_bytes, superseded};
 use crate::replicated::affected::volumes_in;
 use crate::replicated::names::named;
@@ -67,8 +67,13 @@ fn troubled(facts: &Facts<'_>, id: DeviceId, remedy: Remedy) -> Option<Problem> 
     let mut remedies = vec![remedy];
     // A device that is being emptied waits for whatever its pool waits for.
     let pool = facts.pools.iter().find(|own| own.pool.id == device.pool)?;
-    if remedy == (Remedy::Wait { until: Condition::Copied }) && !pool.lacking.remedies.is_empty() {
-        remedies = best(&pool.lacking.remedies);
+    if remedy == (Remedy::Wait { until: Condition::Copied }) {
+        if !pool.lacking.remedies.is_empty() {
+            remedies = best(&pool.lacking.remedies);
+        } else if is_needed(state, facts.view.observed, id) {
+            // No copying ends this wait (I46).
+            remedies = vec![Remedy::DropKeptCopies { device: id }];
+        }
     }
     let mut problem = Problem::new(facts, Severity::Warning, code, device_title(state, id), message, remedies);
     if facts.causes.without_memory.contains(&id) {
@@ -89,6 +94,8 @@ fn failure(facts: &Facts<'_>, device: &Device) -> String {
         )
     } else if state.pgs.unled_in(device.pool).next().is_some() {
         format!("Failed ({why}); it may have older copies of data that is unavailable")
+    } else if is_needed(state, facts.view.observed, device.id) {
+        format!("Failed ({why}); its copies are set aside, and may have data that no other device has")
     } else {
         format!("Failed ({why}); other devices have copies of its data")
     }
