@@ -8,7 +8,6 @@
 //! | [`programs`] | the programs under test, built once |
 //! | [`shell`] | running commands, with their words in the error |
 //! | [`system`] | a system under `dev`: started, asked, killed, taken down |
-//! | [`patient`] | systems that allow for the stalls of a busy machine |
 //! | [`nbd`] | a small NBD client of our own |
 //! | [`fio`] | `fio` and its reports |
 //! | [`tree`] | a tree of real files and its copies |
@@ -47,7 +46,6 @@ mod init;
 pub mod interface;
 pub mod machine;
 pub mod nbd;
-pub mod patient;
 pub mod programs;
 pub mod proxy;
 pub mod records;

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::nbd::{Address, Client};
 use crate::released::{Release, Stored};
-use crate::{patient, programs, shell};
+use crate::{programs, shell};
 
 /// What to start.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct Options {
     pub isolate: bool,
     /// `ASHLAR_LOG` for the daemons that start with the system.
     pub log: Option<&'static str>,
-    /// A silent data server counts as dead only after 10 s: see [`patient`]. Not for tests that are about silence.
+    /// A silent data server counts as dead only after 10 s: see [`harness::PATIENT`]. Not for tests that are about silence.
     pub patient: bool,
 }
 
@@ -142,11 +142,12 @@ impl System {
         if options.isolate {
             arguments.push("--isolate".to_owned());
         }
+        if options.patient {
+            arguments.push(harness::PATIENT.to_owned());
+        }
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let log = options.log.map(|filter| ("ASHLAR_LOG", filter));
-        let mut command = self.dev_command(&arguments)?;
-        command.envs(log);
-        if options.patient { patient::up(&command) } else { shell::run(&mut command) }.map(drop)
+        shell::run(self.dev_command(&arguments)?.envs(log)).map(drop)
     }
 
     /// Runs another `dev`, which starts the daemons that are beside it.

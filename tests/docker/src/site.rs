@@ -59,9 +59,9 @@ impl Site {
         let replicators = plan.replicators.to_string();
         let more = ["--replicators", &replicators, "--volume", "demo:64MiB", "--no-attach", "--isolate", "--detach"];
         let pool = harness::pool_options();
-        let pool: Vec<&str> = pool.iter().map(String::as_str).collect();
-        let mut up = self.dev_command(&[&["up"], &options[..], &more[..], &pool].concat());
-        if harness::checks_speed() { shell::run(&mut up) } else { cluster::patient::up(&up) }?;
+        let mut pool: Vec<&str> = pool.iter().map(String::as_str).collect();
+        pool.extend((!harness::checks_speed()).then_some(harness::PATIENT));
+        self.dev(&[&["up"], &options[..], &more[..], &pool].concat())?;
         for line in self.dev(&["env"])?.lines() {
             if let Some((name, value)) = line.strip_prefix("export ").and_then(|line| line.split_once('=')) {
                 self.environment.push((name.to_owned(), value.trim_matches('\'').to_owned()));
@@ -137,15 +137,10 @@ impl Site {
 
     /// Runs `dev` on the system.
     pub fn dev(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        shell::run(&mut self.dev_command(arguments))
-    }
-
-    fn dev_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.programs.join("dev"));
         // Under cargo it would build what has been built.
         command.env_remove("CARGO").env_remove("CARGO_MANIFEST_DIR");
-        command.args(arguments).arg("--dir").arg(self.directory());
-        command
+        shell::run(command.args(arguments).arg("--dir").arg(self.directory()))
     }
 
     /// The directory of its system.

@@ -11,6 +11,10 @@ use std::time::Duration;
 /// The shortest deadline outside `tests/run speed`.
 pub const DEADLINE_MIN: Duration = Duration::from_secs(60);
 
+/// The option of `dev up` for a system that shares the machine: a healthy server can then be silent for longer than the
+/// default of 1.2 s allows. A killed process still fails over at once.
+pub const PATIENT: &str = "--dead-after-ms=10000";
+
 /// The skips that CI accepts, each with the reason why it does.
 const ALLOWED_SKIPS: [(&str, &str); 1] =
     [("csi-sanity is not installed", "no registry that the tests may use has a build of it")];

@@ -58,6 +58,10 @@ pub struct UpArguments {
     /// build it is 128, or more for many devices.
     #[arg(long, value_parser = power_of_two)]
     placement_groups: Option<u32>,
+    /// Milliseconds of silence after which a data server counts as dead, from 1200 to 10000. Raise it on a busy machine.
+    /// The default is 1200. A killed server always fails over at once.
+    #[arg(long, value_name = "MS", value_parser = dead_after_ms)]
+    dead_after_ms: Option<u64>,
     /// Volume to create, as name:size; may be repeated.
     #[arg(long, default_value = "demo:1GiB", value_parser = volume::parse)]
     volume: Vec<(String, u64)>,
@@ -104,6 +108,11 @@ fn default_pg_count(is_optimised: bool, devices: u32) -> u32 {
 fn power_of_two(text: &str) -> Result<u32, String> {
     let count = text.parse().ok().filter(|count: &u32| count.is_power_of_two() && *count <= PG_COUNT_MAX);
     count.ok_or_else(|| format!("choose a power of two up to {PG_COUNT_MAX}"))
+}
+
+fn dead_after_ms(text: &str) -> Result<u64, String> {
+    let ms = text.parse().map_err(|_| "give a whole number of milliseconds".to_owned())?;
+    mdm_api::timing::Timing::with_dead_after_ms(ms).map(|_| ms).map_err(|error| error.to_string())
 }
 
 fn size(text: &str) -> Result<u64, String> {
@@ -271,7 +280,9 @@ fn plan(directory: &Path, arguments: &UpArguments) -> anyhow::Result<Saved> {
                 (control.display().to_string(), text)
             }
         };
-        texts.push(format!("name = {name:?}\ndata_directory = {:?}\n{text}", home.display().to_string()));
+        let silence = arguments.dead_after_ms.filter(|_| matches!(role, Role::Mdm | Role::Sds));
+        let silence = silence.map(|ms| format!("dead_after_ms = {ms}\n")).unwrap_or_default();
+        texts.push(format!("name = {name:?}\ndata_directory = {:?}\n{text}{silence}", home.display().to_string()));
         let config = directory.join(format!("{name}.toml"));
         let log = directory.join(format!("{name}.log"));
         saved.nodes.push(Node { name, role, process: None, address, config, log, namespace, ip });
