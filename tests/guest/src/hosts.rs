@@ -17,7 +17,7 @@ mod whole;
 use crate::initrd;
 use crate::machine::Machine;
 use crate::network::Tap;
-use crate::steps::side_by_side;
+use crate::steps::{Side, on_side};
 
 /// Commands that wait for daemons, or for a boot; everything is emulated, maybe on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(480);
@@ -127,8 +127,8 @@ impl Host<'_> {
 
 /// Goes through the stories on each kernel, side by side, with the disk that `tests/guest/image` has made. With `only`, those whose
 /// names contain it run on every kernel.
-pub fn run(kernels: &[PathBuf], disk: &Path, only: Option<&str>) -> anyhow::Result<()> {
-    side_by_side(kernels, |index, kernel| {
+pub fn run(kernels: &[PathBuf], side: Option<Side>, disk: &Path, only: Option<&str>) -> anyhow::Result<()> {
+    on_side(side, kernels, |index, kernel| {
         let options = Options {
             mdm: 1,
             sds: 2,

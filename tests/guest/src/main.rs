@@ -52,6 +52,9 @@ enum Command {
         /// A kernel package of Debian, unpacked; several run side by side.
         #[arg(long, required = true)]
         kernel: Vec<PathBuf>,
+        /// Use only this kernel, and run only its share.
+        #[arg(long)]
+        side: Option<steps::Side>,
         /// Orderly restarts of the data client under load.
         #[arg(long, default_value_t = 1)]
         restarts: u32,
@@ -67,6 +70,9 @@ enum Command {
         /// A kernel package of Debian, unpacked; several run side by side.
         #[arg(long, required = true)]
         kernel: Vec<PathBuf>,
+        /// Use only this kernel, and run only its share.
+        #[arg(long)]
+        side: Option<steps::Side>,
         /// The disk that `tests/guest/image` has made.
         #[arg(long)]
         disk: PathBuf,
@@ -186,10 +192,10 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Run { kernel, restarts, kills, only } => {
-            steps::run(&kernel, steps::Extent { restarts, kills }, only.as_deref())
+        Command::Run { kernel, side, restarts, kills, only } => {
+            steps::run(&kernel, side, steps::Extent { restarts, kills }, only.as_deref())
         }
-        Command::Hosts { kernel, disk, only } => hosts::run(&kernel, &disk, only.as_deref()),
+        Command::Hosts { kernel, side, disk, only } => hosts::run(&kernel, side, &disk, only.as_deref()),
         Command::Disks { kernel, disk } => kernel.iter().try_for_each(|kernel| hosts::disks::run(kernel, &disk)),
         Command::Pods { kernel, disk, only } => {
             steps::side_by_side(&kernel, |_, kernel| hosts::pods::run(kernel, &disk, &only))

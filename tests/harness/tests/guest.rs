@@ -3,13 +3,23 @@
 use harness::script::run;
 
 #[test]
-fn volumes_are_block_devices_of_real_kernels() {
-    run("tests/guest/run", &["devices"]);
+fn volumes_are_block_devices_of_the_oldest_kernel() {
+    run("tests/guest/run", &["devices", "--side", "oldest"]);
 }
 
 #[test]
-fn hosts_with_systemd_keep_their_volumes_through_reboots() {
-    run("tests/guest/run", &["hosts"]);
+fn volumes_are_block_devices_of_the_newest_kernel() {
+    run("tests/guest/run", &["devices", "--side", "newest"]);
+}
+
+#[test]
+fn hosts_with_systemd_keep_their_volumes_on_the_oldest_kernel() {
+    run("tests/guest/run", &["hosts", "--side", "oldest"]);
+}
+
+#[test]
+fn hosts_with_systemd_keep_their_volumes_on_the_newest_kernel() {
+    run("tests/guest/run", &["hosts", "--side", "newest"]);
 }
 
 #[test]

@@ -61,6 +61,27 @@ const STEPS: [Step; 15] = [
 /// Steps that make what the others need: devices, and file systems on them.
 const FIRST: usize = 2;
 
+/// One of the kernels, with only its own share of the steps.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Side {
+    Oldest,
+    Newest,
+}
+
+/// As [`side_by_side`], but only with the kernel of one side, if one is given. It keeps its number.
+pub fn on_side(
+    side: Option<Side>,
+    kernels: &[PathBuf],
+    work: impl Fn(usize, &Path) -> anyhow::Result<()> + Sync,
+) -> anyhow::Result<()> {
+    let number = match side {
+        None => return side_by_side(kernels, work),
+        Some(Side::Oldest) => 0,
+        Some(Side::Newest) => kernels.len() - 1,
+    };
+    side_by_side(&kernels[number..=number], |_, kernel| work(number, kernel))
+}
+
 /// Does something with each kernel, all at the same time, and waits for all; the first error is the answer, others are printed.
 pub fn side_by_side(
     kernels: &[PathBuf],
@@ -99,8 +120,8 @@ fn on_sound_emulation(work: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<(
 
 /// Boots a guest with each kernel and runs its steps. With `only` those whose names contain it run on every kernel, and before
 /// them those that they need.
-pub fn run(kernels: &[PathBuf], extent: Extent, only: Option<&str>) -> anyhow::Result<()> {
-    side_by_side(kernels, |number, kernel| {
+pub fn run(kernels: &[PathBuf], side: Option<Side>, extent: Extent, only: Option<&str>) -> anyhow::Result<()> {
+    on_side(side, kernels, |number, kernel| {
         let here = |on| match on {
             On::Every => true,
             On::First => number == 0,
