@@ -1,14 +1,16 @@
 //! More seeds of the simulator.
 
-use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
 
 use harness::script::run;
 use random::cases;
 
-/// A seed that no run had before. A failure prints how to repeat it.
-fn random_seed() -> String {
-    (RandomState::new().hash_one(()) >> 16).to_string()
+/// The kinds of runs besides the common one, each with the number of its first seeds that are always the same.
+const SCENARIOS: [(&[&str], u64); 4] =
+    [(&["--with", "NvmeHost"], 30), (&["--replication"], 40), (&["--shares"], 40), (&["--jobs"], 40)];
+
+fn run_seeds(scenario: &[&str], first: &str, count: u64) {
+    run("tests/sim/run", &[scenario, &["--seed", first, "--seeds", &count.to_string()]].concat());
 }
 
 /// A seed that no other commit has. A developer and CI get the same one. `None` outside a repository.
@@ -18,67 +20,73 @@ fn seed_of_commit() -> Option<String> {
     Some(u64::from_str_radix(hash.get(..12)?, 16).ok()?.to_string())
 }
 
+fn run_fresh_seeds(scenario: &[&str], full_count: u64) {
+    run_seeds(scenario, seed_of_commit().as_deref().unwrap_or("random"), cases(full_count));
+}
+
 #[test]
-fn seeds_from_101_keep_all_promises() {
-    run("tests/sim/run", &["--seed", "101", "--seeds", &cases(100).to_string()]);
+fn seeds_from_11_keep_all_promises() {
+    run_seeds(&[], "11", cases(190));
+}
+
+#[test]
+fn the_first_seeds_of_each_scenario_keep_all_promises() {
+    SCENARIOS.into_iter().for_each(|(scenario, count)| run_seeds(scenario, "1", cases(count)));
 }
 
 #[test]
 fn fresh_seeds_keep_all_promises() {
-    run(
-        "tests/sim/run",
-        &["--seed", &seed_of_commit().unwrap_or_else(random_seed), "--seeds", &cases(200).to_string()],
-    );
+    run_fresh_seeds(&[], 160);
 }
 
 #[test]
 fn nvme_hosts_keep_all_promises_through_failovers() {
-    run("tests/sim/run", &["--with", "NvmeHost", "--seed", "1", "--seeds", &cases(30).to_string()]);
+    run_fresh_seeds(&["--with", "NvmeHost"], 20);
 }
 
 #[test]
 #[ignore = "long: a quarter of an hour"]
 fn nvme_hosts_keep_all_promises_in_2000_seeds() {
-    run("tests/sim/run", &["--with", "NvmeHost", "--seed", "1", "--seeds", "2000"]);
+    run_seeds(&["--with", "NvmeHost"], "random", 2000);
 }
 
 #[test]
 fn two_sites_keep_all_promises_whatever_fails_or_is_ordered() {
-    run("tests/sim/run", &["--replication", "--seed", "1", "--seeds", &cases(40).to_string()]);
+    run_fresh_seeds(&["--replication"], 20);
 }
 
 #[test]
 #[ignore = "long: a quarter of an hour"]
 fn two_sites_keep_all_promises_in_2000_seeds() {
-    run("tests/sim/run", &["--replication", "--seed", "1", "--seeds", "2000"]);
+    run_seeds(&["--replication"], "random", 2000);
 }
 
 #[test]
 fn a_share_has_one_owner_and_loses_no_synced_write() {
-    run("tests/sim/run", &["--shares", "--seed", "1", "--seeds", &cases(40).to_string()]);
+    run_fresh_seeds(&["--shares"], 30);
 }
 
 #[test]
 #[ignore = "long: some minutes"]
 fn shares_keep_all_promises_in_2000_seeds() {
-    run("tests/sim/run", &["--shares", "--seed", "1", "--seeds", "2000"]);
+    run_seeds(&["--shares"], "random", 2000);
 }
 
 #[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
-    run("tests/sim/run", &["--jobs", "--seed", "1", "--seeds", &cases(40).to_string()]);
+    run_fresh_seeds(&["--jobs"], 20);
 }
 
 #[test]
 #[ignore = "long: a quarter of an hour"]
 fn runners_and_leaders_are_killed_at_every_stage_of_every_job_in_3000_fresh_seeds() {
-    run("tests/sim/run", &["--jobs", "--seed", &random_seed(), "--seeds", "3000"]);
+    run_seeds(&["--jobs"], "random", 3000);
 }
 
 #[test]
 #[ignore = "long: a quarter of an hour"]
 fn five_thousand_fresh_seeds_keep_all_promises() {
-    run("tests/sim/run", &["--seed", &random_seed(), "--seeds", "5000"]);
+    run_seeds(&[], "random", 5000);
 }
 
 #[test]
