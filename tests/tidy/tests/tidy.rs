@@ -102,6 +102,11 @@ mod tree_keeps_its_rules {
     }
 
     #[test]
+    fn imports_name_what_they_use() {
+        none(&of_sources(tree(), |sources| code::glob_imports(sources.iter().copied())));
+    }
+
+    #[test]
     fn no_marker_of_unfinished_work_is_left() {
         none(&text::markers(tree()));
     }
@@ -349,6 +354,12 @@ mod each_rule_can_fire {
         let tree = one_source("const MY_PATIENCE: u8 = 1;\nstruct BoxKeeper; // patience\nfn f() { keepers(); }");
         let found = of_sources(&tree, |sources| code::private_words(sources.iter().copied()));
         fires(&found, &[(SOURCE, 2), (SOURCE, 3)]);
+    }
+
+    #[test]
+    fn import_with_a_star() {
+        let source = "use a::*;\n#[allow(clippy::enum_glob_use)]\nuse B::*;\n#[cfg(test)]\nmod tests { use super::*; }";
+        fires(&of_sources(&one_source(source), |sources| code::glob_imports(sources.iter().copied())), &[(SOURCE, 2)]);
     }
 
     #[test]

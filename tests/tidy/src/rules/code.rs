@@ -47,6 +47,22 @@ fn words(name: &str) -> impl Iterator<Item = String> {
     words.into_iter()
 }
 
+/// Imports with `*` outside tests. CI lints optimised crates only with their tests, where clippy does not look for these.
+pub fn glob_imports<'a>(sources: impl Iterator<Item = &'a Source<'a>>) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for source in sources {
+        let is_allowed = |offset| {
+            let mut attributes = source.attributes.iter().filter(|attribute| attribute.reach.contains(&offset));
+            attributes.any(|attribute| attribute.text.contains("clippy::enum_glob_use"))
+        };
+        let globs = source.code.match_indices("::*").map(|(offset, _)| offset);
+        for offset in globs.filter(|offset| !source.in_test(*offset) && !is_allowed(*offset)) {
+            violations.push(Violation::new(source.path, source.line(offset), "imports with `*`", "name what it uses"));
+        }
+    }
+    violations
+}
+
 /// Files that do not say why they exist.
 pub fn introductions<'a>(sources: impl Iterator<Item = &'a Source<'a>>) -> Vec<Violation> {
     let remedy = "begin with `//!`: why the module exists, what it owns, what is always true";

@@ -45,6 +45,8 @@ pub const PLACES: &[Place] = &[
     place("random", "tests/random", Kind::Pure(&[]), &[]),
     // For tests: skips, and limits on the wall clock.
     place("harness", "tests/harness", Kind::Shell, &[]),
+    // The budget of CI.
+    place("suites", "tests/suites", Kind::Shell, &[]),
     // No code: it gives all builds the same features of libraries.
     place("features", "tests/features", Kind::Shell, &[]),
     // Decisions.
