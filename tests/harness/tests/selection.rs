@@ -8,12 +8,17 @@ const SLOW_PARTS: [&str; 9] =
 #[track_caller]
 fn check(file: &str, chosen: &[&str], left_out: &[&str]) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../changed");
-    let output = Command::new(script).arg(file).output().expect("the script runs");
+    check_command(Command::new(script).arg(file), chosen, left_out);
+}
+
+#[track_caller]
+fn check_command(command: &mut Command, chosen: &[&str], left_out: &[&str]) {
+    let output = command.output().expect("the script runs");
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8_lossy(&output.stdout);
     let names: Vec<&str> = text.lines().collect();
     for name in chosen.iter().chain(left_out).chain(&SLOW_PARTS) {
-        assert_eq!(names.contains(name), chosen.contains(name), "{name} for {file}, among {names:?}");
+        assert_eq!(names.contains(name), chosen.contains(name), "{name} for {command:?}, among {names:?}");
     }
 }
 
@@ -38,6 +43,7 @@ fn a_test_chooses_only_its_own_crate() {
 #[test]
 fn a_page_chooses_the_tests_that_read_it() {
     check("docs/glossary.md", &["tests/tidy"], &["cluster"]);
+    check("README.md", &["tests/tidy", "docker"], &["cluster"]);
     check("docs/store-format.md", &["tests/tidy", "sds/store"], &["cluster"]);
 }
 
@@ -50,4 +56,34 @@ fn a_folder_stands_for_its_files_and_paths_may_be_relative_to_the_caller() {
 fn an_unknown_file_chooses_everything() {
     check("Cargo.lock", &["all"], &[]);
     check("tools/new/script", &["all"], &[]);
+}
+
+/// Runs `tests/changed` in a copy of the tree, whose last commit had the file as this script of `sed` makes it.
+fn changed_since(file: &str, edit: &str) -> Command {
+    let script = r#"
+        copy=$(mktemp -d)
+        trap 'rm -rf "$copy"' EXIT
+        cp -r .cargo .gitignore Cargo.* mdm plugin sdc sds tests tools "$copy"
+        cd "$copy"
+        git init --quiet
+        sed -i.now "$2" "$1"
+        git add -- . ":!$1.now"
+        git -c user.name=test -c user.email=test@ashlar.example commit --quiet --message before
+        mv "$1.now" "$1"
+        CARGO_TARGET_DIR=$copy/target tests/changed"#;
+    let mut command = Command::new("bash");
+    command.args(["-ec", script, "bash", file, edit]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    command
+}
+
+#[test]
+fn another_version_of_a_library_chooses_only_its_users() {
+    let mut command = changed_since("Cargo.lock", r#"/^name = "csv"$/{n;s/".*"/"0.0.1"/}"#);
+    check_command(&mut command, &["tools/installer", "installer"], &["sds/store", "sim"]);
+}
+
+#[test]
+fn the_root_manifest_chooses_everything_unless_it_only_names_a_new_library() {
+    check_command(&mut changed_since("Cargo.toml", "/^csv = /d"), &["lint"], &["cluster"]);
+    check_command(&mut changed_since("Cargo.toml", "/^overflow-checks = /d"), &["all"], &[]);
 }

@@ -81,6 +81,10 @@ fn main() -> ExitCode {
     if is_long && std::env::current_exe().is_ok_and(|program| program.ends_with("debug/sim")) {
         eprintln!("This build is not optimised. `cargo sim-release` is about ten times as fast.");
     }
+    if args.seed.unwrap_or(1).checked_add(args.seeds.unwrap_or(1).saturating_sub(1)).is_none() {
+        eprintln!("The last seed would be above {}: choose a lower --seed, or fewer --seeds.", u64::MAX);
+        return ExitCode::FAILURE;
+    }
     if let Some(devices) = args.grow {
         return grow(args.seed.unwrap_or(1), usize::from(devices), args.trace);
     }

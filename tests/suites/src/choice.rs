@@ -44,7 +44,8 @@ mod tests {
 
     /// Its pool has room for 800 s.
     fn table() -> Table {
-        let suite = |(kind, name, cost)| format!("{kind} {name}\n cost {cost}\n tests {name}\n inputs {name}/\n");
+        let suite =
+            |(kind, name, cost)| format!("{kind} {name}\n cost {cost}\n part unit\n tests {name}\n inputs {name}/\n");
         let suites = [("kernel", "old", 300), ("kernel", "new", 300), ("pool", "a", 300), ("pool", "b", 200)];
         let suites = suites.into_iter().chain([("pool", "c", 150), ("pool", "d", 50)]).map(suite);
         Table::parse(&format!("fixed build\n cost {FIXED_COST_MAX}\n{}", String::from_iter(suites))).unwrap()

@@ -1,11 +1,13 @@
-//! Answers the questions of `tests/run` and `tests/changed` about `table.txt`. It runs in the root of the tree.
+//! Answers the questions of `tests/run` and `tests/changed` about `table.txt`.
 
 use std::process::{Command, ExitCode};
 
-use suites::choice::choose;
+use suites::choice::{FIXED_COST_MAX, choose};
 use suites::table::{Entry, Kind, Table, with_costs};
 use suites::times::Times;
 
+/// Paths are relative to it, also those in arguments.
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const TABLE: &str = "tests/suites/table.txt";
 /// CI is not told where a submission begins, so the commits of this time before the newest one count as its changes.
 const RECENT_SECONDS: usize = 12 * 3600;
@@ -17,7 +19,8 @@ const USAGE: &str = "usage: suites COMMAND
   parts                   prints the parts that are sensitive to the paths on standard input
   summary TIMES           sums up a file of times, such as target/test-times
   compare TIMES           does the same, beside the recorded costs
-  record TIMES [NAME...]  writes the measured costs into the table: those of these entries, or of all that ran";
+  record TIMES [NAME...]  writes the measured costs into the table: those of these entries, or of all that ran.
+                          The build and the downloads count only after a build from nothing";
 
 fn main() -> ExitCode {
     let arguments = Vec::from_iter(std::env::args().skip(1));
@@ -34,11 +37,17 @@ fn main() -> ExitCode {
 }
 
 fn answer(arguments: &[&str]) -> Result<Vec<String>, String> {
+    std::env::set_current_dir(ROOT).map_err(|error| format!("cannot enter {ROOT}: {error}"))?;
     let text = read(TABLE)?;
     let table = Table::parse(&text).map_err(|error| format!("{TABLE}: {error}"))?;
-    let times = |path| Times::parse(&table, &read(path)?);
+    let times = |path| Times::parse(&table, &read(path)?).map_err(|error| format!("{path}: {error}"));
     Ok(match *arguments {
         ["list"] => table.entries().iter().map(describe).collect(),
+        ["--help" | "-h"] => vec![USAGE.to_owned()],
+        ["choose"] if table.fixed_cost() > FIXED_COST_MAX => {
+            let cost = table.fixed_cost();
+            return Err(format!("the fixed part costs {cost} s, more than {FIXED_COST_MAX} s: move tests to the pool"));
+        }
         ["choose"] => {
             let (turn, changed_files) = history()?;
             let chosen = choose(&table, turn, &Vec::from_iter(changed_files.lines()));
@@ -53,10 +62,11 @@ fn answer(arguments: &[&str]) -> Result<Vec<String>, String> {
         ["compare", path] => times(path)?.summary(Some(&table)),
         ["record", path, ref names @ ..] => {
             let mut costs = times(path)?.costs();
-            if let Some(name) = names.iter().find(|name| !costs.contains_key(**name)) {
-                return Err(format!("{path} has no whole cost of '{name}'"));
-            }
             costs.retain(|name, _| table.entry(name).is_some() && (names.is_empty() || names.contains(&name.as_str())));
+            if costs.is_empty() || costs.len() < names.len() {
+                let measured = Vec::from_iter(costs.into_keys());
+                return Err(format!("nothing was written: of what was asked for, {path} has only {measured:?}"));
+            }
             std::fs::write(TABLE, with_costs(&text, &costs))
                 .map_err(|error| format!("cannot write {TABLE}: {error}"))?;
             costs.iter().map(|(name, cost)| format!("{name} now costs {cost}")).collect()
@@ -86,7 +96,11 @@ fn history() -> Result<(usize, String), String> {
 }
 
 fn git(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("git").args(arguments).output().map_err(|error| format!("cannot run git: {error}"))?;
+    let output = Command::new("git")
+        .args(["-c", "core.quotePath=false"])
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("cannot run git: {error}"))?;
     if !output.status.success() {
         let reason = String::from_utf8_lossy(&output.stderr);
         return Err(format!("the choice of suites needs the history of a git checkout: {}", reason.trim()));

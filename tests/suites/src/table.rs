@@ -44,6 +44,7 @@ impl Entry {
     fn set(&mut self, key: &str, values: &[&str]) -> Result<(), String> {
         let words = values.iter().map(|word| (*word).to_owned());
         match (key, values) {
+            ("cost", _) if self.cost != 0 => return Err(format!("'{}' has a cost already", self.name)),
             ("cost", [cost]) => self.cost = cost.parse().map_err(|_| format!("'{cost}' is not a whole number"))?,
             ("part", [part]) => (*part).clone_into(&mut self.part),
             ("tests", _) => self.tests.extend(words),
@@ -64,14 +65,16 @@ impl Table {
     /// Reads the text of the file. An error names the line or the entry.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut table = Self { entries: Vec::new() };
-        for (index, line) in text.lines().enumerate() {
+        for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             table.take_line(line).map_err(|error| format!("line {}: {error}", index + 1))?;
         }
-        let is_incomplete = |entry: &&Entry| entry.cost == 0 || entry.kind != Kind::Fixed && entry.tests.is_empty();
-        match table.entries.iter().find(is_incomplete) {
-            Some(entry) => Err(format!("'{}' lacks its cost or its tests", entry.name)),
-            None => Ok(table),
+        if let Some(entry) = table.entries.iter().find(|entry| entry.cost == 0) {
+            return Err(format!("'{}' lacks its cost", entry.name));
         }
+        if let Some(suite) = table.pool().find(|suite| suite.tests.is_empty() || suite.part == suite.name) {
+            return Err(format!("'{}' lacks its tests, or a part with another name", suite.name));
+        }
+        Ok(table)
     }
 
     fn take_line(&mut self, line: &str) -> Result<(), String> {
@@ -84,7 +87,11 @@ impl Table {
             (["fixed", name], _) => (Kind::Fixed, (*name).to_owned()),
             (["kernel", name], _) => (Kind::Kernel, (*name).to_owned()),
             (["pool", name], _) => (Kind::Pool, (*name).to_owned()),
-            _ => return Err("expected `fixed NAME`, `kernel NAME` or `pool NAME`".to_owned()),
+            _ => {
+                return Err(
+                    "expected `fixed NAME`, `kernel NAME`, `pool NAME`, or an indented line below one".to_owned()
+                );
+            }
         };
         if self.entry(&name).is_some() {
             return Err(format!("'{name}' is there twice"));
@@ -152,7 +159,9 @@ mod tests {
             ("fixed build\n    costs 10\n", "line 2: expected `cost"),
             ("    cost 10\n", "line 1: expected `fixed"),
             ("fixed build\npool build\n", "line 2: 'build' is there twice"),
+            ("fixed build\n    cost 1\n    cost 2\n", "line 3: 'build' has a cost already"),
             ("fixed build\n", "'build' lacks"),
+            ("pool model\n    cost 10\n    tests eras\n", "'model' lacks"),
             ("pool model\n    cost 10\n", "'model' lacks"),
         ] {
             let error = Table::parse(text).unwrap_err();

@@ -53,8 +53,10 @@ fn owner<'a>(table: &'a Table, package: &'a str, program: &'a str, test: &str) -
 impl Times {
     pub fn parse(table: &Table, text: &str) -> Result<Self, String> {
         let mut times = Self::default();
-        for line in text.lines() {
-            times.take_line(table, line).ok_or_else(|| format!("this is not a line of times: {line}"))?;
+        for (index, line) in text.lines().enumerate() {
+            times
+                .take_line(table, line)
+                .ok_or_else(|| format!("line {} does not begin with three times", index + 1))?;
         }
         times.tests.sort_by(|one, other| other.0.total_cmp(&one.0));
         Ok(times)
@@ -62,7 +64,7 @@ impl Times {
 
     fn take_line(&mut self, table: &Table, line: &str) -> Option<()> {
         let mut words = line.split_whitespace();
-        let mut seconds = || words.next()?.parse::<f64>().ok();
+        let mut seconds = || words.next()?.parse::<f64>().ok().filter(|time| (0.0..f64::MAX).contains(time));
         let (wall, cpu) = (seconds()?, seconds()? + seconds()?);
         let sum = match (words.next()?, words.next()) {
             (LIBRARIES, None) => &mut self.libraries,
@@ -136,8 +138,7 @@ fn beside(cost: f64, recorded: u64) -> String {
 mod tests {
     use super::*;
 
-    const TABLE: &str =
-        "fixed build\n cost 100\nfixed cluster\n cost 100\npool slow\n cost 100\n tests moves a_long_test\n";
+    const TABLE: &str = "fixed build\n cost 100\nfixed cluster\n cost 100\npool slow\n cost 100\n part cluster\n tests moves a_long_test\n";
     const TIMES: &str = "9 40 10 build\n\
                          9 1 1 cluster moves-01ab any_test\n\
                          9 2 2 cluster jobs-01ab a_long_test\n\

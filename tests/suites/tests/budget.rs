@@ -61,6 +61,15 @@ fn every_input_exists() {
     }
 }
 
+#[test]
+fn every_suite_belongs_to_a_part_or_a_crate() {
+    let table = table();
+    for part in table.pool().map(|suite| &suite.part) {
+        let has_folder = [root().join("tests").join(part), root().join(part)].iter().any(|folder| folder.is_dir());
+        assert!(has_folder || table.entry(part).is_some(), "there is no part '{part}'");
+    }
+}
+
 /// The integration tests of the tree.
 #[derive(Default)]
 struct Tests {
