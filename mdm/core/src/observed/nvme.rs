@@ -6,7 +6,7 @@ use mdm_api::command::AdminCommand;
 use mdm_api::control::PeerRole;
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
-use mdm_api::ids::{SdcId, SdtId, VolumeId};
+use mdm_api::ids::{SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::io::Unserved;
 use mdm_api::model::{Mapping, Sds};
 use mdm_api::nvme::{
@@ -130,6 +130,17 @@ impl<'a> Paths<'a> {
     pub(crate) fn unreachable(self, sdt: SdtId) -> impl Iterator<Item = &'a Sds> {
         let reported = self.report(sdt).into_iter().flat_map(|report| &report.unreachable);
         reported.filter_map(move |sds| self.state.sds().get(sds)).filter(|sds| sds.connected)
+    }
+
+    /// The running data servers that some host reaches through none of its targets, each with one of these targets.
+    pub(crate) fn servers_out_of_reach(self) -> BTreeMap<SdsId, SdtId> {
+        let mut found = BTreeMap::new();
+        for targets in self.usable().into_values() {
+            let Some(first) = targets.first() else { continue };
+            let is_cut = |sds: &SdsId| targets.iter().all(|sdt| self.unreachable(*sdt).any(|other| other.id == *sds));
+            found.extend(self.unreachable(*first).map(|sds| sds.id).filter(is_cut).map(|sds| (sds, *first)));
+        }
+        found
     }
 
     /// False if there is any sign that the target could not take the mapping over.

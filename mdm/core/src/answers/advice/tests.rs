@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use mdm_api::error::ErrorCode;
-use mdm_api::ids::{PgId, SdsId};
+use mdm_api::ids::{PgId, SdcId, SdsId, SdtId};
+use mdm_api::nvme::{HostPath, IpRole, NvmeCommand, TargetReport};
 use mdm_api::timing::Timing;
 use proptest::prelude::*;
 
@@ -62,6 +63,26 @@ fn a_server_may_be_stopped_while_every_group_has_another_copy() {
     live.pass(5000);
     let advice = ask(&live, Plan::Stop, &["sds2"]).unwrap();
     assert!(!advice.may && text(&advice, "What to do").contains("sds1"), "{advice:?}");
+}
+
+#[test]
+fn no_server_may_be_stopped_whose_groups_could_move_out_of_an_nvme_hosts_reach() {
+    let mut live = system(2);
+    let ip = "10.0.0.9".parse().unwrap();
+    let (name, ips) = ("sdt1".to_owned(), vec![(ip, IpRole::default())]);
+    let add = NvmeCommand::AddTarget { name, protection_domain: None, ips, nvme_port: 4420, discovery_port: 8009 };
+    let target = SdtId(live.world.object(AdminCommand::Nvme(add)));
+    live.world.state.nvme.targets.entry(target).and_modify(|target| target.has_joined = true);
+    let add = NvmeCommand::AddHost { name: None, nqn: "nqn.a".to_owned(), targets_max: 0, addresses_max: 0 };
+    let host = SdcId(live.world.object(AdminCommand::Nvme(add)));
+    let path = HostPath { host, target, controller: 1, from: ip, to: (ip, 4420).into(), host_id: [0; 16] };
+    let sds1 = *live.world.state.sds().keys().next().unwrap();
+    for (unreachable, may) in [(vec![], true), (vec![sds1], false)] {
+        let report = TargetReport { paths: vec![path.clone()], unreachable, ..TargetReport::default() };
+        live.observed.targets.note(&live.world.state, target, report, live.now);
+        let advice = ask(&live, Plan::Stop, &["sds2"]).unwrap();
+        assert!(advice.may == may && text(&advice, "What to do").contains("sdt1") != may, "{advice:?}");
+    }
 }
 
 #[test]

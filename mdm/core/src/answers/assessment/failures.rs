@@ -42,11 +42,15 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// The remedy if a client cannot reach the server of the device.
+    /// The remedy if a client or an NVMe host cannot reach the server of the device.
     fn cut_from_client(&self, device: DeviceId) -> Option<Remedy> {
-        let sds = self.hangs.first().and_then(|_| self.state.sds_of(device))?.id;
-        let hang = self.hangs.iter().find(|hang| hang.unreachable.contains(&sds))?;
-        Some(Remedy::FixLink { from: hang.requester, to: PeerRole::Sds(sds) })
+        if self.hangs.is_empty() && self.out_of_reach.is_empty() {
+            return None;
+        }
+        let sds = self.state.sds_of(device)?.id;
+        let client = self.hangs.iter().find(|hang| hang.unreachable.contains(&sds)).map(|hang| hang.requester);
+        let from = client.or_else(|| self.out_of_reach.get(&sds).copied().map(PeerRole::Sdt))?;
+        Some(Remedy::FixLink { from, to: PeerRole::Sds(sds) })
     }
 
     /// Why an in-sync member cannot be relied on to carry its group.

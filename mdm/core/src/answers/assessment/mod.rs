@@ -15,11 +15,12 @@ use mdm_api::assessment::{Assessment, Impact, Safety};
 use mdm_api::backlog::Backlog;
 use mdm_api::command::Alert;
 use mdm_api::control::DeviceReport;
-use mdm_api::ids::{DeviceId, SdcId, SdtId, VolumeId};
+use mdm_api::ids::{DeviceId, SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::model::Volume;
 
 use crate::answers::alerts;
 use crate::answers::alerts::LeaderView;
+use crate::observed::nvme::Paths;
 use crate::observed::shares::ShareFacts;
 use crate::observed::survey::Survey;
 use crate::observed::waits::Hang;
@@ -68,6 +69,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) locked: BTreeSet<(SdcId, VolumeId)>,
     /// Devices with blocks that no copy has, how many, and the volumes that show them.
     pub(crate) lost_blocks: BTreeMap<DeviceId, (u64, Vec<&'a Volume>)>,
+    /// Data servers that an NVMe host cannot reach, each with a target of that host. No request may have hung yet.
+    out_of_reach: BTreeMap<SdsId, SdtId>,
     /// All other groups have their copies in sync, on devices without any trouble.
     troubled: Vec<&'a PgRecord>,
 }
@@ -76,11 +79,13 @@ impl<'a> Facts<'a> {
     pub(crate) fn of(state: &'a State, view: &'a LeaderView<'a>, survey: &'a Survey<'a>) -> Self {
         let hangs = view.observed.waits.hangs(state, view.observed, view.now);
         let causes = Causes::of(state, view, survey);
+        let out_of_reach = Paths::of(state, view.observed, view.now).servers_out_of_reach();
         let ends = causes.broken_links.iter().flat_map(|(from, to)| [from, to]);
         let cut_off: BTreeSet<_> = ends
             .chain(causes.unheard.keys())
             .chain(causes.stopping.keys())
             .chain(causes.flapping.keys())
+            .chain(out_of_reach.keys())
             .copied()
             .collect();
         let unsound = survey.all().iter().filter(|row| {
@@ -101,6 +106,7 @@ impl<'a> Facts<'a> {
             pathless: BTreeMap::new(),
             locked: BTreeSet::new(),
             lost_blocks: BTreeMap::new(),
+            out_of_reach,
             troubled: state.busy_pgs_or_naming(unsound.map(|row| row.id)),
         };
         let pools = state.storage_pools().values();
