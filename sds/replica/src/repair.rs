@@ -113,8 +113,7 @@ impl Replica {
             repair.fails = true;
             let goes_on = matches!(repair.requester, Requester::Copy { .. } | Requester::Check(_));
             let rest = if goes_on { VecDeque::new() } else { repair.blocks.split_off(1) };
-            // What a scrub found may have been overwritten while this repair waited for its lock.
-            if !matches!(repair.requester, Requester::Scrub { .. }) || self.found.contains(layer, block) {
+            if !matches!(repair.requester, Requester::Scrub { .. }) || self.found.is_lost_without_repair(layer, block) {
                 self.block_is_lost(cx, layer, block); // F16
             }
             if self.others_in_sync().is_empty() {
@@ -215,7 +214,7 @@ impl Replica {
             Requester::Request(request) => self.request_repaired(cx, request, good),
             Requester::Copy { learner, stream } => self.copy_repaired(cx, learner, stream, repair.layer, good),
             Requester::Check(number) => self.check_repaired(cx, number),
-            Requester::Scrub { block } => self.scrub_repair_ended(repair.layer, block),
+            Requester::Scrub { block } => self.scrub_repair_ended(repair.layer, block, good),
         }
     }
 

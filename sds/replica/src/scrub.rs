@@ -27,6 +27,10 @@ enum ScrubRepair {
     Waiting,
     /// The primary that this replica is repairs it.
     Leading,
+    /// The same as the only in-sync copy, which has only spares to ask.
+    LeadingAlone,
+    /// No spare had the block. It is tried again when it is found again, or when another copy is in sync.
+    Postponed,
     /// The primary was asked, under this number.
     Asked { number: u64, at: Nanos },
     /// The good copy is being written.
@@ -49,8 +53,12 @@ impl FoundBlocks {
         self.0.is_empty()
     }
 
-    pub(crate) fn contains(&self, layer: LayerKey, block: u16) -> bool {
-        self.0.contains_key(&(layer, block))
+    /// True if the block counts as lost when its repair fails.
+    ///
+    /// It may have been overwritten while the repair waited for its lock. And the only copy calls a block lost when a
+    /// client's read fails, because a scrub also finds blocks on a disk that is just being unplugged.
+    pub(crate) fn is_lost_without_repair(&self, layer: LayerKey, block: u16) -> bool {
+        self.0.get(&(layer, block)).is_some_and(|found| found.repair != ScrubRepair::LeadingAlone)
     }
 
     pub(crate) fn retain(&mut self, stays: impl Fn(&(LayerKey, u16)) -> bool) {
@@ -59,13 +67,18 @@ impl FoundBlocks {
 
     /// This replica is no longer the primary: the repairs that it began as primary start over.
     pub(crate) fn leads_no_more(&mut self) {
-        let led = self.0.values_mut().filter(|found| found.repair == ScrubRepair::Leading);
-        led.for_each(|found| found.repair = ScrubRepair::Waiting);
+        self.start_over(&[ScrubRepair::Leading, ScrubRepair::LeadingAlone, ScrubRepair::Postponed]);
+    }
+
+    fn start_over(&mut self, stages: &[ScrubRepair]) {
+        let affected = self.0.values_mut().filter(|found| stages.contains(&found.repair));
+        affected.for_each(|found| found.repair = ScrubRepair::Waiting);
     }
 
     /// The next blocks to begin with, as many as may be under way beside those that are.
     fn next(&self) -> Vec<(LayerKey, u16)> {
-        let open = self.0.values().filter(|found| found.repair != ScrubRepair::Waiting).count();
+        let is_open = |found: &&Found| !matches!(found.repair, ScrubRepair::Waiting | ScrubRepair::Postponed);
+        let open = self.0.values().filter(is_open).count();
         let waiting = self.0.iter().filter(|(_, found)| found.repair == ScrubRepair::Waiting);
         waiting.map(|(key, _)| *key).take(SCRUB_REPAIRS_AT_ONCE.saturating_sub(open)).collect()
     }
@@ -74,8 +87,12 @@ impl FoundBlocks {
 impl Replica {
     /// The store found a block bad.
     pub(crate) fn on_bad_block(&mut self, layer: LayerKey, block: u16) {
-        if self.found.0.len() < FOUND_MAX && !self.is_kept() {
-            self.found.0.entry((layer, block)).or_insert(Found { repair: ScrubRepair::Waiting, refused: 0 });
+        if let Some(found) = self.found.0.get_mut(&(layer, block)) {
+            if found.repair == ScrubRepair::Postponed {
+                found.repair = ScrubRepair::Waiting;
+            }
+        } else if self.found.0.len() < FOUND_MAX && !self.is_kept() {
+            self.found.0.insert((layer, block), Found { repair: ScrubRepair::Waiting, refused: 0 });
         }
     }
 
@@ -105,20 +122,35 @@ impl Replica {
     }
 
     fn scrub_repair_as_primary(&mut self, cx: &mut Cx<'_>) {
-        // The only copy calls a block lost when a client's read fails: a scrub also finds blocks on a disk that is just being unplugged.
-        if self.role != Role::Primary || self.in_sync_peers().is_empty() {
+        if self.role != Role::Primary {
             return;
         }
+        let stage = if !self.in_sync_peers().is_empty() {
+            self.found.start_over(&[ScrubRepair::Postponed]);
+            ScrubRepair::Leading
+        } else if self.others_in_sync().is_empty() && !self.spares(cx).is_empty() {
+            // A rebuild would find the block too, but it may wait for space for a long time.
+            ScrubRepair::LeadingAlone
+        } else {
+            return;
+        };
         for (layer, block) in self.found.next() {
             let Some(found) = self.found.0.get_mut(&(layer, block)) else { continue };
-            found.repair = ScrubRepair::Leading;
+            found.repair = stage;
             self.start_repair(cx, Requester::Scrub { block }, layer, vec![block], BlockRange::new(block, 1));
         }
     }
 
     /// A primary has done what it could.
-    pub(crate) fn scrub_repair_ended(&mut self, layer: LayerKey, block: u16) {
-        self.found.0.remove(&(layer, block));
+    pub(crate) fn scrub_repair_ended(&mut self, layer: LayerKey, block: u16, is_repaired: bool) {
+        match self.found.0.get_mut(&(layer, block)) {
+            Some(found) if found.repair == ScrubRepair::LeadingAlone && !is_repaired => {
+                found.repair = ScrubRepair::Postponed;
+            }
+            _ => {
+                self.found.0.remove(&(layer, block));
+            }
+        }
     }
 
     fn scrub_repair_as_secondary(&mut self, cx: &mut Cx<'_>) {

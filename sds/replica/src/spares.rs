@@ -44,7 +44,7 @@ impl SpareSearch {
 }
 
 impl Replica {
-    fn spares(&self, cx: &Cx<'_>) -> Vec<DeviceId> {
+    pub(crate) fn spares(&self, cx: &Cx<'_>) -> Vec<DeviceId> {
         let Some((leader, config)) = self.leader.as_ref().zip(self.config.as_ref()) else { return Vec::new() };
         let is_fed = |id: &DeviceId| leader.members.get(id).is_some_and(|member| member.stage == Stage::Streaming);
         let learners = config.learners.iter().copied().filter(is_fed);

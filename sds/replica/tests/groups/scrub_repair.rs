@@ -179,3 +179,44 @@ fn what_a_returning_member_still_has_heals_what_was_lost_meanwhile() {
     assert!(world.wait(0, op).is_ok());
     world.finish();
 }
+
+/// A pair whose other member has returned, and has no room for what it has missed. Returns the primary too.
+fn with_a_learner_without_room() -> (World, usize) {
+    let mut world = written_with(Options { retained_bytes: 0, ..Options::quiet(2) });
+    let primary = world.primary().unwrap();
+    world.step(1 - primary, Event::WantState);
+    world.run(200, |_| false);
+    world.crash(1 - primary, 9);
+    assert!(world.run(5_000, |world| world.manager.config.isr.len() == 1));
+    let op = world.begin(0, 1, 0, 2, true);
+    world.wait(0, op).unwrap();
+    world.nodes[1 - primary].store.is_full = true;
+    world.start(1 - primary);
+    assert!(world.run(10_000, |world| !world.nodes[1 - primary].store.waiting.is_empty()), "{}", world.state());
+    (world, primary)
+}
+
+#[test]
+fn the_only_copy_is_repaired_from_a_learner_that_waits_for_space() {
+    let (mut world, primary) = with_a_learner_without_room();
+    spoil(&mut world, primary, 1);
+    find(&mut world, primary, 1);
+    assert!(world.run(1_000, |world| world.nodes[primary].store.bad.is_empty()), "{}", world.state());
+    assert_eq!(world.manager.config.isr.len(), 1);
+}
+
+#[test]
+fn the_only_copy_calls_nothing_lost_after_a_scrub_and_asks_again_after_the_next() {
+    let (mut world, primary) = with_a_learner_without_room();
+    spoil(&mut world, primary, 1);
+    spoil(&mut world, 1 - primary, 1);
+    find(&mut world, primary, 1);
+    world.run(1_000, |_| false);
+    assert_eq!(world.nodes[primary].replica.as_ref().unwrap().lost_blocks(), 0);
+
+    world.nodes[1 - primary].store.bad.clear();
+    world.run(1_000, |_| false);
+    assert!(!world.nodes[primary].store.bad.is_empty(), "a bad sector is not read over and over");
+    find(&mut world, primary, 1);
+    assert!(world.run(1_000, |world| world.nodes[primary].store.bad.is_empty()), "{}", world.state());
+}
