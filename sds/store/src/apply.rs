@@ -98,7 +98,7 @@ impl Job {
         self.pg
     }
 
-    /// True if it frees nothing, and changes only blocks and the version of a record (I51).
+    /// True if it frees nothing, and changes only blocks and the version of a record (I55).
     fn only_adds_to(&self, layer: &Layer) -> bool {
         let only_writes = self.targets.iter().all(|target| matches!(target.content, Content::Data { .. }));
         let moves_blocks = self.fresh.iter().any(|(au, _)| layer.present.touches_au(*au));

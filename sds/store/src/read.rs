@@ -19,7 +19,7 @@ use crate::digest::digest;
 use crate::error::{BlockError, StoreError};
 use crate::fetch::Waiter;
 use crate::io::{DiskError, DiskOp, IoClass};
-use crate::layer::Layer;
+use crate::layer::{Layer, follows_snapshot};
 use crate::layout::RECORDS_PER_PAGE;
 use crate::operations::Operation;
 use crate::pack::cache::SegmentKey;
@@ -54,7 +54,8 @@ enum Purpose {
     Digest {
         version: Version,
         zeroed: BlockMap,
-        counts_zeros: bool,
+        /// Zeros count only if they may hide older data. Otherwise they count in every layer after a snapshot.
+        by_content: bool,
     },
     /// An entry's payload, from the journal; without a token to be written again at the head.
     Entry {
@@ -226,8 +227,8 @@ impl Store {
         self.start_read(ReadJob::new(Some(token), Purpose::Checksums, layer, BlockRange::WHOLE), out);
     }
 
-    pub(crate) fn read_digest(&mut self, token: Token, layer: LayerKey, counts_zeros: bool, out: &mut Vec<Action>) {
-        let purpose = Purpose::Digest { version: Version::default(), zeroed: BlockMap::EMPTY, counts_zeros };
+    pub(crate) fn read_digest(&mut self, token: Token, layer: LayerKey, by_content: bool, out: &mut Vec<Action>) {
+        let purpose = Purpose::Digest { version: Version::default(), zeroed: BlockMap::EMPTY, by_content };
         self.start_read(ReadJob::new(Some(token), purpose, layer, BlockRange::WHOLE), out);
     }
 
@@ -249,6 +250,12 @@ impl Store {
             let sources = self.resolve(job.layer, BlockRange::WHOLE, false);
             let zeros = (0..CHUNK_BLOCKS).zip(sources).filter(|(_, source)| matches!(source, Source::Zero(_)));
             *zeroed = zeros.map(|(block, _)| block).collect();
+        }
+        if let Purpose::Digest { zeroed, by_content, .. } = &mut job.purpose
+            && !zeroed.is_empty()
+            && !if *by_content { self.has_older_data(job.layer) } else { follows_snapshot(job.layer) }
+        {
+            *zeroed = BlockMap::EMPTY;
         }
         self.send_read(job, out);
     }
@@ -427,8 +434,8 @@ impl Store {
             let known = job.parts.iter().flat_map(Part::known_checksums).collect();
             return self.answer_entry(job.token, Ok(Answer::Checksums(known)), out);
         }
-        if let Purpose::Digest { version, zeroed, counts_zeros } = &job.purpose {
-            let digest = digest(&job.parts, if *counts_zeros { *zeroed } else { BlockMap::EMPTY });
+        if let Purpose::Digest { version, zeroed, .. } = &job.purpose {
+            let digest = digest(&job.parts, *zeroed);
             let found = LayerDigest { layer: job.layer, version: *version, digest };
             return self.answer_entry(job.token, Ok(Answer::Digest(found)), out);
         }

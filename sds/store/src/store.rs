@@ -37,7 +37,6 @@ use crate::install::Install;
 use crate::io::{DiskDone, DiskError};
 use crate::journal::{Journal, Purpose};
 use crate::kept_sources::KeptSources;
-use crate::layer::follows_snapshot;
 use crate::layers::Layers;
 use crate::layout::Geometry;
 use crate::limits::{
@@ -273,11 +272,11 @@ impl Store {
                 Ok(None)
             }
             Request::Digest { layer } => {
-                self.read_digest(token, layer, follows_snapshot(layer), out);
+                self.read_digest(token, layer, false, out);
                 Ok(None)
             }
             Request::ContentDigest { layer } => {
-                self.read_digest(token, layer, self.has_older_data(layer), out);
+                self.read_digest(token, layer, true, out);
                 Ok(None)
             }
             Request::Capture { layer } => {

@@ -3,7 +3,7 @@
 //! Such a page is *stale*. Its newer checksums stay in memory, so only an opening and the scrub read the log. A *sweep*
 //! rewrites all stale pages in their order, as fast as the log grows. The tail then moves to where the sweep began.
 //!
-//! Always true (I51): a change only adds or overwrites a block. Whatever frees space rewrites its page, so a stale page
+//! Always true (I55): a change only adds or overwrites a block. Whatever frees space rewrites its page, so a stale page
 //! never names a unit that something else has.
 
 pub mod block;
