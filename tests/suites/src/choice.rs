@@ -3,9 +3,9 @@
 use crate::table::{Entry, Kind, Table};
 
 /// The CPU seconds of a run. They take 55 minutes on two slow cores, with a small reserve.
-pub const BUDGET: u64 = 6200;
+pub const BUDGET: u64 = 6100;
 /// The fixed part may take so much of the budget.
-pub const FIXED_COST_MAX: u64 = 5400;
+pub const FIXED_COST_MAX: u64 = 5300;
 
 /// Takes each suite that still fits the budget, in this order:
 ///
