@@ -1,7 +1,8 @@
 //! Adapts an open volume to the NBD server.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use bytes::Bytes;
 use mdm_api::ids::VtreeId;
@@ -9,26 +10,36 @@ use mdm_api::model::{Limits, Volume as VolumeRecord};
 use sdc_client::io::IoError;
 use sdc_client::runtime::Volume;
 use sdc_client::session::Policy;
+use sdc_nbd::attach::Attacher;
 use sdc_nbd::export::{Export, ExportError, Extent, Piece, Zeroing};
 use sdc_volume::content::Content;
 use sdc_volume::metrics::IoMetrics;
 use sdc_volume::volume::OpenVolume;
 pub use sdc_volume::volume::{is_copy, policy};
 use tokio::runtime::Handle;
+use tokio::sync::Mutex;
 
 /// An open volume behind an export. Its own methods are those of [`OpenVolume`], under the names of release 0.2.0.
 pub struct VolumeExport {
     open: Arc<OpenVolume>,
     has_ended: AtomicBool,
+    /// Knows the volume's block device. It is unset while this host can make none.
+    attacher: Arc<OnceLock<Attacher>>,
+    /// Held while the device is prepared for a failed write.
+    failing: Mutex<()>,
 }
 
 impl From<Arc<OpenVolume>> for VolumeExport {
     fn from(volume: Arc<OpenVolume>) -> Self {
-        Self { open: volume, has_ended: AtomicBool::new(false) }
+        Self::with_devices(volume, Arc::default())
     }
 }
 
 impl VolumeExport {
+    pub(crate) fn with_devices(volume: Arc<OpenVolume>, attacher: Arc<OnceLock<Attacher>>) -> Self {
+        Self { open: volume, has_ended: AtomicBool::new(false), attacher, failing: Mutex::default() }
+    }
+
     pub fn new(content: Content, record: &VolumeRecord, limits: Limits, metrics: IoMetrics) -> Self {
         Self::from(Arc::new(OpenVolume::new(content, record, limits, metrics)))
     }
@@ -59,6 +70,21 @@ impl VolumeExport {
             self.note_end();
         }
         nbd_error(error)
+    }
+
+    /// Carries out a write. If it fails, the volume's block device learns that first.
+    async fn change(&self, write: impl Future<Output = Result<(), IoError>>) -> Result<(), ExportError> {
+        let begun = Instant::now();
+        let Err(error) = write.await else { return Ok(()) };
+        let error = self.failed(error);
+        // After `ShuttingDown`, the write is sent again.
+        if let Some(attacher) = self.attacher.get().filter(|_| error != ExportError::ShuttingDown) {
+            let (_turn, volume) = (self.failing.lock().await, self.volume().id());
+            if let Err(error) = attacher.prepare_for_failed_write(volume.0, begun).await {
+                tracing::error!(%volume, %error, "cannot record that a write of the block device has failed");
+            }
+        }
+        Err(error)
     }
 
     pub fn policy(&self) -> Policy {
@@ -115,13 +141,13 @@ impl Export for VolumeExport {
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), ExportError> {
-        self.open.write(offset, data).await.map_err(|error| self.failed(error))
+        self.change(self.open.write(offset, data)).await
     }
 
     async fn write_zeroes(&self, offset: u64, length: u64, how: Zeroing) -> Result<(), ExportError> {
         match (how.keep_allocated, how.fast_only) {
-            (false, _) => self.open.zero(offset, length).await.map_err(|error| self.failed(error)),
-            (true, false) => self.open.write_zeros(offset, length).await.map_err(|error| self.failed(error)),
+            (false, _) => self.change(self.open.zero(offset, length)).await,
+            (true, false) => self.change(self.open.write_zeros(offset, length)).await,
             // Taking space means writing, which is no faster than the client could do itself.
             (true, true) => Err(ExportError::NotSupported),
         }
@@ -133,6 +159,12 @@ impl Export for VolumeExport {
 
     async fn flush(&self) -> Result<(), ExportError> {
         self.open.flush().await.map_err(|error| self.failed(error))
+    }
+
+    /// Every answered write is durable, so this waits for nothing.
+    async fn flush_device(&self) -> Result<(), ExportError> {
+        let has_failed = self.attacher.get().is_some_and(|attacher| attacher.has_failed_write(self.volume().id().0));
+        if has_failed { Err(ExportError::Io) } else { Ok(()) }
     }
 
     async fn cache(&self, offset: u64, length: u64) -> Result<(), ExportError> {

@@ -16,6 +16,7 @@ use sdc_nbd::attach::{AttachConfig, AttachError, Attached, Attacher, WriteCache,
 use sdc_nbd::export::Export;
 use sdc_nbd::serve::Server;
 use sdc_volume::host::Host;
+use sdc_volume::volume::OpenVolume;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -23,6 +24,7 @@ use crate::adopted::{Adopted, Left};
 use crate::config::Config;
 use crate::data_thread::DataThreads;
 use crate::export::{VolumeExport, is_copy};
+use crate::jobs::checks::News;
 use crate::jobs::stores::Stores;
 use crate::keys::Encryption;
 use crate::link::{Reasons, SystemLink};
@@ -48,7 +50,7 @@ pub struct Manager {
     table: Table,
     server: Arc<Server<Table>>,
     attach_config: AttachConfig,
-    attacher: OnceLock<Attacher>,
+    attacher: Arc<OnceLock<Attacher>>,
     adopted: Adopted,
     mover: Mover,
     stores: Stores,
@@ -68,7 +70,6 @@ impl Manager {
     ) -> Self {
         let table = Table::default();
         let server = Arc::new(Server::new(table.clone(), sdc_nbd::limits::Limits::default()));
-        let attacher = OnceLock::new();
         Self {
             host: Host::new(link, threads, metrics, config.encryption.clone()),
             shares: Shares::new(&config),
@@ -79,7 +80,7 @@ impl Manager {
             table,
             server,
             attach_config,
-            attacher,
+            attacher: Arc::default(),
             adopted: Adopted::default(),
             mover: Mover::default(),
         }
@@ -130,6 +131,10 @@ impl Manager {
         }
         let made = Attacher::with_cache(self.attach_config.clone(), probe()?, WriteCache::None)?;
         Ok(self.attacher.get_or_init(|| made).clone())
+    }
+
+    pub(crate) fn export(&self, volume: Arc<OpenVolume>) -> VolumeExport {
+        VolumeExport::with_devices(volume, self.attacher.clone())
     }
 
     /// Follows the map: starts a task for each mapping that appears. `left`: all devices of earlier starts.
@@ -188,7 +193,7 @@ impl Manager {
         }
     }
 
-    /// Has the volume tasks recreate devices that disappeared without this daemon detaching them.
+    /// Has the volume tasks recreate devices that have failed, or have disappeared without this daemon detaching them.
     async fn replace_lost(&self) {
         let Ok(attacher) = self.attacher() else { return };
         let lost = match attacher.lost().await {
@@ -199,10 +204,12 @@ impl Manager {
             let (volume, device) = (&lost.volume.name, lost.device.display());
             if let Err(error) = cleaned {
                 tracing::warn!(%volume, %device, %error, "a device has stopped working; cannot replace it yet");
-                self.set_problem(VolumeId(lost.volume.id), Some(error.to_string()));
+                let has_failed = attacher.has_failed_write(lost.volume.id);
+                let cause = if has_failed { "a write has failed, so the device must be replaced. " } else { "" };
+                self.set_problem(VolumeId(lost.volume.id), Some(format!("{cause}{error}")));
                 continue;
             }
-            tracing::warn!(%volume, %device, "the device was disconnected externally; attaching it again if it is still needed");
+            tracing::warn!(%volume, %device, "the device has failed or was disconnected; attaching it again if it is still needed");
             self.table.change(VolumeId(lost.volume.id), |slot| {
                 if slot.device.as_ref().is_some_and(|device| device.device == lost.device) {
                     slot.device = None;
@@ -425,6 +432,7 @@ impl Manager {
             LocalRequest::BackupStore { name } => self.stores.get(&name).map_or_else(failed, LocalAnswer::BackupStore),
             // The map is pushed as it changes, so a rescan only makes sure that all of it has been acted on.
             LocalRequest::Rescan => {
+                self.stores.note(None, News::Changed);
                 self.replace_lost().await;
                 let map = self.host.link.map().borrow().clone();
                 self.start_volume_tasks(&map);

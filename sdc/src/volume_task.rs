@@ -14,7 +14,6 @@ use sdc_nbd::attach::{AttachError, Pace, VolumeSpec};
 use sdc_nbd::serve::Ending;
 use sdc_volume::mapping::{Frontend, MappedVolume, OpenFailure, Session, SessionEnd, mapping_of};
 
-use crate::export::VolumeExport;
 use crate::manager::Manager;
 use crate::table::Refusal;
 
@@ -44,7 +43,7 @@ struct NbdFrontend<'a> {
 
 impl Frontend for NbdFrontend<'_> {
     async fn serve(&self, mut session: Session) {
-        let export = Arc::new(VolumeExport::from(session.volume().clone()));
+        let export = Arc::new(self.manager.export(session.volume().clone()));
         self.manager.serve(self.volume, session.name(), &export);
         self.follow(&mut session).await;
         export.note_end();

@@ -118,6 +118,10 @@ pub trait Export: Send + Sync + 'static {
     fn trim(&self, offset: u64, length: u64) -> impl Future<Output = Result<(), ExportError>> + Send;
     /// Returns when every change that was answered before the call is durable.
     fn flush(&self) -> impl Future<Output = Result<(), ExportError>> + Send;
+    /// The same for a kernel nbd device that this process has attached.
+    fn flush_device(&self) -> impl Future<Output = Result<(), ExportError>> + Send {
+        self.flush()
+    }
     /// A hint that the range will be read soon.
     fn cache(&self, offset: u64, length: u64) -> impl Future<Output = Result<(), ExportError>> + Send;
     /// Appends extents from `offset` on; at least one, at most up to the end of the export. They may end before

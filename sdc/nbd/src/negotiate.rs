@@ -32,6 +32,8 @@ pub(crate) struct Agreed<E> {
     pub(crate) name: String,
     pub(crate) headers: Headers,
     pub(crate) contexts: Contexts<E>,
+    /// This process has connected, for the kernel's nbd.
+    pub(crate) is_device: bool,
 }
 
 /// What a client wants to know by BLOCK_STATUS.
@@ -268,7 +270,7 @@ impl<X: Exports, R: AsyncRead + Unpin> Talk<'_, X, R> {
     fn agreed(&mut self, name: String, export: Arc<X::Export>) -> Next<X::Export> {
         let chosen = self.chosen.take().filter(|(chosen_for, _)| *chosen_for == name);
         let contexts = chosen.map_or(Contexts::NONE, |(_, contexts)| contexts);
-        Next::Start(Agreed { export, name, headers: self.headers, contexts })
+        Next::Start(Agreed { export, name, headers: self.headers, contexts, is_device: self.security == Security::Own })
     }
 
     async fn export_name(&mut self, payload: &[u8], no_zeroes: bool) -> Result<Next<X::Export>, HandshakeError> {

@@ -61,6 +61,9 @@ enum Command {
         /// SIGKILLs of the data client under load.
         #[arg(long, default_value_t = 1)]
         kills: u32,
+        /// Fences of a file system in use.
+        #[arg(long, default_value_t = 2)]
+        fences: u32,
         /// Run only the steps whose names contain this.
         #[arg(long)]
         only: Option<String>,
@@ -177,6 +180,24 @@ enum Command {
         #[arg(long)]
         until: PathBuf,
     },
+    /// In the guest: append synced records in several ways until the volume is taken away.
+    Records {
+        /// A new directory.
+        directory: PathBuf,
+        /// With --hold, the last syncs wait until this exists.
+        #[arg(long)]
+        until: PathBuf,
+        /// Leave one record of each way unsynced.
+        #[arg(long)]
+        hold: bool,
+    },
+    /// In the guest: check that the records are there that `records` has confirmed.
+    CheckRecords {
+        /// Its directory.
+        directory: PathBuf,
+        /// What it has printed.
+        said: PathBuf,
+    },
     /// In the guest: write stamped blocks to a device and verify them, until a file appears.
     Stamp {
         /// The block device.
@@ -192,8 +213,8 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Run { kernel, side, restarts, kills, only } => {
-            steps::run(&kernel, side, steps::Extent { restarts, kills }, only.as_deref())
+        Command::Run { kernel, side, restarts, kills, fences, only } => {
+            steps::run(&kernel, side, steps::Extent { restarts, kills, fences }, only.as_deref())
         }
         Command::Hosts { kernel, side, disk, only } => hosts::run(&kernel, side, &disk, only.as_deref()),
         Command::Disks { kernel, disk } => kernel.iter().try_for_each(|kernel| hosts::disks::run(kernel, &disk)),
@@ -214,6 +235,8 @@ fn main() -> ExitCode {
         Command::Ask { request } => work::ask(&request),
         Command::Churn { directory, until, threads } => work::churn::run(&directory, &until, threads),
         Command::Check { directory } => work::churn::check(&directory),
+        Command::Records { directory, until, hold } => work::records::run(&directory, &until, hold),
+        Command::CheckRecords { directory, said } => work::records::check(&directory, &said),
         Command::Fio { device, until } => work::fio::run(&device, &until),
         Command::Stamp { device, until, threads } => work::stamp::run(&device, &until, threads),
     };

@@ -31,6 +31,12 @@ fn every_step_holds_on_every_kernel() {
 }
 
 #[test]
+#[ignore = "long: 30 fences on each kernel"]
+fn synced_records_survive_thirty_fences() {
+    run("tests/guest/run", &["devices", "--only", "survives a fence", "--fences", "30"]);
+}
+
+#[test]
 #[ignore = "long: emulates a data server on each kernel"]
 fn nvme_disks_show_their_health_and_survive_their_removal() {
     run("tests/guest/run", &["disks"]);

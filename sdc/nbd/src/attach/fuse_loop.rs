@@ -138,7 +138,7 @@ fn start_holder(
         .arg(&volume.export)
         .arg(volume.size_bytes.to_string())
         .arg(config.holder_threads.to_string())
-        .env(hold::FLUSHES, if cache == WriteCache::None { hold::NO_FLUSHES } else { "on" })
+        .env(hold::FLUSHES, if cache == WriteCache::None { hold::LOCAL_FLUSHES } else { "on" })
         .stdin(Stdio::from(fuse))
         .stderr(Stdio::from(log))
         .output()

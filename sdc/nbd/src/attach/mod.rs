@@ -13,11 +13,13 @@
 //!
 //! Always true: one operation on a volume at a time; a device in use is never taken away unless forced; links exist
 //! only for devices that were ready and are removed before the device; the number of a removed device stays reserved while its
-//! file is mounted somewhere.
+//! file is mounted somewhere; a file system is shut down before it sees a write fail, or its device go.
 
 pub(crate) mod device_setup;
 mod error;
+mod failures;
 pub mod fuse_loop;
+mod helper;
 pub mod links;
 mod loop_device;
 mod motion;
@@ -25,6 +27,7 @@ pub mod nbd;
 pub mod netlink;
 mod pace;
 pub(crate) mod reservation;
+pub(crate) mod shutdown;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -39,6 +42,7 @@ use std::time::{Duration, Instant};
 
 pub use error::AttachError;
 pub(crate) use error::failed;
+use failures::Failures;
 use links::{Links, Named};
 use motion::Motion;
 pub use pace::Pace;
@@ -85,7 +89,7 @@ pub struct AttachConfig {
 pub enum WriteCache {
     /// After a flush.
     Volatile,
-    /// When they are acknowledged. Block devices then send no flushes.
+    /// When they are acknowledged. A flush then only reports whether an earlier write has failed.
     None,
 }
 
@@ -144,6 +148,7 @@ struct Inner {
     mechanism: Mechanism,
     cache: WriteCache,
     records: Records,
+    failures: Failures,
     /// Ids of volumes with an operation in progress.
     working: Mutex<BTreeSet<u64>>,
     /// Told when one is not worked on any more.
@@ -167,8 +172,9 @@ impl Attacher {
     /// As [`Attacher::with_mechanism`]. `cache` applies to devices that are attached from now on.
     pub fn with_cache(config: AttachConfig, mechanism: Mechanism, cache: WriteCache) -> Result<Self, AttachError> {
         let records = Records::open(&config.run_dir)?;
+        let failures = Failures::open(&config.run_dir)?;
         let (working, released, names) = (Mutex::default(), Condvar::new(), Mutex::default());
-        Ok(Self { inner: Arc::new(Inner { config, mechanism, cache, records, working, released, names }) })
+        Ok(Self { inner: Arc::new(Inner { config, mechanism, cache, records, failures, working, released, names }) })
     }
 
     /// What devices are made of here.
@@ -226,8 +232,19 @@ impl Attacher {
         self.blocking(move |inner| inner.rename(names)).await
     }
 
-    /// Devices that somebody else took down, or whose holder died, since they were last looked at. Nothing of them is left
-    /// but where an error says so; these are tried again next time.
+    /// To be called before the users of a volume are told that a write has failed which began at this time. The file systems on its
+    /// device are shut down, and the device is replaced when nobody uses it any more.
+    pub async fn prepare_for_failed_write(&self, id: u64, begun: Instant) -> Result<(), AttachError> {
+        self.blocking(move |inner| inner.prepare_for_failed_write(id, begun)).await
+    }
+
+    /// True if a write has failed since the volume got its device. No flush of that device may succeed.
+    pub fn has_failed_write(&self, id: u64) -> bool {
+        self.inner.failures.has(id)
+    }
+
+    /// Devices that somebody else took down, whose holder died, or on which a write failed, since they were last looked at. Nothing
+    /// of them is left but where an error says so; these are tried again next time.
     pub async fn lost(&self) -> Result<Vec<(Attached, Result<(), AttachError>)>, AttachError> {
         self.blocking(Inner::lost).await
     }
@@ -329,8 +346,9 @@ impl Inner {
             }
             self.clean(&record)?;
         }
+        self.failures.renew(volume.id)?;
         let record = match self.mechanism {
-            Mechanism::Nbd => nbd::attach(&self.config, &self.records, volume, self.cache)?,
+            Mechanism::Nbd => nbd::attach(&self.config, &self.records, volume)?,
             Mechanism::FuseLoop => fuse_loop::attach(&self.config, &self.records, volume, self.cache)?,
         };
         self.link(record, &volume.name)
@@ -402,9 +420,16 @@ impl Inner {
 
     fn detach(&self, volume: &VolumeSpec, force: bool) -> Result<(), AttachError> {
         let _claim = Claim::new(self, volume, CLAIM_TIMEOUT)?;
-        let record = self.record_of(volume)?;
-        if !self.alive(&record)? {
-            return self.clean(&record);
+        self.remove_device(&self.record_of(volume)?, force)
+    }
+
+    /// The caller has claimed the volume.
+    fn remove_device(&self, record: &Record, force: bool) -> Result<(), AttachError> {
+        if !self.alive(record)? {
+            return self.clean(record);
+        }
+        if force {
+            self.shut_down_file_systems(record);
         }
         // Held exclusively from the question to the end, so that nobody mounts it in between.
         let exclusive = match record.mechanism {
@@ -416,12 +441,41 @@ impl Inner {
         self.config.links.remove(&record.volume.name, record.volume.id)?;
         let is_reserved = reservation::reserve(&self.config.holder, &record.device);
         match record.mechanism {
-            Mechanism::Nbd => nbd::detach(&record, exclusive)?,
+            Mechanism::Nbd => nbd::detach(record, exclusive)?,
             // The loop device stays, so its I/O must be made to fail.
-            Mechanism::FuseLoop if is_reserved => fuse_loop::detach(&record, None, true)?,
-            Mechanism::FuseLoop => fuse_loop::detach(&record, exclusive, force)?,
+            Mechanism::FuseLoop if is_reserved => fuse_loop::detach(record, None, true)?,
+            Mechanism::FuseLoop => fuse_loop::detach(record, exclusive, force)?,
         }
-        self.records.remove(record.volume.id)
+        self.forget(record)
+    }
+
+    fn forget(&self, record: &Record) -> Result<(), AttachError> {
+        self.records.remove(record.volume.id)?;
+        self.failures.forget(record.volume.id)
+    }
+
+    fn prepare_for_failed_write(&self, id: u64, begun: Instant) -> Result<(), AttachError> {
+        let Some(record) = self.records.get(id)?.filter(|_| self.failures.is_news(id, begun)) else { return Ok(()) };
+        self.shut_down_file_systems(&record);
+        self.failures.add(id, begun)
+    }
+
+    /// A failure is only logged: the device's requests must fail in any case.
+    fn shut_down_file_systems(&self, record: &Record) {
+        let (volume, device) = (&record.volume.name, record.device.display());
+        let shut_down = || {
+            let mounted = shutdown::find(&record.device).map_err(failed("cannot read the mount tables"))?;
+            // Otherwise the device's number may be another volume's by now.
+            if !mounted.is_empty() && self.alive(record)? {
+                tracing::warn!(%volume, %device, "shutting down the file system, because its writes fail");
+                let results = Vec::from_iter(mounted.iter().map(|own| own.shut_down(&self.config.holder)));
+                results.into_iter().collect::<io::Result<()>>().map_err(failed("cannot shut it down"))?;
+            }
+            Ok::<_, AttachError>(())
+        };
+        if let Err(error) = shut_down() {
+            tracing::error!(%volume, %device, %error, "the file system may confirm changes of directories that are lost");
+        }
     }
 
     fn resize(&self, volume: &VolumeSpec, size_bytes: u64) -> Result<(), AttachError> {
@@ -464,21 +518,22 @@ impl Inner {
             Mechanism::Nbd => {}
             Mechanism::FuseLoop => fuse_loop::clean(&self.config, record)?,
         }
-        self.records.remove(record.volume.id)
+        self.forget(record)
     }
 
     fn lost(&self) -> Result<Vec<(Attached, Result<(), AttachError>)>, AttachError> {
         let mut lost = Vec::new();
+        let works = |record: &Record| Ok::<_, AttachError>(self.alive(record)? && !self.failures.has(record.volume.id));
         for record in self.records.all()?.into_iter().flatten() {
-            if self.alive(&record)? {
+            if works(&record)? {
                 continue;
             }
             // Leave a busy volume to the operation in progress. Read the record again, since it may have changed.
             let Ok(_claim) = Claim::new(self, &record.volume, Duration::ZERO) else { continue };
             if let Some(record) = self.records.get(record.volume.id)?
-                && !self.alive(&record)?
+                && !works(&record)?
             {
-                lost.push((record.attached(), self.clean(&record)));
+                lost.push((record.attached(), self.remove_device(&record, false)));
             }
         }
         Ok(lost)

@@ -18,7 +18,7 @@ use super::device_setup::{Bound, set_up};
 use super::netlink::{Nbd, TIMEOUT_S};
 use super::pace::Pace;
 use super::state::{Mechanism, Record, Records};
-use super::{AttachConfig, AttachError, VolumeSpec, WriteCache, failed, motion};
+use super::{AttachConfig, AttachError, VolumeSpec, failed, motion};
 use crate::client::{Client, ClientError, ExportInfo};
 use crate::wire::flags;
 
@@ -50,20 +50,12 @@ fn sockets(
     Ok((sockets, info))
 }
 
-pub(super) fn attach(
-    config: &AttachConfig,
-    records: &Records,
-    volume: &VolumeSpec,
-    cache: WriteCache,
-) -> Result<Record, AttachError> {
+pub(super) fn attach(config: &AttachConfig, records: &Records, volume: &VolumeSpec) -> Result<Record, AttachError> {
     let (sockets, info) = sockets(config, volume, config.nbd_connections)?;
     if info.size_bytes != volume.size_bytes {
         return Err(AttachError::InvalidSize(volume.size_bytes));
     }
     let mut server_flags = info.flags & !WITHHELD;
-    if cache == WriteCache::None {
-        server_flags &= !(flags::FLUSH | flags::FUA);
-    }
     if volume.read_only {
         server_flags |= flags::READ_ONLY;
     }

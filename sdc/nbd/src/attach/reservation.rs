@@ -4,21 +4,18 @@
 //! the next device as soon as nobody has the old one open. So if such a mount exists when a device is removed, a separate process keeps
 //! the dead device open until the last of these mounts is gone. The process outlives the daemon.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use super::helper;
+
 /// First argument of the process.
 pub(crate) const VERB: &str = "reserve";
-/// How long a detach waits for the process to open the device. Opening may wait for requests that only the detach ends.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two scans of the mount tables.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -49,17 +46,7 @@ impl DeviceFile {
 
     /// True if any mount namespace has one.
     fn is_mounted(&self) -> io::Result<bool> {
-        let mut seen = BTreeSet::new();
-        Ok(fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).any(|process| {
-            // Other entries have no namespace, and neither has a process that ends meanwhile.
-            let Ok(namespace) = fs::read_link(process.join("ns/mnt")) else { return false };
-            if seen.contains(&namespace) {
-                return false;
-            }
-            let Ok(table) = fs::read(process.join("mountinfo")) else { return false };
-            seen.insert(namespace);
-            self.is_in(&String::from_utf8_lossy(&table))
-        }))
+        Ok(helper::mount_tables()?.iter().any(|(_, table)| self.is_in(table)))
     }
 }
 
@@ -79,24 +66,8 @@ fn start(holder: &[OsString], device: &Path) -> io::Result<bool> {
     if !DeviceFile::of(device)?.is_mounted()? {
         return Ok(false);
     }
-    let [program, first @ ..] = holder else { return Err(io::Error::other("no program is configured")) };
-    let mut command = Command::new(program);
-    command.args(first).arg(VERB).arg(device).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = command.spawn()?;
-    let (opened, is_open) = mpsc::channel();
-    thread::Builder::new().spawn(move || {
-        let has_opened = child.stdout.take().is_some_and(|mut output| output.read_exact(&mut [0]).is_ok());
-        // The detach may have stopped waiting.
-        let _late = opened.send(has_opened);
-        match child.wait() {
-            Ok(status) if status.success() => {}
-            ended => tracing::warn!(?ended, "the process that reserved a device number has failed"),
-        }
-    })?;
-    match is_open.recv_timeout(TIMEOUT) {
-        Ok(true) | Err(RecvTimeoutError::Timeout) => Ok(true),
-        Ok(false) | Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the device cannot be opened")),
-    }
+    // Opening the device may wait for requests that only the detach ends.
+    helper::start(holder, VERB, [device.into()]).map(|_| true)
 }
 
 /// The process: `DEVICE`. It prints an empty line when it has opened the device.

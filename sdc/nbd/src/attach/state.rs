@@ -206,7 +206,7 @@ fn read(path: &Path) -> Result<Option<Record>, AttachError> {
     }
 }
 
-fn remove(path: &Path) -> Result<(), AttachError> {
+pub(super) fn remove(path: &Path) -> Result<(), AttachError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(failed(format!("cannot remove {}", path.display()))(error))

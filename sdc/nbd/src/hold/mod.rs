@@ -27,23 +27,23 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use std::process::{Command as Process, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::attach::{device_setup, reservation};
+use crate::attach::{device_setup, reservation, shutdown};
 use crate::client::{Client, ClientError, query};
 use crate::wire::{Command, command_flags, errno};
 use fuse::{FuseRequest, IN_HEADER, IO_ARGUMENTS, MAX_IO};
 
 /// Set for the second of the two processes of a start.
 const STAGE: &str = "ASHLAR_HOLD_STAGE";
-/// Set to [`NO_FLUSHES`] if the server's writes are durable when it answers. Holders of earlier releases ignore it.
+/// Set to [`LOCAL_FLUSHES`] if the server's writes are durable when it answers. Holders of earlier releases ignore it.
 pub(crate) const FLUSHES: &str = "ASHLAR_HOLD_FLUSHES";
-pub(crate) const NO_FLUSHES: &str = "off";
+pub(crate) const LOCAL_FLUSHES: &str = "off";
 /// Each step of a handshake with the server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two attempts to reach the server.
@@ -74,16 +74,22 @@ struct Changes {
     made: AtomicU64,
     /// Of these, how many the server has made durable.
     durable: AtomicU64,
+    /// One of them has failed. See `attach::failures`.
+    has_failed: AtomicBool,
 }
 
 impl Changes {
     /// To be called before the change is answered.
-    fn note(&self) {
+    fn note(&self, outcome: Result<(), i32>) {
         self.made.fetch_add(1, Ordering::SeqCst);
+        self.has_failed.fetch_or(outcome.is_err(), Ordering::SeqCst);
     }
 
     /// Makes durable by `flush` what was noted before.
-    fn sync<E>(&self, flush: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+    fn sync(&self, flush: impl FnOnce() -> Result<(), i32>) -> Result<(), i32> {
+        if self.has_failed.load(Ordering::SeqCst) {
+            return Err(libc::EIO);
+        }
         let made = self.made.load(Ordering::SeqCst);
         if self.durable.load(Ordering::SeqCst) < made {
             flush()?;
@@ -95,8 +101,8 @@ impl Changes {
 
 /// Runs the holder: `arguments` are SOCKET EXPORT SIZE THREADS, the size in bytes, standard input is an open `/dev/fuse` that is mounted.
 ///
-/// With `settle` or `reserve` in front they are those of another task for the daemon, after which it ends: see [`device_setup`] and
-/// [`reservation`].
+/// With `settle`, `reserve` or `shut-down` in front they are those of another task for the daemon, after which it ends: see
+/// [`device_setup`], [`reservation`] and [`shutdown`].
 ///
 /// The program that calls this for `main` is started once by the daemon; it starts itself again in a new session,
 /// prints the new process's id and ends, so that nobody is left to wait for. The second one serves.
@@ -105,6 +111,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> io::Result<()> {
     match arguments.as_slice() {
         [verb, rest @ ..] if verb == device_setup::VERB => return device_setup::main(rest),
         [verb, rest @ ..] if verb == reservation::VERB => return reservation::main(rest),
+        [verb, rest @ ..] if verb == shutdown::VERB => return shutdown::main(rest),
         _ => {}
     }
     let [socket, export, size_bytes, threads] = arguments.as_slice() else {
@@ -125,7 +132,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> io::Result<()> {
         socket: PathBuf::from(socket),
         export,
         size_bytes: AtomicU64::new(size_bytes),
-        needs_flushes: std::env::var_os(FLUSHES).is_none_or(|value| value != NO_FLUSHES),
+        needs_flushes: std::env::var_os(FLUSHES).is_none_or(|value| value != LOCAL_FLUSHES),
         changes: Changes::default(),
     };
     shield();
@@ -231,14 +238,12 @@ fn answer(
         }
         FuseRequest::Write { offset, data } => {
             let done = link.persist(|client| client.write(offset, data));
-            link.target.changes.note();
+            link.target.changes.note(done);
             let size = u32::try_from(data.len()).expect("at most the buffer");
             let written = fuse::written(size);
             reply(done.map(|()| &written[..]))
         }
-        // The kernel then completes all later flushes by itself. The loop device is not set to `write through` instead: that setting
-        // outlives the device's file, and after a `losetup -d` the next user of the device would lose its flushes.
-        FuseRequest::Sync if !link.target.needs_flushes => reply(Err(libc::ENOSYS)),
+        FuseRequest::Sync if !link.target.needs_flushes => reply(link.target.changes.sync(|| Ok(())).map(|()| &[][..])),
         FuseRequest::Sync => {
             let target = link.target;
             let flush = || link.persist(|client| client.command(Command::Flush, 0, 0, 0));
@@ -246,7 +251,7 @@ fn answer(
         }
         FuseRequest::Punch { offset, length, keep_allocated } => {
             let done = link.zero(offset, length, keep_allocated);
-            link.target.changes.note();
+            link.target.changes.note(done);
             reply(done.map(|()| &[][..]))
         }
     }
@@ -354,16 +359,19 @@ mod tests {
             let before = flushes;
             let result = changes.sync(|| {
                 flushes += 1;
-                (0..during).for_each(|_| changes.note());
+                (0..during).for_each(|_| changes.note(Ok(())));
                 outcome
             });
             (result, flushes - before)
         };
         assert_eq!(sync(Ok(()), 0), (Ok(()), 0), "nobody has changed anything");
-        changes.note();
+        changes.note(Ok(()));
         assert_eq!(sync(Err(5), 0), (Err(5), 1));
         assert_eq!(sync(Ok(()), 1), (Ok(()), 1), "still to be done");
         assert_eq!(sync(Ok(()), 0), (Ok(()), 1), "what came while it was flushed may have come too late");
         assert_eq!(sync(Ok(()), 0), (Ok(()), 0));
+        changes.note(Err(libc::ENOSPC));
+        changes.note(Ok(()));
+        assert_eq!(sync(Ok(()), 0), (Err(libc::EIO), 0), "no later write makes up for a failed one");
     }
 }

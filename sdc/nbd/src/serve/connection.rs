@@ -42,6 +42,7 @@ pub(super) struct Connection<E, W> {
     export: Arc<E>,
     headers: Headers,
     contexts: Contexts<E>,
+    is_device: bool,
     writer: Mutex<W>,
     outbox: Outbox<Admission>,
     budget: Arc<Budget>,
@@ -90,6 +91,7 @@ impl<E: Export, W: AsyncWrite + Unpin + Send + 'static> Connection<E, W> {
             export: agreed.export,
             headers: agreed.headers,
             contexts: agreed.contexts,
+            is_device: agreed.is_device,
             writer: Mutex::new(writer),
             outbox: Outbox::new(),
             budget,
@@ -327,6 +329,7 @@ impl<E: Export, W: AsyncWrite + Unpin + Send + 'static> Connection<E, W> {
             Command::Trim => export.trim(offset, length).await,
             Command::Cache => export.cache(offset, length).await,
             // FUA needs nothing: what is answered is durable.
+            Command::Flush if self.is_device => export.flush_device().await,
             Command::Flush => export.flush().await,
             Command::Disconnect => unreachable!("the reader ends at a disconnect"),
         };

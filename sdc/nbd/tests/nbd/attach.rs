@@ -437,3 +437,27 @@ async fn fsync_does_not_reach_a_server_without_a_write_cache() {
     synced.expect("it does not wait for the server").unwrap().unwrap();
     attacher.detach("v1", false).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_system_confirms_nothing_after_a_failed_write_and_its_device_is_replaced_when_it_is_unused() {
+    let Some(mut bench) = Bench::new(16 * MIB).filter(|_| have(&["mkfs.ext4"])) else { return };
+    let (attacher, id, top) = (bench.attacher_with(WriteCache::None), bench.volume.id, bench.path("mnt"));
+    let device = attacher.attach(bench.volume.clone()).await.unwrap().device.display().to_string();
+    fs::create_dir(&top).unwrap();
+    succeed("mkfs.ext4", &["-q", &device]).await;
+    succeed("mount", &[&device, top.to_str().unwrap()]).await;
+    let directory = fs::File::open(&top).unwrap();
+    directory.sync_all().unwrap();
+    // The shutdown writes to the device, and that write now waits.
+    bench.kill();
+    attacher.prepare_for_failed_write(id, std::time::Instant::now()).await.unwrap();
+    bench.start();
+    assert!(directory.sync_all().is_err() && bench.attacher().has_failed_write(id));
+    assert!(matches!(attacher.lost().await.unwrap()[..], [(_, Err(AttachError::Busy { .. }))]));
+    drop(directory);
+    // The process that has shut it down may still hold it.
+    succeed("umount", &["--lazy", top.to_str().unwrap()]).await;
+    let replaced = async { while !matches!(attacher.lost().await.unwrap()[..], [(_, Ok(()))]) {} };
+    tokio::time::timeout(harness::DEADLINE_MIN, replaced).await.unwrap();
+    assert!(!attacher.has_failed_write(id) && attacher.list().await.unwrap().is_empty());
+}

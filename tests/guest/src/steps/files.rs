@@ -34,11 +34,11 @@ pub fn appears(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
         world.run(&format!("[ -b /dev/disk/by-id/emc-vol-{system}-{volume} ]"))?;
     }
     let queue = world.run(
-        "cd /sys/block/$(basename $(readlink /dev/ashlar/plain)); cat backend queue/write_cache queue/discard_granularity ro",
+        "cd /sys/block/$(basename $(readlink /dev/ashlar/plain)); cat backend queue/write_cache queue/fua queue/discard_granularity ro",
     )?;
     let lines: Vec<&str> = queue.lines().collect();
     ensure!(
-        lines.len() == 4 && lines[0].starts_with("ashlar-") && lines[1..] == ["write through", "512", "0"],
+        lines.len() == 5 && lines[0].starts_with("ashlar-") && lines[1..] == ["write back", "1", "512", "0"],
         "{queue}"
     );
     // Zeros before anybody wrote: what a fresh volume reads as.

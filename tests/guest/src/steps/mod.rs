@@ -2,6 +2,7 @@
 
 mod detach;
 mod device;
+mod fences;
 mod files;
 mod names;
 mod restarts;
@@ -25,6 +26,8 @@ pub struct Extent {
     pub restarts: u32,
     /// SIGKILLs under load.
     pub kills: u32,
+    /// Fences of a file system in use.
+    pub fences: u32,
 }
 
 /// Which kernels a step runs on. Emulation is slow, so a step runs once, unless the others need it.
@@ -40,7 +43,7 @@ enum On {
 /// A step: its name, where it runs, and what it does. It says what it measured.
 type Step = (&'static str, On, fn(&mut World<'_>, Extent) -> anyhow::Result<String>);
 
-const STEPS: [Step; 15] = [
+const STEPS: [Step; 17] = [
     ("a mapped volume becomes a block device by itself", On::Every, files::appears),
     ("ext4 and xfs hold what heavy activity left in them", On::Every, files::activity),
     ("a device behaves as disks do", On::First, device::manners),
@@ -54,6 +57,8 @@ const STEPS: [Step; 15] = [
     ("nobody notices restarts and kills of the data client", On::Last, restarts::client),
     ("nobody notices the death of a data server", On::First, restarts::server),
     ("a device in use is not taken away, and taken away by force", On::First, detach::in_use),
+    ("what a sync has confirmed survives a fence", On::Every, fences::synced_records),
+    ("a flush fails after a failed write", On::Last, fences::failed_write),
     ("devices come and go under load", On::Last, detach::many_times),
     ("nothing stale is left after a crash", On::First, detach::after_a_crash),
 ];

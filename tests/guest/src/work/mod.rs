@@ -3,6 +3,7 @@
 pub mod churn;
 pub mod fio;
 pub mod lines;
+pub mod records;
 pub mod stamp;
 
 use std::fs::{File, OpenOptions};

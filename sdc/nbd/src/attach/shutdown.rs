@@ -1,0 +1,131 @@
+//! Shuts down the file systems on a device that is about to fail.
+//!
+//! When ext4 cannot write its journal, it still confirms an `fsync` of a directory, because that sends no flush. A file system
+//! that is shut down confirms nothing. Shutting ext4 down writes to the device, and so may wait for the data client. A separate
+//! process therefore does it, as in [`super::device_setup`].
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, Scope};
+use std::time::Duration;
+
+use super::helper::{self, Started};
+use super::users::partitions;
+
+/// First argument of the process.
+pub(crate) const VERB: &str = "shut-down";
+/// The file systems that can be shut down.
+const KINDS: [&str; 3] = ["ext3", "ext4", "xfs"];
+/// `FS_IOC_SHUTDOWN`, and its flag for "write nothing more".
+const SHUTDOWN: libc::Ioctl = 0x8004_587d;
+const NO_LOG_FLUSH: u32 = 2;
+/// How long a call may take before another one asks whether it has had its effect, and how many calls are made.
+const PAUSE: Duration = Duration::from_millis(20);
+const CALLS_MAX: usize = 200;
+
+/// A file system on the device, and all paths at which it is mounted.
+pub(super) struct Mounted {
+    number: u64,
+    paths: Vec<PathBuf>,
+}
+
+/// The file systems on a device and its partitions, in all mount namespaces that this process can see.
+pub(super) fn find(device: &Path) -> io::Result<Vec<Mounted>> {
+    let disk = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
+    let numbers = partitions(&disk).into_iter().map(|(_, number)| number).chain([device.metadata()?.rdev()]);
+    let tables = helper::mount_tables()?;
+    let mounted = |number| {
+        let name = format!("{}:{}", libc::major(number), libc::minor(number));
+        let paths = tables.iter().flat_map(|(process, table)| {
+            mount_points(table, &name).map(move |point| process.join("root").join(point.trim_start_matches('/')))
+        });
+        Mounted { number, paths: paths.collect() }
+    };
+    Ok(numbers.map(mounted).filter(|own| !own.paths.is_empty()).collect())
+}
+
+/// Where a `mountinfo` has writable file systems of this device number.
+fn mount_points<'a>(table: &'a str, number: &'a str) -> impl Iterator<Item = String> {
+    table.lines().filter_map(move |line| {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let [_, _, own, _, point, ..] = Vec::from_iter(mount.split(' '))[..] else { return None };
+        let [kind, _, options] = Vec::from_iter(file_system.split(' '))[..] else { return None };
+        let is_meant = own == number && KINDS.contains(&kind) && options.starts_with("rw");
+        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+        is_meant.then(|| escapes.iter().fold(point.to_owned(), |point, (escape, plain)| point.replace(escape, plain)))
+    })
+}
+
+impl Mounted {
+    /// Returns when the file system confirms nothing any more.
+    pub(super) fn shut_down(&self, holder: &[OsString]) -> io::Result<()> {
+        let paths = self.paths.iter().map(OsString::from);
+        match helper::start(holder, VERB, [self.number.to_string().into()].into_iter().chain(paths))? {
+            Started::Ready => Ok(()),
+            Started::Late => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+}
+
+/// The process: `NUMBER PATH...`. It prints an empty line when the file system of this device number is shut down.
+pub(crate) fn main(arguments: &[OsString]) -> io::Result<()> {
+    let usage = || io::Error::other("usage: sdc-hold shut-down NUMBER PATH...");
+    let [number, paths @ ..] = arguments else { return Err(usage()) };
+    let number: u64 = number.to_str().and_then(|text| text.parse().ok()).ok_or_else(usage)?;
+    // A mount may be gone, or hidden by another one. Its path may lead to anything then.
+    let is_own = |path: &&OsString| Path::new(path).metadata().is_ok_and(|found| found.dev() == number);
+    let open = |path| File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path).ok();
+    let top =
+        paths.iter().filter(is_own).filter_map(open).find(|top| top.metadata().is_ok_and(|own| own.dev() == number));
+    let top = top.ok_or_else(|| io::Error::other("none of its mounts can be opened"))?;
+    thread::scope(|scope| {
+        call_until_one_returns(scope, &top)?;
+        writeln!(io::stdout())
+    })
+}
+
+/// The first call marks the file system, and may then wait for the device. A call that finds the mark returns at once.
+fn call_until_one_returns<'a>(scope: &'a Scope<'a, '_>, top: &'a File) -> io::Result<()> {
+    let (sender, returned) = mpsc::channel();
+    for _ in 0..CALLS_MAX {
+        let sender = sender.clone();
+        thread::Builder::new().spawn_scoped(scope, move || sender.send(call(top)))?;
+        match returned.recv_timeout(PAUSE) {
+            Ok(result) => return result,
+            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
+#[allow(unsafe_code)]
+fn call(top: &File) -> io::Result<()> {
+    let flags = NO_LOG_FLUSH;
+    // SAFETY: the kernel reads one u32, which lives through the call.
+    match unsafe { libc::ioctl(top.as_raw_fd(), SHUTDOWN, &raw const flags) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_writable_file_systems_of_the_device_are_found_also_below_read_only_mounts() {
+        let table = "30 1 7:1 / /mnt/a\\040b rw - ext4 /dev/loop1 rw,dioread_lock\n\
+                     31 1 7:1 /data /d ro master:2 - ext4 /dev/loop1 rw\n\
+                     32 1 7:11 / /other rw - xfs /dev/loop11 rw\n\
+                     33 1 7:2 / /frozen ro - ext4 /dev/loop2 ro,norecovery\n\
+                     34 1 7:3 / /fat rw - vfat /dev/loop3 rw\n";
+        let points = |number| Vec::from_iter(mount_points(table, number));
+        assert_eq!(points("7:1"), ["/mnt/a b", "/d"]);
+        assert!(points("7:2").is_empty() && points("7:3").is_empty());
+    }
+}
