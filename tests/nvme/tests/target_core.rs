@@ -7,7 +7,7 @@ use mdm_api::epoch::{AttachGeneration, Nanos};
 use mdm_api::map::ClusterMap;
 use nvme_host::sample::{self, HOST_NQN, HOST_WITH_SECRET_NQN, SDT};
 use sdc_client::io::{IoError, IoId, IoOutput};
-use sdc_nvme::command::{AnaState, Status};
+use sdc_nvme::command::{AnaState, Status, opcode};
 use sdc_nvme::host::{self, Identity, NEW_CONTROLLER, Request};
 use sdc_nvme::limits::{COMMAND_MS, DATA_MS, FUSED_MS, OWN_BYTES, STUCK_MS};
 use sdc_nvme::target::{Action, ConnectionId, Event, SessionId, Target};
@@ -170,6 +170,23 @@ fn a_fenced_session_answers_with_path_errors_and_never_repeats_a_command() {
     rig.react();
     assert_eq!(ids.map(|id| rig.status(id)), [Some(Status::PATH_ERROR); 2]);
     assert_eq!((rig.submitted().len(), rig.openers().len()), (2, 0));
+}
+
+#[test]
+fn a_flush_waits_for_no_write_and_fails_once_one_has_failed() {
+    let mut rig = Rig::serving();
+    let flush = |rig: &mut Rig, nsid| {
+        let id = rig.send(IO, &Request::new(opcode::FLUSH, nsid, &[]));
+        rig.status(id)
+    };
+    rig.send(IO, &host::write(1, 0, data(512)));
+    rig.send(IO, &host::read(1, 512, 512));
+    rig.step(Event::Done(rig.submitted()[1], Err(IoError::Medium)));
+    assert_eq!(flush(&mut rig, 1), Some(Status::SUCCESS));
+    rig.step(Event::Done(rig.submitted()[0], Err(IoError::NoSpace)));
+    rig.send(IO, &host::write(1, 0, data(512)));
+    rig.step(Event::Done(rig.submitted()[2], Ok(IoOutput::Done)));
+    assert_eq!([1, u32::MAX].map(|nsid| flush(&mut rig, nsid)), [Some(Status::CAPACITY_EXCEEDED); 2]);
 }
 
 #[test]

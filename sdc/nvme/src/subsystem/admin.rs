@@ -107,7 +107,7 @@ impl Target {
                 return Ok(queue_counts(controller.queues_granted));
             }
             feature::QUEUES | feature::HOST_ID => return Err(Status::OUT_OF_SEQUENCE),
-            feature::RESERVATION_PERSISTENCE if value & 1 == 1 => {}
+            feature::RESERVATION_PERSISTENCE | feature::WRITE_CACHE if value & 1 == 1 => {}
             _ => return Err(Status::INVALID_FIELD),
         }
         Ok(0)
@@ -123,15 +123,11 @@ impl Target {
             feature::ARBITRATION => 7,
             // The upper threshold, in kelvins. The lower one is 0.
             feature::TEMPERATURE if command.dword(11) >> 20 & 3 == 0 => 0xffff,
-            feature::POWER
-            | feature::TEMPERATURE
-            | feature::ERROR_RECOVERY
-            | feature::WRITE_CACHE
-            | feature::WRITE_ATOMICITY => 0,
+            feature::POWER | feature::TEMPERATURE | feature::ERROR_RECOVERY | feature::WRITE_ATOMICITY => 0,
             // No notice of a reservation is sent.
             feature::RESERVATION_MASK => 0b1110,
             feature::QUEUES => queue_counts(controller.queues_granted),
-            feature::RESERVATION_PERSISTENCE => 1,
+            feature::RESERVATION_PERSISTENCE | feature::WRITE_CACHE => 1,
             feature::HOST_ID if command.data_bytes() == 16 => {
                 return Ok(Answer::Data(controller.host_id.to_vec().into()));
             }

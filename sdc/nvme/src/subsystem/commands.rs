@@ -113,9 +113,9 @@ impl Target {
         let key = PathKey { controller, nsid: command.nsid() };
         let admitted = match self.paths.get(&key) {
             _ if is_damaged => Err(Status::TRANSPORT_ERROR),
-            // Every answered write is durable.
-            found if command.opcode() == opcode::FLUSH && (found.is_some() || key.nsid == u32::MAX) => {
-                Err(Status::SUCCESS)
+            Some(path) if command.opcode() == opcode::FLUSH => Err(path.flush(step).unwrap_or(Status::SUCCESS)),
+            None if command.opcode() == opcode::FLUSH && key.nsid == u32::MAX => {
+                Err(self.paths_of(controller).find_map(|(_, path)| path.flush(step)).unwrap_or(Status::SUCCESS))
             }
             None => Err(Status::INVALID_NAMESPACE),
             Some(path) if path.ana == AnaState::Inaccessible => Err(Status::INACCESSIBLE),
@@ -262,6 +262,7 @@ impl Target {
             self.counters.path_errors += u64::from(status.is_path_error());
             self.respond(step, io.connection, io.command.id(), status, 0);
         }
+        self.note_failed_write(&io, status);
         if freed > 0 {
             self.release_memory(io.path, Lane::of(&io.command), freed);
         }

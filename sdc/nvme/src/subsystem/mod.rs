@@ -16,6 +16,7 @@ mod connect;
 mod controller;
 mod events;
 mod execute;
+mod flush;
 mod interface;
 mod links;
 mod memory;

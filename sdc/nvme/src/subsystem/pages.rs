@@ -52,7 +52,8 @@ pub(super) fn controller(system: SystemId, id: u16, controller: &Controller) -> 
         .bytes(512, &[0x66, 0x44]) // SQES, CQES
         .u32(516, NSID_MAX) // NN
         .u16(520, 0x2d) // ONCS: compare, discard, zeros, reservations
-        .u16(522, 1) // FUSES. VWC stays 0: every answered write is durable
+        .u16(522, 1) // FUSES
+        .u8(525, 0x07) // VWC. Answered writes are durable, but hosts must send flushes to learn of failed ones
         .u32(540, VOLUMES_PER_HOST_MAX as u32) // MNAN
         .u32(1792, (64 + CAPSULE_DATA_BYTES_MAX as u32) / 16) // IOCCSZ
         .u32(1796, 1) // IORCSZ

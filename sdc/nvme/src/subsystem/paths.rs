@@ -59,6 +59,8 @@ pub(super) struct Path {
     pub(super) problem: Option<String>,
     /// What hangs in its session.
     pub(super) waiting: Option<Waiting>,
+    /// How a write of this host has failed. Its flushes get the same answer.
+    pub(super) write_failure: Option<Status>,
 }
 
 impl Path {
@@ -80,6 +82,7 @@ impl Path {
             is_doubted: false,
             problem: None,
             waiting: None,
+            write_failure: None,
         }
     }
 }
