@@ -121,7 +121,8 @@ async fn dispatch(api: &Api, endpoint: Endpoint, bytes: &Bytes) -> Reply {
 fn respond(reply: Reply) -> Result<Response<Full<Bytes>>, HungUp> {
     let (status, object) = match reply {
         Reply::Object(object) => (200, object),
-        Reply::Refused(text) => (200, json!({ "Err": text })),
+        // Podman reads only the status. After a 200 it would start the container on a folder of its own.
+        Reply::Refused(text) => (500, json!({ "Err": text })),
         Reply::Bad { status, text } => (status, json!({ "Err": text })),
         Reply::HangUp => return Err(HungUp),
     };

@@ -65,7 +65,7 @@ impl Endpoint {
 pub enum Reply {
     /// The endpoint's own object.
     Object(Value),
-    /// Refused, in words; an error of the request, not of HTTP.
+    /// Refused, in words.
     Refused(String),
     /// Not a request at all.
     Bad {

@@ -32,7 +32,7 @@ pub fn hostile_requests_get_an_error_and_make_nothing(site: &mut Site) -> anyhow
         {
             let (status, answer) = host.request(&path, &json!({"Name": name, "ID": "1"}).to_string())?;
             let why = answer["Err"].as_str().unwrap_or_default();
-            ensure!(status == 200 && !why.is_empty(), "{path} {name:?}: {status} {answer}");
+            ensure!(status == 500 && !why.is_empty(), "{path} {name:?}: {status} {answer}");
         }
         for body in
             ["{", "[]", "7", "\"x\"", "{\"Name\":7}", "{\"Name\":\"x\",\"Opts\":[1]}", "\u{0}", "{\"Name\":\"x\"} {}"]

@@ -13,6 +13,7 @@ mod installed;
 mod killed_at_random;
 mod managed;
 mod many;
+mod podman;
 mod rollback;
 mod swarm;
 mod tls;
@@ -63,6 +64,7 @@ pub const ALL: &[Story] = &[
     short("a_service_of_compose_goes_back", rollback::a_service_of_compose_returns_with_its_image_and_data),
     short("a_service_of_swarm_goes_back", rollback::a_service_of_swarm_returns_with_its_image_and_data),
     short("hostile_requests_make_nothing", hostile::hostile_requests_get_an_error_and_make_nothing),
+    short("podman_starts_no_container_without_its_volume", podman::podman_starts_no_container_without_its_volume),
     long("containers_start_when_the_plugin_is_back", crash::containers_start_when_the_plugin_is_back),
     long("a_warm_volume_is_mounted_soon", many::a_warm_volume_is_mounted_within_300_ms),
     long("nothing_is_left_by_killed_operations", many::nothing_is_left_by_operations_that_were_killed),

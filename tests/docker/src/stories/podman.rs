@@ -1,0 +1,77 @@
+//! Podman as the engine. It reads only the HTTP status of an answer, where Docker also reads `Err`.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{bail, ensure};
+
+use crate::host::Host;
+use crate::shell;
+use crate::site::Site;
+use crate::stories::checklist::sleeper;
+
+/// Podman on a host, with all its files in the host's home.
+struct Podman<'a> {
+    host: &'a Host,
+    home: String,
+    root_file_system: &'a Path,
+}
+
+impl<'a> Podman<'a> {
+    fn set_up(host: &'a Host, root_file_system: &'a Path) -> anyhow::Result<Self> {
+        let home = host.home().join("podman").display().to_string();
+        let timeout_s = 2 * harness::DEADLINE_MIN.as_secs();
+        let settings = format!(
+            "[containers]\ndefault_ulimits = []\n[network]\nnetwork_config_dir = \"{home}/networks\"\n\
+             [engine]\nruntime = \"runc\"\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\nlock_type = \"file\"\n\
+             tmp_dir = \"{home}/tmp\"\nvolume_plugin_timeout = {timeout_s}\n\
+             [engine.volume_plugins]\nashlar = \"/run/docker/plugins/ashlar.sock\"\n"
+        );
+        std::fs::create_dir_all(&home)?;
+        std::fs::write(format!("{home}/containers.conf"), settings)?;
+        Ok(Self { host, home, root_file_system })
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let (mut command, home) = (self.host.inside("podman"), &self.home);
+        command.env("CONTAINERS_CONF", format!("{home}/containers.conf"));
+        command.args(["--root", &format!("{home}/root"), "--runroot", &format!("{home}/run"), "--storage-driver=vfs"]);
+        command.args(arguments);
+        command
+    }
+
+    /// A container with the volume `orders` at `/d`.
+    fn container(&self, script: &str) -> Command {
+        let mut command = self.command(&["run", "--rm", "--network=none", "--volume=orders:/d", "--cgroups=no-conmon"]);
+        // Its default limits may be above those of this process.
+        command.args(["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024", "--cgroup-parent", &self.host.cgroup()]);
+        command.arg("--rootfs").arg(self.root_file_system).args(["/bin/sh", "-c", script]);
+        command
+    }
+}
+
+/// Refusals of `Create`, `Mount` and `Remove` reach Podman's user, and no container writes to another place than its volume.
+pub fn podman_starts_no_container_without_its_volume(site: &mut Site) -> anyhow::Result<()> {
+    let [one, two, ..] = &site.hosts[..] else { bail!("a site has two hosts") };
+    let root_file_system = site.image()?.with_extension("");
+    let podman = Podman::set_up(two, &root_file_system)?;
+    let create = |size| podman.command(&["volume", "create", "--driver=ashlar", "--opt", size, "orders"]);
+    let why = shell::refused(&mut create("size=much"))?;
+    ensure!(why.contains("much"), "{why}");
+    shell::run(&mut create("size=64MiB"))?;
+    shell::run(&mut podman.container("echo one >/d/f"))?;
+    site.demand_clean()?;
+
+    sleeper(one, "c1", &["--volume-driver", "ashlar", "-v", "orders:/d"])?;
+    let why = shell::refused(&mut podman.container("echo two >/d/f"))?;
+    ensure!(why.contains("in use: it is mapped to host host1"), "{why}");
+    two.demand_clean()?;
+    ensure!(!two.home().join("volumes/orders").exists(), "a container could start on this folder");
+    let why = shell::refused(&mut podman.command(&["volume", "rm", "orders"]))?;
+    ensure!(why.contains("host1"), "{why}");
+
+    one.docker(&["rm", "--force", "c1"])?;
+    shell::run(&mut podman.command(&["volume", "reload"]))?;
+    ensure!(shell::run(&mut podman.container("cat /d/f"))? == "one");
+    shell::run(&mut podman.command(&["volume", "rm", "orders"])).map(drop)
+}
