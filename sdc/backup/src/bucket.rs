@@ -2,25 +2,36 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use blake3::Hash;
 use http::{Method, StatusCode};
 use object_store::ClientOptions;
+use object_store::aws::AmazonS3;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
+use object_store::path::Path;
+use object_store::signer::{SignedUrlOptions, Signer};
+use tokio::sync::OnceCell;
 
 use crate::failure::element;
+use crate::lifecycle::Lifecycle;
 
 /// Objects of these classes are listed, but cannot be read.
 const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+/// How long the signature of a request for the lifecycle rules holds.
+const SIGNED_FOR: Duration = Duration::from_secs(900);
 
 /// What the responses of a store have shown.
 #[derive(Debug, Default)]
 pub(crate) struct BucketRules {
     /// Archived objects that nobody has asked about yet.
     archived: Mutex<HashSet<Hash>>,
-    /// A lifecycle rule will delete data.
+    /// For the request that the library lacks.
+    client: OnceLock<HttpClient>,
+    lifecycle: OnceCell<Option<Lifecycle>>,
+    /// A response has announced an expiry. Ceph also does that for rules that delete only noncurrent versions.
     pub(crate) expires: AtomicBool,
     /// Uploads need a checksum.
     pub(crate) needs_checksums: AtomicBool,
@@ -32,6 +43,20 @@ impl BucketRules {
     /// True if the response that has just named this object called it archived.
     pub(crate) fn take_archived(&self, name: &Hash) -> bool {
         self.archived().remove(name)
+    }
+
+    /// The bucket's lifecycle rules. `None` if the server does not tell them, or not to this key.
+    pub(crate) async fn lifecycle(&self, bucket: &AmazonS3) -> Option<&Lifecycle> {
+        let read = async {
+            let options = SignedUrlOptions::default().with_query([("lifecycle", "")]);
+            let url = bucket.signed_url_opts(Method::GET, &Path::default(), SIGNED_FOR, &options).await.ok()?;
+            let request = http::Request::get(url.as_str()).body(Vec::new().into()).ok()?;
+            let body = self.client.get()?.execute(request).await.ok()?.into_body().bytes().await.ok()?;
+            let text = String::from_utf8_lossy(&body);
+            let has_none = element(&text, "Code") == Some("NoSuchLifecycleConfiguration");
+            if has_none { Some(Lifecycle::default()) } else { Lifecycle::parse(&text) }
+        };
+        self.lifecycle.get_or_init(|| read).await.as_ref()
     }
 
     fn archived(&self) -> MutexGuard<'_, HashSet<Hash>> {
@@ -58,7 +83,9 @@ pub(crate) struct Watched<T>(pub(crate) T, pub(crate) Arc<BucketRules>);
 
 impl<T: HttpConnector> HttpConnector for Watched<T> {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Watched(self.0.connect(options)?, self.1.clone())))
+        let client = self.0.connect(options)?;
+        self.1.client.get_or_init(|| client.clone());
+        Ok(HttpClient::new(Watched(client, self.1.clone())))
     }
 }
 
@@ -70,7 +97,11 @@ impl HttpService for Watched<HttpClient> {
         let must_last = object.is_some() || request.uri().path().ends_with("/format");
         let is_head = request.method() == Method::HEAD;
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
-        let response = client.execute(request).await?;
+        let mut response = client.execute(request).await?;
+        // The library would repeat these for minutes, as it does after every status from 500 on.
+        if matches!(response.status(), StatusCode::NOT_IMPLEMENTED | StatusCode::INSUFFICIENT_STORAGE) {
+            *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        }
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         if must_last && header("x-amz-expiration").is_some_and(|value| value.contains("expiry-date")) {
             rules.expires.store(true, Ordering::Relaxed);

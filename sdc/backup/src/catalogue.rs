@@ -4,6 +4,7 @@
 //! a clock that was once wrong would make old content look like the newest from then on.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use blake3::Hash;
@@ -17,6 +18,8 @@ use mdm_net::clock::random_id;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
+use crate::evidence::Listing;
+use crate::failure::Cause;
 use crate::target::Target;
 use crate::{BLOCK_BYTES, BLOCKS_PER_LIST};
 use crate::{claim, names};
@@ -25,9 +28,11 @@ use crate::{claim, names};
 pub const VERIFIED_LABEL: &str = "backup.verified";
 /// See [`spare`].
 const SPARED_LABEL: &str = "backup.spared";
-const FOLDER: &str = "backups";
+pub(crate) const FOLDER: &str = "backups";
 /// A file for each removal after which there was no whole cleaning.
-const REMOVED: &str = "removed";
+pub(crate) const REMOVED: &str = "removed";
+/// No entry is larger.
+const ENTRY_BYTES_MAX: u64 = 64 << 10;
 /// Entries that are read at once.
 const AT_ONCE: usize = 32;
 
@@ -83,9 +88,14 @@ impl Backup {
         }
     }
 
-    /// True if its volume was created in another system.
+    /// The system in which its volume was created.
+    pub(crate) fn origin(&self) -> &str {
+        self.identity().and_then(|identity| identity.split_once('-')).map_or(&self.system, |(origin, _)| origin)
+    }
+
+    /// True if that is another system.
     pub(crate) fn is_of_replica(&self) -> bool {
-        self.identity().and_then(|identity| identity.split_once('-')).is_some_and(|(origin, _)| origin != self.system)
+        self.origin() != self.system
     }
 
     /// The replication group of its volume, and the era of its data.
@@ -126,7 +136,7 @@ pub struct Catalogue {
 }
 
 /// Where a backup stands. A volume's name is one part of the path, whatever it holds.
-fn place(id: &str) -> String {
+pub(crate) fn place(id: &str) -> String {
     let (volume, moment) = id.rsplit_once('/').unwrap_or((id, ""));
     Path::from_iter([FOLDER, volume, moment]).to_string()
 }
@@ -143,7 +153,8 @@ pub async fn add(target: &Target, mut backup: Backup) -> anyhow::Result<(Backup,
             }
             Some(_) => backup.taken_s += 1,
             None => {
-                if target.create(&place, encode(target, &backup)?).await? {
+                if target.create(&place, target.encode_json(&backup)?).await? {
+                    target.witnesses().places().insert(place);
                     return Ok((backup, true));
                 }
             }
@@ -154,24 +165,36 @@ pub async fn add(target: &Target, mut backup: Backup) -> anyhow::Result<(Backup,
 /// All backups, or those of one volume.
 pub async fn all(target: &Target, volume: Option<&str>) -> anyhow::Result<Catalogue> {
     let folder = volume.map_or_else(|| FOLDER.to_owned(), |volume| Path::from_iter([FOLDER, volume]).to_string());
-    let found = target.list(&folder).await?;
-    let places = found.into_iter().map(|(rest, _)| format!("{folder}/{rest}"));
+    let found = target.list_surely(&folder).await?;
+    read_all(target, found.into_iter().map(|(rest, file)| (format!("{folder}/{rest}"), file.size)).collect()).await
+}
+
+/// The entries in these files, which come with their sizes. Files that other programs have left are ignored.
+pub(crate) async fn read_all(target: &Target, mut files: BTreeMap<String, u64>) -> anyhow::Result<Catalogue> {
+    // An entry that somebody has renamed still counts.
+    files.retain(|place, bytes| has_name_of_entry(place) || *bytes <= ENTRY_BYTES_MAX);
     let read = |place: String| async move { anyhow::Ok((read(target, &place).await?, place)) };
-    let mut read = stream::iter(places).map(read).buffered(AT_ONCE);
+    let mut read = stream::iter(files.into_keys()).map(read).buffered(AT_ONCE);
     let mut catalogue = Catalogue::default();
     while let Some((backup, place)) = read.try_next().await? {
         match backup {
             Some(Ok(backup)) => catalogue.backups.push(backup),
-            Some(Err(_)) => {
+            Some(Err(_)) if has_name_of_entry(&place) => {
                 let id = Path::from_url_path(&place).map_or_else(|_| place.clone(), |id| id.to_string());
                 catalogue.damaged.push(id.trim_start_matches(FOLDER).trim_start_matches('/').to_owned());
             }
-            // It was removed meanwhile.
-            None => {}
+            // It is not ours, or was removed meanwhile.
+            Some(Err(_)) | None => {}
         }
     }
     catalogue.backups = in_order(catalogue.backups);
     Ok(catalogue)
+}
+
+/// True for `backups/VOLUME/20260301T140509Z`.
+fn has_name_of_entry(place: &str) -> bool {
+    let [_, _, moment] = Vec::from_iter(place.split('/'))[..] else { return false };
+    moment.replace(|letter: char| letter.is_ascii_digit(), "0") == "00000000T000000Z"
 }
 
 /// All backups that can be read, or those of one volume; the oldest first.
@@ -194,18 +217,25 @@ fn in_order(mut backups: Vec<Backup>) -> Vec<Backup> {
     dated.into_iter().map(|(_, backup)| backup).collect()
 }
 
-/// The backup of this id, or the newest one of the volume that has this name, claim or name in Docker.
+/// As [`find_for`], without a system.
 pub async fn find(target: &Target, id: &str) -> anyhow::Result<Backup> {
+    find_for(target, id, None).await
+}
+
+/// The backup of this id, or the newest one of the volume that has this name, claim or name in Docker. If several systems have such a
+/// volume, the name means that of `system`.
+pub async fn find_for(target: &Target, id: &str, system: Option<&str>) -> anyhow::Result<Backup> {
     if id.contains('/')
         && let Some(found) = read(target, &place(id)).await?
     {
         return found;
     }
     let named = list(target, Some(id)).await?;
-    let is_one_history = named.last().is_some_and(|last| last.era().is_none() && !last.is_of_replica());
+    let last = named.iter().rfind(|backup| system.is_none_or(|own| own == backup.system));
+    let is_one_history = last.is_some_and(|last| last.era().is_none() && !last.is_of_replica());
     // Otherwise the volume may have another name, here or at the other site.
     let known = if is_one_history { named } else { list(target, None).await? };
-    names::newest(&known, id).cloned()
+    names::newest_for(known, id, system)
 }
 
 /// True if the backup is there, and not another one of its second.
@@ -221,25 +251,32 @@ pub(crate) async fn spare(target: &Target, backup: &Backup) -> anyhow::Result<()
     }
     let mut spared = backup.clone();
     spared.labels.insert(SPARED_LABEL.to_owned(), "yes".to_owned());
-    target.store(&place(&backup.id()), encode(target, &spared)?).await
+    target.store(&place(&backup.id()), target.encode_json(&spared)?).await
 }
 
 /// Removes a backup from the catalogue, unless somebody reads it. What only it had is there until the next cleaning.
 pub async fn remove(target: &Target, backup: &Backup) -> anyhow::Result<()> {
+    // The entry is a witness for the last time.
+    Listing::take(target).await?;
+    withdraw(target, backup).await
+}
+
+/// The same without a look at the catalogue.
+pub(crate) async fn withdraw(target: &Target, backup: &Backup) -> anyhow::Result<()> {
     let removal = Removal::begin(target).await?;
     if removal.is_read(backup) {
         target.remove(&removal.place).await?;
         bail!("backup {} is being restored or verified: remove it afterwards", backup.id());
     }
-    target.remove(&place(&backup.id())).await
+    removal.remove(target, &backup.id()).await
 }
 
 /// Removes a backup of which only the id can be read; false if there is none.
 pub async fn remove_damaged(target: &Target, id: &str) -> anyhow::Result<bool> {
     let is_damaged = id.contains('/') && read(target, &place(id)).await?.is_some_and(|found| found.is_err());
     if is_damaged {
-        Removal::begin(target).await?;
-        target.remove(&place(id)).await?;
+        Listing::take(target).await?;
+        Removal::begin(target).await?.remove(target, id).await?;
     }
     Ok(is_damaged)
 }
@@ -296,7 +333,7 @@ pub async fn retire_by_date(
         if removal.is_read(old) {
             retired.read += 1;
         } else {
-            target.remove(&place(&old.id())).await?;
+            removal.remove(target, &old.id()).await?;
             retired.removed += 1;
         }
     }
@@ -307,8 +344,10 @@ pub async fn retire_by_date(
 }
 
 /// A note that a cleaning is due. It stands there before something is removed, and until a whole cleaning has begun after it.
+/// A full store gets it after the removal, if it has room then.
 struct Removal {
     place: String,
+    is_noted: bool,
     /// What must not be removed.
     reads: Vec<claim::Read>,
 }
@@ -317,10 +356,32 @@ impl Removal {
     async fn begin(target: &Target) -> anyhow::Result<Self> {
         let name = format!("{:016x}", random_id()?);
         let place = format!("{REMOVED}/{name}");
-        target.store(&place, Vec::new()).await?;
-        let shown = target.list(REMOVED).await?.into_iter().find(|(other, _)| *other == name);
-        let (_, now) = shown.context("the backup location does not list a file that was just written to it")?;
-        Ok(Self { place, reads: claim::reads(target, &now).await? })
+        let is_noted = Self::note(target, &place).await?;
+        let now = if is_noted {
+            let shown = target.list(REMOVED).await?.into_iter().find(|(other, _)| *other == name);
+            let (_, file) = shown.context("the backup location does not list a file that was just written to it")?;
+            file.last_modified.into()
+        } else {
+            SystemTime::now()
+        };
+        Ok(Self { place, is_noted, reads: claim::reads(target, now).await? })
+    }
+
+    /// False if the store is full.
+    async fn note(target: &Target, place: &str) -> anyhow::Result<bool> {
+        match target.store(place, Vec::new()).await {
+            Err(error) if Cause::of(&error) == Cause::Full => Ok(false),
+            stored => stored.map(|()| true),
+        }
+    }
+
+    async fn remove(&self, target: &Target, id: &str) -> anyhow::Result<()> {
+        target.remove(&place(id)).await?;
+        target.witnesses().places().remove(&place(id));
+        if !self.is_noted {
+            Self::note(target, &self.place).await?;
+        }
+        Ok(())
     }
 
     fn is_read(&self, backup: &Backup) -> bool {
@@ -333,18 +394,17 @@ pub(crate) async fn removals(target: &Target) -> anyhow::Result<Vec<String>> {
     Ok(target.list(REMOVED).await?.into_iter().map(|(name, _)| format!("{REMOVED}/{name}")).collect())
 }
 
-/// Without a key, people can read the entry too.
-fn encode(target: &Target, backup: &Backup) -> anyhow::Result<Vec<u8>> {
-    let text = serde_json::to_vec_pretty(backup)?;
-    if target.codec().encrypts() { target.codec().encode(&text) } else { Ok(text) }
-}
-
-/// What stands there, if something does: a backup, or why it cannot be read.
+/// What stands there, if something does: a backup, or why it cannot be read. Either bad news takes two answers.
 async fn read(target: &Target, place: &str) -> anyhow::Result<Option<anyhow::Result<Backup>>> {
-    let Some(stored) = target.fetch(place).await? else { return Ok(None) };
-    let text = if target.codec().encrypts() { target.codec().decode(&stored) } else { Ok(stored.to_vec()) };
-    let parsed = text.and_then(|text| Ok(serde_json::from_slice(&text)?));
-    Ok(Some(parsed.with_context(|| format!("catalogue entry {place} is damaged: remove this backup"))))
+    let once = async || anyhow::Ok(target.fetch(place).await?.map(|stored| target.decode_json(&stored)));
+    let found = match once().await? {
+        Some(Ok(backup)) => Some(Ok(backup)),
+        first => once().await?.or(first),
+    };
+    if found.is_some() {
+        target.witnesses().places().insert(place.to_owned());
+    }
+    Ok(found.map(|found| found.with_context(|| format!("catalogue entry {place} is damaged: remove this backup"))))
 }
 
 #[cfg(test)]

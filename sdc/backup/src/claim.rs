@@ -15,10 +15,14 @@
 //! up if its claim is gone.
 //!
 //! Claims of earlier releases are empty. Their cleanups cannot be stopped, so a backup does not start while one runs.
+//!
+//! A full store takes no claim. A cleanup then begins without one, and writes it as soon as it has freed enough. Until then, it looks
+//! for backups before and after each deletion.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::{Either, select};
@@ -27,6 +31,7 @@ use object_store::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{self, Backup};
+use crate::failure::Cause;
 use crate::owner::Owner;
 use crate::progress::Progress;
 use crate::target::Target;
@@ -123,59 +128,76 @@ impl Other {
     fn refuse(&self, what: &str) -> anyhow::Result<()> {
         let host = self.record.owner.as_ref().map_or_else(String::new, |owner| format!(" on host {}", owner.host));
         let minutes = LIFETIME.saturating_sub(self.silent).as_secs().div_ceil(60);
-        bail!(
+        bail!(Conflict(format!(
             "{what} is in progress at the backup location ({}{host}): try again when it has ended, or in {minutes} min if it was killed",
             self.place
-        )
+        )))
     }
 }
 
-/// All claims but this one. `now`: something that was just written at the target.
-async fn others(target: &Target, own: &str, now: &ObjectMeta) -> anyhow::Result<Vec<Other>> {
+/// The time between two moments, whichever is first.
+pub(crate) fn between(one: SystemTime, other: SystemTime) -> Duration {
+    one.duration_since(other).unwrap_or_else(|error| error.duration())
+}
+
+/// The listed claims but this one. `now`: the time by the target's clock, if it is known.
+async fn others(
+    target: &Target,
+    listed: Vec<(String, ObjectMeta)>,
+    own: &str,
+    now: SystemTime,
+) -> anyhow::Result<Vec<Other>> {
     let mut others = Vec::new();
-    for (name, object) in target.list(FOLDER).await? {
+    for (name, object) in listed {
         let place = format!("{FOLDER}/{name}");
         // One that is gone has ended.
         if place != own
-            && let Some(text) = target.fetch(&place).await?
+            && let Some(text) = target.fetch_surely(&place).await?
         {
-            let silent = now.last_modified.signed_duration_since(object.last_modified).abs();
-            others.push(Other { place, record: Record::parse(&text), silent: silent.to_std()? });
+            let silent = between(now, object.last_modified.into());
+            others.push(Other { place, record: Record::parse(&text), silent });
         }
     }
     Ok(others)
 }
 
-/// The backups that are being read. `now`: something that was just written at the target.
-pub(crate) async fn reads(target: &Target, now: &ObjectMeta) -> anyhow::Result<Vec<Read>> {
-    let others = others(target, "", now).await?;
+/// True if a backup or a cleanup seems to be running.
+pub(crate) async fn is_busy(target: &Target) -> anyhow::Result<bool> {
+    let others = others(target, target.list(FOLDER).await?, "", SystemTime::now()).await?;
+    Ok(others.iter().any(|other| !other.is_dead() && !other.is("reads")))
+}
+
+/// The backups that are being read.
+pub(crate) async fn reads(target: &Target, now: SystemTime) -> anyhow::Result<Vec<Read>> {
+    let others = others(target, target.list_surely(FOLDER).await?, "", now).await?;
     Ok(others.into_iter().filter(|other| !other.is_dead()).filter_map(|other| other.record.reads).collect())
 }
 
-/// A claim that counts no more.
+/// Other work prevents a claim, or the claim counts no more.
 #[derive(Debug)]
-struct Lost(&'static str);
+pub(crate) struct Conflict(String);
 
-impl std::fmt::Display for Lost {
+impl std::fmt::Display for Conflict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.0)
+        f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Lost {}
+impl std::error::Error for Conflict {}
 
 /// The right to do it, until it is given back.
 pub struct Claim {
     place: String,
     kind: &'static str,
     record: Vec<u8>,
-    /// As the target shows it.
-    object: ObjectMeta,
+    is_written: AtomicBool,
+    /// By the target's clock, unless it was not written then.
+    taken_at: SystemTime,
     times: Mutex<Times>,
 }
 
 /// By the host's clock.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Times {
     renewed: Duration,
     seen: Duration,
@@ -184,6 +206,28 @@ struct Times {
 impl Claim {
     /// Writes a claim for this work. Fails, naming the other claim, if one conflicts.
     pub async fn take(target: &Target, work: Work<'_>, progress: &Progress) -> anyhow::Result<Self> {
+        let mut claim = Self::unwritten(work)?;
+        claim.write(target).await?;
+        match look(target, work, &claim.place, progress).await {
+            Ok(now) => claim.taken_at = now,
+            Err(error) => {
+                claim.give_back(target, progress).await;
+                return Err(error);
+            }
+        }
+        Ok(claim)
+    }
+
+    /// The claim of a cleanup in a full store. Each [`Self::check`] tries to write it.
+    pub(crate) async fn take_when_there_is_room(target: &Target, progress: &Progress) -> anyhow::Result<Self> {
+        let claim = Self::unwritten(Work::Cleans)?;
+        // If this host's clock is wrong, a living backup loses its claim, and notices that.
+        let others = others(target, target.list_surely(FOLDER).await?, "", claim.taken_at).await?;
+        resolve(target, Work::Cleans, others, progress).await.map(|()| claim)
+    }
+
+    /// A claim that nobody sees, and that needs no renewal.
+    pub(crate) fn unwritten(work: Work<'_>) -> anyhow::Result<Self> {
         let reads = match work {
             Work::Reads(backup) => Some(Read { id: backup.id(), lists: backup.lists.clone() }),
             _ => None,
@@ -191,21 +235,24 @@ impl Claim {
         let record = serde_json::to_vec(&Record { owner: Owner::own(), reads, stop: false })?;
         let kind = work.kind();
         let place = format!("{FOLDER}/{kind}-{:016x}", random_id()?);
-        let now = target.clock().now();
-        let times = Mutex::new(Times { renewed: now, seen: now });
-        target.store(&place, record.clone()).await?;
-        match look(target, work, &place, progress).await {
-            Ok(object) => Ok(Self { place, kind, record, object, times }),
-            Err(error) => {
-                give_back(target, &place, progress).await;
-                Err(error)
-            }
-        }
+        Ok(Self { place, kind, record, is_written: false.into(), taken_at: SystemTime::now(), times: Mutex::default() })
     }
 
-    /// What the target says of the claim: the time, by its clock.
-    pub(crate) fn object(&self) -> &ObjectMeta {
-        &self.object
+    async fn write(&self, target: &Target) -> anyhow::Result<()> {
+        let now = target.clock().now();
+        target.store(&self.place, self.record.clone()).await?;
+        *self.times.lock().unwrap_or_else(PoisonError::into_inner) = Times { renewed: now, seen: now };
+        self.is_written.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub(crate) fn is_written(&self) -> bool {
+        self.is_written.load(Ordering::Relaxed)
+    }
+
+    /// When it was taken.
+    pub(crate) fn now(&self) -> SystemTime {
+        self.taken_at
     }
 
     fn times(&self) -> Times {
@@ -219,7 +266,7 @@ impl Claim {
                 target.clock().sleep(PAUSE).await;
                 // Where the target cannot be asked, the work finds out, or this is silent for too long.
                 if let Err(error) = self.renew(target).await
-                    && error.is::<Lost>()
+                    && error.is::<Conflict>()
                 {
                     return error;
                 }
@@ -235,7 +282,7 @@ impl Claim {
     pub async fn renew(&self, target: &Target) -> anyhow::Result<()> {
         let now = target.clock().now();
         let times = self.times();
-        if now.saturating_sub(times.seen) < PAUSE {
+        if now.saturating_sub(times.seen) < PAUSE || !self.is_written() {
             return Ok(());
         }
         // A reader need not check its claim: data that it reads successfully is valid even if the claim was lost.
@@ -254,22 +301,29 @@ impl Claim {
     /// Fails if others may count no more with this: of a backup, before it is added to the catalogue; of a cleaning, before it
     /// removes something.
     pub async fn check(&self, target: &Target) -> anyhow::Result<()> {
+        let started = || Conflict("a backup has started at the same location".to_owned());
+        let is_backup = |(name, _): &(String, ObjectMeta)| name.starts_with("saves-");
+        if !self.is_written() {
+            match self.write(target).await {
+                Err(error) if Cause::of(&error) != Cause::Full => return Err(error),
+                _ => ensure!(!target.list_surely(FOLDER).await?.iter().any(is_backup), started()),
+            }
+            return Ok(());
+        }
         let silent = target.clock().now().saturating_sub(self.times().renewed);
         let lost = "this backup was idle for too long and was given up: start it again, it continues where it stopped";
-        ensure!(silent <= SILENT_MAX, Lost(lost));
-        let text = target.fetch(&self.place).await?.context(Lost(lost))?;
+        ensure!(silent <= SILENT_MAX, Conflict(lost.to_owned()));
+        let text = target.fetch_surely(&self.place).await?.with_context(|| Conflict(lost.to_owned()))?;
         if self.kind == "cleans" {
             // Those of earlier releases do not say that they want it to stop.
-            let is_alone = !Record::parse(&text).stop
-                && target.list(FOLDER).await?.iter().all(|(name, _)| !name.starts_with("saves-"));
-            ensure!(is_alone, Lost("a backup has started at the same location"));
+            ensure!(!Record::parse(&text).stop && !target.list(FOLDER).await?.iter().any(is_backup), started());
         }
         Ok(())
     }
 
     /// True if somebody has removed it.
     pub(crate) async fn is_gone(&self, target: &Target) -> anyhow::Result<bool> {
-        Ok(target.fetch(&self.place).await?.is_none())
+        Ok(self.is_written() && target.fetch_surely(&self.place).await?.is_none())
     }
 
     /// It is over.
@@ -285,14 +339,20 @@ async fn give_back(target: &Target, place: &str, progress: &Progress) {
     }
 }
 
-/// Resolves conflicts with other claims, and returns the target's metadata of our own claim.
-async fn look(target: &Target, work: Work<'_>, own: &str, progress: &Progress) -> anyhow::Result<ObjectMeta> {
-    let shown = target.list(FOLDER).await?.into_iter().find(|(name, _)| own.ends_with(name));
+/// Resolves conflicts with other claims, and returns when our own claim was written, by the target's clock.
+async fn look(target: &Target, work: Work<'_>, own: &str, progress: &Progress) -> anyhow::Result<SystemTime> {
+    let listed = target.list_surely(FOLDER).await?;
+    let shown = listed.iter().find(|(name, _)| own.ends_with(name));
     let (_, object) = shown.context("the backup location does not list a file that was just written to it")?;
-    if matches!(work, Work::Reads(_)) {
-        return Ok(object);
+    let now = object.last_modified.into();
+    if !matches!(work, Work::Reads(_)) {
+        resolve(target, work, others(target, listed, own, now).await?, progress).await?;
     }
-    for other in others(target, own, &object).await? {
+    Ok(now)
+}
+
+async fn resolve(target: &Target, work: Work<'_>, others: Vec<Other>, progress: &Progress) -> anyhow::Result<()> {
+    for other in others {
         match work {
             Work::Cleans if other.is_dead() => target.remove(&other.place).await?,
             Work::Cleans if other.is("cleans") => other.refuse("a removal of backups")?,
@@ -301,7 +361,7 @@ async fn look(target: &Target, work: Work<'_>, own: &str, progress: &Progress) -
             _ => {}
         }
     }
-    Ok(object)
+    Ok(())
 }
 
 /// Has a cleaning stop, and returns when it removes nothing any more.
@@ -325,7 +385,7 @@ async fn stop(target: &Target, cleaning: Other, progress: &Progress) -> anyhow::
     // It also stops when it sees this backup's claim. An order that is written just as it ends would bring its claim back.
     let ordered_at = target.clock().now() + if cleaning.has_ended() { Duration::ZERO } else { ORDERED_AFTER };
     // It removes its claim when it has stopped. Others may wait for that too, so the claim stays until then.
-    while let Some(text) = target.fetch(&cleaning.place).await? {
+    while let Some(text) = target.fetch_surely(&cleaning.place).await? {
         if target.clock().now() < ordered_at {
             target.clock().sleep(LOOK).await;
             continue;

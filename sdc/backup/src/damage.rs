@@ -10,7 +10,7 @@ use mdm_net::clock::random_id;
 use crate::failure::Cause;
 use crate::target::{Damaged, Target, parse_names};
 
-const FOLDER: &str = "damaged";
+pub(crate) const FOLDER: &str = "damaged";
 
 /// The objects recorded as damaged, and those rewritten since.
 #[derive(Default)]
@@ -33,6 +33,15 @@ impl Damage {
             }
         }
         Ok(damage)
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Hash> {
+        self.names.iter()
+    }
+
+    /// The files in which they are recorded.
+    pub(crate) fn places(&self) -> impl Iterator<Item = &String> {
+        self.files.iter().map(|(place, _)| place)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -70,8 +79,12 @@ impl Damage {
 
 /// Notes objects that are damaged or missing.
 pub(crate) async fn note(target: &Target, names: impl IntoIterator<Item = Hash>) -> anyhow::Result<()> {
+    let mut names = names.into_iter().peekable();
+    if names.peek().is_none() {
+        return Ok(());
+    }
     let known = Damage::read(target).await?;
-    let new: Vec<Hash> = names.into_iter().filter(|name| !known.has(name)).collect();
+    let new: Vec<Hash> = names.filter(|name| !known.has(name)).collect();
     write(target, &new).await
 }
 

@@ -8,6 +8,14 @@ use rustix::io::Errno;
 
 /// The part of a response that is quoted, in characters.
 const QUOTED_MAX: usize = 160;
+/// How Ceph, MinIO and others say that a bucket is full.
+const FULL_CODES: [&str; 5] = [
+    "QuotaExceeded",
+    "InsufficientCapacity",
+    "InsufficientStorage",
+    "XMinioStorageFull",
+    "XMinioAdminBucketQuotaExceeded",
+];
 
 /// The failures that have a remedy of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +26,8 @@ pub(crate) enum Cause {
     Archived,
     /// The key or the user may not do this.
     Denied,
+    /// There is no space, or a quota is used up.
+    Full,
     /// A bucket with Object Lock answers so to an upload without a checksum.
     InvalidRequest,
     Other,
@@ -55,6 +65,8 @@ impl StoreError {
         let errno = causes.iter().find_map(|cause| Errno::from_io_error(cause.downcast_ref()?));
         let cause = match (code, errno) {
             (_, Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)) => Cause::BadSector,
+            (_, Some(Errno::NOSPC | Errno::DQUOT)) => Cause::Full,
+            (Some(code), _) if FULL_CODES.contains(&code) => Cause::Full,
             (Some("InvalidObjectState"), _) => Cause::Archived,
             (Some("AccessDenied"), _) | (_, Some(Errno::PERM)) => Cause::Denied,
             (Some("InvalidRequest" | "MissingContentMD5"), _) => Cause::InvalidRequest,
@@ -89,6 +101,7 @@ fn advice(code: &str) -> Option<&'static str> {
         "AccessDenied" => "check that this key may list, read, write and delete the objects of the bucket",
         "InvalidObjectState" => "the object is archived; restore it with the tools of your S3 service first",
         "RequestTimeTooSkewed" => "set the clock of this host",
+        _ if FULL_CODES.contains(&code) => "the bucket is full; give it more space, or remove backups",
         _ => return None,
     })
 }

@@ -12,7 +12,7 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`target`] | the place, and what stands where in it; `s3`, `bucket` and `failure` know buckets |
+//! | [`target`] | the place, and what stands where in it; `s3`, `bucket`, `lifecycle` and `failure` know buckets |
 //! | [`codec`] | one object: its name, compression, encryption |
 //! | [`catalogue`] | which backups there are; `names` finds the one that a name means |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |
@@ -20,7 +20,9 @@
 //! | [`copier`], [`objects`] | what a backup writes, and what it shares after a check |
 //! | [`checkpoint`] | where an interrupted backup continues |
 //! | [`retention`] | the removal of old backups after a new one |
-//! | [`used`], [`staged`] | what a cleaning leaves, and what it takes away beside objects |
+//! | [`needs`], [`used`], [`staged`] | what a cleaning leaves, and what it takes away beside objects |
+//! | [`evidence`] | which answers of a store a deletion may rest on |
+//! | [`check`], [`summary`] | the state of a store |
 //! | [`claim`], [`owner`], [`clock`] | why they do not get in each other's way |
 //! | [`damage`] | how damaged objects become whole again |
 //! | [`pace`] | how many requests there are at once |
@@ -31,6 +33,7 @@
 
 mod bucket;
 pub mod catalogue;
+pub mod check;
 mod checkpoint;
 pub mod claim;
 pub mod clean;
@@ -38,9 +41,12 @@ pub mod clock;
 pub mod codec;
 mod copier;
 mod damage;
+mod evidence;
 mod failure;
+mod lifecycle;
 mod list;
 mod names;
+mod needs;
 mod objects;
 mod owner;
 mod pace;
@@ -51,6 +57,7 @@ pub mod retention;
 pub mod s3;
 pub mod save;
 mod staged;
+mod summary;
 pub mod target;
 mod used;
 pub mod verify;

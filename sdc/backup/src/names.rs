@@ -1,5 +1,5 @@
 //! Finds the backup that the name of a volume means. A store does not know which site is the source, so a name with
-//! two possible meanings is refused (I48).
+//! two possible meanings is refused (I48). Several systems may share a store, and each may have a volume of the name.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,32 @@ use anyhow::{Context, bail};
 
 use crate::catalogue::Backup;
 
-/// `all`: the oldest first.
-pub(crate) fn newest<'a>(all: &'a [Backup], name: &str) -> anyhow::Result<&'a Backup> {
+/// The backup that the name means to a user of `system`. `all`: the oldest first.
+pub(crate) fn newest_for(mut all: Vec<Backup>, name: &str, system: Option<&str>) -> anyhow::Result<Backup> {
+    let has_alias = |backup: &Backup| [backup.claim(), backup.container_name()].contains(&Some(name));
+    let is_alias = all.iter().all(|backup| backup.volume != name);
+    let named = newest_of_each(all.iter().filter(|own| own.volume == name || is_alias && has_alias(own)));
+    let mut of_system = all.iter().filter(|backup| Some(backup.system.as_str()) == system);
+    // A replica may have another name than its source.
+    let own = (of_system.clone().rfind(|backup| backup.volume == name))
+        .or_else(|| of_system.clone().rfind(|backup| has_alias(backup)))
+        .or_else(|| of_system.rfind(|backup| named.iter().any(|other| backup.is_of_same_volume(other))));
+    match own.map(|own| (own.system.clone(), own.origin().to_owned())) {
+        Some((system, origin)) => all.retain(|backup| backup.system == system || backup.origin() == origin),
+        None if named.iter().any(|backup| backup.origin() != named[0].origin()) => {
+            bail!("several systems have a volume {name}: name a backup by its id; their newest are {}", listed(named))
+        }
+        None => {}
+    }
+    newest(&all, name).cloned()
+}
+
+fn listed(backups: Vec<&Backup>) -> String {
+    Vec::from_iter(backups.into_iter().map(|own| format!("{} of system {}", own.id(), own.system))).join(", ")
+}
+
+/// The same among the backups of one system and its peers.
+fn newest<'a>(all: &'a [Backup], name: &str) -> anyhow::Result<&'a Backup> {
     let is_alias = all.iter().all(|backup| backup.volume != name);
     let has_name = |own: &&Backup| {
         if is_alias { [own.claim(), own.container_name()].contains(&Some(name)) } else { own.volume == name }
@@ -21,8 +45,7 @@ pub(crate) fn newest<'a>(all: &'a [Backup], name: &str) -> anyhow::Result<&'a Ba
     let related = Vec::from_iter(all.iter().filter(|own| named.iter().any(|other| own.is_of_same_volume(other))));
     let found = if last.era().is_some() { in_group(last, &related) } else { outside_groups(last, &related) };
     let Some(found) = found else {
-        let described = |own: &Backup| format!("{} of system {}", own.id(), own.system);
-        let ids = Vec::from_iter(newest_of_each(related.into_iter()).into_iter().map(described)).join(", ");
+        let ids = listed(newest_of_each(related.into_iter()));
         bail!("two systems have their own version of {name}: name a backup by its id; their newest are {ids}");
     };
     // A backup from before 0.4.0 has no identity, but a later one of its volume may.
@@ -68,8 +91,12 @@ mod tests {
 
     use super::*;
 
-    /// What `db` means. Each backup is `SYSTEM NAME IDENTITY [ERA]`, and its time is its place.
     fn meaning(backups: &[&str]) -> Result<u64, String> {
+        meaning_for(None, backups)
+    }
+
+    /// What `db` means. Each backup is `SYSTEM NAME IDENTITY [ERA]`, and its time is its place.
+    fn meaning_for(system: Option<&str>, backups: &[&str]) -> Result<u64, String> {
         let backup = |(taken_s, text): (u64, &&str)| {
             let mut words = text.split(' ').map(str::to_owned);
             Backup {
@@ -90,7 +117,7 @@ mod tests {
             }
         };
         let all = Vec::from_iter((0..).zip(backups).map(backup));
-        newest(&all, "db").map(|found| found.taken_s).map_err(|error| error.to_string())
+        newest_for(all, "db", system).map(|found| found.taken_s).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -98,7 +125,22 @@ mod tests {
         assert_eq!(meaning(&["a db a-1 g/0", "b db-a a-1 g/1"]), Ok(1));
         assert_eq!(meaning(&["a db a-1 g/0", "b db a-1 g/1", "b db a-1"]), Ok(2));
         assert_eq!(meaning(&["b db a-1 g/1", "a db a-1 g/0", "a db a-1 g/2"]), Ok(2));
-        assert_eq!(meaning(&["a db a-1", "c db c-1"]), Ok(1));
+        assert_eq!(meaning_for(Some("c"), &["a db a-1"]), Ok(0));
+        assert_eq!(meaning_for(Some("c"), &["a db a-1", "c db c-1"]), Ok(1));
+        assert_eq!(meaning_for(Some("a"), &["a db a-1 g/0", "b db-a a-1 g/1", "c db c-1"]), Ok(1));
+        assert_eq!(meaning_for(Some("b"), &["a db a-1 g/0", "b db-a a-1 g/1", "c db c-1"]), Ok(1));
+    }
+
+    #[test]
+    fn a_name_that_several_systems_have_means_the_users_own_volume_or_is_refused() {
+        for backups in [["a db a-1", "b db b-1"], ["a db", "b db"], ["a v a-1", "b db b-1"]] {
+            assert_eq!(["a", "b"].map(|system| meaning_for(Some(system), &backups)), [Ok(0), Ok(1)]);
+        }
+        assert_eq!(meaning_for(Some("b"), &["b db b-7", "b db-a a-1 g/1", "a db a-1 g/2"]), Ok(0));
+        for system in [None, Some("c")] {
+            let refusal = meaning_for(system, &["a db a-1", "b db b-1"]).unwrap_err();
+            assert!(refusal.starts_with("several systems") && refusal.matches(" of system ").count() == 2, "{refusal}");
+        }
     }
 
     #[test]

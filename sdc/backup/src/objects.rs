@@ -62,9 +62,17 @@ impl Objects {
     }
 
     async fn may_share(&self, name: &Hash) -> anyhow::Result<bool> {
-        let is_trusted = !self.has_doubts.load(Ordering::Relaxed) || self.known().contains(name);
-        let is_whole = async || anyhow::Ok(readable(&self.target, self.target.content(name).await).await?.is_some());
-        Ok(self.has(name).await? && (is_trusted || is_whole().await?))
+        if self.known().contains(name) {
+            return Ok(true);
+        }
+        if !self.has(name).await? {
+            return Ok(false);
+        }
+        if self.has_doubts.load(Ordering::Relaxed) {
+            return Ok(readable(&self.target, self.target.content(name).await).await?.is_some());
+        }
+        // One stale answer may show an object that a cleanup has deleted (I53).
+        self.target.has(name).await
     }
 
     fn known(&self) -> MutexGuard<'_, HashSet<Hash>> {

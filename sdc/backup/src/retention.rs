@@ -63,8 +63,19 @@ pub async fn apply_by_date(
     calendar: &Calendar,
     progress: &Progress,
 ) -> anyhow::Result<()> {
+    apply_and_clean(target, new, (keep, calendar), true, progress).await
+}
+
+/// The same, but without `cleans` the space is left to a later cleanup.
+pub async fn apply_and_clean(
+    target: &Target,
+    new: &Backup,
+    (keep, calendar): (Option<usize>, &Calendar),
+    cleans: bool,
+    progress: &Progress,
+) -> anyhow::Result<()> {
     let applied =
-        if target.denies_deletion() { Ok(()) } else { remove_old(target, new, keep, calendar, progress).await };
+        if target.denies_deletion() { Ok(()) } else { remove_old(target, new, keep, calendar, cleans, progress).await };
     let has_other_failure = applied.as_ref().is_err_and(|error| Cause::of(error) != Cause::Denied);
     if has_other_failure || !target.denies_deletion() {
         return applied;
@@ -80,6 +91,7 @@ async fn remove_old(
     new: &Backup,
     keep: Option<usize>,
     calendar: &Calendar,
+    cleans: bool,
     progress: &Progress,
 ) -> anyhow::Result<()> {
     let retired = match keep {
@@ -90,9 +102,10 @@ async fn remove_old(
         progress.note(format!("kept {} older backups that are being restored or verified", retired.read));
     }
     if retired.removed > 0 {
-        progress.note(format!("removed {} older backups{}", retired.removed, free_space(target, progress).await));
-    } else if is_due(target).await? {
-        progress.note(format!("completed an interrupted removal{}", free_space(target, progress).await));
+        let freed = if cleans { free_space(target, progress).await } else { "; the space is freed later".to_owned() };
+        progress.note(format!("removed {} older backups{freed}", retired.removed));
+    } else if cleans && is_due(target).await? {
+        progress.note(format!("completed an earlier removal{}", free_space(target, progress).await));
     }
     Ok(())
 }

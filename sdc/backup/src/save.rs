@@ -78,18 +78,18 @@ pub async fn save(
     progress: &Arc<Progress>,
 ) -> anyhow::Result<Backup> {
     progress.all_bytes.store(backup.size_bytes, Ordering::Relaxed);
-    target.check_no_expiry()?;
+    target.check_no_expiry().await?;
     let claim = Claim::take(target, Work::Saves, progress).await?;
     let added = async {
         claim.during(target, write_checked(target, &source, &mut backup, former, progress, &claim)).await?;
-        target.check_no_expiry()?;
+        target.check_no_expiry().await?;
         backup.written_bytes = progress.stored_bytes.load(Ordering::Relaxed);
         claim.check(target).await?;
         let (added, is_new) = catalogue::add(target, backup).await?;
         // The host may have stood still in between.
         let kept = claim.check(target).await;
         if kept.is_err() && is_new {
-            catalogue::remove(target, &added).await?;
+            catalogue::withdraw(target, &added).await?;
         }
         kept.map(|()| added)
     };

@@ -9,6 +9,7 @@ use anyhow::Context;
 use tokio::task::spawn_blocking;
 
 use crate::claim::Claim;
+use crate::summary;
 use crate::target::{RECORD_FOLDERS, Target};
 
 /// A live writer renames its temporary file long before it is this old.
@@ -17,9 +18,9 @@ const AGE: Duration = Duration::from_secs(3600);
 /// Removes them. A bucket has none.
 pub(crate) async fn remove_staged(target: &Target, claim: &Claim) -> anyhow::Result<()> {
     let Some(root) = target.url().strip_prefix("file://").map(PathBuf::from) else { return Ok(()) };
-    let now = SystemTime::from(claim.object().last_modified);
+    let now = claim.now();
     let mut folders: Vec<PathBuf> =
-        ["objects", "backups"].iter().chain(&RECORD_FOLDERS).map(|folder| root.join(folder)).collect();
+        ["objects", "backups", summary::FOLDER].iter().chain(&RECORD_FOLDERS).map(|folder| root.join(folder)).collect();
     while let Some(folder) = folders.pop() {
         claim.renew(target).await?;
         let context = format!("cannot clean {}", folder.display());

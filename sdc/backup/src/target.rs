@@ -9,26 +9,31 @@
 //! claims/KIND-NUMBER         somebody writes, reads, or cleans
 //! damaged/NUMBER             names of objects that have to be written anew
 //! removed/NUMBER             a removal after which there was no whole cleaning
+//! state/summary              what the last count has found
 //! ```
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use anyhow::{Context, bail, ensure};
 use blake3::Hash;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
+use mdm_api::text::printable;
+use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::bucket::BucketRules;
 use crate::clock::{Clock, HostClock};
 use crate::codec::Codec;
+use crate::evidence::Witnesses;
 use crate::failure::{Cause, StoreError, is_missing_file};
 use crate::list::List;
 use crate::pace::Pace;
@@ -55,6 +60,11 @@ fn is_tombstone(name: &str, bytes: u64) -> bool {
     bytes == TOMBSTONE.len() as u64 && is_record(name)
 }
 
+/// True for a file among the records that some other program has left, such as `.DS_Store`.
+fn is_foreign(folder: &str, name: &str) -> bool {
+    is_record(folder) && !name.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase() || byte == b'-')
+}
+
 /// Its content.
 #[derive(Serialize, Deserialize)]
 struct Marker {
@@ -69,7 +79,11 @@ pub struct Target {
     store: Arc<dyn ObjectStore>,
     /// The same, with a checksum in each upload.
     checked_store: Arc<dyn ObjectStore>,
+    /// The first again, unless it is a directory.
+    bucket: Option<Arc<AmazonS3>>,
     rules: Arc<BucketRules>,
+    witnesses: Arc<Witnesses>,
+    answers: Arc<AtomicU64>,
     format: Arc<AtomicU32>,
     root: Path,
     url: String,
@@ -116,10 +130,11 @@ impl Target {
         let variables = variables.into_iter().collect();
         // A wrong address fails soon. A server that has answered once may be restarting.
         let rules = Arc::default();
-        let ([store, _], root) = connect(url, &variables, RetryConfig::default(), &rules)?;
-        let mut target = Self { rules, ..Self::over(store, root, url, codec, Arc::new(HostClock)) };
+        let Connected { stores: [store, _], bucket, root } = connect(url, &variables, RetryConfig::default(), &rules)?;
+        let mut target = Self { rules, bucket, ..Self::over(store, root, url, codec, Arc::new(HostClock)) };
         let is_begun = target.check_format().await?;
-        [target.store, target.checked_store] = connect(url, &variables, s3::retries_during_outage(), &target.rules)?.0;
+        [target.store, target.checked_store] =
+            connect(url, &variables, s3::retries_during_outage(), &target.rules)?.stores;
         Ok((target, is_begun))
     }
 
@@ -148,7 +163,7 @@ impl Target {
 
     /// Fails if what is there is not for this software or this key; `false`: nothing is there.
     async fn check_format(&self) -> anyhow::Result<bool> {
-        let Some(found) = self.fetch(FORMAT_FILE).await? else { return Ok(false) };
+        let Some(found) = self.fetch_surely(FORMAT_FILE).await? else { return Ok(false) };
         let url = &self.url;
         let found: Marker = serde_json::from_slice(&found).with_context(|| format!("{url}/format is damaged"))?;
         ensure!(
@@ -171,7 +186,10 @@ impl Target {
         Self {
             checked_store: store.clone(),
             store,
+            bucket: None,
             rules: Arc::default(),
+            witnesses: Arc::default(),
+            answers: Arc::default(),
             format: Arc::new(FORMAT.into()),
             root,
             url: url.trim_end_matches('/').to_owned(),
@@ -211,7 +229,7 @@ impl Target {
             Ok(got) => got.bytes().await,
             Err(error) => Err(error),
         };
-        match got {
+        match self.answered(got) {
             Ok(bytes) => Ok((!is_tombstone(name, bytes.len() as u64)).then_some(bytes)),
             Err(error) if is_missing_file(&error) => Ok(None),
             Err(error) => Err(self.failure("read", name, &error)),
@@ -237,14 +255,46 @@ impl Target {
     }
 
     /// Refuses a bucket that deletes data by its age. New backups share the objects of old ones.
-    pub(crate) fn check_no_expiry(&self) -> anyhow::Result<()> {
-        ensure!(
-            !self.rules.expires.load(Ordering::Relaxed),
-            "a lifecycle rule of {} deletes old objects, which new backups still need: remove the rule, and let \
-             --keep remove old backups",
+    pub(crate) async fn check_no_expiry(&self) -> anyhow::Result<()> {
+        let Some(bucket) = &self.bucket else { return Ok(()) };
+        let (rule, hint) = match self.rules.lifecycle(bucket).await {
+            Some(rules) => (rules.expiring_rule(self.root.as_ref()).map(|id| format!(" '{}'", printable(id))), ""),
+            None => (
+                self.rules.expires.load(Ordering::Relaxed).then(String::new),
+                ". If it deletes only noncurrent versions, allow this key s3:GetLifecycleConfiguration",
+            ),
+        };
+        let Some(rule) = rule else { return Ok(()) };
+        bail!(
+            "a lifecycle rule{rule} of {} deletes old objects, which new backups still need: remove the rule, and let \
+             --keep remove old backups{hint}",
             self.url
-        );
-        Ok(())
+        )
+    }
+
+    pub(crate) fn witnesses(&self) -> &Witnesses {
+        &self.witnesses
+    }
+
+    /// Grows whenever the store answers a request, or lists a file.
+    pub fn answer_count(&self) -> u64 {
+        self.answers.load(Ordering::Relaxed)
+    }
+
+    fn answered<T>(&self, answer: T) -> T {
+        self.answers.fetch_add(1, Ordering::Relaxed);
+        answer
+    }
+
+    /// Without a key, people can read such a file too.
+    pub(crate) fn encode_json(&self, value: &impl Serialize) -> anyhow::Result<Vec<u8>> {
+        let text = serde_json::to_vec_pretty(value)?;
+        if self.codec.encrypts() { self.codec.encode(&text) } else { Ok(text) }
+    }
+
+    pub(crate) fn decode_json<T: DeserializeOwned>(&self, stored: &[u8]) -> anyhow::Result<T> {
+        let text = if self.codec.encrypts() { self.codec.decode(stored)? } else { stored.to_vec() };
+        Ok(serde_json::from_slice(&text)?)
     }
 
     /// True if the store has refused a deletion.
@@ -264,7 +314,7 @@ impl Target {
 
     /// Removes it; done if it is not there.
     pub async fn remove(&self, name: &str) -> anyhow::Result<()> {
-        let error = match self.store.delete(&self.path(name)).await {
+        let error = match self.answered(self.store.delete(&self.path(name)).await) {
             Err(error) if !is_missing_file(&error) => self.failure("remove", name, &error),
             _ => return Ok(()),
         };
@@ -293,12 +343,12 @@ impl Target {
     pub fn stream(&self, folder: &str) -> impl Stream<Item = anyhow::Result<(String, ObjectMeta)>> {
         let prefix = self.path(folder);
         let named = move |found: object_store::Result<ObjectMeta>| {
-            let object = match found {
+            let object = match self.answered(found) {
                 Ok(object) => object,
                 Err(error) => return Some(Err(self.failure("list", folder, &error))),
             };
             let rest: Vec<_> = object.location.prefix_match(&prefix)?.map(|part| part.as_ref().to_owned()).collect();
-            Some(Ok((rest.join("/"), object)))
+            Some(rest.join("/")).filter(|name| !is_foreign(folder, name)).map(|name| Ok((name, object)))
         };
         self.store.list(Some(&self.path(folder))).filter_map(move |found| ready(named(found)))
     }
@@ -325,7 +375,7 @@ impl Target {
     /// True if the object is there, and is not archived.
     pub async fn has(&self, name: &Hash) -> anyhow::Result<bool> {
         let place = Self::object(name);
-        match self.store.head(&self.path(&place)).await {
+        match self.answered(self.store.head(&self.path(&place)).await) {
             Ok(file) => Ok(self.seems_readable(name, &file)),
             Err(Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(self.failure("look for", &place, &error)),
@@ -359,24 +409,35 @@ pub fn parse_names(content: &[u8]) -> Vec<Hash> {
     content.as_chunks::<32>().0.iter().map(|name| Hash::from_bytes(*name)).collect()
 }
 
+struct Connected {
+    /// The second sends a checksum with each upload.
+    stores: [Arc<dyn ObjectStore>; 2],
+    bucket: Option<Arc<AmazonS3>>,
+    root: Path,
+}
+
 fn connect(
     url: &str,
     variables: &BTreeMap<String, String>,
     retries: RetryConfig,
     rules: &Arc<BucketRules>,
-) -> anyhow::Result<([Arc<dyn ObjectStore>; 2], Path)> {
+) -> anyhow::Result<Connected> {
     if let Some(directory) = url.strip_prefix("file://") {
         ensure!(directory.starts_with('/'), "{url}: use file:// with an absolute path, such as file:///mnt/backups");
         // Not made: where nothing is mounted, a backup would fill the host's own disk.
         let found = LocalFileSystem::new_with_prefix(directory)
             .with_context(|| format!("cannot open {directory}, which must exist and be mounted"))?;
         let store = Arc::new(found.with_fsync(true));
-        return Ok(([store.clone(), store], Path::default()));
+        return Ok(Connected { stores: [store.clone(), store], bucket: None, root: Path::default() });
     }
     let Some(place) = url.strip_prefix("s3://") else {
         bail!("{url}: the backup location must be file:///directory or s3://bucket/prefix");
     };
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-    let [plain, checked] = s3::open(url, bucket, variables, retries, rules)?;
-    Ok(([Arc::new(plain), Arc::new(checked)], Path::parse(prefix.trim_matches('/'))?))
+    let [plain, checked] = s3::open(url, bucket, variables, retries, rules)?.map(Arc::new);
+    Ok(Connected {
+        stores: [plain.clone(), checked],
+        bucket: Some(plain),
+        root: Path::parse(prefix.trim_matches('/'))?,
+    })
 }

@@ -53,7 +53,7 @@ async fn a_refusal_names_its_cause_and_no_password() {
 
 #[tokio::test]
 async fn a_server_that_has_answered_once_is_tried_more_than_ten_times() {
-    let answer = |number| if (1..=11).contains(&number) { (503, "ServiceUnavailable") } else { (404, "NoSuchKey") };
+    let answer = |number| if (2..=12).contains(&number) { (503, "ServiceUnavailable") } else { (404, "NoSuchKey") };
     assert_eq!(find(answer).await.unwrap().0.fetch("file").await.unwrap(), None);
 }
 

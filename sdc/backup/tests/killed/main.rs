@@ -6,6 +6,8 @@
 mod damage;
 mod others;
 mod place;
+mod trouble;
+mod wrong_answers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -23,7 +25,7 @@ use backup::save::{Source, State, save};
 use backup::target::{Target, ZEROS, parse_names};
 use backup::verify::verify;
 use object_store::path::Path;
-use place::{Fate, HostClock, Place};
+use place::{Fate, HostClock, Illusion, Place};
 use random::Random;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -162,7 +164,7 @@ impl World {
         let cleaned = clean(&self.target, &Progress::default()).await.unwrap();
         assert_eq!(cleaned.missing, 0);
         self.check(after).await;
-        let mut needed = BTreeSet::new();
+        let mut needed = BTreeSet::from(["state/summary".to_owned()]);
         for backup in catalogue::list(&self.target, None).await.unwrap() {
             needed.insert(Path::from_iter(["backups", "db", backup.id().strip_prefix("db/").unwrap()]).to_string());
             needed.insert(format!("objects/{}/{}", &backup.lists[..2], &backup.lists[2..]));

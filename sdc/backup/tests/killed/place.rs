@@ -1,4 +1,4 @@
-//! A place for backups in memory, with a time of its own, whose user can be killed or held up at any write.
+//! A place for backups in memory, with a time of its own, whose user can be killed or held up at any write. It can be full, or answer wrongly.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,8 +26,22 @@ pub enum Fate {
     HeldUp,
 }
 
+/// From what a wrong answer is taken.
+#[derive(Clone)]
+pub enum Illusion {
+    /// The present files, without those whose path contains this.
+    Without(String),
+    Past(Arc<InMemory>),
+}
+
 #[derive(Default)]
 struct State {
+    /// Reads until the wrong answer.
+    illusion: Option<(usize, Illusion)>,
+    /// Listings leave out the files whose path contains this.
+    hidden: Option<&'static str>,
+    /// It takes no write until so many files were deleted.
+    full_for: usize,
     /// Writes until it happens, and what.
     fate: Option<(usize, Fate)>,
     /// After its end a process writes nothing.
@@ -191,6 +205,48 @@ impl Place {
         self.state().objects_max = Some(count);
     }
 
+    pub fn refuse_writes_until(&self, deletions: usize) {
+        self.state().full_for = deletions;
+    }
+
+    pub fn content(&self) -> InMemory {
+        self.files.fork()
+    }
+
+    /// Another place with the same files and time.
+    pub fn copy(&self) -> Self {
+        let state = State { written: self.state().written.clone(), ..State::default() };
+        let time = Arc::new(Mutex::new(*self.time.lock().unwrap()));
+        Self { files: self.content().into(), state: Arc::new(state.into()), time, ..Self::default() }
+    }
+
+    /// The read or listing of this number gets a wrong answer.
+    pub fn answer_wrongly(&self, read: usize, illusion: Illusion) {
+        self.state().illusion = Some((read, illusion));
+    }
+
+    /// True if that has happened. It does not happen afterwards.
+    pub fn has_answered_wrongly(&self) -> bool {
+        self.state().illusion.take().is_none()
+    }
+
+    pub fn hide_from_listings(&self, part: Option<&'static str>) {
+        self.state().hidden = part;
+    }
+
+    /// The files from which a read is answered, and what is left out of them.
+    fn source(&self) -> (Arc<InMemory>, Option<String>) {
+        let is_now = |(left, _): &mut (usize, Illusion)| {
+            *left -= 1;
+            *left == 0
+        };
+        match self.state().illusion.take_if(is_now) {
+            Some((_, Illusion::Without(part))) => (self.files.clone(), Some(part)),
+            Some((_, Illusion::Past(files))) => (files, None),
+            None => (self.files.clone(), None),
+        }
+    }
+
     /// Everything that is there.
     pub async fn files(&self) -> Vec<String> {
         self.files.list(None).map_ok(|object| object.location.to_string()).try_collect().await.unwrap()
@@ -209,6 +265,10 @@ impl ObjectStore for Place {
         'b: 'c,
     {
         Box::pin(async move {
+            if self.state().full_for > 0 {
+                let source = std::io::Error::from(rustix::io::Errno::NOSPC).into();
+                return Err(object_store::Error::Generic { store: "memory", source });
+            }
             let objects_max = self.state().objects_max.filter(|_| location.as_ref().starts_with("objects/"));
             if let Some(objects_max) = objects_max
                 && self.object_count().await >= objects_max
@@ -245,7 +305,10 @@ impl ObjectStore for Place {
     {
         Box::pin(async move {
             tokio::task::yield_now().await;
-            let mut got = self.files.get_opts(location, options).await?;
+            let (files, without) = self.source();
+            let files =
+                if without.is_some_and(|part| location.as_ref().contains(&part)) { Arc::default() } else { files };
+            let mut got = files.get_opts(location, options).await?;
             got.meta = self.dated(got.meta);
             Ok(got)
         })
@@ -260,6 +323,8 @@ impl ObjectStore for Place {
                 let lives = place.step(&location).await;
                 let mut gone = place.files.delete_stream(Box::pin(futures_util::stream::once(ready(Ok(location)))));
                 let gone = gone.next().await.unwrap();
+                let full_for = place.state().full_for;
+                place.refuse_writes_until(full_for.saturating_sub(1));
                 place.after(lives).await;
                 gone
             }
@@ -286,8 +351,13 @@ impl ObjectStore for Place {
                 place.dated(object)
             }
         };
-        self.files
+        let (files, without) = self.source();
+        let without = without.or(self.state().hidden.map(str::to_owned));
+        files
             .list(prefix)
+            .try_filter(move |object| {
+                ready(without.as_ref().is_none_or(|part| !object.location.as_ref().contains(part)))
+            })
             .and_then(move |object| {
                 let listed = listed(object);
                 async move { Ok(listed.await) }

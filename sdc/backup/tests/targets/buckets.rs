@@ -11,7 +11,11 @@ use super::*;
 pub struct Rules {
     has_object_lock: bool,
     denies_deletion: bool,
+    /// It announces an expiry in a header.
     expires: bool,
+    /// What its one lifecycle rule does, if it tells.
+    lifecycle: Option<&'static str>,
+    lacks_conditional_writes: bool,
     /// The next uploads of so many objects stall.
     stalls: u32,
     /// By their paths.
@@ -24,8 +28,16 @@ impl Rules {
         let path = request.uri().path();
         let has_checksum = request.headers().keys().any(|name| name.as_str().starts_with("x-amz-checksum-"));
         self.requests += 1;
+        if let Some(action) =
+            self.lifecycle.filter(|_| request.uri().query().is_some_and(|own| own.contains("lifecycle")))
+        {
+            let rule = format!("<Rule><ID>old</ID><Status>Enabled</Status>{action}</Rule>");
+            return Some(Response::new(format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>").into()));
+        }
+        let is_conditional = request.headers().contains_key("if-none-match");
         let (status, code) = match *request.method() {
             Method::POST => (501, "NotImplemented"),
+            Method::PUT if is_conditional && self.lacks_conditional_writes => (501, "NotImplemented"),
             Method::DELETE if self.denies_deletion => (403, "AccessDenied"),
             Method::GET if self.archived.contains(path) => (403, "InvalidObjectState"),
             Method::PUT if self.has_object_lock && !has_checksum => (400, "InvalidRequest"),
@@ -118,6 +130,26 @@ async fn a_bucket_that_expires_objects_is_refused_before_any_data_is_read() {
     let bucket = Bucket::new(Rules { expires: true, ..Rules::default() }, 2).await;
     let refusal = saved(&bucket.open().await, 1, &bucket.disk, None).await.unwrap_err().to_string();
     assert!(refusal.starts_with("a lifecycle rule") && bucket.disk.reads.load(Ordering::Relaxed) == 0, "{refusal}");
+}
+
+#[tokio::test]
+async fn the_lifecycle_rules_count_and_not_what_a_header_announces() {
+    let noncurrent =
+        Some("<NoncurrentVersionExpiration><NoncurrentDays>30</NoncurrentDays></NoncurrentVersionExpiration>");
+    Bucket::new(Rules { expires: true, lifecycle: noncurrent, ..Rules::default() }, 2).await.back_up(1).await;
+    let current = Some("<Expiration><Days>30</Days></Expiration>");
+    let bucket = Bucket::new(Rules { lifecycle: current, ..Rules::default() }, 2).await;
+    let refusal = saved(&bucket.open().await, 1, &bucket.disk, None).await.unwrap_err().to_string();
+    assert!(refusal.starts_with("a lifecycle rule 'old'"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_request_that_the_server_does_not_implement_is_not_repeated() {
+    let bucket = Bucket::new(Rules { lacks_conditional_writes: true, ..Rules::default() }, 2).await;
+    let target = bucket.open().await;
+    bucket.rules.lock().unwrap().requests = 0;
+    assert!(target.create("file", vec![1]).await.unwrap());
+    assert_eq!(bucket.rules.lock().unwrap().requests, 2);
 }
 
 #[tokio::test]

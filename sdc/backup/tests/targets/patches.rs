@@ -258,7 +258,7 @@ async fn retention_spares_another_volume_of_the_name_and_the_last_backup_before_
 async fn a_name_is_refused_if_a_former_source_or_replica_has_the_latest_backup() {
     let mut series = Series::new(1).await;
     for era in ["g/0", "g/1", "g/1", "g/0"] {
-        series.back_up(&[(IDENTITY_LABEL, "one"), (ERA_LABEL, era)]).await;
+        series.back_up(&[(IDENTITY_LABEL, "1-one"), (ERA_LABEL, era)]).await;
     }
     for name in [&series.backups[0].volume, "db"] {
         let refusal = catalogue::find(&series.target, name).await.unwrap_err().to_string();
