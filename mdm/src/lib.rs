@@ -37,5 +37,6 @@ mod places;
 pub mod rescue;
 pub mod run;
 pub mod set_password;
+mod store_metrics;
 mod tls;
 mod visitor;

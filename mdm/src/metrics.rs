@@ -14,6 +14,8 @@ use prometheus::{
     Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+use crate::store_metrics::StoreMetrics;
+
 /// All metrics; cheap to clone.
 #[derive(Clone)]
 pub struct Metrics {
@@ -29,6 +31,7 @@ pub struct Metrics {
     recovery_age: IntGaugeVec,
     recovery_objective: IntGaugeVec,
     protected: IntGaugeVec,
+    pub(crate) backup_stores: StoreMetrics,
     dropped_messages: IntCounter,
     leader_changes: IntCounter,
     logins: IntCounterVec,
@@ -101,6 +104,7 @@ impl Metrics {
         let about = "Time of a volume's newest snapshot, backup, verified backup or recovery point";
         let protected = IntGaugeVec::new(Opts::new("volume_protected_timestamp_seconds", about), &["volume", "by"])?;
         registry.register(Box::new(protected.clone()))?;
+        let backup_stores = StoreMetrics::new(&registry)?;
         let about = "Raft messages from other MDMs dropped as invalid or unexpected";
         let dropped_messages = IntCounter::new("raft_dropped_messages_total", about)?;
         let leader_changes = IntCounter::new("leader_changes_total", "Leader changes seen by this MDM")?;
@@ -137,6 +141,7 @@ impl Metrics {
             recovery_age,
             recovery_objective,
             protected,
+            backup_stores,
             dropped_messages,
             leader_changes,
             logins,

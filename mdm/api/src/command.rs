@@ -11,6 +11,7 @@ use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Advice, Healing, Question};
 use crate::assessment::Assessment;
 use crate::audit::{AuditFilter, AuditLine};
+use crate::backup_store::{StoreCheck, StoreView};
 use crate::capacity::{Compress, PoolCapacity, is_default};
 use crate::comparison::Comparison;
 use crate::config::PgChange;
@@ -686,6 +687,8 @@ pub enum Query {
     RoleChange(ObjectRef, GroupChange),
     /// Which shares do I own and use? Only a data client asks this.
     Shares(ShareReport),
+    /// This is what I have found in the backup store of this name. Only a data client sends this.
+    BackupStore(String, Box<StoreCheck>),
 }
 
 /// An answer to a question.
@@ -716,6 +719,8 @@ pub enum QueryAnswer {
     Protection(Vec<Protection>),
     /// To `Shares`.
     Shares(ShareAssignments),
+    /// To `BackupStore`: true if the store was found empty, although this system has backups there.
+    BackupStore(bool),
 }
 
 /// Everything there is to see, at one revision.
@@ -813,6 +818,9 @@ pub struct ViewExtra {
     /// See [`SystemView::share`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shares: Vec<ShareView>,
+    /// The named backup stores, in the order of their names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backup_stores: Vec<StoreView>,
 }
 
 impl SystemView {

@@ -60,6 +60,10 @@ pub enum Feature {
     DeviceFormat3,
     /// Several hosts use a volume's files through its owner.
     Shares,
+    /// The labels of snapshots, backups and moves do not count towards the limit of a volume's labels.
+    UncountedLabels,
+    /// A restored volume gets the policies of its original.
+    InheritedPolicies,
 }
 
 impl Feature {
@@ -90,6 +94,8 @@ impl Feature {
             CutBudgets => (20, 10, [0, 4]),
             DeviceFormat3 => (21, 1, [0, 4]),
             Shares => (22, 10, [0, 4]),
+            UncountedLabels => (23, 1, [0, 5]),
+            InheritedPolicies => (24, 1, [0, 5]),
         }
     }
 

@@ -57,6 +57,11 @@ const RESERVED: &[(&str, Label)] = &[
     ("backup.", Label { change: Use::LabelBackup, ..INTERNAL }),
 ];
 
+/// True for the labels that snapshots, backups and moves give to one volume of one system.
+pub fn is_bookkeeping(key: &str) -> bool {
+    ["move.", "snapshot.", "backup."].iter().any(|prefix| key.starts_with(prefix))
+}
+
 impl Label {
     /// What holds for the label with this key.
     pub fn of(key: &str) -> Self {

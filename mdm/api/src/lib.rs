@@ -13,6 +13,7 @@ pub mod advice;
 pub mod assessment;
 pub mod audit;
 pub mod backlog;
+pub mod backup_store;
 pub mod calendar;
 pub mod capacity;
 pub mod command;

@@ -17,6 +17,10 @@ pub const CONTAINER_POLICY_LABELS: [&str; 2] = ["docker.policy", "csi.policy"];
 pub const POLICY_SNAPSHOT_LABEL: &str = "snapshot.policy";
 /// In a backup of a policy: `POLICY/VOLUME`, the ids of both. Retention counts only backups with the same value.
 pub const POLICY_BACKUP_LABEL: &str = "backup.policy";
+/// In a backup: the policies that had its volume by name, with commas between them. On a restored volume: those that it still lacks.
+pub const ATTACHED_POLICIES_LABEL: &str = "backup.policies";
+/// On such a restored volume: the name of its original. It gets the policies when it has this name.
+pub const ORIGINAL_NAME_LABEL: &str = "backup.original-name";
 
 /// The shortest interval, in seconds.
 pub const EVERY_S_MIN: u64 = 60;
@@ -182,6 +186,12 @@ impl Policy {
 pub fn named_policies(labels: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
     let options = CONTAINER_POLICY_LABELS.iter().filter_map(|key| labels.get(*key));
     options.flat_map(|names| names.split(',')).filter(|name| !name.is_empty())
+}
+
+/// The policies of its original that a restored volume is entitled to, and still lacks.
+pub fn awaited_policies(volume: &Volume) -> impl Iterator<Item = &str> {
+    let has_name = volume.labels.get(ORIGINAL_NAME_LABEL) == Some(&volume.name) && volume.needs_protection();
+    volume.labels.get(ATTACHED_POLICIES_LABEL).filter(|_| has_name).into_iter().flat_map(|names| names.split(','))
 }
 
 /// The policy that has taken a snapshot, and the snapshot's number.

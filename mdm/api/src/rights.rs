@@ -175,7 +175,7 @@ impl Request {
                 | Query::Protection
                 | Query::RoleChange(..),
             ) => Some(Monitor),
-            Self::Query(Query::Shares(_)) => None,
+            Self::Query(Query::Shares(_) | Query::BackupStore(..)) => None,
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),

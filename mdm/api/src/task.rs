@@ -89,6 +89,9 @@ pub struct BackupTaskExtra {
     pub verifies: bool,
     /// How many of the newest backups stay, and which older ones. `keep` is then unset for older runners.
     pub retention: Option<(u32, Calendar)>,
+    /// More backups of its policy follow at once, and each would stop a cleanup. So it frees no space.
+    #[serde(skip_serializing_if = "is_default")]
+    pub leaves_cleanup: bool,
 }
 
 /// What a task does.

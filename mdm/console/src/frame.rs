@@ -18,7 +18,7 @@ const GROUPS: [(&str, &str, &[&str]); 5] = [
     (
         "Volumes",
         "/list/volume",
-        &["snapshot", "share", "trash", "protection", "policy", "replication", "sdc", "nvme-host"],
+        &["snapshot", "share", "trash", "protection", "policy", "backup-store", "replication", "sdc", "nvme-host"],
     ),
     ("Storage", "/storage", &["storage-pool", "sds", "device", "mdm", "sdt"]),
     ("Activity", "/activity", &["job", "event", "audit"]),

@@ -52,6 +52,12 @@ fn usual(noun: &str) -> Usual {
             &["state"],
             &[],
         ),
+        "backup-store" => usual(
+            &["name", "state", "size_bytes", "backups", "damaged", "free_bytes", "checked_s", "problem"],
+            "name",
+            &[],
+            &[],
+        ),
         "share" => usual(
             &["name", "state", "owner", "users", "standbys", "problem"],
             "name",

@@ -5,11 +5,12 @@ use mdm_api::verbs::Verb;
 use mdm_view::cells::heading;
 
 /// The nouns of `scli`, with the console's words for one and for several.
-const NOUNS: [(&str, &str, &str); 25] = [
+const NOUNS: [(&str, &str, &str); 26] = [
     ("volume", "volume", "Volumes"),
     ("snapshot", "snapshot", "Snapshots"),
     ("policy", "policy", "Policies"),
     ("protection", "volume", "Protection"),
+    ("backup-store", "backup store", "Backup stores"),
     ("share", "share", "Shares"),
     ("trash", "removed volume", "Trash"),
     ("job", "job", "Jobs"),

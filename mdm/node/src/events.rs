@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mdm_api::assessment::Safety;
 use mdm_api::audit::clip;
+use mdm_api::backup_store::StoreView;
 use mdm_api::command::Alert;
 use mdm_api::epoch::Nanos;
 use mdm_api::protection::Protection;
@@ -127,6 +128,11 @@ impl Node {
         }
         let all = self.with_view(now, |seen| mdm_core::jobs::protection(&self.state, None, seen.time_s));
         all.into_iter().map(|own| (self.state.volumes()[&own.volume].name.as_str(), own)).collect()
+    }
+
+    /// The named backup stores. Empty unless this member leads.
+    pub fn backup_stores(&self, now: Nanos) -> Vec<StoreView> {
+        if self.leads_current() { mdm_core::jobs::backup_stores(&self.state, &self.observed, now) } else { Vec::new() }
     }
 
     fn note_alerts(&mut self, clock: Clock, current: &[Alert]) {

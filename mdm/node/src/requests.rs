@@ -109,7 +109,7 @@ impl Node {
                 }
                 self.demand_managed(connection, wall_s, command)
             }
-            Request::Query(Query::Shares(_)) => match connection.peer {
+            Request::Query(Query::Shares(_) | Query::BackupStore(..)) => match connection.peer {
                 PeerRole::Sdc(_) => Ok(()),
                 _ => Err(not_yours("only a data client may send this request")),
             },
@@ -276,6 +276,17 @@ impl Node {
                 (_, Ok(())) => self.answer(key, Err(not_yours("only a data client may serve shares")), out),
                 (_, Err(error)) => self.answer(key, Err(error), out),
             },
+            Request::Query(Query::BackupStore(store, check)) => {
+                match (peer, self.demand_one_client(clock.now, key, peer)) {
+                    (PeerRole::Sdc(sdc), Ok(())) => {
+                        let is_lost =
+                            jobs::report_store(&self.state, &mut self.observed, sdc, (store, *check), clock.now);
+                        self.answer_ok(key, Response::Query(QueryAnswer::BackupStore(is_lost)), out);
+                    }
+                    (_, Ok(())) => self.answer(key, Err(not_yours("only a data client may check backup stores")), out),
+                    (_, Err(error)) => self.answer(key, Err(error), out),
+                }
+            }
             Request::Query(query) => self.read(clock, Read::Query(key, query)),
             Request::Credential { volume, opener } => match peer {
                 PeerRole::Sdc(sdc) => match self.demand_one_client(clock.now, key, peer) {
@@ -451,7 +462,7 @@ impl Node {
                         mdm_core::replication::preview(&self.state, &self.observed, &group, &change, clock.wall_s)
                             .map(QueryAnswer::May)
                     }
-                    Query::Shares(_) => unreachable!("it is answered without a read"),
+                    Query::Shares(_) | Query::BackupStore(..) => unreachable!("it is answered without a read"),
                     Query::Protection => {
                         Ok(QueryAnswer::Protection(jobs::protection(&self.state, scope, clock.wall_s)))
                     }

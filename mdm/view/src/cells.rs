@@ -52,6 +52,8 @@ pub fn cell(key: &str, value: &Value) -> String {
                     | "removed_s"
                     | "expires_s"
                     | "compared_s"
+                    | "checked_s"
+                    | "counted_s"
                     | "ended_s"
                     | "next_run_s"
                     | "last_run_s"

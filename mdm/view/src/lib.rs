@@ -1,5 +1,6 @@
 //! Objects of the system as people see them: rows of named fields, of which tables, pages and JSON are made.
 
+pub mod backup_stores;
 pub mod cells;
 pub mod hosts;
 pub mod jobs;

@@ -86,6 +86,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "job" => crate::jobs::jobs(view),
         "policy" => crate::jobs::policies(view),
         "share" => crate::shares::rows(view),
+        "backup-store" => crate::backup_stores::rows(view),
         "trash" => view.trash().iter().map(|entry| trashed(view, entry)).collect(),
         "project" => view.projects.iter().map(project).collect(),
         _ => Vec::new(),

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use backup::catalogue::{self, Backup, VERIFIED_LABEL};
-use backup::codec::Codec;
 use backup::restore::Sink;
 use backup::save::{Changes, Source, State};
 use backup::target::Target;
@@ -21,6 +20,8 @@ use sdc_volume::mapping::OpenFailure;
 use sdc_volume::volume::OpenVolume;
 use tokio::runtime::Handle;
 
+use super::checks::News;
+use super::stores;
 use super::survey::Survey;
 use super::task::{Stopped, Task, clip};
 
@@ -29,17 +30,29 @@ const VOLUME_BLOCK_BYTES: u64 = sds_api::block::BLOCK_BYTES as u64;
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn back_up(task: &Arc<Task>, order: BackupTask) -> anyhow::Result<TaskEvent> {
-    let BackupTask { store, snapshot, name, mut labels, earlier, unfinished, keep, is_used_store, extra } = order;
-    labels.extend(extra.verifies.then(|| (VERIFIED_LABEL.to_owned(), "yes".to_owned())));
-    let (keep, calendar) = extra.retention.map_or((keep, Default::default()), |(keep, own)| (Some(keep), own));
-    let (target, is_begun) = task.unless_stopped(open_store(task, &store)).await?;
-    ensure!(
-        is_begun || !is_used_store,
+    let store = order.store.clone();
+    let news = if order.extra.leaves_cleanup { News::Changing } else { News::Changed };
+    let saved = save(task, order).await;
+    task.manager.stores().note(Some(&store), if saved.is_ok() { news } else { News::BackupFailed });
+    saved
+}
+
+/// What to say of a store that is empty, although this system has backups there.
+pub(super) fn lost_store(target: &Target) -> String {
+    format!(
         "{} is empty, but this system has made backups there: check that it is {}. If the backups are gone for good, \
          back up one volume with --new-store",
         target.url(),
         if target.url().starts_with("file:") { "mounted" } else { "on the right server" }
-    );
+    )
+}
+
+async fn save(task: &Arc<Task>, order: BackupTask) -> anyhow::Result<TaskEvent> {
+    let BackupTask { store, snapshot, name, mut labels, earlier, unfinished, keep, is_used_store, extra } = order;
+    labels.extend(extra.verifies.then(|| (VERIFIED_LABEL.to_owned(), "yes".to_owned())));
+    let (keep, calendar) = extra.retention.map_or((keep, Default::default()), |(keep, own)| (Some(keep), own));
+    let (target, is_begun) = task.unless_stopped(open_store(task, &store)).await?;
+    ensure!(is_begun || !is_used_store, lost_store(&target));
     let (_, record) = task.mapping(snapshot).current().ok_or(OpenFailure::Unmapped)?;
     let system = task.manager.link().map().borrow().system().context("the map has no system")?.to_string();
     let mut source = TaskIo::open(task, snapshot).await?;
@@ -99,8 +112,8 @@ pub(super) async fn back_up(task: &Arc<Task>, order: BackupTask) -> anyhow::Resu
             }
         };
         task.is_cleaning.store(true, Ordering::Relaxed);
-        let retired =
-            retention::apply_by_date(&target, &saved, keep.map(|keep| keep as usize), &calendar, &task.progress).await;
+        let kept = (keep.map(|keep| keep as usize), &calendar);
+        let retired = retention::apply_and_clean(&target, &saved, kept, !extra.leaves_cleanup, &task.progress).await;
         retired.with_context(|| format!("backup {} is complete, but older ones were not removed", saved.id()))?;
         Ok(saved)
     };
@@ -131,14 +144,13 @@ pub(super) async fn restore(
         return Ok(TaskEvent::Grow { size_bytes: backup.size_bytes + sink.hidden_bytes() });
     }
     sink.restored_bytes = position;
-    with_grace(task, backup::restore::restore(&target, &backup, Arc::new(sink), &task.progress)).await?;
-    Ok(TaskEvent::Copied)
+    let restored = with_grace(task, backup::restore::restore(&target, &backup, Arc::new(sink), &task.progress)).await;
+    // It may have recorded damage.
+    restored.inspect_err(|_| task.manager.stores().note(Some(store), News::Changed)).map(|()| TaskEvent::Copied)
 }
 
-/// The store, and whether it has ever had a backup.
 async fn open_store(task: &Task, name: &str) -> anyhow::Result<(Target, bool)> {
-    let store = task.manager.stores().get(name)?;
-    Target::find(&store.url, store.variables, Codec::with_derived_keys(store.keys)).await
+    stores::open(task.manager.stores().get(name)?).await
 }
 
 /// After a stop, the work's next request to its volume fails, and it ends by itself. It is cancelled if the store hangs.

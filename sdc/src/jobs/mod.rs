@@ -3,6 +3,7 @@
 //! Each task has its own thread and runtime, so a backup store that hangs delays neither volumes nor other tasks.
 
 mod backups;
+pub(crate) mod checks;
 mod moves;
 pub mod stores;
 mod survey;
@@ -25,6 +26,7 @@ use crate::manager::Manager;
 pub async fn run(manager: Arc<Manager>) {
     let (mut runner, mut tasks) = (Runner::default(), Tasks::default());
     let (link, stores, mut map) = (manager.link(), manager.stores(), manager.link().map());
+    stores.start_checks(link);
     let has_job = |map: &ClusterMap| map.mappings().any(|own| own.sdc == link.sdc && own.job.is_some() && !own.revoked);
     loop {
         let progress = tasks.running.iter().map(|(id, task)| (*id, task.progress())).collect();

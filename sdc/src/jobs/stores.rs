@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use backup::codec::Codec;
 use backup::s3::{check_variables, portable_variables};
+use backup::target::Target;
 use mdm_api::job::is_url;
 use mdm_api::limits::LABEL_VALUE_BYTES_MAX;
 use mdm_api::task::STORES_MAX;
@@ -19,6 +20,9 @@ use sdc_api::BackupStore;
 use sdc_volume::keys::read_file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+
+use super::checks::{News, Watch};
+use crate::link::SystemLink;
 
 /// How long credentials are kept for a job that has not started yet.
 const UNUSED_KEPT: Duration = Duration::from_secs(60);
@@ -51,6 +55,11 @@ impl StoreConfig {
         };
         read().with_context(|| format!("backup store {name}"))
     }
+}
+
+/// The store, and whether it has ever had a backup.
+pub(super) async fn open(store: BackupStore) -> anyhow::Result<(Target, bool)> {
+    Target::find(&store.url, store.variables, Codec::with_derived_keys(store.keys)).await
 }
 
 /// Refuses stores that no job could use.
@@ -90,6 +99,7 @@ type Handed = BTreeMap<String, (BackupStore, Instant)>;
 /// See the module.
 pub(crate) struct Stores {
     configured: BTreeMap<String, StoreConfig>,
+    watches: BTreeMap<String, Arc<Watch>>,
     handed: Mutex<Handed>,
     path: PathBuf,
     added: Notify,
@@ -109,7 +119,24 @@ impl Stores {
             Vec::new()
         });
         let handed = handed.into_iter().map(|store| (store.url.clone(), (store, Instant::now()))).collect();
-        Self { configured, handed: Mutex::new(handed), path, added: Notify::new() }
+        let watch =
+            |(name, config): (&String, &StoreConfig)| (name.clone(), Watch::new(name.clone(), config.clone()).into());
+        let watches = configured.iter().map(watch).collect();
+        Self { configured, watches, handed: Mutex::new(handed), path, added: Notify::new() }
+    }
+
+    pub(super) fn start_checks(&self, link: &Arc<SystemLink>) {
+        for (store, watch) in &self.watches {
+            if let Err(error) = watch.clone().start(link.clone()) {
+                tracing::error!(store, error = format!("{error:#}"), "this backup store is not checked");
+            }
+        }
+    }
+
+    /// Has a named store checked soon. Without a name, it means all.
+    pub(crate) fn note(&self, name: Option<&str>, news: News) {
+        let meant = self.watches.iter().filter(|(own, _)| name.is_none_or(|name| name == *own));
+        meant.for_each(|(_, watch)| watch.note(news));
     }
 
     /// All names and URLs.

@@ -174,7 +174,7 @@ impl Task {
 }
 
 /// The error with its causes. Some libraries repeat a cause in their own message.
-fn describe(error: &anyhow::Error) -> String {
+pub(super) fn describe(error: &anyhow::Error) -> String {
     error
         .chain()
         .skip(1)

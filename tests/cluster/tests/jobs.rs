@@ -103,6 +103,69 @@ fn policies_keep_snapshots_and_backups_and_report_when_they_fail() {
     .unwrap();
 }
 
+#[test]
+fn a_damaged_store_is_an_alert_and_a_recovered_volume_keeps_its_policy() {
+    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let folder = tempfile::tempdir()?;
+        add_store(system, "sdc1", folder.path())?;
+        let store = || scli(system, "backup-store show nas");
+        shell::wait_until("the store is checked", TIMEOUT, || Ok(store()?["state"] == "ok"))?;
+        let add = |line: &str| system.try_scli(&Vec::from_iter(line.split(' ')));
+        let warned = String::from_utf8(add("policy add --name typo --every 366d --keep 1 --store nsa")?.stderr)?;
+        ensure!(warned.contains("has no volumes") && warned.contains("has the store nsa"), "{warned}");
+        let added = add("policy add --name nightly --every 366d --keep 2 --store nas --volume data")?;
+        ensure!(
+            added.stderr.is_empty() && String::from_utf8(added.stdout)?.contains("It has 1 volume. Its next run is")
+        );
+        Client::connect(&system.nbd("data")?)?.write(0, &block(1))?;
+        ensure!(run_policy(system, "nightly")? == "idle");
+        shell::wait_until("the backup is counted", TIMEOUT, || Ok(store()?["size_bytes"].as_u64() > Some(MIB / 2)))?;
+
+        let objects = folder.path().join("nas/objects").display().to_string();
+        shell::succeed(
+            "find",
+            &[&objects, "-type", "f", "-size", "+100k", "-exec", "truncate", "-s", "99", "{}", "+"],
+        )?;
+        ensure!(scli(system, "backup verify data --from nas").is_err());
+        let is_raised = || anyhow::Ok(column(system, "alert list", "code")?.contains(&"backups_damaged".to_owned()));
+        shell::wait_until("an alert names the damage", TIMEOUT, is_raised)?;
+        let damaged = || Ok(system.metrics("mdm1")?.contains("backup_store_damaged_backups{store=\"nas\"} 1"));
+        shell::wait_until("the metrics show it", TIMEOUT, damaged)?;
+        ensure!(run_policy(system, "nightly")? == "idle");
+        shell::wait_until("the next backup has repaired it", TIMEOUT, || Ok(!is_raised()?))?;
+
+        let recovery = ["backup restore data --from nas --name new", "volume unmap data", "volume remove data"];
+        recovery.into_iter().try_for_each(|line| scli(system, line).map(drop))?;
+        scli(system, "volume rename new --new-name data")?;
+        ensure!(scli(system, "policy show nightly")?["volumes"] == serde_json::json!(["data"]));
+        Ok(())
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_name_never_removes_the_backup_of_another_system() {
+    let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
+    with_system(&options, |system| {
+        let folder = tempfile::tempdir()?;
+        let url = format!("file://{}", folder.path().display());
+        let own = scli(system, &format!("backup add data --to {url}"))?["id"].as_str().context("no id")?.to_owned();
+        // Another system has made a later one.
+        let mut entry: Value = serde_json::from_slice(&std::fs::read(folder.path().join("backups").join(&own))?)?;
+        (entry["system"], entry["labels"], entry["taken_s"]) =
+            ("other".into(), serde_json::json!({}), 4_102_444_800_u64.into());
+        std::fs::write(folder.path().join("backups/data/21000101T000000Z"), entry.to_string())?;
+        let remove = |name: &str| scli(system, &format!("backup remove {name} --from {url}"));
+        ensure!(remove("data")?["id"] == own);
+        let refusal = format!("{:?}", remove("data"));
+        ensure!(refusal.contains("was made by another system"), "{refusal}");
+        ensure!(remove("data/21000101T000000Z")?["system"] == "other");
+        Ok(())
+    })
+    .unwrap();
+}
+
 /// Kills the runner of a backup ten times, and then that of its restore. Returns the MiB that the backup has read.
 fn kill_runners(system: &System, mib: u64) -> anyhow::Result<f64> {
     let folder = tempfile::tempdir()?;

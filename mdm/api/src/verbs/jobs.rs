@@ -168,6 +168,8 @@ pub(super) const VERBS: &[Verb] = &[
         |v| change(Admin::AllowJobs { sdc: v.object("sdc"), is_allowed: false }),
     ),
     list("protection", "List each volume's newest snapshot, backup, verified backup and recovery point"),
+    list("backup-store", "List the named backup stores, with what their last checks have found"),
+    show("backup-store", "Show a backup store", &[target("object", "The store's name")], &[E::NotFound]),
     list("policy", "List the policies"),
     show("policy", "Show a policy", &[target("object", "The policy")], &[E::NotFound]),
     verb(

@@ -130,7 +130,9 @@ fn key(state: &State, observed: &Observed, volume: &Volume) -> Option<String> {
 
 fn policy(missing: Missing<'_>) -> String {
     match missing {
-        Missing::Named(name) => format!("this system lacks the policy '{name}'. Add it with `scli policy add`"),
+        Missing::Named(name) | Missing::Inherited(name) => {
+            format!("this system lacks the policy '{name}'. Add it with `scli policy add`")
+        }
         Missing::Backups => "only the source has a backup policy. Give one here with `scli policy attach`".to_owned(),
     }
 }

@@ -4,6 +4,7 @@ pub mod admit;
 pub mod advice;
 pub mod alerts;
 pub mod assessment;
+pub(crate) mod backup_stores;
 pub(crate) mod failover;
 pub(crate) mod jobs;
 pub mod places;

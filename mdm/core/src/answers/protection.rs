@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::VolumeId;
 use mdm_api::model::Volume;
-use mdm_api::policy::{Policy, named_policies};
+use mdm_api::policy::{Policy, awaited_policies, named_policies};
 use mdm_api::protection::{Gap, Protection};
 use mdm_api::replication::{Group, Role};
 use mdm_api::roles::store_of_base;
@@ -86,6 +86,8 @@ pub(crate) fn overdue<'a>(state: &'a State, policy: &'a Policy, now_s: u64) -> i
 pub(crate) enum Missing<'a> {
     /// Its options name this one.
     Named(&'a str),
+    /// It was restored, and its original had this one.
+    Inherited(&'a str),
     /// It had a backup policy at a peer.
     Backups,
 }
@@ -104,7 +106,8 @@ impl<'a> PolicyCheck<'a> {
     pub(crate) fn missing<'v>(&self, volume: &'v Volume) -> Option<Missing<'v>> {
         let unknown = named_policies(&volume.labels).find(|name| !self.names.contains(name));
         let lacks_backups = volume.extra.needs_backups && !self.state.backup_policies().any(|own| own.covers(volume));
-        unknown.map(Missing::Named).or(lacks_backups.then_some(Missing::Backups))
+        let inherited = awaited_policies(volume).next().map(Missing::Inherited);
+        unknown.map(Missing::Named).or(inherited).or(lacks_backups.then_some(Missing::Backups))
     }
 }
 

@@ -179,6 +179,7 @@ pub fn assessed_view(
     let mut extra = ViewExtra::default();
     extra.trash = super::trash::views(state, &volume_use);
     extra.shares = super::shares::views(state, view.observed, view.now);
+    extra.backup_stores = super::backup_stores::views(state, view.observed, view.now);
     volumes.retain(|volume| !volume.is_trashed());
     if state.volume_count() < state.volumes.len() {
         volume_use.retain(|used| !state.volumes[&used.volume].is_trashed());

@@ -7,6 +7,7 @@
 //! entry for each server, device and unavailable group of the state; [`Observed::observe`] drops the others.
 
 mod backlog;
+pub(crate) mod backup_stores;
 pub(crate) mod blank_disks;
 pub mod capacity;
 mod flapping;
@@ -42,6 +43,7 @@ use mdm_api::timing::Timing;
 use self::backlog::BacklogLows;
 pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
+use crate::observed::backup_stores::StoreChecks;
 use crate::observed::blank_disks::BlankDisks;
 use crate::observed::growth::Growth;
 use crate::observed::latencies::Latencies;
@@ -127,6 +129,8 @@ pub struct Observed {
     pub latencies: Latencies,
     /// Certificates that are due.
     pub renewals: Renewals,
+    /// What data clients have found in their backup stores.
+    pub(crate) store_checks: StoreChecks,
     /// Data clients that run jobs.
     pub runners: Runners,
     /// The owners and users of shares.

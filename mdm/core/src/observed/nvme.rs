@@ -135,6 +135,9 @@ impl<'a> Paths<'a> {
     /// The running data servers that some host reaches through none of its targets, each with one of these targets.
     pub(crate) fn servers_out_of_reach(self) -> BTreeMap<SdsId, SdtId> {
         let mut found = BTreeMap::new();
+        if self.state.targets().keys().all(|sdt| self.unreachable(*sdt).next().is_none()) {
+            return found;
+        }
         for targets in self.usable().into_values() {
             let Some(first) = targets.first() else { continue };
             let is_cut = |sds: &SdsId| targets.iter().all(|sdt| self.unreachable(*sdt).any(|other| other.id == *sds));

@@ -16,6 +16,8 @@ const LOST_MS: u64 = 15_000;
 const WAITING_MS: u64 = 60_000;
 /// The same if its task has made no progress. Stores may retry a request for three minutes.
 const RUNNING_MS: u64 = 300_000;
+/// A job that has waited so long for its store leaves its place to the jobs of other stores.
+const STUCK_MS: u64 = 60_000;
 
 /// What comes next for a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +89,12 @@ impl Runners {
         self.reports.get(&sdc).map_or(&[], |(_, report)| &report.stores)
     }
 
+    /// The stores of all clients that have reported lately.
+    pub(crate) fn offered_stores(&self, now: Nanos) -> impl Iterator<Item = (SdcId, &String)> {
+        let present = self.reports.iter().filter(move |(_, (at, _))| now.ms_since(*at) < LOST_MS);
+        present.flat_map(|(sdc, (_, report))| report.stores.iter().map(|store| (*sdc, store)))
+    }
+
     /// True if the client has reported this key.
     pub(crate) fn has_key(&self, sdc: SdcId, key: &str) -> bool {
         self.reports.get(&sdc).is_some_and(|(_, report)| report.keys.iter().any(|own| own == key))
@@ -130,6 +138,12 @@ impl Runners {
     pub(crate) fn progress(&self, job: &Job) -> Option<TaskProgress> {
         let (_, report) = self.reports.get(&job.runner?.sdc)?;
         report.tasks.iter().find(|(task, _)| *task == job.task()).map(|(_, progress)| *progress)
+    }
+
+    /// The store of a job whose task has made no progress for a while.
+    pub(crate) fn stuck_at<'a>(&self, job: &'a Job, now: Nanos) -> Option<&'a str> {
+        let plan = self.plans.get(&job.id).filter(|plan| plan.version == job.version)?;
+        job.store().filter(|_| matches!(plan.next, Next::Run(_)) && now.ms_since(plan.changed_at) >= STUCK_MS)
     }
 
     /// The next step of a job that has made no progress for too long.

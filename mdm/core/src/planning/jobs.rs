@@ -32,8 +32,8 @@ pub(crate) struct Planner<'a> {
     pub(crate) state: &'a State,
     pub(crate) runners: &'a Runners,
     pub(crate) now: Nanos,
-    /// The runner of each job, including those chosen in this pass.
-    assigned: Vec<SdcId>,
+    /// The runner of each job, including those chosen in this pass, and the store at which the job is stuck.
+    assigned: Vec<(SdcId, Option<&'a str>)>,
     /// See [`BackupTaskExtra::lists_changes`].
     lists_changes: bool,
 }
@@ -42,7 +42,8 @@ impl<'a> Planner<'a> {
     pub(crate) fn new(state: &'a State, observed: &'a Observed, now: Nanos) -> Self {
         let is_old = |sds: &SdsId| observed.versions.lacks(PeerRole::Sds(*sds), Feature::Replication);
         let lists_changes = state.active_jobs().next().is_some() && !state.sds().keys().any(is_old);
-        let assigned = state.active_jobs().filter_map(|job| Some(job.runner?.sdc)).collect();
+        let place = |job: &'a Job| Some((job.runner?.sdc, observed.runners.stuck_at(job, now)));
+        let assigned = state.active_jobs().filter_map(place).collect();
         Self { state, runners: &observed.runners, now, assigned, lists_changes }
     }
 
@@ -118,13 +119,15 @@ impl<'a> Planner<'a> {
         jobs_max: usize,
     ) -> Result<Runner, Next> {
         let present = candidates.iter().filter_map(|sdc| self.runners.offering(*sdc, store, self.now));
-        let load = |runner: &Runner| self.assigned.iter().filter(|sdc| **sdc == runner.sdc).count();
+        // A store that hangs holds up only its own jobs.
+        let counted = || self.assigned.iter().filter(|(_, stuck_at)| stuck_at.is_none() || *stuck_at == store);
+        let load = |runner: &Runner| counted().filter(|(sdc, _)| *sdc == runner.sdc).count();
         let lacks_key = |runner: &Runner| key.is_some_and(|key| !self.runners.has_key(runner.sdc, key));
         match present.min_by_key(|runner| (lacks_key(runner), load(runner))) {
             None => Err(self.without_runner(candidates, store)),
             Some(runner) if load(&runner) >= jobs_max => Err(Next::Queue),
             Some(runner) => {
-                self.assigned.push(runner.sdc);
+                self.assigned.push((runner.sdc, None));
                 Ok(runner)
             }
         }
@@ -272,6 +275,7 @@ impl<'a> Steps<'a> {
         extra.lists_changes = self.lists_changes;
         extra.verifies = settings.is_some_and(|own| own.verifies);
         extra.retention = backup.keep.zip(calendar);
+        extra.leaves_cleanup = record.is_some_and(|record| record.has_more_to_do());
         // A policy that was removed meanwhile may have kept more than its number.
         let keeps_by_number = extra.retention.is_none() && record.is_some() == self.job.policy.is_some();
         let origin = self.origin_labels(source);
@@ -283,6 +287,7 @@ impl<'a> Steps<'a> {
                 .into_iter()
                 .filter(|(key, _)| is_lasting(key))
                 .chain(policy)
+                .chain(self.state.attached_policies_label(self.job.volume))
                 .chain(project)
                 .chain(origin)
                 .collect(),

@@ -1,5 +1,6 @@
 //! Samples of calendars, records of backups, and what release 0.4.0 has added to replication.
 
+use mdm_api::backup_store::{StoreCheck, StoreContents, StoreView};
 use mdm_api::calendar::Weekdays;
 use mdm_api::command::{AdminCommand as Admin, Query, QueryAnswer};
 use mdm_api::ids::{GroupId, PeerId, PolicyId, SystemId, VolumeId};
@@ -55,6 +56,10 @@ fn protection_is_read_and_written_as_it_was_released() {
     golden.check("Words", &(vec![Gap::BackupOverdue, Gap::PolicyMissing], vec![Space::Tight, Space::Short]));
     golden.check("Queries", &(Query::Protection, Query::RoleChange("shop".into(), GroupChange::Open)));
     golden.check("Answer", &QueryAnswer::Protection(vec![Protection::default()]));
+    let mut check = StoreCheck::default();
+    check.contents = Some(StoreContents::default());
+    let exchange = (Query::BackupStore("nas".to_owned(), check.into()), QueryAnswer::BackupStore(true));
+    golden.check("BackupStore", &(exchange, StoreView::default()));
     golden.check("VolumeExtra", &volume());
     golden.check("Replication", &replication());
 }

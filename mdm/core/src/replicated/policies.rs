@@ -39,6 +39,13 @@ pub(crate) struct PolicyRecord {
     pub(crate) missed_s: Option<u64>,
 }
 
+impl PolicyRecord {
+    /// True if volumes wait for their turn, and have not been found blocked or failing.
+    pub(crate) fn has_more_to_do(&self) -> bool {
+        self.queue.iter().any(|queued| !self.failed.contains_key(&queued.volume))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Queued {
     pub(crate) volume: VolumeId,
@@ -81,16 +88,19 @@ pub(crate) fn next_run_after(settings: &PolicySettings, time_s: u64) -> u64 {
     let phase = (FIRST_SUNDAY_S + settings.at_s) % step_s;
     let wait_s = |local_s: u64| step_s - (local_s % step_s + step_s - phase) % step_s;
     let zone = settings.calendar.zone();
-    let next = |time_s: &u64| {
+    // Each run comes with the local time for which it is planned. A time that the clocks skip may run on the next day.
+    let next = |(time_s, _): &(u64, u64)| {
         let local_s = zone.local_s(*time_s);
         // Short intervals go on in the hour that clocks repeat. Long ones keep their time of day.
         if step_s <= 3600 {
-            return time_s.checked_add(wait_s(local_s));
+            return time_s.checked_add(wait_s(local_s)).map(|run_s| (run_s, zone.local_s(run_s)));
         }
-        let later = successors(local_s.checked_add(wait_s(local_s)), |local_s| local_s.checked_add(step_s));
-        later.map(|local_s| zone.time_s(local_s)).find(|run_s| run_s > time_s)
+        let first_s = local_s.checked_add(wait_s(local_s)).map(|next_s| next_s.checked_sub(step_s).unwrap_or(next_s));
+        let planned = successors(first_s, |local_s| local_s.checked_add(step_s));
+        planned.map(|local_s| (zone.time_s(local_s), local_s)).find(|(run_s, _)| run_s > time_s)
     };
-    successors(next(&time_s), next).find(|run_s| weekdays.contain(zone.local_s(*run_s))).unwrap_or(u64::MAX)
+    let mut runs = successors(next(&(time_s, 0)), next);
+    runs.find(|(_, local_s)| weekdays.contain(*local_s)).map_or(u64::MAX, |(run_s, _)| run_s)
 }
 
 /// A weekly run on a chosen day is a daily one that skips the other days.
@@ -196,5 +206,7 @@ impl State {
 
 #[cfg(test)]
 mod calendar_tests;
+#[cfg(test)]
+mod store_tests;
 #[cfg(test)]
 mod tests;

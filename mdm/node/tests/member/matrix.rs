@@ -142,6 +142,7 @@ impl Site {
             Request::Target(Default::default()),
             Request::Present,
             Request::Tasks(Default::default()),
+            Request::Query(Query::BackupStore("nas".to_owned(), Box::default())),
             Request::Query(Query::Shares(Default::default())),
             daemon(906, DaemonCommand::Replicator { sdc, command: removed }),
             Request::Replicator(Default::default()),
@@ -200,6 +201,7 @@ fn name(request: &Request) -> String {
         Request::Query(Query::Events(_)) => "see what was wrong",
         Request::Query(Query::JoinTokens) => "see join tokens",
         Request::Query(Query::Shares(_)) => "own and use its shares",
+        Request::Query(Query::BackupStore(..)) => "run its own jobs",
         Request::Query(other) => panic!("{other:?} has no row"),
         Request::Daemon {
             command:

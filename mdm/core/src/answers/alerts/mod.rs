@@ -3,6 +3,7 @@
 //! Always true: the order is stable, the most severe first; what repeats is summed up, so that the list stays short however large the
 //! system is. An operator who follows the first remedy of the first alert, again and again, heals the system (S7).
 
+mod backup_stores;
 mod clients;
 mod comparison;
 mod daemons;
@@ -169,6 +170,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(replica_names::check(state));
     manual.extend(jobs::check(state, view));
     manual.extend(protection::check(state, view));
+    manual.extend(backup_stores::check(state, view));
     manual.extend(delivery::check(state, view));
     manual.extend(divergence::check(state, view));
     manual.extend(upgrade::check(state, view));

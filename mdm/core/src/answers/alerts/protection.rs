@@ -40,6 +40,13 @@ fn policy_missing(policy: Missing<'_>, volumes: &str) -> Alert {
             format!("The volumes {volumes} name this policy in their options, but it does not exist in this system"),
             "add it with `scli policy add`, or change their label docker.policy or csi.policy with `scli volume label`",
         ),
+        Missing::Inherited(name) => (
+            format!("restored volumes of policy {name}"),
+            format!(
+                "The volumes {volumes} had this policy when they were backed up, but it does not exist in this system"
+            ),
+            "add it with `scli policy add`, or remove their label backup.policies with `scli volume label`",
+        ),
         Missing::Backups => (
             "replicated volumes".to_owned(),
             format!("The volumes {volumes} had a backup policy at their former source, and have none in this system"),

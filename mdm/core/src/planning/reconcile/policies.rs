@@ -13,6 +13,7 @@ use crate::observed::groups::pool_through;
 use crate::observed::runners::Next;
 use crate::planning::jobs::Planner;
 use crate::replicated::command::LeaderCommand;
+use crate::replicated::jobs::Job;
 use crate::replicated::policies::{PolicyAction, PolicyRecord, UNPLANNED, lock_s, longest_interval_s, next_run_after};
 use crate::replicated::state::State;
 
@@ -97,7 +98,11 @@ fn next_step(
     }
     queued().next()?;
     let moved = state.active_jobs().flat_map(|job| job.parts()).map(|part| part.volume);
-    let backed_up = state.active_jobs().filter(|_| policy.settings.store.is_some()).map(|job| job.volume);
+    let is_in_the_way = |job: &&Job| {
+        let (store, stuck_at) = (policy.settings.store.as_deref(), planner.runners.stuck_at(job, planner.now));
+        store.is_some() && (stuck_at.is_none() || stuck_at == store)
+    };
+    let backed_up = state.active_jobs().filter(is_in_the_way).map(|job| job.volume);
     let busy: BTreeSet<VolumeId> = moved.chain(backed_up).collect();
     let ready = record.queue.iter().filter_map(|queued| Some((covered(&queued.volume)?, queued.is_retry)));
     let ready = ready.filter(|(volume, _)| volume.cut.is_none() && !busy.contains(&volume.id));

@@ -46,7 +46,7 @@ fn lost_parts() -> Vec<&'static str> {
         mappings: Kept,
         pgs: Kept,
         keys: Kept,
-        policies: Lost("policies for snapshots and backups"),
+        policies: Lost("policies for snapshots and backups (what they have made no longer expires)"),
         users: Lost("accounts and passwords"),
         projects: Lost("quotas of projects"),
         jobs: Lost("jobs"),

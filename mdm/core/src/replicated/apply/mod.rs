@@ -15,6 +15,7 @@ mod domain;
 mod erasing;
 mod fault_sets;
 mod growing;
+mod inheritance;
 mod jobs;
 mod leader;
 pub(crate) mod lock;

@@ -42,6 +42,7 @@ impl State {
         policy.created_s = if self.follows(Feature::CheckedBackups) { at_s } else { 0 };
         let id = policy.id;
         self.policies.insert(id, PolicyRecord { policy, ..PolicyRecord::default() });
+        self.attach_waiting_volumes(name);
         object(id.0)
     }
 
@@ -87,6 +88,9 @@ impl State {
         }
         record.version += 1;
         self.policies.insert(id, record);
+        if let PolicyChange::Rename { name } = change {
+            self.attach_waiting_volumes(name);
+        }
         object(id.0)
     }
 

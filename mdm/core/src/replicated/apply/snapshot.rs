@@ -27,7 +27,7 @@ use mdm_api::roles::Actor;
 use super::lock::lock;
 use super::mapping::read_only;
 use super::name::check_name;
-use super::volume::{check_label, check_label_count};
+use super::volume::check_label;
 use super::{done, refuse};
 use crate::replicated::limits::{ANCESTORS_MAX, SNAPSHOTS_AT_ONCE_MAX, VOLUMES_MAX};
 use crate::replicated::rules::{CSI_LABELS, JOBS, NUMBERED_SNAPSHOTS};
@@ -76,7 +76,7 @@ impl State {
             self.check_step(actor, &source, Use::Snapshot, at_s)?;
             snapshot.labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
             let mut labels = self.labels_of_copy(&source, &snapshot.labels);
-            check_label_count(labels.len())?;
+            self.check_label_counts(labels.keys().map(String::as_str))?;
             let (name, number) = match free.get(&source.id).filter(|(name, _)| !names.contains(name)) {
                 Some((name, number)) => (name.clone(), Some(*number)),
                 None => self.name_of_copy(&snapshot.name, &source, &names)?,

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use mdm_api::command::{CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::epoch::SnapSeq;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::Use;
 use mdm_api::ids::{StoragePoolId, VolumeId, VtreeId};
+use mdm_api::labels::is_bookkeeping;
 use mdm_api::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, VOLUME_BYTES_MAX, VOLUME_GRANULE_BYTES};
 use mdm_api::map::MapKey;
 use mdm_api::model::{LOCK_LABEL, Volume};
@@ -31,7 +33,7 @@ impl State {
     ) -> CommandResult {
         check_name(name)?;
         labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
-        check_label_count(labels.len())?;
+        self.check_label_counts(labels.keys().map(String::as_str))?;
         let pool = self.find_pool_or_only(pool, |_| true)?.id;
         self.check_volume_name(name, None)?;
         self.check_volume_count()?;
@@ -82,7 +84,15 @@ impl State {
             volume.name = name.to_owned();
         }
         self.touch(MapKey::Volume(id));
+        self.inherit_policies(id);
         object(id.0)
+    }
+
+    /// The labels of snapshots, backups and moves have a limit of their own, so that users' labels cannot prevent these.
+    pub(super) fn check_label_counts<'a>(&self, keys: impl Iterator<Item = &'a str>) -> Result<(), CommandError> {
+        let mut counts = [0, 0];
+        keys.for_each(|key| counts[usize::from(self.follows(Feature::UncountedLabels) && is_bookkeeping(key))] += 1);
+        counts.into_iter().try_for_each(check_label_count)
     }
 
     /// Sets a label, or takes it away where the value is empty.
@@ -90,7 +100,8 @@ impl State {
         let found = self.find_open_volume(volume)?;
         let id = found.id;
         check_label(key, value)?;
-        check_label_count(found.labels.len() + usize::from(!value.is_empty() && !found.labels.contains_key(key)))?;
+        let new = Some(key).filter(|key| !value.is_empty() && !found.labels.contains_key(*key));
+        self.check_label_counts(found.labels.keys().map(String::as_str).chain(new))?;
         let may_shorten = self.log_rules >= SHORTER_LOCKS;
         let locked = if key == LOCK_LABEL { Some(lock::lock_again(found, value, at_s, may_shorten)?) } else { None };
         let value = locked.as_deref().unwrap_or(value);

@@ -43,7 +43,7 @@ pub(crate) fn succeed(work: &Work) -> Option<TaskEvent> {
 }
 
 impl Site {
-    /// The volume `db` is mapped to the first client. Both clients have the store `nas`, and the second has the key `main`.
+    /// The volume `db` is mapped to the first client. Both clients have the stores `nas` and `offsite`, and the second has the key `main`.
     /// There is a second pool, `fast`.
     pub(crate) fn new() -> Self {
         let mut world = World::new(2, 1, 2, 4);
@@ -111,7 +111,8 @@ impl Site {
         self.tasks.clear();
         for (sdc, process) in self.running.clone() {
             let keys = (sdc == self.clients[1]).then(|| "main".to_owned()).into_iter().collect();
-            let report = RunnerReport { process, stores: vec!["nas".to_owned()], keys, tasks: Vec::new() };
+            let report =
+                RunnerReport { process, stores: ["nas", "offsite"].map(str::to_owned).into(), keys, tasks: Vec::new() };
             let live = &mut self.live;
             for task in live.observed.runners.report(&live.world.state, sdc, report, live.now).tasks {
                 if let Some(event) = task.work.as_ref().and_then(self.answer) {
@@ -165,7 +166,7 @@ impl Site {
             now: self.live.now,
             time_s: self.now_s,
         };
-        let is_ours = |alert: &Alert| ["job_", "policy_", "backup_"].iter().any(|start| alert.code.starts_with(start));
+        let is_ours = |alert: &Alert| ["job_", "policy_", "backup"].iter().any(|start| alert.code.starts_with(start));
         alerts(state, &view).into_iter().filter(is_ours).collect()
     }
 

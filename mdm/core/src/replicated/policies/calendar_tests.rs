@@ -48,6 +48,17 @@ fn a_run_at_half_past_two_comes_once_on_the_days_when_clocks_change() {
 }
 
 #[test]
+fn a_run_that_the_clocks_skip_into_the_next_day_keeps_its_weekday() {
+    // On 27 March 2027, the clocks of Nuuk go from 23:00 to midnight. That is 01:00 UTC.
+    let mut settings = in_berlin(7 * DAY_S, "sat");
+    (settings.at_s, settings.calendar.time_zone) = (DAY_S - 1800, Some("America/Nuuk".to_owned()));
+    let change_s = SPRING_S + 365 * DAY_S + 13 * 3600;
+    for from_s in [change_s - DAY_S, change_s + 60] {
+        assert_eq!(runs(&settings, from_s), ["03-28 01:30", "04-04 00:30", "04-11 00:30"]);
+    }
+}
+
+#[test]
 fn weekdays_are_those_of_the_time_zone() {
     assert_eq!(runs(&in_berlin(3600, "mon"), SPRING_S), ["03-29 22:30", "03-29 23:30", "03-30 00:30"]);
     assert_eq!(runs(&in_berlin(7 * DAY_S, "sat"), SPRING_S), ["03-28 01:30", "04-04 00:30", "04-11 00:30"]);

@@ -237,6 +237,7 @@ impl State {
             volume.project = project;
             volume.job = None;
         });
+        self.inherit_policies(job.volume);
         Ok(())
     }
 

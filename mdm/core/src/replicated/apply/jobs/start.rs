@@ -98,8 +98,9 @@ impl State {
                 Ok(started)
             }
             JobOrder::Restore { name, storage_pool, store, backup, volume_bytes, labels } => {
-                let restore =
+                let mut restore =
                     Restore { store: store.clone(), backup: backup.clone(), labels: restored_labels(labels, name)? };
+                restore.labels.extend(self.heritage(backup, labels));
                 self.start_restore(name, storage_pool.as_ref(), *volume_bytes, restore, start)
             }
         }

@@ -5,6 +5,7 @@
 
 use mdm_api::feature::Feature;
 use mdm_api::ids::VolumeId;
+use mdm_api::labels::is_bookkeeping;
 use mdm_api::limits::LABELS_MAX;
 use mdm_api::model::{NAME_LABELS, Volume};
 use mdm_api::replication::{Group, Member, OfferedVolume, Properties};
@@ -13,7 +14,7 @@ use crate::replicated::state::State;
 
 /// False for the labels that describe something in one system only.
 pub(super) fn travels(key: &str) -> bool {
-    !["move.", "snapshot.", "backup."].iter().any(|prefix| key.starts_with(prefix))
+    !is_bookkeeping(key)
 }
 
 impl State {
