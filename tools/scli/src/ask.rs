@@ -8,11 +8,11 @@ use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswe
 use mdm_api::control::{Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::event::EventFilter;
-use mdm_api::ids::{SdcId, VolumeId};
+use mdm_api::ids::{PolicyId, SdcId, VolumeId};
 use mdm_api::invite::TokenOrder;
 use mdm_api::job::JobOrder;
 use mdm_api::limits::NAME_BYTES_MAX;
-use mdm_api::model::{LIMIT_AS_IT_IS, Limits};
+use mdm_api::model::{LIMIT_AS_IT_IS, LOCK_LABEL, Limits};
 use mdm_api::nvme::NvmeCommand;
 use mdm_api::policy::PolicyChange;
 use mdm_api::project::outside_project;
@@ -22,7 +22,7 @@ use mdm_view::rows::{self, Row};
 use serde_json::Value;
 
 use crate::session::{FORMAT_TIMEOUT, QUERY_TIMEOUT, Session, TIMEOUT, read_password};
-use crate::{answer, host, maintenance, managers, nvme, receivers, replication, report, sync};
+use crate::{answer, host, maintenance, managers, nvme, receivers, replication, report, sync, understood};
 
 /// The answer to a verb.
 pub enum Outcome {
@@ -297,6 +297,9 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
     let is_replaced =
         matches!(&change, AdminCommand::ReplaceDevice { .. } | AdminCommand::EraseAndReplaceDevice { .. });
     let is_queued = matches!(&change, AdminCommand::ChangePolicy { change: PolicyChange::Run, .. });
+    let is_scheduled = verb.noun == "policy" && ["add", "set"].contains(&verb.verb);
+    let is_locked = matches!(&change, AdminCommand::AddSnapshots { snapshots, .. }
+        if snapshots.iter().any(|snapshot| snapshot.labels.contains_key(LOCK_LABEL)));
     let is_compared = matches!(&change, AdminCommand::VerifyStoragePool { .. });
     let is_estimate = matches!(&change, AdminCommand::EstimateCompression { .. });
     let is_as_it_is = |limits: &Limits| [limits.iops, limits.bandwidth_bytes_per_s].contains(&LIMIT_AS_IT_IS);
@@ -341,8 +344,12 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             fields: vec![("id", format!("{id:016x}"))],
         },
         CommandAnswer::Object { id } => {
+            let more = if is_scheduled { understood::policy(session, PolicyId(id)).await } else { String::new() };
             let id = format!("{id:016x}");
-            Outcome::Done { text: format!("{} {}: done, id {id}.", verb.noun, verb.verb), fields: vec![("id", id)] }
+            Outcome::Done {
+                text: format!("{} {}: done, id {id}.{more}", verb.noun, verb.verb),
+                fields: vec![("id", id)],
+            }
         }
         CommandAnswer::Volume { id, size_bytes } => Outcome::Done {
             text: format!("volume {}: done, id {id}, {}.", verb.verb, rows::size(size_bytes)),
@@ -381,7 +388,10 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
         }
         CommandAnswer::Snapshots { volumes, .. } => {
             let ids: Vec<String> = volumes.iter().map(ToString::to_string).collect();
-            let text = format!("{} {}: done, id {}.", verb.noun, verb.verb, ids.join(", "));
+            let mut text = format!("{} {}: done, id {}.", verb.noun, verb.verb, ids.join(", "));
+            if let Some(first) = volumes.first().filter(|_| is_locked) {
+                text += &understood::lock(session, *first).await;
+            }
             Outcome::Done { text, fields: vec![("id", ids.join(","))] }
         }
         CommandAnswer::InMaintenance { sds, until_s } => Outcome::Done {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use ::backup::catalogue::{self, Backup};
+use ::backup::check::Checker;
 use ::backup::codec::Codec;
 use ::backup::progress::Progress;
 use ::backup::retention::free_space;
@@ -11,10 +12,13 @@ use ::backup::target::Target;
 use ::backup::verify::verify;
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use mdm_api::backup_store::StoreState;
 use mdm_api::command::{ObjectRef, SystemView};
 use mdm_api::job::{JobOrder, is_url};
+use mdm_api::policy::ATTACHED_POLICIES_LABEL;
+use mdm_api::text::printable;
 use mdm_view::rows::Row;
-use sdc_api::client::ask_here;
+use sdc_api::client::{ask_here, status_here};
 use sdc_api::{BackupStore, LocalAnswer, LocalErrorCode, LocalRequest};
 use serde_json::json;
 
@@ -24,7 +28,7 @@ use crate::jobs;
 use crate::output::{self, Format};
 use crate::progress::shown;
 use crate::restore::to_file;
-use crate::session::Session;
+use crate::session::{Place, Session};
 
 /// The noun with its verbs.
 pub fn command() -> Command {
@@ -41,8 +45,11 @@ pub fn command() -> Command {
             .long("key-file")
             .help("File with at least 32 random bytes that encrypts the backups; keep a copy of it")
     };
-    let backup =
-        || Arg::new("backup").required(true).help("Backup id; the name or claim of a volume means its newest backup");
+    let backup = || {
+        Arg::new("backup")
+            .required(true)
+            .help("Backup id; the name or claim of a volume means this system's newest backup of it")
+    };
     let verb = |name: &'static str, about: &'static str| Command::new(name).about(about);
     Command::new("backup")
         .about("Backups of volumes in a directory or an S3 bucket")
@@ -67,6 +74,11 @@ pub fn command() -> Command {
                 ),
         )
         .subcommand(verb("list", "List the backups").arg(target("from")).arg(key()))
+        .subcommand(
+            verb("check", "Count a store, look for missing objects, and free the space of removed backups")
+                .arg(target("from"))
+                .arg(key()),
+        )
         .subcommand(verb("verify", "Verify a backup by reading all of it").arg(backup()).arg(target("from")).arg(key()))
         .subcommand(
             verb("restore", "Restore a backup to a new volume; or to a file, even without a running system")
@@ -103,7 +115,7 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
     let store = Store::find(text("target").context("name the target")?, text("key-file"))?;
     let BackupStore { url, variables, keys } = store.access.clone();
     let (target, is_begun) = Target::find(&url, variables, Codec::with_derived_keys(keys)).await?;
-    ensure!(is_begun || verb == "add", "{url} has no backups");
+    ensure!(is_begun || ["add", "check"].contains(&verb), "{url} has no backups");
     if verb == "list" {
         let catalogue = catalogue::all(&target, None).await?;
         for id in &catalogue.damaged {
@@ -124,33 +136,87 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
         };
         return store.run_job(&Session::open(matches)?, order, given, format).await;
     }
-    let (named, progress) = (text("backup").context("name a backup")?, Progress::default());
-    if verb == "remove" && catalogue::remove_damaged(&target, named).await? {
-        let done = format!("Backup {named}: removed{}.", freed(&target).await);
+    if verb == "restore"
+        && let Some(name) = text("name")
+    {
+        let backup = find_backup(&target, matches, verb, given).await?;
+        let policies = backup.labels.get(ATTACHED_POLICIES_LABEL).filter(|_| name != backup.volume);
+        let hint = policies.map(|names| format!("if you rename it to {}, it gets the policies {names}", backup.volume));
+        let order = |view: &SystemView, store| restore_order(view, store, backup, name, text("storage-pool"));
+        store.run_job(&Session::open(matches)?, order, given, format).await?;
+        hint.iter().for_each(|hint| eprintln!("scli: {}", printable(hint)));
+        return Ok(());
+    }
+    let done = if verb == "check" {
+        check(&target, is_begun, &store.name, format).await
+    } else {
+        with_backup(&target, matches, verb, given, format).await
+    };
+    store.have_checked();
+    done
+}
+
+/// Removes or verifies a backup, or restores it to a file.
+async fn with_backup(
+    target: &Target,
+    matches: &ArgMatches,
+    verb: &str,
+    given: &ArgMatches,
+    format: Format,
+) -> anyhow::Result<()> {
+    let named = given.get_one::<String>("backup").context("name a backup")?;
+    if verb == "remove" && catalogue::remove_damaged(target, named).await? {
+        let done = format!("Backup {named}: removed{}.", freed(target).await);
         return output::print_done(&done, &[("id", named.to_owned())], format);
     }
-    let backup = catalogue::find(&target, named).await?;
+    let (backup, progress) = (find_backup(target, matches, verb, given).await?, Progress::default());
     let id = backup.id();
     let done = match verb {
         "verify" => {
-            shown(&progress, verify(&target, &backup, &progress)).await?;
+            shown(&progress, verify(target, &backup, &progress)).await?;
             format!("Backup {id}: verified, no errors.")
         }
         "remove" => {
-            catalogue::remove(&target, &backup).await?;
-            format!("Backup {id}: removed{}.", freed(&target).await)
+            catalogue::remove(target, &backup).await?;
+            format!("Backup {id}: removed{}.", freed(target).await)
         }
         _ => {
-            let Some(path) = given.get_one::<PathBuf>("to-file") else {
-                let name = text("name").context("name the new volume")?;
-                let order = |view: &SystemView, store| restore_order(view, store, backup, name, text("storage-pool"));
-                return store.run_job(&Session::open(matches)?, order, given, format).await;
-            };
-            to_file(&target, &backup, path).await?;
+            let path = given.get_one::<PathBuf>("to-file").context("name the new volume or file")?;
+            to_file(target, &backup, path).await?;
             format!("Backup {id}: restored to {}.", path.display())
         }
     };
-    output::print_done(&done, &[("id", id)], format)
+    output::print_done(&done, &[("id", id), ("system", backup.system)], format)
+}
+
+/// The backup that the command means. It says whose that is.
+async fn find_backup(target: &Target, matches: &ArgMatches, verb: &str, given: &ArgMatches) -> anyhow::Result<Backup> {
+    let named = given.get_one::<String>("backup").context("name a backup")?;
+    // These commands also work where there is neither a login nor a data client.
+    let of_client = || Some(status_here().ok()?.systems.first()?.system);
+    let own = Place::of(matches).system().ok().flatten().or_else(of_client).map(|system| system.to_string());
+    let backup = catalogue::find_for(target, named, own.as_deref()).await?;
+    let (id, is_foreign) = (backup.id(), own.as_ref().is_some_and(|own| *own != backup.system));
+    let whose = match own {
+        Some(_) if is_foreign => format!("another system, {}", backup.system),
+        Some(_) => "this system".to_owned(),
+        None => format!("system {}", backup.system),
+    };
+    ensure!(
+        !(is_foreign && verb == "remove" && *named != id),
+        "the newest backup of {named} was made by {whose}: to remove it all the same, give its id {id}"
+    );
+    if is_foreign || *named != id {
+        eprintln!("scli: {}", printable(&format!("taking backup {id}, which was made by {whose}")));
+    }
+    Ok(backup)
+}
+
+async fn check(target: &Target, is_begun: bool, name: &str, format: Format) -> anyhow::Result<()> {
+    let check = Checker::thorough().check(target, is_begun).await?;
+    output::print_object(mdm_view::backup_stores::checked(name, &check), format)?;
+    ensure!(check.state() == StoreState::Ok, "the store needs attention: its state is '{}'", check.state().word());
+    Ok(())
 }
 
 fn restore_order(
@@ -197,6 +263,15 @@ impl Store {
         {
             LocalAnswer::BackupStore(access) => Ok(Self { name: name.to_owned(), access }),
             other => bail!("unexpected answer: {other:?}"),
+        }
+    }
+
+    /// Has this host's data client check a named store, so that its alerts follow the command at once.
+    fn have_checked(&self) {
+        if !is_url(&self.name)
+            && let Err(error) = ask_client(&LocalRequest::Rescan)
+        {
+            eprintln!("scli: the store's alerts may be out of date for some minutes: {error:#}");
         }
     }
 

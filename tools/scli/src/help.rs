@@ -5,7 +5,10 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Daily use", &["status", "volume", "snapshot", "share", "trash", "login", "logout"]),
     ("Monitoring", &["alert", "event", "top", "job", "wait", "can", "rehearse"]),
-    ("Data protection", &["protection", "policy", "backup", "protect", "rollback", "replication", "peer"]),
+    (
+        "Data protection",
+        &["protection", "policy", "backup", "backup-store", "protect", "rollback", "replication", "peer"],
+    ),
     ("Servers and disks", &["storage-pool", "device", "host", "sds", "mdm", "fault-set", "protection-domain"]),
     ("Hosts that use volumes", &["sdc", "nvme-host", "sdt"]),
     ("System and access", &["system", "user", "project", "join-token", "audit"]),

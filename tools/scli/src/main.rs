@@ -34,6 +34,7 @@ mod sync;
 mod table;
 mod top;
 mod trash;
+mod understood;
 mod versions;
 mod wait;
 

@@ -176,6 +176,11 @@ impl Place {
         }
     }
 
+    /// The system of the last login, also if its session has ended.
+    pub fn system(&self) -> anyhow::Result<Option<SystemId>> {
+        Ok(self.load()?.map(|saved| saved.system))
+    }
+
     /// Opens the session that was kept.
     pub fn open(&self) -> anyhow::Result<Session> {
         let Some(saved) = self.load()? else {

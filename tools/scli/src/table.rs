@@ -89,6 +89,11 @@ fn layout(command: &str) -> Option<Layout> {
         "backup list" => {
             of(&["id"], &["created_s", "size_bytes", "claim"], &["container_name", "volume", "written_bytes", "system"])
         }
+        "backup-store list" => of(
+            &["name"],
+            &["state", "backups", "size_bytes", "problem"],
+            &["checked_s", "free_bytes", "damaged", "clients", "policies"],
+        ),
         "rollback" => of(&["version"], &["created_s", "image", "made_by"], &["snapshots"]),
         "top" => of(
             &["name"],
