@@ -42,6 +42,8 @@ struct Found {
     repair: ScrubRepair,
     /// Answers without a good copy.
     refused: u8,
+    /// The number of a question that the primary has not answered in time. It is repeated, so that a slow answer counts.
+    unanswered: Option<u64>,
 }
 
 /// The bad blocks that a scrub found.
@@ -92,7 +94,7 @@ impl Replica {
                 found.repair = ScrubRepair::Waiting;
             }
         } else if self.found.0.len() < FOUND_MAX && !self.is_kept() {
-            self.found.0.insert((layer, block), Found { repair: ScrubRepair::Waiting, refused: 0 });
+            self.found.0.insert((layer, block), Found { repair: ScrubRepair::Waiting, refused: 0, unanswered: None });
         }
     }
 
@@ -110,8 +112,10 @@ impl Replica {
         }
         let now = self.now;
         for found in self.found.0.values_mut() {
-            if matches!(found.repair, ScrubRepair::Asked { at, .. } if now.ms_since(at) >= FETCH_TIMEOUT_MS) {
-                found.repair = ScrubRepair::Waiting;
+            if let ScrubRepair::Asked { number, at } = found.repair
+                && now.ms_since(at) >= FETCH_TIMEOUT_MS
+            {
+                (found.repair, found.unanswered) = (ScrubRepair::Waiting, Some(number));
             }
         }
         if self.leader.is_some() {
@@ -164,6 +168,7 @@ impl Replica {
             let (Some(found), Some(blocks)) = (self.found.0.get_mut(&(layer, block)), BlockRange::new(block, 1)) else {
                 continue;
             };
+            let number = found.unanswered.take().unwrap_or(number);
             found.repair = ScrubRepair::Asked { number, at: now };
             self.send(cx, primary, term, PeerBody::FetchBlocks { request: number, layer, blocks, commit });
         }

@@ -472,7 +472,9 @@ impl Replica {
         self.read_blocks_for(cx, (from, term), request, (layer, blocks));
     }
 
-    /// Reads blocks for somebody who asked for them.
+    /// Reads blocks for somebody who asked for them, unless that read is still running.
+    ///
+    /// Questions are repeated every second. On a slower disk, a read for each would make the queue grow without end.
     pub(crate) fn read_blocks_for(
         &mut self,
         cx: &mut Cx<'_>,
@@ -480,8 +482,13 @@ impl Replica {
         request: u64,
         (layer, blocks): (LayerKey, BlockRange),
     ) {
-        let purpose = Purpose::Fetch { to, term, request, layer, blocks };
-        self.store(cx, purpose, Request::Read { layer, blocks });
+        let is_same = |running: &Purpose| {
+            matches!(*running, Purpose::Fetch { to: asker, term: of, request: number, layer: key, blocks: range }
+                if (asker, of, number, key, range) == (to, term, request, layer, blocks))
+        };
+        if !self.tokens.values().any(is_same) {
+            self.store(cx, Purpose::Fetch { to, term, request, layer, blocks }, Request::Read { layer, blocks });
+        }
     }
 
     pub(crate) fn fetch_done(
