@@ -47,7 +47,11 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
         let condition = format!("have too few working copies for writes (min-in-sync {})", pool.min_isr);
         let message =
             describe(&own.read_only.groups, &condition, |names| format!("writes to the volumes {names} hang"));
-        found.push(problem(Severity::Critical, "writes_blocked", message, best(&own.read_only.remedies)));
+        let mut remedies = best(&own.read_only.remedies);
+        if let [only @ Remedy::Wait { .. }] = &mut remedies[..] {
+            *only = super::slow::remedy_for_learners(facts, &own.read_only.groups).unwrap_or(*only);
+        }
+        found.push(problem(Severity::Critical, "writes_blocked", message, remedies));
     }
     if let Some(cause) = found.first_mut().filter(|_| !own.unopened.is_empty()) {
         let volumes = named(own.unopened.iter().filter_map(|id| state.volumes().get(id)).map(|volume| &volume.name));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mdm_api::command::Severity;
+use mdm_api::ids::PgId;
 use mdm_api::remedy::{Condition, Remedy};
 use mdm_api::slow::SlowStage;
 use mdm_api::text::{milliseconds, span};
@@ -17,17 +18,31 @@ use crate::planning::reconcile::slow::{EVACUATE_AFTER_S, can_evacuate, recovery_
 /// After so many fast windows, an operator is offered to end the mark early.
 const FAST_WINDOWS_MIN: u64 = 3;
 
-pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
+/// The devices that are slow or marked so, with their measurements.
+fn slow_devices<'a>(facts: &'a Facts<'_>) -> impl Iterator<Item = (&'a Row<'a>, Track)> {
     let slowness = &facts.view.observed.slowness;
     let lasting = slowness.suspects().filter(|(_, track)| track.is_lastingly_slow()).map(|(device, _)| device);
     let marked = facts.state.devices.briefs().iter().filter(|device| device.is_slow).map(|device| device.id);
     let slow: BTreeSet<_> = lasting.chain(marked).collect();
-    let slow = slow.iter().filter_map(|device| facts.survey.row(*device));
+    let slow = slow.into_iter().filter_map(|device| facts.survey.row(device));
     // Other alerts cover the devices that do not work at all.
     let working = slow.filter(|row| row.is_fit && !facts.causes.broken_devices.contains(&row.id));
+    working.map(|row| (row, slowness.track(row.id).copied().unwrap_or_default()))
+}
+
+/// What helps if these groups wait for a copy on a slow device. That copy would leave them again at once.
+pub(super) fn remedy_for_learners(facts: &Facts<'_>, groups: &BTreeSet<PgId>) -> Option<Remedy> {
+    let configs = || groups.iter().filter_map(|pg| facts.state.pg(*pg));
+    let is_awaited = |row: &Row<'_>| configs().any(|config| config.learners == [row.id]);
+    let mut awaited = slow_devices(facts).filter(|(row, track)| track.is_slow_now() && is_awaited(row));
+    awaited.find_map(|(row, track)| of_device(facts, row, &track)?.remedies.first().copied())
+}
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
+    let slowness = &facts.view.observed.slowness;
     let mut objects = BTreeSet::new();
-    let of_devices = working
-        .filter_map(|row| of_device(facts, row, &slowness.track(row.id).copied().unwrap_or_default()))
+    let of_devices = slow_devices(facts)
+        .filter_map(|(row, track)| of_device(facts, row, &track))
         .filter(|problem| objects.insert(problem.alert.object.clone()));
     let of_pools = facts.pools.iter().filter_map(|own| {
         let latency = milliseconds(slowness.pool_latency_us(own.pool.id)?);
