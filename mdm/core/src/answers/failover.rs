@@ -133,6 +133,7 @@ fn policy(missing: Missing<'_>) -> String {
         Missing::Named(name) | Missing::Inherited(name) => {
             format!("this system lacks the policy '{name}'. Add it with `scli policy add`")
         }
+        Missing::NotAttached(name) => format!("the original had the policy '{name}'. Run `scli policy attach`"),
         Missing::Backups => "only the source has a backup policy. Give one here with `scli policy attach`".to_owned(),
     }
 }

@@ -1,10 +1,11 @@
 //! The newest copies of each volume, and the volumes that lack backups for any reason.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::VolumeId;
 use mdm_api::model::Volume;
-use mdm_api::policy::{Policy, awaited_policies, named_policies};
+use mdm_api::policy::{ATTACHED_POLICIES_LABEL, ORIGINAL_NAME_LABEL, Policy, awaited_policies, named_policies};
 use mdm_api::protection::{Gap, Protection};
 use mdm_api::replication::{Group, Role};
 use mdm_api::roles::store_of_base;
@@ -88,6 +89,8 @@ pub(crate) enum Missing<'a> {
     Named(&'a str),
     /// It was restored, and its original had this one.
     Inherited(&'a str),
+    /// It was restored under another name. Its original is gone, and had this one, which exists.
+    NotAttached(&'a str),
     /// It had a backup policy at a peer.
     Backups,
 }
@@ -96,18 +99,30 @@ pub(crate) enum Missing<'a> {
 pub(crate) struct PolicyCheck<'a> {
     state: &'a State,
     names: BTreeSet<&'a str>,
+    volume_names: OnceCell<BTreeSet<&'a String>>,
 }
 
 impl<'a> PolicyCheck<'a> {
     pub(crate) fn new(state: &'a State) -> Self {
-        Self { state, names: state.policies.values().map(|record| record.policy.name.as_str()).collect() }
+        let names = state.policies.values().map(|record| record.policy.name.as_str()).collect();
+        Self { state, names, volume_names: OnceCell::new() }
     }
 
     pub(crate) fn missing<'v>(&self, volume: &'v Volume) -> Option<Missing<'v>> {
         let unknown = named_policies(&volume.labels).find(|name| !self.names.contains(name));
         let lacks_backups = volume.extra.needs_backups && !self.state.backup_policies().any(|own| own.covers(volume));
         let inherited = awaited_policies(volume).next().map(Missing::Inherited);
-        unknown.map(Missing::Named).or(inherited).or(lacks_backups.then_some(Missing::Backups))
+        let not_attached = || self.policy_of_removed_original(volume).map(Missing::NotAttached);
+        unknown.map(Missing::Named).or(inherited).or_else(not_attached).or(lacks_backups.then_some(Missing::Backups))
+    }
+
+    fn policy_of_removed_original<'v>(&self, volume: &'v Volume) -> Option<&'v str> {
+        let (original, policies) =
+            volume.labels.get(ORIGINAL_NAME_LABEL).zip(volume.labels.get(ATTACHED_POLICIES_LABEL))?;
+        let present = self.state.volumes.values().filter(|own| !own.is_removed());
+        let is_gone = !self.volume_names.get_or_init(|| present.map(|own| &own.name).collect()).contains(original);
+        let lacks = |name: &&str| self.state.find_policy(&(*name).into()).is_ok_and(|policy| !policy.covers(volume));
+        policies.split(',').find(lacks).filter(|_| is_gone)
     }
 }
 

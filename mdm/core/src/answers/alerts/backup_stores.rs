@@ -33,7 +33,7 @@ fn unreachable(state: &State, store: &StoreView) -> Option<Trouble> {
 
 fn damaged(name: &str, contents: &StoreContents) -> Option<Trouble> {
     let (count, first) = (contents.damaged_count, contents.damaged.first()?);
-    let more = if count > contents.damaged.len() as u64 { ", and more" } else { "" };
+    let more = if count > contents.damaged.len() as u64 { ", and more that `scli backup check` lists" } else { "" };
     let ids = contents.damaged.join(", ");
     let message = format!("{count} of its {} backups cannot be restored completely: {ids}{more}", contents.backups);
     let remedy = format!(
@@ -46,7 +46,9 @@ fn damaged(name: &str, contents: &StoreContents) -> Option<Trouble> {
 fn full(store: &StoreView) -> Option<Trouble> {
     let message = match store.check.free_bytes {
         _ if !store.check.lacks_space() => return None,
-        Some(free_bytes) if !store.check.is_full => format!("Only {} are free, so backups may fail", size(free_bytes)),
+        Some(free_bytes @ 1..) if !store.check.is_full => {
+            format!("Only {} are free, so backups may fail", size(free_bytes))
+        }
         _ => "It is full, so backups to it fail".to_owned(),
     };
     let remedy = format!("give it more space, or remove backups with `scli backup remove ID --from {}`", store.name);

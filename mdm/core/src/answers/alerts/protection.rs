@@ -47,6 +47,14 @@ fn policy_missing(policy: Missing<'_>, volumes: &str) -> Alert {
             ),
             "add it with `scli policy add`, or remove their label backup.policies with `scli volume label`",
         ),
+        Missing::NotAttached(name) => (
+            format!("restored volumes of policy {name}"),
+            format!(
+                "The volumes {volumes} lack this policy. The volumes that they were restored from had it, and are gone"
+            ),
+            "give them the names of their originals, or run `scli policy attach`. If they need no policy, remove their \
+             label backup.policies with `scli volume label`",
+        ),
         Missing::Backups => (
             "replicated volumes".to_owned(),
             format!("The volumes {volumes} had a backup policy at their former source, and have none in this system"),

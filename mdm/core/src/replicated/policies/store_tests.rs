@@ -82,7 +82,9 @@ fn a_restored_volume_gets_the_policies_of_its_original_with_its_name() {
         labels.retain(|key, _| !is_of_old_release || key != ATTACHED_POLICIES_LABEL);
         let restored = restore(&mut site, "db2", labels);
         assert_eq!(volumes_of(&site, "nightly"), [site.volume]);
+        assert_eq!(site.codes(), [""; 0], "it may only be there to give a file back");
         rename(&mut site, "db", "spoilt");
+        assert_eq!(site.codes(), ["policy_missing"]);
         rename(&mut site, "db2", "db");
         assert_eq!(volumes_of(&site, "nightly"), [site.volume, restored]);
         assert!(site.state().volumes()[&restored].labels.is_empty() && site.codes().is_empty());
