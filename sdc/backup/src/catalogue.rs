@@ -230,12 +230,30 @@ pub async fn find_for(target: &Target, id: &str, system: Option<&str>) -> anyhow
     {
         return found;
     }
-    let named = list(target, Some(id)).await?;
+    let Catalogue { backups: named, damaged } = all(target, Some(id)).await?;
     let last = named.iter().rfind(|backup| system.is_none_or(|own| own == backup.system));
     let is_one_history = last.is_some_and(|last| last.era().is_none() && !last.is_of_replica());
     // Otherwise the volume may have another name, here or at the other site.
     let known = if is_one_history { named } else { list(target, None).await? };
-    names::newest_for(known, id, system)
+    let found = names::newest_for(known, id, system);
+    // Nobody can tell whose a damaged entry is.
+    let is_superseded = |entry: &String| {
+        found.as_ref().is_ok_and(|own| {
+            system.is_none_or(|system| system == own.system) && time_part(&own.id()) > time_part(entry)
+        })
+    };
+    if let Some(entry) = damaged.iter().rfind(|entry| !is_superseded(entry)) {
+        bail!(
+            "the catalogue entry of backup {entry} is damaged, and that may be the newest backup of {id}: name a backup \
+             by its id. `scli backup list` shows them"
+        );
+    }
+    found
+}
+
+/// The part of an id that tells its time.
+fn time_part(id: &str) -> &str {
+    id.rsplit_once('/').map_or(id, |(_, moment)| moment)
 }
 
 /// True if the backup is there, and not another one of its second.

@@ -2,9 +2,11 @@
 //!
 //! A check usually takes a few listings. It counts all objects only if the store has changed since its [summary](crate::summary).
 
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
+use futures_util::TryStreamExt;
 use mdm_api::backup_store::StoreCheck;
 use mdm_net::clock::wall_s;
 
@@ -56,6 +58,14 @@ impl Checker {
         check.is_empty = !is_begun;
         if is_begun {
             check.contents = self.current_summary(target).await?.map(|summary| summary.contents);
+            let has_only_data = check.contents.as_ref().is_some_and(|own| own.backups == 0 && own.size_bytes > 0);
+            if has_only_data && has_lost_catalogue(target).await? {
+                check.problem = Some(format!(
+                    "{} has data, but its folder '{}' is missing or empty: put it back, or nothing can be restored",
+                    target.url(),
+                    catalogue::FOLDER
+                ));
+            }
             self.may_be_full = self.may_be_full && is_full(target).await;
             check.is_full = self.may_be_full;
         }
@@ -140,6 +150,16 @@ impl State {
             () => Step::Count,
         }
     }
+}
+
+/// True if the store has objects that neither a backup, nor work in progress, nor a cleanup that is due explains.
+async fn has_lost_catalogue(target: &Target) -> anyhow::Result<bool> {
+    for folder in ["claims", "unfinished", catalogue::FOLDER, REMOVED] {
+        if !target.list(folder).await?.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(pin!(target.objects()).try_next().await?.is_some())
 }
 
 async fn has_waited_for_a_day(target: &Target) -> anyhow::Result<bool> {

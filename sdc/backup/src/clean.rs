@@ -8,7 +8,6 @@ use anyhow::anyhow;
 use blake3::Hash;
 use futures_util::future::{Either, select};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use mdm_api::backup_store::DAMAGED_NAMED_MAX;
 use mdm_net::clock::wall_s;
 use object_store::ObjectMeta;
 
@@ -145,11 +144,10 @@ async fn complete(
         }
         claim.renew(target).await?;
     }
-    let mut damaged = needs.damaged_backups(target, claim, &bad).await?;
+    let damaged = needs.damaged_backups(target, claim, &bad).await?;
     let (contents, backups) = (&mut summary.contents, &needs.catalogue.backups);
     contents.backups = (backups.len() + needs.catalogue.damaged.len()) as u64;
     contents.damaged_count = damaged.len() as u64;
-    damaged.truncate(DAMAGED_NAMED_MAX);
     (contents.damaged, contents.counted_s) = (damaged, wall_s());
     summary.witnesses = backups.iter().rev().take(WITNESSES_MAX).map(|backup| catalogue::place(&backup.id())).collect();
     let removals = catalogue::removals(target).await?;

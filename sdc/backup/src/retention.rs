@@ -115,8 +115,8 @@ pub async fn free_space(target: &Target, progress: &Progress) -> String {
     match clean(target, progress).await {
         Ok(Cleaned { bytes, missing: 0, .. }) => format!(", {} freed", size(bytes)),
         Ok(Cleaned { bytes, missing, .. }) => format!(
-            ", {} freed. {missing} objects that backups need are missing or archived: 'scli backup verify' finds the affected backups. The next backup \
-             of their volume rewrites the objects if the volume still has the data",
+            ", {} freed. Backups need objects that are missing or archived ({missing}): 'scli backup check' finds these backups. The next \
+             backup of their volume rewrites the objects if the volume still has the data",
             size(bytes)
         ),
         Err(error) => format!("; a later backup or removal will free the space: {error:#}"),

@@ -1,6 +1,6 @@
 //! What the last count of a store has found. It is kept in the store, so that one host counts for all.
 
-use mdm_api::backup_store::StoreContents;
+use mdm_api::backup_store::{DAMAGED_NAMED_MAX, StoreContents};
 use serde::{Deserialize, Serialize};
 
 use crate::target::Target;
@@ -37,7 +37,9 @@ impl Summary {
     }
 
     pub(crate) async fn write(&self, target: &Target) -> anyhow::Result<()> {
-        target.store(PLACE, target.encode_json(self)?).await
+        let mut short = self.clone();
+        short.contents.damaged.truncate(DAMAGED_NAMED_MAX);
+        target.store(PLACE, target.encode_json(&short)?).await
     }
 }
 

@@ -31,6 +31,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::bucket::BucketRules;
+use crate::catalogue::{self, Catalogue};
 use crate::clock::{Clock, HostClock};
 use crate::codec::Codec;
 use crate::evidence::Witnesses;
@@ -41,6 +42,8 @@ use crate::s3;
 
 /// The layout above. Format 1 has no patches.
 const FORMAT: u32 = 2;
+/// The store has backups, but has lost the file that names its format.
+const FORMAT_UNKNOWN: u32 = 0;
 /// The name of a block that has only zeros, and of a list that has only such blocks: nothing is stored for it.
 pub const ZEROS: Hash = Hash::from_bytes([0; 32]);
 
@@ -62,7 +65,8 @@ fn is_tombstone(name: &str, bytes: u64) -> bool {
 
 /// True for a file among the records that some other program has left, such as `.DS_Store`.
 fn is_foreign(folder: &str, name: &str) -> bool {
-    is_record(folder) && !name.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase() || byte == b'-')
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase() || byte == b'-');
+    is_record(folder) && !is_plain || folder == "claims" && !name.contains('-')
 }
 
 /// Its content.
@@ -163,7 +167,7 @@ impl Target {
 
     /// Fails if what is there is not for this software or this key; `false`: nothing is there.
     async fn check_format(&self) -> anyhow::Result<bool> {
-        let Some(found) = self.fetch_surely(FORMAT_FILE).await? else { return Ok(false) };
+        let Some(found) = self.fetch_surely(FORMAT_FILE).await? else { return self.check_without_format().await };
         let url = &self.url;
         let found: Marker = serde_json::from_slice(&found).with_context(|| format!("{url}/format is damaged"))?;
         ensure!(
@@ -179,6 +183,26 @@ impl Target {
         ensure!(found.check == self.marker().check, "the backups at {url} were written {of_the_key}");
         self.format.store(found.ashlar_backups, Ordering::Relaxed);
         Ok(true)
+    }
+
+    /// The same if the file that tells is missing. The entries of the catalogue then show whether the key is right.
+    async fn check_without_format(&self) -> anyhow::Result<bool> {
+        let Catalogue { backups, damaged, .. } = catalogue::all(self, None).await?;
+        ensure!(
+            !backups.is_empty() || damaged.is_empty(),
+            "{} has lost its file '{FORMAT_FILE}', and its backups cannot be read with this key: use the key that they \
+             were written with, or an empty store",
+            self.url
+        );
+        if !backups.is_empty() {
+            self.format.store(FORMAT_UNKNOWN, Ordering::Relaxed);
+        }
+        Ok(!backups.is_empty())
+    }
+
+    /// Writes that file again if it is missing.
+    pub(crate) async fn restore_format(&self) -> anyhow::Result<()> {
+        if self.format.load(Ordering::Relaxed) == FORMAT_UNKNOWN { self.begin().await } else { Ok(()) }
     }
 
     /// A target at a store that is connected already, and that is not looked at.
@@ -425,8 +449,10 @@ fn connect(
     if let Some(directory) = url.strip_prefix("file://") {
         ensure!(directory.starts_with('/'), "{url}: use file:// with an absolute path, such as file:///mnt/backups");
         // Not made: where nothing is mounted, a backup would fill the host's own disk.
-        let found = LocalFileSystem::new_with_prefix(directory)
-            .with_context(|| format!("cannot open {directory}, which must exist and be mounted"))?;
+        let refusal = || format!("cannot open {directory}, which must exist and be mounted");
+        // The library's message for this is hard to read.
+        std::fs::metadata(directory).with_context(refusal)?;
+        let found = LocalFileSystem::new_with_prefix(directory).with_context(refusal)?;
         let store = Arc::new(found.with_fsync(true));
         return Ok(Connected { stores: [store.clone(), store], bucket: None, root: Path::default() });
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use backup::check::Checker;
 use backup::target::Target;
-use mdm_api::backup_store::{REPORT_MS, StoreCheck};
+use mdm_api::backup_store::{DAMAGED_NAMED_MAX, REPORT_MS, StoreCheck};
 use mdm_api::command::{Query, QueryAnswer};
 use mdm_api::control::{Request, Response};
 use tokio::sync::Notify;
@@ -118,7 +118,9 @@ impl Watch {
             let (target, is_begun) = open(self.config.read(&self.name)?).await?;
             self.state().running = Some(Running { target: Some(target.clone()), answers: (0, Instant::now()) });
             let mut check = checker.check(&target, is_begun).await?;
-            check.problem = (check.is_empty && must_have_backups).then(|| super::backups::lost_store(&target));
+            if check.is_empty && must_have_backups {
+                check.problem = Some(super::backups::lost_store(&target));
+            }
             anyhow::Ok(check)
         };
         let checked = checked.await;
@@ -127,7 +129,7 @@ impl Watch {
         if check.problem.is_some() || check.lacks_space() || checker.is_behind() {
             state.due = state.due.map(|due| due.min(Instant::now() + SHORT_PAUSE));
         }
-        (state.running, state.last) = (None, Some(check));
+        (state.running, state.last) = (None, Some(clipped(check)));
         self.has_result.notify_one();
     }
 
@@ -161,7 +163,7 @@ impl State {
                 return Some(self.with_problem("it has not answered for more than a minute".to_owned()));
             }
         }
-        self.last.clone().map(clipped)
+        self.last.clone()
     }
 
     /// What was last counted stays.
@@ -175,6 +177,7 @@ impl State {
 
 /// Its texts come from the store, and must fit a message.
 fn clipped(mut check: StoreCheck) -> StoreCheck {
+    check.contents.iter_mut().for_each(|own| own.damaged.truncate(DAMAGED_NAMED_MAX));
     let of_contents = check.contents.iter_mut().flat_map(|own| own.damaged.iter_mut().chain(&mut own.cleanup_problem));
     check.problem.iter_mut().chain(of_contents).for_each(|text| *text = clip(std::mem::take(text)));
     check

@@ -111,6 +111,7 @@ fn a_damaged_store_is_an_alert_and_a_recovered_volume_keeps_its_policy() {
         add_store(system, "sdc1", folder.path())?;
         let store = || scli(system, "backup-store show nas");
         shell::wait_until("the store is checked", TIMEOUT, || Ok(store()?["state"] == "ok"))?;
+        ensure!(scli(system, "backup check --from nas").is_err(), "an empty folder may be one that is not mounted");
         let add = |line: &str| system.try_scli(&Vec::from_iter(line.split(' ')));
         let warned = String::from_utf8(add("policy add --name typo --every 366d --keep 1 --store nsa")?.stderr)?;
         ensure!(warned.contains("has no volumes") && warned.contains("has the store nsa"), "{warned}");

@@ -113,13 +113,18 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
     let (verb, given) = group.subcommand().context("name a verb")?;
     let text = |name: &str| given.get_one::<String>(name).map(String::as_str);
     let store = Store::find(text("target").context("name the target")?, text("key-file"))?;
-    let BackupStore { url, variables, keys } = store.access.clone();
-    let (target, is_begun) = Target::find(&url, variables, Codec::with_derived_keys(keys)).await?;
-    ensure!(is_begun || ["add", "check"].contains(&verb), "{url} has no backups");
+    if verb == "check" {
+        let checked = check(&store, format).await;
+        store.have_checked();
+        return checked;
+    }
+    let ((target, is_begun), url) = (store.open().await?, &store.access.url);
+    ensure!(is_begun || verb == "add", "{url} has no backups");
     if verb == "list" {
         let catalogue = catalogue::all(&target, None).await?;
         for id in &catalogue.damaged {
-            eprintln!("scli: the catalogue entry of backup {id} is damaged: remove it with 'scli backup remove {id}'");
+            let removal = format!("scli backup remove {id} --from {}", store.name);
+            eprintln!("scli: the catalogue entry of backup {id} is damaged: remove it with '{removal}'");
         }
         let backups: Vec<Row> = catalogue.backups.iter().map(row).collect();
         return output::print_list("backup list", &backups, format);
@@ -147,11 +152,7 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
         hint.iter().for_each(|hint| eprintln!("scli: {}", printable(hint)));
         return Ok(());
     }
-    let done = if verb == "check" {
-        check(&target, is_begun, &store.name, format).await
-    } else {
-        with_backup(&target, matches, verb, given, format).await
-    };
+    let done = with_backup(&target, matches, verb, given, format).await;
     store.have_checked();
     done
 }
@@ -212,9 +213,15 @@ async fn find_backup(target: &Target, matches: &ArgMatches, verb: &str, given: &
     Ok(backup)
 }
 
-async fn check(target: &Target, is_begun: bool, name: &str, format: Format) -> anyhow::Result<()> {
-    let check = Checker::thorough().check(target, is_begun).await?;
-    output::print_object(mdm_view::backup_stores::checked(name, &check), format)?;
+async fn check(store: &Store, format: Format) -> anyhow::Result<()> {
+    let (target, is_begun) = store.open().await?;
+    ensure!(
+        is_begun,
+        "{} has no backups: if it should, check that it is mounted, or on the right server",
+        target.url()
+    );
+    let check = Checker::thorough().check(&target, is_begun).await?;
+    output::print_object(mdm_view::backup_stores::checked(&store.name, &check), format)?;
     ensure!(check.state() == StoreState::Ok, "the store needs attention: its state is '{}'", check.state().word());
     Ok(())
 }
@@ -264,6 +271,12 @@ impl Store {
             LocalAnswer::BackupStore(access) => Ok(Self { name: name.to_owned(), access }),
             other => bail!("unexpected answer: {other:?}"),
         }
+    }
+
+    /// Also tells whether it has ever had a backup.
+    async fn open(&self) -> anyhow::Result<(Target, bool)> {
+        let BackupStore { url, variables, keys } = self.access.clone();
+        Target::find(&url, variables, Codec::with_derived_keys(keys)).await
     }
 
     /// Has this host's data client check a named store, so that its alerts follow the command at once.

@@ -35,11 +35,13 @@ pub async fn policy(session: &Session, id: PolicyId) -> String {
     if let Some(store) = settings.store.as_ref().filter(is_unknown) {
         eprintln!(
             "scli: no connected data client has the store {store}, so no backups can be made. `scli backup-store list` \
-             shows the stores; add `[backup_stores.{store}]` to sdc.toml if it is new"
+             shows the stores; add `[backup_stores.{store}]` to sdc.toml if it is new, or remove the policy if the name is wrong"
         );
     }
     let work = match &settings.store {
+        Some(store) if settings.verifies => format!("makes verified backups in the store {store}"),
         Some(store) => format!("makes backups in the store {store}"),
+        None if settings.is_locked => "takes locked snapshots".to_owned(),
         None => "takes snapshots".to_owned(),
     };
     let next = match policy.next_run_s {

@@ -34,6 +34,7 @@ async fn foreign_files_are_neither_read_as_ours_nor_deleted() {
     let folders = ["backups", "backups/db", "objects", "claims", "unfinished", "checkpoints", "damaged", "removed"];
     let names = [".DS_Store", "Thumbs.db", "@eaDir/20231114T221321Z@SynoEAStream", "._20231114T221321Z"];
     let foreign = Vec::from_iter(folders.iter().flat_map(|folder| names.map(|name| format!("{folder}/{name}"))));
+    let foreign = [foreign, vec!["claims/notes".to_owned()]].concat();
     for place in &foreign {
         world.target.store(place, vec![7; 6148]).await.unwrap();
     }
@@ -74,4 +75,30 @@ async fn a_check_names_the_damaged_backups_and_frees_space_when_they_are_gone() 
     assert_eq!(check.state(), StoreState::Ok);
     assert!(check.contents.is_some_and(|left| left.backups == 1 && left.size_bytes < whole.size_bytes / 2));
     world.finish("checks").await;
+}
+
+#[tokio::test]
+async fn a_store_that_has_lost_its_catalogue_is_not_in_order() {
+    let mut world = World::new(1).await;
+    let only = world.back_up_content(vec![1, 2, 3, 4, 5]).await;
+    world.target.remove(&format!("backups/{}", only.id())).await.unwrap();
+    let problem = checked(&mut Checker::default(), &world).await.problem;
+    assert!(problem.is_some_and(|problem| problem.contains("is missing or empty")));
+}
+
+#[tokio::test]
+async fn a_name_does_not_pass_over_a_damaged_entry_that_may_be_the_newest() {
+    let mut world = World::new(1).await;
+    let mut made = Vec::new();
+    for value in 1..=3 {
+        made.push(world.back_up_content(vec![value; BLOCKS]).await);
+    }
+    let spoil = async |backup: &Backup| world.target.store(&format!("backups/{}", backup.id()), vec![0; 9]).await;
+    spoil(&made[0]).await.unwrap();
+    assert_eq!(catalogue::find(&world.target, "db").await.unwrap(), made[2]);
+    assert!(catalogue::find_for(&world.target, "db", Some("another")).await.is_err(), "it may be that system's own");
+    spoil(&made[2]).await.unwrap();
+    let refusal = catalogue::find(&world.target, "db").await.unwrap_err().to_string();
+    assert!(refusal.contains(&made[2].id()), "{refusal}");
+    assert_eq!(catalogue::find(&world.target, &made[1].id()).await.unwrap(), made[1]);
 }

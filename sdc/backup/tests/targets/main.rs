@@ -388,3 +388,19 @@ async fn a_restore_that_is_killed_at_every_write_continues_and_is_complete_in_th
     restore(&target, &whole, again, &progress).await.unwrap();
     assert_eq!(progress.moved_bytes.load(Ordering::Relaxed), 0, "nothing is read twice, after {moved} blocks");
 }
+
+#[tokio::test]
+async fn a_store_without_its_format_file_opens_with_its_own_key_only() {
+    let directory = tempfile::tempdir().unwrap();
+    let (url, format) = (format!("file://{}", directory.path().display()), directory.path().join("format"));
+    let open = |key: [u8; 40], is_new| Target::open(&url, [], Codec::new(Some(&key)).unwrap(), is_new);
+    let disk = Disk { blocks: vec![Some(1)], ..Disk::default() };
+    let first = saved(&open(KEY, true).await.unwrap(), 1, &disk, None).await.unwrap();
+    std::fs::remove_file(&format).unwrap();
+    assert!(open([6; 40], true).await.is_err_and(|error| error.to_string().contains("has lost its file")));
+    let target = open(KEY, false).await.unwrap();
+    holds(&target, &first, &disk).await;
+    assert!(!format.exists(), "reading changes nothing");
+    saved(&target, 2, &disk, None).await.unwrap();
+    assert!(format.exists());
+}
