@@ -84,13 +84,16 @@ impl Tests {
             let path = entry.expect("the tree can be read").path();
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
             let source = if path.is_dir() { path.join("main.rs") } else { path.clone() };
-            if folder.ends_with("tests") && source.extension().is_some_and(|ending| ending == "rs") && source.exists() {
-                let text = std::fs::read_to_string(source).expect("a test can be read");
+            let is_rust = |file: &Path| file.extension().is_some_and(|ending| ending == "rs") && file.exists();
+            if is_rust(&path) {
+                let text = std::fs::read_to_string(&path).expect("a test can be read");
                 let function = |line: &str| Some(line.strip_prefix("fn ")?.split_once('(')?.0.to_owned());
                 self.functions.extend(text.lines().filter_map(function));
-                self.programs.push(name);
             } else if path.is_dir() && name != "target" && !name.starts_with('.') {
                 self.find(&path);
+            }
+            if folder.ends_with("tests") && is_rust(&source) {
+                self.programs.push(name);
             }
         }
     }

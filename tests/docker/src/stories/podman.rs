@@ -10,15 +10,16 @@ use crate::shell;
 use crate::site::Site;
 use crate::stories::checklist::sleeper;
 
+const IMAGE: &str = "localhost/shell";
+
 /// Podman on a host, with all its files in the host's home.
 struct Podman<'a> {
     host: &'a Host,
     home: String,
-    root_file_system: &'a Path,
 }
 
 impl<'a> Podman<'a> {
-    fn set_up(host: &'a Host, root_file_system: &'a Path) -> anyhow::Result<Self> {
+    fn set_up(host: &'a Host, image: &Path) -> anyhow::Result<Self> {
         let home = host.home().join("podman").display().to_string();
         let timeout_s = 2 * harness::DEADLINE_MIN.as_secs();
         let settings = format!(
@@ -29,7 +30,10 @@ impl<'a> Podman<'a> {
         );
         std::fs::create_dir_all(&home)?;
         std::fs::write(format!("{home}/containers.conf"), settings)?;
-        Ok(Self { host, home, root_file_system })
+        let podman = Self { host, home };
+        // With `--rootfs` instead, Podman 4.3 never unmounts a container's volumes.
+        shell::run(podman.command(&["import"]).arg(image).arg(IMAGE))?;
+        Ok(podman)
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -45,7 +49,7 @@ impl<'a> Podman<'a> {
         let mut command = self.command(&["run", "--rm", "--network=none", "--volume=orders:/d", "--cgroups=no-conmon"]);
         // Its default limits may be above those of this process.
         command.args(["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024", "--cgroup-parent", &self.host.cgroup()]);
-        command.arg("--rootfs").arg(self.root_file_system).args(["/bin/sh", "-c", script]);
+        command.args(["--pull=never", IMAGE, "/bin/sh", "-c", script]);
         command
     }
 }
@@ -53,8 +57,7 @@ impl<'a> Podman<'a> {
 /// Refusals of `Create`, `Mount` and `Remove` reach Podman's user, and no container writes to another place than its volume.
 pub fn podman_starts_no_container_without_its_volume(site: &mut Site) -> anyhow::Result<()> {
     let [one, two, ..] = &site.hosts[..] else { bail!("a site has two hosts") };
-    let root_file_system = site.image()?.with_extension("");
-    let podman = Podman::set_up(two, &root_file_system)?;
+    let podman = Podman::set_up(two, &site.image()?)?;
     let create = |size| podman.command(&["volume", "create", "--driver=ashlar", "--opt", size, "orders"]);
     let why = shell::refused(&mut create("size=much"))?;
     ensure!(why.contains("much"), "{why}");
