@@ -1,6 +1,7 @@
 //! What a sync has confirmed is there after a fence, and after a write that failed for another reason.
 
 use anyhow::ensure;
+use cluster::system::System;
 
 use super::{ENDING, Extent};
 use crate::world::{TIMEOUT, World};
@@ -30,21 +31,31 @@ pub fn synced_records(world: &mut World<'_>, extent: Extent) -> anyhow::Result<S
     Ok(format!("{} fences", extent.fences))
 }
 
+/// Adds thick volumes until little of the pool is left. Returns their names.
+fn reserve_the_pool(system: &System) -> anyhow::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for size in ["2GiB", "1GiB", "512MiB", "256MiB", "128MiB", "64MiB", "32MiB"] {
+        let name = format!("thick-{size}");
+        if system.try_scli(&["volume", "add", "--name", &name, "--size", size, "--thick"])?.status.success() {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}
+
 /// The device stays, so only its flushes can tell.
 pub fn failed_write(world: &mut World<'_>, _: Extent) -> anyhow::Result<String> {
     const WRITE: &str = "dd if=/dev/zero of=/dev/ashlar/failing bs=4k count=1 oflag=direct";
     const FLUSH: &str = "dd if=/dev/null of=/dev/ashlar/failing conv=notrunc,fsync";
-    world.make_volume("failing", "8MiB")?;
-    let set_access = |world: &World<'_>, access| {
-        world.system.scli(&["volume", "set-access", "failing", "--sdc", "guest", "--access", access])
-    };
+    world.make_volume("failing", "512MiB")?;
+    world.system.scli(&["volume", "label", "failing", "--key", "when-full", "--value", "fail"])?;
     // While this has it open, the device is not replaced.
     world.run(&format!(
         "{WRITE} && {FLUSH} && (setsid sleep 999 </dev/ashlar/failing >/dev/null 2>&1 & echo $! >/run/user.pid)"
     ))?;
-    set_access(world, "read-only")?;
-    world.wait("a write fails", TIMEOUT, &format!("! {WRITE}"))?;
-    set_access(world, "read-write")?;
+    let thick = reserve_the_pool(world.system)?;
+    world.run("! dd if=/dev/zero of=/dev/ashlar/failing bs=1M count=512 oflag=direct")?;
+    thick.iter().try_for_each(|name| world.system.scli(&["volume", "remove", name]).map(drop))?;
     world.end_client("KILL")?;
     world.start_client()?;
     world.wait("writes work again", TIMEOUT, WRITE)?;
