@@ -10,7 +10,7 @@ use crate::table::{Costs, Table};
 /// The compiler's time for other people's crates. It is a part of `build`, and shows the speed of the machine.
 const LIBRARIES: &str = "libraries";
 /// That time on the machine of `docs/testing.md`, in CPU seconds.
-const LIBRARIES_COST: f64 = 582.0;
+const LIBRARIES_COST: f64 = 536.0;
 /// A build from nothing compiles more libraries than this.
 const FRESH_LIBRARIES_MIN: u64 = 350;
 /// These steps take less time after an earlier run.
@@ -39,7 +39,8 @@ pub struct Times {
 
 /// The suite or the part that a test counts for.
 fn owner<'a>(table: &'a Table, package: &'a str, program: &'a str, test: &str) -> &'a str {
-    let suite = table.pool().find(|suite| suite.tests.iter().any(|name| name == program || name == test));
+    let function = test.rsplit_once("::").map_or(test, |(_, function)| function);
+    let suite = table.pool().find(|suite| suite.tests.iter().any(|name| name == program || name == function));
     match (suite, package, program) {
         (Some(suite), ..) => &suite.name,
         (_, "cluster" | "sim", _) => package,

@@ -87,7 +87,7 @@ impl Tests {
             let is_rust = |file: &Path| file.extension().is_some_and(|ending| ending == "rs") && file.exists();
             if is_rust(&path) {
                 let text = std::fs::read_to_string(&path).expect("a test can be read");
-                let function = |line: &str| Some(line.strip_prefix("fn ")?.split_once('(')?.0.to_owned());
+                let function = |line: &str| Some(line.trim_start().strip_prefix("fn ")?.split_once('(')?.0.to_owned());
                 self.functions.extend(text.lines().filter_map(function));
             } else if path.is_dir() && name != "target" && !name.starts_with('.') {
                 self.find(&path);
