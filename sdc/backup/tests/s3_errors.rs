@@ -8,23 +8,31 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use backup::codec::Codec;
 use backup::target::Target;
-use hyper::Response;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
 /// Looks for backups on a server that answers each request with the status and the error code for its number.
+/// Its bucket is empty.
 async fn find(answer: impl Fn(u32) -> (u16, &'static str) + Copy + Send + 'static) -> anyhow::Result<(Target, bool)> {
     let (listener, count) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicU32::new(0)));
     let endpoint = format!("http://user:password@{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let count = count.clone();
-            let service = service_fn(move |_| {
+            let service = service_fn(move |request: Request<Incoming>| {
                 let (status, code) = answer(count.fetch_add(1, Ordering::Relaxed));
-                let body =
-                    format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code><Message>Words</Message></Error>");
+                let (status, body) = if code == "NoSuchKey" && request.uri().query().is_some() {
+                    (200, "<ListBucketResult></ListBucketResult>".to_owned())
+                } else {
+                    (
+                        status,
+                        format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code><Message>Words</Message></Error>"),
+                    )
+                };
                 std::future::ready(Ok::<_, Infallible>(Response::builder().status(status).body(body).unwrap()))
             });
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
@@ -53,7 +61,7 @@ async fn a_refusal_names_its_cause_and_no_password() {
 
 #[tokio::test]
 async fn a_server_that_has_answered_once_is_tried_more_than_ten_times() {
-    let answer = |number| if (2..=12).contains(&number) { (503, "ServiceUnavailable") } else { (404, "NoSuchKey") };
+    let answer = |number| if (4..=14).contains(&number) { (503, "ServiceUnavailable") } else { (404, "NoSuchKey") };
     assert_eq!(find(answer).await.unwrap().0.fetch("file").await.unwrap(), None);
 }
 

@@ -9,7 +9,8 @@ use cluster::nbd::Client;
 use cluster::shell;
 use cluster::system::{Options, System, with_system};
 
-const ENDPOINT: &str = "http://127.0.0.1:7480";
+const CEPH_URL: &str = "http://127.0.0.1:7480";
+const MINIO_URL: &str = "http://127.0.0.1:9000";
 const USER: &str = "test-user";
 const SECRET: &str = "test-secret";
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -56,49 +57,51 @@ radosgw --name client.admin >/dev/null 2>&1
 "#;
 
 /// A signed `PUT` with this header and body.
-fn put(path: &str, header: &str, body: &str) -> anyhow::Result<()> {
+fn put(url: &str, header: &str, body: &str) -> anyhow::Result<()> {
     let script = r#"curl -sS --fail-with-body --noproxy '*' -X PUT --aws-sigv4 aws:amz:us-east-1:s3 --user "$1" "$2" -H "$3" \
         -H "x-amz-content-sha256: $(printf %s "$4" | sha256sum | cut -d' ' -f1)" \
         -H "content-md5: $(printf %s "$4" | openssl md5 -binary | base64)" --data-binary "$4""#;
-    let arguments = ["-c", script, "put", &format!("{USER}:{SECRET}"), &format!("{ENDPOINT}/{path}"), header, body];
+    let arguments = ["-c", script, "put", &format!("{USER}:{SECRET}"), url, header, body];
     shell::succeed("bash", &arguments).map(drop)
 }
 
 /// A bucket with Object Lock and one lifecycle rule.
-fn add_bucket(name: &str, action: &str) -> anyhow::Result<()> {
-    let create = || put(name, "x-amz-bucket-object-lock-enabled: true", "").map(|()| true);
+fn add_bucket(url: &str, action: &str) -> anyhow::Result<()> {
+    let create = || put(url, "x-amz-bucket-object-lock-enabled: true", "").map(|()| true);
     shell::wait_until("the server makes a bucket", TIMEOUT, create)?;
     let rule = format!("<Rule><ID>r</ID><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>{action}</Rule>");
     let rules = format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>");
-    put(&format!("{name}?lifecycle="), "content-type: application/xml", &rules)
+    put(&format!("{url}?lifecycle="), "content-type: application/xml", &rules)
 }
 
-/// Runs `scli backup` on a bucket.
-fn backup(system: &System, bucket: &str, line: &str) -> anyhow::Result<String> {
+/// Runs `scli backup` on a bucket of the server at this URL.
+fn backup(system: &System, (server, bucket): (&str, &str), line: &str) -> anyhow::Result<String> {
     let mut command = system.scli_command(&Vec::from_iter(["backup"].into_iter().chain(line.split(' '))))?;
-    command.envs([("AWS_ENDPOINT_URL", ENDPOINT), ("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
+    command.envs([("AWS_ENDPOINT_URL", server), ("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
     shell::run(command.env("NO_PROXY", "*").env("ASHLAR_BACKUPS", format!("s3://{bucket}/ashlar")))
 }
 
-fn change_and_back_up(system: &System, bucket: &str, value: u8, line: &str) -> anyhow::Result<String> {
+fn change_and_back_up(system: &System, bucket: (&str, &str), value: u8, line: &str) -> anyhow::Result<String> {
     Client::connect(&system.nbd("data")?)?.write(0, &vec![value; 1 << 20])?;
     backup(system, bucket, line)
 }
 
 /// What every server must do. `more` goes on with the bucket `advised`.
-fn try_server(more: impl FnOnce(&System) -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn try_server(server: &str, more: impl FnOnce(&System) -> anyhow::Result<()>) -> anyhow::Result<()> {
     add_bucket(
-        "advised",
+        &format!("{server}/advised"),
         "<NoncurrentVersionExpiration><NoncurrentDays>30</NoncurrentDays></NoncurrentVersionExpiration>",
     )?;
-    add_bucket("expiring", "<Expiration><Days>30</Days></Expiration>")?;
+    add_bucket(&format!("{server}/expiring"), "<Expiration><Days>30</Days></Expiration>")?;
     let options = Options { mdm: 1, sds: 2, devices: 1, volumes: vec!["data:8MiB"], ..Options::default() };
     with_system(&options, |system| {
-        (1..=3).try_for_each(|value| change_and_back_up(system, "advised", value, "add data --keep 2").map(drop))?;
-        ensure!(backup(system, "advised", "list")?.matches("data/").count() == 2);
-        backup(system, "advised", "verify data")?;
-        backup(system, "advised", "check")?;
-        let refusal = format!("{:?}", backup(system, "expiring", "add data"));
+        (1..=3).try_for_each(|value| {
+            change_and_back_up(system, (server, "advised"), value, "add data --keep 2").map(drop)
+        })?;
+        ensure!(backup(system, (server, "advised"), "list")?.matches("data/").count() == 2);
+        backup(system, (server, "advised"), "verify data")?;
+        backup(system, (server, "advised"), "check")?;
+        let refusal = format!("{:?}", backup(system, (server, "expiring"), "add data"));
         ensure!(refusal.contains("a lifecycle rule 'r'"), "{refusal}");
         more(system)
     })
@@ -114,15 +117,15 @@ fn with_ceph(folder: &Path, script: &str) -> anyhow::Result<()> {
 fn cephs_gateway_takes_the_advised_rule_and_a_bucket_over_its_quota_can_be_emptied() {
     let folder = tempfile::tempdir().unwrap();
     with_ceph(folder.path(), CEPH).unwrap();
-    try_server(|system| {
+    try_server(CEPH_URL, |system| {
         let quota =
             "radosgw-admin quota set --bucket advised --max-objects 1 && radosgw-admin quota enable --bucket advised";
         with_ceph(folder.path(), quota)?;
-        let is_full = || Ok(format!("{:?}", backup(system, "advised", "check")).contains("short of space"));
+        let is_full = || Ok(format!("{:?}", backup(system, (CEPH_URL, "advised"), "check")).contains("short of space"));
         shell::wait_until("the quota holds", TIMEOUT, is_full)?;
-        let removed = backup(system, "advised", "remove data")?;
+        let removed = backup(system, (CEPH_URL, "advised"), "remove data")?;
         ensure!(removed.contains("KiB freed"), "{removed}");
-        backup(system, "advised", "verify data").map(drop)
+        backup(system, (CEPH_URL, "advised"), "verify data").map(drop)
     })
     .unwrap();
 }
@@ -133,7 +136,7 @@ fn minio_takes_the_advised_rule() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new("minio");
     command
-        .args(["server", "--address", "127.0.0.1:7480", "--certs-dir"])
+        .args(["server", "--address", "127.0.0.1:9000", "--certs-dir"])
         .args([folder.path(), &folder.path().join("data")]);
     command.envs([
         ("MINIO_ROOT_USER", USER),
@@ -142,7 +145,7 @@ fn minio_takes_the_advised_rule() {
         ("MINIO_BROWSER", "off"),
     ]);
     let mut server = command.stdout(Stdio::null()).spawn().unwrap();
-    let tried = try_server(|_| Ok(()));
+    let tried = try_server(MINIO_URL, |_| Ok(()));
     server.kill().and_then(|()| server.wait()).unwrap();
     tried.unwrap();
 }

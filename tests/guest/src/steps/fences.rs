@@ -9,7 +9,7 @@ use crate::world::{TIMEOUT, World};
 /// No `dioread_lock`, and no commit that the test has not caused.
 const MOUNT: &str = "mount -t ext4 -o commit=600 /dev/ashlar/fenced /mnt/fenced";
 
-/// Every other fence meets records that are written and not yet synced. The others meet programs at full work.
+/// Every other fence meets records that are written, but not synced. The others meet programs at full work.
 pub fn synced_records(world: &mut World<'_>, extent: Extent) -> anyhow::Result<String> {
     world.make_volume("fenced", "64MiB")?;
     world.run(&format!(

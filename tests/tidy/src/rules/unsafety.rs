@@ -5,7 +5,8 @@ use crate::names::tokens;
 use crate::violation::Violation;
 
 /// Where code may be unsafe: disk engines, the kernel's side of NBD, sockets of data, aligned buffers, the calls that
-/// prepare a process for carrying I/O or create namespaces, and the allocators of the data server and of tests.
+/// prepare a process for carrying I/O or create namespaces, the allocators of the data server and of tests, and a test's
+/// `sync_file_range`, which no library wraps.
 const PLACES: &[&str] = &[
     "sds/disk/src/",
     "sdc/nbd/src/",
@@ -15,6 +16,7 @@ const PLACES: &[&str] = &[
     "sds/src/allocator.rs",
     "mdm/daemon/src/memory.rs",
     "tests/allocations/src/",
+    "tests/guest/src/work/records.rs",
 ];
 
 /// `unsafe` out of place, and `unsafe` without its reason.
