@@ -20,6 +20,7 @@ use crate::disk::{BlankDisk, DeviceGrowth, DiskLabel};
 use crate::epoch::{AttachGeneration, Revision};
 use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
+use crate::gain::Gain;
 use crate::health::{DiskHealth, Media};
 use crate::ids::{
     DeviceId, DeviceIncarnation, GroupId, Guid, JobId, MdmId, ProcessIncarnation, SdcId, SdsId, SdtId, StoragePoolId,
@@ -821,6 +822,9 @@ pub struct ViewExtra {
     /// The named backup stores, in the order of their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub backup_stores: Vec<StoreView>,
+    /// What the removal of each snapshot alone would free. Those that are not measured yet are left out.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshot_gains: BTreeMap<VolumeId, Gain>,
 }
 
 impl SystemView {

@@ -30,6 +30,7 @@ use crate::epoch::{Revision, SnapSeq, Version};
 use crate::error::CommandError;
 use crate::event::TestReport;
 use crate::feature::Feature;
+use crate::gain::GainReport;
 use crate::health::DiskHealth;
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, SdtId, SystemId, VolumeId, VtreeId};
 use crate::invite::{Invited, TokenOrder};
@@ -442,6 +443,12 @@ pub struct HeartbeatExtra {
     /// The servers to which it loses packets, each with the percentage.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lossy_peers: Vec<(SdsId, u8)>,
+    /// What dropping and merging its layers would free, some at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gains: Option<Box<GainReport>>,
+    /// The bytes of those journals that could not hold all groups of their pool.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub small_journals: Vec<(DeviceId, u64)>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -41,7 +41,7 @@ fn usual(noun: &str) -> Usual {
             &[("snapshot", "add"), ("volume", "map"), ("volume", "unmap"), ("volume", "remove")],
         ),
         "snapshot" => usual(
-            &["name", "taken_of", "own_bytes", "created_s", "mapped_to"],
+            &["name", "taken_of", "frees_bytes", "created_s", "mapped_to"],
             "-created_s",
             &[],
             &[("snapshot", "remove")],

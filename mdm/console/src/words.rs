@@ -74,6 +74,7 @@ pub fn field(key: &str) -> String {
         "data_free_bytes" => "Free",
         "data_capacity_bytes" => "Space for data",
         "own_bytes" => "Own space",
+        "frees_bytes" => "Removal frees",
         "saved_bytes" => "Saved by compression",
         "packed_bytes" => "Compressed data",
         "unpacked_bytes" => "The same uncompressed",

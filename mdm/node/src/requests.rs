@@ -240,6 +240,7 @@ impl Node {
                     | DaemonCommand::MoveVolumes { .. }
                     | DaemonCommand::Replicator { .. }
                     | DaemonCommand::ReportTask { .. } => self.demand_one_client(clock.now, key, peer),
+                    DaemonCommand::DeviceReady { .. } => admit::check_new_device(&self.state, &self.observed, &command),
                     _ => Ok(()),
                 });
                 match allowed {

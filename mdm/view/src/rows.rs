@@ -80,7 +80,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
         "sdt" => crate::nvme::target_rows(view),
         "nvme-host" => crate::nvme::host_rows(view),
         "volume" => volumes(view, |_| true),
-        "snapshot" => volumes(view, |volume| volume.snapshot_origin().is_some()),
+        "snapshot" => snapshots(view),
         "replication" => crate::replication::group_rows(view),
         "peer" => crate::replication::peer_rows(view),
         "job" => crate::jobs::jobs(view),
@@ -512,6 +512,17 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row
     });
     rows.collect()
+}
+
+fn snapshots(view: &SystemView) -> Vec<Row> {
+    let is_snapshot = |volume: &Volume| volume.snapshot_origin().is_some();
+    let mut rows = volumes(view, is_snapshot);
+    for (row, snapshot) in rows.iter_mut().zip(view.volumes.iter().filter(|volume| is_snapshot(volume))) {
+        let gain = view.extra.snapshot_gains.get(&snapshot.id);
+        row.0.push(("frees_bytes", json!(gain.map(|gain| gain.freed_bytes()))));
+        row.0.push(("frees_entries", json!(gain.map(|gain| gain.freed_records()))));
+    }
+    rows
 }
 
 fn project(project: &ProjectView) -> Row {

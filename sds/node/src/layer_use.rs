@@ -20,10 +20,10 @@ const FAMILIES_AT_ONCE: usize = 16_384;
 /// Layers reported in one batch.
 const LAYERS_AT_ONCE: usize = 512;
 /// How long one batch is repeated: for several heartbeats, as one may be lost.
-const TOLD_MS: u64 = 500;
+pub(crate) const TOLD_MS: u64 = 500;
 /// Intervals for counting again after writes, and for reporting again in case an MDM has missed a batch.
-const AGAIN_MS: u64 = 10_000;
-const TOLD_AGAIN_MS: u64 = 60_000;
+pub(crate) const AGAIN_MS: u64 = 10_000;
+pub(crate) const TOLD_AGAIN_MS: u64 = 60_000;
 
 type Layer = (VtreeId, SnapSeq);
 type Bytes = BTreeMap<Layer, u64>;

@@ -24,6 +24,7 @@ use crate::devices::Device;
 use crate::drops::Drops;
 use crate::event::{Event, Settings};
 use crate::fences::Fences;
+use crate::gains::Gains;
 use crate::groups::Groups;
 use crate::latencies::Latencies;
 use crate::layer_use::LayerReport;
@@ -87,6 +88,7 @@ pub struct Node {
     pub(crate) commands: Commands,
     pub(crate) counters: Counters,
     pub(crate) layer_report: LayerReport,
+    pub(crate) gains: Gains,
     pub(crate) latencies: Latencies,
     pub(crate) work: VecDeque<Work>,
     pub(crate) replica_actions: Vec<sds_replica::Action>,
@@ -140,6 +142,7 @@ impl Node {
             commands: Commands::default(),
             counters: Counters::default(),
             layer_report: LayerReport::default(),
+            gains: Gains::default(),
             latencies: Latencies::default(),
             work: VecDeque::new(),
             replica_actions: Vec::new(),
@@ -212,7 +215,7 @@ impl Node {
                 self.peers.manager_answered(self.now);
             }
             Event::ProbePeers(servers) => self.probe_peers(&servers, out),
-            Event::ManagerConnected => self.layer_report.repeat(),
+            Event::ManagerConnected => self.repeat_reports(),
             Event::ManagerLost => self.manager_lost(out),
             Event::ClientOpen(open) => self.client_open(open, out),
             Event::ClientClose { connection, handle } => self.clients.close_handle(connection, handle),

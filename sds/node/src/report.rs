@@ -203,6 +203,16 @@ impl Node {
     pub fn count_layers(&mut self, now: Nanos) {
         self.layer_report.advance(now, &self.map, &mut self.devices);
         self.latencies.advance(now, &mut self.devices);
+        let mut gains = std::mem::take(&mut self.gains);
+        gains.advance(now, self);
+        self.gains = gains;
+        self.count_step();
+    }
+
+    /// A manager has connected, and has missed the batches so far.
+    pub(crate) fn repeat_reports(&mut self) {
+        self.layer_report.repeat();
+        self.gains.repeat();
     }
 
     /// What is reported to every MDM, every `heartbeat_ms`.
@@ -211,6 +221,8 @@ impl Node {
         extra.backlog = self.backlog();
         extra.memory = self.memory.report;
         extra.leftovers = self.leftovers();
+        extra.gains = self.gains.told().cloned().map(Box::new);
+        extra.small_journals = self.small_journals();
         let mut heartbeat = Heartbeat {
             sds: self.settings.sds,
             incarnation: self.incarnation(),

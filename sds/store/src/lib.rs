@@ -54,6 +54,7 @@ pub mod fast_read;
 mod fetch;
 pub mod format;
 mod frames;
+mod gains;
 mod group_index;
 mod index;
 mod install;

@@ -42,6 +42,7 @@
 //!
 //! The files in `story/` have more commands.
 
+mod gains;
 mod projects;
 mod recovery;
 mod space;

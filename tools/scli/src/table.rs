@@ -53,7 +53,9 @@ fn layout(command: &str) -> Option<Layout> {
             &["project", "replication", "storage_pool", "own_bytes", "shared_bytes", "provisioning"],
         ),
         "share list" => named(&["state", "owner", "users", "problem"], &["standbys", "address"]),
-        "snapshot list" => named(&["created_s", "taken_of"], &["state", "own_bytes", "size_bytes", "mapped_to"]),
+        "snapshot list" => {
+            named(&["created_s", "taken_of"], &["frees_bytes", "state", "own_bytes", "size_bytes", "mapped_to"])
+        }
         "protection list" => of(
             &["volume"],
             &["state", "backup_s", "recovery_point_s"],

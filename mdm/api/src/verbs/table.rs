@@ -142,7 +142,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "can",
         "remove",
-        "Check whether devices, data servers, managers or clients can be removed",
+        "Check whether devices, data servers, managers, clients or snapshots can be removed",
         &[targets("objects", "Names; the check assumes that all are removed together")],
         MONITOR,
         &[E::DeviceNotFound],

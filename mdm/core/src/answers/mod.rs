@@ -6,6 +6,7 @@ pub mod alerts;
 pub mod assessment;
 pub(crate) mod backup_stores;
 pub(crate) mod failover;
+mod forecast;
 pub(crate) mod jobs;
 pub mod places;
 pub(crate) mod projects;

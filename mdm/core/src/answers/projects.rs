@@ -35,6 +35,7 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
     }
     let mut extra = ViewExtra::default();
     extra.shares = kept(view.extra.shares, |one| is_own(&one.volume));
+    extra.snapshot_gains = view.extra.snapshot_gains.into_iter().filter(|(snapshot, _)| is_own(snapshot)).collect();
     extra.trash = view.extra.trash.map(|trash| kept(trash, |one| one.project.as_deref() == Some(project)));
     SystemView {
         system,

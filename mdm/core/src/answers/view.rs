@@ -180,6 +180,7 @@ pub fn assessed_view(
     extra.trash = super::trash::views(state, &volume_use);
     extra.shares = super::shares::views(state, view.observed, view.now);
     extra.backup_stores = super::backup_stores::views(state, view.observed, view.now);
+    extra.snapshot_gains = super::forecast::snapshot_gains(state, observed, &survey);
     volumes.retain(|volume| !volume.is_trashed());
     if state.volume_count() < state.volumes.len() {
         volume_use.retain(|used| !state.volumes[&used.volume].is_trashed());

@@ -11,9 +11,11 @@ pub(crate) mod backup_stores;
 pub(crate) mod blank_disks;
 pub mod capacity;
 mod flapping;
+pub(crate) mod gains;
 pub(crate) mod groups;
 pub(crate) mod growth;
 pub(crate) mod healing;
+mod journals;
 pub(crate) mod kept;
 pub mod latencies;
 mod links;
@@ -45,6 +47,7 @@ pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
 use crate::observed::backup_stores::StoreChecks;
 use crate::observed::blank_disks::BlankDisks;
+use crate::observed::gains::Gains;
 use crate::observed::growth::Growth;
 use crate::observed::latencies::Latencies;
 use crate::observed::pace::Paces;
@@ -161,6 +164,8 @@ pub struct Observed {
     growth: Growth,
     /// What layers of volumes take on each device.
     layers: Layers,
+    /// What dropping and merging them would free.
+    pub(crate) gains: Gains,
     /// The registered processes, and since when they are known here as such.
     registered: BTreeMap<SdsId, (ProcessIncarnation, Nanos)>,
     /// The revision of the map in which they were last looked up.
@@ -217,6 +222,9 @@ impl Observed {
         }
         if let Some(report) = heartbeat.latencies.take() {
             self.latencies.note_server(heartbeat.sds, report, now);
+        }
+        if let Some(report) = heartbeat.extra.gains.take() {
+            self.gains.note(heartbeat.sds, heartbeat.incarnation, *report);
         }
         heartbeat.tails.sort_by_key(|report| (report.pg, report.device));
         let of_devices =
@@ -357,6 +365,7 @@ impl Observed {
         self.others_through.get_or_insert(state.revision());
         self.paces.retain(|pool| state.storage_pools().contains_key(&pool));
         self.growth.observe(state);
+        self.gains.observe(state);
         self.layers.retain(|sds, device| {
             state.sds().contains_key(&sds) && device.is_none_or(|device| state.devices().contains_key(&device))
         });

@@ -9,6 +9,7 @@
 mod alike;
 mod capacity;
 mod commands;
+mod gains;
 mod hardware;
 mod jobs;
 mod messages;

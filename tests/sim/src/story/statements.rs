@@ -83,7 +83,7 @@ impl Story {
                     .map(|event| event.alert.message)
                     .collect())
             }
-            _ => self.space_command(words),
+            _ => self.gain_command(words),
         }
     }
 }

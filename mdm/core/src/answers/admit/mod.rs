@@ -25,10 +25,12 @@ use crate::replicated::names::named;
 use crate::{Observed, State};
 
 mod jobs;
+mod journals;
 mod removal;
 mod texts;
 
 pub use jobs::meets_policy;
+pub use journals::check_new_device;
 pub(crate) use removal::check_dispensable;
 pub use texts::is_password_hash;
 use texts::{check_name, check_text, printable};
@@ -173,6 +175,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     removal::check_leftovers(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
     removal::check_fault_set(state, observed, &command)?;
+    journals::check_command(state, observed, &command, &footprint)?;
     if footprint.needs_snapshots {
         let old = state.sds().values().filter(|sds| observed.lacks_snapshots(sds.id));
         let old: Vec<&str> = old.map(|sds| sds.name.as_str()).collect();

@@ -3,6 +3,7 @@
 
 mod parts;
 mod shares;
+mod snapshots;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,9 @@ use parts::Parts;
 pub fn advise(state: &State, view: &LeaderView<'_>, now_s: u64, question: &Question) -> Result<Advice, CommandError> {
     let survey = Survey::of(state, view.observed);
     let facts = Facts::of(state, view, &survey);
+    if let Some(advice) = snapshots::advise(&facts, now_s, question)? {
+        return Ok(advice);
+    }
     let (mut parts, mut names) = (Parts::default(), Vec::new());
     for ObjectRef(text) in &question.objects {
         let (before, own) = (parts.clone(), Parts::meant(state, &facts.hosts, question.plan, text)?);

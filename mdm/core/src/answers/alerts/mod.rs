@@ -14,6 +14,7 @@ mod group_count;
 mod groups;
 mod health;
 mod jobs;
+mod journals;
 mod layout;
 mod load;
 mod nvme;
@@ -21,6 +22,7 @@ mod paths;
 mod protection;
 mod recovery;
 pub(crate) mod remedies;
+mod removals;
 mod replica_names;
 mod replication;
 mod shares;
@@ -146,6 +148,7 @@ pub fn all(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
 pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let (state, view) = (facts.state, facts.view);
     let mut all: Vec<Problem> = facts.pools.iter().flat_map(|pool| groups::check(facts, pool)).collect();
+    all.extend(facts.pools.iter().filter_map(|own| journals::check(facts, own.pool)).map(Problem::from));
     all.extend(clients::hanging(facts));
     all.extend(nvme::outages(facts));
     let space = facts.pools.iter().flat_map(|own| {

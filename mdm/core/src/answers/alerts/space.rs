@@ -2,6 +2,7 @@
 
 use mdm_api::advice::Healing;
 use mdm_api::command::Severity;
+use mdm_api::control::DeviceReport;
 use mdm_api::ids::StoragePoolId;
 use mdm_api::model::Volume;
 use mdm_api::remedy::Remedy;
@@ -9,6 +10,7 @@ use mdm_api::text::size;
 
 use super::Problem;
 use super::remedies::FREE_SPACE;
+use super::removals::{self, Shortage};
 use crate::answers::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts};
 use crate::observed::healing;
 use crate::replicated::state::FaultUnit;
@@ -42,6 +44,19 @@ fn mention_reservations(own: &PoolFacts<'_>, problem: Problem) -> Problem {
         return problem;
     }
     problem.note("A thick volume frees its unused space only if it becomes thin (`scli volume set-provisioning`)")
+}
+
+fn mention_snapshots(facts: &Facts<'_>, pool: StoragePoolId, shortage: Shortage, problem: Problem) -> Problem {
+    let is_snapshot = |volume: &Volume| volume.pool == pool && !volume.removing && volume.snapshot_origin().is_some();
+    let needs_space = problem.remedies.iter().any(|remedy| matches!(remedy, Remedy::AddSpace { .. }));
+    if !needs_space || !facts.state.volumes().values().any(is_snapshot) {
+        return problem;
+    }
+    let problem = problem.note("A trim frees nothing that a snapshot still shows");
+    match removals::advice(facts, pool, shortage) {
+        Some(advice) => problem.note(&advice),
+        None => problem,
+    }
 }
 
 fn mention_trash(facts: &Facts<'_>, own: &PoolFacts<'_>, problem: Problem) -> Problem {
@@ -79,23 +94,31 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let places = table_percent(facts, pool.id);
     let space =
         if places >= FILLING_PERCENT { own.more_space().max(more_table(own, places)) } else { own.more_space() };
-    let problem = |severity, code, message| {
-        Problem::new(facts, severity, code, format!("storage pool {}", pool.name), message, own.relief(facts, space))
+    let problem = |severity, code, message, shortage| {
+        let object = format!("storage pool {}", pool.name);
+        let problem = Problem::new(facts, severity, code, object, message, own.relief(facts, space));
+        mention_snapshots(facts, pool.id, shortage, problem)
     };
     let full = own.full_devices.len();
     let writes =
         if own.capacity.thick_bytes > 0 && own.overcommitted.is_empty() { "writes to thin volumes" } else { "writes" };
     if full > 0 {
         let devices = if full == 1 { "A device is".to_owned() } else { format!("{full} devices are") };
-        let mut message = format!("{devices} full: {writes} hang until space is free");
+        let reports = own.full_devices.iter().filter_map(|device| facts.survey.report(*device));
+        let (shortage, lacking) = match reports.filter(|report| is_table_fuller(report)).count() {
+            0 => (Shortage::Space, "space"),
+            tables if tables == full => (Shortage::Table, "chunk table entries"),
+            _ => (Shortage::Space, "space and of chunk table entries"),
+        };
+        let mut message = format!("{devices} full: {writes} hang until space is free. The pool is short of {lacking}");
         if places >= FILLING_PERCENT {
             message += &format!(". A device has used {places} % of its chunk table");
         }
-        return Some(problem(Severity::Critical, "pool_full", message));
+        return Some(problem(Severity::Critical, "pool_full", message, shortage));
     }
     if places >= FILLING_PERCENT {
         let severity = if places >= NEARLY_FULL_PERCENT { Severity::Critical } else { Severity::Warning };
-        return Some(problem(severity, "pool_nearly_full", table_message(places)));
+        return Some(problem(severity, "pool_nearly_full", table_message(places), Shortage::Table));
     }
     let percent = own.room.used_percent();
     if percent < PROMISES_PERCENT || !own.has_thin_volumes {
@@ -122,7 +145,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
         message += &format!(". Its compressed data takes {now}, and {plain} once it is overwritten");
     }
     if code != OVERPROMISED {
-        return Some(problem(severity, code, message));
+        return Some(problem(severity, code, message, Shortage::Space));
     }
     // The alert ends when all volumes fit, or when less than half of the pool is used.
     let wanted = promised.min(own.room.used_bytes() / (PROMISES_PERCENT - 5) * 100);
@@ -147,6 +170,12 @@ fn table_percent(facts: &Facts<'_>, pool: StoragePoolId) -> u64 {
     reports.map(|report| report.places_percent).max().unwrap_or_default()
 }
 
+/// True if the device has used more of its chunk table than of its space. Writes stop at about the same share of either.
+fn is_table_fuller(report: &DeviceReport) -> bool {
+    let taken = report.used_bytes.saturating_add(report.capacity.reserved_bytes);
+    report.places_percent > taken.saturating_mul(100) / report.used_bytes.saturating_add(report.free_bytes).max(1)
+}
+
 fn table_message(percent: u64) -> String {
     format!("A device has used {percent} % of its chunk table: when that is full, writes hang")
 }
@@ -162,7 +191,9 @@ fn filling_table(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     (TABLE_FILLING_PERCENT..FILLING_PERCENT).contains(&percent).then(|| {
         let object = format!("storage pool {}", own.pool.name);
         let remedies = own.relief(facts, more_table(own, percent));
-        Problem::new(facts, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies)
+        let problem =
+            Problem::new(facts, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies);
+        mention_snapshots(facts, own.pool.id, Shortage::Table, problem)
     })
 }
 

@@ -1,5 +1,7 @@
 //! Promises about what people are told.
 
+mod gains;
+mod journals;
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -241,7 +243,7 @@ fn a_pool_says_how_full_it_is_before_and_when_writes_wait() {
     watch.report(|report| report.full = true);
     assert_eq!(watch.codes(), ["pool_full"]);
     watch.report(|report| (report.full, report.places_percent) = (true, 94));
-    assert!(watch.alerts()[0].message.ends_with("is free. A device has used 94 % of its chunk table"));
+    assert!(watch.alerts()[0].message.ends_with("entries. A device has used 94 % of its chunk table"));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use mdm_api::labels::is_bookkeeping;
 use mdm_api::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, VOLUME_BYTES_MAX, VOLUME_GRANULE_BYTES};
 use mdm_api::map::MapKey;
 use mdm_api::model::{LOCK_LABEL, Volume};
-use mdm_api::roles::Actor;
+use mdm_api::roles::{Actor, roles};
 
 use super::name::check_name;
 use super::{done, lock, object, refuse};
@@ -168,6 +168,12 @@ impl State {
             return refuse(ErrorCode::TooMany, "There are too many volumes", "remove one first");
         }
         Ok(())
+    }
+
+    /// Refuses a volume that a user could not remove at this time.
+    pub(crate) fn check_removal_by_user(&self, volume: &Volume, at_s: u64) -> Result<(), CommandError> {
+        self.check_roles(roles(self, volume, at_s), volume, Use::Remove)?;
+        self.check_removable(volume, at_s)
     }
 
     /// Refuses a volume that is locked or mapped.

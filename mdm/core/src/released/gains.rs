@@ -1,0 +1,25 @@
+//! Samples of the gains of removals, and of the sizes of journals.
+
+use mdm_api::command::ViewExtra;
+use mdm_api::control::HeartbeatExtra;
+use mdm_api::epoch::SnapSeq;
+use mdm_api::gain::{Gain, GainReport};
+use mdm_api::ids::{DeviceId, StoragePoolId, VolumeId, VtreeId};
+
+use super::Golden;
+
+#[test]
+fn gains_are_read_and_written_as_they_were_released() {
+    let mut golden = Golden::read("gains.txt");
+    let gain = Gain { bytes: -4096, records: 1 };
+    let mut report = GainReport::default();
+    report.gains = vec![((VtreeId(1), SnapSeq(3), SnapSeq(2)), gain)];
+    report.scope.groups = vec![(StoragePoolId(4), 5)];
+    let mut heartbeat = HeartbeatExtra::default();
+    heartbeat.gains = Some(Box::new(report));
+    heartbeat.small_journals = vec![(DeviceId(6), 64 << 20)];
+    golden.check("HeartbeatExtra", &heartbeat);
+    let mut view = ViewExtra::default();
+    view.snapshot_gains.insert(VolumeId(7), gain);
+    golden.check("ViewExtra", &view);
+}

@@ -1,0 +1,119 @@
+//! What dropping a layer, or merging it with older ones, would free. This reads only the index.
+
+use mdm_api::epoch::SnapSeq;
+use mdm_api::gain::Gain;
+use mdm_api::ids::PgId;
+use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, LayerKey};
+use sds_api::blockmap::BlockMap;
+use sds_api::listing::FamilyKey;
+use sds_api::merge::{LayerMaps, segment_space};
+
+use crate::journal::record::NO_AU;
+use crate::layer::{Effect, Layer};
+use crate::store::Store;
+
+/// The most layers of a chunk that are visited for one of them (I45).
+const DEPTH_MAX: usize = 4096;
+
+/// What decides the space of a layer, or of several merged ones.
+#[derive(Clone, Copy, Default)]
+struct Shape {
+    maps: LayerMaps,
+    /// The blocks that are in units of their own segments.
+    in_units: BlockMap,
+    cold: BlockMap,
+    cold_bytes: i64,
+}
+
+fn segments(blocks: BlockMap) -> [u16; CHUNK_AUS] {
+    let bytes = blocks.to_bytes();
+    std::array::from_fn(|segment| u16::from_le_bytes([bytes[2 * segment], bytes[2 * segment + 1]]))
+}
+
+fn whole_segments(is_meant: impl Fn(usize) -> bool) -> BlockMap {
+    BlockMap::from_bytes(std::array::from_fn(|byte| if is_meant(byte / 2) { u8::MAX } else { 0 }))
+}
+
+impl Shape {
+    /// Writes and trims count before they are applied.
+    fn of(layer: &Layer) -> Self {
+        let mut maps = layer.maps();
+        for pending in layer.pending().filter(|pending| pending.effect != Effect::Merge) {
+            let mut change = LayerMaps::default();
+            if pending.writes() { &mut change.present } else { &mut change.zeroed }.insert_range(pending.blocks);
+            maps = change.over(maps);
+        }
+        Self {
+            maps,
+            in_units: layer.plain().intersection(whole_segments(|segment| layer.aus[segment] != NO_AU)),
+            cold: layer.cold(),
+            cold_bytes: layer.pack().map_or(0, |pack| pack.units().count() * AU_BYTES) as i64,
+        }
+    }
+
+    /// Loose blocks that replace compressed ones are expected to compress as well as those did.
+    fn over(self, older: Self) -> Self {
+        let loose = self.maps.present.difference(self.in_units).difference(self.cold);
+        let cold = older.cold.difference(self.maps.hidden().difference(loose));
+        let cold_bytes = older.cold_bytes * i64::from(cold.count()) / i64::from(older.cold.count().max(1));
+        Self {
+            maps: self.maps.over(older.maps),
+            in_units: older.in_units.difference(self.maps.hidden()).union(self.in_units),
+            cold: cold.union(self.cold),
+            cold_bytes: cold_bytes + self.cold_bytes,
+        }
+    }
+
+    /// `is_lowest`: no layer is below it, so it is dropped if it has no data.
+    fn taken(self, is_lowest: bool) -> Gain {
+        let plain = segments(self.maps.present.difference(self.cold));
+        let blocks = plain.into_iter().zip(segments(self.in_units)).map(|(plain, in_unit)| {
+            if plain & in_unit == 0 { segment_space(plain.count_ones() as u16) } else { AU_BLOCKS }
+        });
+        Gain {
+            bytes: i64::from(blocks.sum::<u16>()) * BLOCK_BYTES as i64 + self.cold_bytes,
+            records: i64::from(!is_lowest || !self.maps.present.is_empty()),
+        }
+    }
+}
+
+impl Store {
+    /// The first family of a group from `from` on, and the number of its layers.
+    pub fn family_from(&self, pg: PgId, from: FamilyKey) -> Option<(FamilyKey, u64)> {
+        self.pgs.get(&pg)?.layers.families.range(from..).next().map(|(key, family)| (*key, family.layers()))
+    }
+
+    /// The chunk indexes of a family's layers in a group, from `first` on.
+    pub fn family_chunks(&self, pg: PgId, family: FamilyKey, first: u64) -> impl Iterator<Item = u64> {
+        let family = self.pgs.get(&pg).and_then(|group| group.layers.families.get(&family));
+        family.into_iter().flat_map(move |family| family.indexes_from(first))
+    }
+
+    /// Calls `note` with each layer that this one forms a [`mdm_api::gain::LayerPair`] with, and the gain of that pair.
+    pub fn layer_gains(&self, key: LayerKey, mut note: impl FnMut(SnapSeq, Gain)) {
+        let Some(own) = self.layers.get(&key).map(Shape::of) else { return };
+        let taken = own.taken(false);
+        note(key.snap_seq, taken);
+        let hidden = own.maps.hidden();
+        let is_thick = self.reservations.covers(key);
+        let touched = whole_segments(|segment| is_thick || hidden.touches_au(segment));
+        let is_seen = self.branches.seen_from(key);
+        let older = self.layers.through(key).take(DEPTH_MAX).skip(1);
+        let mut older = older.filter(|layer| is_seen(layer.key.snap_seq)).peekable();
+        let (mut below, mut noted) = (Shape::default(), Gain::default());
+        while let Some(layer) = older.next() {
+            below = below.over(Shape::of(layer));
+            let is_lowest = older.peek().is_none();
+            let merged = own.over(below);
+            // What moves into the layer of a thick volume takes space that is reserved already.
+            let growth = if is_thick { Gain::default() } else { merged.taken(is_lowest) - taken };
+            let gain = below.taken(is_lowest) - growth;
+            note(layer.key.snap_seq, gain - noted);
+            noted = gain;
+            // Layers further down can change only whether an empty result is dropped.
+            if touched.is_within(&below.maps.hidden()) && !merged.maps.present.is_empty() {
+                break;
+            }
+        }
+    }
+}
