@@ -7,6 +7,7 @@ use mdm_api::epoch::{Seq, SnapSeq, Version};
 use mdm_api::ids::VtreeId;
 
 use crate::block::{ChunkId, LayerKey};
+use crate::merge::LayerMaps;
 
 /// A *family* is the layers of one tree that have the same snapshot sequence.
 pub type FamilyKey = (VtreeId, SnapSeq);
@@ -45,6 +46,11 @@ pub enum Query {
         /// The first key. If its tree has no more families, the page shows the next tree.
         from: FamilyKey,
     },
+    /// All layers of one chunk.
+    Chunk {
+        /// The chunk.
+        chunk: ChunkId,
+    },
 }
 
 /// The answer to a [`Query`].
@@ -77,12 +83,20 @@ pub struct ListedLayer {
     pub version: Version,
     /// It has at most so many blocks with data.
     pub blocks: u16,
+    /// Its committed blocks. Only [`Query::Chunks`] and [`Query::Chunk`] fill this in.
+    pub maps: LayerMaps,
 }
 
 impl ListedLayer {
     /// See the fields.
     pub fn new(key: LayerKey, version: Version, blocks: u16) -> Self {
-        Self { key, version, blocks }
+        Self { key, version, blocks, maps: LayerMaps::default() }
+    }
+
+    /// The same layer with these maps.
+    #[must_use]
+    pub fn with_maps(self, maps: LayerMaps) -> Self {
+        Self { maps, ..self }
     }
 }
 

@@ -11,6 +11,43 @@ pub const fn segment_space(blocks: u16) -> u16 {
     if blocks > SPARSE_BLOCKS_MAX { AU_BLOCKS } else { blocks }
 }
 
+/// The allocation units that the merges of one primary may take on a device (I56).
+///
+/// Credit cannot say this. It lasts until writes hang, and it ends when either units or records are short.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MergeRoom {
+    /// For merges whose result is larger than their two layers.
+    pub growth_units: u64,
+    /// The same while a copy lacks records, which every merge frees. This is more, but still leaves room for clients.
+    pub urgent_growth_units: u64,
+    /// For merges that give back what they take. This includes space that clients cannot get.
+    pub loan_units: u64,
+    /// The data area is nearly full.
+    pub lacks_units: bool,
+    /// The chunk table is nearly full.
+    pub lacks_records: bool,
+}
+
+impl MergeRoom {
+    /// A device that lacks nothing, and offers so many units for any merge.
+    pub fn of_units(units: u64) -> Self {
+        Self { growth_units: units, urgent_growth_units: units, loan_units: units, ..Self::default() }
+    }
+
+    /// The room that both devices have.
+    #[must_use]
+    pub fn common(self, other: Self) -> Self {
+        Self {
+            growth_units: self.growth_units.min(other.growth_units),
+            urgent_growth_units: self.urgent_growth_units.min(other.urgent_growth_units),
+            loan_units: self.loan_units.min(other.loan_units),
+            lacks_units: self.lacks_units || other.lacks_units,
+            lacks_records: self.lacks_records || other.lacks_records,
+        }
+    }
+}
+
 /// The blocks of a layer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LayerMaps {

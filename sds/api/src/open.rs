@@ -36,7 +36,7 @@ use mdm_api::ticket::{Nonce, TICKET_BYTES};
 use crate::entry::{EntryDecodeError, get_u8, get_u16, get_u32, get_u64};
 
 /// The newest version of the data protocol.
-pub const OPEN_VERSION: u16 = 9;
+pub const OPEN_VERSION: u16 = 10;
 /// The oldest that is still spoken.
 pub const OPEN_VERSION_MIN: u16 = 1;
 /// The first that knows transports besides `crc`.
@@ -55,6 +55,8 @@ pub const CAPACITY_VERSION: u16 = 7;
 pub const SMALL_LAYERS_VERSION: u16 = 8;
 /// From this version on, servers compare copies by digests that leave out zeros with nothing to hide.
 pub const CONTENT_DIGEST_VERSION: u16 = 9;
+/// From this version on, a member tells its primary how much room it has for merges.
+pub const MERGE_ROOM_VERSION: u16 = 10;
 /// Longest reason in words: a line for a log.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// Longest ticket that is looked at; today's are [`TICKET_BYTES`] long.

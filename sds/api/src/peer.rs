@@ -358,6 +358,18 @@ pub enum PeerBody {
         /// The last one.
         through: LayerKey,
     },
+    /// "How much room do you have for merges?" Only to servers that speak [`crate::open::MERGE_ROOM_VERSION`].
+    AskRoom {
+        /// Number of the question.
+        ask: u64,
+    },
+    /// The answer.
+    Room {
+        /// Number of the question.
+        ask: u64,
+        /// What the member's device offers this primary.
+        room: crate::merge::MergeRoom,
+    },
 }
 
 /// Between servers: who may serve reads, and until when. I13 to I15.

@@ -52,6 +52,7 @@ mod loading;
 mod lost_blocks;
 mod map_store;
 mod memory;
+mod merge_room;
 mod new_disks;
 mod node;
 mod outbox;

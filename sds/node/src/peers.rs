@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
-use sds_api::open::SMALL_LAYERS_VERSION;
+use sds_api::open::{MERGE_ROOM_VERSION, SMALL_LAYERS_VERSION};
 use sds_api::peer::{LeaseMessage, PeerBatch, PeerBody, PeerFrame, PeerMessage};
 use sds_replica::Background;
 use sds_replica::{Event as ReplicaEvent, Leases, MemberLocation};
@@ -108,10 +108,14 @@ impl Peers {
         self.all.values().filter(|peer| peer.up.is_some()).count()
     }
 
-    /// Tells replicas which servers know small layers.
+    /// Tells replicas which servers know the newer messages.
     pub(crate) fn describe_versions(&self, background: &mut Background) {
-        let current = self.all.iter().filter(|(_, peer)| peer.up.is_some() && peer.version >= SMALL_LAYERS_VERSION);
-        background.current_peers = current.map(|(sds, _)| *sds).collect();
+        let speaking = |version| {
+            let peers = self.all.iter().filter(|(_, peer)| peer.up.is_some() && peer.version >= version);
+            peers.map(|(sds, _)| *sds).collect()
+        };
+        background.current_peers = speaking(SMALL_LAYERS_VERSION);
+        background.peers_with_room = speaking(MERGE_ROOM_VERSION);
         background.has_old_peer = background.current_peers.len() < self.up_count();
     }
 

@@ -13,6 +13,7 @@ use crate::action::{Action, Severity};
 use crate::configs::Scope;
 use crate::devices::Stage;
 use crate::fences::is_over;
+use crate::merge_room::merge_room;
 use crate::node::{Node, Work};
 use crate::stores::{Outcome, is_for_clients};
 
@@ -37,6 +38,11 @@ impl Node {
         };
         if forgets {
             group.replica.forget_sessions(|volume, sdc, generation| is_over(&self.map, volume, sdc, generation));
+        }
+        if group.replica.needs_room(&event)
+            && let Some(open) = self.devices.get(&device).and_then(|slot| slot.open())
+        {
+            context.background.room = merge_room(&open.store.space(), open.store.primaries);
         }
         let is_config = matches!(event, ReplicaEvent::Config { .. });
         let epoch = group.replica.config().map(|config| config.epoch);

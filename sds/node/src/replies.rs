@@ -43,7 +43,7 @@ impl Node {
             Err(error) => {
                 self.counters.refused(error);
                 if *error == ClientError::NoSpace {
-                    self.note_lack_of_space(request.volume);
+                    self.note_lack_of_space();
                 }
             }
         }

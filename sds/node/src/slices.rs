@@ -97,6 +97,11 @@ impl Node {
         self.devices.values().filter_map(Device::store).map(Store::visits).sum()
     }
 
+    /// For observers: the stores of its open devices.
+    pub fn open_stores(&self) -> impl Iterator<Item = (DeviceId, &Store)> {
+        self.devices.iter().filter_map(|(device, slot)| Some((*device, slot.open()?.store.inner())))
+    }
+
     /// For observers: says which work has passed its limit (I45).
     pub fn excess_work(&self) -> Option<String> {
         if self.slices.step_layers_max > STEP_LAYERS_MAX {

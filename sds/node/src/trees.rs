@@ -1,6 +1,7 @@
 //! Volumes that share layers with their snapshots: which layers a read sees, ending writes to a layer that a volume has left
 //! (I18), and scans of the groups led here for layers that can be merged.
 
+mod backlog;
 mod folding;
 mod index;
 mod passes;
@@ -48,6 +49,8 @@ struct Known {
     vtree: VtreeId,
     /// To which layer it writes.
     head: SnapSeq,
+    /// The layer on which its branch builds.
+    fork: Option<SnapSeq>,
     /// It has to do with snapshots.
     has_layers: bool,
     is_thick: bool,
@@ -58,6 +61,7 @@ impl Known {
         Self {
             vtree: volume.vtree,
             head: volume.snap_seq,
+            fork: volume.ancestors.first().copied(),
             is_thick: volume.is_thick,
             has_layers: volume.snap_seq != SnapSeq(0) || !volume.ancestors.is_empty(),
         }
@@ -87,6 +91,9 @@ impl Node {
             has_layers |= before.is_some_and(|before| before.has_layers);
             let Some(volume) = self.map.volume(id) else {
                 has_lost = true;
+                if let Some(Known { vtree, fork: Some(fork), .. }) = before {
+                    self.note_due_merges((vtree, fork));
+                }
                 continue;
             };
             let now = Known::of(volume);

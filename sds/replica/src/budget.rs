@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::SdsId;
 use sds_api::block::AU_BYTES;
+use sds_api::merge::MergeRoom;
 
 use crate::limits::{PAGE_LAYERS, PRECEDENCE_MS};
 
@@ -25,6 +26,12 @@ pub struct Background {
     pub has_old_peer: bool,
     /// All devices take merge entries.
     pub merges_locally: bool,
+    /// The connected servers that speak [`sds_api::open::MERGE_ROOM_VERSION`].
+    pub peers_with_room: BTreeSet<SdsId>,
+    /// Of the replica's device. The server sets it before each step for which [`crate::Replica::needs_room`] holds.
+    pub room: MergeRoom,
+    /// When space was last missing. A pass then looks again at all trees, and at the merges that it has deferred.
+    pub full_at: Nanos,
 }
 
 impl Default for Background {
@@ -35,6 +42,9 @@ impl Default for Background {
             current_peers: BTreeSet::new(),
             has_old_peer: false,
             merges_locally: false,
+            peers_with_room: BTreeSet::new(),
+            room: MergeRoom::of_units(u64::MAX),
+            full_at: Nanos(0),
         }
     }
 }

@@ -99,7 +99,7 @@ pub enum StoreDone {
         present: BlockMap,
         /// Those that read as zeros and hide older layers.
         zeroed: BlockMap,
-        /// A layer of the chunk is compressed on this device.
+        /// The layer is compressed on this device, or may be soon.
         has_packs: bool,
     },
     /// `Status`: blocks of the range that hold data, or may differ.

@@ -226,6 +226,8 @@ pub(crate) struct Leader {
     pub(crate) release: Option<Box<Release>>,
     /// The number of its last pass over the trees.
     pub(crate) last_pass: Option<u64>,
+    /// The merges that this pass had to put off.
+    pub(crate) merges_put_off: u64,
     /// The comparison of the group's copies that is under way, and what its members are asked.
     pub(crate) comparison: Option<Box<Comparison>>,
     pub(crate) question: Option<Box<Question>>,
@@ -263,6 +265,7 @@ impl Leader {
             tidied: History::new(),
             release: None,
             last_pass: None,
+            merges_put_off: 0,
             comparison: None,
             question: None,
             dirty: None,
@@ -316,6 +319,7 @@ impl Replica {
             }
             PeerBody::Blocks { request, content } => self.on_fetched(cx, from, request, content),
             PeerBody::Digests { ask, layers } => self.on_digests(from, ask, layers),
+            PeerBody::Room { ask, room } => self.on_room(from, ask, room),
             _ => {}
         }
     }

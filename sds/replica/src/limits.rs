@@ -47,6 +47,10 @@ pub const PAGE_LAYERS: usize = 512;
 pub const MERGES_AT_ONCE: usize = 16;
 /// The same for small layers while merges are behind, so that they hold their own in the queue of a busy disk.
 pub const MERGES_AT_ONCE_BEHIND: usize = 64;
+/// Merges in one chunk after which a pass lets the devices catch up. A read visits all that are still open (I45).
+pub const MERGES_IN_A_ROW: usize = 32;
+/// How long a primary relies on what the copies have said of their room, and waits for an answer.
+pub const ROOM_KNOWN_MS: u64 = 1000;
 /// Drops of whole families that a pass orders at once.
 pub const TIDY_DROPS_AT_ONCE: usize = 64;
 /// How long passes skip a tree whose volumes have not changed.

@@ -9,9 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::epoch::Seq;
+use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::ids::{DeviceId, ProcessIncarnation};
 use sds_api::block::{BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
 use sds_api::store::LayerContent;
 
@@ -33,17 +34,39 @@ pub(crate) struct LostBlocks {
     blocks: BTreeSet<(LayerKey, u16)>,
     /// The members with which a repair of all of them was tried.
     tried: BTreeSet<Member>,
+    /// A block was lost or overwritten in a newer layer since a pass last looked whether volumes show them.
+    pub(crate) may_be_hidden: bool,
 }
 
 impl LostBlocks {
     pub(crate) fn count(&self) -> usize {
         self.blocks.len()
     }
+
+    pub(crate) fn of_layer(&self, layer: LayerKey) -> BlockMap {
+        self.blocks.range((layer, 0)..=(layer, u16::MAX)).map(|(_, block)| *block).collect()
+    }
+
+    /// True if a change of these blocks lies on top of a lost one.
+    fn is_below(&self, layer: LayerKey, blocks: BlockRange) -> bool {
+        let mut older = self.blocks.range((LayerKey { snap_seq: SnapSeq(0), ..layer }, 0)..(layer, 0));
+        older.any(|(_, block)| (blocks.first()..blocks.end()).contains(block))
+    }
 }
 
 impl Replica {
     pub(crate) fn has_bad_blocks(&self) -> bool {
         !self.lost.blocks.is_empty() || !self.found.is_empty()
+    }
+
+    /// Its blocks that are lost, or wait for their repair.
+    pub(crate) fn bad_blocks_of(&self, layer: LayerKey) -> BlockMap {
+        self.lost.of_layer(layer).union(self.found.of_layer(layer).collect())
+    }
+
+    /// True if a pass of tidying may find lost blocks that no volume shows.
+    pub fn may_hide_lost_blocks(&self) -> bool {
+        self.lost.may_be_hidden && !self.lost.blocks.is_empty()
     }
 
     /// The layer of each block that [`Replica::lost_blocks`] counts.
@@ -62,6 +85,7 @@ impl Replica {
     /// No member has a good copy of the block. Reports that once.
     pub(crate) fn block_is_lost(&mut self, cx: &mut Cx<'_>, layer: LayerKey, block: u16) {
         if self.lost.count() < FOUND_MAX && self.lost.blocks.insert((layer, block)) {
+            self.lost.may_be_hidden = true;
             let members = self.in_sync_members();
             self.lost.tried = if self.lost.count() == 1 { members } else { &self.lost.tried & &members };
             cx.out.push(Action::BadBlock { layer, block, repaired: false });
@@ -134,6 +158,9 @@ impl Replica {
                 EntryBody::Merge { source, target, .. } => of != source && of != target,
                 _ => unreachable!("clippy demands an arm for each variant"),
             };
+            if let EntryBody::Write { layer, blocks, .. } | EntryBody::Zero { layer, blocks } = entry.body {
+                self.lost.may_be_hidden |= self.lost.is_below(layer, blocks);
+            }
             self.lost.blocks.retain(stays);
             self.found.retain(stays);
         }

@@ -329,7 +329,7 @@ impl Replica {
                 self.on_fence(cx, fence, volume, sdc, below);
             }
             Event::Drop { layers } => self.on_drop(layers),
-            Event::Tidy { pass, trees } => self.on_tidy(pass, trees),
+            Event::Tidy { pass, trees } => self.on_tidy(cx, pass, trees),
             Event::Compare { number, members } => self.on_compare(number, members),
             Event::Snapshot { fence, left } => self.on_snapshot(cx, fence, &left),
             Event::GrantGrown => self.repeat_acknowledgement(),
@@ -504,6 +504,7 @@ impl Replica {
             | PeerBody::FetchBlocks { .. }
             | PeerBody::AskDigests { .. }
             | PeerBody::AskContentDigests { .. }
+            | PeerBody::AskRoom { .. }
             | PeerBody::Release => self.on_primary_message(cx, message),
             PeerBody::Tail { .. }
             | PeerBody::Refused { .. }
@@ -511,6 +512,7 @@ impl Replica {
             | PeerBody::Durable { .. }
             | PeerBody::ChunkVersions { .. }
             | PeerBody::Digests { .. }
+            | PeerBody::Room { .. }
             | PeerBody::Blocks { .. } => self.on_member_message(cx, message),
             _ => unreachable!("clippy demands an arm for each variant"),
         }
@@ -586,7 +588,7 @@ impl Replica {
             Purpose::DigestListing { number } => self.layers_to_digest(cx, number, done),
             Purpose::Digest { number } => self.digest_found(cx, number, &done),
             Purpose::TidyListing => self.tidy_listed(cx, done),
-            Purpose::MergeMaps { lock, at } => self.merge_maps(cx, (lock, at), &done),
+            Purpose::MergeMaps { lock, at } => self.merge_maps((lock, at), &done),
             Purpose::MergeSource { lock } => self.merge_source(cx, lock, done),
             Purpose::ScrubRepair { layer, block } => self.scrub_repair_done(cx, layer, block),
         }

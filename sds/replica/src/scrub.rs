@@ -63,6 +63,10 @@ impl FoundBlocks {
         self.0.get(&(layer, block)).is_some_and(|found| found.repair != ScrubRepair::LeadingAlone)
     }
 
+    pub(crate) fn of_layer(&self, layer: LayerKey) -> impl Iterator<Item = u16> {
+        self.0.range((layer, 0)..=(layer, u16::MAX)).map(|((_, block), _)| *block)
+    }
+
     pub(crate) fn retain(&mut self, stays: impl Fn(&(LayerKey, u16)) -> bool) {
         self.0.retain(|block, _| stays(block));
     }

@@ -183,6 +183,9 @@ impl Replica {
                 self.on_ask_digests(cx, (from, term, ask), DigestKind::Content, first, through);
             }
             PeerBody::Repaired { layer, blocks } => blocks.iter().for_each(|block| self.repair_anew(layer, block)),
+            PeerBody::AskRoom { ask } => {
+                self.send(cx, from, term, PeerBody::Room { ask, room: cx.context.background.room })
+            }
             PeerBody::Release => {
                 if let Some(location) = self.locations.get(&from) {
                     cx.context.leases.released(self.me.pg, location.server, incarnation);
@@ -194,6 +197,7 @@ impl Replica {
             | PeerBody::Durable { .. }
             | PeerBody::ChunkVersions { .. }
             | PeerBody::Digests { .. }
+            | PeerBody::Room { .. }
             | PeerBody::AskKept { .. }
             | PeerBody::FetchSpare { .. }
             | PeerBody::Blocks { .. } => {}

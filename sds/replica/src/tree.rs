@@ -9,6 +9,8 @@ use std::sync::Arc;
 use mdm_api::epoch::SnapSeq;
 use mdm_api::ids::VtreeId;
 use mdm_api::model::Volume;
+use sds_api::blockmap::BlockMap;
+use sds_api::listing::ListedLayer;
 
 /// The trees whose chunks may have several layers. A tree keeps its `Arc` until one of its volumes changes.
 pub type Trees = BTreeMap<VtreeId, Arc<Tree>>;
@@ -18,6 +20,8 @@ pub type Trees = BTreeMap<VtreeId, Arc<Tree>>;
 pub struct Tree {
     /// By branch, up to which layer the volumes show it, the farthest first; with each the first volume until there.
     branches: BTreeMap<u64, Vec<(SnapSeq, usize)>>,
+    /// The layer on which each branch builds.
+    forks: BTreeMap<u64, SnapSeq>,
     /// Layers that volumes write to.
     heads: BTreeSet<SnapSeq>,
     /// The branches that are being emptied, each with the layer that takes its data.
@@ -47,6 +51,7 @@ impl Tree {
         let mut tree = Self::default();
         for (number, volume) in volumes.into_iter().enumerate() {
             tree.heads.insert(volume.snap_seq);
+            tree.forks.extend(volume.newest_layers().map(SnapSeq::branch).zip(volume.ancestors.iter().copied()));
             for layer in volume.newest_layers() {
                 tree.branches.entry(layer.branch()).or_default().push((layer, number));
             }
@@ -67,6 +72,33 @@ impl Tree {
         let shown = self.branches.get(&layer.branch())?;
         let count = shown.partition_point(|(until, _)| *until >= layer);
         Some(ShownBy { count, first: shown.get(count.checked_sub(1)?)?.1 })
+    }
+
+    /// For each layer of a chunk, oldest first: the blocks that newer layers hide from all volumes that see it.
+    pub(crate) fn covered_blocks(&self, chunk: &[ListedLayer]) -> Vec<BlockMap> {
+        // How many volumes see each layer through a newer one, and what is hidden from all of these.
+        let mut above = vec![(0, BlockMap::ALL); chunk.len()];
+        let mut covered = vec![BlockMap::EMPTY; chunk.len()];
+        for (at, layer) in chunk.iter().enumerate().rev() {
+            let Some(ShownBy { count, .. }) = self.shown_by(layer.key.snap_seq) else { continue };
+            if above[at].0 == count {
+                covered[at] = above[at].1;
+            }
+            if let Some(below) = self.next_below(layer.key.snap_seq, &chunk[..at]) {
+                let (volumes, hidden) = &mut above[below];
+                *volumes += count;
+                *hidden = hidden.intersection(covered[at].union(layer.maps.hidden()));
+            }
+        }
+        covered
+    }
+
+    /// The place of the newest of these older layers that a layer builds on.
+    fn next_below(&self, layer: SnapSeq, older: &[ListedLayer]) -> Option<usize> {
+        std::iter::successors(Some(layer), |layer| self.forks.get(&layer.branch()).copied()).find_map(|until| {
+            let at = older.partition_point(|other| other.key.snap_seq <= until).checked_sub(1)?;
+            until.follows(older[at].key.snap_seq).then_some(at)
+        })
     }
 
     /// What can be folded among the ancestors of one of its volumes.
@@ -113,6 +145,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use sds_api::block::LayerKey;
 
     use super::*;
 
@@ -156,6 +189,29 @@ mod tests {
                 prop_assert_eq!(tree.shown_by(*one).is_none(), by(*one).is_empty());
                 for other in &layers {
                     prop_assert_eq!(tree.shown_by(*one) == tree.shown_by(*other), by(*one) == by(*other));
+                }
+            }
+        }
+
+        #[test]
+        fn a_block_is_covered_just_if_no_volume_reads_it(
+            steps in proptest::collection::vec((0_u8..4, 0_usize..50, 0_usize..50), 0..20),
+            written in proptest::collection::vec(proptest::option::of(0_u16..16), 41),
+        ) {
+            let (volumes, layers) = grown(&steps);
+            let chunk = Vec::from_iter(layers.into_iter().zip(written).filter_map(|(snap_seq, bits)| {
+                let mut layer = ListedLayer::new(LayerKey { snap_seq, ..LayerKey::default() }, Default::default(), 4);
+                layer.maps.present = bits.map(|bits| (0..4).filter(|block| bits >> block & 1 == 1).collect())?;
+                Some(layer)
+            }));
+            for (layer, covered) in chunk.iter().zip(Tree::of(&volumes).covered_blocks(&chunk)) {
+                let is_shown = volumes.iter().any(|volume| volume.shows(layer.key.snap_seq));
+                for block in layer.maps.present.iter() {
+                    let reads = |volume: &Volume| {
+                        let has_it = |other: &&ListedLayer| other.maps.present.contains(block);
+                        chunk.iter().filter(|other| volume.shows(other.key.snap_seq)).rfind(has_it) == Some(layer)
+                    };
+                    prop_assert_eq!(covered.contains(block), is_shown && !volumes.iter().any(reads));
                 }
             }
         }

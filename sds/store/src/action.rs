@@ -59,7 +59,7 @@ pub enum Answer {
         present: BlockMap,
         /// Blocks that hide older layers.
         zeroed: BlockMap,
-        /// A layer of the chunk is compressed.
+        /// The layer is compressed, or may be soon.
         has_packs: bool,
     },
     /// To `ListChunks`, in ascending order.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::epoch::Seq;
+use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::ids::{PgId, StoragePoolId};
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
+use sds_api::merge::LayerMaps;
 
 use crate::group_index::{family_of, is_valid};
 use crate::layer::{Layer, follows_snapshot};
@@ -162,6 +163,18 @@ impl Store {
         self.totals.extents.iter().map(|((pool, key), extent)| (*pool, *key, extent.end_chunk))
     }
 
+    /// About how many merges are due on the device once no volume tells this family from the next one.
+    pub fn merges_above(&self, pool: StoragePoolId, (vtree, snap_seq): FamilyKey) -> u64 {
+        let mut up_to = self.totals.extents.range((pool, (vtree, SnapSeq(0)))..=(pool, (vtree, snap_seq)));
+        let above = self.totals.extents.get(&(pool, (vtree, snap_seq.next())));
+        up_to.next_back().zip(above).map_or(0, |((_, below), above)| below.layers.min(above.layers))
+    }
+
+    /// The committed blocks of every layer, for checks of the space. This visits all layers, and does not count that.
+    pub fn layer_maps(&self) -> Vec<(LayerKey, LayerMaps)> {
+        self.layers.uncounted(|| self.layers.iter().map(|layer| (layer.key, self.committed_maps(layer.key))).collect())
+    }
+
     /// The uncompressed bytes of every layer, for checks of the figures. This visits all layers.
     pub fn layer_bytes(&self) -> impl Iterator<Item = (LayerKey, u64)> {
         self.layers.iter().map(|layer| (layer.key, layer.unpacked_bytes()))
@@ -185,7 +198,10 @@ impl Store {
     }
 
     /// False if zeros for this layer would have to wait for a record, behind many others.
+    ///
+    /// Zeros that wait hold up the journal's tail. Half of the journal then stays for the merges that free records (I56).
     pub fn accepts_zeros(&self, key: LayerKey) -> bool {
-        !self.layers.has_long_waiting_list() || self.layers.get(&key).is_some()
+        let takes_reserve = self.layers.lacks_records() && self.journal.used() > self.journal.ring_bytes() / 2;
+        !takes_reserve && (!self.layers.has_long_waiting_list() || self.layers.get(&key).is_some())
     }
 }

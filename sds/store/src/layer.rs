@@ -132,8 +132,9 @@ pub(crate) struct Layer {
     has_zeros: bool,
     /// Its plain units, [`NO_AU`] where there is none.
     pub(crate) aus: [u32; CHUNK_AUS],
-    /// The next older layer of the chunk; for the table of layers.
+    /// The next older and the next newer layer of the chunk; for the table of layers.
     pub(crate) older: u32,
+    pub(crate) newer: u32,
 
     /// Grows with every change in the data area: reads notice that what they planned on has moved.
     pub(crate) changes: u32,
@@ -160,6 +161,7 @@ impl Layer {
             thick_units: 0,
             aus: [NO_AU; CHUNK_AUS],
             older: 0,
+            newer: 0,
 
             changes: 0,
             recorded: false,

@@ -150,6 +150,14 @@ impl Layers {
         self.segments.visits.get()
     }
 
+    /// Runs a check, whose visits are no work of the store.
+    pub(crate) fn uncounted<T>(&self, check: impl FnOnce() -> T) -> T {
+        let before = self.visits();
+        let result = check();
+        self.segments.visits.set(before);
+        result
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.recorded.taken() + self.waiting.taken()
     }
@@ -304,7 +312,9 @@ impl Layers {
     fn put(&mut self, slot: u32, mut layer: Layer) {
         let key = layer.key;
         layer.slot = slot;
+        layer.newer = NOTHING;
         if let Some(newer) = self.next_newer(key) {
+            layer.newer = newer.slot;
             layer.older = std::mem::replace(&mut newer.older, slot);
         } else if let Some(newest) = self.newest(key.chunk) {
             layer.older = newest;
@@ -312,6 +322,9 @@ impl Layers {
         } else {
             layer.older = NOTHING;
             self.chunks.insert(chunk_hash(key.chunk), slot, |slot| chunk_hash(self.segments.key(slot).chunk));
+        }
+        if let Some(older) = self.at_mut(layer.older) {
+            older.newer = slot;
         }
         self.by_key.insert(layer_hash(key), slot, |slot| layer_hash(self.segments.key(slot)));
         self.segments.put(layer);
@@ -322,10 +335,13 @@ impl Layers {
         self.at_mut(slot)
     }
 
-    /// Takes a layer out.
+    /// Takes a layer out. It visits only its neighbours, however many layers the chunk has (I45).
     pub(crate) fn remove(&mut self, slot: u32) -> Option<Layer> {
-        let (key, older) = self.at(slot).map(|layer| (layer.key, layer.older))?;
-        match self.next_newer(key) {
+        let &Layer { key, older, newer, .. } = self.at(slot)?;
+        if let Some(older) = self.at_mut(older) {
+            older.newer = newer;
+        }
+        match self.at_mut(newer) {
             Some(newer) => newer.older = older,
             None => self.chunks.replace(chunk_hash(key.chunk), slot, (older != NOTHING).then_some(older)),
         }

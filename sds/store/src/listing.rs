@@ -23,7 +23,7 @@ const PAGE_COST: u64 = 32;
 impl Store {
     /// The place of the oldest query that need not wait. A primary orders merges only as fast as its device does them.
     pub(crate) fn next_query(&self) -> Option<usize> {
-        let is_behind = self.merges.due.len() >= MERGES_DUE_MAX && !self.options.only_reads;
+        let is_behind = self.merges.busy_count() >= MERGES_DUE_MAX && !self.options.only_reads;
         self.queries.iter().position(|(.., query)| !(is_behind && matches!(query, Query::Chunks { .. })))
     }
 
@@ -36,6 +36,9 @@ impl Store {
             Query::Layers { from, through, most } => Ok(self.list_layers(group, from, through, most)),
             Query::Chunks { from } => Ok(self.list_family(group, from)),
             Query::Families { from } => Ok(self.list_families(group, from)),
+            Query::Chunk { chunk } => {
+                Ok(Page::Layers { layers: self.listed_layers(chunk, true).collect(), next: None })
+            }
             Query::EmptyLayers => Ok(self.list_empty_layers(pg)),
             _ => Err(StoreError::Malformed),
         };
@@ -58,8 +61,11 @@ impl Store {
     }
 
     /// The layers of a chunk that have committed content, oldest first.
-    fn listed_layers(&self, chunk: ChunkId) -> impl Iterator<Item = ListedLayer> {
-        let listed = |layer: &Layer| ListedLayer::new(layer.key, self.version_of(layer), layer.written().count());
+    fn listed_layers(&self, chunk: ChunkId, with_maps: bool) -> impl Iterator<Item = ListedLayer> {
+        let listed = |layer: &Layer| {
+            let listed = ListedLayer::new(layer.key, self.version_of(layer), layer.written().count());
+            if with_maps { listed.with_maps(self.committed_maps(layer.key)) } else { listed }
+        };
         let all = self.layers.of_chunk(chunk).map(listed).filter(|layer| layer.version != Version::default());
         Vec::from_iter(all).into_iter().rev()
     }
@@ -71,7 +77,7 @@ impl Store {
             if self.layers.visits() >= end {
                 return Page::Layers { layers, next: Some(LayerKey { chunk, ..LayerKey::default() }) };
             }
-            for layer in self.listed_layers(chunk).filter(|layer| (from..=through).contains(&layer.key)) {
+            for layer in self.listed_layers(chunk, false).filter(|layer| (from..=through).contains(&layer.key)) {
                 if layers.len() == most {
                     return Page::Layers { layers, next: Some(layer.key) };
                 }
@@ -90,7 +96,7 @@ impl Store {
             if count == CHUNKS_PER_PAGE || self.layers.visits() >= end {
                 return Page::Layers { layers, next: Some(LayerKey { chunk, ..from }) };
             }
-            layers.extend(self.listed_layers(chunk));
+            layers.extend(self.listed_layers(chunk, true));
         }
         Page::Layers { layers, next: None }
     }
@@ -140,6 +146,6 @@ impl Store {
     /// All layers at once, for offline tools.
     pub(crate) fn list_chunks(&self, pg: PgId) -> Vec<(LayerKey, Version)> {
         let chunks = self.pgs.get(&pg).into_iter().flat_map(|group| group.layers.chunks.iter_from(ChunkId::default()));
-        chunks.flat_map(|chunk| self.listed_layers(chunk)).map(|layer| (layer.key, layer.version)).collect()
+        chunks.flat_map(|chunk| self.listed_layers(chunk, false)).map(|layer| (layer.key, layer.version)).collect()
     }
 }

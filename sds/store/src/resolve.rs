@@ -162,7 +162,7 @@ impl Store {
         pairs.filter(|(_, (one, other))| one != other).map(|(block, _)| block).collect()
     }
 
-    fn committed_maps(&self, layer: LayerKey) -> LayerMaps {
+    pub(crate) fn committed_maps(&self, layer: LayerKey) -> LayerMaps {
         let pg = self.layers.get(&layer).and_then(|layer| self.pgs.get(&layer.pg()));
         self.maps_through(layer, pg.map_or(Seq(0), |pg| pg.committed.min(pg.durable)))
     }
@@ -176,6 +176,6 @@ impl Store {
     /// Of one layer, not read through: blocks with data, and those that hide older layers.
     pub(crate) fn maps(&self, layer: LayerKey) -> Answer {
         let maps = self.committed_maps(layer);
-        Answer::Maps { present: maps.present, has_packs: self.has_packs_in_chunk(layer), zeroed: maps.zeroed }
+        Answer::Maps { present: maps.present, has_packs: self.may_have_pack(layer), zeroed: maps.zeroed }
     }
 }

@@ -197,6 +197,8 @@ fn peers() -> Vec<PeerFrame> {
         PeerBody::FetchBlocks { request: 1, layer: layer(), blocks, commit: Seq(7) },
         PeerBody::Blocks { request: 1, content: Some(content) },
         PeerBody::Release,
+        PeerBody::AskRoom { ask: 1 },
+        PeerBody::Room { ask: 1, room: sds_api::merge::MergeRoom::of_units(16) },
         PeerBody::AskDigests { ask: 1, from: layer(), through: layer() },
         PeerBody::AskContentDigests { ask: 1, from: layer(), through: layer() },
         PeerBody::AskKept { commit: Seq(5), history: vec![TermStart { term: Term(2), first: Seq(1) }] },

@@ -17,6 +17,7 @@ use crate::entry::{
     Entry, EntryDecodeError, get_layer, get_pg, get_range, get_u8, get_u32, get_u64, get_version, get_words, put_layer,
     put_pg, put_range, put_version, put_words,
 };
+use crate::merge::MergeRoom;
 use crate::store::LayerContent;
 
 /// Why bytes are not a frame.
@@ -70,8 +71,10 @@ mod kind {
     pub(super) const ASK_KEPT: u8 = 22;
     pub(super) const FETCH_SPARE: u8 = 23;
     pub(super) const REPAIRED: u8 = 24;
-    /// Nor is this one.
+    /// Nor are these three.
     pub(super) const ASK_CONTENT_DIGESTS: u8 = 25;
+    pub(super) const ASK_ROOM: u8 = 26;
+    pub(super) const ROOM: u8 = 27;
     /// Added to the kind of a `TAIL` or `DURABLE` whose grant has its own share for thick volumes, and to that of a copy or patch of a
     /// compressed layer. Not sent to servers of earlier releases.
     pub(super) const EXTENDED: u8 = 32;
@@ -131,6 +134,8 @@ impl PeerBody {
             Self::AskKept { .. } => kind::ASK_KEPT,
             Self::FetchSpare { .. } => kind::FETCH_SPARE,
             Self::Repaired { .. } => kind::REPAIRED,
+            Self::AskRoom { .. } => kind::ASK_ROOM,
+            Self::Room { .. } => kind::ROOM,
         }
     }
 }
@@ -227,6 +232,14 @@ fn put_grant(out: &mut Vec<u8>, grant: CreditGrant) {
     if grant.thick_aus != grant.aus {
         out.put_u64_le(grant.thick_aus);
     }
+}
+
+fn put_room(out: &mut Vec<u8>, room: &MergeRoom) {
+    out.put_u64_le(room.growth_units);
+    out.put_u64_le(room.urgent_growth_units);
+    out.put_u64_le(room.loan_units);
+    out.put_u8(room.lacks_units.into());
+    out.put_u8(room.lacks_records.into());
 }
 
 fn put_groups<T>(out: &mut Vec<u8>, groups: &[(PgId, T)], number: impl Fn(&T) -> u64) {
@@ -326,6 +339,11 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             }
         }
         PeerBody::Release => {}
+        PeerBody::AskRoom { ask } => out.put_u64_le(*ask),
+        PeerBody::Room { ask, room } => {
+            out.put_u64_le(*ask);
+            put_room(out, room);
+        }
         PeerBody::AskKept { commit, history } => {
             out.put_u64_le(commit.0);
             put_history(out, history);
@@ -665,6 +683,8 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
             PeerBody::Blocks { request, content }
         }
         kind::RELEASE => PeerBody::Release,
+        kind::ASK_ROOM => PeerBody::AskRoom { ask: reader.u64()? },
+        kind::ROOM => PeerBody::Room { ask: reader.u64()?, room: decode_room(reader)? },
         kind::ASK_KEPT => PeerBody::AskKept { commit: reader.seq()?, history: decode_history(reader)? },
         kind::FETCH_SPARE => PeerBody::FetchSpare {
             request: reader.u64()?,
@@ -693,6 +713,16 @@ fn decode_tail(reader: &mut Reader<'_>) -> Result<Tail, PeerDecodeError> {
     let (complete, suspect) = (reader.flag()?, reader.flag()?);
     let grant = reader.grant()?;
     Ok(Tail { last, committed, history: decode_history(reader)?, complete, suspect, grant })
+}
+
+fn decode_room(reader: &mut Reader<'_>) -> Result<MergeRoom, PeerDecodeError> {
+    Ok(MergeRoom {
+        growth_units: reader.u64()?,
+        urgent_growth_units: reader.u64()?,
+        loan_units: reader.u64()?,
+        lacks_units: reader.flag()?,
+        lacks_records: reader.flag()?,
+    })
 }
 
 fn decode_history(reader: &mut Reader<'_>) -> Result<Vec<TermStart>, PeerDecodeError> {

@@ -162,6 +162,13 @@ fn body() -> impl Strategy<Value = PeerBody> {
         }),
         (n(), proptest::option::of(blocks(2))).prop_map(|(n, content)| PeerBody::Blocks { request: n[0], content }),
         Just(PeerBody::Release),
+        any::<u64>().prop_map(|ask| PeerBody::AskRoom { ask }),
+        any::<([u64; 4], [bool; 2])>().prop_map(|(numbers, [lacks_units, lacks_records])| {
+            let [ask, growth_units, urgent_growth_units, loan_units] = numbers;
+            let room =
+                crate::merge::MergeRoom { growth_units, urgent_growth_units, loan_units, lacks_units, lacks_records };
+            PeerBody::Room { ask, room }
+        }),
         (any::<u64>(), layer(), layer()).prop_map(|(ask, from, through)| PeerBody::AskDigests { ask, from, through }),
         (any::<u64>(), layer(), layer()).prop_map(|(ask, from, through)| PeerBody::AskContentDigests {
             ask,

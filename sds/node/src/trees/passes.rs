@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mdm_api::backlog::Backlog;
 use mdm_api::epoch::{Nanos, Term};
 use mdm_api::ids::{DeviceId, PgId, VolumeId, VtreeId};
 use sds_replica::Event as ReplicaEvent;
 use smallvec::SmallVec;
 
+use super::backlog::DueMerges;
 use crate::devices::Device;
 use crate::groups::Group;
 use crate::limits::{EMPTY_LAYERS_AGAIN_MS, TIDY_AGAIN_MS, TIDY_EVERY_MS, TIDY_WHEN_FULL_MS};
@@ -29,6 +29,7 @@ struct DevicePasses {
     latest: PgId,
     /// The groups that have empty layers, as of the last search.
     with_empty_layers: Vec<PgId>,
+    due_merges: DueMerges,
 }
 
 #[derive(Default)]
@@ -46,6 +47,19 @@ pub(super) struct Passes {
     /// Trees with several layers that clients have trimmed, and when they may get their next pass.
     trimmed: BTreeSet<VtreeId>,
     next_for_trims: Nanos,
+    /// A write was refused for lack of space since then.
+    lacks_space: bool,
+}
+
+impl Passes {
+    /// Also returns the group whose pass is running.
+    pub(super) fn due_merges(&self, device: DeviceId) -> Option<(&DueMerges, Option<PgId>)> {
+        self.devices.get(&device).map(|own| (&own.due_merges, own.running.map(|running| running.pg)))
+    }
+
+    pub(super) fn due_merges_mut(&mut self, device: DeviceId) -> &mut DueMerges {
+        &mut self.devices.entry(device).or_default().due_merges
+    }
 }
 
 impl Node {
@@ -61,6 +75,7 @@ impl Node {
         if self.now >= self.layers.passes.next_empty_search {
             self.find_empty_layers();
             self.follow_trims();
+            self.follow_lost_blocks();
         }
         let devices = SmallVec::<[DeviceId; 32]>::from_iter(self.devices.keys().copied());
         let busy = devices.into_iter().filter(|device| self.tidy_next(*device)).count();
@@ -86,18 +101,35 @@ impl Node {
         self.layers.passes.trimmed.extend(tree.filter(|vtree| self.layers.trees.contains_key(vtree)));
     }
 
-    /// A write to the volume waits for space. Earlier writes may hide data of a removed snapshot, as trims do.
-    pub(crate) fn note_lack_of_space(&mut self, volume: VolumeId) {
-        self.note_trim(volume);
+    /// A write waits for space. Earlier writes to any volume may hide data of a removed snapshot, as trims do.
+    pub(crate) fn note_lack_of_space(&mut self) {
         let passes = &mut self.layers.passes;
+        passes.lacks_space = true;
         passes.next_for_trims = passes.next_for_trims.min(self.now.plus_ms(TIDY_WHEN_FULL_MS));
     }
 
-    fn follow_trims(&mut self) {
+    /// Gives a pass to each group whose lost blocks may have been overwritten in newer layers.
+    fn follow_lost_blocks(&mut self) {
         let passes = &mut self.layers.passes;
-        if passes.trimmed.is_empty() || !passes.is_over || self.now < passes.next_for_trims {
+        for (pg, _, group) in self.groups.iter().take_while(|_| !self.layers.trees.is_empty()) {
+            if group.replica.may_hide_lost_blocks() && group.serving_term().is_some() {
+                passes.passed.remove(&pg);
+                passes.is_over = false;
+            }
+        }
+    }
+
+    fn follow_trims(&mut self) {
+        // The writes that wait may all be at other primaries.
+        let is_full = self.layers.passes.lacks_space || self.devices.keys().any(|device| self.is_full(*device));
+        let passes = &mut self.layers.passes;
+        if passes.trimmed.is_empty() && !is_full || !passes.is_over || self.now < passes.next_for_trims {
             return;
         }
+        if let Some(context) = self.context.as_mut().filter(|_| is_full) {
+            context.background.full_at = self.now;
+        }
+        passes.lacks_space = false;
         passes.next_for_trims = self.now.plus_ms(TIDY_AGAIN_MS);
         passes.is_over = false;
         passes.number += 1;
@@ -106,7 +138,7 @@ impl Node {
     }
 
     /// The term of a group that is led here and has not had the present pass.
-    fn due_term(&self, pg: PgId, group: &Group) -> Option<Term> {
+    pub(super) fn due_term(&self, pg: PgId, group: &Group) -> Option<Term> {
         let passes = &self.layers.passes;
         let term = group.serving_term().filter(|_| self.layers.pools.contains_key(&pg.pool))?;
         (passes.passed.get(&pg) != Some(&(term, passes.number))).then_some(term)
@@ -146,6 +178,7 @@ impl Node {
         let Some(Running { pg, term, has_trees }) = own.running else { return false };
         if has_trees {
             own.latest = pg;
+            own.due_merges.pass_begins(pg, term);
             self.layers.folding.pass_begins(pg, term, self.fences.through);
         }
         let trees = if has_trees { self.layers.trees.clone() } else { Arc::default() };
@@ -156,6 +189,7 @@ impl Node {
 
     /// A group has had its pass.
     pub(crate) fn tidied(&mut self, pg: PgId, device: DeviceId, pass: u64, is_complete: bool) {
+        let put_off = self.replica(pg, device).map_or(0, |replica| replica.merges_put_off());
         let passes = &mut self.layers.passes;
         if !is_complete {
             let soon = self.now.plus_ms(TIDY_AGAIN_MS);
@@ -167,23 +201,9 @@ impl Node {
         };
         if ended.has_trees {
             passes.passed.insert(pg, (ended.term, pass));
+            passes.due_merges_mut(device).pass_ends(pg, put_off);
             self.layers.folding.pass_ends(pg, ended.term, is_complete);
         }
         self.tidy_next(device);
-    }
-
-    /// Groups hold equal parts of each volume. So each group that waits has about as much to merge as the running one.
-    pub(crate) fn backlog(&self) -> Backlog {
-        let mut backlog = Backlog::default();
-        for (device, slot) in &self.devices {
-            backlog.removal_layers += slot.store().map_or(0, |store| store.removal_backlog());
-            let Some(running) = self.layers.passes.devices.get(device).and_then(|own| own.running) else { continue };
-            let merges = self.replica(running.pg, *device).and_then(|replica| replica.merge_backlog());
-            let Some(merges) = merges.filter(|merges| merges.planned > 0) else { continue };
-            let others = self.groups.iter().filter(|(pg, own, _)| own == device && *pg != running.pg);
-            let waiting = others.filter_map(|(pg, _, group)| self.due_term(pg, group)).count();
-            backlog.merge_layers += merges.left + merges.planned * waiting as u64;
-        }
-        backlog
     }
 }

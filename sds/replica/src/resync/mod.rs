@@ -8,6 +8,8 @@
 //! remembers only the first of these (I45). The others are *deferred*: their part of the lists is compared again when
 //! the copies get there, and nothing in it is live until then.
 //!
+//! A learner carries out no merge, because it may lack either layer. The merged layer is copied instead.
+//!
 //! Always true:
 //! - A layer becomes live at a copy that was captured with its chunk held and every write to it committed, so no older copy
 //!   lands on a newer write and no write is missing.
@@ -156,9 +158,11 @@ impl Resync {
     /// An entry was ordered.
     pub(crate) fn note(&mut self, entry: &Entry) {
         match &entry.body {
-            EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } => {
+            EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } | EntryBody::Merge { target: layer, .. } => {
                 // In `removing`: it came back to life here before it was removed there.
-                let is_missed = self.phase == Phase::Survey || self.removing.contains(layer);
+                let is_missed = self.phase == Phase::Survey
+                    || self.removing.contains(layer)
+                    || matches!(entry.body, EntryBody::Merge { .. });
                 if let Some(join) = self.join.as_mut().filter(|join| *layer >= join.from) {
                     join.note(*layer);
                 } else if is_missed && !self.is_deferred(*layer) {
@@ -177,6 +181,21 @@ impl Resync {
         }
     }
 
+    /// False once the learner is told that it has everything.
+    pub(crate) fn takes_merges(&self) -> bool {
+        self.phase != Phase::Completing
+    }
+
+    /// True if a merge into this layer means that it is copied once more.
+    pub(crate) fn has_copied(&self, layer: LayerKey) -> bool {
+        self.is_live(layer, Seq(u64::MAX))
+    }
+
+    /// True if merges have added more layers to copy than it may remember (I45).
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.pending.len() > 4 * self.page_layers
+    }
+
     fn is_live(&self, layer: LayerKey, seq: Seq) -> bool {
         self.phase != Phase::Survey
             && !self.is_deferred(layer)
@@ -193,7 +212,7 @@ impl Resync {
             {
                 Some(*layer)
             }
-            // It was ordered before the survey, which finds both its layers.
+            // The target is copied. The survey finds the source of an earlier merge, and a drop follows a later one.
             EntryBody::Merge { target, .. } => Some(*target),
             _ => None,
         };
@@ -236,6 +255,12 @@ impl Replica {
             let granted = self.lead().overlaps.release(current.layer.chunk, current.lock);
             self.entered(cx, granted);
         }
+    }
+
+    /// The learners that are being fed.
+    pub(crate) fn resyncs(&self) -> impl Iterator<Item = (DeviceId, &Resync)> {
+        let members = self.leader.iter().flat_map(|leader| leader.members.iter());
+        members.filter_map(|(device, member)| Some((*device, member.resync.as_deref()?)))
     }
 
     /// The feeding of a learner, if it belongs to this stream.

@@ -1,78 +1,119 @@
 //! Merges of two layers of a chunk. Several run at once.
 //!
 //! ```text
-//!   chunk held and drained ─▶ what both have ─▶ one entry without data: see `local`
-//!                                            ─▶ or what has to move is read, and written to the other layer
+//!   chunk held and drained ─▶ what both have ─▶ see `way` ─▶ one entry without data
+//!                                                         ─▶ or ordinary writes and zeros
+//!                                                         ─▶ or both stay, and the older one loses its dead blocks
 //! ```
 //!
 //! Always true: no merge writes to a layer while its drop is not committed. Nobody would remove that layer again.
 
 use bytes::Bytes;
-use mdm_api::mutants::{self, Mutant};
-use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey, LayerSet};
-use sds_api::blockmap::BlockMap;
-use sds_api::buf::AlignedBuf;
-use sds_api::entry::{Entry, EntryBody};
+use sds_api::block::{BlockRange, LayerKey, LayerSet};
+use sds_api::entry::EntryBody;
 use sds_api::merge::LayerMaps;
-use sds_api::store::{LayerContent, Request};
+use sds_api::store::Request;
 
-use super::local::{Decision, LocalMerge};
+use super::pair::{Direction, Pair, Side};
 use super::plan::Step;
+use super::way::{Reason, Way};
+use super::writes;
 use crate::budget::charge;
 use crate::credits::{CreditCheck, Ticket, write_cost};
 use crate::event::StoreDone;
-use crate::limits::{MERGES_AT_ONCE, MERGES_AT_ONCE_BEHIND};
+use crate::limits::{MERGES_AT_ONCE, MERGES_AT_ONCE_BEHIND, MERGES_IN_A_ROW};
 use crate::overlap::Mode;
 use crate::replica::{Cx, Purpose, Replica};
-
-/// How much may be written to give a unit back where a volume writes to the newer of two layers.
-const HEAD_BLOCKS_PER_UNIT: usize = 64;
 
 /// More merges at once for each pass that a group is behind. A sudden rise would make the rate of clients swing.
 const MERGES_PER_LAG: usize = 4;
 
-/// Two layers on their way to become one.
+/// The first two layers of a step on their way to become one.
 #[derive(Debug)]
 pub(super) struct Merge {
     step: Step,
     /// Owner of the chunk's blocks.
     lock: u64,
-    /// The older one goes into the newer one.
-    is_up: bool,
-    /// Data and zeros of the first two layers, as they are known.
-    maps: [Option<(BlockMap, BlockMap)>; 2],
-    /// To be ordered, the last one first.
-    entries: Vec<EntryBody>,
-    /// Set while each copy is to merge by itself.
-    local: Option<LocalMerge>,
+    /// The older and the newer layer, as they are known.
+    sides: [Option<Side>; 2],
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Choosing {
+        is_read: bool,
+    },
+    /// The source is being read: for writes in this direction, or else only to check it.
+    Reading(Option<Direction>),
+    /// The source has a bad block.
+    Unreadable,
+    /// The last entry comes first.
+    Ordering(Vec<EntryBody>),
+}
+
+/// How the work on two layers ends.
+#[derive(Clone, Copy)]
+enum End {
+    Merged {
+        source: LayerKey,
+    },
+    /// Dead blocks of the older layer were zeroed, so a merge may be possible now.
+    Shrunk,
+    Left(Reason),
+    /// The whole step waits for the next pass.
+    PutOff,
+}
+
+impl Merge {
+    fn pair(&self) -> Option<Pair> {
+        let is_head = self.step.is_head && self.step.layers.len() == 2;
+        let [older, newer] = self.sides;
+        Some(Pair { older: older?, newer: newer?, is_head, is_fold: self.step.is_fold, covered: self.step.covered() })
+    }
 }
 
 impl Replica {
     /// Orders what is ready, and begins more merges.
     pub(super) fn advance_merges(&mut self, cx: &mut Cx<'_>) {
-        while let Some(lock) = self.ready_merge() {
-            let is_handled = match self.merge_under(lock).and_then(|merge| merge.local) {
-                Some(local) => self.order_local_merge(cx, lock, local),
-                None => self.order_merge(cx, lock),
-            };
-            if !is_handled {
-                return;
-            }
-        }
-        while self.begin_merge(cx).is_some() {}
+        while self.advance_first_merge(cx).is_some() {}
+        while self.ready_merge().is_none() && self.begin_merge(cx).is_some() {}
     }
 
-    fn ready_merge(&mut self) -> Option<u64> {
-        self.tidying()?
-            .merges
-            .iter()
-            .find(|merge| merge.local.is_some() || !merge.entries.is_empty())
-            .map(|merge| merge.lock)
+    fn ready_merge(&mut self) -> Option<&mut Merge> {
+        let has_maps = |merge: &Merge| merge.sides.iter().all(Option::is_some);
+        self.tidying()?.merges.iter_mut().find(|merge| has_maps(merge) && !matches!(merge.stage, Stage::Reading(_)))
+    }
+
+    /// `None` if no merge is ready, or the first one has to wait.
+    fn advance_first_merge(&mut self, cx: &mut Cx<'_>) -> Option<()> {
+        let merge = self.ready_merge()?;
+        let (lock, pair) = (merge.lock, merge.pair()?);
+        let way = match &mut merge.stage {
+            &mut Stage::Choosing { is_read } => self.choose_way(cx, &pair, is_read),
+            Stage::Reading(_) => Way::Wait,
+            Stage::Unreadable => Way::Leave(Reason::Blocked),
+            Stage::Ordering(entries) => {
+                let entries = std::mem::take(entries);
+                return self.order_entries(cx, lock, &pair, entries).then_some(());
+            }
+        };
+        match way {
+            Way::Entry { units } => self.order_merge_entry(cx, lock, &pair, units),
+            Way::ReadFirst => self.read_source(cx, lock, pair.keys()[0], None),
+            Way::Writes(direction) if writes::moved(&pair, direction).present.is_empty() => {
+                self.set_stage(lock, Stage::Ordering(writes::entries(&pair, direction, None)));
+            }
+            Way::Writes(direction) => self.read_source(cx, lock, pair.sides(direction)[0].key, Some(direction)),
+            Way::Leave(reason) => self.leave(cx, lock, &pair, reason),
+            Way::Wait => return None,
+        }
+        Some(())
     }
 
     pub(super) fn put_off_merges(&mut self, cx: &mut Cx<'_>) {
         while let Some(lock) = self.tidying().and_then(|tidying| tidying.merges.last()).map(|merge| merge.lock) {
-            self.end_merge(cx, lock, true);
+            self.end_merge(cx, lock, End::PutOff);
         }
     }
 
@@ -92,7 +133,7 @@ impl Replica {
         let lock = self.number();
         let tidying = self.tidying()?;
         let step = tidying.steps.pop_front()?;
-        tidying.merges.push(Merge { step, lock, is_up: true, maps: [None, None], entries: Vec::new(), local: None });
+        tidying.merges.push(Merge { step, lock, sides: [None, None], stage: Stage::Choosing { is_read: false } });
         if self.lead().overlaps.claim(chunk, lock, BlockRange::WHOLE, Mode::Exclusive) {
             self.ask_maps(cx, lock);
         }
@@ -111,285 +152,154 @@ impl Replica {
         self.tidying()?.merges.iter_mut().find(|merge| merge.lock == lock)
     }
 
+    fn set_stage(&mut self, lock: u64, stage: Stage) {
+        self.merge_under(lock).expect("the merge has not ended").stage = stage;
+    }
+
     /// The merge holds its chunk, so no more drops of its tree are ordered.
     fn ask_maps(&mut self, cx: &mut Cx<'_>, lock: u64) {
         let Some(merge) = self.merge_under(lock) else { return };
         let pair = [merge.step.layers[0], merge.step.layers[1]];
-        // The store shows a layer until its drop is committed.
-        let drops_pair = |entry: &Entry| matches!(entry.body, EntryBody::Drop { layers } if pair.iter().any(|layer| layers.contains(*layer)));
-        if self.log.range(self.log.committed(), self.log.last().seq).any(drops_pair) {
-            return self.end_merge(cx, lock, true);
+        if pair.iter().any(|layer| self.is_being_dropped(*layer)) {
+            return self.end_merge(cx, lock, End::PutOff);
         }
         for (at, layer) in pair.into_iter().enumerate() {
             self.store(cx, Purpose::MergeMaps { lock, at }, Request::Maps { layer });
         }
     }
 
-    pub(crate) fn merge_maps(&mut self, cx: &mut Cx<'_>, (lock, at): (u64, usize), done: &StoreDone) {
-        let (StoreDone::Maps { present, zeroed, has_packs }, Some(merge)) = (done, self.merge_under(lock)) else {
-            return;
-        };
-        merge.maps[at] = Some((*present, *zeroed));
-        let [Some(older), Some(newer)] = merge.maps else { return };
-        let maps = [older, newer].map(|(present, zeroed)| LayerMaps { present, zeroed });
-        merge.local = LocalMerge::new(&merge.step, maps, *has_packs);
-        if merge.local.is_none() {
-            self.merge_by_writes(cx, lock);
+    pub(crate) fn merge_maps(&mut self, (lock, at): (u64, usize), done: &StoreDone) {
+        if let (&StoreDone::Maps { present, zeroed, has_packs }, Some(merge)) = (done, self.merge_under(lock)) {
+            let maps = LayerMaps { present, zeroed };
+            merge.sides[at] = Some(Side { key: merge.step.layers[at], maps, is_packed: has_packs });
         }
     }
 
-    /// Orders the entry, or goes on by writes. False if it has to wait.
-    fn order_local_merge(&mut self, cx: &mut Cx<'_>, lock: u64, local: LocalMerge) -> bool {
-        let LocalMerge { source, target, .. } = local;
-        match self.decide_local_merge(cx, &local) {
-            Decision::Wait => {
-                self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
-                return false;
-            }
-            Decision::Write => self.merge_by_writes(cx, lock),
-            Decision::Skip => {
-                if let Some(tidying) = self.tidying() {
-                    tidying.plan.put_off.insert(target.chunk.vtree);
-                }
-                if let Some(merge) = self.merge_under(lock) {
-                    merge.step.layers.pop_front();
-                }
-                self.end_merge(cx, lock, false);
-            }
-            Decision::Order { units } => {
-                let seq = self.order(cx, None, EntryBody::Merge { source, target, units });
-                self.lead().overlaps.add_write(target.chunk, seq, BlockRange::WHOLE);
-                cx.budget(self.me.pg.pool).merges.charged += charge(local.bytes());
-                if let Some(tidying) = self.tidying() {
-                    tidying.ordered = seq;
-                }
-                if let Some(merge) = self.merge_under(lock) {
-                    merge.step.layers.retain(|layer| *layer != source);
-                }
-                self.end_merge(cx, lock, false);
-            }
+    fn order_merge_entry(&mut self, cx: &mut Cx<'_>, lock: u64, pair: &Pair, units: u8) {
+        let [source, target] = pair.keys();
+        self.order_for_pass(cx, EntryBody::Merge { source, target, units });
+        // A learner that is being fed does not get the merge.
+        if self.resyncs().next().is_some() {
+            self.order_for_pass(cx, EntryBody::Drop { layers: LayerSet::One(source) });
         }
-        true
+        cx.budget(self.me.pg.pool).merges.charged += charge(pair.moved_bytes());
+        if let Some(poll) = self.tidying().and_then(|tidying| tidying.poll.as_mut()) {
+            poll.take(pair.most_units());
+        }
+        self.end_merge(cx, lock, End::Merged { source });
+        let overloaded = self.resyncs().filter(|(_, resync)| resync.is_overloaded()).map(|(learner, _)| learner);
+        Vec::from_iter(overloaded).into_iter().for_each(|learner| self.restart_member(cx, learner));
     }
 
-    fn merge_by_writes(&mut self, cx: &mut Cx<'_>, lock: u64) {
-        let Some(merge) = self.merge_under(lock) else { return };
-        merge.local = None;
-        let [Some(older), Some(newer)] = merge.maps else { return };
-        let up = if merge.step.is_fold {
-            Some(false)
-        } else if cx.context.credits.is_thick(merge.step.layers[1]) {
-            // The space in the newer layer is reserved anyway, so each unit of the older one is a gain.
-            Some(true)
+    /// Frees what it can without a merge. Zeros need no unit, and the older layer has its record.
+    fn leave(&mut self, cx: &mut Cx<'_>, lock: u64, pair: &Pair, reason: Reason) {
+        let dead = pair.freeable().union(pair.dead().intersection(self.bad_blocks_of(pair.older.key)));
+        let is_shrunk = self.merge_under(lock).is_some_and(|merge| merge.step.is_shrunk);
+        if dead.is_empty() || is_shrunk || reason == Reason::Minor {
+            self.end_merge(cx, lock, End::Left(reason));
         } else {
-            direction(older, newer, merge.step.is_head && merge.step.layers.len() == 2)
-        };
-        let Some(up) = up else {
-            merge.step.layers.truncate(1);
-            return self.end_merge(cx, lock, false);
-        };
-        merge.is_up = up;
-        let source = merge.step.layers[usize::from(!up)];
-        let data = if up { older.0.difference(newer.0.union(newer.1)) } else { newer.0 };
-        if !data.is_empty() {
-            self.store(cx, Purpose::MergeSource { lock }, Request::Capture { layer: source });
-        } else {
-            self.plan_merge(lock, None);
+            self.set_stage(lock, Stage::Ordering(writes::zeros(pair.older.key, dead).collect()));
         }
     }
 
-    /// What one of the layers has is in hand.
+    fn read_source(&mut self, cx: &mut Cx<'_>, lock: u64, layer: LayerKey, writes: Option<Direction>) {
+        self.set_stage(lock, Stage::Reading(writes));
+        self.store(cx, Purpose::MergeSource { lock }, Request::Capture { layer });
+    }
+
+    /// The source has been read.
     pub(crate) fn merge_source(&mut self, cx: &mut Cx<'_>, lock: u64, done: StoreDone) {
-        if self.merge_under(lock).is_none() {
-            return;
-        }
+        let pool = self.me.pg.pool;
+        let Some(merge) = self.merge_under(lock) else { return };
+        let (Some(pair), &Stage::Reading(direction)) = (merge.pair(), &merge.stage) else { return };
         match done {
             StoreDone::Layer(Some(copy)) => {
                 let bytes: usize = copy.data.iter().map(Bytes::len).sum();
-                let budget = cx.budget(self.me.pg.pool);
-                budget.copied += bytes as u64;
+                let budget = cx.budget(pool);
                 budget.merges.charged += charge(bytes);
-                self.plan_merge(lock, Some(&copy));
+                merge.stage = Stage::Choosing { is_read: true };
+                if let Some(direction) = direction {
+                    budget.copied += bytes as u64;
+                    merge.stage = Stage::Ordering(writes::entries(&pair, direction, Some(&copy)));
+                }
             }
             StoreDone::BadBlocks(layer, blocks) => {
-                // They are repaired as those that a scrub finds; the layers are merged another time.
+                merge.stage = Stage::Unreadable;
+                // They are repaired as those that a scrub finds.
                 blocks.into_iter().for_each(|block| self.on_bad_block(layer, block));
-                self.end_merge(cx, lock, true);
             }
-            _ => self.end_merge(cx, lock, true),
+            _ => self.end_merge(cx, lock, End::PutOff),
         }
     }
 
-    /// Decides the entries that make one layer of two.
-    fn plan_merge(&mut self, lock: u64, copy: Option<&LayerContent>) {
-        let Some(merge) = self.merge_under(lock) else { return };
-        let [Some(older), Some(newer)] = merge.maps else { return };
-        let up = merge.is_up;
-        let (source, target) = if up { (0, 1) } else { (1, 0) };
-        let (source, target) = (merge.step.layers[source], merge.step.layers[target]);
-        let hides = up && !mutants::is_on(Mutant::MergeTheWrongWay);
-        let hidden = if hides { newer.0.union(newer.1) } else { BlockMap::EMPTY };
-        let from = if up { older } else { newer };
-        let (data, zeros) = (from.0.difference(hidden), from.1.difference(hidden));
-        // Taken from the end.
-        merge.entries = vec![EntryBody::Drop { layers: LayerSet::One(source) }];
-        merge.entries.extend(zeros.runs().into_iter().map(|blocks| EntryBody::Zero { layer: target, blocks }));
-        if let Some(copy) = copy {
-            merge.entries.extend(data.runs().into_iter().map(|blocks| written(copy, target, blocks)));
-        }
-        merge.step.layers.retain(|layer| *layer != source);
-    }
-
-    /// Orders the entries of a merge as far as bounds and credits allow. True if it has come to its end.
-    fn order_merge(&mut self, cx: &mut Cx<'_>, lock: u64) -> bool {
-        while let Some(entry) = self.merge_under(lock).and_then(|merge| merge.entries.pop()) {
-            let changed = match &entry {
-                EntryBody::Write { layer, blocks, .. } | EntryBody::Zero { layer, blocks } => Some((*layer, *blocks)),
-                _ => None,
+    /// Orders entries as far as bounds and credits allow. False if the rest has to wait.
+    fn order_entries(&mut self, cx: &mut Cx<'_>, lock: u64, pair: &Pair, mut entries: Vec<EntryBody>) -> bool {
+        let mut end = End::Shrunk;
+        while let Some(entry) = entries.pop() {
+            let cost = match entry {
+                EntryBody::Write { layer, blocks, .. } => {
+                    Some(cx.context.credits.charge(layer, write_cost(Some(blocks))))
+                }
+                EntryBody::Drop { layers: LayerSet::One(source) } => {
+                    end = End::Merged { source };
+                    None
+                }
+                _ => Some(write_cost(None)),
             };
-            let is_write = matches!(entry, EntryBody::Write { .. });
-            let cost = write_cost(changed.map(|(_, blocks)| blocks).filter(|_| is_write));
-            let credit = changed.map_or(CreditCheck::Enough, |(layer, _)| {
-                self.check_credit(cx.context, cx.context.credits.charge(layer, cost), Ticket::FIRST)
-            });
-            if credit == CreditCheck::NoSpace {
-                // Where a full device has room for one more unit, each makes room for the next.
-                match (by_unit(&entry), self.merge_under(lock)) {
-                    (pieces, Some(merge)) if pieces.len() > 1 => merge.entries.extend(pieces),
-                    _ => {
-                        self.end_merge(cx, lock, true);
+            match cost.map_or(CreditCheck::Enough, |cost| self.check_credit(cx.context, cost, Ticket::FIRST)) {
+                CreditCheck::Enough if self.has_room_to_tidy() => self.order_for_pass(cx, entry),
+                CreditCheck::Enough | CreditCheck::Wait => {
+                    self.ask_for_credit();
+                    entries.push(entry);
+                    self.set_stage(lock, Stage::Ordering(entries));
+                    return false;
+                }
+                CreditCheck::NoSpace => {
+                    // Where a full device has room for one more unit, each makes room for the next.
+                    let pieces = writes::by_unit(&entry);
+                    if pieces.len() == 1 {
+                        self.leave(cx, lock, pair, Reason::Blocked);
                         return true;
                     }
+                    entries.extend(pieces);
                 }
-                continue;
-            }
-            if credit == CreditCheck::Wait || !self.has_room_to_tidy() {
-                self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
-                if let Some(merge) = self.merge_under(lock) {
-                    merge.entries.push(entry);
-                }
-                return false;
-            }
-            let is_last = changed.is_none();
-            let seq = self.order(cx, None, entry);
-            if let Some(tidying) = &mut self.lead().tidying {
-                tidying.ordered = seq;
-            }
-            if let Some((layer, blocks)) = changed {
-                self.lead().overlaps.add_write(layer.chunk, seq, blocks);
-            }
-            if is_last {
-                self.end_merge(cx, lock, false);
-                return true;
             }
         }
-        false
+        self.end_merge(cx, lock, end);
+        true
     }
 
     /// Lets go of the chunk. What is left of the step comes next.
-    fn end_merge(&mut self, cx: &mut Cx<'_>, lock: u64, is_put_off: bool) {
+    fn end_merge(&mut self, cx: &mut Cx<'_>, lock: u64, end: End) {
         let Some(tidying) = self.tidying() else { return };
-        let Some(merge) = tidying.merges.extract_if(.., |merge| merge.lock == lock).next() else { return };
-        let chunk = merge.step.layers[0].chunk;
-        if is_put_off {
-            tidying.plan.put_off.insert(chunk.vtree);
-        } else if merge.step.layers.len() > 1 {
-            tidying.steps.push_front(merge.step);
+        let Some(Merge { mut step, .. }) = tidying.merges.extract_if(.., |merge| merge.lock == lock).next() else {
+            return;
+        };
+        let chunk = step.layers[0].chunk;
+        step.is_shrunk = matches!(end, End::Shrunk);
+        match end {
+            End::Merged { source } => {
+                step.layers.retain(|layer| *layer != source);
+                step.merged += 1;
+            }
+            End::Shrunk => {}
+            End::Left(reason) if !step.is_fold => {
+                step.layers.pop_front();
+                if reason == Reason::Blocked {
+                    tidying.plan.put_off(chunk.vtree, 1);
+                } else {
+                    tidying.plan.deferred.insert(chunk.vtree);
+                }
+            }
+            End::Left(_) | End::PutOff => tidying.plan.put_off(chunk.vtree, std::mem::take(&mut step.layers).len() - 1),
+        }
+        if step.layers.len() > 1 && step.merged == MERGES_IN_A_ROW {
+            tidying.plan.repeats_family = true;
+        } else if step.layers.len() > 1 {
+            tidying.steps.push_front(step);
         }
         cx.budget(self.me.pg.pool).merges.running -= 1;
         let granted = self.lead().overlaps.release(chunk, lock);
         self.entered(cx, granted);
-    }
-}
-
-/// Which way it is less to write: true if the older layer goes into the newer one. `is_head`: a volume writes to the newer one, which so
-/// has to stay; both do until it is worth it, as each unit that they both have is.
-fn direction(older: (BlockMap, BlockMap), newer: (BlockMap, BlockMap), is_head: bool) -> Option<bool> {
-    let moved = usize::from(older.0.difference(newer.0.union(newer.1)).count());
-    if !is_head {
-        return Some(moved <= usize::from(newer.0.count()));
-    }
-    let units = (0..CHUNK_AUS).filter(|unit| older.0.touches_au(*unit) && newer.0.touches_au(*unit));
-    (moved <= HEAD_BLOCKS_PER_UNIT * units.count()).then_some(true)
-}
-
-/// Some blocks of a copy as a write to another layer.
-fn written(copy: &LayerContent, layer: LayerKey, blocks: BlockRange) -> EntryBody {
-    let content = copy.data.iter().flat_map(|piece| piece.chunks_exact(BLOCK_BYTES));
-    let wanted = copy
-        .present
-        .iter()
-        .zip(content.zip(&copy.checksums))
-        .filter(|(number, _)| (blocks.first()..blocks.end()).contains(number));
-    let mut data = AlignedBuf::zeroed(blocks.bytes());
-    let mut checksums = Vec::with_capacity(usize::from(blocks.count()));
-    for ((_, (block, sum)), place) in wanted.zip(data.chunks_exact_mut(BLOCK_BYTES)) {
-        place.copy_from_slice(block);
-        checksums.push(*sum);
-    }
-    EntryBody::Write { layer, blocks, checksums, data: data.freeze() }
-}
-
-/// A write as writes to one allocation unit each.
-fn by_unit(entry: &EntryBody) -> Vec<EntryBody> {
-    let EntryBody::Write { layer, blocks, checksums, data } = entry else { return Vec::new() };
-    let mut pieces = Vec::new();
-    let mut first = blocks.first();
-    while first < blocks.end() {
-        let end = (first / AU_BLOCKS + 1).saturating_mul(AU_BLOCKS).min(blocks.end());
-        let within = usize::from(first - blocks.first())..usize::from(end - blocks.first());
-        pieces.extend(BlockRange::new(first, end - first).map(|blocks| EntryBody::Write {
-            layer: *layer,
-            blocks,
-            checksums: checksums[within.clone()].to_vec(),
-            data: data.slice(within.start * BLOCK_BYTES..within.end * BLOCK_BYTES),
-        }));
-        first = end;
-    }
-    pieces
-}
-
-#[cfg(test)]
-mod tests {
-    use mdm_api::epoch::SnapSeq;
-    use mdm_api::ids::VtreeId;
-    use sds_api::block::ChunkId;
-
-    use super::*;
-
-    fn layer(index: u64, snap_seq: SnapSeq) -> LayerKey {
-        LayerKey { chunk: ChunkId { vtree: VtreeId(1), index }, snap_seq }
-    }
-
-    #[test]
-    fn less_is_written_and_a_layer_in_use_is_kept() {
-        let (few, many): (BlockMap, BlockMap) = ((0..2).collect(), (64..128).collect());
-        let nothing = BlockMap::EMPTY;
-        assert_eq!(direction((few, nothing), (many, nothing), false), Some(true));
-        assert_eq!(direction((many, nothing), (few, nothing), false), Some(false));
-        assert_eq!(direction((many, nothing), (few, many), false), Some(true), "what is hidden need not be moved");
-        assert_eq!(direction((many, nothing), (few, many), true), Some(true));
-        let full = BlockMap::ALL;
-        assert_eq!(direction((full, nothing), (few, nothing), true), None, "much to write for one unit");
-        let spread: BlockMap = [0, 16, 64, 80].into_iter().collect();
-        assert_eq!(direction((full, nothing), (spread, nothing), true), Some(true));
-    }
-
-    #[test]
-    fn a_write_in_pieces_is_the_same_write() {
-        let blocks = BlockRange::new(10, 30).unwrap();
-        let data: Vec<u8> = (0..30 * BLOCK_BYTES).map(|byte| (byte / BLOCK_BYTES) as u8).collect();
-        let (layer, checksums) = (layer(0, SnapSeq(0)), (0..30).collect());
-        let pieces = by_unit(&EntryBody::Write { layer, blocks, checksums, data: Bytes::from(data.clone()) });
-        let (mut at, mut found) = (10, (Vec::new(), Vec::new()));
-        for piece in pieces {
-            let EntryBody::Write { blocks, checksums, data, .. } = piece else { panic!("not a write") };
-            assert_eq!(blocks.first(), at);
-            assert_eq!(write_cost(Some(blocks)).aus, 1);
-            at = blocks.end();
-            found.0.extend(checksums);
-            found.1.extend_from_slice(&data);
-        }
-        assert!(at == 40 && found.0 == (0..30).collect::<Vec<u32>>() && found.1 == data);
     }
 }

@@ -3,7 +3,7 @@
 //! [`crate::Fold`] are merged into its base, which the chunk may not have yet.
 //!
 //! ```text
-//!   families ─▶ plan ─▶ drops ─▶ the chunks of the planned families, page by page ─▶ merges ─▶ empty layers
+//!   lost blocks ─▶ families ─▶ plan ─▶ drops ─▶ the chunks of the planned families, page by page ─▶ merges ─▶ empty layers
 //! ```
 //!
 //! Always true:
@@ -15,16 +15,20 @@
 //!   fold.
 
 mod empty;
-mod local;
+mod lost;
 mod merge;
+mod pair;
 mod plan;
+mod room;
+mod way;
+mod writes;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mdm_api::epoch::Seq;
 use sds_api::block::{BlockRange, ChunkId, LayerKey};
-use sds_api::entry::Entry;
+use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{FamilyKey, Page, Query};
 use sds_api::store::Request;
 
@@ -39,6 +43,7 @@ use crate::tree::Trees;
 use merge::Merge;
 pub(crate) use plan::History;
 use plan::{Plan, Step};
+use room::RoomPoll;
 
 /// What a pass lists next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +68,15 @@ pub(crate) struct Tidying {
     lag: u64,
     plan: Plan,
     stage: Stage,
+    /// The chunks with lost blocks that it has not looked at. They come before the first stage.
+    lost_chunks: Vec<ChunkId>,
     /// Set while the store lists a page: chunks with entries that the page may not show.
     listing: Option<BTreeSet<ChunkId>>,
     steps: VecDeque<Step>,
     merges: Vec<Merge>,
     /// The last entry of its merges and of its drops of empty layers.
     ordered: Seq,
+    poll: Option<RoomPoll>,
 }
 
 impl Tidying {
@@ -87,19 +95,22 @@ impl Tidying {
 
 impl Replica {
     /// Begins a pass; ignored unless this is the serving primary: the server asks again when roles change.
-    pub(crate) fn on_tidy(&mut self, pass: u64, trees: Arc<Trees>) {
+    pub(crate) fn on_tidy(&mut self, cx: &Cx<'_>, pass: u64, trees: Arc<Trees>) {
         if self.role != Role::Primary || self.lead().tidying.is_some() {
             return;
         }
         let stage = if trees.is_empty() { Stage::EmptyLayers } else { Stage::Families { from: FamilyKey::default() } };
         let last_pass = if trees.is_empty() { None } else { self.lead().last_pass.replace(pass) };
         let lag = last_pass.map_or(1, |last| pass.saturating_sub(last));
-        let plan = Plan::new(trees, self.now, self.log.committed(), self.log.last().seq);
+        let lost_chunks = self.take_chunks_with_lost_blocks(&trees);
+        let plan = Plan::new(trees, self.now, cx.context.background.full_at, self.log.committed(), self.log.last().seq);
         let tidying = Tidying {
             pass,
             lag,
             plan,
             stage,
+            lost_chunks,
+            poll: None,
             listing: None,
             steps: VecDeque::new(),
             merges: Vec::new(),
@@ -112,6 +123,11 @@ impl Replica {
     pub fn merge_backlog(&self) -> Option<MergeBacklog> {
         let tidying = self.leader.as_ref()?.tidying.as_ref()?;
         (!matches!(tidying.stage, Stage::Families { .. })).then_some(tidying.plan.backlog)
+    }
+
+    /// The merges that are due, and that its last pass could not do.
+    pub fn merges_put_off(&self) -> u64 {
+        self.leader.as_ref().map_or(0, |leader| leader.merges_put_off)
     }
 
     fn tidying(&mut self) -> Option<&mut Tidying> {
@@ -128,6 +144,7 @@ impl Replica {
                 let next = tidying.plan.take_families(&families, next, &leader.tidied, is_thick);
                 tidying.stage = next.map_or(Stage::NextFamily, |from| Stage::Families { from });
             }
+            (Stage::Families { .. }, Page::Layers { layers, .. }) => self.zero_covered_lost_blocks(cx, &layers),
             (Stage::Chunks { from }, Page::Layers { layers, next }) => {
                 tidying.steps.extend(tidying.plan.take_chunks(from.snap_seq, &layers));
                 tidying.stage = next.map_or(Stage::NextFamily, |from| Stage::Chunks { from });
@@ -177,9 +194,35 @@ impl Replica {
     fn is_member_behind(&mut self, cx: &Cx<'_>) -> bool {
         let credit = self.check_credit(cx.context, write_cost(BlockRange::new(0, 1)), Ticket::FIRST);
         if credit == CreditCheck::Wait {
-            self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
+            self.ask_for_credit();
         }
         credit == CreditCheck::Wait
+    }
+
+    fn ask_for_credit(&mut self) {
+        self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
+    }
+
+    /// The store shows a layer until its drop is committed.
+    fn is_being_dropped(&self, layer: LayerKey) -> bool {
+        let mut uncommitted = self.log.range(self.log.committed(), self.log.last().seq);
+        uncommitted.any(|entry| matches!(entry.body, EntryBody::Drop { layers } if layers.contains(layer)))
+    }
+
+    /// Orders an entry whose commit the pass waits for.
+    fn order_for_pass(&mut self, cx: &mut Cx<'_>, body: EntryBody) {
+        let changed = match body {
+            EntryBody::Write { layer, blocks, .. } | EntryBody::Zero { layer, blocks } => Some((layer, blocks)),
+            EntryBody::Merge { target, .. } => Some((target, BlockRange::WHOLE)),
+            _ => None,
+        };
+        let seq = self.order(cx, None, body);
+        if let Some((layer, blocks)) = changed {
+            self.lead().overlaps.add_write(layer.chunk, seq, blocks);
+        }
+        if let Some(tidying) = self.tidying() {
+            tidying.ordered = seq;
+        }
     }
 
     /// The next page, if it is due. Ends the pass after the last one.
@@ -187,6 +230,9 @@ impl Replica {
         let committed = self.log.committed();
         let may_drop_empty = self.may_drop_empty_layers(cx);
         let tidying = self.tidying().filter(|tidying| tidying.listing.is_none() && tidying.steps.is_empty())?;
+        if let Some(chunk) = tidying.lost_chunks.pop() {
+            return Some(Query::Chunk { chunk });
+        }
         // A chunk may come again with the next family, and its page must show the merges so far.
         let is_settled = tidying.merges.is_empty() && tidying.plan.drops.is_empty() && committed >= tidying.ordered;
         if tidying.stage == Stage::NextFamily && is_settled {
@@ -201,6 +247,9 @@ impl Replica {
                 let leader = self.lead();
                 let tidying = leader.tidying.take()?;
                 let is_complete = tidying.plan.finish(&mut leader.tidied);
+                if tidying.plan.has_trees() {
+                    leader.merges_put_off = tidying.plan.merges_put_off;
+                }
                 cx.out.push(Action::Tidied { pass: tidying.pass, is_complete });
                 None
             }

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use mdm_api::epoch::{Nanos, Seq, SnapSeq};
 use mdm_api::ids::VtreeId;
 use sds_api::block::{ChunkId, LayerKey, LayerSet};
+use sds_api::blockmap::BlockMap;
 use sds_api::listing::{FamilyKey, ListedFamily, ListedLayer};
 
 use crate::action::MergeBacklog;
-use crate::limits::{SMALL_LAYER_BLOCKS, TIDY_TREE_AGAIN_MS};
+use crate::limits::{MERGES_IN_A_ROW, SMALL_LAYER_BLOCKS, TIDY_TREE_AGAIN_MS};
 use crate::tree::{ShownBy, Tree, Trees};
 
 /// Unchanged trees that are passed between two pages.
@@ -27,6 +28,8 @@ pub(crate) struct LastPass {
     began: Nanos,
     /// It saw all entries up to here.
     committed: Seq,
+    /// Since when merges are left that were not worth their cost.
+    deferred_since: Option<Nanos>,
 }
 
 pub(crate) type History = BTreeMap<VtreeId, LastPass>;
@@ -41,6 +44,19 @@ pub(super) struct Step {
     pub(super) is_fold: bool,
     /// Only small layers have to move.
     pub(super) is_small: bool,
+    /// The blocks that its newest layer hides, its two newest ones, and so on.
+    covers: Vec<BlockMap>,
+    /// The merges that were ordered so far.
+    pub(super) merged: usize,
+    /// The dead blocks of the first layer were just zeroed.
+    pub(super) is_shrunk: bool,
+}
+
+impl Step {
+    /// The blocks that the layers behind the first two hide.
+    pub(super) fn covered(&self) -> BlockMap {
+        self.layers.len().checked_sub(3).map_or(BlockMap::EMPTY, |at| self.covers[at])
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +69,8 @@ enum Part {
 pub(super) struct Plan {
     trees: Arc<Trees>,
     began: Nanos,
+    /// See [`crate::Background::full_at`].
+    full_at: Nanos,
     /// The log when the pass began.
     committed: Seq,
     last: Seq,
@@ -61,10 +79,16 @@ pub(super) struct Plan {
     pub(super) drops: VecDeque<LayerSet>,
     /// Families whose chunks are still to be listed.
     families: VecDeque<FamilyKey>,
+    /// The one that is being listed, and whether that has to be repeated.
+    current: FamilyKey,
+    pub(super) repeats_family: bool,
     pub(super) backlog: MergeBacklog,
     planned_trees: BTreeSet<VtreeId>,
     /// Trees in which something could not be done now.
-    pub(super) put_off: BTreeSet<VtreeId>,
+    put_off: BTreeSet<VtreeId>,
+    pub(super) merges_put_off: u64,
+    /// Trees with merges that are not worth their cost now.
+    pub(super) deferred: BTreeSet<VtreeId>,
 }
 
 pub(super) fn first_layer((vtree, snap_seq): FamilyKey) -> LayerKey {
@@ -72,14 +96,35 @@ pub(super) fn first_layer((vtree, snap_seq): FamilyKey) -> LayerKey {
 }
 
 impl Plan {
-    pub(super) fn new(trees: Arc<Trees>, began: Nanos, committed: Seq, last: Seq) -> Self {
-        Self { trees, began, committed, last, ..Self::default() }
+    pub(super) fn new(trees: Arc<Trees>, began: Nanos, full_at: Nanos, committed: Seq, last: Seq) -> Self {
+        Self { trees, began, full_at, committed, last, ..Self::default() }
+    }
+
+    pub(super) fn has_trees(&self) -> bool {
+        !self.trees.is_empty()
+    }
+
+    pub(super) fn tree(&self, vtree: VtreeId) -> &Tree {
+        &self.trees[&vtree]
+    }
+
+    pub(super) fn put_off(&mut self, vtree: VtreeId, merges: usize) {
+        self.put_off.insert(vtree);
+        self.merges_put_off += merges as u64;
+    }
+
+    fn is_recent(&self, time: Nanos) -> bool {
+        self.began.ms_since(time) < TIDY_TREE_AGAIN_MS && time >= self.full_at
+    }
+
+    /// The pass that this one builds on. There is none when deferred merges are to be looked at again.
+    fn last_pass<'a>(&self, vtree: VtreeId, history: &'a History) -> Option<&'a LastPass> {
+        history.get(&vtree).filter(|last| last.deferred_since.is_none_or(|since| self.is_recent(since)))
     }
 
     /// An unchanged tree is due again after a while: writes make merges worthwhile.
     fn is_due(&self, vtree: VtreeId, tree: &Arc<Tree>, history: &History) -> bool {
-        let is_recent = |last: &LastPass| self.began.ms_since(last.began) < TIDY_TREE_AGAIN_MS;
-        !history.get(&vtree).is_some_and(|last| Arc::ptr_eq(&last.tree, tree) && is_recent(last))
+        !self.last_pass(vtree, history).is_some_and(|last| Arc::ptr_eq(&last.tree, tree) && self.is_recent(last.began))
     }
 
     /// Takes a page. Returns where the next one should begin.
@@ -98,7 +143,7 @@ impl Plan {
                 self.end_tree();
             }
             // The merges into a thick volume's layer follow other rules than the last pass may have had.
-            self.take_family(*family, tree, history.get(&vtree).filter(|_| !is_thick(family.key)));
+            self.take_family(*family, tree, self.last_pass(vtree, history).filter(|_| !is_thick(family.key)));
         }
         let next = next.and_then(|next| {
             let mut later = trees.range(next.0..).enumerate();
@@ -145,18 +190,23 @@ impl Plan {
     }
 
     pub(super) fn next_family(&mut self) -> Option<LayerKey> {
-        if self.families.is_empty() {
-            self.backlog.left = 0;
+        if !std::mem::take(&mut self.repeats_family) {
+            if self.families.is_empty() {
+                self.backlog.left = 0;
+            }
+            self.current = self.families.pop_front()?;
         }
-        self.families.pop_front().map(first_layer)
+        Some(first_layer(self.current))
     }
 
     /// The merges in a page of the chunks of one family.
     pub(super) fn take_chunks(&mut self, family: SnapSeq, layers: &[ListedLayer]) -> Vec<Step> {
         let mut steps = Vec::new();
         for chunk in layers.chunk_by(|one, other| one.key.chunk == other.key.chunk) {
-            self.backlog.left = self.backlog.left.saturating_sub(1);
-            steps.extend(self.trees.get(&chunk[0].key.chunk.vtree).and_then(|tree| step(tree, family, chunk)));
+            let step = self.trees.get(&chunk[0].key.chunk.vtree).and_then(|tree| step(tree, family, chunk));
+            let merges = step.as_ref().map_or(1, |step| MERGES_IN_A_ROW.min(step.layers.len() - 1));
+            self.backlog.left = self.backlog.left.saturating_sub(merges as u64);
+            steps.extend(step);
         }
         steps
     }
@@ -170,7 +220,9 @@ impl Plan {
             if tree.has_folds() || self.put_off.contains(vtree) {
                 history.remove(vtree);
             } else {
-                history.insert(*vtree, LastPass { tree, began: self.began, committed: self.committed });
+                let earlier = self.last_pass(*vtree, history).and_then(|last| last.deferred_since);
+                let deferred_since = earlier.or(self.deferred.contains(vtree).then_some(self.began));
+                history.insert(*vtree, LastPass { tree, began: self.began, committed: self.committed, deferred_since });
             }
         }
         self.put_off.is_empty()
@@ -191,9 +243,22 @@ fn step(tree: &Tree, family: SnapSeq, chunk: &[ListedLayer]) -> Option<Step> {
         shown().filter(|key| tree.shown_by(key.snap_seq) == tree.shown_by(family)).collect()
     };
     let is_head = base.is_none() && tree.is_written(layers.back()?.snap_seq);
-    let large = chunk.iter().filter(|layer| layer.blocks > SMALL_LAYER_BLOCKS && layers.contains(&layer.key));
+    let listed = || chunk.iter().filter(|layer| layers.binary_search(&layer.key).is_ok());
+    let large = listed().filter(|layer| layer.blocks > SMALL_LAYER_BLOCKS);
     let is_small = !is_head && base.is_none() && large.count() <= 1;
-    (layers.len() > 1).then_some(Step { layers, is_head, is_small, is_fold: base.is_some() })
+    let covers = listed().rev().take(layers.len().checked_sub(2)?).scan(BlockMap::EMPTY, |cover, layer| {
+        *cover = cover.union(layer.maps.hidden());
+        Some(*cover)
+    });
+    Some(Step {
+        covers: covers.collect(),
+        layers,
+        is_head,
+        is_small,
+        is_fold: base.is_some(),
+        merged: 0,
+        is_shrunk: false,
+    })
 }
 
 #[cfg(test)]
@@ -222,7 +287,7 @@ mod tests {
     }
 
     fn plan(trees: Arc<Trees>, families: &[ListedFamily], history: &mut History) -> Plan {
-        let mut plan = Plan::new(trees, Nanos(0), Seq(10), Seq(10));
+        let mut plan = Plan::new(trees, Nanos(0), Nanos(0), Seq(10), Seq(10));
         assert_eq!(plan.take_families(families, None, history, |_| false), None);
         assert!(plan.finish(history));
         plan
@@ -244,6 +309,9 @@ mod tests {
             is_head,
             is_small: !is_head,
             is_fold: false,
+            covers: Vec::new(),
+            merged: 0,
+            is_shrunk: false,
         };
         assert_eq!(listed(&plan), [2, 0]);
         assert_eq!(plan.take_chunks(SnapSeq(0), &chunk), [merge(0, false)]);
@@ -255,6 +323,21 @@ mod tests {
     fn a_family_that_began_during_the_pass_is_not_dropped() {
         let newer = ListedFamily::new((TREE, SnapSeq(4)), 1, Seq(11), Seq(11));
         assert_eq!(plan(trees(&[]), &[newer], &mut History::new()).drops, []);
+    }
+
+    #[test]
+    fn deferred_merges_are_listed_again_after_a_while_or_when_space_is_missing() {
+        let families = [family(SnapSeq(0), 9), family(SnapSeq(3), 1)];
+        let at = |ms| Nanos(0).plus_ms(ms);
+        for (began_ms, full_ms, count) in [(2, 0, 0), (2, 1, 1), (TIDY_TREE_AGAIN_MS, 0, 1)] {
+            let mut history = History::new();
+            let mut first = plan(trees(&[]), &families, &mut history);
+            first.deferred.insert(TREE);
+            assert!(first.finish(&mut history));
+            let mut next = Plan::new(trees(&[]), at(began_ms), at(full_ms), Seq(10), Seq(10));
+            next.take_families(&families, None, &history, |_| false);
+            assert_eq!(listed(&next).len(), count);
+        }
     }
 
     #[test]

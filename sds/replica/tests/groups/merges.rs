@@ -10,6 +10,7 @@ use sds_api::block::{BLOCK_BYTES, LayerKey, LayerSet};
 use sds_api::checksum::crc32c;
 use sds_api::client::{ClientOperation, RequestIdentity};
 use sds_api::entry::WriteIdentity;
+use sds_api::merge::MergeRoom;
 use sds_api::peer::CreditGrant;
 use sds_replica::{ClientRef, Event, Tree};
 
@@ -74,6 +75,7 @@ fn a_merge_that_would_take_space_waits_while_the_pool_is_full() {
     for (pass, aus, layers) in [(1, 0, 2), (2, 64, 1)] {
         let context = &mut world.nodes[primary].context;
         context.background.merges_locally = true;
+        context.background.room = MergeRoom::of_units(aus);
         let share = CreditGrant { aus, thick_aus: 0, journal_bytes: 8 << 20 };
         context.credits.set_share(device(primary), device(primary), share);
         world.step(primary, Event::Tidy { pass, trees: Arc::new([(vtree, Arc::new(Tree::of([&volume])))].into()) });

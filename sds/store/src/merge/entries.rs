@@ -51,17 +51,18 @@ impl Store {
         maps
     }
 
-    /// True if a layer of the chunk has a pack, or may be getting one.
-    pub(crate) fn has_packs_in_chunk(&self, key: LayerKey) -> bool {
+    /// True if the layer has a pack, or may be getting one: from the packer, a copy or an open merge.
+    pub(crate) fn may_have_pack(&self, key: LayerKey) -> bool {
         let may_be_packed =
             |layer: &Layer| layer.pack().is_some() || layer.active().is_some_and(|active| active.holds > 0);
-        (self.totals.packs > 0 || self.packer.has_job()) && self.layers.of_chunk(key.chunk).any(may_be_packed)
+        let mut layers = self.merges.sources_for(key).chain([key]).filter_map(|key| self.layers.get(&key));
+        (self.totals.packs > 0 || self.packer.has_job()) && layers.any(may_be_packed)
     }
 
     #[inline(never)]
     fn units_for_merge(&self, source: LayerKey, target: LayerKey, seq: Seq) -> u8 {
         let [older, newer] = by_age(source, target).map(|key| self.maps_through(key, Seq(seq.0 - 1)));
-        newer.units_taken(older, self.has_packs_in_chunk(target))
+        newer.units_taken(older, self.may_have_pack(source) || self.may_have_pack(target))
     }
 
     /// The units that an entry takes as a merge, or why it must wait.
@@ -96,6 +97,7 @@ impl Store {
     /// From now on, the entry is only a drop of its source. Returns the merge if it was open.
     pub(crate) fn close_merge(&mut self, id: MergeId) -> Option<OpenMerge> {
         let merge = self.merges.open.remove(&id)?;
+        self.merges.without_record.remove(&id);
         self.units.unreserve(merge.reserved_units.into());
         merge.pinned.iter().for_each(|page| self.checksum_cache.unpin(*page));
         Some(merge)
@@ -142,6 +144,7 @@ impl Store {
         };
         let committed = group.queued_through;
         let keys = by_age(source, target);
+        self.note_lack_of_record(id, keys);
         let follows_merge = keys.iter().any(|key| self.merges.out_of(*key).any(|seq| seq < id.1));
         if follows_merge || keys.iter().any(|key| self.is_in_use(*key)) {
             return false;
@@ -163,6 +166,17 @@ impl Store {
         let old = [(keys[0], older), (keys[1], newer)].into_iter().filter(|(key, _)| self.layers.get(key).is_some());
         self.relocate(Relocation::new(pg, target, Some(id.1), old.collect(), plan.merged, plan.moved), out);
         true
+    }
+
+    /// A merge that waits for a record must not keep its device from the merges that free one (I56).
+    fn note_lack_of_record(&mut self, id: MergeId, keys: [LayerKey; 2]) {
+        let waits = |key| self.layers.get(key).is_some_and(|layer| !self.layers.is_record(layer.slot));
+        let follows_waiting = || self.merges.without_record.range((id.0, Seq(0))..id).next().is_some();
+        if self.layers.lacks_records() && (keys.iter().any(waits) || follows_waiting()) {
+            self.merges.without_record.insert(id);
+        } else {
+            self.merges.without_record.remove(&id);
+        }
     }
 
     /// Brings one of its layers into the data area, and its checksums into memory. True once both are there.

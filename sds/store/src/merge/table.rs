@@ -1,6 +1,6 @@
 //! The open merges of a device, and the chunks whose merges no checkpoint has recorded yet.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
@@ -30,7 +30,9 @@ pub(crate) struct Merges {
     pub(crate) open: BTreeMap<MergeId, OpenMerge>,
     /// The committed ones that have not begun.
     pub(crate) due: VecDeque<MergeId>,
-    /// How many of these are worth an attempt before something else happens.
+    /// Those among them that wait for a record, or for a merge that does.
+    pub(crate) without_record: BTreeSet<MergeId>,
+    /// How many due ones are worth an attempt before something else happens.
     pub(crate) attempts_left: usize,
     /// The number of ended merges in each chunk: for the next checkpoint, and for the running one.
     ended: BTreeMap<ChunkId, u64>,
@@ -42,6 +44,17 @@ pub(crate) struct Merges {
 impl Merges {
     fn of_chunk(&self, chunk: ChunkId) -> impl DoubleEndedIterator<Item = (Seq, &OpenMerge)> {
         self.open.range((chunk, Seq(0))..=(chunk, Seq(u64::MAX))).map(|((_, seq), merge)| (*seq, merge))
+    }
+
+    /// The due merges that wait only for the device.
+    pub(crate) fn busy_count(&self) -> usize {
+        self.due.len().saturating_sub(self.without_record.len())
+    }
+
+    /// The layers whose blocks open merges may bring into this one.
+    pub(crate) fn sources_for(&self, target: LayerKey) -> impl Iterator<Item = LayerKey> {
+        let newest_first = self.of_chunk(target.chunk).rev().map(|(_, merge)| merge);
+        newest_first.skip_while(move |merge| merge.target != target).map(|merge| merge.source)
     }
 
     /// The open merges with this source. There are several if the layer was created again in between.

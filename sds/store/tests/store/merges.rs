@@ -1,8 +1,10 @@
 //! A device merges two layers by itself: what that costs, and what may go wrong meanwhile.
 
+use sds_api::listing::Query;
 use sds_api::store::Request;
 use sds_store::action::{Answer, PieceContent};
 use sds_store::error::StoreError;
+use sds_store::limits::MERGES_DUE_MAX;
 use sds_store::store::Options;
 
 use crate::support::FORCED;
@@ -132,6 +134,40 @@ fn an_unreadable_block_outlasts_its_merge_and_a_restart_in_a_full_chunk_table() 
     scene.machine.disk.unreadable.clear();
     (0..3).for_each(|_| scene.rest());
     scene.check();
+}
+
+#[test]
+fn merges_that_wait_for_records_do_not_hold_up_those_that_free_some() {
+    let mut scene = Scene::new(96, Options::default());
+    let waiting = MERGES_DUE_MAX as u64;
+    let pairs = scene.machine.store.space().records_free.div_ceil(2);
+    for (chunk, snapshot) in (0..pairs).flat_map(|chunk| [(chunk, 0), (chunk, 1)]) {
+        scene.zero(layer(1, chunk, snapshot), 0, 1);
+    }
+    scene.settle();
+    // A primary of 0.4.0 orders such merges.
+    for chunk in 0..waiting {
+        scene.zero(layer(1, chunk, 2), 1, 1);
+        scene.merge(chunk, 1, 2);
+    }
+    scene.rest();
+    assert_eq!(scene.machine.store.counters().merges, 0);
+    let query = Query::Chunks { from: layer(1, waiting, 1) };
+    assert!(matches!(scene.machine.call(Request::List { pg: pg(0), query }), Ok(Answer::Page(_))));
+    (waiting..3 * waiting).for_each(|chunk| scene.merge(chunk, 1, 0));
+    scene.rest();
+    assert_eq!(scene.machine.store.counters().merges, 3 * waiting);
+}
+
+#[test]
+fn while_layers_wait_for_records_trims_leave_half_of_the_journal_to_merges() {
+    let mut scene = Scene::new(16, Options::default());
+    (0..=scene.machine.store.space().records_free).for_each(|chunk| scene.zero(layer(1, chunk, 0), 0, 1));
+    while scene.machine.store.accepts_zeros(layer(1, 0, 0)) {
+        scene.zero(layer(1, 0, 0), 0, 1);
+    }
+    let space = scene.machine.store.space();
+    assert!(space.journal_free > space.journal_total * 2 / 5, "{space:?}");
 }
 
 #[test]
