@@ -73,6 +73,17 @@ fn shares_keep_all_promises_in_2000_seeds() {
 }
 
 #[test]
+fn a_full_pool_has_a_way_out() {
+    run_fresh_seeds(&["--full-pool"], 10);
+}
+
+#[test]
+#[ignore = "long: a quarter of an hour"]
+fn a_full_pool_has_a_way_out_in_1000_seeds() {
+    run_seeds(&["--full-pool"], "random", 1000);
+}
+
+#[test]
 fn jobs_leave_nothing_wrong_whatever_is_killed() {
     run_fresh_seeds(&["--jobs"], 20);
 }

@@ -10,6 +10,7 @@ pub mod core;
 pub mod disk;
 pub mod faults;
 pub mod files;
+pub mod full_pool;
 pub mod growth;
 pub mod history;
 pub mod host;

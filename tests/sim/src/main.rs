@@ -22,7 +22,7 @@ use sim::shrink::{parse_ranges, ranges, shrink};
 /// So many seeds with jobs must kill a runner and a leader at every stage.
 const COVERING_SEEDS: u64 = 3000;
 
-/// So many seeds with replication or shares must reach every kind of event.
+/// So many seeds with replication, shares or a full pool must reach every kind of event.
 const REACHING_SEEDS: u64 = 200;
 /// For more seeds than this, an optimised build pays.
 const QUICK_SEEDS_MAX: u64 = 50;
@@ -73,6 +73,9 @@ struct Args {
     /// Run a share whose owner fails and whose users come and go.
     #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication"])]
     shares: bool,
+    /// Fill a pool or its chunk tables, and let an administrator free them as the status says.
+    #[arg(long, conflicts_with_all = ["grow", "skip", "with", "shrink", "jobs", "replication", "shares"])]
+    full_pool: bool,
 }
 
 fn main() -> ExitCode {
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         _ if args.jobs => jobs(&args),
         _ if args.replication => scenario(&args, "replication", replication_seed, &sim::sites::REACHED),
         _ if args.shares => scenario(&args, "shares", share_seed, &sim::shares::REACHED),
+        _ if args.full_pool => scenario(&args, "full-pool", full_pool_seed, &sim::full_pool::REACHED),
         (Some(seed), None, None) if args.shrink => shrink_one(seed, &options),
         (Some(seed), None, None) => one(seed, &options),
         _ => many(&args),
@@ -240,6 +244,11 @@ fn replication_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
 
 fn share_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
     let outcome = sim::shares::run(seed, prints);
+    (outcome.marks, outcome.failure)
+}
+
+fn full_pool_seed(seed: u64, prints: bool) -> (Marks, Option<String>) {
+    let outcome = sim::full_pool::run(seed, prints);
     (outcome.marks, outcome.failure)
 }
 

@@ -12,7 +12,7 @@ use crate::rng::Rng;
 use crate::workload::Mix;
 
 /// Bytes of a device of a pool that becomes full.
-const SMALL_DEVICE: u64 = 80 << 20;
+pub(crate) const SMALL_DEVICE: u64 = 80 << 20;
 
 /// How often a kind that was asked for stands beside those of the seed.
 const WITH_WEIGHT: usize = 5;

@@ -99,7 +99,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     trace.line(0, || format!("{plan:?}"));
     let mut world = World::new(seed, plan, trace);
     world.faults.skip.clone_from(&options.skip);
-    play(world, World::live)
+    play(world, |world, outcome| world.live(outcome, !seed.is_multiple_of(3)))
 }
 
 /// Runs a scenario in a world, and sums up what happened.
@@ -119,7 +119,8 @@ pub(crate) fn play(mut world: World, scenario: impl FnOnce(&mut World, &mut Outc
 }
 
 impl World {
-    fn live(&mut self, outcome: &mut Outcome) -> Result<(), String> {
+    /// `had_snapshots`: each volume gets a second layer before the faults begin, as after any backup.
+    fn live(&mut self, outcome: &mut Outcome, had_snapshots: bool) -> Result<(), String> {
         cluster::build(self)?;
         self.wait(60 * SECOND, "the new cluster is not redundant", World::is_redundant)?;
         if self.core.plan.has_old_machine {
@@ -128,6 +129,10 @@ impl World {
         }
         self.core.directory.load = true;
         self.wake_clients();
+        if had_snapshots {
+            self.run_for(SECOND);
+            (0..self.core.plan.volumes).try_for_each(|place| self.leave_layer(place))?;
+        }
         self.begin_faults();
         self.run_for(self.core.plan.fault_time);
         self.core.directory.load = false;
@@ -189,6 +194,7 @@ impl World {
         }
         if !is_excused {
             self.read_snapshots()?;
+            self.check_space()?;
         }
         self.run_for(2 * SECOND);
         if self.core.watch.failure.is_some() {

@@ -358,11 +358,7 @@ impl Story {
 
     /// A figure of all data servers that run.
     fn sum(&self, figure: impl Fn(Stats) -> u64) -> u64 {
-        let data_nodes = self.world.hosts.iter().filter_map(|host| match host {
-            Host::Sds(host) => host.data_node(),
-            _ => None,
-        });
-        data_nodes.map(|data_node| figure(data_node.stats())).sum()
+        self.world.data_nodes().map(|data_node| figure(data_node.stats())).sum()
     }
 
     fn falsify(&mut self, host: &str) -> Result<Vec<String>, String> {

@@ -104,6 +104,11 @@ impl World {
         holds(self)
     }
 
+    /// The data servers that run.
+    pub(crate) fn data_nodes(&self) -> impl Iterator<Item = &sds_node::Node> {
+        self.hosts.iter().filter_map(|host| if let Host::Sds(host) = host { host.data_node() } else { None })
+    }
+
     /// Lets time pass.
     pub fn run_for(&mut self, time: Time) {
         self.run_to(self.core.now + time);

@@ -6,6 +6,7 @@ mod last_copies;
 pub mod linear;
 pub mod protocol;
 pub mod snapshots;
+mod space;
 mod take_overs;
 
 use std::collections::{BTreeMap, BTreeSet};

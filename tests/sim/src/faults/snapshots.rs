@@ -36,6 +36,24 @@ pub(super) struct Taken {
 }
 
 impl World {
+    /// Takes a snapshot of the volume at this place, and waits for it.
+    pub(crate) fn take_snapshot(&mut self, place: usize, name: &str) -> Result<(), String> {
+        let volume = ObjectRef(self.core.directory.volumes[place].to_string());
+        let snapshots = vec![NewSnapshot { volume, name: name.to_owned(), labels: Default::default() }];
+        cluster::command(self, AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false }).map(drop)
+    }
+
+    pub(crate) fn remove_snapshot(&mut self, name: &str) -> Result<(), String> {
+        cluster::command(self, AdminCommand::RemoveVolume { volume: name.into(), only_snapshot: true }).map(drop)
+    }
+
+    /// The volume has had a snapshot, and writes to a new layer from now on.
+    pub(crate) fn leave_layer(&mut self, place: usize) -> Result<(), String> {
+        let name = format!("once-{place}");
+        self.take_snapshot(place, &name)?;
+        self.remove_snapshot(&name)
+    }
+
     /// Takes snapshots, or removes some.
     pub(super) fn snapshot(&mut self) -> bool {
         let count = self.faults.snapshots.len();

@@ -140,7 +140,7 @@ impl World {
     }
 
     /// Watches until something holds. False if it does not in time.
-    fn watch_until(&mut self, bound: Time, holds: impl Fn(&Self) -> bool) -> Result<bool, String> {
+    pub(crate) fn watch_until(&mut self, bound: Time, holds: impl Fn(&Self) -> bool) -> Result<bool, String> {
         let end = self.core.now + bound;
         while !holds(self) {
             if self.core.now >= end {

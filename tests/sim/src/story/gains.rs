@@ -19,7 +19,6 @@ use super::{CHUNK, Story};
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
 use crate::history::{BLOCK, written};
-use crate::host::Host;
 use crate::workload::{Drawn, write};
 
 /// Within this time, entries are applied, layers are merged and measured, and freed units are usable.
@@ -77,11 +76,7 @@ impl Story {
     }
 
     fn layers_visited(&self) -> u64 {
-        let nodes = self.world.hosts.iter().filter_map(|host| match host {
-            Host::Sds(host) => host.data_node(),
-            _ => None,
-        });
-        nodes.map(|node| node.layers_visited()).sum()
+        self.world.data_nodes().map(|node| node.layers_visited()).sum()
     }
 
     /// The bytes and records that one copy of all data takes or reserves, as the stores count them.

@@ -4,6 +4,8 @@
 //! fill v1                    all chunks of one volume are written; `fill v1 10` writes its first ten
 //! discard v1                 the whole volume; `discard block 7` discards one block of the first volume
 //! records                    the used records in the chunk tables of all running servers
+//! lost-blocks                how many blocks the primaries know as lost
+//! backlog                    the merges that all servers report as due
 //! copies 3                   the pool's number of copies; `rebuild paused` and `rebuild fast` set its speed
 //! compress on                or `off`: the pool compresses after a second. `data dense` and `data compressible` choose what is written
 //! thick v0                   `thin v0` ends the reservation
@@ -55,6 +57,11 @@ impl Story {
                 });
                 Ok(vec![used.to_string()])
             }
+            ["lost-blocks"] => {
+                let leaders = self.world.data_nodes().flat_map(|server| server.leaders());
+                Ok(vec![leaders.map(|(.., replica)| replica.lost_blocks()).sum::<usize>().to_string()])
+            }
+            ["backlog"] => Ok(vec![self.sum(|stats| stats.backlog.merge_layers).to_string()]),
             ["copies", count] => Ok(self.operate(set(number(count)? as u8, None))),
             ["rebuild", "paused"] => Ok(self.operate(set(0, Some(RebuildSpeed::Paused)))),
             ["rebuild", "fast"] => Ok(self.operate(set(0, Some(RebuildSpeed::Fast)))),

@@ -43,12 +43,13 @@ const SHARED: [Case; 11] = [
     ("forget", shared::forget),
     ("snapshot", shared::snapshot),
 ];
-const SINGLE: [Case; 5] = [
+const SINGLE: [Case; 6] = [
     ("chunk-memory", single::chunk_memory),
     ("trim", single::trim),
     ("removal", single::removal),
     ("20-tb", single::rare_writes),
     ("scrub", single::scrub),
+    ("many-snapshots", single::many_snapshots),
 ];
 
 #[derive(Args)]
@@ -77,6 +78,8 @@ pub struct Scale {
     /// From one snapshot to the next, in the case `merges`.
     period_ms: u64,
     periods: u64,
+    /// Of one volume, in the case `many-snapshots`.
+    snapshots: u64,
 }
 
 /// The sum of a counter of the servers' stores.
@@ -115,6 +118,7 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
         journal_bytes: JOURNAL_BYTES_MAX,
         period_ms: 5000,
         periods: 30,
+        snapshots: 2000,
     };
     if format == Format::Table {
         print_row(["case", "criterion", "measured", "limit", "verdict"]);
@@ -155,6 +159,7 @@ mod tests {
         journal_bytes: 16 << 20,
         period_ms: 50,
         periods: 5,
+        snapshots: 8,
     };
 
     #[test]

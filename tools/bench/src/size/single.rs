@@ -1,4 +1,4 @@
-//! The cases that each need a system of their own, with one volume without snapshots.
+//! The cases that each need a system of their own, with one volume.
 
 use anyhow::{Context, ensure};
 use sds_api::block::{AU_BLOCKS, CHUNK_BLOCKS};
@@ -115,4 +115,36 @@ pub fn scrub(world: &mut World) -> Figures {
     ensure!(after.disk_read_bytes - before.disk_read_bytes >= chunks << 20, "a scrub has not read all data");
     let reads = (after.disk_reads - before.disk_reads) as f64;
     Ok(vec![figure("disk reads for each MiB of large writes", reads / chunks as f64, AtMost(2.0))])
+}
+
+/// Each snapshot has a layer in every chunk. A quarter of them are removed from the middle.
+pub fn many_snapshots(world: &mut World) -> Figures {
+    let snapshots = world.scale.snapshots;
+    let chunks = world.scale.layers.div_ceil(snapshots);
+    world.grow_to(2)?;
+    world.add_volume("data")?;
+    let mut families = Vec::new();
+    for number in 0..snapshots {
+        let block = (number % u64::from(CHUNK_BLOCKS)) as u16;
+        families.push(Family { volume: world.volume("data")?, chunks, blocks: [block].into_iter().collect() });
+        world.add_snapshot("data", number)?;
+    }
+    world.restart(|world| world.fill(&families))?;
+    world.pass(CHECKPOINT_MS)?;
+    // A slow disk falls behind the merges that its primary orders.
+    world.set_speed(Speed::SLOW_WRITES);
+    let began = world.now;
+    let removed = snapshots / 4;
+    (snapshots * 3 / 8..)
+        .take(removed as usize)
+        .try_for_each(|number| world.remove_volume(&format!("data{number}")))?;
+    let left = (snapshots - removed) * chunks;
+    let due = world.servers[0].records().saturating_sub(left);
+    let shown: u64 = world.servers.iter().filter_map(Server::node).map(|node| node.stats().backlog.merge_layers).sum();
+    world.until("all layers are merged", |world| world.servers.iter().all(|server| server.records() == left))?;
+    Ok(vec![
+        figure("merges that are due after the last removal", due as f64, Unlimited),
+        figure("merges that the backlog shows then", shown as f64, Unlimited),
+        figure("seconds until all are done", (world.now.ms_since(began) / 1000) as f64, Unlimited),
+    ])
 }
