@@ -11,42 +11,51 @@ use std::thread;
 use std::time::Duration;
 
 /// How long the daemon waits for such a process. It may wait for requests that only the daemon's next step ends.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far a process is that has not failed.
 pub(super) enum Started {
-    /// It has printed its line.
+    /// It has printed its lines.
     Ready,
     /// It is still at work.
     Late,
 }
 
-/// Starts the holder program with this verb, and waits until it prints a line.
+/// Starts the holder program with this verb, and waits until it has printed an empty line within each of the time-outs.
 pub(super) fn start(
     holder: &[OsString],
     verb: &'static str,
     arguments: impl IntoIterator<Item = OsString>,
+    timeouts: &[Duration],
 ) -> io::Result<Started> {
     let [program, first @ ..] = holder else { return Err(io::Error::other("no program is configured")) };
     let mut command = Command::new(program);
     command.args(first).arg(verb).args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    let (sender, is_ready) = mpsc::channel();
+    let (sender, printed) = mpsc::channel();
+    let lines = timeouts.len();
     thread::Builder::new().spawn(move || {
-        let has_printed = child.stdout.take().is_some_and(|mut output| output.read_exact(&mut [0]).is_ok());
-        // The daemon may have stopped waiting.
-        let _late = sender.send(has_printed);
+        for _ in 0..lines {
+            let has_printed = child.stdout.as_mut().is_some_and(|output| output.read_exact(&mut [0]).is_ok());
+            // The daemon may have stopped waiting.
+            let _late = sender.send(has_printed);
+        }
         match child.wait_with_output() {
             Ok(ended) if ended.status.success() => {}
             Ok(ended) => tracing::warn!(verb, %ended.status, "{}", String::from_utf8_lossy(&ended.stderr).trim()),
             Err(error) => tracing::warn!(verb, %error, "cannot wait for a helper process"),
         }
     })?;
-    match is_ready.recv_timeout(TIMEOUT) {
-        Ok(true) => Ok(Started::Ready),
-        Err(RecvTimeoutError::Timeout) => Ok(Started::Late),
-        Ok(false) | Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("its helper process has failed")),
+    for timeout in timeouts {
+        match printed.recv_timeout(*timeout) {
+            Ok(true) => {}
+            Err(RecvTimeoutError::Timeout) => return Ok(Started::Late),
+            Ok(false) | Err(RecvTimeoutError::Disconnected) => {
+                return Err(io::Error::other("its helper process has failed"));
+            }
+        }
     }
+    Ok(Started::Ready)
 }
 
 /// The mount table of each mount namespace, with the folder in `/proc` of a process that is in it.

@@ -67,7 +67,7 @@ fn start(holder: &[OsString], device: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     // Opening the device may wait for requests that only the detach ends.
-    helper::start(holder, VERB, [device.into()]).map(|_| true)
+    helper::start(holder, VERB, [device.into()], &[helper::TIMEOUT]).map(|_| true)
 }
 
 /// The process: `DEVICE`. It prints an empty line when it has opened the device.

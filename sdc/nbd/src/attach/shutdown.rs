@@ -27,6 +27,8 @@ const NO_LOG_FLUSH: u32 = 2;
 /// How long a call may take before another one asks whether it has had its effect, and how many calls are made.
 const PAUSE: Duration = Duration::from_millis(20);
 const CALLS_MAX: usize = 200;
+/// How long the process may take to start on an overloaded host. That needs no device, and giving up can lose a confirmed change.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A file system on the device, and all paths at which it is mounted.
 pub(super) struct Mounted {
@@ -64,19 +66,21 @@ fn mount_points<'a>(table: &'a str, number: &'a str) -> impl Iterator<Item = Str
 impl Mounted {
     /// Returns when the file system confirms nothing any more.
     pub(super) fn shut_down(&self, holder: &[OsString]) -> io::Result<()> {
-        let paths = self.paths.iter().map(OsString::from);
-        match helper::start(holder, VERB, [self.number.to_string().into()].into_iter().chain(paths))? {
+        let arguments = [self.number.to_string().into()].into_iter().chain(self.paths.iter().map(OsString::from));
+        match helper::start(holder, VERB, arguments, &[START_TIMEOUT, helper::TIMEOUT])? {
             Started::Ready => Ok(()),
             Started::Late => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 }
 
-/// The process: `NUMBER PATH...`. It prints an empty line when the file system of this device number is shut down.
+/// The process: `NUMBER PATH...`. It prints an empty line at its start, and another when the file system of this device number is shut down.
 pub(crate) fn main(arguments: &[OsString]) -> io::Result<()> {
     let usage = || io::Error::other("usage: sdc-hold shut-down NUMBER PATH...");
     let [number, paths @ ..] = arguments else { return Err(usage()) };
     let number: u64 = number.to_str().and_then(|text| text.parse().ok()).ok_or_else(usage)?;
+    // The shutdown is needed even if the daemon has died.
+    let _unheard = writeln!(io::stdout());
     // A mount may be gone, or hidden by another one. Its path may lead to anything then.
     let is_own = |path: &&OsString| Path::new(path).metadata().is_ok_and(|found| found.dev() == number);
     let open = |path| File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path).ok();
@@ -116,6 +120,20 @@ fn call(top: &File) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn shut_down_by(script: &str) -> io::Result<()> {
+        Mounted { number: 0, paths: Vec::new() }.shut_down(&["sh", "-c", script].map(OsString::from))
+    }
+
+    #[test]
+    fn a_process_that_starts_slowly_is_waited_for() {
+        shut_down_by(&format!("sleep {}; echo; echo", helper::TIMEOUT.as_secs() + 1)).unwrap();
+    }
+
+    #[test]
+    fn a_process_that_has_only_started_has_shut_nothing_down() {
+        shut_down_by("echo").unwrap_err();
+    }
 
     #[test]
     fn only_writable_file_systems_of_the_device_are_found_also_below_read_only_mounts() {
