@@ -5,6 +5,8 @@ use crate::blockmap::BlockMap;
 
 /// A segment with at most so many blocks may have no unit of its own.
 pub const SPARSE_BLOCKS_MAX: u16 = AU_BLOCKS / 2;
+/// A pack is worth compressing again when this part of its blocks is gone.
+const PACK_PART: u16 = 4;
 
 /// The space of a segment with so many blocks, in blocks, in a layer that shares units.
 pub const fn segment_space(blocks: u16) -> u16 {
@@ -33,6 +35,11 @@ impl MergeRoom {
     /// A device that lacks nothing, and offers so many units for any merge.
     pub fn of_units(units: u64) -> Self {
         Self { growth_units: units, urgent_growth_units: units, loan_units: units, ..Self::default() }
+    }
+
+    /// True if a merge that grows may take so many units.
+    pub fn allows_growth(self, units: u64) -> bool {
+        units <= if self.lacks_records { self.urgent_growth_units } else { self.growth_units }
     }
 
     /// The room that both devices have.
@@ -86,6 +93,34 @@ impl LayerMaps {
         let merged = self.over(older);
         let is_replaced = |segment| self.is_dense(segment) || !merged.present.touches_au(segment);
         (0..CHUNK_AUS).filter(|segment| older.is_dense(*segment) && is_replaced(*segment)).count() as u8
+    }
+
+    /// True if this merge may leave more space taken than both layers take now. `are_packed`: the older one, and this one.
+    pub fn grows(self, older: Self, are_packed: [bool; 2]) -> bool {
+        let visible = older.present.difference(self.hidden());
+        let total = |maps: Self| -> u16 {
+            (0..CHUNK_AUS).map(|segment| segment_space(maps.present.in_segment(segment).count())).sum()
+        };
+        // Blocks beside compressed ones cannot be loose.
+        let mut mixed =
+            (0..CHUNK_AUS).filter(|segment| visible.touches_au(*segment) && self.present.touches_au(*segment));
+        match are_packed {
+            [false, false] => total(self.over(older)) > total(older) + total(self),
+            [true, false] => mixed.any(|segment| !self.is_dense(segment)),
+            [false, true] => mixed.any(|segment| !older.is_dense(segment)),
+            // A layer has one pack, so the newer one's blocks are decompressed.
+            [true, true] => !visible.is_empty(),
+        }
+    }
+
+    /// Those of its hidden blocks whose space comes free without a merge, if they are zeroed.
+    pub fn freeable(self, hidden: BlockMap, is_packed: bool) -> BlockMap {
+        let dead = self.present.intersection(hidden);
+        if is_packed && dead.count() * PACK_PART >= self.present.count() {
+            return dead;
+        }
+        let frees = |segment: &usize| !self.is_dense(*segment) || self.present.in_segment(*segment).is_within(&dead);
+        (0..CHUNK_AUS).filter(frees).map(|segment| dead.in_segment(segment)).fold(BlockMap::EMPTY, BlockMap::union)
     }
 
     fn is_dense(&self, segment: usize) -> bool {

@@ -64,6 +64,18 @@ impl Shape {
         }
     }
 
+    /// True if its merge with an older layer would decompress data, and take more space.
+    fn unpacks(self, older: Self) -> bool {
+        let are_packed = [older, self].map(|shape| !shape.cold.is_empty());
+        are_packed.contains(&true) && self.maps.grows(older.maps, are_packed)
+    }
+
+    /// What it takes if it is not merged with the layers that hide these blocks.
+    fn taken_under(self, hidden: BlockMap) -> Gain {
+        let maps = LayerMaps { zeroed: self.maps.freeable(hidden, !self.cold.is_empty()), ..LayerMaps::default() };
+        Self { maps, ..Self::default() }.over(self).taken(true)
+    }
+
     /// `is_lowest`: no layer is below it, so it is dropped if it has no data.
     fn taken(self, is_lowest: bool) -> Gain {
         let plain = segments(self.maps.present.difference(self.cold));
@@ -90,7 +102,8 @@ impl Store {
     }
 
     /// Calls `note` with each layer that this one forms a [`mdm_api::gain::LayerPair`] with, and the gain of that pair.
-    pub fn layer_gains(&self, key: LayerKey, mut note: impl FnMut(SnapSeq, Gain)) {
+    /// `may_grow`: the device has room for merges that take space.
+    pub fn layer_gains(&self, key: LayerKey, may_grow: bool, mut note: impl FnMut(SnapSeq, Gain)) {
         let Some(own) = self.layers.get(&key).map(Shape::of) else { return };
         let taken = own.taken(false);
         note(key.snap_seq, taken);
@@ -101,13 +114,20 @@ impl Store {
         let older = self.layers.through(key).take(DEPTH_MAX).skip(1);
         let mut older = older.filter(|layer| is_seen(layer.key.snap_seq)).peekable();
         let (mut below, mut noted) = (Shape::default(), Gain::default());
+        let mut stays_apart = false;
         while let Some(layer) = older.next() {
-            below = below.over(Shape::of(layer));
+            let (shape, between) = (Shape::of(layer), below.maps.hidden());
+            stays_apart = stays_apart || !may_grow && !is_thick && own.over(below).unpacks(shape);
+            below = below.over(shape);
             let is_lowest = older.peek().is_none();
             let merged = own.over(below);
             // What moves into the layer of a thick volume takes space that is reserved already.
             let growth = if is_thick { Gain::default() } else { merged.taken(is_lowest) - taken };
-            let gain = below.taken(is_lowest) - growth;
+            let gain = if stays_apart {
+                noted + shape.taken_under(between) - shape.taken_under(between.union(hidden))
+            } else {
+                below.taken(is_lowest) - growth
+            };
             note(layer.key.snap_seq, gain - noted);
             noted = gain;
             // Layers further down can change only whether an empty result is dropped.

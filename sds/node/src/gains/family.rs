@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::Gain;
 use mdm_api::ids::{DeviceId, PgId};
-use sds_api::block::{ChunkId, LayerKey};
+use sds_api::block::{CHUNK_AUS, ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 use sds_store::store::Store;
 
+use crate::devices::Device;
+use crate::merge_room::merge_room;
 use crate::node::Node;
 
 /// The costs of visiting a layer and of looking into a group. Passing over a layer costs 1.
@@ -21,6 +23,12 @@ const FINE_PERCENT: u64 = 8;
 
 pub(super) fn store(node: &Node, device: DeviceId) -> Option<&Store> {
     Some(node.devices.get(&device)?.open()?.store.inner())
+}
+
+/// The other copies of a group are taken to be as full as this one.
+fn may_grow(node: &Node, device: DeviceId) -> bool {
+    let open = node.devices.get(&device).and_then(Device::open);
+    open.is_some_and(|open| merge_room(&open.store.space(), open.store.primaries).allows_growth(CHUNK_AUS as u64))
 }
 
 pub(super) struct FamilySample {
@@ -61,7 +69,7 @@ impl FamilySample {
         };
         let before = store.visits();
         if let Some(key) = self.pass(store.family_chunks(pg, self.key, self.next_chunk)) {
-            store.layer_gains(key, |older, gain| *self.gains.entry(older).or_default() += gain);
+            store.layer_gains(key, may_grow(node, device), |older, gain| *self.gains.entry(older).or_default() += gain);
         }
         GROUP_COST + self.stride.min(PASSED_MAX) + VISIT_COST * (store.visits() - before)
     }

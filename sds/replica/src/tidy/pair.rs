@@ -1,13 +1,11 @@
 //! Two layers of a chunk that are to become one: what their merge takes, and what it frees.
 
-use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, CHUNK_AUS, LayerKey};
+use sds_api::block::{BLOCK_BYTES, CHUNK_AUS, LayerKey};
 use sds_api::blockmap::BlockMap;
-use sds_api::merge::{LayerMaps, SPARSE_BLOCKS_MAX, segment_space};
+use sds_api::merge::LayerMaps;
 
 /// So many blocks may be copied to free one unit, unless space is short.
 const BLOCKS_PER_FREED_UNIT: usize = 64;
-/// A pack is worth compressing again when this part of its blocks is gone.
-const PACK_PART: u16 = 4;
 
 /// One of the two layers, as the primary's store has it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,19 +77,7 @@ impl Pair {
 
     /// True if the merged layer may take more space than both do now.
     pub(super) fn grows(&self) -> bool {
-        let (older, newer) = (self.older.maps.present, self.newer.maps.present);
-        let visible = self.visible();
-        let space = |blocks: BlockMap, segment| segment_space(blocks.in_segment(segment).count());
-        let total = |blocks| (0..CHUNK_AUS).map(|segment| space(blocks, segment)).sum::<u16>();
-        // Blocks beside compressed ones cannot be loose.
-        let mut mixed = (0..CHUNK_AUS).filter(|segment| visible.touches_au(*segment) && newer.touches_au(*segment));
-        match (self.older.is_packed, self.newer.is_packed) {
-            (false, false) => total(visible.union(newer)) > total(older) + total(newer),
-            (true, false) => mixed.any(|segment| space(newer, segment) < AU_BLOCKS),
-            (false, true) => mixed.any(|segment| space(older, segment) < AU_BLOCKS),
-            // A layer has one pack, so the newer one's blocks are decompressed.
-            (true, true) => !visible.is_empty(),
-        }
+        self.newer.maps.grows(self.older.maps, [self.older.is_packed, self.newer.is_packed])
     }
 
     /// True if it would put much data into a layer that a volume writes to, and free little.
@@ -125,13 +111,7 @@ impl Pair {
 
     /// The dead blocks whose space comes free without a merge.
     pub(super) fn freeable(&self) -> BlockMap {
-        let (present, dead) = (self.older.maps.present, self.dead());
-        if self.older.is_packed && dead.count() * PACK_PART >= present.count() {
-            return dead;
-        }
-        let frees = |blocks: &BlockMap| blocks.count() <= SPARSE_BLOCKS_MAX || blocks.is_within(&dead);
-        let segments = (0..CHUNK_AUS).map(|segment| present.in_segment(segment));
-        segments.filter(frees).fold(BlockMap::EMPTY, BlockMap::union).intersection(dead)
+        self.older.maps.freeable(self.dead(), self.older.is_packed)
     }
 }
 

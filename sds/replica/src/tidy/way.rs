@@ -65,8 +65,7 @@ impl Replica {
         if let Some(direction) = without_data {
             return Way::Writes(direction);
         }
-        let growth_units = if room.lacks_records { room.urgent_growth_units } else { room.growth_units };
-        if grows && growth_units < units.into() {
+        if grows && !room.allows_growth(units.into()) {
             return Way::Leave(Reason::Grows);
         }
         let has_units = has_credit || pair.frees_what_it_takes() || room.loan_units >= units.into();
