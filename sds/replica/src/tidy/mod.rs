@@ -27,7 +27,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mdm_api::epoch::Seq;
-use sds_api::block::{BlockRange, ChunkId, LayerKey};
+use sds_api::block::{BlockRange, CHUNK_AUS, ChunkId, LayerKey};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::{FamilyKey, Page, Query};
 use sds_api::store::Request;
@@ -42,7 +42,7 @@ use crate::role::Role;
 use crate::tree::Trees;
 use merge::Merge;
 pub(crate) use plan::History;
-use plan::{Plan, Step};
+use plan::{Plan, Situation, Step};
 use room::RoomPoll;
 
 /// What a pass lists next.
@@ -103,7 +103,12 @@ impl Replica {
         let last_pass = if trees.is_empty() { None } else { self.lead().last_pass.replace(pass) };
         let lag = last_pass.map_or(1, |last| pass.saturating_sub(last));
         let lost_chunks = self.take_chunks_with_lost_blocks(&trees);
-        let plan = Plan::new(trees, self.now, cx.context.background.full_at, self.log.committed(), self.log.last().seq);
+        let situation = Situation {
+            full_at: cx.context.background.full_at,
+            is_healthy: self.is_healthy(),
+            may_grow: cx.context.background.room.allows_growth(CHUNK_AUS as u64),
+        };
+        let plan = Plan::new(trees, self.now, situation, self.log.committed(), self.log.last().seq);
         let tidying = Tidying {
             pass,
             lag,

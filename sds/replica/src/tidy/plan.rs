@@ -21,6 +21,16 @@ use crate::tree::{ShownBy, Tree, Trees};
 /// Unchanged trees that are passed between two pages.
 const TREES_AT_ONCE: usize = 64;
 
+/// What decides whether a merge is worth its cost. When that changes, deferred merges are looked at again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Situation {
+    /// See [`crate::Background::full_at`].
+    pub(super) full_at: Nanos,
+    pub(super) is_healthy: bool,
+    /// The primary's own device has room for merges that grow.
+    pub(super) may_grow: bool,
+}
+
 /// The last complete pass over a tree.
 #[derive(Debug)]
 pub(crate) struct LastPass {
@@ -30,6 +40,7 @@ pub(crate) struct LastPass {
     committed: Seq,
     /// Since when merges are left that were not worth their cost.
     deferred_since: Option<Nanos>,
+    situation: Situation,
 }
 
 pub(crate) type History = BTreeMap<VtreeId, LastPass>;
@@ -69,8 +80,7 @@ enum Part {
 pub(super) struct Plan {
     trees: Arc<Trees>,
     began: Nanos,
-    /// See [`crate::Background::full_at`].
-    full_at: Nanos,
+    situation: Situation,
     /// The log when the pass began.
     committed: Seq,
     last: Seq,
@@ -96,8 +106,8 @@ pub(super) fn first_layer((vtree, snap_seq): FamilyKey) -> LayerKey {
 }
 
 impl Plan {
-    pub(super) fn new(trees: Arc<Trees>, began: Nanos, full_at: Nanos, committed: Seq, last: Seq) -> Self {
-        Self { trees, began, full_at, committed, last, ..Self::default() }
+    pub(super) fn new(trees: Arc<Trees>, began: Nanos, situation: Situation, committed: Seq, last: Seq) -> Self {
+        Self { trees, began, situation, committed, last, ..Self::default() }
     }
 
     pub(super) fn has_trees(&self) -> bool {
@@ -114,12 +124,15 @@ impl Plan {
     }
 
     fn is_recent(&self, time: Nanos) -> bool {
-        self.began.ms_since(time) < TIDY_TREE_AGAIN_MS && time >= self.full_at
+        self.began.ms_since(time) < TIDY_TREE_AGAIN_MS && time >= self.situation.full_at
     }
 
     /// The pass that this one builds on. There is none when deferred merges are to be looked at again.
     fn last_pass<'a>(&self, vtree: VtreeId, history: &'a History) -> Option<&'a LastPass> {
-        history.get(&vtree).filter(|last| last.deferred_since.is_none_or(|since| self.is_recent(since)))
+        let last = history.get(&vtree)?;
+        last.deferred_since
+            .is_none_or(|since| self.is_recent(since) && last.situation == self.situation)
+            .then_some(last)
     }
 
     /// An unchanged tree is due again after a while: writes make merges worthwhile.
@@ -222,7 +235,8 @@ impl Plan {
             } else {
                 let earlier = self.last_pass(*vtree, history).and_then(|last| last.deferred_since);
                 let deferred_since = earlier.or(self.deferred.contains(vtree).then_some(self.began));
-                history.insert(*vtree, LastPass { tree, began: self.began, committed: self.committed, deferred_since });
+                let &Self { began, committed, situation, .. } = self;
+                history.insert(*vtree, LastPass { tree, began, committed, deferred_since, situation });
             }
         }
         self.put_off.is_empty()
@@ -287,7 +301,7 @@ mod tests {
     }
 
     fn plan(trees: Arc<Trees>, families: &[ListedFamily], history: &mut History) -> Plan {
-        let mut plan = Plan::new(trees, Nanos(0), Nanos(0), Seq(10), Seq(10));
+        let mut plan = Plan::new(trees, Nanos(0), Situation::default(), Seq(10), Seq(10));
         assert_eq!(plan.take_families(families, None, history, |_| false), None);
         assert!(plan.finish(history));
         plan
@@ -334,7 +348,8 @@ mod tests {
             let mut first = plan(trees(&[]), &families, &mut history);
             first.deferred.insert(TREE);
             assert!(first.finish(&mut history));
-            let mut next = Plan::new(trees(&[]), at(began_ms), at(full_ms), Seq(10), Seq(10));
+            let situation = Situation { full_at: at(full_ms), ..Situation::default() };
+            let mut next = Plan::new(trees(&[]), at(began_ms), situation, Seq(10), Seq(10));
             next.take_families(&families, None, &history, |_| false);
             assert_eq!(listed(&next).len(), count);
         }

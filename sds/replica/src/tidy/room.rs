@@ -43,7 +43,7 @@ impl Replica {
     /// True if a step with this event may read [`crate::Background::room`].
     #[inline]
     pub fn needs_room(&self, event: &Event) -> bool {
-        matches!(event, Event::Peer(PeerMessage { body: PeerBody::AskRoom { .. }, .. }))
+        matches!(event, Event::Tidy { .. } | Event::Peer(PeerMessage { body: PeerBody::AskRoom { .. }, .. }))
             || self.leader.as_ref().is_some_and(|leader| leader.tidying.is_some())
     }
 

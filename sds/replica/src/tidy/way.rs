@@ -94,7 +94,7 @@ impl Replica {
     }
 
     /// True if it has several copies, all are in sync, and no block is known to be bad.
-    fn is_healthy(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         let is_settled = self
             .config
             .as_ref()

@@ -15,7 +15,7 @@ use sds_api::peer::CreditGrant;
 use sds_replica::{ClientRef, Event, Tree};
 
 use crate::world::clients::layer;
-use crate::world::{Options, World, device};
+use crate::world::{Options, World, device, server};
 
 fn write_block(world: &mut World, layer: LayerKey, block: u64, request: u64) {
     let (request, data) = (RequestNumber(request), bytes::Bytes::from(vec![1; BLOCK_BYTES]));
@@ -61,25 +61,50 @@ fn a_merge_does_not_bring_back_a_tree_that_is_being_dropped() {
     }
 }
 
-#[test]
-fn a_merge_that_would_take_space_waits_while_the_pool_is_full() {
+/// Five loose blocks in each of two layers would need a whole unit together.
+fn with_growing_merge() -> World {
     let mut world = World::healthy(Options::quiet(2));
-    let primary = world.primary().unwrap();
-    let vtree = layer(0).chunk.vtree;
-    // Five loose blocks in each layer would need a whole unit together.
     for block in 0..10 {
         write_block(&mut world, LayerKey { snap_seq: SnapSeq(1 + block / 5), ..layer(0) }, block, block + 1);
         world.run(50, |_| false);
     }
+    world.nodes.iter_mut().for_each(|node| node.context.background.merges_locally = true);
+    world
+}
+
+/// The layers of each copy after a pass.
+fn layers_after(world: &mut World, pass: u64) -> Vec<usize> {
+    let vtree = layer(0).chunk.vtree;
     let volume = Volume { vtree, snap_seq: SnapSeq(2), ..Volume::default() };
+    let trees = Arc::new([(vtree, Arc::new(Tree::of([&volume])))].into());
+    world.step(world.primary().unwrap(), Event::Tidy { pass, trees });
+    world.run(3_000, |_| false);
+    world.nodes.iter().map(|node| node.store.layers().len()).collect()
+}
+
+#[test]
+fn a_merge_that_would_take_space_waits_while_the_pool_is_full() {
+    let mut world = with_growing_merge();
+    let primary = world.primary().unwrap();
     for (pass, aus, layers) in [(1, 0, 2), (2, 64, 1)] {
         let context = &mut world.nodes[primary].context;
-        context.background.merges_locally = true;
         context.background.room = MergeRoom::of_units(aus);
         let share = CreditGrant { aus, thick_aus: 0, journal_bytes: 8 << 20 };
         context.credits.set_share(device(primary), device(primary), share);
-        world.step(primary, Event::Tidy { pass, trees: Arc::new([(vtree, Arc::new(Tree::of([&volume])))].into()) });
-        world.run(3_000, |_| false);
-        assert!(world.nodes.iter().all(|node| node.store.layers().len() == layers), "pass {pass}");
+        assert_eq!(layers_after(&mut world, pass), [layers; 2], "pass {pass}");
+    }
+}
+
+#[test]
+fn a_merge_that_would_take_space_spares_a_fuller_secondary_unless_that_lacks_records() {
+    for (lacks_records, layers) in [(false, 2), (true, 1)] {
+        let mut world = with_growing_merge();
+        let primary = world.primary().unwrap();
+        let secondary = 1 - primary;
+        world.nodes[primary].context.background.peers_with_room.insert(server(secondary));
+        let room = &mut world.nodes[secondary].context.background.room;
+        room.growth_units = 0;
+        room.lacks_records = lacks_records;
+        assert_eq!(layers_after(&mut world, 1), [layers; 2]);
     }
 }
