@@ -94,7 +94,10 @@ impl Replica {
         });
         let Some((id, layer, question)) = answered else { return };
         match content.filter(|content| content.checksums == [question.checksum] && content.verify(1)) {
-            Some(good) => self.write_good_copy(cx, Purpose::Repair(id), layer, question.block, good),
+            Some(good) => {
+                self.check_again_later();
+                self.write_good_copy(cx, Purpose::Repair(id), layer, question.block, good);
+            }
             None => self.fetch_next(cx, id),
         }
     }

@@ -87,6 +87,17 @@ impl Replica {
         Some(&mut self.leader.as_mut()?.release.as_mut()?.check)
     }
 
+    /// A spare has supplied a block. At first the store serves it from memory, which proves nothing about its disk. So
+    /// the spare is released only after a later round.
+    pub(crate) fn check_again_later(&mut self) {
+        let now = self.now;
+        let Some(check) = self.check() else { return };
+        check.is_proof = false;
+        if matches!(check.stage, Stage::Due | Stage::Passed) {
+            check.end_round(now, 0);
+        }
+    }
+
     /// True if the check has passed.
     pub(super) fn advance_check(&mut self, cx: &mut Cx<'_>) -> bool {
         let now = self.now;
