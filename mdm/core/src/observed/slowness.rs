@@ -168,6 +168,11 @@ impl Slowness {
         self.suspects.iter().map(|device| (*device, &self.tracks[device]))
     }
 
+    /// The devices that were slow in the last window, in order.
+    pub(crate) fn slow_now(&self) -> impl Iterator<Item = (DeviceId, &Track)> {
+        self.tracks.iter().filter(|(_, track)| track.is_slow_now()).map(|(device, track)| (*device, track))
+    }
+
     /// The latency of most disks of a pool, if they are lastingly slow together.
     pub(crate) fn pool_latency_us(&self, pool: StoragePoolId) -> Option<u64> {
         self.pools.get(&pool).filter(|(recent, _)| recent.is_lasting()).map(|(_, latency_us)| *latency_us)

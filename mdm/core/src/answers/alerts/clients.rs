@@ -59,7 +59,12 @@ fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
         }
     };
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);
-    let remedies = if remedies.is_empty() { flapping_servers(facts, &volumes) } else { remedies };
+    let mut remedies = if remedies.is_empty() { flapping_servers(facts, &volumes) } else { remedies };
+    if remedies.is_empty() {
+        // A slow disk stays in use if it has last copies, and its bad sectors can hold a chunk for long.
+        let has_volume = |pool| volumes.iter().any(|volume| volume.pool == pool);
+        remedies.extend(super::slow::remedy_for_requests(facts, |row| row.copies > 0 && has_volume(row.device.pool)));
+    }
     if remedies.is_empty() {
         let log = facts.view.observed.launcher.log(Daemon::of(state, client).program);
         let remedy = format!("check the load with `scli top`, and the log of {object} ({log})");

@@ -38,6 +38,14 @@ pub(super) fn remedy_for_learners(facts: &Facts<'_>, groups: &BTreeSet<PgId>) ->
     awaited.find_map(|(row, track)| of_device(facts, row, &track)?.remedies.first().copied())
 }
 
+/// What helps if requests hang while a device with their data is slow. They can hang before it deserves the mark.
+pub(super) fn remedy_for_requests(facts: &Facts<'_>, has_data: impl Fn(&Row<'_>) -> bool) -> Option<Remedy> {
+    facts.view.observed.slowness.slow_now().find_map(|(device, track)| {
+        let row = facts.survey.row(device).filter(|row| row.is_fit && has_data(row))?;
+        of_device(facts, row, track)?.remedies.first().copied()
+    })
+}
+
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
     let slowness = &facts.view.observed.slowness;
     let mut objects = BTreeSet::new();
