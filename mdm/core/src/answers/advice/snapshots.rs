@@ -48,7 +48,7 @@ pub(super) fn advise(facts: &Facts<'_>, now_s: u64, question: &Question) -> Resu
 fn gains(facts: &Facts<'_>, removed: &BTreeSet<VolumeId>) -> Vec<Finding> {
     let trees = Forecast::all(facts.state, facts.view.observed, facts.survey, |own| removed.contains(&own.id));
     if trees.iter().flat_map(Forecast::snapshots).filter(|own| removed.contains(&own.id)).count() < removed.len() {
-        let text = "Not all data servers have measured this yet. Those before release 0.5.0 cannot.";
+        let text = "Not all data servers have measured this yet: ask again in a minute. It needs release 0.5.0 on all of them.";
         return vec![Finding::new("Frees", text)];
     }
     let words = |gain: Gain| format!("{} of space, and {}.", size(gain.freed_bytes()), entries(gain));

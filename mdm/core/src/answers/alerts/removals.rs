@@ -72,20 +72,49 @@ impl<'a> Step<'a> {
     }
 }
 
-/// One sentence. `None` if no snapshot of the pool is measured.
+/// What to say if no snapshot that can be removed frees anything.
+fn without_steps(facts: &Facts<'_>, trees: &[Forecast<'_>], shortage: Shortage) -> String {
+    let all = trees.iter().map(|tree| (tree, Step::of(tree, tree.snapshots().collect())));
+    let Some((tree, step)) =
+        all.filter(|(_, step)| shortage.relief(step.gain) > 0).max_by_key(|(_, step)| shortage.relief(step.gain))
+    else {
+        return "Removing snapshots would not help now".to_owned();
+    };
+    let held = step.shortened(tree, shortage).snapshots.into_iter().filter(|snapshot| !is_removable(facts, snapshot));
+    let names = named(held.map(|snapshot| &snapshot.name));
+    format!("Removing snapshots would not help as long as these are locked or in use: {names} (see `scli can remove`)")
+}
+
+fn is_removable(facts: &Facts<'_>, snapshot: &Volume) -> bool {
+    facts.state.check_removal_by_user(snapshot, facts.view.time_s).is_ok()
+}
+
+/// True if servers are working off earlier removals that free at least so much.
+fn is_coming_free(facts: &Facts<'_>, trees: &[Forecast<'_>], shortage: Shortage, gain: Gain) -> bool {
+    let mut servers = facts.view.observed.connected_records(facts.state);
+    servers.any(|(_, last)| last.heartbeat.extra.backlog.layers() > 0)
+        && shortage.relief(trees.iter().map(Forecast::due).sum()) >= shortage.relief(gain)
+}
+
+/// `None` if no snapshot of the pool is measured.
 pub(super) fn advice(facts: &Facts<'_>, pool: StoragePoolId, shortage: Shortage) -> Option<String> {
     let trees = Forecast::all(facts.state, facts.view.observed, facts.survey, |snapshot| snapshot.pool == pool);
     trees.iter().flat_map(Forecast::snapshots).next()?;
-    let is_removable = |snapshot: &&Volume| facts.state.check_removal_by_user(snapshot, facts.view.time_s).is_ok();
+    let is_removable = |snapshot: &&Volume| is_removable(facts, snapshot);
     let steps = trees.iter().map(|tree| (tree, Step::of(tree, tree.snapshots().filter(is_removable).collect())));
     let mut steps = Vec::from_iter(steps.filter(|(_, step)| shortage.relief(step.gain) > 0));
     if steps.is_empty() {
-        return Some("The snapshots that can be removed now would not help".to_owned());
+        return Some(without_steps(facts, &trees, shortage));
     }
     steps.sort_by_key(|(_, step)| Reverse(shortage.relief(step.gain)));
     let mut steps =
         Vec::from_iter(steps.into_iter().take(STEPS_MAX).map(|(tree, step)| step.shortened(tree, shortage)));
     steps.sort_by_key(|step| Reverse(shortage.relief(step.gain)));
+    let lead = if is_coming_free(facts, &trees, shortage, steps[0].gain) {
+        "Earlier removals are still being merged, so wait for the backlog first. After that, removing"
+    } else {
+        "Removing"
+    };
     let steps = Vec::from_iter(steps.iter().map(|step| step.text(facts, shortage)));
-    Some(format!("Removing these snapshots frees the most: {}", steps.join("; ")))
+    Some(format!("{lead} these snapshots frees the most: {}", steps.join("; ")))
 }

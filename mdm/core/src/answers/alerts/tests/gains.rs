@@ -98,7 +98,11 @@ fn nobody_is_advised_to_remove_a_locked_snapshot_or_those_that_free_nothing_besi
     let mut watch = with_snapshots(2, &[1]);
     watch.hear_gains(0..2, &watch.measured(&[(2, 0, 100, 1)]));
     watch.report(|report| report.full = true);
-    assert!(watch.alerts()[0].remedy.contains("would not help"), "{:?}", watch.alerts());
+    assert!(
+        watch.alerts()[0].remedy.contains("would not help as long as these are locked or in use: s1 ("),
+        "{:?}",
+        watch.alerts()
+    );
     let ask = |names: [&str; 2]| {
         let question = Question { plan: Plan::Remove, objects: names.map(Into::into).into() };
         watch.with_view(|state, view| advise(state, view, 0, &question))
@@ -106,4 +110,21 @@ fn nobody_is_advised_to_remove_a_locked_snapshot_or_those_that_free_nothing_besi
     let advice = ask(["s1", "s2"]).unwrap();
     assert!(!advice.may && advice.findings.last().unwrap().text.contains("200 MiB"), "{advice:?}");
     assert!(["data", "sds1", "nothing"].iter().all(|other| ask(["s2", other]).unwrap_err().message.contains(other)));
+}
+
+#[test]
+fn nobody_is_advised_to_remove_more_while_an_earlier_removal_is_freeing_space() {
+    let mut watch = with_snapshots(2, &[]);
+    watch.live.world.admin(AdminCommand::RemoveVolume { volume: "s1".into(), only_snapshot: true }).unwrap();
+    watch.hear_gains(0..2, &watch.measured(&[(1, 0, 100, 1), (2, 1, 10, 1)]));
+    for backlog in [5, 0] {
+        for device in watch.live.world.state.devices().values() {
+            let mut heartbeat = watch.live.world.heartbeat(device.sds);
+            heartbeat.devices = vec![DeviceReport { full: true, ..device_report(device.id, 4 * GIB, 0) }];
+            heartbeat.extra.backlog.merge_layers = backlog;
+            watch.live.observed.heartbeat(watch.live.now, heartbeat, 1200);
+        }
+        let remedy = watch.alerts().remove(0).remedy;
+        assert_eq!(remedy.contains("wait for the backlog first"), backlog > 0, "{remedy}");
+    }
 }
