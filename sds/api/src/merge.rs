@@ -5,8 +5,6 @@ use crate::blockmap::BlockMap;
 
 /// A segment with at most so many blocks may have no unit of its own.
 pub const SPARSE_BLOCKS_MAX: u16 = AU_BLOCKS / 2;
-/// A pack is worth compressing again when this part of its blocks is gone.
-const PACK_PART: u16 = 4;
 
 /// The space of a segment with so many blocks, in blocks, in a layer that shares units.
 pub const fn segment_space(blocks: u16) -> u16 {
@@ -37,9 +35,11 @@ impl MergeRoom {
         Self { growth_units: units, urgent_growth_units: units, loan_units: units, ..Self::default() }
     }
 
-    /// True if a merge that grows may take so many units.
-    pub fn allows_growth(self, units: u64) -> bool {
-        units <= if self.lacks_records { self.urgent_growth_units } else { self.growth_units }
+    /// True if a merge that grows may take so many units. `are_packed`: see [`LayerMaps::grows`].
+    pub fn allows_growth(self, units: u64, are_packed: [bool; 2]) -> bool {
+        // Small writes above a pack can merge with each other. The last record is not worth the units that it would cost.
+        let is_urgent = self.lacks_records && are_packed != [true, false];
+        units <= if is_urgent { self.urgent_growth_units } else { self.growth_units }
     }
 
     /// The room that both devices have.
@@ -116,10 +116,10 @@ impl LayerMaps {
     /// Those of its hidden blocks whose space comes free without a merge, if they are zeroed.
     pub fn freeable(self, hidden: BlockMap, is_packed: bool) -> BlockMap {
         let dead = self.present.intersection(hidden);
-        if is_packed && dead.count() * PACK_PART >= self.present.count() {
-            return dead;
-        }
-        let frees = |segment: &usize| !self.is_dense(*segment) || self.present.in_segment(*segment).is_within(&dead);
+        let frees = |segment: &usize| {
+            let is_loose = !is_packed && !self.is_dense(*segment);
+            is_loose || self.present.in_segment(*segment).is_within(&dead)
+        };
         (0..CHUNK_AUS).filter(frees).map(|segment| dead.in_segment(segment)).fold(BlockMap::EMPTY, BlockMap::union)
     }
 

@@ -6,7 +6,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::listing::FamilyKey;
-use sds_api::merge::{LayerMaps, segment_space};
+use sds_api::merge::{LayerMaps, MergeRoom, segment_space};
 
 use crate::journal::record::NO_AU;
 use crate::layer::{Effect, Layer};
@@ -64,10 +64,12 @@ impl Shape {
         }
     }
 
-    /// True if its merge with an older layer would decompress data, and take more space.
-    fn unpacks(self, older: Self) -> bool {
+    /// True if its merge with an older layer would decompress data, and the device has no room for that.
+    fn waits_for_room(self, older: Self, room: MergeRoom) -> bool {
         let are_packed = [older, self].map(|shape| !shape.cold.is_empty());
-        are_packed.contains(&true) && self.maps.grows(older.maps, are_packed)
+        are_packed.contains(&true)
+            && !room.allows_growth(CHUNK_AUS as u64, are_packed)
+            && self.maps.grows(older.maps, are_packed)
     }
 
     /// What it takes if it is not merged with the layers that hide these blocks.
@@ -102,8 +104,7 @@ impl Store {
     }
 
     /// Calls `note` with each layer that this one forms a [`mdm_api::gain::LayerPair`] with, and the gain of that pair.
-    /// `may_grow`: the device has room for merges that take space.
-    pub fn layer_gains(&self, key: LayerKey, may_grow: bool, mut note: impl FnMut(SnapSeq, Gain)) {
+    pub fn layer_gains(&self, key: LayerKey, room: MergeRoom, mut note: impl FnMut(SnapSeq, Gain)) {
         let Some(own) = self.layers.get(&key).map(Shape::of) else { return };
         let taken = own.taken(false);
         note(key.snap_seq, taken);
@@ -117,7 +118,7 @@ impl Store {
         let mut stays_apart = false;
         while let Some(layer) = older.next() {
             let (shape, between) = (Shape::of(layer), below.maps.hidden());
-            stays_apart = stays_apart || !may_grow && !is_thick && own.over(below).unpacks(shape);
+            stays_apart = stays_apart || !is_thick && own.over(below).waits_for_room(shape, room);
             below = below.over(shape);
             let is_lowest = older.peek().is_none();
             let merged = own.over(below);

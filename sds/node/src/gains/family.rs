@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use mdm_api::epoch::SnapSeq;
 use mdm_api::gain::Gain;
 use mdm_api::ids::{DeviceId, PgId};
-use sds_api::block::{CHUNK_AUS, ChunkId, LayerKey};
+use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
+use sds_api::merge::MergeRoom;
 use sds_store::store::Store;
 
 use crate::devices::Device;
@@ -26,9 +27,9 @@ pub(super) fn store(node: &Node, device: DeviceId) -> Option<&Store> {
 }
 
 /// The other copies of a group are taken to be as full as this one.
-fn may_grow(node: &Node, device: DeviceId) -> bool {
+fn room(node: &Node, device: DeviceId) -> MergeRoom {
     let open = node.devices.get(&device).and_then(Device::open);
-    open.is_some_and(|open| merge_room(&open.store.space(), open.store.primaries).allows_growth(CHUNK_AUS as u64))
+    open.map(|open| merge_room(&open.store.space(), open.store.primaries)).unwrap_or_default()
 }
 
 pub(super) struct FamilySample {
@@ -69,7 +70,7 @@ impl FamilySample {
         };
         let before = store.visits();
         if let Some(key) = self.pass(store.family_chunks(pg, self.key, self.next_chunk)) {
-            store.layer_gains(key, may_grow(node, device), |older, gain| *self.gains.entry(older).or_default() += gain);
+            store.layer_gains(key, room(node, device), |older, gain| *self.gains.entry(older).or_default() += gain);
         }
         GROUP_COST + self.stride.min(PASSED_MAX) + VISIT_COST * (store.visits() - before)
     }

@@ -15,9 +15,8 @@ impl Replica {
     pub(super) fn may_drop_empty_layers(&self, cx: &Cx<'_>) -> bool {
         let background = &cx.context.background;
         // Merge entries are newer than that release, so they also vouch for a server that is down.
-        let are_all_newer =
-            background.merges_locally || self.locations.keys().all(|device| self.knows_small_layers(cx, *device));
-        are_all_newer && !background.has_old_peer
+        background.merges_locally
+            || !background.has_old_peer && self.locations.keys().all(|device| self.knows_small_layers(cx, *device))
     }
 
     /// `touched`: chunks that may have changed since the page was made.

@@ -106,7 +106,7 @@ impl Replica {
         let situation = Situation {
             full_at: cx.context.background.full_at,
             is_healthy: self.is_healthy(),
-            may_grow: cx.context.background.room.allows_growth(CHUNK_AUS as u64),
+            may_grow: cx.context.background.room.allows_growth(CHUNK_AUS as u64, [false; 2]),
         };
         let plan = Plan::new(trees, self.now, situation, self.log.committed(), self.log.last().seq);
         let tidying = Tidying {

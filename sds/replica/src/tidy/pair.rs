@@ -77,7 +77,11 @@ impl Pair {
 
     /// True if the merged layer may take more space than both do now.
     pub(super) fn grows(&self) -> bool {
-        self.newer.maps.grows(self.older.maps, [self.older.is_packed, self.newer.is_packed])
+        self.newer.maps.grows(self.older.maps, self.are_packed())
+    }
+
+    pub(super) fn are_packed(&self) -> [bool; 2] {
+        [self.older.is_packed, self.newer.is_packed]
     }
 
     /// True if it would put much data into a layer that a volume writes to, and free little.
@@ -165,5 +169,6 @@ mod tests {
     fn without_a_merge_only_dead_units_and_dead_loose_blocks_come_free() {
         let pair = Pair { covered: (8..16).chain([33]).collect(), ..pair(0..36, (0..8).chain([20, 32])) };
         assert_eq!(pair.freeable(), (0..16).chain(32..34).collect());
+        assert_eq!(packed(pair, [true, false]).freeable(), (0..16).collect());
     }
 }

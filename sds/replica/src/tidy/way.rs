@@ -65,7 +65,7 @@ impl Replica {
         if let Some(direction) = without_data {
             return Way::Writes(direction);
         }
-        if grows && !room.allows_growth(units.into()) {
+        if grows && !room.allows_growth(units.into(), pair.are_packed()) {
             return Way::Leave(Reason::Grows);
         }
         let has_units = has_credit || pair.frees_what_it_takes() || room.loan_units >= units.into();
