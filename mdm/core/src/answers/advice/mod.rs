@@ -38,7 +38,11 @@ pub fn advise(state: &State, view: &LeaderView<'_>, now_s: u64, question: &Quest
     }
     let (mut parts, mut names) = (Parts::default(), Vec::new());
     for ObjectRef(text) in &question.objects {
-        let (before, own) = (parts.clone(), Parts::meant(state, &facts.hosts, question.plan, text)?);
+        let own = match Parts::meant(state, &facts.hosts, question.plan, text) {
+            Err(error) if question.plan == Plan::Remove => Err(snapshots::not_found(state, text, error)),
+            meant => meant,
+        }?;
+        let before = parts.clone();
         parts.extend(own.clone());
         // A host stands for its daemons.
         if parts != before {

@@ -14,6 +14,7 @@ use super::refused;
 use crate::answers::assessment::Facts;
 use crate::answers::forecast::{Forecast, entries};
 use crate::replicated::names::named;
+use crate::replicated::state::State;
 
 /// `None` if the question is not about snapshots. A name that also means a device or a daemon means that.
 pub(super) fn advise(facts: &Facts<'_>, now_s: u64, question: &Question) -> Result<Option<Advice>, CommandError> {
@@ -27,7 +28,7 @@ pub(super) fn advise(facts: &Facts<'_>, now_s: u64, question: &Question) -> Resu
     for object in &question.objects {
         match state.find_volume(object) {
             Ok(volume) if volume.snapshot_origin().is_some() => snapshots.insert(volume.id, volume),
-            Err(error) if !is_part(object) => return Err(error),
+            Err(error) if !is_part(object) => return Err(not_found(state, &object.0, error)),
             _ => {
                 let message = format!("'{}' is not a snapshot", object.0);
                 return Err(CommandError::new(ErrorCode::InvalidArgument, message, "ask about the snapshots alone"));
@@ -45,10 +46,29 @@ pub(super) fn advise(facts: &Facts<'_>, now_s: u64, question: &Question) -> Resu
     Ok(Some(advice))
 }
 
+/// Words the error for a name that means nothing whose removal can be checked.
+pub(super) fn not_found(state: &State, name: &str, error: CommandError) -> CommandError {
+    if !matches!(error.code, ErrorCode::DeviceNotFound | ErrorCode::VolumeNotFound) {
+        return error;
+    }
+    let (message, remedy) = if state.find_volume(&name.into()).is_ok() {
+        (
+            format!("'{name}' is a volume, not a snapshot or a device"),
+            "`scli volume list` shows how much space it takes",
+        )
+    } else if state.volumes.trash().any(|(_, trashed)| trashed.name == name) {
+        (format!("'{name}' is in the trash"), "`scli trash list` shows what it holds")
+    } else {
+        let remedy = "`scli device list` and `scli snapshot list` show all";
+        (format!("Could not find the device or snapshot '{name}'"), remedy)
+    };
+    CommandError::new(error.code, message, remedy)
+}
+
 fn gains(facts: &Facts<'_>, removed: &BTreeSet<VolumeId>) -> Vec<Finding> {
     let trees = Forecast::all(facts.state, facts.view.observed, facts.survey, |own| removed.contains(&own.id));
     if trees.iter().flat_map(Forecast::snapshots).filter(|own| removed.contains(&own.id)).count() < removed.len() {
-        let text = "Not all data servers have measured this yet: ask again in a minute. It needs release 0.5.0 on all of them.";
+        let text = "Not all data servers have measured this yet: ask again in a minute. Servers before release 0.5.0 never do.";
         return vec![Finding::new("Frees", text)];
     }
     let words = |gain: Gain| format!("{} of space, and {}.", size(gain.freed_bytes()), entries(gain));

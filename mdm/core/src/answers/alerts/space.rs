@@ -10,7 +10,7 @@ use mdm_api::text::size;
 
 use super::Problem;
 use super::remedies::FREE_SPACE;
-use super::removals::{self, Shortage};
+use super::removals::{self, Outlook, Shortage};
 use crate::answers::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts};
 use crate::observed::healing;
 use crate::replicated::state::FaultUnit;
@@ -25,7 +25,10 @@ const OVERPROMISED: &str = "pool_overpromised";
 const TABLE_FILLING_PERCENT: u64 = 60;
 /// Advised devices bring the chunk tables down to this level.
 const TABLE_ADVISED_PERCENT: u64 = 50;
-const FREE_TABLE: &str = "Or remove snapshots (`scli snapshot remove`) or volumes, which frees the chunk table";
+const FREE_TABLE: &str = "Or remove snapshots (`scli snapshot remove`), clones or volumes, which frees the chunk table";
+/// These replace the usual advice where snapshots are known to free too little.
+const FREE_SPACE_OF_VOLUMES: &str = "Or free unused blocks (`fstrim`), or remove volumes";
+const FREE_TABLE_OF_VOLUMES: &str = "Or remove clones or volumes, which frees the chunk table";
 
 pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     // A pool that is nearly full, or that has lost copies already, needs no warning about the next failure.
@@ -46,15 +49,24 @@ fn mention_reservations(own: &PoolFacts<'_>, problem: Problem) -> Problem {
     problem.note("A thick volume frees its unused space only if it becomes thin (`scli volume set-provisioning`)")
 }
 
-fn mention_snapshots(facts: &Facts<'_>, pool: StoragePoolId, shortage: Shortage, problem: Problem) -> Problem {
+fn mention_snapshots(facts: &Facts<'_>, own: &PoolFacts<'_>, shortage: Shortage, mut problem: Problem) -> Problem {
+    let pool = own.pool.id;
     let is_snapshot = |volume: &Volume| volume.pool == pool && !volume.removing && volume.snapshot_origin().is_some();
     let needs_space = problem.remedies.iter().any(|remedy| matches!(remedy, Remedy::AddSpace { .. }));
     if !needs_space || !facts.state.volumes().values().any(is_snapshot) {
         return problem;
     }
-    let problem = problem.note("A trim frees nothing that a snapshot still shows");
-    match removals::advice(facts, pool, shortage) {
-        Some(advice) => problem.note(&advice),
+    let advises_trim = table_percent(facts, pool) < TABLE_FILLING_PERCENT;
+    if advises_trim {
+        problem = problem.note("A trim frees nothing that a snapshot still shows");
+    }
+    match removals::advice(facts, own, shortage) {
+        Some(Outlook::Helps(advice)) => problem.note(&advice),
+        Some(Outlook::DoesNotHelp(reason)) => {
+            let instead = if advises_trim { FREE_SPACE_OF_VOLUMES } else { FREE_TABLE_OF_VOLUMES };
+            problem.alert.remedy = problem.alert.remedy.replace(FREE_SPACE, instead);
+            problem.note(&reason)
+        }
         None => problem,
     }
 }
@@ -97,7 +109,7 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let problem = |severity, code, message, shortage| {
         let object = format!("storage pool {}", pool.name);
         let problem = Problem::new(facts, severity, code, object, message, own.relief(facts, space));
-        mention_snapshots(facts, pool.id, shortage, problem)
+        mention_snapshots(facts, own, shortage, problem)
     };
     let full = own.full_devices.len();
     let writes =
@@ -110,7 +122,8 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
             tables if tables == full => (Shortage::Table, "chunk table entries"),
             _ => (Shortage::Space, "space and of chunk table entries"),
         };
-        let mut message = format!("{devices} full: {writes} hang until space is free. The pool is short of {lacking}");
+        let until = if shortage == Shortage::Space { " until space is free" } else { "" };
+        let mut message = format!("{devices} full: {writes} hang{until}. The pool is short of {lacking}");
         if places >= FILLING_PERCENT {
             message += &format!(". A device has used {places} % of its chunk table");
         }
@@ -193,7 +206,7 @@ fn filling_table(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
         let remedies = own.relief(facts, more_table(own, percent));
         let problem =
             Problem::new(facts, Severity::Warning, "chunk_table_filling", object, table_message(percent), remedies);
-        mention_snapshots(facts, own.pool.id, Shortage::Table, problem)
+        mention_snapshots(facts, own, Shortage::Table, problem)
     })
 }
 

@@ -11,11 +11,14 @@ use crate::answers::advice::advise;
 
 /// Two servers, and so many snapshots of one volume. Those in `locked` cannot be removed.
 fn with_snapshots(count: u64, locked: &[u64]) -> Watch {
+    with_named_snapshots((1..=count).map(|number| format!("s{number}")), locked)
+}
+
+fn with_named_snapshots(names: impl IntoIterator<Item = String>, locked: &[u64]) -> Watch {
     let mut watch = Watch::new(2);
-    for number in 1..=count {
+    for (number, name) in (1..).zip(names) {
         let lock = locked.contains(&number).then(|| (LOCK_LABEL.to_owned(), "+86400".to_owned()));
-        let snapshot =
-            NewSnapshot { volume: "data".into(), name: format!("s{number}"), labels: BTreeMap::from_iter(lock) };
+        let snapshot = NewSnapshot { volume: "data".into(), name, labels: BTreeMap::from_iter(lock) };
         let add = AdminCommand::AddSnapshots { snapshots: vec![snapshot], is_clone: false, is_read_only: true };
         watch.live.world.admin(add).unwrap();
         watch.live.pass(1000);
@@ -89,7 +92,54 @@ fn a_full_pool_names_the_snapshots_that_free_what_it_lacks() {
         });
         let alert = watch.alerts().remove(0);
         assert!(alert.message.contains(shortage) && alert.remedy.contains(step), "{alert:?}");
-        assert!(alert.remedy.contains("A trim frees nothing"), "{alert:?}");
+        assert_eq!(alert.remedy.contains("A trim frees nothing"), alert.remedy.contains("fstrim"), "{alert:?}");
+        assert_eq!(alert.message.contains("until space is free"), used == 4 * GIB, "{alert:?}");
+    }
+}
+
+/// The remedy of a full pool with these snapshots, and with these pairs in each half of its groups.
+fn remedy_with(names: &str, pairs: &[(u64, u64, i64, i64)]) -> String {
+    let mut watch = with_named_snapshots(names.split(' ').map(str::to_owned), &[]);
+    watch.hear_gains(0..2, &watch.measured(pairs));
+    watch.report(|report| (report.full, report.used_bytes, report.free_bytes) = (true, 4 * GIB, 0));
+    watch.alerts().remove(0).remedy
+}
+
+#[test]
+fn a_range_in_the_advice_hides_no_snapshot_with_another_name() {
+    for (names, step) in [
+        ("s1 s2 audit s3 s4 s5", "most: the 5 removable snapshots of data from s1 to s5, audit (about"),
+        ("a b c d e f", "most: a, b, c, d, e, f (about"),
+        ("a b c d e f g h i", "most: the 9 removable snapshots of data from a to i, whatever their names (about"),
+    ] {
+        let remedy = remedy_with(names, &[(names.split(' ').count() as u64, 0, 100, 1)]);
+        assert!(remedy.contains(step), "{remedy}");
+    }
+}
+
+#[test]
+fn the_advice_spares_the_snapshots_that_add_nothing() {
+    for (pairs, step) in
+        [(&[(4, 2, 100, 1)][..], "most: c, d (about 200"), (&[(1, 0, 50, 1), (4, 3, 50, 1)], "most: a, d (")]
+    {
+        let remedy = remedy_with("a b c d e", pairs);
+        assert!(remedy.contains(step), "{remedy}");
+    }
+}
+
+#[test]
+fn nobody_is_advised_to_remove_snapshots_that_free_next_to_nothing() {
+    let remedy = remedy_with("a b", &[(2, 0, 1, 1)]);
+    assert!(remedy.ends_with("Removing snapshots would not help now") && !remedy.contains("oldest"), "{remedy}");
+}
+
+#[test]
+fn a_question_about_a_removal_says_what_a_wrong_name_means() {
+    let watch = with_snapshots(1, &[]);
+    for (name, words) in [("data", "'data' is a volume"), ("S1", "the device or snapshot 'S1'")] {
+        let question = Question { plan: Plan::Remove, objects: vec![name.into()] };
+        let error = watch.with_view(|state, view| advise(state, view, 0, &question)).unwrap_err();
+        assert!(error.message.contains(words), "{error}");
     }
 }
 
@@ -116,8 +166,8 @@ fn nobody_is_advised_to_remove_a_locked_snapshot_or_those_that_free_nothing_besi
 fn nobody_is_advised_to_remove_more_while_an_earlier_removal_is_freeing_space() {
     let mut watch = with_snapshots(2, &[]);
     watch.live.world.admin(AdminCommand::RemoveVolume { volume: "s1".into(), only_snapshot: true }).unwrap();
-    watch.hear_gains(0..2, &watch.measured(&[(1, 0, 100, 1), (2, 1, 10, 1)]));
-    for backlog in [5, 0] {
+    for (backlog, further_mib) in [(5, 1), (5, 50), (0, 1), (0, 50)] {
+        watch.hear_gains(0..2, &watch.measured(&[(1, 0, 100, 1), (2, 1, further_mib, 1)]));
         for device in watch.live.world.state.devices().values() {
             let mut heartbeat = watch.live.world.heartbeat(device.sds);
             heartbeat.devices = vec![DeviceReport { full: true, ..device_report(device.id, 4 * GIB, 0) }];
