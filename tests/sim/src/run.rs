@@ -205,6 +205,11 @@ impl World {
         if self.is_redundant() {
             // The system's own comparison must come to the same result.
             let found = if is_excused { Vec::new() } else { self.differences()? };
+            // Primaries drop and merge layers without any client, and a crash may leave such an entry in one copy.
+            self.wait(ANSWERED_WITHIN, "entries stay uncommitted", |world| {
+                let mut leaders = world.data_nodes().flat_map(|server| server.leaders());
+                leaders.all(|(.., replica)| replica.committed() == replica.last())
+            })?;
             self.compare_copies(outcome).map_err(|text| format!("{text}; the system itself has found {found:?}"))?;
             if !found.is_empty() {
                 return Err(format!("I23: the system says that copies differ, and they are alike: {found:?}"));
