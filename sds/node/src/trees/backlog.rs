@@ -62,13 +62,18 @@ impl Node {
         backlog
     }
 
-    /// Groups hold equal parts of each volume. So one that waits has at least as much to merge as the running one.
+    /// Groups hold equal parts of each volume. One that waits has its part of the removals since its last pass. If it waits for
+    /// another reason, it has about as much to merge as the running one.
     fn merges_left(&self, device: DeviceId, running: PgId, due: &DueMerges) -> u64 {
         let merges = self.replica(running, device).and_then(|replica| replica.merge_backlog()).unwrap_or_default();
         let groups = || self.groups.iter().filter(|(_, own, _)| *own == device);
-        let waiting = || groups().filter(|(pg, _, group)| self.due_term(*pg, group).is_some());
-        let unseen: u64 = waiting().filter_map(|(pg, _, group)| due.unseen(pg, group)).sum();
-        let planned = merges.planned * waiting().filter(|(pg, ..)| *pg != running).count() as u64;
-        merges.left + planned.max(unseen / groups().count().max(1) as u64)
+        let (mut unseen, mut others) = (0, 0);
+        for (pg, _, group) in groups().filter(|(pg, _, group)| self.due_term(*pg, group).is_some()) {
+            match due.unseen(pg, group) {
+                Some(count @ 1..) => unseen += count,
+                _ => others += u64::from(pg != running),
+            }
+        }
+        merges.left + merges.planned * others + unseen / groups().count().max(1) as u64
     }
 }

@@ -144,11 +144,8 @@ pub fn many_snapshots(world: &mut World) -> Figures {
     world.until("all layers are merged", |world| world.servers.iter().all(|server| server.records() == left))?;
     Ok(vec![
         figure("merges that are due after the last removal", due as f64, Unlimited),
-        figure(
-            "% by which the backlog differs from that",
-            (100 * shown.abs_diff(due) / due.max(1)) as f64,
-            AtMost(20.0),
-        ),
+        figure("merges that the backlog shows then", shown as f64, Unlimited),
+        figure("% by which the two differ", (100 * shown.abs_diff(due) / due.max(1)) as f64, AtMost(20.0)),
         figure("seconds until all are done", (world.now.ms_since(began) / 1000) as f64, Unlimited),
     ])
 }
