@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
+use sds_api::block::LayerKey;
 use sds_api::open::OPEN_VERSION;
 
 use super::copies::{Block, Blocks, Copy};
@@ -49,6 +50,14 @@ impl World {
         lost.unwrap_or_default()
     }
 
+    /// True if the leader is deleting, or has deleted, every volume that shows the layer.
+    fn is_removed(&self, layer: LayerKey) -> bool {
+        self.state().is_some_and(|state| {
+            let mut tree = state.volumes().values().filter(|volume| volume.vtree == layer.chunk.vtree);
+            !tree.any(|volume| !volume.removing && volume.shows(layer.snap_seq))
+        })
+    }
+
     /// Those of the blocks that one of the devices has.
     fn found_on(&self, pg: PgId, lost: &BTreeSet<Block>, devices: &[DeviceId]) -> BTreeMap<Block, DeviceId> {
         let found = |device: &DeviceId| {
@@ -79,6 +88,8 @@ impl World {
             return Ok(());
         }
         let mut lost = self.lost_blocks(&config);
+        // The drop of a removed layer may reach the disk of a learner before that of its primary.
+        lost.retain(|(layer, ..)| !self.is_removed(*layer));
         let spared = self.found_on(pg, &lost, &Vec::from_iter(config.holders().skip(config.isr.len())));
         lost.retain(|block| !spared.contains_key(block));
 
