@@ -64,6 +64,8 @@ pub enum Feature {
     UncountedLabels,
     /// A restored volume gets the policies of its original.
     InheritedPolicies,
+    /// A text that is the name of one server or client, and the address of others, means that one.
+    NamesBeforeAddresses,
 }
 
 impl Feature {
@@ -96,6 +98,7 @@ impl Feature {
             Shares => (22, 10, [0, 4]),
             UncountedLabels => (23, 1, [0, 5]),
             InheritedPolicies => (24, 1, [0, 5]),
+            NamesBeforeAddresses => (25, 1, [0, 5]),
         }
     }
 

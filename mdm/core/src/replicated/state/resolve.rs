@@ -5,6 +5,7 @@
 
 use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{
     DeviceId, FaultSetId, Guid, MdmId, ProtectionDomainId, SdcId, SdsId, StoragePoolId, UserId, VolumeId,
 };
@@ -113,7 +114,7 @@ impl State {
         "storage pool"
     );
     resolve!(
-        find_sds,
+        find_sds_by_any_text,
         sds,
         SdsId,
         Sds,
@@ -135,7 +136,7 @@ impl State {
         "device"
     );
     resolve!(
-        find_sdc,
+        find_sdc_by_any_text,
         sdcs,
         SdcId,
         Sdc,
@@ -145,6 +146,22 @@ impl State {
         "`scli sdc list` shows all, and `scli nvme-host list` the NVMe hosts",
         "SDC"
     );
+
+    /// The data servers of one host have the same address, and the first is often called like that host.
+    pub(crate) fn find_sds(&self, reference: &ObjectRef) -> Result<&Sds, CommandError> {
+        let named = || self.sds.values().find(|sds| sds.name == reference.0);
+        self.find_sds_by_any_text(reference).or_else(|error| self.by_name_alone(named).ok_or(error))
+    }
+
+    /// So have the data client and the replicator of one host.
+    pub(crate) fn find_sdc(&self, reference: &ObjectRef) -> Result<&Sdc, CommandError> {
+        let named = || self.sdcs.values().find(|sdc| sdc.name.as_ref() == Some(&reference.0));
+        self.find_sdc_by_any_text(reference).or_else(|error| self.by_name_alone(named).ok_or(error))
+    }
+
+    fn by_name_alone<T>(&self, named: impl FnOnce() -> Option<T>) -> Option<T> {
+        self.follows(Feature::NamesBeforeAddresses).then(named).flatten()
+    }
 
     pub(crate) fn find_volume(&self, reference: &ObjectRef) -> Result<&Volume, CommandError> {
         let is_named = |volume: &Volume, text: &str| !volume.is_removed() && volume.name == text;
@@ -212,4 +229,23 @@ fn is_sdc(sdc: &Sdc, text: &str) -> bool {
     sdc.name.as_deref() == Some(text)
         || text.parse::<Guid>().is_ok_and(|guid| guid == sdc.guid)
         || sdc.nvme.as_ref().map_or_else(|| is_at(&sdc.address, text), |host| host.nqn == text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[test]
+    fn a_name_wins_over_the_addresses_of_others_once_all_managers_know_that() {
+        let mut world = World::new(2, 0, 2, 8);
+        let servers = Vec::from_iter(world.state.sds().values().map(|sds| (sds.id, sds.name.clone())));
+        let (id, name) = &servers[0];
+        world.move_server(servers[1].0, &format!("{name}:7073"));
+        let found = |state: &State| state.find_sds(&name.as_str().into()).ok().map(|sds| sds.id);
+        world.state.log_rules = Feature::NamesBeforeAddresses.log_rules();
+        assert_eq!(found(&world.state), Some(*id));
+        world.state.log_rules -= 1;
+        assert_eq!(found(&world.state), None);
+    }
 }
