@@ -1,4 +1,4 @@
-//! Sockets, name resolution, clocks and locks of a host. This crate knows no protocol and no certificate, so the NBD server and
+//! Sockets, name resolution, clocks, locks and small files of a host. This crate knows no protocol and no certificate, so the NBD server and
 //! the data path can use it without the client of the metadata manager.
 
 pub mod admission;
@@ -10,8 +10,10 @@ pub mod mtu;
 pub mod resolve;
 pub mod same_host;
 pub mod search;
+pub mod small_file;
 pub mod socket;
 mod tcp;
+pub mod version;
 
 pub use lock::{LOCK_TIMEOUT, lock_within};
 pub use tcp::{tolerate_stall, tune};

@@ -47,6 +47,10 @@ pub enum EntryKind {
 }
 
 impl Format {
+    pub(super) fn is_chat(self) -> bool {
+        matches!(self, Self::Slack | Self::Teams)
+    }
+
     pub(super) fn content_type(self) -> &'static str {
         if self == Self::Text { "text/plain; charset=utf-8" } else { "application/json" }
     }
@@ -87,20 +91,47 @@ pub(super) fn firing(alert: &Alert, system: &str) -> Value {
     })
 }
 
-/// The severity is part of an alert's identity there, so a change ends the alert with the other one.
-pub(super) fn transitions(event: &Event, system: &str, may_fire: bool) -> Vec<Value> {
-    let with = |severity| {
+/// The severity is part of an alert's identity there, so a change ends the alert with the severity `before`. Alertmanager announces
+/// every end, so only alerts are ended that `is_sent`.
+pub(super) fn transitions(
+    event: &Event,
+    before: Option<Severity>,
+    system: &str,
+    is_sent: impl Fn(Severity) -> bool,
+) -> Vec<Value> {
+    let own = (event.alert.severity, if event.is_over { "endsAt" } else { "startsAt" });
+    let replaced = before.filter(|before| *before != event.alert.severity).map(|before| (before, "endsAt"));
+    let with = |(severity, field): (Severity, &str)| {
         let mut alert = firing(&Alert { severity, ..event.alert.clone() }, system);
-        let fires = may_fire && !event.is_over && severity == event.alert.severity;
-        alert[if fires { "startsAt" } else { "endsAt" }] = moment(event.at_s).into();
+        alert[field] = moment(event.at_s).into();
         alert
     };
-    [Severity::Warning, Severity::Critical].map(with).into()
+    replaced.into_iter().chain([own]).filter(|(severity, _)| is_sent(*severity)).map(with).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_alert_that_was_sent_is_ended() {
+        use Severity::{Critical, Warning};
+        let sent = |before, severity, is_over, least: &[Severity]| {
+            let [code, object, message, remedy] = Default::default();
+            let event = Event { number: 1, at_s: 0, is_over, alert: Alert { severity, code, object, message, remedy } };
+            let alerts = transitions(&event, before, "", |severity| least.contains(&severity));
+            let word = |alert: &Value| if alert["endsAt"].is_null() { "fires" } else { "ends" };
+            let said =
+                alerts.iter().map(|alert| format!("{} {}", alert["labels"]["severity"].as_str().unwrap(), word(alert)));
+            Vec::from_iter(said).join(", ")
+        };
+        let all = [Warning, Critical];
+        assert_eq!(sent(None, Warning, false, &all), "warning fires");
+        assert_eq!(sent(Some(Warning), Critical, false, &all), "warning ends, critical fires");
+        assert_eq!(sent(Some(Warning), Critical, false, &[Critical]), "critical fires");
+        assert_eq!(sent(Some(Critical), Warning, false, &[Critical]), "critical ends");
+        assert_eq!(sent(Some(Critical), Critical, true, &all), "critical ends");
+    }
 
     #[test]
     fn names_stay_text_in_every_format() {

@@ -10,6 +10,7 @@ mod rejections;
 mod send;
 mod tester;
 mod text;
+mod throttling;
 mod webhook;
 
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ pub(crate) use pending::Pending;
 use rejections::{Rejected, Rejections};
 use send::Address;
 pub(crate) use tester::Tester;
+use throttling::Throttled;
 
 /// Pauses after failures: each twice as long as the one before, until something is taken.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -164,7 +166,7 @@ async fn pass_on(receiver: Address, inbox: mpsc::Sender<Input>, mut newest: watc
     let (mut got, mut pause, mut is_refused) = (0, PAUSE, false);
     let mut rejections = Rejections::default();
     let repeats = to == Receiver::Webhook && receiver.config.webhook_format == Some(Format::Alertmanager);
-    let mut next_repeat = Instant::now();
+    let (mut next_repeat, mut was_leaderless) = (Instant::now(), false);
     loop {
         newest.mark_unchanged();
         if let Some(reason) = rejections.take_change(clock::now())
@@ -179,10 +181,14 @@ async fn pass_on(receiver: Address, inbox: mpsc::Sender<Input>, mut newest: watc
         }
         let Ok(pending) = pending.await else { return };
         if pending.entries.is_empty() {
-            if let Err(error) = receiver.repeat(&pending).await {
+            // Without a leader, Alertmanager would resolve all alerts. A member that has just started may know old ones.
+            if (was_leaderless || !pending.is_leaderless)
+                && let Err(error) = receiver.repeat(&pending).await
+            {
                 tracing::warn!(host, "cannot repeat the open alerts: {error:#}");
             }
             if wants_open || !repeats {
+                was_leaderless = pending.is_leaderless;
                 next_repeat = Instant::now() + REPEAT;
             }
             if let Ok(Err(_)) = tokio::time::timeout_at(next_repeat, newest.changed()).await {
@@ -212,7 +218,7 @@ async fn pass_on(receiver: Address, inbox: mpsc::Sender<Input>, mut newest: watc
             Ok(()) if std::mem::take(&mut is_refused) => tracing::info!(host, "events are delivered again"),
             Ok(()) => {}
             // Some take one for each connection.
-            Err(_) if got > before => {}
+            Err(error) if got > before && !error.is::<Throttled>() => {}
             Err(error) => {
                 let reason = format!("{error:#}");
                 if !std::mem::replace(&mut is_refused, true) {
@@ -221,7 +227,8 @@ async fn pass_on(receiver: Address, inbox: mpsc::Sender<Input>, mut newest: watc
                 if inbox.send(Input::Event(Event::NotDelivered { to, reason })).await.is_err() {
                     return;
                 }
-                tokio::time::sleep(pause).await;
+                let asked = error.downcast_ref::<Throttled>().map(|throttled| throttled.pause);
+                tokio::time::sleep(pause.max(asked.unwrap_or_default())).await;
                 pause = (2 * pause).min(PAUSE_MAX);
             }
         }

@@ -1,6 +1,6 @@
 //! What a receiver still has to get, and which of it the filter of a webhook passes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mdm_api::command::{Alert, Severity};
 use mdm_api::event::{Event, EventFilter};
@@ -13,18 +13,25 @@ use super::{EntryKind, EventsConfig, Format, MinSeverity};
 pub(crate) struct Pending {
     pub(super) system: String,
     pub(super) entries: Vec<Entry>,
-    /// The numbers of the events with which an alert has stopped being critical.
-    pub(super) after_critical: BTreeSet<u64>,
-    /// The alerts that are neither over nor muted, if they were asked for and this member leads.
+    /// By the number of an event, the severity that its alert had until then.
+    pub(super) before: BTreeMap<u64, Severity>,
+    /// The alerts that are neither over nor muted, if they were asked for and no other member leads.
     pub(super) open: Vec<Alert>,
+    /// True if this member knows of no leader.
+    pub(super) is_leaderless: bool,
 }
 
 impl Pending {
     pub(crate) fn of(node: &Node, to: Receiver, got: u64, wants_open: bool) -> Self {
         let state = node.state();
         let system = state.system().map(|record| record.system.name.clone()).unwrap_or_default();
-        let mut pending = Self { system, entries: node.entries_for(to, got), ..Self::default() };
-        let open = if wants_open && node.newest_entry() > 0 { state.unmuted_alerts() } else { BTreeMap::new() };
+        let is_leaderless = node.leader_address().is_none();
+        let mut pending = Self { system, entries: node.entries_for(to, got), is_leaderless, ..Self::default() };
+        let open = if wants_open && (is_leaderless || node.newest_entry() > 0) {
+            state.unmuted_alerts()
+        } else {
+            BTreeMap::new()
+        };
         if !open.is_empty() || pending.entries.iter().any(|entry| matches!(entry, Entry::Event(_))) {
             pending.read_history(state.events(&EventFilter::default(), 0), open);
         }
@@ -35,7 +42,7 @@ impl Pending {
         let mut begun: BTreeMap<AlertKey, Alert> = BTreeMap::new();
         for Event { number, is_over, alert, .. } in events {
             let before = if is_over { begun.remove(&key(&alert)) } else { begun.insert(key(&alert), alert) };
-            self.after_critical.extend(before.filter(|alert| alert.severity == Severity::Critical).map(|_| number));
+            self.before.extend(before.map(|alert| (number, alert.severity)));
         }
         for (key, severity) in open {
             let known = begun.remove(&key);
@@ -52,14 +59,15 @@ impl Pending {
             Entry::Audit(_) => has_kind(EntryKind::Change) && config.webhook_format != Some(Format::Alertmanager),
             Entry::Event(event) => {
                 has_kind(EntryKind::Alert)
-                    && (is_severe_enough(config, &event.alert) || self.after_critical.contains(&event.number))
+                    && (is_severe_enough(config, event.alert.severity)
+                        || self.before.get(&event.number) == Some(&Severity::Critical))
             }
         })
     }
 }
 
-pub(super) fn is_severe_enough(config: &EventsConfig, alert: &Alert) -> bool {
-    config.webhook_severity != Some(MinSeverity::Critical) || alert.severity == Severity::Critical
+pub(super) fn is_severe_enough(config: &EventsConfig, severity: Severity) -> bool {
+    config.webhook_severity != Some(MinSeverity::Critical) || severity == Severity::Critical
 }
 
 #[cfg(test)]

@@ -199,6 +199,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_chat_service_gets_one_message_a_second_and_may_ask_for_a_pause() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = format!("http://{}/hook", listener.local_addr().unwrap()).parse().unwrap();
+        let answers = ["HTTP/1.0 200 OK\r\n\r\n", "HTTP/1.0 429 Later\r\nRetry-After: 30\r\n\r\n"];
+        let answering = answering(answers.map(str::to_owned).into(), listener);
+        let address =
+            Address { to: Receiver::Webhook, uri, config: toml::from_str("webhook_format = 'slack'").unwrap() };
+        let (mut got, began) = (0, std::time::Instant::now());
+        address.send(&pending(&[1, 2]), &mut got).await.unwrap();
+        assert!(got == 1 && began.elapsed() >= Duration::from_secs(1));
+        let error = address.send(&pending(&[2]), &mut got).await.unwrap_err();
+        assert_eq!(error.downcast::<crate::events::Throttled>().unwrap().pause, Duration::from_secs(30));
+        answering.join().unwrap();
+    }
+
+    #[tokio::test]
     async fn a_rejected_event_is_not_delivered_and_a_rejected_test_fails() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let uri = format!("http://{}/hook", listener.local_addr().unwrap()).parse().unwrap();

@@ -3,12 +3,13 @@
 //! Always true: an event counts as taken only if the service has answered the request that held it.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use hyper::Uri;
 use mdm_api::command::{Alert, Severity};
 use mdm_core::events::Entry;
-use reqwest::header::{CONTENT_TYPE, LOCATION};
+use reqwest::header::{CONTENT_TYPE, LOCATION, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
 use serde_json::Value;
@@ -19,6 +20,7 @@ use super::pending::is_severe_enough;
 use super::rejections::Rejected;
 use super::send::TIMEOUT;
 use super::text::TestMessage;
+use super::throttling::{CHAT_PAUSE, Throttled};
 use super::{EventsConfig, Pending, text};
 
 /// The longest answer that is read.
@@ -44,15 +46,23 @@ impl<'a> Webhook<'a> {
         self.config.webhook_format.unwrap_or_default()
     }
 
-    /// Posts entries in order. `got` follows what has been taken, or was not wanted.
+    /// Posts entries in order, and only the first to a chat service. `got` follows what has been taken, or was not wanted.
     pub(super) async fn post_all(&self, pending: &Pending, got: &mut u64) -> anyhow::Result<()> {
         for entry in pending.wanted(self.config) {
             let alerts = match entry {
-                Entry::Event(event) => transitions(event, &pending.system, is_severe_enough(self.config, &event.alert)),
+                Entry::Event(event) => {
+                    let before = pending.before.get(&event.number).copied();
+                    transitions(event, before, &pending.system, |severity| is_severe_enough(self.config, severity))
+                }
                 Entry::Audit(_) => Vec::new(),
             };
             self.deliver(entry.number(), &self.format().body(text::json(entry, &pending.system), alerts)).await?;
             *got = entry.number();
+            if self.format().is_chat() {
+                // A batch would take minutes, and the next leader would repeat all of it.
+                tokio::time::sleep(CHAT_PAUSE).await;
+                return Ok(());
+            }
         }
         *got = pending.entries.last().map_or(*got, Entry::number);
         Ok(())
@@ -60,7 +70,7 @@ impl<'a> Webhook<'a> {
 
     /// Tells Alertmanager that these alerts are still open.
     pub(super) async fn repeat(&self, pending: &Pending) -> anyhow::Result<()> {
-        let open = pending.open.iter().filter(|alert| is_severe_enough(self.config, alert));
+        let open = pending.open.iter().filter(|alert| is_severe_enough(self.config, alert.severity));
         self.deliver(0, &Value::from_iter(open.map(|alert| firing(alert, &pending.system))).to_string()).await
     }
 
@@ -85,6 +95,9 @@ impl<'a> Webhook<'a> {
                 // The address can be a secret.
                 answer => answer.map_err(reqwest::Error::without_url)?,
             };
+            if let Some(throttled) = answer.throttled {
+                return Err(throttled.into());
+            }
             match judge(&url, came_from, &answer)? {
                 Verdict::Taken => return Ok(()),
                 Verdict::Rejected => return Err(Rejected { number, status: answer.status }.into()),
@@ -115,6 +128,7 @@ struct Answer {
     status: StatusCode,
     /// Where it redirects to.
     location: Option<String>,
+    throttled: Option<Throttled>,
 }
 
 /// What an answer means for the event that was posted.
@@ -173,6 +187,8 @@ async fn post(client: &Client, url: Url, format: Format, body: &str) -> reqwest:
     let mut response =
         client.post(url).header(CONTENT_TYPE, format.content_type()).body(body.to_owned()).send().await?;
     let location = response.headers().get(LOCATION).and_then(|location| Some(location.to_str().ok()?.to_owned()));
+    let retry_after = response.headers().get(RETRY_AFTER).and_then(|header| header.to_str().ok());
+    let throttled = retry_after.and_then(|header| Throttled::of(response.status(), header, SystemTime::now()));
     // The connection is used again only if the answer was read to its end.
     let mut bytes = 0;
     while bytes <= ANSWER_BYTES_MAX
@@ -180,7 +196,7 @@ async fn post(client: &Client, url: Url, format: Format, body: &str) -> reqwest:
     {
         bytes += chunk.len();
     }
-    Ok(Answer { status: response.status(), location })
+    Ok(Answer { status: response.status(), location, throttled })
 }
 
 #[cfg(test)]
@@ -190,7 +206,8 @@ mod tests {
     const HOOK: &str = "http://hooks.example/in/s3cret?a=b";
 
     fn judged(came_from: Option<StatusCode>, status: u16, location: Option<&str>) -> anyhow::Result<Verdict> {
-        let answer = Answer { status: StatusCode::from_u16(status)?, location: location.map(str::to_owned) };
+        let answer =
+            Answer { status: StatusCode::from_u16(status)?, location: location.map(str::to_owned), throttled: None };
         judge(&HOOK.parse()?, came_from, &answer)
     }
 
@@ -223,7 +240,8 @@ mod tests {
         for location in [None, Some("ftp://hooks.example/"), Some("http://")] {
             assert!(judged(None, 301, location).is_err(), "{location:?}");
         }
-        let answer = Answer { status: StatusCode::FOUND, location: Some("http://hooks.example/".to_owned()) };
+        let answer =
+            Answer { status: StatusCode::FOUND, location: Some("http://hooks.example/".to_owned()), throttled: None };
         assert!(judge(&"https://hooks.example/".parse().unwrap(), None, &answer).is_err(), "not without TLS");
         assert_eq!(judged(Some(StatusCode::FOUND), 405, None).unwrap(), Verdict::Taken);
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use lettre::Address;
 use lettre::transport::smtp::authentication::Credentials;
+use mdm_net::small_file;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -90,7 +91,7 @@ impl MailConfig {
         let (Some(user), Some(path)) = (&self.user, &self.password_file) else { return Ok(None) };
         let context = || format!("cannot read {}", path.display());
         let password =
-            mdm_api::password::from_file(&std::fs::read(path).with_context(context)?).with_context(context)?;
+            mdm_api::password::from_file(&small_file::read(path).with_context(context)?).with_context(context)?;
         ensure!(!password.is_empty(), "{} holds no password", path.display());
         Ok(Some(Credentials::new(user.clone(), password)))
     }
