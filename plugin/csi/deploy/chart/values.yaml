@@ -42,8 +42,8 @@ resources:
   sidecars:
     requests: { cpu: 10m, memory: 32Mi }
 
-# Takes effect if the cluster has the snapshot CRDs when Helm runs. It also needs a snapshot controller.
-snapshots: true
+# true, false or auto. With auto, the snapshotter runs if the cluster has the snapshot CRDs when Helm runs. It needs a snapshot controller.
+snapshots: auto
 # Also needs the CRDs for group snapshots, and the same feature gate on the snapshot controller.
 groupSnapshots: false
 

@@ -36,6 +36,11 @@ securityContext:
 {{ dig "global" "imagePullSecrets" .Values.imagePullSecrets .Values.AsMap | toJson }}
 {{- end }}
 
+{{/* Not empty if snapshots are wanted, and Helm knows that the cluster has their CRDs. */}}
+{{- define "ashlar.hasSnapshotClasses" -}}
+{{ if and .Values.snapshots (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}yes{{ end }}
+{{- end }}
+
 {{/* The metadata of a class. Takes the class, and the annotation that makes it the default. */}}
 {{- define "ashlar.class" -}}
 {{- $class := index . 0 -}}

@@ -13,7 +13,7 @@ mountOptions: {{ toJson . }}
 {{- end }}
 {{- include "ashlar.parameters" .parameters }}
 {{- end }}
-{{- if and .Values.snapshots (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}
+{{- if include "ashlar.hasSnapshotClasses" . }}
 {{- range .Values.snapshotClasses }}
 ---
 apiVersion: snapshot.storage.k8s.io/v1

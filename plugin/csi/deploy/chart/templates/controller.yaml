@@ -50,7 +50,7 @@ spec:
         {{- $sidecars := dict "attacher" $leading "livenessprobe" list }}
         {{- $_ := set $sidecars "provisioner" (append $leading "--extra-create-metadata") }}
         {{- $_ := set $sidecars "resizer" (append $leading "--handle-volume-inuse-error=false") }}
-        {{- if and .Values.snapshots (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}
+        {{- if or (eq (toString .Values.snapshots) "true") (include "ashlar.hasSnapshotClasses" .) }}
         {{- $gate := printf "--feature-gates=CSIVolumeGroupSnapshot=%t" .Values.groupSnapshots }}
         {{- $_ := set $sidecars "snapshotter" (concat $leading (list "--extra-create-metadata" $gate)) }}
         {{- end }}
