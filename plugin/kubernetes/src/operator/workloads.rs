@@ -67,7 +67,7 @@ fn is_local(volume: &Volume) -> bool {
         || volume.secret.is_some()
         || volume.projected.is_some()
         || volume.downward_api.is_some();
-    is_from_api || volume.empty_dir.is_some() || volume.host_path.is_some()
+    is_from_api || volume.empty_dir.is_some() || volume.host_path.is_some() || volume.image.is_some()
 }
 
 fn workload(pod: &Pod, claims: &Claims) -> Option<Workload> {
@@ -91,4 +91,19 @@ fn workload(pod: &Pod, claims: &Claims) -> Option<Workload> {
         }
     }
     (!found.volumes.is_empty()).then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_volumes_that_other_nodes_can_write_keep_a_pod_on_a_lost_node() {
+        let is_local = |source: &str| {
+            let volume = json!({ "name": "v", source: { "path": "/", "server": "nas" } });
+            is_local(&serde_json::from_value(volume).unwrap())
+        };
+        assert!(["image", "emptyDir", "hostPath", "configMap"].into_iter().all(is_local));
+        assert!(!is_local("nfs"));
+    }
 }
