@@ -4,6 +4,32 @@ use serde_json::{Map, Value};
 
 use crate::refusal::Refusal;
 
+/// The longest list has the ids of all volumes.
+const VALUES_MAX: usize = 150_000;
+/// Each object or list takes far more memory than its text.
+const CONTAINERS_MAX: usize = 10_000;
+
+/// Refuses JSON that would take many times its length in memory, before it is parsed.
+fn check_size(body: &[u8]) -> Result<(), Refusal> {
+    let (mut values, mut containers, mut is_in_text) = (0, 0, false);
+    let mut bytes = body.iter();
+    while let Some(byte) = bytes.next() {
+        match (byte, is_in_text) {
+            (b'"', _) => is_in_text = !is_in_text,
+            (b'\\', true) => _ = bytes.next(),
+            (b',', false) => values += 1,
+            (b'{' | b'[', false) => containers += 1,
+            _ => {}
+        }
+    }
+    if values > VALUES_MAX || containers > CONTAINERS_MAX {
+        return Err(Refusal::malformed(format!(
+            "The body is too large: it may have {VALUES_MAX} values, and {CONTAINERS_MAX} objects and lists"
+        )));
+    }
+    Ok(())
+}
+
 /// The fields of a request's body.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Fields(Map<String, Value>);
@@ -14,6 +40,7 @@ impl Fields {
         if body.iter().all(u8::is_ascii_whitespace) {
             return Ok(Self::default());
         }
+        check_size(body)?;
         match serde_json::from_slice(body) {
             Ok(Value::Object(fields)) => Ok(Self(fields)),
             Ok(Value::Null) => Ok(Self::default()),
@@ -102,6 +129,16 @@ mod tests {
         assert!(["t1", "t2", "t3", "t4"].iter().all(|name| written.flag(name)));
         assert!(!written.flag("f1") && !written.flag("missing"));
         assert!(fields(r#"{"a": "many"}"#).number("a").is_err());
+    }
+
+    #[test]
+    fn a_body_with_too_many_values_is_refused_and_the_ids_of_all_volumes_are_not() {
+        let list =
+            |item: &str, count| Fields::read(format!(r#"{{"ids": [{}]}}"#, vec![item; count].join(",")).as_bytes());
+        assert!(list(r#""0123456789abcdef""#, 131_072).is_ok() && list(r#""\"{[,""#, 100_000).is_ok());
+        for (item, count) in [("0", 2_000_000), (r#"{"a":0}"#, 100_000)] {
+            assert!(list(item, count).unwrap_err().message.contains("too large"), "{item}");
+        }
     }
 
     #[test]
