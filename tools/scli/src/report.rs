@@ -46,7 +46,7 @@ pub fn events(rows: &[Row], columns: usize) -> String {
         let at = field(row, "at_s").unwrap_or_default();
         let heading = format!("{at} {} {}: {}", text(row, "severity"), text(row, "state"), object(row));
         // Of what is over there is nothing more to say.
-        let is_over = field(row, "remedy").is_none();
+        let is_over = text(row, "state") == "over";
         let message = if is_over { String::new() } else { wrapped(&text(row, "message"), INDENT, columns) };
         wrapped(&heading, "", columns) + &message
     };
@@ -172,5 +172,6 @@ critical: storage pool pool1 (groups_not_served)
 2026-03-01 14:05:07 UTC warning over: SDS sds\\u{1b}1 (sds_away)
 ";
         assert_eq!(shown, expected);
+        assert!(events(&[event("begun", Value::Null)], 80).contains("Disconnected"), "an event without a remedy");
     }
 }
