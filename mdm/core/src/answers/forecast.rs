@@ -3,6 +3,7 @@
 //! A layer is dropped when no volume shows it. It is merged with a newer one when the same volumes show both. Every volume that shows
 //! the newer one shows the older one too, so it is enough to count them. What is due without the removal is not part of its gain.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::SnapSeq;
@@ -21,6 +22,8 @@ pub(crate) struct Forecast<'a> {
     volumes: Vec<&'a Volume>,
     gains: Option<&'a TreeGains>,
     coverage: Coverage,
+    /// The result of [`Self::due`], once it was asked for.
+    due: OnceCell<Gain>,
 }
 
 /// Finds the volumes that show a layer. By branch, it has how far each volume shows it, the farthest first, and the sum of their
@@ -83,7 +86,7 @@ impl<'a> Forecast<'a> {
             let Some(coverage) = *pools.entry(snapshot.pool).or_insert_with(coverage) else { continue };
             trees.entry(snapshot.vtree).or_insert_with(|| {
                 let gains = observed.gains.of_tree(snapshot.vtree);
-                Self { volumes: Vec::new(), gains, coverage }
+                Self { volumes: Vec::new(), gains, coverage, due: OnceCell::new() }
             });
         }
         for volume in staying() {
@@ -115,7 +118,7 @@ impl<'a> Forecast<'a> {
 
     /// What drops and merges free even if nothing is removed. A removal starts those that wait for the next pass.
     pub(crate) fn due(&self) -> Gain {
-        self.due_without(&BTreeSet::new())
+        *self.due.get_or_init(|| self.due_without(&BTreeSet::new()))
     }
 
     fn due_without(&self, removed: &BTreeSet<VolumeId>) -> Gain {

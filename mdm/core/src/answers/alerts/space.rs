@@ -25,10 +25,6 @@ const OVERPROMISED: &str = "pool_overpromised";
 const TABLE_FILLING_PERCENT: u64 = 60;
 /// Advised devices bring the chunk tables down to this level.
 const TABLE_ADVISED_PERCENT: u64 = 50;
-const FREE_TABLE: &str = "Or remove snapshots (`scli snapshot remove`), clones or volumes, which frees the chunk table";
-/// These replace the usual advice where snapshots are known to free too little.
-const FREE_SPACE_OF_VOLUMES: &str = "Or free unused blocks (`fstrim`), or remove volumes";
-const FREE_TABLE_OF_VOLUMES: &str = "Or remove clones or volumes, which frees the chunk table";
 
 pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
     // A pool that is nearly full, or that has lost copies already, needs no warning about the next failure.
@@ -56,15 +52,13 @@ fn mention_snapshots(facts: &Facts<'_>, own: &PoolFacts<'_>, shortage: Shortage,
     if !needs_space || !facts.state.volumes().values().any(is_snapshot) {
         return problem;
     }
-    let advises_trim = table_percent(facts, pool) < TABLE_FILLING_PERCENT;
-    if advises_trim {
+    if !lacks_entries(facts, pool) {
         problem = problem.note("A trim frees nothing that a snapshot still shows");
     }
     match removals::advice(facts, own, shortage) {
         Some(Outlook::Helps(advice)) => problem.note(&advice),
         Some(Outlook::DoesNotHelp(reason)) => {
-            let instead = if advises_trim { FREE_SPACE_OF_VOLUMES } else { FREE_TABLE_OF_VOLUMES };
-            problem.alert.remedy = problem.alert.remedy.replace(FREE_SPACE, instead);
+            problem.snapshots_help = false;
             problem.note(&reason)
         }
         None => problem,
@@ -211,13 +205,19 @@ fn filling_table(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
 }
 
 /// A trim under a snapshot takes entries of the chunk table, so no alert advises it while these are short.
-pub(super) fn spare_chunk_table(facts: &Facts<'_>, mut problem: Problem) -> Problem {
-    let lacks_entries = |remedy: &Remedy| match remedy {
-        Remedy::AddSpace { pool, .. } => table_percent(facts, *pool) >= TABLE_FILLING_PERCENT,
-        _ => false,
+fn lacks_entries(facts: &Facts<'_>, pool: StoragePoolId) -> bool {
+    table_percent(facts, pool) >= TABLE_FILLING_PERCENT
+}
+
+/// Chooses what an alert advises as the alternative to more devices.
+pub(super) fn choose_what_to_free(facts: &Facts<'_>, mut problem: Problem) -> Problem {
+    let is_short = |remedy: &Remedy| matches!(remedy, Remedy::AddSpace { pool, .. } if lacks_entries(facts, *pool));
+    let sentence = match (problem.remedies.iter().any(is_short), problem.snapshots_help) {
+        (false, true) => return problem,
+        (false, false) => "Or free unused blocks (`fstrim`), or remove volumes",
+        (true, true) => "Or remove snapshots (`scli snapshot remove`), clones or volumes, which frees the chunk table",
+        (true, false) => "Or remove clones or volumes, which frees the chunk table",
     };
-    if problem.remedies.iter().any(lacks_entries) {
-        problem.alert.remedy = problem.alert.remedy.replace(FREE_SPACE, FREE_TABLE);
-    }
+    problem.alert.remedy = problem.alert.remedy.replace(FREE_SPACE, sentence);
     problem
 }
