@@ -22,6 +22,7 @@ pub mod directory;
 mod disk;
 mod event_loop;
 pub mod events;
+mod free_space;
 mod gateway;
 mod handshake;
 mod history;

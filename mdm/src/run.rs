@@ -26,6 +26,7 @@ use crate::directory::{Directory, MemberFile};
 use crate::disk::Disk;
 use crate::event_loop::{EventLoop, INBOX, Input, PEER_INBOX};
 use crate::events;
+use crate::free_space;
 use crate::gateway::{self, Gateway};
 use crate::handshake::{Handshake, Port};
 use crate::history::Recorder;
@@ -88,6 +89,7 @@ async fn serve(config: &Config) -> anyhow::Result<()> {
     let book: AddressBook = member.peers()?.into_iter().collect();
     let newest = watch::Sender::new(0);
     events::start(&config.events, &inbox, &newest);
+    free_space::watch(config.data_directory.clone(), inbox.clone()).context("cannot start a thread")?;
     let parts = EventLoopParts {
         newest,
         shown,

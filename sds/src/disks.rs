@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use mdm_api::disk::DiskLabel;
 use mdm_api::ids::{DeviceId, SystemId};
 use sds_disk::limits::IN_FLIGHT_MAX;
-use sds_disk::{Device, EngineChoice, OpenOptions, SubmitError};
+use sds_disk::{Device, EngineChoice, EngineKind, OpenOptions, SubmitError};
 use sds_node::{Event, NewDisk};
 use sds_store::io::{DiskDone, DiskError, DiskRequest};
 use tokio::sync::mpsc;
@@ -189,6 +189,9 @@ impl Disks {
                 let mut events = Vec::new();
                 if handle.geometry().rotational == Some(true) {
                     events.push(Event::DeviceIsRotational { device });
+                }
+                if handle.engine() == EngineKind::Blocking {
+                    events.push(Event::DeviceUsesThreads { device });
                 }
                 if handle.geometry().discard_granularity.is_some() {
                     events.push(Event::DeviceDiscards { device });

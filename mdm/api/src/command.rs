@@ -1033,6 +1033,9 @@ pub struct Hardware {
     /// Its server is reading it in, and makes progress.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
+    /// True if its server uses io_uring for it, and false if it uses threads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uses_io_uring: Option<bool>,
 }
 
 /// A client and whether it is there.

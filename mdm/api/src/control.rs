@@ -449,6 +449,12 @@ pub struct HeartbeatExtra {
     /// The bytes of those journals that could not hold all groups of their pool.
     #[serde(default, skip_serializing_if = "is_default")]
     pub small_journals: Vec<(DeviceId, u64)>,
+    /// The open devices that threads serve in place of io_uring. `None` before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub threaded_devices: Option<Vec<DeviceId>>,
+    /// Its setting of this name. `None` before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_after_ms: Option<u64>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -86,6 +86,8 @@ pub enum Event {
         /// See [`mdm_api::release::reported`].
         version: String,
     },
+    /// The file system of this member's data directory was measured.
+    FreeSpace { bytes: u64 },
     /// A connection ended.
     Disconnected {
         connection: ConnectionId,

@@ -34,6 +34,7 @@ mod events;
 mod followers;
 mod group;
 mod held;
+mod hosts;
 mod identities;
 mod join;
 mod leadership;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use mdm_api::command::AdminCommand;
-use mdm_api::control::{Heartbeat, MdmAddress, PeerRole, RequestError, Response, TimeReport};
+use mdm_api::control::{Heartbeat, MdmAddress, PeerRole, RequestError, Response};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{MdmId, SdcId, SystemId};
@@ -26,6 +26,7 @@ use crate::digests::{DigestReport, Digests};
 use crate::event::{Clock, ConnectionId, Event, RequestKey};
 use crate::followers::Followers;
 use crate::held::Held;
+use crate::hosts::HostReport;
 use crate::identities::Identities;
 use crate::leadership::Leadership;
 use crate::listings::Listings;
@@ -38,6 +39,7 @@ use crate::relay::RelayedReport;
 use crate::rules::Rules;
 use crate::saving::Sources;
 use crate::stalls::{StallReport, Stalls};
+use crate::time::MemberReport;
 use crate::time::Time;
 use crate::unserved::UnservedVolumes;
 
@@ -117,6 +119,8 @@ pub struct Node {
     pub(crate) members_seen: BTreeMap<MdmId, Nanos>,
     pub(crate) stalls: Stalls,
     pub(crate) digests: Digests,
+    /// What this member reports of its host, once it has measured it.
+    pub(crate) own_host: Option<HostReport>,
     /// The state changed in this step.
     pub(crate) has_applied: bool,
     /// Time of the last check for connected peers that are no longer admitted.
@@ -254,6 +258,7 @@ impl Node {
             members_seen: BTreeMap::new(),
             stalls: Stalls::default(),
             digests: Digests::default(),
+            own_host: None,
             has_applied: false,
             checked_at: Nanos(0),
             receivers: Vec::new(),
@@ -294,6 +299,7 @@ impl Node {
                 self.connected(clock, connection, peer, out);
             }
             Event::Runs { daemon, version } => self.observed.versions.note(&self.state, clock.now, daemon, version),
+            Event::FreeSpace { bytes } => self.note_free_space(clock.now, bytes),
             Event::Disconnected { connection, was_reset } => self.disconnected(clock, connection, was_reset),
             Event::Request { key, request } => self.request(clock, key, request, out),
             Event::Heartbeat { connection, heartbeat } => self.heartbeat(clock, connection, *heartbeat, out),
@@ -320,7 +326,7 @@ impl Node {
     }
 
     fn peer_message(&mut self, clock: Clock, from: MdmId, bytes: Bytes, out: &mut Vec<Action>) {
-        if let Some(report) = TimeReport::decode(&bytes) {
+        if let Some(report) = MemberReport::decode(&bytes) {
             self.time_told(from, report, clock.now, out);
         } else if let Some((sdc, waiting)) = RelayedReport::decode(&bytes) {
             self.observed.waits.note(&self.state, sdc, waiting, clock.now);

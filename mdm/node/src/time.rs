@@ -8,13 +8,14 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::control::TimeReport;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::MdmId;
 use mdm_core::rules::TIME;
+use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
 use crate::event::Clock;
+use crate::hosts::HostReport;
 use crate::node::Node;
 use crate::peer_report::PeerReport;
 
@@ -23,7 +24,17 @@ const TELL_MS: u64 = 2000;
 /// The time may be so many seconds beyond the clocks of the majority: they are told in whole seconds, and tick differently.
 const SLACK_S: u64 = 2;
 
-impl PeerReport for TimeReport {
+/// Earlier releases read it as a [`mdm_api::control::TimeReport`].
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MemberReport {
+    clock_s: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    time_s: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) host: Option<HostReport>,
+}
+
+impl PeerReport for MemberReport {
     const HEAD: &'static [u8] = b"ashlar time ";
 }
 
@@ -124,12 +135,15 @@ impl Node {
 
     fn tell_time_to(&self, to: MdmId, now: Nanos, out: &mut Vec<Action>) {
         let Some(own) = self.time.clocks.get(&self.id).filter(|_| self.rules.knows(to, TIME)) else { return };
-        let report = TimeReport { clock_s: own.at(now), time_s: self.time.at(now) };
+        let report = MemberReport { clock_s: own.at(now), time_s: self.time.at(now), host: self.own_host };
         out.push(Action::SendPeer { to, bytes: report.encode(), is_snapshot: false });
     }
 
     /// Another member has told the time.
-    pub(crate) fn time_told(&mut self, from: MdmId, report: TimeReport, now: Nanos, out: &mut Vec<Action>) {
+    pub(crate) fn time_told(&mut self, from: MdmId, report: MemberReport, now: Nanos, out: &mut Vec<Action>) {
+        if let Some(host) = report.host {
+            self.host_told(from, host, now);
+        }
         self.time.note(from, report.clock_s, now);
         match report.time_s {
             Some(time_s) if self.leader == Some(from) => self.time.set(time_s, now),
@@ -210,8 +224,8 @@ mod tests {
 
     #[test]
     fn a_report_is_told_from_a_message_of_raft() {
-        let report = TimeReport { clock_s: NOW_S, time_s: None };
-        assert_eq!(TimeReport::decode(&report.encode()), Some(report));
-        assert_eq!(TimeReport::decode(b"SARM"), None);
+        let report = MemberReport { clock_s: NOW_S, time_s: None, host: None };
+        assert_eq!(MemberReport::decode(&report.encode()), Some(report));
+        assert_eq!(MemberReport::decode(b"SARM"), None);
     }
 }

@@ -109,8 +109,17 @@ fn is_occasional(key: &str) -> bool {
         || key.ends_with("_bytes_per_s")
         || ["claim", "container_name", "muted_until_s", "rebuild_waits_for", "model", "serial_number", "slot"]
             .contains(&key)
-        || ["media", "wear_percent", "temperature_c", "defects", "power_on_hours", "can_grow_by_bytes", "notes"]
-            .contains(&key)
+        || [
+            "media",
+            "wear_percent",
+            "temperature_c",
+            "defects",
+            "power_on_hours",
+            "can_grow_by_bytes",
+            "notes",
+            "engine",
+        ]
+        .contains(&key)
         || ["policies", "temporary_for_job", "project", "replication", "kind", "chunk_table_percent"].contains(&key)
 }
 

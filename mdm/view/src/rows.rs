@@ -372,6 +372,8 @@ fn devices(view: &SystemView) -> Vec<Row> {
             ("notes", json!(device_notes(d))),
         ]);
         row.0.extend(disk_rates(view, |other| other.id == device.id));
+        let uses_io_uring = d.hardware.as_ref().and_then(|hardware| hardware.uses_io_uring);
+        row.0.push(("engine", json!(uses_io_uring.map(|uses| if uses { "io_uring" } else { "threads" }))));
         row
     });
     rows.collect()

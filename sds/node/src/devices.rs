@@ -117,6 +117,7 @@ pub(crate) struct Device {
     /// When an operation last ended.
     progress_at: Option<Nanos>,
     pub(crate) is_rotational: bool,
+    pub(crate) uses_threads: bool,
     /// The present size of its disk.
     pub(crate) disk_bytes: u64,
     pub(crate) can_discard: bool,
@@ -145,6 +146,7 @@ impl Device {
             queue: DiskQueue::default(),
             progress_at: None,
             is_rotational: false,
+            uses_threads: false,
             disk_bytes: 0,
             can_discard: false,
             discard_error: None,
@@ -323,6 +325,12 @@ impl Node {
     pub(crate) fn device_is_rotational(&mut self, device: DeviceId) {
         if let Some(slot) = self.devices.get_mut(&device) {
             slot.is_rotational = true;
+        }
+    }
+
+    pub(crate) fn device_uses_threads(&mut self, device: DeviceId) {
+        if let Some(slot) = self.devices.get_mut(&device) {
+            slot.uses_threads = true;
         }
     }
 

@@ -104,6 +104,8 @@ pub enum Event {
     DeviceLabelled { device: DeviceId, label: DiskLabel },
     /// The device is on a hard disk: comes before [`Event::DeviceOpened`].
     DeviceIsRotational { device: DeviceId },
+    /// Threads serve the device in place of io_uring: comes before [`Event::DeviceOpened`].
+    DeviceUsesThreads { device: DeviceId },
     /// Discards have an effect on the device: comes before [`Event::DeviceOpened`].
     DeviceDiscards { device: DeviceId },
     /// The disk of an open device has another size.

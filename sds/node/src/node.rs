@@ -201,6 +201,7 @@ impl Node {
             Event::DeviceMoved { device, path } => self.device_moved(device, path, out),
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
             Event::DeviceIsRotational { device } => self.device_is_rotational(device),
+            Event::DeviceUsesThreads { device } => self.device_uses_threads(device),
             Event::DeviceDiscards { device } => self.device_discards(device),
             Event::DeviceResized { device, size_bytes } => self.device_resized(device, size_bytes, out),
             Event::DiskHealth(disks) => self.disk_health = disks,

@@ -223,6 +223,9 @@ impl Node {
         extra.leftovers = self.leftovers();
         extra.gains = self.gains.told().cloned().map(Box::new);
         extra.small_journals = self.small_journals();
+        extra.threaded_devices =
+            Some(self.devices.iter().filter(|(_, slot)| slot.uses_threads).map(|(id, _)| *id).collect());
+        extra.dead_after_ms = Some(self.timing().dead_after_ms);
         let mut heartbeat = Heartbeat {
             sds: self.settings.sds,
             incarnation: self.incarnation(),

@@ -15,6 +15,7 @@ pub(crate) mod gains;
 pub(crate) mod groups;
 pub(crate) mod growth;
 pub(crate) mod healing;
+pub mod hosts;
 mod journals;
 pub(crate) mod kept;
 pub mod latencies;
@@ -35,7 +36,7 @@ pub mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::control::{DeviceReport, Heartbeat};
+use mdm_api::control::{DeviceReport, Heartbeat, PeerRole};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::launcher::Launcher;
@@ -49,6 +50,7 @@ use crate::observed::backup_stores::StoreChecks;
 use crate::observed::blank_disks::BlankDisks;
 use crate::observed::gains::Gains;
 use crate::observed::growth::Growth;
+use crate::observed::hosts::Hosts;
 use crate::observed::latencies::Latencies;
 use crate::observed::pace::Paces;
 use crate::observed::renewals::Renewals;
@@ -122,6 +124,8 @@ impl Complaint {
 pub struct Observed {
     /// The versions that daemons run.
     pub versions: Versions,
+    /// Their settings and hosts.
+    pub hosts: Hosts,
     /// What has started this manager. Advice assumes the same of the other daemons.
     pub launcher: Launcher,
     /// When removed managers last called this one, in a system that was rescued.
@@ -233,6 +237,9 @@ impl Observed {
             self.layers.note(heartbeat.sds, device, &told);
         }
         // With a raised `dead_after_ms`, short complaints must not add up to a lasting one.
+        if let Some(ms) = heartbeat.extra.dead_after_ms {
+            self.hosts.note_dead_after(now, PeerRole::Sds(heartbeat.sds), ms);
+        }
         self.note_complaints(now, &heartbeat, gap_ms.min(Timing::DEFAULT.heard_within_ms()));
         let has_problem = heartbeat.devices.iter().any(|report| report.problem.is_some());
         let Some(last) = self.heartbeats.get_mut(&heartbeat.sds) else {
@@ -301,6 +308,7 @@ impl Observed {
         if self.registered_in.replace(state.revision()) != Some(state.revision()) {
             self.note_processes(state, now);
             self.note_outages(state, now);
+            self.hosts.forget_removed(state);
         }
         self.check_flapping(state, now);
     }

@@ -19,6 +19,12 @@ fn gains_are_read_and_written_as_they_were_released() {
     heartbeat.gains = Some(Box::new(report));
     heartbeat.small_journals = vec![(DeviceId(6), 64 << 20)];
     golden.check("HeartbeatExtra", &heartbeat);
+    let mut host = HeartbeatExtra::default();
+    (host.threaded_devices, host.dead_after_ms) = (Some(vec![DeviceId(6)]), Some(5000));
+    golden.check("HeartbeatExtra.host", &host);
+    let mut hardware = mdm_api::command::Hardware::default();
+    hardware.uses_io_uring = Some(false);
+    golden.check("Hardware.uses_io_uring", &hardware);
     let mut view = ViewExtra::default();
     view.snapshot_gains.insert(VolumeId(7), gain);
     golden.check("ViewExtra", &view);

@@ -5,6 +5,7 @@
 mod digests;
 mod events;
 mod harness;
+mod hosts;
 mod identities;
 mod joining;
 mod listings;

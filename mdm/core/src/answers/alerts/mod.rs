@@ -13,6 +13,7 @@ mod divergence;
 mod group_count;
 mod groups;
 mod health;
+mod hosts;
 mod jobs;
 mod journals;
 mod layout;
@@ -86,6 +87,8 @@ pub struct SecondHost {
 pub(crate) struct Problem {
     pub(crate) alert: Alert,
     pub(crate) remedies: Vec<Remedy>,
+    /// False if the removal of snapshots is known to free too little.
+    snapshots_help: bool,
 }
 
 impl Problem {
@@ -106,6 +109,7 @@ impl Problem {
         Self {
             alert: alert(severity, code, object, message, remedies::text(facts.state, facts.view.observed, &remedies)),
             remedies,
+            snapshots_help: true,
         }
     }
 
@@ -118,7 +122,7 @@ impl Problem {
 
 impl From<Alert> for Problem {
     fn from(alert: Alert) -> Self {
-        Self { alert, remedies: vec![Remedy::Manual] }
+        Self { alert, remedies: vec![Remedy::Manual], snapshots_help: true }
     }
 }
 
@@ -176,11 +180,12 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     manual.extend(backup_stores::check(state, view));
     manual.extend(delivery::check(state, view));
     manual.extend(divergence::check(state, view));
+    manual.extend(hosts::check(state, view));
     manual.extend(upgrade::check(state, view));
     manual.extend(layout::check(facts));
     manual.extend(group_count::check(state, facts.survey));
     all.extend(manual.into_iter().map(Problem::from));
-    let all = all.into_iter().map(|problem| space::spare_chunk_table(facts, problem));
+    let all = all.into_iter().map(|problem| space::choose_what_to_free(facts, problem));
     let mut all: Vec<Problem> = all.map(|problem| space::mention_growth(facts, problem)).collect();
     // In a slow pool copies drop out again and again, so waiting for them heals nothing.
     all.sort_by_key(|problem| (problem.alert.severity != Severity::Critical, problem.alert.code != "pool_slow"));

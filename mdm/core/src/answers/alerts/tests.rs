@@ -1,6 +1,7 @@
 //! Promises about what people are told.
 
 mod gains;
+mod hosts;
 mod journals;
 mod size;
 
