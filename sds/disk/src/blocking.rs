@@ -1,4 +1,4 @@
-//! The engine for where io_uring is refused (containers, hardened kernels): preadv2 and pwritev2 on threads.
+//! The engine for where io_uring is refused (containers, hardened kernels): preadv and pwritev2 on threads.
 //!
 //! Always true: an operation that waits here has no thread, one that a thread took is in the kernel. Answers that arrive
 //! while another thread is at the sink travel with its next call, so wake-ups are shared under load.
@@ -169,12 +169,22 @@ fn system_call(media: &Media, transfer: &mut Transfer) -> Result<usize, Errno> {
         Work::Read { offset, buffer, done } => {
             let at = *offset + *done as u64;
             let mut rest = [IoSliceMut::new(&mut buffer[*done..])];
-            rustix::io::preadv2(&media.fd, &mut rest, at, ReadWriteFlags::empty())
+            rustix::io::preadv(&media.fd, &mut rest, at)
         }
         Work::Write { offset, buffers, first, skip, durable } => {
             let slices: Vec<IoSlice<'_>> = remaining(buffers, *first, *skip).map(IoSlice::new).collect();
             let flags = if *durable { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-            rustix::io::pwritev2(&media.fd, &slices, *offset, flags)
+            match rustix::io::pwritev2(&media.fd, &slices, *offset, flags) {
+                // Emulators of other architectures lack this call.
+                Err(Errno::NOSYS) => {
+                    let written = rustix::io::pwritev(&media.fd, &slices, *offset)?;
+                    if *durable {
+                        rustix::fs::fdatasync(&media.fd)?;
+                    }
+                    Ok(written)
+                }
+                written => written,
+            }
         }
         Work::Flush => rustix::fs::fdatasync(&media.fd).map(|()| 0),
     }

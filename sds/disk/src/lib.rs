@@ -123,7 +123,7 @@ pub enum EngineKind {
     Uring,
     /// io_uring, through a ring of our own, on the thread of whoever uses the device.
     Driven,
-    /// pwritev2 and preadv2 on threads.
+    /// pwritev2 and preadv on threads.
     Blocking,
     /// The wrapper that injects faults.
     Fault,
