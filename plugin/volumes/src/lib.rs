@@ -11,6 +11,7 @@
 //! restarted and upgraded at any time without affecting I/O.
 
 pub mod core;
+mod features;
 pub mod host;
 pub mod scan;
 pub mod start;

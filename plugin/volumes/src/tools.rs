@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
@@ -17,6 +17,7 @@ use crate::core::content::{Content, PROBE_BYTES, classify};
 use crate::core::facts::{Device, DeviceNumber};
 use crate::core::labels::{FileSystem, Spec};
 use crate::core::machine::Failure;
+use crate::features;
 
 /// Longest piece of a tool's output that is passed on.
 const MESSAGE_BYTES_MAX: usize = 600;
@@ -43,9 +44,8 @@ pub async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(passing(format!("a task failed: {error}"))))
 }
 
-/// Runs a program; gives its exit code and what it said.
-async fn run(program: &str, arguments: &[&str]) -> Result<(i32, String), Failure> {
-    let output = Command::new(program)
+async fn output(program: &str, arguments: &[&str]) -> Result<Output, Failure> {
+    Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
         .env("LC_ALL", "C")
@@ -53,7 +53,12 @@ async fn run(program: &str, arguments: &[&str]) -> Result<(i32, String), Failure
         .current_dir("/proc")
         .output()
         .await
-        .map_err(|error| definite(format!("cannot run {program}: {error}; is its package installed?")))?;
+        .map_err(|error| definite(format!("cannot run {program}: {error}; is its package installed?")))
+}
+
+/// Runs a program; gives its exit code and what it said.
+async fn run(program: &str, arguments: &[&str]) -> Result<(i32, String), Failure> {
+    let output = output(program, arguments).await?;
     let mut message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     if message.is_empty() {
         message = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -131,7 +136,7 @@ pub fn make_arguments(filesystem: FileSystem, given: &[String]) -> Vec<String> {
 }
 
 /// As [`make_arguments`], with blocks of 4 KiB unless the user has chosen a size. Ashlar stores such blocks, and `mkfs` cannot see that.
-pub(crate) fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
+fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
     let is_given = |text: &str| spec.make_arguments.iter().any(|word| word.starts_with(text) || word.contains("sect"));
     let sizes: &[&str] = match spec.filesystem {
         FileSystem::Ext4 if !is_given("-b") && size_bytes >= JOURNAL_BYTES_MIN => &["-b", "4096"],
@@ -142,10 +147,20 @@ pub(crate) fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
     make_arguments(spec.filesystem, &given)
 }
 
+/// All arguments of this host's `mkfs`, but for the device.
+pub(crate) async fn portable_arguments(spec: &Spec, size_bytes: u64) -> Result<Vec<String>, Failure> {
+    let usage = match spec.filesystem {
+        FileSystem::Xfs => String::from_utf8_lossy(&output("mkfs.xfs", &[]).await?.stderr).into_owned(),
+        FileSystem::Ext4 => String::new(),
+    };
+    let features = features::arguments(spec.filesystem, &usage, &spec.make_arguments);
+    Ok([features, make_arguments_for(spec, size_bytes)].concat())
+}
+
 /// Makes a file system with its root directory of the data. Nobody has to be asked: the caller knows that nothing is lost.
 /// `staging` is an empty directory of ours; `owner` has the directory of the data where nobody was named.
 pub async fn make(device: &Device, spec: &Spec, staging: &Path, owner: (u32, u32)) -> Result<(), Failure> {
-    let arguments = make_arguments_for(spec, device.size_bytes);
+    let arguments = portable_arguments(spec, device.size_bytes).await?;
     let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     arguments.push(&device.path);
     succeed(&format!("mkfs.{}", spec.filesystem.name()), &arguments).await?;
@@ -179,6 +194,10 @@ pub async fn check(name: &str, device: &Device, filesystem: FileSystem) -> Resul
         FileSystem::Ext4 => match run("e2fsck", &["-p", &device.path]).await? {
             // Clean; repaired; repaired, and a root file system would need a restart.
             (0..=2, _) => Ok(()),
+            (_, words) if words.contains("unsupported feature") => Err(definite(format!(
+                "this host's e2fsck is too old for the file system ({words}): upgrade e2fsprogs, or turn the feature off \
+                 on a newer host, for example by `tune2fs -O ^orphan_file /dev/ashlar/{name}`"
+            ))),
             (code, words) if code & 8 != 0 => Err(passing(format!("e2fsck exited with code {code}: {words}"))),
             (code, words) => Err(definite(format!(
                 "the file system is damaged (e2fsck exited with code {code}: {words}): repair it by hand on a host that \

@@ -8,7 +8,7 @@ use rustix::mount::{FsOpenFlags, fsconfig_set_flag, fsconfig_set_string, fsopen}
 
 use crate::core::labels::{FileSystem, Spec};
 use crate::core::machine::Failure;
-use crate::tools::{blocking, definite, make_arguments_for, succeed};
+use crate::tools::{blocking, definite, portable_arguments, succeed};
 
 /// The longest file that every file system of a host can have.
 const FILE_BYTES_MAX: u64 = 1 << 40;
@@ -97,7 +97,7 @@ async fn rehearse(spec: &Spec, size_bytes: u64, directory: &Path) -> Result<(), 
         Ok(file)
     })
     .await?;
-    let mut arguments = make_arguments_for(spec, size_bytes);
+    let mut arguments = portable_arguments(spec, size_bytes).await?;
     arguments.push(if spec.filesystem == FileSystem::Xfs { "-N" } else { "-n" }.to_owned());
     arguments.push(file.path().display().to_string());
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -151,7 +151,14 @@ mod tests {
             let refused = tried(&[("fstype", filesystem), ("mkfs-opts", options)], 512 << 20).await.expect_err(options);
             assert!(refused.contains(options) && refused.contains("mkfs."), "{refused}");
         }
-        for (filesystem, options) in [("ext4", "-m 0 -E stride=8"), ("xfs", "-d agcount=8 -n ftype=1")] {
+        for (filesystem, options) in [
+            ("ext4", "-m 0 -E stride=8"),
+            ("ext4", "-O ^has_journal,quota"),
+            ("ext4", "-O bigalloc"),
+            ("xfs", "-d agcount=8 -n ftype=1"),
+            ("xfs", "-m rmapbt=1"),
+            ("xfs", "-m crc=0"),
+        ] {
             assert_eq!(tried(&[("fstype", filesystem), ("mkfs-opts", options)], 2 << 30).await, Ok(()), "{options}");
         }
     }
