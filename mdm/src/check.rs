@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use mdm_client::pki;
+use mdm_net::small_file;
 
 use crate::config::Config;
 use crate::tls;
@@ -47,7 +48,8 @@ fn unusable_files(config: &Config) -> Vec<anyhow::Error> {
 }
 
 fn check_gateway(certificate: &Path, key: &Path) -> anyhow::Result<()> {
-    let read = |path: &Path| std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
+    let read =
+        |path: &Path| small_file::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
     pki::web_config(&read(certificate)?, &read(key)?)?;
     Ok(())
 }

@@ -15,6 +15,7 @@ use hyper::Uri;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, LdapResult, Scope, SearchEntry, StdStream};
 use mdm_api::model::UserRole;
 use mdm_net::resolve;
+use mdm_net::small_file;
 use mdm_node::{DirectoryAnswer, Person};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use tokio::runtime::Handle;
@@ -51,7 +52,7 @@ impl DirectoryConfig {
     /// Reads the password of the account that looks people up.
     pub(crate) fn bind_password(&self) -> anyhow::Result<String> {
         let file = || format!("cannot read {}", self.bind_password_file.display());
-        mdm_api::password::from_file(&std::fs::read(&self.bind_password_file).with_context(file)?).with_context(file)
+        mdm_api::password::from_file(&small_file::read(&self.bind_password_file).with_context(file)?).with_context(file)
     }
 }
 

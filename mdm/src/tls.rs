@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use mdm_client::trust;
+use mdm_net::small_file;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
@@ -20,7 +21,8 @@ pub(crate) fn trusting(
     let config = config.with_context(file)?;
     Ok(Arc::new(match identity {
         Some((certificate, key)) => {
-            let key = PrivateKeyDer::from_pem_file(key).with_context(|| format!("no key in {}", key.display()))?;
+            let key =
+                PrivateKeyDer::from_pem_slice(&read(key)?).with_context(|| format!("no key in {}", key.display()))?;
             let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(certificate)?).collect();
             let certificates = certificates.with_context(|| format!("{} is damaged", certificate.display()))?;
             config.with_client_auth_cert(certificates, key).context("the certificate and the key do not match")?
@@ -30,5 +32,5 @@ pub(crate) fn trusting(
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    small_file::read(path).with_context(|| format!("cannot read {}", path.display()))
 }

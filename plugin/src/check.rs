@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
+use daemon::files::small_file;
 use daemon::printing::{print, printable};
 use docker_engine::client::request;
 use hyper::Method;
+use mdm_net::version;
 use plugin_volumes::host::Host;
 use sdc_api::LocalSystem;
 use serde_json::json;
@@ -13,7 +15,7 @@ use serde_json::json;
 use crate::announce::announce;
 use crate::config::Config;
 use crate::core::known::Known;
-use crate::engine::Process;
+use crate::engine::{Engine, Process};
 use crate::run;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,7 +59,8 @@ async fn client(config: &Config) -> anyhow::Result<String> {
 }
 
 async fn login(config: &Config) -> anyhow::Result<String> {
-    std::fs::read(&config.password_file).with_context(|| format!("cannot read {}", config.password_file.display()))?;
+    small_file::read(&config.password_file)
+        .with_context(|| format!("cannot read {}", config.password_file.display()))?;
     let mut managers = config.mdm.clone();
     if managers.is_empty() {
         managers = local_system(config).await.context("cannot ask the data client for the managers")?.mdms;
@@ -72,7 +75,7 @@ fn tools() -> anyhow::Result<String> {
     let is_missing = |program: &&str| std::env::split_paths(&path).all(|folder| !folder.join(program).is_file());
     let missing = TOOLS.into_iter().filter(|(_, programs)| programs.iter().any(is_missing));
     let packages = Vec::from_iter(missing.map(|(package, _)| package));
-    ensure!(packages.is_empty(), "programs are missing: run `apt-get install {}`", packages.join(" "));
+    ensure!(packages.is_empty(), "programs are missing: run `{}`", daemon::packages::install_command(&packages));
     Ok("ext4 and XFS".to_owned())
 }
 
@@ -89,6 +92,11 @@ async fn engine(config: &Config) -> anyhow::Result<String> {
     let engines = Process::all_at(&config.socket);
     ensure!(!engines.is_empty(), "no running Docker Engine sees {}", config.socket.display());
     for engine in engines {
+        if let Some(found) = Engine::find(engine).await?
+            && let Some(reason) = version::refusal("Docker Engine", found.release(), version::DOCKER_MIN)
+        {
+            bail!(reason);
+        }
         announce(engine, &config.socket).await?;
     }
     Ok("it has loaded the driver".to_owned())

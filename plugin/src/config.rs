@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use daemon::files::small_file;
 use serde::Deserialize;
 
 use crate::core::machine::{Policy, Preempt};
@@ -109,7 +110,7 @@ const NUMBERS: &[&str] = &["preempt_grace_s", "mount_timeout_s", "unmount_timeou
 impl Config {
     /// Reads a file, if there is one, and the variables given.
     pub fn load(path: &Path, variables: impl Iterator<Item = (String, String)>) -> anyhow::Result<Self> {
-        let mut table = match std::fs::read_to_string(path) {
+        let mut table = match small_file::read_to_string(path) {
             Ok(text) => text.parse::<toml::Table>().with_context(|| format!("in {}", path.display()))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => toml::Table::new(),
             Err(error) => {

@@ -84,6 +84,7 @@ pub struct Engine {
     socket: PathBuf,
     /// In front of every path.
     version: String,
+    release: String,
     /// Its folder.
     root: String,
 }
@@ -93,7 +94,8 @@ impl Engine {
     pub async fn find(process: Process) -> anyhow::Result<Option<Self>> {
         let mut refusal = None;
         for socket in process.sockets().context("cannot inspect the Docker Engine's process")? {
-            let mut engine = Self { process, socket, version: String::new(), root: String::new() };
+            let mut engine =
+                Self { process, socket, version: String::new(), release: String::new(), root: String::new() };
             match engine.introduce().await {
                 Ok(()) => return Ok(Some(engine)),
                 Err(error) => refusal = Some(error),
@@ -106,12 +108,18 @@ impl Engine {
         let about = self.ask(Method::GET, "/version", QUESTION_TIMEOUT).await?;
         self.version =
             format!("/v{}", about["ApiVersion"].as_str().context("the socket does not belong to a Docker Engine")?);
+        about["Version"].as_str().unwrap_or_default().clone_into(&mut self.release);
         let about = self.ask(Method::GET, "/info", QUESTION_TIMEOUT).await?;
         about["DockerRootDir"]
             .as_str()
             .context("the Docker Engine does not report its root directory")?
             .clone_into(&mut self.root);
         Ok(())
+    }
+
+    /// Its version, such as `26.1.5`.
+    pub(crate) fn release(&self) -> &str {
+        &self.release
     }
 
     /// Makes it load this volume driver. An engine loads a plugin when it first needs one, and Swarm sees only those.

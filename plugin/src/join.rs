@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use daemon::docker_token::DockerToken;
+use daemon::files::small_file;
 use daemon::files::write_private;
 use daemon::password;
 use daemon::printing::print;
@@ -35,7 +36,7 @@ pub async fn run(path: &Path, config: &Config, token: &str) -> anyhow::Result<()
     let managers = wait(async || local_system(config).await).await?.mdms;
     let password = replace_password(config, managers, &token).await?;
     std::fs::write(&config.ca, &token.ca_pem).with_context(|| format!("cannot write {}", config.ca.display()))?;
-    let before = if path.exists() { std::fs::read_to_string(path)? } else { String::new() };
+    let before = if path.exists() { small_file::read_to_string(path)? } else { String::new() };
     write_private(path, with_user(&before, &token.user).as_bytes())?;
     // This file comes last. The installer takes it for the sign that the host has joined.
     write_private(&config.password_file, password.as_bytes())?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use daemon::files::small_file;
 use plugin_volumes::start;
 
 use crate::api::{Api, Timeouts};
@@ -63,7 +64,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 
 /// The managers at these addresses, with the configured account.
 pub(crate) fn system(config: &Config, managers: Vec<String>) -> anyhow::Result<System> {
-    let ca = std::fs::read_to_string(&config.ca).with_context(|| {
+    let ca = small_file::read_to_string(&config.ca).with_context(|| {
         format!("cannot read {}: run `ashlar-docker join`, or copy authority.pem from a manager", config.ca.display())
     })?;
     System::new(&ca, managers, config.user.clone(), config.password_file.clone())

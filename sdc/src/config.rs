@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use mdm_net::small_file;
 use sdc_nbd::grant::Grants;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +91,7 @@ impl NbdNetwork {
     /// trusted here, and nothing says who may use what.
     pub fn is_open_to_the_system(&self, system_pem: &str) -> bool {
         let bare = |pem: &str| pem.split_whitespace().collect::<String>();
-        let trusted = bare(&std::fs::read_to_string(&self.authority).unwrap_or_default());
+        let trusted = bare(&small_file::read_to_string(&self.authority).unwrap_or_default());
         let mut own = system_pem.split_inclusive(END).filter(|one| one.ends_with(END)).map(bare);
         self.volumes.is_none() && own.any(|one| trusted.contains(&one))
     }

@@ -46,6 +46,11 @@ pub enum Unreadable {
     Version(u8),
 }
 
+/// False if a file that begins with these bytes is no map. It then need not be read to its end.
+pub fn may_be_map(head: &[u8]) -> bool {
+    head.starts_with(MAGIC)
+}
+
 /// The map after the last intact record.
 pub fn read(file: &[u8]) -> Result<ClusterMap, Unreadable> {
     let (version, mut rest) = file.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or(Unreadable::Damaged)?;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use mdm_net::small_file;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,7 +16,7 @@ pub const HIDDEN: &str = "(hidden)";
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// Not readable.
-    #[error("cannot read the configuration {path}: {source}: give an existing file with --config")]
+    #[error("cannot read the configuration {path} (name another with --config)")]
     Read {
         /// The file.
         path: PathBuf,
@@ -35,7 +36,8 @@ pub enum ConfigError {
 
 /// Reads a file. `keys` are those that may stand in it, for the message about one that may not.
 pub fn read<C: DeserializeOwned>(path: &Path, keys: &'static str) -> Result<C, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let text =
+        small_file::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     parse(path, &text, keys)
 }
 

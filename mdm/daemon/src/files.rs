@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::Context;
+pub use mdm_net::small_file;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Files that connections leave free, for the log and whatever else a daemon opens by itself.

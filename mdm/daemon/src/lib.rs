@@ -14,6 +14,7 @@
 //! | [`membership`] | joining a system, and the certificate that it gets |
 //! | [`memory`] | avoiding writeback deadlocks in a process that file systems write through |
 //! | [`metrics`] | the port for Prometheus |
+//! | [`packages`] | the command that installs a missing package |
 //! | [`printing`] | its output: all of it, or an error |
 //! | [`signal`] | the signals that end it |
 //! | [`timer`] | a timer with one wake-up per expiry |
@@ -31,6 +32,7 @@ pub mod manual;
 pub mod membership;
 pub mod memory;
 pub mod metrics;
+pub mod packages;
 pub mod password;
 pub mod printing;
 pub mod signal;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use mdm_api::limits::CERTIFICATE_S;
 use mdm_client::pki::{self, Authority};
+use mdm_net::small_file;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::TlsAcceptor;
 
@@ -89,8 +90,9 @@ fn renew(
 ) -> anyhow::Result<Option<(Shown, TlsAcceptor)>> {
     let (newer, chain_pem) = match source {
         Source::Files(certificate, key) => {
-            let read =
-                |path: &Path| std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
+            let read = |path: &Path| {
+                small_file::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+            };
             let (from_pem, key_pem) = (read(certificate)?, read(key)?);
             let chain_pem = from_pem.clone();
             (Shown { from_pem, key_pem, until_s: u64::MAX }, chain_pem)

@@ -3,6 +3,7 @@
 //! No data server has the key of the certificate authority or the accounts. So the rescue creates an empty system with the old id and a
 //! new authority, and the data servers join it again. From then on it continues like any rescue.
 
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -34,10 +35,20 @@ pub(super) struct Source {
     password: String,
 }
 
+/// Only the first bytes of any other file, which may be a whole disk.
+fn read_if_map(path: &Path) -> std::io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    file.by_ref().take(4096).read_to_end(&mut bytes)?;
+    if map_file::may_be_map(&bytes) {
+        file.read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
 impl Source {
     pub(super) fn read(map: &Path, password_file: &Path) -> anyhow::Result<Self> {
         let unusable = || format!("cannot use the cluster map {}", map.display());
-        let map = map_file::read(&std::fs::read(map).with_context(unusable)?).with_context(unusable)?;
+        let map = map_file::read(&read_if_map(map).with_context(unusable)?).with_context(unusable)?;
         let Some(MapObject::System(system)) = map.object(MapKey::System).cloned() else { anyhow::bail!(unusable()) };
         Ok(Self { map, system, password: read_password(Some(password_file))? })
     }

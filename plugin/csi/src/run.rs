@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail};
 use mdm_net::local::{self, Access};
+use mdm_net::small_file;
 use plugin_volumes::core::machine::{Policy, Preempt};
 use plugin_volumes::host::Host;
 use plugin_volumes::store::Store;
@@ -32,7 +33,7 @@ pub async fn run(mut common: Common, controller: Option<OfController>, node: Opt
     if common.mdm.is_empty() && common.mdm_file.is_none() && node.is_none() {
         bail!("the controller needs the addresses of the metadata managers: give --mdm");
     }
-    let ca = std::fs::read_to_string(&common.ca).with_context(|| {
+    let ca = small_file::read_to_string(&common.ca).with_context(|| {
         format!("cannot read {}: copy authority.pem from an MDM's data directory", common.ca.display())
     })?;
     let system = Arc::new(System::new(&ca, common.mdm.clone(), common.user.clone(), common.password_file.clone())?);
@@ -75,7 +76,9 @@ pub async fn run(mut common: Common, controller: Option<OfController>, node: Opt
 async fn follow_managers(file: PathBuf, system: Arc<System>) {
     let mut known = String::new();
     loop {
-        match tokio::fs::read_to_string(&file).await {
+        let path = file.clone();
+        let read = tokio::task::spawn_blocking(|| small_file::read_to_string(path)).await;
+        match read.unwrap_or_else(|error| Err(error.into())) {
             Ok(text) if text == known || text.trim().is_empty() => {}
             Ok(text) => {
                 system.learn_members(text.replace(',', " ").split_whitespace().map(str::to_owned).collect());

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use daemon::files::small_file;
 use mdm_api::command::{AdminCommand, CommandAnswer, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
@@ -94,7 +95,9 @@ impl System {
         let unreadable = |error: &dyn std::fmt::Display| {
             ClientError::Unavailable(format!("cannot read {}: {error}", self.password_file.display()))
         };
-        let file = tokio::fs::read(&self.password_file).await.map_err(|error| unreadable(&error))?;
+        let path = self.password_file.clone();
+        let read = tokio::task::spawn_blocking(|| small_file::read(path)).await;
+        let file = read.unwrap_or_else(|error| Err(error.into())).map_err(|error| unreadable(&error))?;
         let password = mdm_api::password::from_file(&file).map_err(|error| unreadable(&error))?;
         let request = Request::Login { user: self.user.clone(), password };
         let connector = self.trust.borrow().1.clone();

@@ -5,15 +5,21 @@
 //! with a key      nonce 32 | tag 32 | the same under AEGIS-256
 //! ```
 
+use std::fs::File;
+use std::path::Path;
+
 use aegis::aegis256::Aegis256;
 use anyhow::{Context, bail, ensure};
 use blake3::Hash;
 use mdm_net::clock::random;
+use mdm_net::small_file;
 
 /// Longest content of an object: a block, or the list of a very large volume's lists.
 const CONTENT_BYTES_MAX: usize = 1 << 30;
 /// A shorter key is one that somebody has typed, and can be guessed.
 const KEY_BYTES_MIN: usize = 32;
+/// What the keys of names and of contents are derived for.
+const PURPOSES: [&str; 2] = ["Ashlar backups 1: names", "Ashlar backups 1: contents"];
 
 const STORED: u8 = 0;
 const LZ4: u8 = 1;
@@ -43,9 +49,21 @@ impl Codec {
             "the key has only {} bytes: at least {KEY_BYTES_MIN} are needed",
             key.len()
         );
-        let derived = |purpose| blake3::derive_key(purpose, key);
-        let (names, contents) = (derived("Ashlar backups 1: names"), derived("Ashlar backups 1: contents"));
+        let [names, contents] = PURPOSES.map(|purpose| blake3::derive_key(purpose, key));
         Ok(Self { keys: Some(Keys { names, contents }) })
+    }
+
+    /// With the key in a file. Stores exist whose key is a large file, so a regular file may have any length.
+    pub fn with_key_file(path: &Path) -> anyhow::Result<Self> {
+        let unreadable = || format!("cannot read {}", path.display());
+        if std::fs::metadata(path).with_context(unreadable)?.len() <= small_file::BYTES_MAX {
+            return Self::new(Some(&small_file::read(path).with_context(unreadable)?));
+        }
+        let derived = |purpose| -> std::io::Result<[u8; 32]> {
+            Ok(blake3::Hasher::new_derive_key(purpose).update_reader(File::open(path)?)?.finalize().into())
+        };
+        let [names, contents] = PURPOSES.map(|purpose| derived(purpose).with_context(unreadable));
+        Ok(Self { keys: Some(Keys { names: names?, contents: contents? }) })
     }
 
     /// What another process needs to use the same key. It is as secret as the key.
@@ -114,6 +132,17 @@ impl Codec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_key_file_gives_the_keys_of_its_bytes_and_an_endless_one_is_refused() {
+        let (file, key) = (tempfile::NamedTempFile::new().unwrap(), vec![7; small_file::BYTES_MAX as usize + 1]);
+        std::fs::write(&file, &key).unwrap();
+        assert_eq!(
+            Codec::with_key_file(file.path()).unwrap().derived_keys(),
+            Codec::new(Some(&key)).unwrap().derived_keys()
+        );
+        assert!(Codec::with_key_file(Path::new("/dev/zero")).is_err());
+    }
 
     #[test]
     fn contents_return_and_encrypted_ones_only_whole_and_under_their_key() {

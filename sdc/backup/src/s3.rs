@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use mdm_client::trust;
+use mdm_net::small_file;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, Error, RetryConfig};
@@ -106,7 +107,7 @@ pub(crate) fn open(
             builder.with_allow_http(true).with_http_connector(Watched(ReqwestConnector::default(), rules.clone()));
     } else {
         let read = |name: &str| {
-            let read = |path: &String| std::fs::read(path).with_context(|| format!("cannot read {path} ({name})"));
+            let read = |path: &String| small_file::read(path).with_context(|| format!("cannot read {path} ({name})"));
             variable(name).map(read).transpose()
         };
         let mut files: Vec<Vec<u8>> = read(BUNDLES[0])?.into_iter().collect();

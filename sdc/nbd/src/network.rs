@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use mdm_net::admission::next_caller;
+use mdm_net::small_file;
 use rustls::RootCertStore;
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
 use rustls_pki_types::pem::PemObject;
@@ -60,8 +61,12 @@ fn refused(path: &Path) -> impl Fn(rustls_pki_types::pem::Error) -> NetworkError
     move |error| NetworkError::File { path: path.to_owned(), reason: error.to_string() }
 }
 
+fn read_pem(path: &Path) -> Result<Vec<u8>, NetworkError> {
+    small_file::read(path).map_err(rustls_pki_types::pem::Error::Io).map_err(refused(path))
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, NetworkError> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(refused(path))?.collect();
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
     let read = read.map_err(refused(path))?;
     if read.is_empty() {
         return Err(NetworkError::File { path: path.to_owned(), reason: "it holds no certificate".to_owned() });
@@ -89,7 +94,7 @@ impl TlsFiles {
         for root in certificates(&self.authority)? {
             roots.add(root).map_err(|error| unfit(&error))?;
         }
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(refused(&self.key))?;
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(&self.key)?).map_err(refused(&self.key))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
         let config = ServerConfig::builder_with_provider(provider)

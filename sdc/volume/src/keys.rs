@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use daemon::config::HIDDEN;
+use daemon::files::small_file;
 use mdm_api::model::{KEY_LABEL, Volume};
 use mdm_api::task::KEY_BYTES_MAX;
 use sdc_client::cipher::VolumeCipher;
@@ -164,7 +165,7 @@ pub fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     if about.len() > SOURCE_BYTES_MAX {
         bail!("{} is longer than {} KiB: it is not a key file", path.display(), SOURCE_BYTES_MAX >> 10);
     }
-    std::fs::read(path).with_context(context)
+    small_file::read(path).with_context(context)
 }
 
 async fn run(command: &[String], volume: &Volume) -> anyhow::Result<Vec<u8>> {

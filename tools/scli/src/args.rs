@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use daemon::cli::wrong_line;
+use daemon::files::small_file;
 use daemon::printing::print;
 use mdm_api::verbs::{self, Argument, Kind, VERBS, Values, Verb};
 
@@ -141,7 +142,7 @@ async fn login(matches: &ArgMatches, sub: &ArgMatches, format: Format) -> anyhow
     let user = sub.get_one::<String>("username").cloned().unwrap_or_else(|| "admin".to_owned());
     let password = match sub.get_one::<String>("password-file") {
         Some(path) => {
-            let bytes = std::fs::read(path).with_context(|| format!("cannot read {path}"))?;
+            let bytes = small_file::read(path).with_context(|| format!("cannot read {path}"))?;
             mdm_api::password::from_file(&bytes).with_context(|| path.clone())?
         }
         None => match std::env::var("ASHLAR_PASSWORD") {

@@ -254,8 +254,8 @@ struct Store {
 impl Store {
     fn find(name: &str, key_file: Option<&str>) -> anyhow::Result<Self> {
         if is_url(name) {
-            let key = key_file.map(|path| std::fs::read(path).with_context(|| format!("cannot read {path}")));
-            let keys = Codec::new(key.transpose()?.as_deref())?.derived_keys();
+            let codec = key_file.map(|path| Codec::with_key_file(path.as_ref())).transpose()?;
+            let keys = codec.and_then(|codec| codec.derived_keys());
             let trimmed = name.trim_end_matches('/');
             let url = if is_url(trimmed) { trimmed } else { name }.to_owned();
             let access = BackupStore { url: url.clone(), variables: portable_variables(std::env::vars())?, keys };

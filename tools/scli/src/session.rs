@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::ArgMatches;
+use daemon::files::small_file;
 use mdm_api::command::{ClusterView, Query, QueryAnswer};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
@@ -121,7 +122,7 @@ impl Place {
 
     fn load(&self) -> anyhow::Result<Option<Saved>> {
         let path = self.path()?;
-        match std::fs::read(&path) {
+        match small_file::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .map(Some)
                 .with_context(|| format!("{} is not a session file: remove it and log in again", path.display())),
@@ -149,7 +150,7 @@ impl Place {
     pub async fn login(&self, user: &str, password: &str) -> anyhow::Result<(UserRole, SystemId)> {
         let earlier = self.load().unwrap_or_default();
         let ca_pem = match (&self.ca, &earlier) {
-            (Some(path), _) => std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?,
+            (Some(path), _) => small_file::read_to_string(path).with_context(|| format!("cannot read {path}"))?,
             (None, Some(saved)) => saved.ca_pem.clone(),
             (None, None) => {
                 bail!("CA certificate missing: copy authority.pem from an MDM's data directory and name it with --ca")
@@ -359,7 +360,7 @@ pub fn read_password(prompt: &str) -> anyhow::Result<String> {
         tcsetattr(&input, OptionalActions::Flush, &hidden)?;
     }
     let mut line = String::new();
-    let read = input.lock().read_line(&mut line);
+    let read = std::io::Read::take(input.lock(), small_file::BYTES_MAX).read_line(&mut line);
     if let Some(attributes) = &shown {
         tcsetattr(&input, OptionalActions::Flush, attributes)?;
         eprintln!();

@@ -117,16 +117,22 @@ pub struct Adopted {
 
 /// Which mechanism this host has.
 pub fn probe() -> Result<Mechanism, AttachError> {
-    if netlink::Nbd::open().is_ok() {
-        return Ok(Mechanism::Nbd);
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let too_old = mdm_net::version::refusal("Linux", &release, mdm_net::version::LINUX_MIN);
+    match &too_old {
+        None if netlink::Nbd::open().is_ok() => return Ok(Mechanism::Nbd),
+        None => {}
+        Some(reason) => tracing::warn!(reason, "the kernel's nbd is not used"),
     }
     let missing = match () {
         () if !Path::new("/dev/fuse").exists() => "/dev/fuse (`modprobe fuse`)",
         () if !Path::new("/dev/loop-control").exists() => "/dev/loop-control (`modprobe loop`)",
         () => return Ok(Mechanism::FuseLoop),
     };
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    Err(AttachError::NoMechanism { release, missing })
+    match too_old {
+        Some(reason) => Err(failed("this host cannot attach block devices")(std::io::Error::other(reason))),
+        None => Err(AttachError::NoMechanism { release, missing }),
+    }
 }
 
 /// How long an operation on a volume waits for the one before it.

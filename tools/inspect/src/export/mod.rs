@@ -23,6 +23,7 @@ use clap::Args;
 use mdm_api::ids::{DeviceId, VtreeId};
 use mdm_api::text;
 use mdm_core::State;
+use mdm_net::small_file;
 use sdc_client::cipher::VolumeCipher;
 use sds_store::store::Store;
 use serde_json::json;
@@ -121,7 +122,7 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
     let (source, lacking) = source(&volume, devices, &origin);
     let mut reader = Reader::new(ring::start(source)?, volume.size_bytes);
     if let Some(path) = &arguments.key_file {
-        let key = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let key = small_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         reader = reader.decrypt(VolumeCipher::new(&key, volume.key_root)?)?;
     } else if reader.is_encrypted()? {
         eprintln!("inspect: the volume is encrypted, so the export is encrypted too: use --key-file to decrypt it");
