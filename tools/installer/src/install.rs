@@ -1,16 +1,18 @@
 //! The installation steps. They can be interrupted and run again: each step first checks whether it is already done.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use crate::catalog::Catalog;
 use crate::look::{Facts, has_joined};
+use crate::packaging::CACHE;
+use crate::parallel;
 use crate::plan::{Manager, Node};
 use crate::servers::Servers;
 use crate::settings::Settings;
+use crate::source::Source;
 use crate::ssh::Ssh;
 
 /// How long a system that lacks copies or daemons may make no progress.
@@ -75,6 +77,12 @@ impl Host {
         ];
         wanted.into_iter().filter(|(is_wanted, _)| *is_wanted).map(|(_, package)| package).collect()
     }
+
+    /// Packages that it lacks, or has in another version.
+    fn missing(&self, catalog: &Catalog) -> Vec<&'static str> {
+        let has = |package: &str| self.facts.packages.get(package).map(String::as_str) == catalog.version(package);
+        self.packages().into_iter().filter(|package| !has(package)).collect()
+    }
 }
 
 /// A daemon of a host.
@@ -96,17 +104,16 @@ impl Daemon {
 
 const SHARES: &str = "ashlar-shares";
 
-/// A script that installs a package from Debian's sources if the host has any. Alerts later say what is missing.
-fn try_to_install(package: &str) -> String {
-    format!(
-        "{{ get='apt-get -q -y --no-install-recommends -o DPkg::Lock::Timeout=300'
-        $get install {package} || {{ timeout 120 $get update && $get install {package}; }} ||
-        echo cannot install {package} >&2; }}"
-    )
+/// Brings all packages to this machine before a host is changed.
+pub fn fetch_packages(source: &mut Source, hosts: &[Host]) -> anyhow::Result<()> {
+    for host in hosts {
+        let missing = host.missing(&source.catalog);
+        for package in missing.iter().chain(missing.contains(&"ashlar-docker").then_some(&SHARES)) {
+            source.fetch(package, &host.facts.platform)?;
+        }
+    }
+    Ok(())
 }
-
-/// Packages by name: their versions and files.
-pub type Packages = BTreeMap<String, (String, PathBuf)>;
 
 /// All that steps need.
 pub struct Install<'a> {
@@ -114,7 +121,7 @@ pub struct Install<'a> {
     pub ssh: &'a Ssh,
     pub hosts: &'a [Host],
     /// What is installed.
-    pub packages: &'a Packages,
+    pub source: &'a Source,
     /// What a new system is called.
     pub name: &'a str,
     pub settings: &'a Settings,
@@ -150,11 +157,8 @@ impl Install<'_> {
         hosts: &[&Host],
         work: impl Fn(&Host) -> anyhow::Result<()> + Sync,
     ) -> anyhow::Result<()> {
-        let failed: Vec<String> = std::thread::scope(|scope| {
-            let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| work(host))).collect();
-            let done = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| bail!("a thread panicked")));
-            done.filter_map(|done| Some(format!("{:#}", done.err()?))).collect()
-        });
+        let done = parallel::map(hosts, |host| work(host));
+        let failed = Vec::from_iter(done.into_iter().filter_map(|done| Some(format!("{:#}", done.err()?))));
         ensure!(failed.is_empty(), "{}", failed.join("\n"));
         Ok(())
     }
@@ -167,7 +171,7 @@ impl Install<'_> {
         }
         self.upgrade()?;
         let fresh: Vec<&Host> = self.hosts.iter().filter(|host| !host.facts.is_member).collect();
-        self.each(&fresh, |host| self.put(host, &self.missing(host)))?;
+        self.each(&fresh, |host| self.put(host, &host.missing(&self.source.catalog)))?;
         self.make_system()?;
         self.join_managers()?;
         let servers = self.add_servers()?;
@@ -180,38 +184,26 @@ impl Install<'_> {
         self.apply_settings(&servers)
     }
 
-    /// Packages that a host lacks, or has in another version.
-    fn missing(&self, host: &Host) -> Vec<&'static str> {
-        let has =
-            |package: &str| host.facts.packages.get(package) == self.packages.get(package).map(|(version, _)| version);
-        host.packages().into_iter().filter(|package| !has(package)).collect()
-    }
-
     fn put(&self, host: &Host, packages: &[&str]) -> anyhow::Result<()> {
         if packages.is_empty() {
             return Ok(());
         }
-        self.run(host, "creating a directory for packages", "mkdir -p /var/cache/ashlar")?;
-        let adds_shares = packages.contains(&"ashlar-docker") && self.packages.contains_key(SHARES);
-        for package in packages.iter().chain(adds_shares.then_some(&SHARES)) {
-            let (_, file) = self.packages.get(*package).with_context(|| format!("there is no package {package}"))?;
-            self.ssh.send(&host.node, &host.facts.own_build(file), &format!("/var/cache/ashlar/{package}.deb"))?;
+        self.run(host, "creating a directory for packages", &format!("mkdir -p {CACHE}"))?;
+        let (platform, format) = (&host.facts.platform, host.facts.platform.format);
+        let send = |package: &str| {
+            let file = self.source.file(package, platform).with_context(|| format!("there is no package {package}"))?;
+            let to = format!("{CACHE}/{package}.{}", format.extension());
+            self.ssh.send(&host.node, file, &to).map(|()| to)
+        };
+        let files = packages.iter().map(|package| send(package)).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut steps = vec![format.install(&files.join(" "))];
+        if packages.contains(&"ashlar-sds") {
+            steps.push(format!("[ -x /usr/sbin/smartctl ] || {}", format.try_to_install("smartmontools")));
         }
-        let files: Vec<String> = packages.iter().map(|package| format!("/var/cache/ashlar/{package}.deb")).collect();
-        let files = files.join(" ");
-        let smartctl = packages
-            .contains(&"ashlar-sds")
-            .then(|| format!("[ -x /usr/sbin/smartctl ] || {}", try_to_install("smartmontools")));
-        let shares = adds_shares.then(|| try_to_install(&format!("/var/cache/ashlar/{SHARES}.deb")));
-        let optional = Vec::from_iter(smartctl.into_iter().chain(shares)).join("\n");
-        let script = format!(
-            "export DEBIAN_FRONTEND=noninteractive
-            # What an earlier run has begun may still be under way.
-            for second in $(seq 300); do dpkg --configure -a && break; sleep 1; done
-            apt-get install -q -y --no-install-recommends -o DPkg::Lock::Timeout=300 {files}
-            {optional}
-            rm -r /var/cache/ashlar"
-        );
+        if packages.contains(&"ashlar-docker") && self.source.file(SHARES, platform).is_some() {
+            steps.push(format.try_to_install(&send(SHARES)?));
+        }
+        let script = format!("{}\nrm -r {CACHE}", steps.join("\n"));
         self.run(host, &format!("installing {}", packages.join(", ")), &script).map(drop)
     }
 
@@ -226,7 +218,11 @@ impl Install<'_> {
             "ashlar-sdc",
             "ashlar-docker",
         ] {
-            for host in self.hosts.iter().filter(|host| host.facts.is_member && self.missing(host).contains(&package)) {
+            for host in self
+                .hosts
+                .iter()
+                .filter(|host| host.facts.is_member && host.missing(&self.source.catalog).contains(&package))
+            {
                 self.wait_complete()?;
                 if package == "ashlar-sdt" && host.facts.packages.contains_key(package) {
                     self.wait_for_other_paths(host);

@@ -1,11 +1,13 @@
 //! A look at a host before anything is done to it.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_net::version::{self, DOCKER_MIN, LINUX_MIN};
+
+use crate::catalog::Platform;
 use crate::disks::{EMPTY_ENDS, FIND_END, IS_ASHLAR};
+use crate::packaging::{DETECT, Format};
 use crate::plan::Node;
-use crate::servers::ports;
 use crate::ssh::Ssh;
 
 /// Room that a host needs below /var/lib, in KiB.
@@ -13,43 +15,38 @@ const ROOM_KIB: u64 = 1 << 20;
 /// How far clocks may be apart, in seconds: tickets and certificates go by them.
 const CLOCK_S: u64 = 120;
 
-/// Of so many others each host tries the ports.
-const OTHERS: usize = 30;
+/// The programs are linked against this version of the C library.
+const GLIBC_MIN: [u32; 2] = [2, 34];
 
 /// What a host is like.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
+    /// False if nothing is known of it.
+    pub is_reached: bool,
     /// Its host name.
     pub name: String,
     /// Versions of our packages that it has.
     pub packages: BTreeMap<String, String>,
-    /// As dpkg names it.
-    pub architecture: String,
+    pub platform: Platform,
     /// How many processors it has.
     pub processors: usize,
     /// True if it belongs to a system already.
     pub is_member: bool,
+    /// Its daemons that have joined.
+    pub joined: BTreeSet<String>,
     /// True if it is one of its metadata managers.
     pub is_manager: bool,
     /// True if it can listen on IPv6.
     pub has_ipv6: bool,
     /// True if a Docker Engine is installed.
     pub has_engine: bool,
+    pub has_firewalld: bool,
     /// Disks with a data server's super block, where the host is a member.
     pub used: Vec<String>,
     /// What keeps it from being installed.
     pub problems: Vec<String>,
-}
-
-impl Facts {
-    /// The file with the same package and version for this host's architecture.
-    pub fn own_build(&self, package: &Path) -> PathBuf {
-        let name = package.file_name().unwrap_or_default().to_string_lossy();
-        match name.rsplit_once('_').filter(|(stem, _)| stem.contains('_') && !self.architecture.is_empty()) {
-            Some((stem, _)) => package.with_file_name(format!("{stem}_{}.deb", self.architecture)),
-            None => package.to_owned(),
-        }
-    }
+    /// What people should know, although it can be installed.
+    pub notes: Vec<String>,
 }
 
 /// Looks, and changes nothing.
@@ -58,31 +55,34 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
     let said = ssh.run(
         node,
         &format!(
-            "echo name $(hostname)
-            . /etc/os-release; echo system $ID
-            command -v dpkg >/dev/null || echo problem dpkg is missing: only Debian-based systems are supported
+            "echo name $(uname -n)
+            {DETECT}
+            echo linux $(uname -r)
+            echo glibc $(getconf GNU_LIBC_VERSION 2>/dev/null || echo 0)
+            echo io_uring_disabled $(cat /proc/sys/kernel/io_uring_disabled 2>/dev/null)
+            ! command -v firewall-cmd >/dev/null || echo firewalld
             [ -d /run/systemd/system ] || echo problem it does not run systemd
-            echo architecture $(dpkg --print-architecture)
             echo clock $(date +%s)
             echo processors $(nproc)
-            ! command -v dockerd >/dev/null || echo engine
+            ! command -v dockerd >/dev/null || echo engine $(dockerd --version)
             [ ! -e /proc/net/if_inet6 ] || echo ipv6
             echo room $(df -Pk /var/lib | awk 'NR == 2 {{ print $4 }}')
-            for package in mdm sds sdc sdt scli docker replicator; do
-                version=$(dpkg-query -W -f '${{Version}}' ashlar-$package 2>/dev/null) && echo package ashlar-$package $version
+            for part in mdm sds sdc sdt scli docker replicator; do
+                package=ashlar-$part
+                version=$(case $format in rpm) {} ;; *) {} ;; esac) && echo package $package $version
             done
             member=
             for daemon in mdm sds sdc sdt replicator; do
-                [ -z \"$({})\" ] || {{ member=yes; echo member; break; }}
+                [ -z \"$({})\" ] || {{ member=yes; echo joined $daemon; }}
             done
-            [ -z \"$({})\" ] || echo manager
             {disks}
             true",
+            Format::Rpm.version(),
+            Format::Deb.version(),
             has_joined("$daemon"),
-            has_joined("mdm"),
         ),
     )?;
-    Ok(facts(&said, now_s))
+    Ok(facts(node, &said, now_s))
 }
 
 /// A script that says which disks are not blank. Both ends of a blank disk are zeros. It reads the shell variable `member`.
@@ -112,43 +112,35 @@ fn check_disks(devices: &[String]) -> String {
     )
 }
 
-/// Where a host will listen for the others, as bash calls it: `address/port`.
-pub fn doors(node: &Node, processors: usize) -> Vec<String> {
-    let managers = node.manager.iter().flat_map(|_| [6611, 9011]);
-    let servers = node.server.iter().flat_map(|server| ports(server, processors));
-    managers.chain(servers).map(|port| format!("{}/{port}", node.address)).collect()
-}
-
-/// Says which doors of others a firewall keeps from a host. Where nobody listens yet, a host that is reached refuses at once.
-pub fn blocked(ssh: &Ssh, node: &Node, all: &[(&str, Vec<String>)]) -> anyhow::Result<Vec<String>> {
-    let others = all.iter().filter(|(address, _)| *address != node.address).take(OTHERS);
-    let doors = others.flat_map(|(_, doors)| doors).cloned().collect::<Vec<_>>().join(" ");
-    let script = format!(
-        "for door in {doors}; do
-            (status=0; timeout 3 bash -c \"exec 3<>/dev/tcp/$door\" 2>/dev/null || status=$?
-            [ $status != 124 ] || echo this host cannot reach $door: check the firewalls) &
-        done
-        wait"
-    );
-    Ok(ssh.run(node, &script)?.lines().map(str::to_owned).collect())
-}
-
 /// Prints something if a daemon of a host belongs to a system.
 pub fn has_joined(daemon: &str) -> String {
     format!("find /var/lib/ashlar/{daemon} -name certificate.pem -o -name identity -o -name identity.json 2>/dev/null")
 }
 
-fn facts(said: &str, now_s: u64) -> Facts {
-    let mut facts = Facts::default();
+fn facts(node: &Node, said: &str, now_s: u64) -> Facts {
+    let mut facts = Facts { is_reached: true, ..Facts::default() };
     for line in said.lines() {
         let (key, value) = line.split_once(' ').unwrap_or((line, ""));
         let number = value.parse::<u64>().unwrap_or_default();
         match key {
             "name" => value.clone_into(&mut facts.name),
-            "architecture" => value.clone_into(&mut facts.architecture),
-            "member" => facts.is_member = true,
-            "manager" => facts.is_manager = true,
-            "engine" => facts.has_engine = true,
+            "architecture" => value.clone_into(&mut facts.platform.architecture),
+            "format" if value == Format::Rpm.extension() => facts.platform.format = Format::Rpm,
+            "joined" => {
+                facts.joined.insert(value.to_owned());
+                facts.is_member = true;
+                facts.is_manager |= value == "mdm";
+            }
+            "linux" => facts.problems.extend(version::refusal("Linux", value, LINUX_MIN)),
+            "glibc" => facts.problems.extend(version::refusal("glibc", value, GLIBC_MIN)),
+            "engine" => {
+                facts.has_engine = true;
+                facts.problems.extend(version::refusal("Docker Engine", value, DOCKER_MIN).filter(|_| node.is_docker));
+            }
+            "io_uring_disabled" if number > 0 && node.server.is_some() => facts.notes.push(format!(
+                "kernel.io_uring_disabled is {number}. A data server that may not use io_uring uses threads, which are slower"
+            )),
+            "firewalld" => facts.has_firewalld = true,
             "ipv6" => facts.has_ipv6 = true,
             "used" => facts.used.push(value.to_owned()),
             "processors" => facts.processors = value.parse().unwrap_or_default(),
@@ -175,6 +167,21 @@ mod tests {
 
     use super::*;
 
+    fn node() -> Node {
+        crate::plan::read(b"IPs,MDM,SDS,Devices,Docker\n10.0.0.1,yes,yes,/dev/x,yes\n").unwrap().nodes.remove(0)
+    }
+
+    #[test]
+    fn old_counterparts_are_problems_and_a_refused_io_uring_is_a_note() {
+        let old =
+            facts(&node(), "linux 4.18.0-553.el8\nglibc glibc 2.28\nengine Docker version 19.03.15, build 9\n", 0);
+        let names = ["Linux 4.18 is too old", "glibc 2.28 is too old", "Docker Engine 19.3 is too old"];
+        assert!(old.problems.len() == 3 && old.problems.iter().zip(names).all(|(said, name)| said.starts_with(name)));
+        let nine = facts(&node(), "format rpm\nlinux 5.14.0-503.el9\nglibc glibc 2.34\nio_uring_disabled 2\n", 0);
+        assert_eq!((nine.platform.format, nine.problems.len()), (Format::Rpm, 0));
+        assert!(nine.notes[0].starts_with("kernel.io_uring_disabled is 2"));
+    }
+
     #[test]
     fn a_disk_with_data_near_either_end_or_with_two_paths_is_a_problem() {
         const SIZE: u64 = (16 << 20) + 512;
@@ -185,7 +192,7 @@ mod tests {
             let output =
                 std::process::Command::new("bash").args(["-euc", &format!("member=\n{script}")]).output().unwrap();
             assert!(output.status.success(), "{output:?}");
-            facts(&String::from_utf8_lossy(&output.stdout), 0).problems
+            facts(&node(), &String::from_utf8_lossy(&output.stdout), 0).problems
         };
         for at in [1 << 20, (4 << 20) - 1, SIZE - (4 << 20), SIZE - 1] {
             let disk = std::fs::File::create(path("disk")).unwrap();
@@ -201,8 +208,8 @@ mod tests {
 
     #[test]
     fn what_a_host_says_becomes_facts_and_problems() {
-        let said = "name host1\nsystem debian\nclock 5000\nroom 2048\npackage ashlar-mdm 0.1.0-1\nproblem there is no /dev/x\n";
-        let facts = facts(said, 4000);
+        let said = "name host1\nclock 5000\nroom 2048\npackage ashlar-mdm 0.1.0-1\nproblem there is no /dev/x\n";
+        let facts = facts(&node(), said, 4000);
         assert_eq!((facts.name.as_str(), facts.is_member), ("host1", false));
         assert_eq!(facts.packages["ashlar-mdm"], "0.1.0-1");
         assert_eq!(facts.problems.len(), 3, "{:?}", facts.problems);

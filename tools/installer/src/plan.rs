@@ -12,6 +12,13 @@ const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// What a name in the system may have.
 pub const NAME_BYTES_MAX: usize = 31;
 
+/// The limits of a system: data server processes, the disks of each, and data clients.
+pub const SERVERS_MAX: usize = 1024;
+const DEVICES_MAX: usize = 64;
+const CLIENTS_MAX: usize = 8192;
+/// So many wrong rows are named.
+const WRONG_MAX: usize = 50;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Column {
     Address,
@@ -177,11 +184,11 @@ pub fn read(bytes: &[u8]) -> Result<Plan, Vec<String>> {
     };
     let columns: Vec<Option<Column>> = rows[at].1.iter().map(column).collect();
     let (mut nodes, mut wrong): (Vec<Node>, Vec<String>) = (Vec::new(), Vec::new());
-    let mut ignored = Vec::new();
+    let (mut ignored, mut addresses) = (Vec::new(), BTreeSet::new());
     for (number, row) in rows[at + 1..].iter().filter(|(_, row)| row.iter().any(|cell| !cell.is_empty())) {
         let mut notes = Vec::new();
         match check_titles(&rows[at].1, row).and_then(|()| node(*number, &columns, row, &mut notes)) {
-            Ok(node) if nodes.iter().any(|other| other.address == node.address) => {
+            Ok(node) if !addresses.insert(node.address.clone()) => {
                 wrong.push(format!("row {number}: {} is listed twice", node.address));
             }
             Ok(node) => nodes.push(node),
@@ -189,12 +196,28 @@ pub fn read(bytes: &[u8]) -> Result<Plan, Vec<String>> {
         }
         ignored.extend(notes.iter().map(|note| format!("row {number}: {note}")));
     }
+    if wrong.len() > WRONG_MAX {
+        let more = wrong.split_off(WRONG_MAX).len();
+        wrong.push(format!("{more} more rows are wrong"));
+    }
+    wrong.extend(beyond_limits(&nodes));
     let managers = nodes.iter().filter(|node| node.manager.is_some()).count();
     if wrong.is_empty() && ![1, 3, 5].contains(&managers) {
         wrong.push(format!("{managers} hosts are metadata managers: a system needs 1, 3 or 5"));
     }
     let unused = rows[at].1.iter().filter(|title| !title.is_empty() && column(title).is_none()).map(str::to_owned);
     if wrong.is_empty() { Ok(Plan { nodes, unused: unused.collect(), ignored }) } else { Err(wrong) }
+}
+
+fn beyond_limits(nodes: &[Node]) -> impl Iterator<Item = String> {
+    let servers = nodes.iter().filter_map(|node| node.server.as_ref());
+    let counts = [
+        ("data servers", servers.map(|server| server.count.map_or(1, usize::from)).sum(), SERVERS_MAX),
+        ("data clients", nodes.iter().filter(|node| node.has_client()).count(), CLIENTS_MAX),
+        ("hosts", nodes.len(), SERVERS_MAX + CLIENTS_MAX),
+    ];
+    let beyond = counts.into_iter().filter(|(_, count, most)| count > most).take(1);
+    beyond.map(|(what, count, most)| format!("the table has {count} {what}, but a system has at most {most}"))
 }
 
 /// What Excel and others save: UTF-8, UTF-16 with a byte order mark, or Windows-1252.
@@ -235,11 +258,14 @@ fn rows(text: &str, separator: u8) -> Vec<(usize, StringRecord)> {
     let mut reader = ReaderBuilder::new();
     reader.delimiter(separator).has_headers(false).flexible(true).trim(Trim::All);
     let rows = reader.from_reader(text.as_bytes()).into_records().flatten().collect::<Vec<_>>();
-    let number = |row: &StringRecord| {
+    let (mut counted, mut lines) = (0, 1);
+    let mut number = |row: &StringRecord| {
         // The reader takes the second half of a line end for the next row's.
         let at = row.position().map_or(0, |position| position.byte() as usize);
         let begin = at + text[at..].len() - text[at..].trim_start_matches(['\r', '\n']).len();
-        text[..begin].matches('\n').count() + 1
+        lines += text.get(counted..begin).map_or(0, |between| between.matches('\n').count());
+        counted = counted.max(begin);
+        lines
     };
     rows.into_iter().map(|row| (number(&row), row)).collect()
 }
@@ -327,6 +353,9 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
         Some((Ok(count), _)) if count > 0 && usize::from(count) <= devices.len().max(1) => Some(count),
         Some((_, text)) => return Err(format!("SDS Count is '{text}': use a number from 1 to the number of disks")),
     };
+    if let Some(count) = count.filter(|count| is_server && devices.len() > usize::from(*count) * DEVICES_MAX) {
+        return Err(format!("SDS Count is {count}, but a data server has at most {DEVICES_MAX} disks"));
+    }
     let fault_set = name(Column::FaultSet, "")?;
     let server = Server {
         domain: name(Column::Domain, "domain1")?,
@@ -439,6 +468,18 @@ mod tests {
         ] {
             assert!(plan(more_titles, row).unwrap().ignored[0].starts_with(note), "{row}");
         }
+    }
+
+    #[test]
+    fn a_table_beyond_the_limits_of_a_system_is_refused_in_a_few_lines() {
+        let table = |count: usize, rest: &str| {
+            let rows = (1..count).map(|number| format!("host{number},,{rest}\n"));
+            read(format!("IPs,MDM,SDS,Devices,SDC\nfirst,yes,{rest}\n{}", String::from_iter(rows)).as_bytes())
+        };
+        assert_eq!(table(1024, "yes,/dev/sdb,").unwrap().nodes[1023].row, 1025);
+        assert!(table(1025, "yes,/dev/sdb,").unwrap_err()[0].contains("1025 data servers"));
+        assert!(table(50_000, ",,yes").unwrap_err()[0].contains("50000 data clients"));
+        assert_eq!(table(1000, "perhaps,,").unwrap_err().len(), WRONG_MAX + 1);
     }
 
     /// The only row of a table.

@@ -13,9 +13,11 @@ impl Install<'_> {
         std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let all: Vec<&Host> = self.hosts.iter().collect();
         self.each(&all, |host| {
-            let script = "exec 2>&1
+            let list = host.facts.platform.format.list();
+            let script = format!(
+                "exec 2>&1
                 uname -a; cat /etc/os-release; date; uptime; free -m; df -h; lsblk
-                dpkg-query -W 'ashlar-*'
+                {list}
                 systemctl --no-pager status 'ashlar-*' || true
                 # Up to release 0.2.0, the usual table has all columns.
                 format=$(scli --help 2>&1 | grep -qw wide && echo wide || echo table)
@@ -24,8 +26,9 @@ impl Install<'_> {
                     scli -o $format $noun $([ $noun = system ] && echo show || echo list) || true
                 done
                 journalctl --no-pager --since -2d -u 'ashlar-*'
-                dmesg | tail -n 200 || true";
-            let said = self.run(host, "collecting logs", script)?;
+                dmesg | tail -n 200 || true"
+            );
+            let said = self.run(host, "collecting logs", &script)?;
             let path = folder.join(format!("{}.txt", host.node.address));
             std::fs::write(&path, said).with_context(|| format!("cannot write {}", path.display()))
         })
@@ -35,17 +38,17 @@ impl Install<'_> {
     pub fn uninstall(&self) -> anyhow::Result<()> {
         let all: Vec<&Host> = self.hosts.iter().collect();
         for packages in [
-            "ashlar-docker ashlar-shares ashlar-sdc ashlar-sdt ashlar-replicator",
+            "ashlar-dev ashlar-docker ashlar-shares ashlar-sdc ashlar-sdt ashlar-replicator",
             "ashlar-sds",
             "ashlar-mdm ashlar-scli ashlar-inspect",
         ] {
             self.each(&all, |host| {
+                let (version, remove) = (host.facts.platform.format.version(), host.facts.platform.format.remove());
                 let script = format!(
-                    "export DEBIAN_FRONTEND=noninteractive
-                    for package in {packages}; do
-                        dpkg-query -W $package >/dev/null 2>&1 || continue
+                    "for package in {packages}; do
+                        {version} >/dev/null || continue
                         [ $package != ashlar-sdc ] || systemctl stop ashlar-volumes
-                        apt-get purge -q -y -o DPkg::Lock::Timeout=300 $package
+                        {remove}
                     done"
                 );
                 self.run(host, &format!("removing {packages}"), &script).map(drop)

@@ -1,0 +1,114 @@
+//! Looks at all hosts of a table, and says what is in the way.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::ensure;
+
+use crate::catalog::{Catalog, is_newer};
+use crate::install::Host;
+use crate::look::{self, Facts};
+use crate::plan::{Node, SERVERS_MAX};
+use crate::ssh::Ssh;
+use crate::{firewall, parallel, servers};
+
+/// A host that cannot be reached has that as its problem.
+pub fn look_at(ssh: &Ssh, nodes: Vec<Node>) -> Vec<Host> {
+    let looked = parallel::map(&nodes, |node| {
+        let facts = || look::look(ssh, node, SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
+        facts().unwrap_or_else(|error| Facts { problems: vec![format!("{error:#}")], ..Facts::default() })
+    });
+    nodes.into_iter().zip(looked).map(|(node, facts)| Host { node, facts }).collect()
+}
+
+/// Adds the problems that only an installation has.
+pub fn check(ssh: &Ssh, hosts: &mut [Host], catalog: &Catalog) -> anyhow::Result<()> {
+    let processes = |host: &Host| {
+        host.node.server.as_ref().map_or(0, |server| servers::ports(server, host.facts.processors).count())
+    };
+    let processes: usize = hosts.iter().map(processes).sum();
+    ensure!(
+        processes <= SERVERS_MAX,
+        "these hosts would run {processes} data server processes, but a system has at most {SERVERS_MAX}: set SDS Count"
+    );
+    for at in 0..hosts.len() {
+        let (earlier, [host, ..]) = hosts.split_at_mut(at) else { continue };
+        if host.facts.is_reached {
+            let problems = Vec::from_iter(twin(host, earlier).into_iter().chain(lacking_packages(host, catalog)));
+            host.facts.problems.extend(problems);
+        }
+    }
+    firewall::check(ssh, hosts)
+}
+
+fn twin(host: &Host, earlier: &[Host]) -> Option<String> {
+    let is_twin = |other: &&Host| {
+        let is_new = !(host.facts.is_member && other.facts.is_member);
+        is_new && !host.name().is_empty() && other.name() == host.name() && host.node.does_as(&other.node)
+    };
+    let twin = earlier.iter().find(is_twin)?;
+    Some(format!("same name {} as row {}: set another name for one of them", host.name(), twin.node.row))
+}
+
+fn lacking_packages(host: &Host, catalog: &Catalog) -> Vec<String> {
+    let platform = &host.facts.platform;
+    let problem = |package: &str| {
+        let Some(offered) = catalog.version(package) else {
+            return Some(format!("there is no package {package}: see --packages and --repository"));
+        };
+        match host.facts.packages.get(package) {
+            Some(own) if own == offered => None,
+            Some(own) if is_newer(own, offered) => {
+                Some(format!("its {package} {own} is newer than the offered {offered}"))
+            }
+            _ => catalog.file(package, platform).is_none().then(|| {
+                let (extension, architecture) = (platform.format.extension(), &platform.architecture);
+                format!("it needs {package} {offered} as .{extension} for {architecture}, which is missing")
+            }),
+        }
+    };
+    host.packages().into_iter().filter_map(problem).collect()
+}
+
+/// Prints the row of a host, with its notes and problems.
+pub fn print(host: &Host) {
+    let Host { node, facts } = host;
+    let state = if facts.is_member { "belongs to a system" } else { "new" };
+    println!("row {:<3} {:<16} {:<16} {state}: {}", node.row, node.address, facts.name, host.packages().join(", "));
+    if let Some(server) = &node.server {
+        let fault_set = server.fault_set.iter().map(|set| format!(", fault set {set}")).collect::<String>();
+        let (devices, pool, domain) = (server.devices.join(", "), &server.pool, &server.domain);
+        println!("        disks {devices} for storage pool {pool} in protection domain {domain}{fault_set}");
+    }
+    if node.is_docker && facts.problems.is_empty() && !facts.has_engine {
+        println!("        it has no Docker Engine yet; the plugin serves the one that you install");
+    }
+    for (package, column) in [("ashlar-docker", "Is Docker"), ("ashlar-replicator", "Is Replicator")] {
+        let is_installed = facts.packages.get(package).is_some_and(|version| !version.is_empty());
+        if is_installed && !host.packages().contains(&package) {
+            println!("        its {package} is not upgraded: write yes in the column {column}");
+        }
+    }
+    facts.problems.iter().for_each(|problem| println!("        {problem}"));
+    facts.notes.iter().for_each(|note| println!("        note: {note}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::Platform;
+    use crate::packaging::Format;
+
+    #[test]
+    fn a_host_gets_no_older_package_and_none_of_another_platform() {
+        let node = crate::plan::read(b"IPs,MDM\n10.0.0.1,yes\n").unwrap().nodes.remove(0);
+        let platform = Platform { format: Format::Rpm, architecture: "aarch64".to_owned() };
+        let packages = [("ashlar-mdm".to_owned(), "0.6.0-1".to_owned())].into();
+        let host = Host { node, facts: Facts { platform, packages, ..Facts::default() } };
+        let catalog = Catalog::of(["ashlar-mdm-0.5.0-1.aarch64.rpm", "ashlar-scli_0.5.0-1_arm64.deb"]);
+        let expected = [
+            "its ashlar-mdm 0.6.0-1 is newer than the offered 0.5.0-1",
+            "it needs ashlar-scli 0.5.0-1 as .rpm for aarch64, which is missing",
+        ];
+        assert_eq!(lacking_packages(&host, &catalog), expected);
+    }
+}
