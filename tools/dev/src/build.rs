@@ -11,6 +11,8 @@ use crate::state::Role;
 /// The programs that every system needs.
 const NEEDED: [&str; 4] = ["mdm", "sds", "sdc", "scli"];
 
+const PACKAGED_NAME: &str = "ashlar-dev";
+
 /// The checkout from which cargo runs this program, if it does.
 pub fn checkout() -> Option<PathBuf> {
     let own = std::env::var_os("CARGO_PKG_NAME").is_some_and(|name| name == env!("CARGO_PKG_NAME"));
@@ -24,8 +26,18 @@ pub fn called() -> String {
         (Some(_), Ok("dev")) => "cargo dev".to_owned(),
         (Some(_), Ok("release")) => "cargo run --release --bin dev --".to_owned(),
         (Some(_), Ok(profile)) => format!("cargo run --profile {profile} --bin dev --"),
-        (None, _) | (_, Err(_)) => "dev".to_owned(),
+        (None, _) | (_, Err(_)) => name().to_owned(),
     }
+}
+
+/// True if this program comes from the package `ashlar-dev`, which gives it that name.
+pub fn is_packaged() -> bool {
+    std::env::current_exe().is_ok_and(|own| own.ends_with(PACKAGED_NAME))
+}
+
+/// The name of this program.
+pub fn name() -> &'static str {
+    if is_packaged() { PACKAGED_NAME } else { "dev" }
 }
 
 /// The value of [`mdm_api::launcher::VARIABLE`].

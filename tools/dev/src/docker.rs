@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use daemon::files::write_private;
+use daemon::packages::install_command;
 use daemon::password;
 use daemon::printing::print;
 use mdm_api::command::{AdminCommand, SystemView};
@@ -55,8 +56,9 @@ pub fn check_machine() -> anyhow::Result<()> {
     if let Some(why) = volume::why_no_device() {
         bail!("--docker must mount volumes: {why}");
     }
-    let managed = docker(&["plugin", "ls", "--format", "{{.Name}}"])
-        .context("--docker needs a running Docker Engine, such as that of `apt-get install docker.io`")?;
+    let managed = docker(&["plugin", "ls", "--format", "{{.Name}}"]).with_context(|| {
+        format!("--docker needs a running Docker Engine, such as that of `{}`", install_command(&["docker.io"]))
+    })?;
     ensure!(managed.iter().all(|name| name != "ashlar:latest"), "the engine has a managed plugin 'ashlar' already");
     check_no_other_plugin()
 }
@@ -140,7 +142,7 @@ pub fn release(state: &State, wipe: bool) -> anyhow::Result<()> {
     if wipe && let Ok(view) = crate::status::view(state) {
         let own = names.iter().filter(|name| belongs_to(&view, name));
         for error in own.filter_map(|name| docker(&["volume", "rm", name]).err()) {
-            eprintln!("dev: {error:#}");
+            eprintln!("{}: {error:#}", build::name());
         }
     }
     Ok(())

@@ -28,9 +28,9 @@ use daemon::cli::wrong_line;
 
 use crate::state::State;
 
-/// Run a complete Ashlar system on this machine, for development and tests.
+/// Run a complete Ashlar system on this machine, for trials, development and tests.
 #[derive(Parser)]
-#[command(name = "dev", version, propagate_version = true)]
+#[command(name = build::name(), version, propagate_version = true)]
 struct Arguments {
     /// Directory of the system.
     #[arg(long, global = true, env = "ASHLAR_DEV_DIR")]
@@ -108,12 +108,12 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        Err(error) => return wrong_line("dev", &error),
+        Err(error) => return wrong_line(build::name(), &error),
     };
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("dev: {error:#}");
+            eprintln!("{}: {error:#}", build::name());
             ExitCode::FAILURE
         }
     }

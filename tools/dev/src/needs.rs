@@ -2,6 +2,8 @@
 
 use std::ffi::OsStr;
 
+use daemon::packages::install_command;
+
 /// A program, and the Debian package that has it.
 type Need = (&'static str, &'static str);
 
@@ -18,7 +20,7 @@ fn missing_on(path: &OsStr, needs: &[Need]) -> Option<String> {
     let (programs, packages): (Vec<&str>, Vec<&str>) =
         needs.iter().copied().filter(|(program, _)| !is_there(program)).unzip();
     (!programs.is_empty())
-        .then(|| format!("the PATH lacks {} (`apt-get install {}`)", programs.join(" and "), packages.join(" ")))
+        .then(|| format!("the PATH lacks {} (`{}`)", programs.join(" and "), install_command(&packages)))
 }
 
 #[cfg(test)]
@@ -30,7 +32,7 @@ mod tests {
         let needs = [("sh", "dash"), ("no-such-program", "one"), ("nor-this", "two")];
         let path = OsStr::new("/usr/bin:/bin");
         assert_eq!(missing_on(path, &needs[..1]), None);
-        let line = "the PATH lacks no-such-program and nor-this (`apt-get install one two`)";
-        assert_eq!(missing_on(path, &needs).as_deref(), Some(line));
+        let line = format!("the PATH lacks no-such-program and nor-this (`{}`)", install_command(&["one", "two"]));
+        assert_eq!(missing_on(path, &needs), Some(line));
     }
 }

@@ -53,13 +53,13 @@ pub fn remove(state: &State) {
         if let Some(namespace) = &node.namespace
             && let Err(error) = ip(&["netns", "del", namespace])
         {
-            eprintln!("dev: {error:#}");
+            eprintln!("{}: {error:#}", crate::build::name());
         }
     }
     if let Some(network) = &state.saved.network
         && let Err(error) = ip(&["link", "del", &network.bridge])
     {
-        eprintln!("dev: {error:#}");
+        eprintln!("{}: {error:#}", crate::build::name());
     }
 }
 

@@ -110,13 +110,18 @@ pub struct State {
     _lock: Option<File>,
 }
 
-/// The directory that is meant: the option, else `target/dev` of the workspace, else `ashlar-dev` here.
+/// The directory that is meant: the option, else `target/dev` of the workspace, else `ashlar-dev` here. The packaged program
+/// finds its system from every folder.
 pub fn directory(option: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let directory = match option {
         Some(directory) => directory,
         None => match crate::build::checkout() {
             Some(root) => root.join("target").join("dev"),
-            None => PathBuf::from("ashlar-dev"),
+            None if !crate::build::is_packaged() => PathBuf::from("ashlar-dev"),
+            None if rustix::process::geteuid().is_root() => PathBuf::from("/var/lib/ashlar-dev"),
+            None => {
+                std::env::home_dir().context("you have no home directory: use --dir")?.join(".local/state/ashlar-dev")
+            }
         },
     };
     match directory.canonicalize() {

@@ -164,9 +164,9 @@ pub fn up(directory: &Path, arguments: &UpArguments) -> anyhow::Result<()> {
     match bring_up(&mut state, arguments) {
         Ok(up) => report(&state, &up)?,
         Err(error) => {
-            eprintln!("dev: the system did not come up; its logs are in {}", directory.display());
+            eprintln!("{}: the system did not come up; its logs are in {}", build::name(), directory.display());
             if let Err(second) = node::stop_all(&state) {
-                eprintln!("dev: {second:#}");
+                eprintln!("{}: {second:#}", build::name());
             }
             return Err(error.context(format!("remove the system with '{dev} down --wipe'", dev = build::called())));
         }

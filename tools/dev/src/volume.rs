@@ -101,7 +101,7 @@ pub fn release_all(state: &State) {
     }
     for mut child in stuck {
         if wait(&mut child, UNMOUNT_TIMEOUT).is_none() {
-            eprintln!("dev: an unmount still hangs; it will finish when its device is detached");
+            eprintln!("{}: an unmount still hangs; it will finish when its device is detached", crate::build::name());
         }
     }
 }
@@ -113,7 +113,7 @@ fn detach_all(socket: &Path) {
     for volume in status.volumes.iter().filter(|v| v.device.is_some()) {
         let detach = LocalRequest::Detach { volume: volume.request_name(), force: true };
         if let Err(error) = ask(socket, &detach) {
-            eprintln!("dev: {}: {error:#}", volume.name);
+            eprintln!("{}: {}: {error:#}", crate::build::name(), volume.name);
         }
     }
 }
@@ -127,21 +127,25 @@ fn unmount(mount: &Path) -> Option<Child> {
     let mut child = match Command::new("umount").arg(mount).spawn() {
         Ok(child) => child,
         Err(error) => {
-            eprintln!("dev: cannot run umount: {error}");
+            eprintln!("{}: cannot run umount: {error}", crate::build::name());
             return None;
         }
     };
     match wait(&mut child, UNMOUNT_TIMEOUT) {
         Some(true) => None,
         Some(false) => {
-            eprintln!("dev: {} is in use; detaching it by force", mount.display());
+            eprintln!("{}: {} is in use; detaching it by force", crate::build::name(), mount.display());
             if let Err(error) = run("umount", &["--lazy", &mount.display().to_string()]) {
-                eprintln!("dev: {error:#}");
+                eprintln!("{}: {error:#}", crate::build::name());
             }
             None
         }
         None => {
-            eprintln!("dev: unwritten data of {} is lost: its device is detached by force", mount.display());
+            eprintln!(
+                "{}: unwritten data of {} is lost: its device is detached by force",
+                crate::build::name(),
+                mount.display()
+            );
             Some(child)
         }
     }
@@ -156,7 +160,7 @@ fn wait(child: &mut Child, timeout: Duration) -> Option<bool> {
             Ok(None) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(20)),
             Ok(None) => return None,
             Err(error) => {
-                eprintln!("dev: {error}");
+                eprintln!("{}: {error}", crate::build::name());
                 return Some(false);
             }
         }
