@@ -61,6 +61,12 @@ fn a_share_keeps_synced_lines_and_locks_when_its_owners_die() {
 }
 
 #[test]
+#[ignore = "long: two emulated hosts with Docker"]
+fn a_share_keeps_synced_lines_and_locks_on_debian_13() {
+    run("/usr/bin/env", &["ASHLAR_GUEST_DEBIAN=trixie", "tests/guest/run", "shares", "--kills", "2"]);
+}
+
+#[test]
 fn linux_uses_volumes_over_nvme_and_fails_over_between_targets() {
     run("tests/guest/run", &["nvme"]);
 }

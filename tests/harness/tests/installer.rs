@@ -23,3 +23,23 @@ fn two_servers_and_a_tie_breaker_survive_every_fault_on_every_host() {
 fn a_stack_keeps_its_rows_through_restarts_a_lost_host_and_an_upgrade() {
     run("tests/installer/swarm", &[]);
 }
+
+#[test]
+#[ignore = "long: two systems with Docker"]
+fn fresh_hosts_of_debian_12_and_13_install_a_release_and_upgrade_all_at_once() {
+    run("tests/installer/debians", &["trixie", "bookworm"]);
+    run("tests/installer/debians", &["bookworm", "trixie"]);
+}
+
+#[test]
+#[ignore = "long: three hosts and an upgrade"]
+fn hosts_with_rpm_a_rejecting_firewall_and_no_io_uring_are_installed_and_upgraded() {
+    run("tests/installer/rpm-hosts", &[]);
+}
+
+#[test]
+#[ignore = "long: installs Docker twice"]
+fn three_commands_give_a_container_a_volume_on_a_fresh_debian() {
+    run("tests/installer/trial", &["trixie"]);
+    run("tests/installer/trial", &["bookworm"]);
+}
