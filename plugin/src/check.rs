@@ -85,6 +85,7 @@ async fn plugin(config: &Config) -> anyhow::Result<String> {
     let asked = request(&config.socket, Method::POST, "/VolumeDriver.Capabilities", &json!({})).await;
     let (status, ..) = asked.map_err(|error| anyhow!("{socket}: {error:#}; try {start}"))?;
     ensure!(status.is_success(), "{socket} does not belong to a volume plugin");
+    crate::trial_system::refuse_other(config).await?;
     Ok(format!("it responds at {socket}"))
 }
 

@@ -29,6 +29,7 @@ pub async fn run(path: &Path, config: &Config, token: &str) -> anyhow::Result<()
         Path::new("/run/systemd/system").is_dir(),
         "this host does not run systemd: install by hand, as docs/docker.md says"
     );
+    crate::trial_system::refuse_other(config).await?;
     std::fs::create_dir_all("/etc/ashlar").context("cannot create /etc/ashlar: run this as root")?;
     if local_system(config).await.is_err() {
         start_client(&token)?;
@@ -50,7 +51,8 @@ pub async fn run(path: &Path, config: &Config, token: &str) -> anyhow::Result<()
 
 fn start_client(token: &DockerToken) -> anyhow::Result<()> {
     let host = &token.host;
-    if !Path::new(CLIENT_CONFIG).exists() {
+    let is_new = !Path::new(CLIENT_CONFIG).exists();
+    if is_new {
         ensure!(
             token.client_token.is_some(),
             "the system has a data client '{host}' already: create a token for another name, or remove that client \
@@ -60,8 +62,14 @@ fn start_client(token: &DockerToken) -> anyhow::Result<()> {
         let text = format!("name = {name}\ndata_directory = \"/var/lib/ashlar/sdc\"\nattach = \"none\"\n");
         write_private(Path::new(CLIENT_CONFIG), text.as_bytes())?;
     }
-    if let Some(client_token) = &token.client_token {
-        succeed(Command::new("sdc").arg("join").env("ASHLAR_JOIN_TOKEN", client_token))?;
+    if let Some(client_token) = &token.client_token
+        && let Err(error) = succeed(Command::new("sdc").arg("join").env("ASHLAR_JOIN_TOKEN", client_token))
+    {
+        // The token may be another host's, and its name would make the right token fail too.
+        if is_new {
+            std::fs::remove_file(CLIENT_CONFIG).with_context(|| format!("{error:#}; cannot remove {CLIENT_CONFIG}"))?;
+        }
+        return Err(error);
     }
     succeed(Command::new("systemctl").args(["enable", "--now", "ashlar-sdc"]))
 }

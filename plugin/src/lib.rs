@@ -24,6 +24,7 @@ pub mod listen;
 pub mod memory;
 pub mod restart;
 pub mod run;
+mod trial_system;
 pub mod volume_task;
 pub mod wire;
 
