@@ -55,8 +55,7 @@ struct Site {
 pub fn serve(address: SocketAddr, options: Vec<String>) -> anyhow::Result<()> {
     let mut key = [0; 16];
     getrandom::fill(&mut key).context("cannot get random numbers from the kernel")?;
-    let folder =
-        tempfile::Builder::new().prefix("ashlar-install-").tempdir().context("cannot create a temporary directory")?;
+    let folder = crate::private_directory("ashlar-install-")?;
     let key = format!("{:032x}", u128::from_le_bytes(key));
     let site = Arc::new(Site { key, folder: folder.path().to_owned(), options, run: Mutex::default() });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -38,6 +38,14 @@ impl Catalog {
         self.files.is_empty()
     }
 
+    /// The newest version of any package.
+    pub fn newest(&self) -> Option<&str> {
+        self.versions
+            .values()
+            .map(String::as_str)
+            .reduce(|best, other| if is_newer(other, best) { other } else { best })
+    }
+
     /// The newest one.
     pub fn version(&self, package: &str) -> Option<&str> {
         self.versions.get(package).map(String::as_str)

@@ -1,4 +1,4 @@
-//! Finds firewalls between the hosts of a table.
+//! Finds firewalls between the hosts of a table, and ports that are taken.
 //!
 //! A firewall that rejects can look like a port at which nobody listens. So each host first listens on the ports of its new
 //! daemons, and then the others connect. The ports of daemons that belong to the system already are left to them.
@@ -49,13 +49,10 @@ fn ports(host: &Host) -> Vec<Port> {
 /// Adds what is blocked to the facts of the host that has the port.
 pub fn check(ssh: &Ssh, hosts: &mut [Host]) -> anyhow::Result<()> {
     let reached = Vec::from_iter(hosts.iter().enumerate().filter(|(_, host)| host.facts.is_reached));
-    if reached.len() < 2 {
-        return Ok(());
-    }
     let run = |host: &Host, script: &str| {
         ssh.run(&host.node, script).with_context(|| format!("row {}: checking for firewalls", host.node.row))
     };
-    let probed = || -> anyhow::Result<Vec<String>> {
+    let probed = || -> anyhow::Result<Vec<(String, String)>> {
         let listening = parallel::map(&reached, |(_, host)| run(host, &listen(host)));
         let listening = listening.into_iter().collect::<anyhow::Result<Vec<String>>>()?;
         let places = Vec::from_iter(0..reached.len());
@@ -68,17 +65,20 @@ pub fn check(ssh: &Ssh, hosts: &mut [Host]) -> anyhow::Result<()> {
             let tries = others.map(|(place, (index, other))| connect(reached[own].1, *index, other, &listening[place]));
             run(reached[own].1, &format!("{TRY}\n{}wait", String::from_iter(tries)))
         });
-        said.into_iter().collect()
+        listening.into_iter().zip(said).map(|(listening, said)| Ok((listening, said?))).collect()
     };
     let said = probed();
     let stopped = parallel::map(&reached, |(_, host)| run(host, &stop()));
     let mut blocked: BTreeMap<usize, Blocked> = BTreeMap::new();
-    for ((_, caller), said) in reached.iter().zip(said?) {
+    let mut taken: Vec<(usize, u16)> = Vec::new();
+    for ((own, caller), (listening, said)) in reached.iter().zip(said?) {
+        taken.extend(listening.lines().filter_map(|line| Some((*own, line.strip_prefix("taken ")?.parse().ok()?))));
         for (index, port) in said.lines().filter_map(|line| line.split_once(' ')) {
             blocked.entry(index.parse()?).or_default().entry(port.parse()?).or_default().insert(caller.node.row);
         }
     }
     blocked.into_iter().for_each(|(index, blocked)| report(&mut hosts[index], &blocked));
+    taken.into_iter().for_each(|(index, port)| report_taken(&mut hosts[index], port));
     stopped.into_iter().try_for_each(|stopped| stopped.map(drop))
 }
 
@@ -89,7 +89,8 @@ fn stop() -> String {
     format!("! systemctl --quiet is-active {UNIT} || systemctl stop {UNIT}")
 }
 
-/// A script that listens on the free ports of new daemons, and prints them. The unit ends by itself if the installer is killed.
+/// A script that listens on the free ports of new daemons, and prints them. It prints `taken PORT` for the others. The unit ends
+/// by itself if the installer is killed.
 fn listen(host: &Host) -> String {
     let new = ports(host).into_iter().filter(|port| !host.facts.joined.contains(port.daemon));
     let addresses = Vec::from_iter(new.map(|port| format!("'{}'", host.listen(port.number)))).join(" ");
@@ -97,14 +98,21 @@ fn listen(host: &Host) -> String {
         r#"{}
         listens() {{ grep -qs ":$(printf %04X "${{1##*:}}") 0*:0000 0A" /proc/net/tcp /proc/net/tcp6; }}
         set -f --
-        for address in {addresses}; do listens "$address" || set -- "$@" "--listen=$address"; done
+        for address in {addresses}; do
+            if ! listens "$address"; then
+                set -- "$@" "--listen=$address"
+            elif timeout 5 bash -c "exec 3<>/dev/tcp/{}/${{address##*:}}" 2>/dev/null; then
+                echo "taken ${{address##*:}}"
+            fi
+        done
         [ $# != 0 ] || exit 0
         systemd-run --quiet --collect --unit={UNIT} --property=RuntimeMaxSec=600 systemd-socket-activate --accept "$@" true
         for option; do
             while ! listens "$option" && systemctl --quiet is-active {UNIT}; do sleep 0.1; done
         done
         ! systemctl --quiet is-active {UNIT} || for option; do echo "${{option##*:}}"; done"#,
-        stop()
+        stop(),
+        host.node.address
     )
 }
 
@@ -122,6 +130,14 @@ fn connect(caller: &Host, index: usize, other: &Host, listening: &str) -> String
         format!("try {index} {} {number} {state} &\n", other.node.address)
     };
     wanted.map(line).collect()
+}
+
+fn report_taken(host: &mut Host, number: u16) {
+    let text = format!("another program listens on its port {number}");
+    match ports(host).iter().find(|port| port.number == number).map(|port| port.callers) {
+        Some(Callers::Optional(what)) => host.facts.notes.push(format!("{text}, which Ashlar uses for {what}")),
+        _ => host.facts.problems.push(format!("{text}: stop that program")),
+    }
 }
 
 fn report(host: &mut Host, blocked: &Blocked) {

@@ -79,7 +79,7 @@ impl Host {
     }
 
     /// Packages that it lacks, or has in another version.
-    fn missing(&self, catalog: &Catalog) -> Vec<&'static str> {
+    pub fn missing(&self, catalog: &Catalog) -> Vec<&'static str> {
         let has = |package: &str| self.facts.packages.get(package).map(String::as_str) == catalog.version(package);
         self.packages().into_iter().filter(|package| !has(package)).collect()
     }

@@ -41,6 +41,8 @@ pub struct Facts {
     /// True if a Docker Engine is installed.
     pub has_engine: bool,
     pub has_firewalld: bool,
+    /// True if `ashlar-dev` has a system on it.
+    pub has_trial: bool,
     /// Disks with a data server's super block, where the host is a member.
     pub used: Vec<String>,
     /// What keeps it from being installed.
@@ -61,6 +63,7 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
             echo glibc $(getconf GNU_LIBC_VERSION 2>/dev/null || echo 0)
             echo io_uring_disabled $(cat /proc/sys/kernel/io_uring_disabled 2>/dev/null)
             ! command -v firewall-cmd >/dev/null || echo firewalld
+            [ ! -e /var/lib/ashlar-dev/dev.json ] || echo trial
             [ -d /run/systemd/system ] || echo problem it does not run systemd
             echo clock $(date +%s)
             echo processors $(nproc)
@@ -140,6 +143,7 @@ fn facts(node: &Node, said: &str, now_s: u64) -> Facts {
             "io_uring_disabled" if number > 0 && node.server.is_some() => facts.notes.push(format!(
                 "kernel.io_uring_disabled is {number}. A data server that may not use io_uring uses threads, which are slower"
             )),
+            "trial" => facts.has_trial = true,
             "firewalld" => facts.has_firewalld = true,
             "ipv6" => facts.has_ipv6 = true,
             "used" => facts.used.push(value.to_owned()),

@@ -23,10 +23,11 @@ mod targets;
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::{CommandFactory, Parser};
 use daemon::files::small_file;
 use disks::Disk;
@@ -122,6 +123,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return support(arguments, &ssh, &survey::look_at(&ssh, nodes));
     }
     let mut source = arguments.source.open()?;
+    println!("{source}");
     let mut hosts = survey::look_at(&ssh, nodes);
     let checked = survey::check(&ssh, &mut hosts, &source.catalog);
     hosts.iter().for_each(survey::print);
@@ -150,6 +152,13 @@ fn support(arguments: &Arguments, ssh: &Ssh, hosts: &[Host]) -> anyhow::Result<(
     let install = arguments.install(ssh, hosts, &source);
     if let Some(folder) = &arguments.logs {
         return install.collect_logs(folder);
+    }
+    if let Some(host) = hosts.iter().find(|host| host.facts.has_trial) {
+        bail!(
+            "nothing was done: row {} has a trial system that uses the packages: {}",
+            host.node.row,
+            survey::REMOVE_TRIAL
+        );
     }
     if !arguments.yes {
         confirm(
@@ -195,11 +204,25 @@ fn say_completed(install: &Install<'_>) -> anyhow::Result<()> {
             alerts.join("\n  ")
         );
     }
+    let is_upgraded = |host: &Host| host.facts.is_manager && !host.missing(&install.source.catalog).is_empty();
+    if install.hosts.iter().any(is_upgraded) {
+        return Ok(());
+    }
     println!(
         "  https://{host}/   in a browser: user admin\n  ssh -l '{user}' {address} {sudo}cat /etc/ashlar/admin-password   \
          shows the password: save it, then delete the file\n  scli volume add --name first --size 10GiB   on {address}"
     );
     Ok(())
+}
+
+/// A temporary directory that other users cannot enter.
+fn private_directory(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
+    let private = std::fs::Permissions::from_mode(0o700);
+    tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(private)
+        .tempdir()
+        .context("cannot create a temporary directory")
 }
 
 fn confirm(what: &str) -> anyhow::Result<()> {

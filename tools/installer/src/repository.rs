@@ -44,7 +44,7 @@ impl Repository {
         let key = key.context("the repository's key is unknown: run its install.sh here, or give --repository-key")?;
         let keyring = small_file::read(key).map_err(anyhow::Error::from).and_then(dearmor);
         let keyring = keyring.with_context(|| format!("cannot read the key {}", key.display()))?;
-        let downloads = TempDir::with_prefix("ashlar-").context("cannot create a temporary directory")?;
+        let downloads = crate::private_directory("ashlar-")?;
         let mut repository = Self { url: url.trim_end_matches('/').to_owned(), checksums: BTreeMap::new(), downloads };
         let list = repository.download(LIST, small_file::BYTES_MAX)?;
         let signature = repository.download(&format!("{LIST}.asc"), small_file::BYTES_MAX)?;
@@ -57,6 +57,13 @@ impl Repository {
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         repository.checksums = lines.map(|(checksum, path)| (path.to_owned(), checksum.to_owned())).collect();
         Ok(repository)
+    }
+
+    /// Its address, without a user name and a password.
+    pub fn address(&self) -> String {
+        let (scheme, rest) = self.url.split_once("://").unwrap_or_default();
+        let login_end = rest.split('/').next().and_then(|host| host.rfind('@')).map_or(0, |at| at + 1);
+        format!("{scheme}://{}", &rest[login_end..])
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &str> {
@@ -82,8 +89,8 @@ impl Repository {
         curl.args(["--max-filesize", &bytes_max.to_string(), "--output"]).arg(&file);
         // S3 reads a plus sign as a blank.
         curl.arg(format!("{}/{}", self.url, path.replace('+', "%2B"))).stdin(Stdio::null());
-        // The address can hold a password.
-        run(&mut curl).with_context(|| format!("cannot download {path} from the repository"))?;
+        let folder = self.downloads.path().display();
+        run(&mut curl).with_context(|| format!("cannot download {path} from {} to {folder}", self.address()))?;
         Ok(file)
     }
 }
@@ -101,7 +108,14 @@ fn run(command: &mut Command) -> anyhow::Result<String> {
 /// `gpgv` reads only binary keys, and people get them as text.
 fn dearmor(key: Vec<u8>) -> anyhow::Result<Vec<u8>> {
     let text = String::from_utf8_lossy(&key);
-    let Some((_, block)) = text.split_once("-----BEGIN PGP PUBLIC KEY BLOCK-----") else { return Ok(key) };
+    let Some((_, block)) = text.split_once("-----BEGIN PGP PUBLIC KEY BLOCK-----") else {
+        // The first byte of a public key's packet, in the old and the new format.
+        ensure!(
+            matches!(key.first(), Some(0x98..=0x9a | 0xc6)),
+            "it holds no public key: give the release's ashlar.asc"
+        );
+        return Ok(key);
+    };
     // Headers come first, and a checksum or the end mark last.
     let lines = block.lines().map(str::trim).filter(|line| !line.contains(':'));
     let data: String = lines.take_while(|line| !line.starts_with(['=', '-'])).collect();
@@ -118,5 +132,6 @@ mod tests {
         for file in [text.into(), text.replace('\n', "\r\n").into_bytes(), vec![0x99, 1, 2, 3]] {
             assert_eq!(dearmor(file).unwrap(), [0x99, 1, 2, 3]);
         }
+        assert!(dearmor(b"IPs,MDM".to_vec()).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Where the packages come from. Hosts get them by ssh, so only this machine needs to reach a repository.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -57,6 +58,18 @@ pub struct Source {
     repository: Option<Repository>,
     /// The files on this machine, by their paths in the catalog.
     fetched: BTreeMap<String, PathBuf>,
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let version = self.catalog.newest().unwrap_or("no version");
+        match (&self.repository, std::path::absolute(&self.folder)) {
+            (Some(repository), _) => write!(f, "Packages: {version}, from the repository {}", repository.address()),
+            (None, folder) => {
+                write!(f, "Packages: {version}, from the folder {}", folder.as_ref().unwrap_or(&self.folder).display())
+            }
+        }
+    }
 }
 
 impl Source {

@@ -22,9 +22,7 @@ pub struct Ssh {
 impl Ssh {
     /// `options`: more of them for each call of ssh.
     pub fn new(options: Vec<String>) -> anyhow::Result<Self> {
-        let sockets =
-            tempfile::Builder::new().prefix("ssh-").tempdir().context("cannot create a temporary directory")?;
-        Ok(Self { options, sockets })
+        Ok(Self { options, sockets: crate::private_directory("ssh-")? })
     }
 
     fn command(&self, node: &Node, line: &str) -> anyhow::Result<Command> {
@@ -91,7 +89,10 @@ pub fn answer<'a>(question: Option<&str>, password: &'a str) -> &'a str {
 
 fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-    lines[lines.len().saturating_sub(4)..].join("; ")
+    let (earlier, last) = lines.split_at(lines.len().saturating_sub(4));
+    // A package says why it refuses its removal, long before the package manager ends.
+    let refusal = earlier.iter().find(|line| line.starts_with("ashlar-") && line.contains(": in use"));
+    Vec::from_iter(refusal.into_iter().chain(last).copied()).join("; ")
 }
 
 /// What ssh says, with what to do.
@@ -104,7 +105,7 @@ fn explained(code: Option<i32>, said: String) -> String {
         }
         _ => "check that the host is running and reachable",
     };
-    format!("{said}: {remedy}")
+    format!("{}: {remedy}", said.trim_end_matches(['.', '\r']))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Looks at all hosts of a table, and says what is in the way.
 
+use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::ensure;
@@ -10,6 +11,8 @@ use crate::look::{self, Facts};
 use crate::plan::{Node, SERVERS_MAX};
 use crate::ssh::Ssh;
 use crate::{firewall, parallel, servers};
+
+pub const REMOVE_TRIAL: &str = "remove it with `ashlar-dev down --wipe`";
 
 /// A host that cannot be reached has that as its problem.
 pub fn look_at(ssh: &Ssh, nodes: Vec<Node>) -> Vec<Host> {
@@ -36,6 +39,11 @@ pub fn check(ssh: &Ssh, hosts: &mut [Host], catalog: &Catalog) -> anyhow::Result
             let problems = Vec::from_iter(twin(host, earlier).into_iter().chain(lacking_packages(host, catalog)));
             host.facts.problems.extend(problems);
         }
+        if host.facts.has_trial && host.node.is_docker {
+            host.facts
+                .problems
+                .push(format!("its trial system could get the volumes of its containers: {REMOVE_TRIAL}"));
+        }
     }
     firewall::check(ssh, hosts)
 }
@@ -58,7 +66,7 @@ fn lacking_packages(host: &Host, catalog: &Catalog) -> Vec<String> {
         match host.facts.packages.get(package) {
             Some(own) if own == offered => None,
             Some(own) if is_newer(own, offered) => {
-                Some(format!("its {package} {own} is newer than the offered {offered}"))
+                Some(format!("its {package} {own} is newer than the offered {offered}: use a newer release"))
             }
             _ => catalog.file(package, platform).is_none().then(|| {
                 let (extension, architecture) = (platform.format.extension(), &platform.architecture);
@@ -72,12 +80,21 @@ fn lacking_packages(host: &Host, catalog: &Catalog) -> Vec<String> {
 /// Prints the row of a host, with its notes and problems.
 pub fn print(host: &Host) {
     let Host { node, facts } = host;
-    let state = if facts.is_member { "belongs to a system" } else { "new" };
+    let state = match (facts.is_reached, facts.is_member) {
+        (false, _) => "not reached",
+        (true, false) => "new",
+        (true, true) => "belongs to a system",
+    };
     println!("row {:<3} {:<16} {:<16} {state}: {}", node.row, node.address, facts.name, host.packages().join(", "));
     if let Some(server) = &node.server {
         let fault_set = server.fault_set.iter().map(|set| format!(", fault set {set}")).collect::<String>();
         let (devices, pool, domain) = (server.devices.join(", "), &server.pool, &server.domain);
         println!("        disks {devices} for storage pool {pool} in protection domain {domain}{fault_set}");
+    }
+    let versions =
+        BTreeSet::from_iter(facts.packages.values().map(String::as_str).filter(|version| !version.is_empty()));
+    if !versions.is_empty() {
+        println!("        it has version {}", Vec::from_iter(versions).join(" and "));
     }
     if node.is_docker && facts.problems.is_empty() && !facts.has_engine {
         println!("        it has no Docker Engine yet; the plugin serves the one that you install");
@@ -106,7 +123,7 @@ mod tests {
         let host = Host { node, facts: Facts { platform, packages, ..Facts::default() } };
         let catalog = Catalog::of(["ashlar-mdm-0.5.0-1.aarch64.rpm", "ashlar-scli_0.5.0-1_arm64.deb"]);
         let expected = [
-            "its ashlar-mdm 0.6.0-1 is newer than the offered 0.5.0-1",
+            "its ashlar-mdm 0.6.0-1 is newer than the offered 0.5.0-1: use a newer release",
             "it needs ashlar-scli 0.5.0-1 as .rpm for aarch64, which is missing",
         ];
         assert_eq!(lacking_packages(&host, &catalog), expected);
