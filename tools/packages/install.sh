@@ -83,7 +83,7 @@ KEY
             # Newer releases have the command in a package of its own.
             if apt-cache show docker-cli 2>/dev/null | grep -q .; then set -- "$@" docker-cli; fi
         fi
-        apt_get install --no-remove --download-only "$@" || refuse "cannot download or verify the packages; nothing was changed"
+        apt_get install --no-remove --download-only "$@" || refuse "apt cannot get the packages, and says why above; nothing was changed"
         : >"$saved/written"
         apt_get install --no-remove "$@"
     }
@@ -113,6 +113,8 @@ END
         repository) next="install the packages that this host needs" && set -- ;;
         *) refuse "there is no choice '$what': give installer, trial, docker or repository" ;;
     esac
+    printf %s "$url" | grep -Eqx '(https?|file)://[^[:space:]]+' ||
+        refuse "the address must begin with https://, http:// or file://, and have %20 in place of each blank"
     check_machine
     saved=$(mktemp -d)
     : >"$saved/written"

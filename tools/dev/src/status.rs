@@ -206,6 +206,9 @@ impl SystemStatus {
             (Some((degraded, unavailable, chunks)), _) => lines.push(format!(
                 "Placement groups: {degraded} degraded, {unavailable} unavailable; {chunks} chunks to be copied."
             )),
+            (None, Err(_)) if state.saved.nodes.iter().all(|node| life(node) == Life::Dead) => {
+                return format!("No node is running: start them with '{} start all'.", crate::build::called());
+            }
             (None, Err(error)) => lines.push(format!("The system does not respond: {error}")),
         }
         let severity = |alert: &Alert| format!("{:?}", alert.severity);
