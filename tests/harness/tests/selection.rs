@@ -79,7 +79,7 @@ fn changed_since(file: &str, edit: &str) -> Command {
 #[test]
 fn another_version_of_a_library_chooses_only_its_users() {
     let mut command = changed_since("Cargo.lock", r#"/^name = "csv"$/{n;s/".*"/"0.0.1"/}"#);
-    check_command(&mut command, &["tools/installer", "installer"], &["sds/store", "sim"]);
+    check_command(&mut command, &["tools/installer", "installer", "packages"], &["sds/store", "sim"]);
 }
 
 #[test]
