@@ -41,3 +41,4 @@ pub mod set_password;
 mod store_metrics;
 mod tls;
 mod visitor;
+mod volume_metrics;

@@ -15,6 +15,7 @@ use prometheus::{
 };
 
 use crate::store_metrics::StoreMetrics;
+use crate::volume_metrics::VolumeMetrics;
 
 /// All metrics; cheap to clone.
 #[derive(Clone)]
@@ -32,6 +33,7 @@ pub struct Metrics {
     recovery_objective: IntGaugeVec,
     protected: IntGaugeVec,
     pub(crate) backup_stores: StoreMetrics,
+    pub(crate) volumes: VolumeMetrics,
     dropped_messages: IntCounter,
     leader_changes: IntCounter,
     logins: IntCounterVec,
@@ -105,6 +107,7 @@ impl Metrics {
         let protected = IntGaugeVec::new(Opts::new("volume_protected_timestamp_seconds", about), &["volume", "by"])?;
         registry.register(Box::new(protected.clone()))?;
         let backup_stores = StoreMetrics::new(&registry)?;
+        let volumes = VolumeMetrics::new(&registry)?;
         let about = "Raft messages from other MDMs dropped as invalid or unexpected";
         let dropped_messages = IntCounter::new("raft_dropped_messages_total", about)?;
         let leader_changes = IntCounter::new("leader_changes_total", "Leader changes seen by this MDM")?;
@@ -142,6 +145,7 @@ impl Metrics {
             recovery_objective,
             protected,
             backup_stores,
+            volumes,
             dropped_messages,
             leader_changes,
             logins,

@@ -20,6 +20,7 @@ use crate::disk::{BlankDisk, DeviceGrowth, DiskLabel};
 use crate::epoch::{AttachGeneration, Revision};
 use crate::error::CommandError;
 use crate::event::{Event, EventFilter};
+use crate::file_system::{FileSystems, HostReport};
 use crate::gain::Gain;
 use crate::health::{DiskHealth, Media};
 use crate::ids::{
@@ -690,6 +691,8 @@ pub enum Query {
     Shares(ShareReport),
     /// This is what I have found in the backup store of this name. Only a data client sends this.
     BackupStore(String, Box<StoreCheck>),
+    /// This is how full the volumes of my host are, and who uses them. Answered with `Noted`.
+    FileSystems(HostReport),
 }
 
 /// An answer to a question.
@@ -825,6 +828,9 @@ pub struct ViewExtra {
     /// What the removal of each snapshot alone would free. Those that are not measured yet are left out.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub snapshot_gains: BTreeMap<VolumeId, Gain>,
+    /// See [`SystemView::file_system`]. `None` from a leader before release 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_systems: Option<FileSystems>,
 }
 
 impl SystemView {

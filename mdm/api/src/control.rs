@@ -51,7 +51,7 @@ use crate::ticket::Credential;
 use crate::usage::{Latency, Usage};
 
 /// The newest version of this conversation.
-pub const CONTROL_VERSION: u16 = 11;
+pub const CONTROL_VERSION: u16 = 12;
 /// The first version whose peers take `MapPart` and `Packed` messages.
 pub const PACKED_SINCE_VERSION: u16 = 8;
 /// The oldest that is still spoken.
@@ -59,7 +59,7 @@ pub const CONTROL_VERSION_MIN: u16 = 1;
 
 /// By which rules this release reads and applies entries of the managers' log. Grows with each change that adds kinds
 /// of entries or applies one otherwise; a group goes by rules that all of its members know.
-pub const LOG_RULES: u16 = Feature::NamesBeforeAddresses.log_rules();
+pub const LOG_RULES: u16 = Feature::ClonesWithoutPolicies.log_rules();
 
 /// Who a peer says it is; its certificate must say the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -278,6 +278,7 @@ impl Request {
             | Self::Query(Query::Scope | Query::Job(_) | Query::WhySlow(_)) => 9,
             Self::Query(Query::Protection | Query::RoleChange(..) | Query::Shares(_)) => 10,
             Self::Query(Query::BackupStore(..)) => 11,
+            Self::Query(Query::FileSystems(_)) => 12,
             Self::BeginTask | Self::Usage { .. } | Self::Query(Query::May(_) | Query::Places(_)) => 7,
             Self::Query(Query::Events(_)) => 4,
             Self::OnBehalf { request, .. } => request.since().max(3),

@@ -66,6 +66,10 @@ pub enum Feature {
     InheritedPolicies,
     /// A text that is the name of one server or client, and the address of others, means that one.
     NamesBeforeAddresses,
+    /// A volume with a maximum size grows when its file system fills up.
+    GrowingVolumes,
+    /// A clone does not inherit the option `policy` of a container's volume.
+    ClonesWithoutPolicies,
 }
 
 impl Feature {
@@ -99,6 +103,8 @@ impl Feature {
             UncountedLabels => (23, 1, [0, 5]),
             InheritedPolicies => (24, 1, [0, 5]),
             NamesBeforeAddresses => (25, 1, [0, 5]),
+            GrowingVolumes => (26, 1, [0, 5]),
+            ClonesWithoutPolicies => (27, 1, [0, 5]),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The labels that have a meaning for the system.
 
+use crate::file_system::MAX_SIZE_LABEL;
 use crate::footprint::Use;
 use crate::model::{KEY_LABEL, LOCK_LABEL, SERIES_KEEP_LABEL, WHEN_FULL_FAIL, WHEN_FULL_LABEL};
 use crate::policy::{CONTAINER_POLICY_LABELS, POLICY_SNAPSHOT_LABEL};
@@ -27,6 +28,8 @@ pub enum Values {
     Time,
     /// Names of policies, with commas between them.
     Policies,
+    /// A size, such as `100GiB`.
+    Size,
 }
 
 /// What holds for a label.
@@ -52,6 +55,7 @@ const RESERVED: &[(&str, Label)] = &[
     (CONTAINER_POLICY_LABELS[1], Label { values: Values::Policies, ..ORDINARY }),
     (WHEN_FULL_LABEL, Label { values: Values::OneOf(&[WHEN_FULL_FAIL, "wait"]), ..ORDINARY }),
     (SERIES_KEEP_LABEL, Label { values: Values::Count, ..ORDINARY }),
+    (MAX_SIZE_LABEL, Label { values: Values::Size, ..ORDINARY }),
     (POLICY_SNAPSHOT_LABEL, INTERNAL),
     ("move.", INTERNAL),
     ("backup.", Label { change: Use::LabelBackup, ..INTERNAL }),

@@ -26,6 +26,7 @@ pub mod epoch;
 pub mod error;
 pub mod event;
 pub mod feature;
+pub mod file_system;
 pub mod footprint;
 pub mod frame;
 pub mod gain;

@@ -176,6 +176,7 @@ impl Request {
                 | Query::RoleChange(..),
             ) => Some(Monitor),
             Self::Query(Query::Shares(_) | Query::BackupStore(..)) => None,
+            Self::Query(Query::FileSystems(_)) => Some(Configure),
             Self::Query(Query::Users | Query::Audit(_)) => Some(Security),
             Self::Logout | Self::BeginTask => Some(Monitor),
             Self::Query(Query::JoinTokens) | Self::JoinToken => Some(Administrator),

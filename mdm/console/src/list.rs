@@ -35,7 +35,18 @@ fn usual(noun: &str) -> Usual {
     let usual = |columns, sort, filters, together| Usual { columns, sort, filters, together };
     match noun {
         "volume" => usual(
-            &["name", "size_bytes", "requests", "mapped_to", "used_percent", "storage_pool", "claim", "project"],
+            &[
+                "name",
+                "size_bytes",
+                "requests",
+                "mapped_to",
+                "used_percent",
+                "full_percent",
+                "containers",
+                "storage_pool",
+                "claim",
+                "project",
+            ],
             "name",
             &["storage_pool", "mapped_to"],
             &[("snapshot", "add"), ("volume", "map"), ("volume", "unmap"), ("volume", "remove")],
@@ -281,7 +292,9 @@ pub fn value(view: &SystemView, key: &str, value: &Value) -> Markup {
             Some(tone) => tag((tone, &words::capital(state))),
             None => html! { (cell(key, value)) },
         },
-        ("used_percent", _) => html! { span.gauge { (bar(value.as_u64().unwrap_or_default(), None)) (value) " %" } },
+        ("used_percent", _) | ("full_percent", Value::Number(_)) => {
+            html! { span.gauge { (bar(value.as_u64().unwrap_or_default(), None)) (value) " %" } }
+        }
         ("requests", _) => html! { (words::number(value.as_u64().unwrap_or_default())) },
         ("object" | "objects" | "message" | "remedy", _) => links::linked(view, &cell(key, value)),
         (_, Value::String(name)) if !noun.is_empty() => links::named(view, &noun, name),

@@ -7,6 +7,7 @@ use mdm_api::command::SystemView;
 use mdm_api::ids::VolumeId;
 use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL};
 use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, KEY_LABEL, Limits, Mapping, Volume};
+use mdm_api::text::capitalized;
 use mdm_view::rows::{date, size};
 
 use crate::hardware::pool_state;
@@ -49,6 +50,7 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
                 (size(own + shared)) " of " (size(volume.size_bytes))
                 @if shared > 0 { "; " (size(shared)) " of it are shared with snapshots or clones" }
             }))
+            (facts_of_file_system(view, volume))
             (fact("Pool", html! { (links::pool(view, volume.pool)) @if let Some(pool) = pool { ", " (size(pool.free_for_data())) " free" } }))
             @if let Some(origin) = volume.origin {
                 (fact(if origin.is_clone { "Clone of" } else { "Snapshot of" }, html! {
@@ -108,6 +110,24 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
             &["resize", "map", "unmap", "limit", "set-access"]
         },
         ..Sheet::default()
+    }
+}
+
+/// What the volume's hosts have reported.
+fn facts_of_file_system(view: &SystemView, volume: &Volume) -> Markup {
+    let known = view.file_system(volume.id);
+    html! {
+        @if let Some(fill) = known.and_then(|known| known.fill.as_ref()) {
+            (fact("File system", format!("{} % full; {} of {} are free", fill.bytes_percent(), size(fill.available_bytes), size(fill.size_bytes))))
+            (fact("Inodes", format!("{} of {} are used", number(fill.used_inodes), number(fill.inodes))))
+        }
+        @if let Some(max_bytes) = volume.max_size_bytes() { (fact("Grows to", size(max_bytes))) }
+        @if let Some(known) = known.filter(|known| !known.users.is_empty()) {
+            (fact("Used by", html! {
+                @for (sdc, user) in known.named_users() { div { (capitalized(&user.title())) " on " (links::client(view, sdc)) } }
+                @if known.unnamed_count() > 0 { div { "and " (known.unnamed_count()) " more" } }
+            }))
+        }
     }
 }
 

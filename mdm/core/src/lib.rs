@@ -37,6 +37,11 @@ pub use replicated::command::{Applied, Command, Effect, LeaderCommand, LogEntry,
 pub use replicated::state::State;
 pub use replicated::{apply, audit, command, events, limits, mutes, placement, policies, rules, state};
 
+/// How full the volumes of containers are, and who uses them.
+pub mod file_systems {
+    pub use crate::observed::file_systems::{Reporter, report, views};
+}
+
 /// Moves, backups and restores.
 pub mod jobs {
     pub use crate::answers::backup_stores::views as backup_stores;

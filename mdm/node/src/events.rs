@@ -7,6 +7,8 @@ use mdm_api::audit::clip;
 use mdm_api::backup_store::StoreView;
 use mdm_api::command::Alert;
 use mdm_api::epoch::Nanos;
+use mdm_api::file_system::FileSystemView;
+use mdm_api::model::Volume;
 use mdm_api::protection::Protection;
 use mdm_api::replication::GroupView;
 use mdm_core::alerts::{self, Counts};
@@ -133,6 +135,15 @@ impl Node {
     /// The named backup stores. Empty unless this member leads.
     pub fn backup_stores(&self, now: Nanos) -> Vec<StoreView> {
         if self.leads_current() { mdm_core::jobs::backup_stores(&self.state, &self.observed, now) } else { Vec::new() }
+    }
+
+    /// The file systems and users that hosts have reported, with their volumes. Empty unless this member leads.
+    pub fn file_systems(&self, now: Nanos) -> Vec<(&Volume, FileSystemView)> {
+        if !self.leads_current() {
+            return Vec::new();
+        }
+        let all = mdm_core::file_systems::views(&self.state, &self.observed, now).volumes;
+        all.into_iter().map(|own| (&self.state.volumes()[&own.volume], own)).collect()
     }
 
     fn note_alerts(&mut self, clock: Clock, current: &[Alert]) {

@@ -14,6 +14,7 @@ use mdm_api::model::Volume;
 use mdm_core::alerts::LeaderView;
 use mdm_core::events::{Failure, Receiver};
 use mdm_core::mutes::mark_summaries;
+use mdm_core::reconcile::growth::Grower;
 use mdm_core::reconcile::jobs::JobReconciler;
 use mdm_core::reconcile::shares::ShareReconciler;
 use mdm_core::reconcile::trash::Purger;
@@ -59,6 +60,7 @@ pub(crate) struct Leadership {
     /// The second in which it last checked whether comparisons are due.
     comparisons_checked_s: u64,
     purger: Purger,
+    grower: Grower,
     changing_group: bool,
     /// Which of the steps for the group is tried next, and when.
     group_turn: usize,
@@ -78,6 +80,7 @@ impl Leadership {
             reconciling: 0,
             comparisons_checked_s: 0,
             purger: Purger::default(),
+            grower: Grower::default(),
             changing_group: false,
             group_turn: 0,
             group_at: now,
@@ -167,6 +170,7 @@ impl Node {
 
         commands.extend(Replicators::propose(&self.state, &self.observed, clock.now, time, is_new_second));
         commands.extend(leadership.shares.propose(&self.state, &mut self.observed, clock.now));
+        commands.extend(leadership.grower.propose(&self.state, &mut self.observed, clock.now, clock.wall_s));
         commands.extend(table_part);
         leadership.reconciling = commands.len();
         for command in commands {

@@ -11,6 +11,7 @@ use mdm_api::ids::UserId;
 use mdm_api::invite::TokenOrder;
 use mdm_api::model::UserRole;
 use mdm_core::command::LeaderCommand;
+use mdm_core::file_systems::{self, Reporter};
 use mdm_core::limits::STATE_BYTES_FULL;
 use mdm_core::places::places;
 use mdm_core::reconcile::appoint;
@@ -113,6 +114,7 @@ impl Node {
                 PeerRole::Sdc(_) => Ok(()),
                 _ => Err(not_yours("only a data client may send this request")),
             },
+            Request::Query(Query::FileSystems(_)) if matches!(connection.peer, PeerRole::Sdc(_)) => Ok(()),
             Request::Query(Query::Audit(_)) if self.present_scope(connection).is_some() => person(UserRole::Monitor),
             Request::JoinToken
             | Request::NewJoinToken(_)
@@ -287,6 +289,15 @@ impl Node {
                     (_, Ok(())) => self.answer(key, Err(not_yours("only a data client may check backup stores")), out),
                     (_, Err(error)) => self.answer(key, Err(error), out),
                 }
+            }
+            Request::Query(Query::FileSystems(report)) => {
+                let project = self.scope(key).map(str::to_owned);
+                let reporter = match peer {
+                    PeerRole::Sdc(sdc) => Reporter::Client(sdc),
+                    _ => Reporter::Account(project.as_deref()),
+                };
+                file_systems::report(&self.state, &mut self.observed, reporter, report, clock.now);
+                self.answer_ok(key, Response::Noted, out);
             }
             Request::Query(query) => self.read(clock, Read::Query(key, query)),
             Request::Credential { volume, opener } => match peer {
@@ -463,7 +474,9 @@ impl Node {
                         mdm_core::replication::preview(&self.state, &self.observed, &group, &change, clock.wall_s)
                             .map(QueryAnswer::May)
                     }
-                    Query::Shares(_) | Query::BackupStore(..) => unreachable!("it is answered without a read"),
+                    Query::Shares(_) | Query::BackupStore(..) | Query::FileSystems(_) => {
+                        unreachable!("it is answered without a read")
+                    }
                     Query::Protection => {
                         Ok(QueryAnswer::Protection(jobs::protection(&self.state, scope, clock.wall_s)))
                     }

@@ -14,6 +14,7 @@ pub fn heading(key: &str) -> String {
         "taken_of" => "source",
         "done_percent" => "done",
         "chunk_table_percent" => "chunk_table",
+        "full_percent" => "full",
         other => other,
     };
     key.trim_end_matches("_bytes_per_s")
@@ -35,7 +36,9 @@ pub fn cell(key: &str, value: &Value) -> String {
             format!("{}/s", size(number.as_u64().unwrap_or_default()))
         }
         Value::Number(number) if key == "peer_clock_ahead_s" => format!("{number} s"),
-        Value::Number(number) if matches!(key, "done_percent" | "chunk_table_percent") => format!("{number} %"),
+        Value::Number(number) if matches!(key, "done_percent" | "chunk_table_percent" | "full_percent") => {
+            format!("{number} %")
+        }
         Value::Number(number) if key.ends_with("_us") => milliseconds(number.as_u64().unwrap_or_default()),
         Value::Number(number)
             if matches!(key, "rebuild_remaining_s" | "full_in_s" | "age_s" | "rpo_s" | "period_s") =>
@@ -68,6 +71,7 @@ pub fn cell(key: &str, value: &Value) -> String {
         Value::Array(items) if items.is_empty() => "-".to_owned(),
         Value::Array(items) => items.iter().map(|item| cell(key, item)).collect::<Vec<_>>().join(", "),
         Value::Object(_) if key == "cuts" => crate::replication::cut_text(value),
+        Value::Object(_) if key == "containers" => crate::file_systems::user_text(value),
         Value::Object(labels) if matches!(key, "labels" | "address_roles") => {
             let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", cell("", value))).collect();
             if labels.is_empty() { "-".to_owned() } else { printable(&labels.join(", ")).into_owned() }
@@ -121,6 +125,8 @@ fn is_occasional(key: &str) -> bool {
         ]
         .contains(&key)
         || ["policies", "temporary_for_job", "project", "replication", "kind", "chunk_table_percent"].contains(&key)
+        || key.starts_with("filesystem_")
+        || ["full_percent", "containers", "other_containers", "inodes", "used_inodes", "grows_to_bytes"].contains(&key)
 }
 
 fn is_nothing(value: &Value) -> bool {

@@ -2,6 +2,7 @@
 
 pub mod backup_stores;
 pub mod cells;
+pub mod file_systems;
 pub mod hosts;
 pub mod jobs;
 pub mod latency;

@@ -23,6 +23,7 @@ pub use mdm_api::text::{size, span};
 use mdm_api::trash::TrashView;
 use serde_json::{Value, json};
 
+use crate::file_systems::FileSystems;
 use crate::hosts::hosts;
 use crate::jobs::policies_of;
 use crate::replication::group_of;
@@ -469,6 +470,7 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
     let recent_io = grouped(&view.io, |recent| recent.io.volume);
     let uses: BTreeMap<_, _> = view.volume_use.iter().map(|of| (of.volume, of)).collect();
     let unavailable: BTreeSet<_> = view.unavailable_volumes.iter().collect();
+    let file_systems = FileSystems::of(view);
     let rows = view.volumes.iter().filter(|volume| is_wanted(volume)).map(|volume| {
         let origin = volume.origin.map(|origin| origin.volume);
         let origin = origin.map(|id| names.get(&id).map_or(id.to_string(), |name| (*name).clone()));
@@ -511,6 +513,8 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.push(("project", json!(volume.project)));
         row.0.push(("provisioning", json!(if volume.is_thick { "thick" } else { "thin" })));
         row.0.push(("replication", json!(group_of(view, volume).map(|own| &own.group.name))));
+        row.0.extend(file_systems.fields(volume.id));
+        row.0.push(("grows_to_bytes", json!(volume.max_size_bytes())));
         row
     });
     rows.collect()

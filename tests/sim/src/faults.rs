@@ -25,6 +25,7 @@ mod clocks;
 mod devices;
 mod disasters;
 mod evacuation;
+mod file_systems;
 pub(crate) mod flapping;
 mod guests;
 pub(crate) mod hardware;
@@ -484,6 +485,9 @@ impl World {
             Fault::Resize => {
                 let volume = *self.faults.rng.pick(&directory.volumes);
                 let size_bytes = (self.core.plan.chunks + self.faults.rng.below(4)) << 20;
+                if (size_bytes >> 20).is_multiple_of(2) {
+                    return self.fill_file_system(volume, size_bytes);
+                }
                 let volume = ObjectRef(volume.to_string());
                 self.operator().command(AdminCommand::ResizeVolume { volume, size_bytes });
                 true

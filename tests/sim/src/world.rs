@@ -1,6 +1,7 @@
 //! A world: hosts, and the loop that lets things happen to them, one at a time.
 
 use mdm_api::command::AdminCommand;
+use mdm_api::control::Request;
 use mdm_core::State;
 use sds_replica::Role;
 
@@ -40,6 +41,11 @@ impl Commands<'_> {
     /// Gives one; its answer comes under the number.
     pub fn command(&mut self, command: AdminCommand) -> u64 {
         self.operator.command(self.core, command, TIMEOUT_MS)
+    }
+
+    /// The same for a request that is no command.
+    pub fn ask(&mut self, request: Request) -> u64 {
+        self.operator.ask(self.core, request, TIMEOUT_MS)
     }
 }
 

@@ -50,7 +50,16 @@ fn layout(command: &str) -> Option<Layout> {
         "nvme-host list" => named(&["connected", "paths", "volumes"], &["authentication", "ips", "nqn"]),
         "volume list" => named(
             &["claim", "size_bytes", "state", "mapped_to"],
-            &["project", "replication", "storage_pool", "own_bytes", "shared_bytes", "provisioning"],
+            &[
+                "full_percent",
+                "containers",
+                "project",
+                "replication",
+                "storage_pool",
+                "own_bytes",
+                "shared_bytes",
+                "provisioning",
+            ],
         ),
         "share list" => named(&["state", "owner", "users", "problem"], &["standbys", "address"]),
         "snapshot list" => {
@@ -100,7 +109,7 @@ fn layout(command: &str) -> Option<Layout> {
         "top" => of(
             &["name"],
             &["read_iops", "read_bytes_per_s", "write_iops", "write_bytes_per_s"],
-            &["write_latency_us", "read_latency_us", "p99_us", "p50_us"],
+            &["containers", "full_percent", "write_latency_us", "read_latency_us", "p99_us", "p50_us"],
         ),
         _ => None,
     }

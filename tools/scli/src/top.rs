@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 use mdm_api::command::SystemView;
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, VolumeId};
 use mdm_api::io::{IoCount, IoRate, RATE_S, REPORT_MS, RecentDeviceIo, RecentIo};
+use mdm_view::file_systems::FileSystems;
 use mdm_view::rows::Row;
 use mdm_view::status::assessment;
 use rustix::termios::tcgetwinsize;
@@ -107,8 +108,16 @@ fn all(view: &SystemView) -> [(&'static str, Vec<Row>); 4] {
         row.0.extend([("p50_us", percentile(0.5)), ("p99_us", percentile(0.99))]);
         row
     };
+    let file_systems = FileSystems::of(view);
+    let volume = |(id, mut row): (VolumeId, Row)| {
+        row.0.extend(
+            file_systems.fields(id).into_iter().filter(|(key, _)| ["full_percent", "containers"].contains(key)),
+        );
+        row
+    };
+    let busy_volumes = ranked(by_volume, |id| named(volumes.get(id).copied(), id), of_clients);
     [
-        ("volumes", busiest(by_volume, |id| named(volumes.get(id).copied(), id), of_clients)),
+        ("volumes", busy_volumes.into_iter().map(volume).collect()),
         ("clients", busiest(by_client, |id| named(clients.get(id).copied().flatten(), id), of_clients)),
         (
             "servers",

@@ -37,6 +37,8 @@ pub fn restrict(state: &State, project: &str, view: SystemView) -> SystemView {
     extra.shares = kept(view.extra.shares, |one| is_own(&one.volume));
     extra.snapshot_gains = view.extra.snapshot_gains.into_iter().filter(|(snapshot, _)| is_own(snapshot)).collect();
     extra.trash = view.extra.trash.map(|trash| kept(trash, |one| one.project.as_deref() == Some(project)));
+    extra.file_systems = view.extra.file_systems;
+    extra.file_systems.iter_mut().for_each(|all| all.volumes.retain(|one| is_own(&one.volume)));
     SystemView {
         system,
         extra,

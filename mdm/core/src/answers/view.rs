@@ -181,6 +181,7 @@ pub fn assessed_view(
     extra.shares = super::shares::views(state, view.observed, view.now);
     extra.backup_stores = super::backup_stores::views(state, view.observed, view.now);
     extra.snapshot_gains = super::forecast::snapshot_gains(state, observed, &survey);
+    extra.file_systems = Some(crate::observed::file_systems::views(state, observed, view.now));
     volumes.retain(|volume| !volume.is_trashed());
     if state.volume_count() < state.volumes.len() {
         volume_use.retain(|used| !state.volumes[&used.volume].is_trashed());

@@ -25,6 +25,7 @@ pub fn thick_room(state: &State, observed: &Observed, command: &Command) -> Vec<
             | Command::Leader(
                 LeaderCommand::StepJob { .. }
                     | LeaderCommand::StepPolicy { .. }
+                    | LeaderCommand::GrowVolume { .. }
                     | LeaderCommand::StepReplication { .. }
             )
     );

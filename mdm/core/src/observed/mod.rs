@@ -10,6 +10,7 @@ mod backlog;
 pub(crate) mod backup_stores;
 pub(crate) mod blank_disks;
 pub mod capacity;
+pub(crate) mod file_systems;
 mod flapping;
 pub(crate) mod gains;
 pub(crate) mod groups;
@@ -48,6 +49,7 @@ pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
 use crate::observed::backup_stores::StoreChecks;
 use crate::observed::blank_disks::BlankDisks;
+use crate::observed::file_systems::FileSystemReports;
 use crate::observed::gains::Gains;
 use crate::observed::growth::Growth;
 use crate::observed::hosts::Hosts;
@@ -138,6 +140,8 @@ pub struct Observed {
     pub renewals: Renewals,
     /// What data clients have found in their backup stores.
     pub(crate) store_checks: StoreChecks,
+    /// How full the volumes of containers are, and who uses them.
+    pub(crate) file_systems: FileSystemReports,
     /// Data clients that run jobs.
     pub runners: Runners,
     /// The owners and users of shares.
@@ -201,6 +205,7 @@ impl Observed {
         self.others_through = None;
         self.runners = Runners::new(now);
         self.shares = ShareReports::default();
+        self.file_systems = FileSystemReports::default();
         self.replicators = Replicators::new(now);
     }
 

@@ -94,6 +94,11 @@ impl<'a> Survey<'a> {
         self.by_pool.get(&pool).map_or(&[][..], Vec::as_slice).iter().map(|place| &self.all[*place])
     }
 
+    /// False for a new leader, until every working device of the pool has been in a heartbeat.
+    pub(crate) fn has_heard_all(&self, pool: StoragePoolId) -> bool {
+        self.in_pool(pool).all(|row| !row.is_fit || row.report.is_some())
+    }
+
     pub(crate) fn row(&self, device: DeviceId) -> Option<&Row<'a>> {
         self.all.get(self.all.binary_search_by_key(&device, |row| row.id).ok()?)
     }

@@ -9,6 +9,7 @@
 mod alike;
 mod capacity;
 mod commands;
+mod file_systems;
 mod gains;
 mod hardware;
 mod jobs;

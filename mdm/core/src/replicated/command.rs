@@ -288,6 +288,8 @@ pub enum LeaderCommand {
     ReleaseCut { group: GroupId, cut: CutId },
     /// All data servers know device format 3.
     UpgradeDevices,
+    /// A volume grows towards its maximum size. It is skipped unless the volume still has `from_bytes`.
+    GrowVolume { volume: VolumeId, from_bytes: u64, to_bytes: u64 },
 }
 
 /// Why the system deletes volumes in the trash.
@@ -352,6 +354,7 @@ impl LeaderCommand {
             Self::SetGroupSpace { .. } => "set_group_space",
             Self::ReleaseCut { .. } => "release_cut",
             Self::UpgradeDevices => "upgrade_devices",
+            Self::GrowVolume { .. } => "grow_volume",
             Self::PurgeTrash { .. } => "purge_trash",
             Self::StepShare { .. } => "step_share",
             Self::GuardGroups => "guard_groups",

@@ -173,6 +173,7 @@ fn of_leader(command: &LeaderCommand) -> u16 {
         RaiseLogRules { rules } => *rules,
         UpgradeDevices => Feature::DeviceFormat3.log_rules(),
         StepShare { .. } => Feature::Shares.log_rules(),
+        GrowVolume { .. } => Feature::GrowingVolumes.log_rules(),
         PurgeTrash { .. } => Feature::Trash.log_rules(),
         SetGroupSpace { .. }
         | ReleaseCut { .. }

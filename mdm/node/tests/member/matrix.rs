@@ -144,6 +144,7 @@ impl Site {
             Request::Tasks(Default::default()),
             Request::Query(Query::BackupStore("nas".to_owned(), Box::default())),
             Request::Query(Query::Shares(Default::default())),
+            Request::Query(Query::FileSystems(Default::default())),
             daemon(906, DaemonCommand::Replicator { sdc, command: removed }),
             Request::Replicator(Default::default()),
             Request::Io(IoReport { span_ms: 5000, ..IoReport::default() }),
@@ -202,6 +203,7 @@ fn name(request: &Request) -> String {
         Request::Query(Query::JoinTokens) => "see join tokens",
         Request::Query(Query::Shares(_)) => "own and use its shares",
         Request::Query(Query::BackupStore(..)) => "run its own jobs",
+        Request::Query(Query::FileSystems(_)) => "report how full volumes are",
         Request::Query(other) => panic!("{other:?} has no row"),
         Request::Daemon {
             command:

@@ -8,6 +8,7 @@ use mdm_api::footprint::Footprint;
 use mdm_api::labels::{Label, Values};
 use mdm_api::nvme::check_nqn;
 use mdm_api::text::steers;
+use mdm_api::verbs::parse_size;
 
 use super::refuse;
 use crate::State;
@@ -40,6 +41,9 @@ fn check_label(state: &State, key: &str, value: &str, now_s: u64) -> Result<(), 
             invalid(format!("give {}, in lower case", words.join(" or ")))
         }
         Values::Count if value.parse::<NonZeroUsize>().is_err() => invalid("give a whole number above 0".to_owned()),
+        Values::Size if !parse_size(value).is_ok_and(|bytes| bytes > 0) => {
+            invalid("give a size such as 100GiB".to_owned())
+        }
         Values::Time => lock::check_span(value, now_s),
         Values::Policies => check_policy_names(state, value),
         _ => Ok(()),

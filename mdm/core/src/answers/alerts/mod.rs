@@ -10,6 +10,7 @@ mod daemons;
 mod delivery;
 mod devices;
 mod divergence;
+mod file_systems;
 mod group_count;
 mod groups;
 mod health;
@@ -171,6 +172,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(later);
     all.extend(recovery::check(facts));
     let mut manual = paths::check(state, view);
+    manual.extend(file_systems::check(facts));
     manual.extend(daemons::upkeep(state, view));
     manual.extend(load::check(state, view));
     manual.extend(replication::check(state, view));

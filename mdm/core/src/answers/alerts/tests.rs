@@ -1,5 +1,6 @@
 //! Promises about what people are told.
 
+mod file_systems;
 mod gains;
 mod hosts;
 mod journals;

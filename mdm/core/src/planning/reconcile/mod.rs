@@ -13,6 +13,7 @@ pub mod copies;
 pub mod drop;
 pub mod fence;
 pub mod garbage;
+pub mod growth;
 pub mod jobs;
 pub mod maintenance;
 pub mod pause;

@@ -1,4 +1,6 @@
-//! Deletes volumes in the trash: when their time is over, and earlier, the oldest first, when space runs short.
+//! Deletes volumes in the trash: when their time is over, and earlier when space runs short.
+//!
+//! Anonymous volumes give way first, and then the oldest.
 
 #[cfg(test)]
 mod tests;
@@ -37,7 +39,8 @@ impl Purger {
         let is_over = |(volume, trashed): &Entry<'_>| {
             trashed.removed_s.saturating_add(state.pools[&volume.pool].trash_keep_s()) <= wall_s
         };
-        let (expired, kept): (Vec<_>, Vec<_>) = state.volumes.trash().partition(is_over);
+        let (expired, mut kept): (Vec<_>, Vec<_>) = state.volumes.trash().partition(is_over);
+        kept.sort_by_key(|(volume, _)| !volume.is_anonymous());
         let mut commands = Vec::from_iter(purge(&expired, PurgeReason::Expired));
         let rests = self.round_s.is_some_and(|round_s| round_s.abs_diff(wall_s) < ROUND_S);
         if kept.is_empty() || rests {
@@ -49,7 +52,11 @@ impl Purger {
         let mut early = Vec::from_iter(purge(&kept[..surplus], PurgeReason::Metadata));
         let survey = Survey::of(state, observed);
         for pool in state.pools.values() {
-            let own = Vec::from_iter(kept[surplus..].iter().copied().filter(|(volume, _)| volume.pool == pool.id));
+            let mut own = Vec::from_iter(kept[surplus..].iter().copied().filter(|(volume, _)| volume.pool == pool.id));
+            // The next round shows whether these have freed enough.
+            if own.first().is_some_and(|(volume, _)| volume.is_anonymous()) {
+                own.retain(|(volume, _)| volume.is_anonymous());
+            }
             if !own.is_empty() {
                 let count = count_in_the_way(state, observed, &survey, pool, &own);
                 early.extend(purge(&own[..count], PurgeReason::Space));
@@ -66,7 +73,7 @@ fn purge(entries: &[Entry<'_>], reason: PurgeReason) -> Option<Command> {
     (!volumes.is_empty()).then_some(Command::Leader(LeaderCommand::PurgeTrash { volumes, reason }))
 }
 
-/// How many of the oldest volumes in a pool's trash must go now.
+/// How many volumes must go now, from the start of this part of a pool's trash.
 fn count_in_the_way(
     state: &State,
     observed: &Observed,
@@ -101,8 +108,7 @@ fn is_blocked(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &St
     if survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.report).any(is_short) {
         return true;
     }
-    // A new leader knows nothing of a device until its next heartbeat.
-    let is_known = survey.in_pool(pool.id).all(|row| !row.is_fit || row.report.is_some());
+    let is_known = survey.has_heard_all(pool.id);
     let unsettled = state.unsettled_pgs();
     let space = CopySpace::of(observed, survey, pool);
     let mut lacking = of_pool(&unsettled, pool.id).iter().filter(|own| needs_target(state, observed, pool, own));

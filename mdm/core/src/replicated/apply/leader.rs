@@ -78,6 +78,9 @@ impl State {
             LeaderCommand::StepShare { volume, version, step } => {
                 self.step_share(*volume, *version, *step, context.at_s)
             }
+            LeaderCommand::GrowVolume { volume, from_bytes, to_bytes } => {
+                self.grow_volume(*volume, *from_bytes, *to_bytes, context.at_s)
+            }
             LeaderCommand::PurgeTrash { volumes, reason } => self.purge_trash(volumes, *reason, context.at_s),
             LeaderCommand::SetGroupSpace { group, space } => self.set_group_space(*group, *space, context.at_s),
             LeaderCommand::ReleaseCut { group, cut } => self.release_cut(*group, *cut, context.at_s),

@@ -22,6 +22,7 @@ pub(crate) mod lock;
 mod loss;
 pub(crate) mod maintenance;
 mod mapping;
+mod max_size;
 mod mdm;
 mod moving;
 mod name;

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::command::{CommandAnswer, CommandResult, NewSnapshot, ObjectRef};
 use mdm_api::epoch::{Revision, SnapSeq};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::feature::Feature;
 use mdm_api::footprint::Use;
 use mdm_api::ids::{VolumeId, VtreeId};
 use mdm_api::limits::NAME_BYTES_MAX;
@@ -21,6 +22,7 @@ use mdm_api::model::{
     AccessMode, CSI_IDENTITY_LABELS, DOCKER_NAME_LABEL, KEY_LABEL, LOCK_LABEL, Mapping, Origin, SERIES_KEEP_LABEL,
     SERIES_LABEL, Volume,
 };
+use mdm_api::policy::CONTAINER_POLICY_LABELS;
 use mdm_api::policy::POLICY_SNAPSHOT_LABEL;
 use mdm_api::roles::Actor;
 
@@ -76,6 +78,11 @@ impl State {
             self.check_step(actor, &source, Use::Snapshot, at_s)?;
             snapshot.labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
             let mut labels = self.labels_of_copy(&source, &snapshot.labels);
+            if is_clone && self.follows(Feature::ClonesWithoutPolicies) {
+                labels.retain(|key, _| {
+                    !CONTAINER_POLICY_LABELS.contains(&key.as_str()) || snapshot.labels.contains_key(key)
+                });
+            }
             self.check_label_counts(labels.keys().map(String::as_str))?;
             let (name, number) = match free.get(&source.id).filter(|(name, _)| !names.contains(name)) {
                 Some((name, number)) => (name.clone(), Some(*number)),

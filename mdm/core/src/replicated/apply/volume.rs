@@ -242,7 +242,12 @@ impl State {
     }
 
     /// Thin provisioning has an end: a volume that the pool could never hold, and more promised than any growth makes good.
-    fn check_room(&self, pool: StoragePoolId, own: Option<VolumeId>, size_bytes: u64) -> Result<(), CommandError> {
+    pub(super) fn check_room(
+        &self,
+        pool: StoragePoolId,
+        own: Option<VolumeId>,
+        size_bytes: u64,
+    ) -> Result<(), CommandError> {
         let Some(record) = self.pools.get(&pool) else { return Ok(()) };
         let usable = raw_capacity(self, record);
         let mib = |bytes: u64| bytes >> 20;

@@ -236,3 +236,18 @@ fn the_trash_blocks_the_removal_of_neither_devices_nor_their_pool() {
         assert_eq!(events(&world).len(), 1);
     }
 }
+
+#[test]
+fn anonymous_volumes_give_way_before_an_older_one_that_has_a_name() {
+    let mut world = world();
+    run(&mut world, [add("orders"), put("orders")]);
+    for (name, digit) in [("first", "1"), ("second", "2")] {
+        let (key, value) = (DOCKER_NAME_LABEL.to_owned(), digit.repeat(64));
+        run(&mut world, [add(name), Admin::LabelVolume { volume: name.into(), key, value }, put(name)]);
+    }
+    for left in [&["orders", "second"][..], &["orders"], &[]] {
+        let observed = observed(&world, 50, |report| report.full = true);
+        reconcile(&mut world, &observed, NOW_S + 100);
+        assert_eq!(trash(&world), left);
+    }
+}

@@ -314,3 +314,18 @@ fn of_a_series_so_many_are_kept_and_nothing_else_is_removed() {
     add(&mut live, "hourly", "1");
     assert!(there(&live, &hourly[2]) && !there(&live, &hourly[3]), "one in use stays");
 }
+
+#[test]
+fn a_clone_does_not_inherit_the_policies_of_a_containers_volume() {
+    let rules = mdm_api::feature::Feature::ClonesWithoutPolicies.log_rules();
+    for (log_rules, is_inherited) in [(rules - 1, true), (rules, false)] {
+        let mut world = World::new(2, 1, 2, 4);
+        world.add_volume("db", GIB);
+        let (key, value) = ("docker.policy".to_owned(), "nightly".to_owned());
+        world.admin(AdminCommand::LabelVolume { volume: "db".into(), key: key.clone(), value }).unwrap();
+        world.state.log_rules = log_rules;
+        let snapshots = vec![NewSnapshot { volume: "db".into(), name: "test".to_owned(), labels: BTreeMap::new() }];
+        world.admin(AdminCommand::AddSnapshots { snapshots, is_clone: true, is_read_only: false }).unwrap();
+        assert_eq!(world.state.find_volume(&"test".into()).unwrap().labels.contains_key(&key), is_inherited);
+    }
+}
