@@ -14,9 +14,11 @@ use std::time::Duration;
 
 use daemon::dates::moment;
 use mdm_api::command::SystemView;
+use mdm_api::file_system::is_anonymous;
 use mdm_api::model::Volume;
 use mdm_client::ClientError;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::core::known::{Known, KnownVolume};
@@ -24,10 +26,10 @@ use crate::core::labels::{self, MakeState};
 use crate::core::machine::{Answer, Event, LATE};
 use crate::core::{mounts, names, show};
 use crate::create::{self, NewVolume};
-use crate::memory;
 use crate::tools::{self, DATA};
 use crate::volumes::Volumes;
 use crate::wire::{Endpoint, Named, Reply};
+use crate::{memory, removal};
 
 /// How long a call takes at most that makes or removes a volume. Engines wait 120 and 60 s, and 30 s for a managed plugin that
 /// was enabled since they started.
@@ -54,12 +56,14 @@ pub struct Api {
     defaults: NewVolume,
     timeout: Timeouts,
     directory: PathBuf,
+    /// Notified after each call that may have changed the engine's containers.
+    pub(crate) called: Arc<Notify>,
 }
 
 impl Api {
     /// Over the tasks. `directory` is one of ours, for files of a moment.
     pub fn new(volumes: Arc<Volumes>, defaults: NewVolume, timeout: Timeouts, directory: PathBuf) -> Self {
-        Self { volumes, defaults, timeout, directory }
+        Self { volumes, defaults, timeout, directory, called: Arc::default() }
     }
 
     /// An engine asks for a mount: its process tells how it runs containers.
@@ -78,7 +82,7 @@ impl Api {
         {
             return Reply::Refused(error.to_string());
         }
-        match endpoint {
+        let reply = match endpoint {
             Endpoint::Activate => {
                 self.volumes.notify_all(&Event::EngineStarted);
                 Reply::Object(json!({ "Implements": ["VolumeDriver"] }))
@@ -92,7 +96,12 @@ impl Api {
             Endpoint::Path => self.path(&named.name).await,
             Endpoint::Get => self.get(&named.name).await,
             Endpoint::List => self.list().await,
+        };
+        // An engine asks for a volume when it creates a container with it.
+        if endpoint.is_named() {
+            self.called.notify_one();
         }
+        reply
     }
 
     async fn create(&self, named: &Named) -> Reply {
@@ -115,7 +124,11 @@ impl Api {
         if let Err(why) = cleared {
             return Reply::Refused(why);
         }
-        match create::remove(&self.volumes.context().system, name, until).await {
+        let context = self.volumes.context();
+        if let Err(why) = removal::clear_other_hosts(context, self.volumes.policy().preempt, name, until).await {
+            return Reply::Refused(why);
+        }
+        match create::remove(&context.system, name, until).await {
             Ok(()) => Reply::done(),
             Err(why) => Reply::Refused(why),
         }
@@ -193,8 +206,7 @@ impl Api {
         let why = unknown_reason(error);
         let has_list = context.system.last_view().is_some() || context.memory.known().iter().next().is_some();
         let is_outage = has_list && matches!(error, ClientError::Unavailable(_));
-        let is_anonymous = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_outage || is_anonymous {
+        if is_outage || is_anonymous(name) {
             return Reply::Refused(format!("cannot tell whether there is a volume '{name}': {why}"));
         }
         let status = json!({ "health": format!("unknown, it may not exist: {why}") });

@@ -10,13 +10,14 @@ use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef, SystemView};
 use mdm_api::error::ErrorCode;
 use mdm_api::limits::VOLUME_GRANULE_BYTES;
 use mdm_api::model::{AccessMode, Volume};
+use mdm_api::text::size;
 use mdm_client::ClientError;
 use tokio::time::Instant;
 
 use crate::core::labels::{Owner, Spec};
 use crate::core::options::{self, Given};
 use crate::core::placement::{self, Defaults};
-use crate::core::{labels, names};
+use crate::core::{labels, names, users};
 use crate::system::{System, left};
 use crate::tools::passing;
 use crate::trial;
@@ -59,7 +60,9 @@ pub async fn create(
             tracing::warn!(key, value, "the configured default does not exist and is ignored");
         }
         let pool = placement::choose(&view, &given, &defaults.place).map_err(|error| error.to_string())?;
-        let size_bytes = given.size_bytes().unwrap_or(defaults.size_bytes);
+        let size_bytes =
+            given.size_bytes().unwrap_or(defaults.size_bytes.min(given.max_size_bytes().unwrap_or(u64::MAX)));
+        check_max_size(&view, &given, size_bytes)?;
         let labels = labels::of_new(name, &given, &defaults.filesystem);
         let spec = Spec::of(&labels);
         if !spec.shared {
@@ -91,6 +94,21 @@ pub async fn create(
     ))
 }
 
+/// Refuses a maximum size that would have no effect.
+fn check_max_size(view: &SystemView, given: &Given, size_bytes: u64) -> Result<(), String> {
+    match given.max_size_bytes() {
+        Some(_) if view.extra.file_systems.is_none() => {
+            Err("option 'max-size' needs metadata managers of release 0.5.0 or later: upgrade them first".to_owned())
+        }
+        Some(max_bytes) if max_bytes < size_bytes => Err(format!(
+            "max-size is {}, which is less than the volume's size of {}",
+            size(max_bytes),
+            size(size_bytes)
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Makes a volume that begins with the content of another one. False if one of that name came in between.
 async fn copy(
     context: &TaskContext,
@@ -108,6 +126,7 @@ async fn copy(
     {
         return Err(format!("option '{option}' cannot be set for a clone: it is inherited from '{}'", source.name));
     }
+    check_max_size(view, given, source.size_bytes)?;
     write_out(context, view, source, until).await?;
     let labels = labels::of_copy(name, given, &source.labels);
     let volume = ObjectRef(source.id.to_string());
@@ -168,7 +187,7 @@ fn unfinished(error: &ClientError, what: &str) -> String {
     }
 }
 
-/// A volume that is there must be what is asked for.
+/// A volume that is there must be what is asked for. One with a maximum size may have grown since.
 fn compare(view: &SystemView, volume: &Volume, name: &str, given: &Given) -> Result<(), String> {
     if let Some((option, has)) = labels::difference(volume, given) {
         let asked = given.get(option).unwrap_or_default();
@@ -179,6 +198,7 @@ fn compare(view: &SystemView, volume: &Volume, name: &str, given: &Given) -> Res
     }
     if let Some(bytes) = given.size_bytes()
         && bytes.next_multiple_of(VOLUME_GRANULE_BYTES) != volume.size_bytes
+        && !(bytes < volume.size_bytes && volume.max_size_bytes().is_some())
     {
         return Err(format!("volume '{name}' exists with {} bytes, not {bytes}", volume.size_bytes));
     }
@@ -198,14 +218,7 @@ pub async fn remove(system: &System, name: &str, until: Instant) -> Result<(), S
     let Some(volume) = Owner::Docker.find(&view, name) else {
         return Err(format!("there is no volume '{name}'"));
     };
-    let hosts: Vec<String> = view
-        .hosts_using(volume)
-        .into_iter()
-        .map(|(sdc, _)| {
-            let client = view.sdcs.iter().find(|client| client.sdc.id == sdc);
-            client.and_then(|client| client.sdc.name.clone()).unwrap_or_else(|| sdc.to_string())
-        })
-        .collect();
+    let hosts = Vec::from_iter(view.hosts_using(volume).into_iter().map(|(sdc, _)| users::host_name(&view, sdc)));
     if !hosts.is_empty() {
         return Err(format!("volume '{name}' is in use on {}", hosts.join(", ")));
     }

@@ -136,6 +136,11 @@ impl Engine {
         Ok(about["Plugins"]["Volume"].as_array().into_iter().flatten().any(|name| name == driver))
     }
 
+    /// All containers, as `docker ps --all` lists them.
+    pub(crate) async fn containers(&self) -> anyhow::Result<Vec<Value>> {
+        Ok(serde_json::from_value(self.ask(Method::GET, "/containers/json?all=1", QUESTION_TIMEOUT).await?)?)
+    }
+
     /// All containers that do not run.
     pub async fn idle_containers(&self) -> anyhow::Result<Vec<Value>> {
         // {"status":["exited","created"]}

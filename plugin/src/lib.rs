@@ -22,9 +22,11 @@ pub mod http;
 pub mod join;
 pub mod listen;
 pub mod memory;
+mod removal;
 pub mod restart;
 pub mod run;
 mod trial_system;
+mod users;
 pub mod volume_task;
 pub mod wire;
 

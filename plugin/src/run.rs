@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use daemon::files::small_file;
+use plugin_volumes::reporter::{self, HostUsers};
 use plugin_volumes::start;
+use tokio::sync::watch;
 
 use crate::api::{Api, Timeouts};
 use crate::config::Config;
@@ -18,7 +20,7 @@ use crate::restart::Restarts;
 use crate::store::Store;
 use crate::system::System;
 use crate::volume_task::TaskContext;
-use crate::{announce, discovery, listen, memory, restart, trial};
+use crate::{announce, discovery, listen, memory, restart, trial, users};
 
 /// Runs until told to end. What is under way is left as it is: the next start goes on from what it finds.
 pub async fn run(config: Config) -> anyhow::Result<()> {
@@ -41,7 +43,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             protection_domain: config.default_protection_domain.clone(),
         },
     };
-    let api = Arc::new(Api::new(volumes, defaults, timeout, config.state_directory.clone()));
+    let api = Arc::new(Api::new(volumes.clone(), defaults, timeout, config.state_directory.clone()));
+    let (found_users, reported_users) = watch::channel(HostUsers::new());
+    tokio::spawn(users::run(context.clone(), driver(&config), api.called.clone(), found_users));
+    tokio::spawn(reporter::run(volumes, reported_users));
     if config.mdm.is_empty() {
         tokio::spawn(start::learn_members(context.clone()));
     }
@@ -60,6 +65,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("cannot remove the socket"),
         _ => Ok(()),
     }
+}
+
+fn driver(config: &Config) -> users::Driver {
+    let files = std::iter::once(&config.socket).chain(&config.discovery_file);
+    let names = files.filter_map(|file| Some(file.file_stem()?.to_string_lossy().into_owned())).collect();
+    users::Driver { socket: config.socket.clone(), names }
 }
 
 /// The managers at these addresses, with the configured account.

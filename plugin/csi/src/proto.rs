@@ -248,6 +248,8 @@ messages! {
         target_path: String = (string, tag = 4),
         volume_capability: Option<VolumeCapability> = (message, optional, tag = 5),
         readonly: bool = (bool, tag = 6),
+        /// Kubernetes names the pod here.
+        volume_context: Map = (btree_map = "string, string", tag = 8),
     }
     /// The request of `NodeUnstageVolume`, `NodeUnpublishVolume` and `NodeGetVolumeStats`.
     AtPath {

@@ -13,12 +13,12 @@ use plugin_volumes::core::machine::{Policy, Preempt};
 use plugin_volumes::host::Host;
 use plugin_volumes::store::Store;
 use plugin_volumes::system::System;
-use plugin_volumes::{start, trial};
+use plugin_volumes::{reporter, start, trial};
 
 use crate::config::{Common, OfController, OfNode};
 use crate::controller::Controller;
 use crate::identity::Driver;
-use crate::node::{Context, Node, Unstaged};
+use crate::node::{Context, Node, Pods, Unstaged};
 use crate::server;
 use crate::turns::Turns;
 
@@ -100,5 +100,8 @@ async fn start_node(common: &Common, settings: OfNode, system: Arc<System>) -> a
         tokio::spawn(start::learn_members(context.clone()));
     }
     let volumes = start::resume(context, NODE_POLICY, start::boot_id()?).await?;
-    Ok(Arc::new(Node { driver: common.name.clone(), volumes, turns: Turns::default(), unstaged: Unstaged::default() }))
+    let pods = Pods::open(directory);
+    tokio::spawn(reporter::run(volumes.clone(), pods.users()));
+    let (turns, unstaged) = (Turns::default(), Unstaged::default());
+    Ok(Arc::new(Node { driver: common.name.clone(), volumes, turns, unstaged, pods }))
 }

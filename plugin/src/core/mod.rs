@@ -3,5 +3,6 @@
 pub mod containers;
 pub mod known;
 pub mod show;
+pub mod users;
 
 pub use plugin_volumes::core::{content, facts, labels, machine, mounts, names, options, placement, record};

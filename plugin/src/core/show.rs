@@ -6,6 +6,7 @@ pub use plugin_volumes::tools::Usage;
 use serde_json::{Value, json};
 
 use super::labels::{self, Spec};
+use super::users;
 
 /// The `Status` of a volume.
 pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: usize) -> Value {
@@ -29,12 +30,17 @@ pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: 
             })
         })
         .collect();
+    let fill = view.file_system(volume.id).and_then(|known| known.fill.as_ref());
     json!({
         "id": volume.id.to_string(),
         "system-name": volume.name,
         "size-bytes": volume.size_bytes,
-        "used-bytes": usage.map(|usage| usage.used_bytes),
-        "filesystem-bytes": usage.map(|usage| usage.size_bytes),
+        "used-bytes": usage.map(|usage| usage.used_bytes).or(fill.map(|fill| fill.used_bytes)),
+        "filesystem-bytes": usage.map(|usage| usage.size_bytes).or(fill.map(|fill| fill.size_bytes)),
+        "inodes": fill.map(|fill| fill.inodes),
+        "used-inodes": fill.map(|fill| fill.used_inodes),
+        "max-size-bytes": volume.max_size_bytes(),
+        "used-by": users::titles(view, volume.id, None),
         "fstype": spec.filesystem.name(),
         "state": spec.state.word(),
         "pool": pool.map(|pool| pool.pool.name.clone()),
@@ -45,7 +51,7 @@ pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: 
         "mounts-here": mounts,
         "read-only": spec.read_only,
         "shared": spec.shared,
-    "access": if spec.is_share { "many" } else { "one" },
+        "access": if spec.is_share { "many" } else { "one" },
         "iops": spec.limits.iops,
         "bandwidth-bytes-per-s": spec.limits.bandwidth_bytes_per_s,
     })

@@ -10,6 +10,7 @@ use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus, LocalVolum
 
 use crate::core::facts::Device;
 use crate::core::machine::Failure;
+use crate::reporter::MountBoard;
 use crate::tools::{blocking, definite, device_number, own_mounts, passing, succeed};
 
 /// How long the data client may take for what needs no other host.
@@ -23,12 +24,13 @@ pub struct Host {
     mounts: PathBuf,
     /// The id of this host's data client, once known.
     sdc: Mutex<Option<SdcId>>,
+    pub(crate) board: MountBoard,
 }
 
 impl Host {
     /// `mounts`: where volumes are mounted.
     pub fn new(socket: PathBuf, mounts: PathBuf) -> Self {
-        Self { socket, mounts, sdc: Mutex::new(None) }
+        Self { socket, mounts, sdc: Mutex::new(None), board: MountBoard::default() }
     }
 
     /// Where a volume is mounted.

@@ -12,7 +12,9 @@
 
 pub mod core;
 mod features;
+pub mod gauge;
 pub mod host;
+pub mod reporter;
 pub mod scan;
 pub mod start;
 pub mod store;

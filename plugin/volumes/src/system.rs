@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use daemon::files::small_file;
-use mdm_api::command::{AdminCommand, CommandAnswer, SystemView};
+use mdm_api::command::{AdminCommand, CommandAnswer, Query, SystemView};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::file_system::HostReport;
 use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -218,6 +219,11 @@ impl System {
     /// What was seen last.
     pub fn last_view(&self) -> Option<Arc<SystemView>> {
         self.cache.last()
+    }
+
+    /// Tells the leader how full some volumes are, and who uses them.
+    pub async fn report(&self, report: HostReport, timeout: Duration) -> Result<(), ClientError> {
+        self.ask(Request::Query(Query::FileSystems(report)), timeout).await.map(drop)
     }
 
     /// Makes a change. Asked of several managers if need be, it takes effect once.

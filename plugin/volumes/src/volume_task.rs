@@ -172,6 +172,8 @@ impl<C: FrontEnd> VolumeTask<C> {
                 }
             }
         }
+        let mounted = self.machine.file_system().filter(|_| !self.machine.is_idle());
+        self.context.host().board.set(&self.name, mounted);
     }
 
     /// Answers. A mount that nobody hears of any more is one that Docker takes for failed: it is undone.
@@ -305,7 +307,10 @@ async fn attempt<C: FrontEnd>(context: &C, name: &str, step: Step) -> std::resul
             tools::mount(&device, &spec, filesystem, &point).await.map(done)
         }
         Step::Grow { device, filesystem } => tools::grow(&device, filesystem, &point).await.map(done),
-        Step::Unmount => tools::unmount_all(&point, UnmountFlags::empty()).await.map(done),
+        Step::Unmount => {
+            context.host().board.measure_last(name, point.clone()).await;
+            tools::unmount_all(&point, UnmountFlags::empty()).await.map(done)
+        }
         Step::DropMount => tools::unmount_all(&point, UnmountFlags::DETACH).await.map(done),
         Step::Journal(step) => attempt_for_journal(context, name, step).await,
     }

@@ -165,6 +165,18 @@ impl<C: FrontEnd> Volumes<C> {
         }
     }
 
+    /// Notifies the task of one volume. If it is too busy, the caller tries again.
+    pub(crate) fn notify(&self, name: &str, event: Event) {
+        if let Some(task) = self.lock().get(name) {
+            let _busy = task.try_send(Command::Notify(event));
+        }
+    }
+
+    /// What the configuration says.
+    pub fn policy(&self) -> Policy {
+        self.policy
+    }
+
     /// Gives all tasks a snapshot of this host. One that is too busy gets the next.
     pub fn share_snapshot(&self, snapshot: &Arc<HostSnapshot>) {
         for task in self.lock().values() {

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use mdm_api::command::Query;
+use mdm_api::control::Request;
+use mdm_api::file_system::{Fill, HostReport, VolumeReport};
 use mdm_api::map::ClusterMap;
 use mdm_api::share::{FormatStage, OwnedShare};
 use sdc_api::LocalAnswer;
@@ -94,9 +97,22 @@ impl ServerProcess {
                     self.events.send(OwnerEvent::Started).await?;
                 }
                 Message::Probed => self.events.send(OwnerEvent::Probed).await?,
+                Message::Measured(fill) => self.report(fill),
                 Message::Failed(reason) => bail!(reason),
             }
         }
+    }
+
+    /// The probes must not wait for the leader. The server repeats a report that is lost.
+    fn report(&self, fill: Fill) {
+        let (manager, mut report) = (self.manager.clone(), HostReport::default());
+        report.sdc = manager.sdc();
+        report.volumes = vec![VolumeReport::new(self.share.volume, Some(fill), None)];
+        tokio::spawn(async move {
+            if let Err(error) = manager.link().ask_once(Request::Query(Query::FileSystems(report))).await {
+                tracing::debug!(%error, "cannot report how full a share is");
+            }
+        });
     }
 
     fn open_port(&self) -> std::io::Result<()> {

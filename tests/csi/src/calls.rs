@@ -143,6 +143,9 @@ impl Pod<'_> {
             target_path: self.target.clone(),
             volume_capability,
             readonly: false,
+            volume_context: [("pod.namespace", "shop"), ("pod.name", "db-0")]
+                .map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value.to_owned()))
+                .into(),
         }
     }
 

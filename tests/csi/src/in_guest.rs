@@ -63,7 +63,13 @@ fn call(event: PodEvent, [controller, node]: &[Driver; 2]) -> anyhow::Result<()>
     let target_path = TARGET.to_owned();
     node.ask(
         PUBLISH,
-        &NodePublishVolumeRequest { volume_id, staging_target_path, target_path, volume_capability, readonly: false },
+        &NodePublishVolumeRequest {
+            volume_id,
+            staging_target_path,
+            target_path,
+            volume_capability,
+            ..Default::default()
+        },
     )?;
     let stats: NodeGetVolumeStatsResponse = node.call(STATS, &at(TARGET))?;
     ensure!(stats.usage.len() == 2, "{stats:?}");

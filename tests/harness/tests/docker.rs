@@ -27,7 +27,7 @@ fn all_stories_hold() {
 #[ignore = "speed: stories that measure"]
 fn long_stories_keep_their_time_limits() {
     let names = ["a_warm_volume", "drivers_that_are_down", "containers_live_through", "a_service_is_moved"];
-    run("tests/docker/run", &names);
+    run("tests/docker/run", &[&names[..], &["a_volume_grows", "the_cost_of_volumes"]].concat());
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub const MUTABLE: [&str; 2] = ["iops", "bandwidth"];
 /// Options of the Docker plugin for which CSI has fields.
 const NOT_HERE: &[(&str, &str)] = &[
     ("size", "the claim gives the size"),
+    ("max-size", "the claim gives the size, and a larger request in the claim enlarges the volume"),
     ("from-volume", "name the volume as the claim's data source"),
     ("from-snapshot", "name the snapshot as the claim's data source"),
     ("read-only", "use the access mode ReadOnlyMany"),
@@ -54,6 +55,12 @@ pub fn claim(parameters: &Map, kind: &str) -> Option<(String, String)> {
     let mut claim = format!("{}/{}", part("namespace")?, part("name")?);
     claim.truncate(claim.floor_char_boundary(LABEL_VALUE_BYTES_MAX));
     Some((CSI_CLAIM_LABEL.to_owned(), claim))
+}
+
+/// The pod for which a volume is published, as `NAMESPACE/NAME`, if the orchestrator has named one.
+pub fn pod(context: &Map) -> Option<String> {
+    let part = |key: &str| context.get(&format!("{KUBERNETES}pod.{key}"));
+    Some(format!("{}/{}", part("namespace")?, part("name")?))
 }
 
 /// The labels of a snapshot.

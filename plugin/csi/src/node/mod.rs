@@ -4,6 +4,7 @@
 //! only names that. Publishing is a bind mount from there.
 
 mod context;
+mod pods;
 mod restage;
 mod stats;
 mod target;
@@ -22,6 +23,7 @@ use plugin_volumes::scan::all_mounts;
 use plugin_volumes::system::left;
 use plugin_volumes::tools::DATA;
 use plugin_volumes::volumes::Volumes;
+pub use pods::Pods;
 pub use restage::Unstaged;
 use sdc_api::LocalStatus;
 use sdc_client::cipher::HEADER_BYTES;
@@ -45,6 +47,7 @@ pub struct Node {
     pub volumes: Arc<Volumes<Context>>,
     pub turns: Turns,
     pub unstaged: Unstaged,
+    pub pods: Pods,
 }
 
 fn volume_id(id: &str) -> Result<VolumeId, Status> {
@@ -192,7 +195,11 @@ impl Node {
             return Err(Status::failed_precondition("the request has no staging target path: stage the volume first"));
         }
         let (this, id) = (self.clone(), volume_id(&request.volume_id)?);
-        let work = async move { this.bind(id, &request, &access, &path, until).await.map(|()| Empty {}) };
+        let work = async move {
+            this.bind(id, &request, &access, &path, until).await?;
+            this.pods.published(path, id, &request.volume_context).await;
+            Ok(Empty {})
+        };
         self.turns.run(&id.to_string(), until, work).await
     }
 
@@ -266,7 +273,8 @@ impl Node {
         let work = async move {
             // This must work without the data client too.
             let status = this.client_status().await.ok();
-            blocking(move || {
+            let target = path.clone();
+            let done = blocking(move || {
                 if let Some(number) = target::mounted(&path)? {
                     if status.as_ref().is_some_and(|status| is_of_another(status, id, number)) {
                         // A late call: the path belongs to another volume now.
@@ -277,7 +285,9 @@ impl Node {
                 }
                 target::remove(&path).map(|()| Empty {})
             })
-            .await
+            .await?;
+            this.pods.unpublished(&target, id).await;
+            Ok(done)
         };
         self.turns.run(&id.to_string(), until, work).await
     }

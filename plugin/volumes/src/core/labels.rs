@@ -264,7 +264,9 @@ pub fn of_new(name: &str, given: &Given, default_filesystem: &str) -> BTreeMap<S
 
 /// The labels of a volume that begins with the content of another one: what is there already stays as it was made.
 pub fn of_copy(name: &str, given: &Given, source: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let own = source.iter().filter(|(key, _)| key.starts_with(PREFIX) || *key == KEY_LABEL);
+    // A clone is often made for a test, or to get a file back. Nobody wants backups of it then.
+    let policy = Owner::Docker.label("policy");
+    let own = source.iter().filter(|(key, _)| (key.starts_with(PREFIX) && **key != policy) || *key == KEY_LABEL);
     let mut labels: BTreeMap<String, String> = own.map(|(key, value)| (key.clone(), value.clone())).collect();
     labels.extend(given.kept().map(|(name, value)| (format!("{PREFIX}{name}"), value.to_owned())));
     let options = format!("{PREFIX}mount-opts");
@@ -293,6 +295,8 @@ pub fn difference<'a>(volume: &'a Volume, given: &'a Given) -> Option<(&'static 
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::file_system::MAX_SIZE_LABEL;
+
     use super::*;
 
     #[test]
@@ -352,6 +356,21 @@ mod tests {
         assert_eq!(labels.get(KEY_LABEL).map(String::as_str), Some("main"));
         let options = labels.get("docker.mount-opts").map(String::as_str);
         assert_eq!(options, Some("noatime,nouuid"), "both can be mounted on one host");
+    }
+
+    #[test]
+    fn a_clone_has_only_the_policies_that_it_is_given() {
+        let source = of_new("db", &given(&[("policy", "nightly")]), "ext4");
+        let policy = |options| of_copy("test", &given(options), &source).remove("docker.policy");
+        assert_eq!((policy(&[]), policy(&[("policy", "hourly")])), (None, Some("hourly".to_owned())));
+    }
+
+    #[test]
+    fn a_maximum_size_is_kept_in_a_form_that_the_managers_read_as_it_was_given() {
+        for (text, kept) in [("100", "100GiB"), ("1,5 gb", "1536MiB"), ("2TiB", "2048GiB"), ("1048577B", "2MiB")] {
+            let labels = of_new("db", &given(&[("max-size", text)]), "ext4");
+            assert_eq!((labels[MAX_SIZE_LABEL].as_str(), Spec::of(&labels).refusal), (kept, None));
+        }
     }
 
     #[test]

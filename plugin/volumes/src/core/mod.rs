@@ -12,3 +12,4 @@ pub mod options;
 pub mod placement;
 pub mod record;
 pub mod replay;
+pub mod reports;

@@ -22,6 +22,8 @@ struct Known {
 #[derive(Clone, Copy)]
 enum Kind {
     Size,
+    /// A size that is kept as a label, with its unit.
+    MaxSize,
     Name,
     Copies,
     Access,
@@ -46,6 +48,7 @@ const fn known(name: &'static str, kind: Kind, default: Option<&'static str>, he
 
 const KNOWN: &[Known] = &[
     known("size", Kind::Size, None, "a size such as 512MiB, 20GiB or 2TiB; a bare number is GiB"),
+    known("max-size", Kind::MaxSize, Some(""), "the size up to which it grows by itself, such as 100GiB"),
     known("pool", Kind::Name, None, "name or id of a storage pool"),
     known("protection-domain", Kind::Name, None, "name or id of a protection domain"),
     known("from-volume", Kind::Name, None, "volume to clone, by its name in Docker or in the system"),
@@ -108,6 +111,11 @@ pub fn parse_except(options: &BTreeMap<String, String>, except: &[(&str, &str)])
         values.insert(option.name, option.check(value)?);
     }
     let given = Given { values };
+    let is_fixed = |name: &&str| given.get(name) == Some("true");
+    if let Some(name) = ["read-only", "shared"].into_iter().find(is_fixed).filter(|_| given.max_size_bytes().is_some())
+    {
+        return Err(BadOption(format!("a volume with {name}=true cannot grow by itself: omit max-size")));
+    }
     let conflict = [("fstype", "xfs"), ("shared", "true")].into_iter().find(|(name, own)| given.get(name) == Some(own));
     match conflict.filter(|_| given.is_share()) {
         Some((name, value)) => Err(BadOption(format!("access=many serves ext4 over NFS: omit {name}={value}"))),
@@ -141,6 +149,10 @@ impl Kind {
         let number = |max: u64| value.parse::<u64>().ok().filter(|number| *number <= max).map(|n| n.to_string());
         match self {
             Self::Size => parse_size(value).ok().filter(|bytes| *bytes > 0).map(|bytes| bytes.to_string()),
+            Self::MaxSize => {
+                let mib = parse_size(value).ok().filter(|bytes| *bytes > 0)?.div_ceil(1 << 20);
+                Some(if mib.is_multiple_of(1024) { format!("{}GiB", mib / 1024) } else { format!("{mib}MiB") })
+            }
             // A small bare number is GiB, as for sizes. Nobody limits a volume to 1024 GiB/s or more.
             Self::Rate if value.parse::<u64>().is_ok_and(|bytes| bytes == 0 || bytes >= 1024) => number(u64::MAX),
             Self::Rate => {
@@ -283,6 +295,11 @@ impl Given {
         self.get("size").and_then(|text| text.parse().ok())
     }
 
+    /// The size up to which it grows by itself.
+    pub fn max_size_bytes(&self) -> Option<u64> {
+        self.get("max-size").and_then(|text| parse_size(text).ok())
+    }
+
     /// The volume or snapshot whose content it is to begin with.
     pub fn source(&self) -> Result<Option<&str>, BadOption> {
         match (self.get("from-volume"), self.get("from-snapshot")) {
@@ -353,6 +370,8 @@ pub(super) const BAD: &[(&str, &str)] = &[
     ("mount-opts", "noatime,,ro"),
     ("size", "0"),
     ("size", "much"),
+    ("max-size", "0"),
+    ("max-size", "much"),
     ("mode", "99"),
     ("mode", "17777"),
     ("uid", "-1"),

@@ -1,6 +1,5 @@
 //! The ext4 of a share. Users get its directory `data`. The directory `share` beside it has the owner's records.
 
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -33,10 +32,8 @@ const LEASE_FILE: &str = "/run/volume/share/lease";
 /// NFS clients take a change of a directory as durable, and Ganesha syncs none, not even for its own records.
 const MOUNT_OPTIONS: &str = "dirsync,commit=1,errors=remount-ro,noatime";
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
-const GROWTH_PAUSE: Duration = Duration::from_secs(1);
-const GROWTH_RETRY_PAUSE: Duration = Duration::from_secs(60);
 
-fn failed(failure: Failure) -> anyhow::Error {
+pub(super) fn failed(failure: Failure) -> anyhow::Error {
     anyhow!(failure.text)
 }
 
@@ -92,23 +89,6 @@ fn spec(order: &Order) -> anyhow::Result<Spec> {
     }
     let spec = spec.with_discard();
     Ok(Spec { mount_options: format!("{},{MOUNT_OPTIONS}", spec.mount_options), ..spec })
-}
-
-/// Lets the file system grow with its device.
-pub(super) async fn keep_grown(path: &str, mut size_bytes: u64) -> anyhow::Result<Infallible> {
-    loop {
-        sleep(GROWTH_PAUSE).await;
-        let device = block_device(path, 0).map_err(failed)?;
-        if device.size_bytes > size_bytes {
-            match tools::grow(&device, FileSystem::Ext4, Path::new(MOUNT_POINT)).await {
-                Ok(()) => size_bytes = device.size_bytes,
-                Err(failure) => {
-                    eprintln!("sdc: the share on {path} cannot grow: {}", failure.text);
-                    sleep(GROWTH_RETRY_PAUSE).await;
-                }
-            }
-        }
-    }
 }
 
 /// One block with two numbers, little-endian: the server's epoch, and when the share got its first user.

@@ -5,6 +5,7 @@
 
 mod file_system;
 mod ganesha;
+mod growth;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,6 +13,7 @@ use std::convert::Infallible;
 use anyhow::{Context, anyhow};
 pub(super) use ganesha::{obstacle, search_path};
 use mdm_api::epoch::Revision;
+use mdm_api::file_system::Fill;
 use mdm_api::ids::VolumeId;
 use mdm_api::share::FormatStage;
 use rustix::mount::{MountFlags, MountPropagationFlags};
@@ -43,6 +45,7 @@ pub(super) enum Message {
     Format(FormatStage),
     Started,
     Probed,
+    Measured(Fill),
     Failed(String),
 }
 
@@ -97,7 +100,7 @@ async fn serve(order: &Order, asked: &Notify, ganesha: &mut Option<Child>) -> an
     tokio::select! {
         status = ganesha.wait() => Err(anyhow!("NFS-Ganesha has ended ({})", status?)),
         failure = answer_probes(&lease, asked) => failure,
-        failure = file_system::keep_grown(&order.device, size_bytes) => failure,
+        failure = growth::run(order, size_bytes) => failure,
     }
 }
 

@@ -56,6 +56,9 @@ pub fn a_share_serves_only_its_users_and_outlasts_its_owner(site: &Site) -> anyh
     let [writer, reader] = publish(site, &volume, true)?;
     as_user(writer.node, &format!("nfs-cp {SAMPLE} {}", url("/file")))?;
     as_user(reader.node, &format!("nfs-cat {} | cmp {SAMPLE}", url("/file")))?;
+    wait_until("the owner reports how full the share is", TIMEOUT, || {
+        Ok(site.json(&["volume", "show", "uploads"])?["filesystem_used_bytes"].as_u64() > Some(0))
+    })?;
     let refusal = as_user(reader.node, &format!("nfs-cp {SAMPLE} {} 2>&1 || true", url("/other")))?;
     ensure!(refusal.contains("ROFS"), "a reader is not refused: {refusal}");
     let address = served_by(site, writer.node)?["address"].as_str().context("no address")?.to_owned();

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
+use cluster::shell::wait_until;
 use csi::proto::{
     ControllerModifyVolumeRequest, CreateVolumeRequest, GetCapacityRequest, GetCapacityResponse, ListVolumesRequest,
     ListVolumesResponse, Mode, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, VolumeEntry,
@@ -13,7 +14,7 @@ use tonic::Code;
 use crate::calls::{
     ATTACH, DETACH, PUBLISH, Pod, STAGE, STATS, UNPUBLISH, UNSTAGE, Volume, by_id, capability, claim, map,
 };
-use crate::site::Site;
+use crate::site::{Site, TIMEOUT};
 
 /// Does something in ten threads at once.
 fn ten_at_once<T: Send>(work: impl Fn() -> anyhow::Result<T> + Sync) -> anyhow::Result<Vec<T>> {
@@ -38,11 +39,18 @@ pub fn repeated_and_simultaneous_calls_take_effect_once(site: &Site) -> anyhow::
     ensure!(std::fs::read_dir(&top)?.count() == 0, "a new volume is not empty");
     ensure!((top.metadata()?.uid(), top.metadata()?.mode() & 0o777) == (70, 0o700));
     pod.write(1)?;
+    let is_reported = |pods: &[&str]| {
+        let shown = site.json(&["volume", "show", &all[0].id])?;
+        let names = shown["containers"].as_array().into_iter().flatten().filter_map(|user| user["name"].as_str());
+        Ok(names.eq(pods.iter().copied()) && shown["inodes"].is_u64())
+    };
+    wait_until("the node reports the pod and the file system", TIMEOUT, || is_reported(&["shop/db-0"]))?;
     // A late unstage must not take the volume from under its container.
     node.refuses(UNSTAGE, &pod.at_staging(), Code::FailedPrecondition, &format!("mounted at {}", pod.target))?;
     node.ask(PUBLISH, &pod.publish())?;
     pod.demand(1)?;
     ten_at_once(|| node.ask(UNPUBLISH, &pod.at_target()))?;
+    wait_until("the node reports that the pod has gone", TIMEOUT, || is_reported(&[]))?;
     ensure!(!top.exists(), "the target path is still there");
     ten_at_once(|| node.ask(UNSTAGE, &pod.at_staging()))?;
     node.refuses(PUBLISH, &pod.publish(), Code::FailedPrecondition, "stage it first")?;

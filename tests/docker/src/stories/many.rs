@@ -11,7 +11,7 @@ use crate::site::Site;
 use crate::stories::walk::first;
 
 /// The middle of some measurements.
-fn median(mut times: Vec<Duration>) -> Duration {
+pub fn median(mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     times.get(times.len() / 2).copied().unwrap_or_default()
 }

@@ -18,6 +18,8 @@ mod rollback;
 mod swarm;
 mod tls;
 mod two_sites;
+mod usage;
+mod usage_cost;
 mod walk;
 
 use std::time::Duration;
@@ -65,6 +67,9 @@ pub const ALL: &[Story] = &[
     short("a_service_of_swarm_goes_back", rollback::a_service_of_swarm_returns_with_its_image_and_data),
     short("hostile_requests_make_nothing", hostile::hostile_requests_get_an_error_and_make_nothing),
     short("podman_starts_no_container_without_its_volume", podman::podman_starts_no_container_without_its_volume),
+    short("a_full_volume_is_an_alert", usage::a_full_volume_is_an_alert_that_names_its_container),
+    short("no_host_removes_anothers_volume", usage::no_host_removes_the_volume_of_anothers_container),
+    short("a_volume_grows_by_itself", usage::a_volume_grows_by_itself_up_to_its_maximum_size),
     long("containers_start_when_the_plugin_is_back", crash::containers_start_when_the_plugin_is_back),
     long("a_warm_volume_is_mounted_soon", many::a_warm_volume_is_mounted_within_300_ms),
     long("nothing_is_left_by_killed_operations", many::nothing_is_left_by_operations_that_were_killed),
@@ -80,6 +85,11 @@ pub const ALL: &[Story] = &[
     long(
         "operations_that_are_killed_at_random_leave_nothing",
         killed_at_random::operations_that_are_killed_at_random_leave_nothing,
+    ),
+    long("a_silent_host_blocks_no_removal", usage::a_host_that_has_long_been_silent_blocks_no_removal),
+    long(
+        "the_cost_of_volumes_in_use_is_linear",
+        usage_cost::ten_times_the_volumes_in_use_cost_at_most_twelve_times_as_much,
     ),
     long("counts_are_recovered", checklist::counts_are_recovered),
     long("drivers_that_are_down_or_late", engine::drivers_that_are_down_or_late_hold_up_only_their_own),

@@ -6,4 +6,6 @@ spec:
   # Detaching is the fence.
   attachRequired: true
   fsGroupPolicy: File
+  # For the names of the pods in `scli volume list` and in alerts.
+  podInfoOnMount: true
   volumeLifecycleModes: [Persistent]

@@ -33,9 +33,10 @@ mod users;
 use std::collections::BTreeMap;
 
 use mdm_api::epoch::Nanos;
+use mdm_api::ids::VolumeId;
 
 use super::content::Content;
-use super::facts::{Facts, OwnMapping};
+use super::facts::{Device, Facts, OwnMapping};
 use super::labels::{FileSystem, MakeState};
 use super::record::{IDS_MAX, Record};
 use action::describe;
@@ -112,6 +113,18 @@ impl Next {
     }
 }
 
+/// A volume whose block device is mounted on this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mounted {
+    pub volume: VolumeId,
+    pub device: Device,
+    /// The size of the device to which the file system has last grown.
+    pub grown_to_bytes: u64,
+    /// Why it has not grown further.
+    pub growth_failure: Option<String>,
+}
+
 /// One volume on this host.
 pub struct Machine {
     policy: Policy,
@@ -132,6 +145,8 @@ pub struct Machine {
     grown_to_bytes: u64,
     /// The file system could not grow, and is not tried again before.
     grow_after: Option<Nanos>,
+    growth_failure: Option<String>,
+    mounted: Option<Mounted>,
     watch: Watch,
     needs_inspection: bool,
     not_before: Nanos,
@@ -161,6 +176,8 @@ impl Machine {
             progress: Progress::Idle,
             grown_to_bytes: 0,
             grow_after: None,
+            growth_failure: None,
+            mounted: None,
             watch: Watch::default(),
             // What an earlier process left is inspected at once.
             needs_inspection: is_on_disk,
@@ -175,6 +192,11 @@ impl Machine {
     /// The mounts that hold it.
     pub fn record(&self) -> &Record {
         &self.record
+    }
+
+    /// What was last seen at the mount point. `None` for a share.
+    pub fn file_system(&self) -> Option<&Mounted> {
+        self.mounted.as_ref()
     }
 
     /// True if nothing of it is here and nobody waits: the machine may be thrown away.
@@ -397,12 +419,19 @@ impl Machine {
         });
     }
 
-    /// The file system was seen to fill its device.
+    /// The file system was seen to fill its device, unless its growth has failed.
     fn is_grown(&mut self) {
-        if self.grow_after.is_none()
-            && let Some(Ok(Some(device))) = self.facts.as_ref().map(|facts| &facts.device)
-        {
-            self.grown_to_bytes = device.size_bytes;
+        let Some(Facts { device: Ok(Some(device)), system, mounted, .. }) = &self.facts else { return };
+        if self.grow_after.is_none() {
+            (self.grown_to_bytes, self.growth_failure) = (device.size_bytes, None);
+        }
+        if let Ok(Some(system)) = system {
+            self.mounted = (*mounted == Some(device.number) && !device.is_share()).then(|| Mounted {
+                volume: system.volume,
+                device: device.clone(),
+                grown_to_bytes: self.grown_to_bytes,
+                growth_failure: self.growth_failure.clone(),
+            });
         }
     }
 
@@ -475,6 +504,7 @@ impl Machine {
                 // It serves as it is, and containers want it now.
                 self.grow_after = Some(now.plus_ms(GROWTH_PAUSE_MS));
                 out.push(Action::Log(format!("cannot grow the file system, so it keeps its size: {}", failure.text)));
+                self.growth_failure = Some(failure.text);
                 return;
             }
             if matches!(step, Step::Journal(JournalStep::Replay { .. })) {
@@ -559,6 +589,7 @@ impl Machine {
             }
             (Step::Grow { device, .. }, _) => self.grown_to_bytes = device.size_bytes,
             (Step::Journal(step), outcome) => self.learn_of_journal(&step, &outcome, out),
+            (Step::Unmount | Step::DropMount, _) => (self.facts, self.mounted) = (None, None),
             // After these steps the facts must be gathered again.
             _ => self.facts = None,
         }

@@ -14,13 +14,14 @@ const IMAGE: &str = "127.0.0.1:1/writer";
 type Story = (&'static str, fn(&mut Site<'_>) -> anyhow::Result<String>);
 
 pub(super) const FIRST: Story = ("a service has replicas with one share on two hosts", start_service);
-pub(super) const OTHERS: [Story; 11] = [
+pub(super) const OTHERS: [Story; 12] = [
     ("a planned handover gives no error", hand_over),
     ("an upgrade of the data clients gives no error", upgrade),
     ("killed owners lose no synced line and no lock", kill_owners),
     ("a crashed or hung Ganesha is restarted, also without managers", break_ganesha),
     ("an owner that is cut off from the managers passes no error on", cut_off),
     ("the share grows, and its owner writes more to it than it has memory", fill_memory),
+    ("an ext4 volume and a share grow by themselves to three times their size", grow_by_themselves),
     ("a reboot of the owner loses nothing", reboot),
     ("after a power cut of the owner, its lock is freed and the other one stays", cut_power),
     ("a ReadWriteMany claim is written from both hosts, and a removed user gets errors", claim),
@@ -72,6 +73,25 @@ fn hand_over(site: &mut Site<'_>) -> anyhow::Result<String> {
     site.hosts[owner].run(&format!("echo new >{SHARE}/after-handover"))?;
     let waited = began.elapsed().as_secs_f64();
     Ok(format!("{}, and a new file for {waited:.1} s", longest(site.check()?)?))
+}
+
+/// An emulated host writes slowly, and grows a file system slowly too.
+fn grow_by_themselves(site: &mut Site<'_>) -> anyhow::Result<String> {
+    site.hosts[0].run("tar -ch /bin/dd $(ldd /bin/dd | grep -o '/[^ ]*') | docker import - dd")?;
+    let mut sizes = Vec::new();
+    for access in ["one", "many"] {
+        let name = format!("growing-{access}");
+        site.hosts[0].run(&format!(
+            "set -e
+            docker volume create -d ashlar -o size=128MiB -o max-size=1GiB -o access={access} {name}
+            docker run --rm --network none -v {name}:/d dd /bin/dd if=/dev/zero of=/d/f bs=256K count=1536 oflag=dsync"
+        ))?;
+        let shown: serde_json::Value =
+            serde_json::from_str(&site.system.scli(&["volume", "show", &name, "--output", "json"])?)?;
+        sizes.push(format!("access={access} has {} MiB", shown["size_bytes"].as_u64().unwrap_or_default() >> 20));
+        site.hosts[0].run(&format!("until docker volume rm {name}; do sleep 1; done"))?;
+    }
+    Ok(format!("{}; {}", sizes.join(", "), longest(site.check()?)?))
 }
 
 fn upgrade(site: &mut Site<'_>) -> anyhow::Result<String> {
