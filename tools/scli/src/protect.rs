@@ -3,7 +3,8 @@
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use docker_engine::client::Engine;
-use docker_engine::service::Service;
+use docker_engine::saved_image;
+use docker_engine::service::{Image, Service, Shown};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 
 use crate::ask;
@@ -67,13 +68,26 @@ pub async fn protect(matches: &ArgMatches, given: &ArgMatches, format: Format) -
         ended: None,
         snapshots: Vec::new(),
     };
+    // Versions of earlier releases have no tag yet, and may share their image with one that is removed below.
+    for earlier in &now.versions {
+        saved_image::keep(&engine, &service.name, earlier.number, &earlier.image).await?;
+    }
+    // A manager of a Swarm need not have the images of its services.
+    if !saved_image::keep(&engine, &service.name, version.number, &version.image).await?
+        && matches!(now.shown, Shown::Containers(_))
+    {
+        let Image { id, reference } = &version.image;
+        eprintln!(
+            "scli: Docker no longer has image {id} ({reference}): pull or load it before a rollback to this version"
+        );
+    }
     let snapshots = ours.iter().map(|name| version.new_snapshot(&service.name, volumes[name.as_str()].id)).collect();
     let taken = AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false };
     let CommandAnswer::Snapshots { volumes: taken, .. } = ask::command(&session, taken).await? else {
         bail!("unexpected answer")
     };
     if let Some(keep) = given.get_one::<u32>("keep") {
-        remove_old(&session, &now.versions, *keep as usize - 1).await;
+        remove_old(&rollback, &now.versions, *keep as usize - 1).await;
     }
     let (name, number) = (&service.name, version.number);
     let volumes = if taken.len() == 1 { "1 volume".to_owned() } else { format!("{} volumes", taken.len()) };
@@ -86,15 +100,23 @@ pub async fn protect(matches: &ArgMatches, given: &ArgMatches, format: Format) -
 
 /// Removes the oldest versions but for so many that were protected, with those that rollbacks kept before them. One that cannot be
 /// removed stays: the new version is there all the same.
-async fn remove_old(session: &Session, versions: &[Version], keep: usize) {
+async fn remove_old(rollback: &Rollback<'_>, versions: &[Version], keep: usize) {
     let protected = versions.iter().filter(|version| version.maker == Maker::Protect).rev();
     let oldest = protected.take(keep).last().map_or(u32::MAX, |version| version.number);
     for version in versions.iter().filter(|version| version.number < oldest) {
+        let mut is_removed = true;
         for snapshot in &version.snapshots {
             let remove = AdminCommand::RemoveVolume { volume: ObjectRef(snapshot.id.to_string()), only_snapshot: true };
-            if let Err(error) = ask::command(session, remove).await {
+            if let Err(error) = ask::command(rollback.session, remove).await {
                 eprintln!("scli: cannot remove version {}: {error:#}", version.number);
+                is_removed = false;
             }
+        }
+        if is_removed
+            && let Err(error) =
+                saved_image::release(rollback.engine, &rollback.service.name, version.number, &version.image).await
+        {
+            eprintln!("scli: the image of version {} keeps its tag: {error:#}", version.number);
         }
     }
 }

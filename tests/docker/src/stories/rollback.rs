@@ -24,7 +24,7 @@ fn second_image(site: &Site, host: &Host) -> anyhow::Result<()> {
 }
 
 /// The snapshots of a story go with it.
-fn remove_snapshots(site: &Site) -> anyhow::Result<()> {
+pub(super) fn remove_snapshots(site: &Site) -> anyhow::Result<()> {
     for snapshot in site.list("snapshot")? {
         site.scli(&["snapshot", "remove", snapshot["name"].as_str().context("a snapshot has a name")?])?;
     }
@@ -88,12 +88,24 @@ pub fn a_service_of_compose_returns_with_its_image_and_data(site: &mut Site) -> 
     let found = host.docker(&["exec", "house-web-1", "sh", "-c", "cat /r/f /j/f; echo $RELEASE"])?;
     ensure!(found.split_whitespace().eq(["new", "new", "2"]), "{found}");
 
+    // Each version keeps its image by a tag, which goes with it.
+    let tags = || host.docker(&["image", "ls", "ashlar-saved", "--format", "{{.Tag}}"]);
+    ensure!(tags()?.lines().count() == 4, "{}", tags()?);
+    host.docker(&["image", "rm", "bb:2"])?;
+    scli(site, host, &["rollback", "web", "--to", "1"])?;
+    host.docker(&["image", "prune", "--force"])?;
+    scli(site, host, &["rollback", "web", "--to", "2"])?;
+    ensure!(host.docker(&["exec", "house-web-1", "sh", "-c", "echo $RELEASE"])? == "2");
+    scli(site, host, &["protect", "web", "--keep", "1"])?;
+    let tag = tags()?;
+    ensure!(tag.starts_with("house_web-7-") && tag.lines().count() == 1, "{tag}");
+
     let mut unknown = site.scli_command(&["protect", "nobody"])?;
     let refused = shell::refused(unknown.env("DOCKER_HOST", host.engine_socket()))?;
     ensure!(refused.contains("no service and no container 'nobody'"), "{refused}");
     host.docker(&["rm", "--force", "house-web-1"])?;
     host.docker(&["volume", "rm", "records", "journal"])?;
-    host.docker(&["image", "rm", "bb:2"])?;
+    host.docker(&["image", "rm", &format!("ashlar-saved:{tag}")])?;
     remove_snapshots(site)
 }
 

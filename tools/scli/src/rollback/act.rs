@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 use docker_engine::container::{self, ROLLBACK_LABEL};
+use docker_engine::saved_image;
 use docker_engine::service::{self, Image, Part, Shown};
 use docker_engine::steps::{self, Goal, State, Step};
 use mdm_api::command::{AdminCommand, ObjectRef};
@@ -98,7 +99,8 @@ impl Rollback<'_> {
             return Ok(image.reference.clone());
         }
         let here = self.engine.find(&format!("/images/{}/json", image.id)).await?;
-        let tag = here.as_ref().and_then(|here| here["RepoTags"][0].as_str());
+        let tags = here.as_ref().and_then(|here| here["RepoTags"].as_array()).into_iter().flatten();
+        let tag = tags.filter_map(Value::as_str).find(|tag| !saved_image::is_tag(tag));
         Ok(tag.filter(|_| image.id.starts_with("sha256:")).unwrap_or(&image.id).to_owned())
     }
 
@@ -181,6 +183,7 @@ impl Rollback<'_> {
             ended: Some(now.shown.ended()),
             snapshots: Vec::new(),
         };
+        saved_image::keep(self.engine, &self.service.name, number, &new.image).await?;
         let volumes = version.origins().filter(|volume| !kept.contains(volume));
         let snapshots = volumes.map(|volume| new.new_snapshot(&self.service.name, volume)).collect();
         let add = AdminCommand::AddSnapshots { snapshots, is_clone: false, is_read_only: false };
