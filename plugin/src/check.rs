@@ -5,8 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use daemon::files::small_file;
 use daemon::printing::{print, printable};
-use docker_engine::client::request;
-use hyper::Method;
 use mdm_net::version;
 use plugin_volumes::host::Host;
 use sdc_api::LocalSystem;
@@ -16,7 +14,8 @@ use crate::announce::announce;
 use crate::config::Config;
 use crate::core::known::Known;
 use crate::engine::{Engine, Process};
-use crate::run;
+use crate::system::System;
+use crate::{ask, podman, run};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The programs that the plugin runs, by their Debian packages.
@@ -58,40 +57,65 @@ async fn client(config: &Config) -> anyhow::Result<String> {
     Ok(format!("connected as SDC {}", system.sdc))
 }
 
-async fn login(config: &Config) -> anyhow::Result<String> {
-    small_file::read(&config.password_file)
-        .with_context(|| format!("cannot read {}", config.password_file.display()))?;
+/// The configured managers, or else those that the data client knows.
+pub(crate) async fn system(config: &Config) -> anyhow::Result<System> {
     let mut managers = config.mdm.clone();
     if managers.is_empty() {
         managers = local_system(config).await.context("cannot ask the data client for the managers")?.mdms;
     }
-    let view = run::system(config, managers)?.view(TIMEOUT).await?;
+    run::system(config, managers)
+}
+
+async fn login(config: &Config) -> anyhow::Result<String> {
+    small_file::read(&config.password_file)
+        .with_context(|| format!("cannot read {}", config.password_file.display()))?;
+    let view = system(config).await?.view(TIMEOUT).await?;
     let project = view.scope.as_ref().map(|name| format!(" in project {name}")).unwrap_or_default();
     Ok(format!("account {}{project}; Docker volumes: {}", config.user, Known::of(&view).iter().count()))
 }
 
-fn tools() -> anyhow::Result<String> {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_missing = |program: &&str| std::env::split_paths(&path).all(|folder| !folder.join(program).is_file());
-    let missing = TOOLS.into_iter().filter(|(_, programs)| programs.iter().any(is_missing));
-    let packages = Vec::from_iter(missing.map(|(package, _)| package));
+    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+}
+
+/// Fails with the command that installs those of these packages whose programs are missing.
+pub(crate) fn require(tools: &[(&str, &[&str])]) -> anyhow::Result<()> {
+    let missing = tools.iter().filter(|(_, programs)| !programs.iter().all(|program| is_installed(program)));
+    let packages = Vec::from_iter(missing.map(|(package, _)| *package));
     ensure!(packages.is_empty(), "programs are missing: run `{}`", daemon::packages::install_command(&packages));
-    Ok("ext4 and XFS".to_owned())
+    Ok(())
+}
+
+fn tools() -> anyhow::Result<String> {
+    require(&TOOLS).map(|()| "ext4 and XFS".to_owned())
 }
 
 async fn plugin(config: &Config) -> anyhow::Result<String> {
-    let socket = config.socket.display();
-    let start = daemon::cli::launcher().start("docker", None);
-    let asked = request(&config.socket, Method::POST, "/VolumeDriver.Capabilities", &json!({})).await;
-    let (status, ..) = asked.map_err(|error| anyhow!("{socket}: {error:#}; try {start}"))?;
-    ensure!(status.is_success(), "{socket} does not belong to a volume plugin");
+    ask::plugin(&config.socket, "/VolumeDriver.Capabilities", &json!({})).await?;
     crate::trial_system::refuse_other(config).await?;
-    Ok(format!("it responds at {socket}"))
+    Ok(format!("it responds at {}", config.socket.display()))
 }
 
+/// Either engine is enough. Beside a Docker Engine, Podman counts only if it is set up for the plugin.
 async fn engine(config: &Config) -> anyhow::Result<String> {
     let engines = Process::all_at(&config.socket);
-    ensure!(!engines.is_empty(), "no running Docker Engine sees {}", config.socket.display());
+    let podman = is_installed("podman").then(podman::Settings::read);
+    let check = |settings: podman::Settings| settings.check(&config.socket, config.mount_timeout_s);
+    if engines.is_empty() {
+        let no_docker = format!("no running Docker Engine sees {}", config.socket.display());
+        let Some(podman) = podman else { bail!(no_docker) };
+        return podman.and_then(check).map_err(|error| anyhow!("{no_docker}, and {error:#}"));
+    }
+    let docker = docker(config, engines).await?;
+    Ok(match podman {
+        Some(Ok(settings)) if settings.driver(&config.socket).is_some() => format!("{docker}; {}", check(settings)?),
+        Some(Err(error)) => format!("{docker}; Podman was not checked: {error:#}"),
+        _ => docker,
+    })
+}
+
+async fn docker(config: &Config, engines: Vec<Process>) -> anyhow::Result<String> {
     for engine in engines {
         if let Some(found) = Engine::find(engine).await?
             && let Some(reason) = version::refusal("Docker Engine", found.release(), version::DOCKER_MIN)

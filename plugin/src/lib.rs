@@ -11,6 +11,7 @@
 
 mod announce;
 pub mod api;
+mod ask;
 pub mod check;
 pub mod config;
 pub mod core;
@@ -22,6 +23,7 @@ pub mod http;
 pub mod join;
 pub mod listen;
 pub mod memory;
+mod podman;
 mod removal;
 pub mod restart;
 pub mod run;
