@@ -20,6 +20,7 @@ pub mod discovery;
 pub mod engine;
 pub mod host;
 pub mod http;
+pub mod import;
 pub mod join;
 pub mod listen;
 pub mod memory;

@@ -7,7 +7,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use daemon::printing::printed;
 use daemon::token::TokenArguments;
 use plugin::config::Config;
-use plugin::{check, join, run};
+use plugin::{check, import, join, run};
 
 /// Docker volume plugin for Ashlar.
 #[derive(Parser)]
@@ -27,8 +27,10 @@ enum Command {
     /// Set up and start the data client and the plugin, with a token from `scli system docker-token`.
     #[command(mut_arg("token", |arg| arg.help("The token. Other users of this host can see it: prefer --token-file")))]
     Join(TokenArguments),
-    /// Test the data client, the login, the tools and the Docker Engine; exit code 1 if one fails.
+    /// Test the data client, the login, the tools, the plugin, and Docker or Podman; exit code 1 if one fails.
     Check,
+    /// Move a Docker volume of another driver, or a directory, into Ashlar. Run it again to continue after an interruption.
+    Import(import::Arguments),
     /// Release mounts that no container uses any more, then unmount the volume.
     Release {
         /// The volume.
@@ -75,6 +77,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
         Command::Join(token) => block_on(join::run(&arguments.config, &config()?, &token.read()?)),
         Command::Check => block_on(check::run(&config()?)),
+        Command::Import(import) => block_on(import::run(&config()?, import)),
         Command::Release { volume, id } => run::release(&config()?.socket, volume, id.as_deref()),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), Some(directory)),
     }

@@ -1,0 +1,88 @@
+//! Copies and compares trees with rsync, and shows how far it is.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use mdm_api::text::size;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+
+use super::say;
+use super::tree::Survey;
+
+/// What is kept. Times are compared to the nanosecond.
+const KEEP: [&str; 7] =
+    ["--archive", "--hard-links", "--acls", "--xattrs", "--numeric-ids", "--delete", "--modify-window=-1"];
+/// Only changed blocks of a file are written.
+const IN_PLACE: [&str; 3] = ["--sparse", "--inplace", "--no-whole-file"];
+/// Exit codes for files that could not be read or have vanished, as happens while an application writes.
+const INCOMPLETE: [i32; 2] = [23, 24];
+const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
+
+/// What a pass has done.
+pub struct Pass {
+    /// What the copy did not have yet.
+    pub new_bytes: u64,
+    pub is_complete: bool,
+}
+
+/// Starts rsync, so that it ends with this process. Both paths are absolute, so it takes neither for an option or a host.
+fn start(options: &[&str], from: &Path, to: &Path) -> anyhow::Result<Child> {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "rsync"]).args(KEEP).args(options).arg("--");
+    command.arg(from.join("")).arg(to.join("")).env("LC_ALL", "C");
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().context("cannot run rsync")
+}
+
+/// Small blocks keep a pass small. Very long files get larger ones, because rsync holds a checksum of each in memory.
+fn block_bytes(longest_bytes: u64) -> u64 {
+    (longest_bytes >> 20).next_power_of_two().clamp(8 << 10, 128 << 10)
+}
+
+/// The number that follows these words in rsync's output.
+fn number_after(text: &str, words: &str) -> Option<u64> {
+    text.split_once(words)?.1.split_whitespace().next()?.parse().ok()
+}
+
+/// Makes `to` like `from`. `reads_all`: files whose size and time are unchanged may differ, too.
+pub async fn copy(from: &Path, to: &Path, source: &Survey, reads_all: bool) -> anyhow::Result<Pass> {
+    let block = format!("--block-size={}", block_bytes(source.longest_bytes));
+    let mut options = [&IN_PLACE[..], &[&block, "--info=progress2,stats2", "--no-human-readable"]].concat();
+    options.extend(reads_all.then_some("--checksum"));
+    let mut child = start(&options, from, to)?;
+    let mut reports = BufReader::new(child.stdout.take().context("rsync has no output")?).split(b'\r');
+    let (mut last, mut shown) = (String::new(), Instant::now());
+    while let Some(report) = reports.next_segment().await? {
+        last = String::from_utf8_lossy(&report).into_owned();
+        if let Some(bytes) = number_after(&last, "").filter(|_| shown.elapsed() >= PROGRESS_PERIOD) {
+            say(&format!("  {} read; the source holds {}", size(bytes), size(source.bytes)))?;
+            shown = Instant::now();
+        }
+    }
+    let status = child.wait().await?;
+    if !status.success() && !status.code().is_some_and(|code| INCOMPLETE.contains(&code)) {
+        bail!("rsync failed ({status})");
+    }
+    let new_bytes = number_after(&last, "Literal data:").context("rsync did not report what it has copied")?;
+    Ok(Pass { new_bytes, is_complete: status.success() })
+}
+
+/// Reads both trees completely, and returns the first difference in rsync's words.
+pub async fn difference(from: &Path, to: &Path) -> anyhow::Result<Option<String>> {
+    let mut child = start(&["--checksum", "--dry-run", "--itemize-changes"], from, to)?;
+    let mut lines = BufReader::new(child.stdout.take().context("rsync has no output")?).split(b'\n');
+    let (mut first, started) = (None, Instant::now());
+    loop {
+        match tokio::time::timeout(PROGRESS_PERIOD, lines.next_segment()).await {
+            Err(_) => say(&format!("  still comparing after {} s", started.elapsed().as_secs()))?,
+            Ok(line) => match line? {
+                Some(line) => first = first.or_else(|| Some(String::from_utf8_lossy(&line).into_owned())),
+                None => break,
+            },
+        }
+    }
+    let status = child.wait().await?;
+    Ok(first.or_else(|| (!status.success()).then(|| format!("rsync could not compare all files ({status})"))))
+}
