@@ -217,6 +217,13 @@ impl Host {
         command
     }
 
+    /// `ashlar-docker` with the host's configuration and engine.
+    pub fn plugin_command(&self) -> Command {
+        let mut command = self.inside(&self.around.programs.join("ashlar-docker").display().to_string());
+        command.arg("--config").arg(self.home().join("docker.toml")).env("DOCKER_HOST", self.engine_socket());
+        command
+    }
+
     /// Runs `docker` and demands success.
     pub fn docker(&self, arguments: &[&str]) -> anyhow::Result<String> {
         shell::run(&mut self.docker_command(arguments))

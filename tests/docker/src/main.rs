@@ -6,6 +6,7 @@
 //! | [`caller`] | asking a plugin as Docker does |
 //! | [`calls`] | what an engine asked of a plugin |
 //! | [`host`] | a host with a data client, the plugin and a dockerd of its own |
+//! | [`other_driver`] | a volume plugin of another maker |
 //! | [`site`] | a system and several hosts |
 //! | [`stories`] | what is tried, and what must come of it |
 //!
@@ -15,6 +16,7 @@
 mod caller;
 mod calls;
 mod host;
+mod other_driver;
 mod shell;
 mod site;
 mod stories;

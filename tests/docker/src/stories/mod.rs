@@ -5,10 +5,12 @@
 mod checklist;
 mod crash;
 mod database;
+mod debian13;
 mod engine;
 mod hostile;
 mod hosts;
 mod images;
+mod import;
 mod installed;
 mod killed_at_random;
 mod managed;
@@ -70,6 +72,25 @@ pub const ALL: &[Story] = &[
     short("a_full_volume_is_an_alert", usage::a_full_volume_is_an_alert_that_names_its_container),
     short("no_host_removes_anothers_volume", usage::no_host_removes_the_volume_of_anothers_container),
     short("a_volume_grows_by_itself", usage::a_volume_grows_by_itself_up_to_its_maximum_size),
+    short("import_keeps_all_that_a_volume_holds", import::a_local_volume_moves_in_with_all_that_it_holds),
+    short("import_writes_only_changes_at_last", import::the_last_pass_writes_only_what_has_changed),
+    short("import_is_repeated_after_a_kill", import::a_killed_import_is_repeated_and_no_container_gets_an_empty_volume),
+    short("import_lets_nothing_start_half_way", import::no_container_starts_in_the_middle_of_a_switch),
+    short("import_takes_any_driver", import::volumes_of_other_drivers_move_in_and_are_deleted_only_on_request),
+    short("podman_is_checked_and_its_data_moves_in", podman::podman_is_checked_and_its_data_moves_in),
+    long("import_takes_a_quiet_directory", import::a_directory_moves_in_only_when_it_has_stopped_changing),
+    long(
+        "import_refuses_what_does_not_fit",
+        import::an_import_that_does_not_fit_its_pool_or_its_volume_switches_nothing,
+    ),
+    long("import_outlasts_a_full_pool", import::an_import_says_that_its_pool_has_filled_up_and_continues_with_space),
+    long("import_keeps_the_rows_of_a_database", import::a_database_moves_in_with_all_its_rows),
+    long("import_of_a_gibibyte_ends_with_a_tenth", import::the_last_pass_of_a_gibibyte_writes_at_most_a_tenth),
+    long("the_quadlet_example_keeps_its_rows", debian13::the_quadlet_example_keeps_its_rows),
+    long(
+        "a_newer_engine_imports_and_rolls_back",
+        debian13::compose_takes_an_imported_volume_and_a_saved_image_outlives_its_tag,
+    ),
     long("containers_start_when_the_plugin_is_back", crash::containers_start_when_the_plugin_is_back),
     long("a_warm_volume_is_mounted_soon", many::a_warm_volume_is_mounted_within_300_ms),
     long("nothing_is_left_by_killed_operations", many::nothing_is_left_by_operations_that_were_killed),

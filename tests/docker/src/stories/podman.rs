@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{bail, ensure};
+use rustix::process::Signal;
 
-use crate::host::Host;
+use crate::host::{Daemon, Host};
 use crate::shell;
 use crate::site::Site;
 use crate::stories::checklist::sleeper;
@@ -77,4 +78,52 @@ pub fn podman_starts_no_container_without_its_volume(site: &mut Site) -> anyhow:
     shell::run(&mut podman.command(&["volume", "reload"]))?;
     ensure!(shell::run(&mut podman.container("cat /d/f"))? == "one");
     shell::run(&mut podman.command(&["volume", "rm", "orders"])).map(drop)
+}
+
+/// On a host without a Docker Engine.
+pub fn podman_is_checked_and_its_data_moves_in(site: &mut Site) -> anyhow::Result<()> {
+    site.hosts[1].signal(Daemon::Engine, Signal::TERM)?;
+    let told = without_docker(site);
+    site.hosts[1].start(Daemon::Engine)?;
+    told
+}
+
+fn without_docker(site: &mut Site) -> anyhow::Result<()> {
+    let host = &site.hosts[1];
+    let podman = Podman::set_up(host, &site.image()?)?;
+    let check = |settings: &str| {
+        let file = host.home().join("checked.conf");
+        std::fs::write(&file, settings)?;
+        let output = shell::output(host.plugin_command().arg("check").env("CONTAINERS_CONF", file))?;
+        anyhow::Ok((output.status.success(), String::from_utf8(output.stdout)?))
+    };
+    let settings = std::fs::read_to_string(format!("{}/containers.conf", podman.home))?;
+    for (settings, is_right, words) in [
+        ("", false, "under [engine.volume_plugins]"),
+        (&settings.replace("volume_plugin_timeout", "#"), false, "Podman waits only 5 s"),
+        (&settings, true, "ok: Podman has the driver 'ashlar'"),
+    ] {
+        let (has_passed, said) = check(settings)?;
+        ensure!(has_passed == is_right && said.contains(words), "{said}");
+    }
+
+    shell::run(&mut podman.command(&["volume", "create", "old"]))?;
+    let folder = shell::run(&mut podman.command(&["volume", "inspect", "--format", "{{.Mountpoint}}", "old"]))?;
+    std::fs::write(format!("{folder}/f"), "moved")?;
+    let why = shell::refused(host.plugin_command().args(["import", "old"]))?;
+    ensure!(why.contains("With Podman"), "{why}");
+    shell::run(host.plugin_command().args(["import", "orders", "--from", &folder]))?;
+    shell::run(&mut podman.command(&["volume", "reload"]))?;
+    ensure!(shell::run(&mut podman.container("cat /d/f"))? == "moved");
+    shell::run(&mut podman.command(&["volume", "rm", "orders", "old"]))?;
+
+    site.hosts[1].kill(Daemon::Plugin)?;
+    let said = shell::refused(site.hosts[1].plugin_command().arg("check"));
+    site.hosts[1].start(Daemon::Plugin)?;
+    let said = said?;
+    ensure!(
+        said.contains("the plugin is not running") && !said.contains("cannot connect to the Docker Engine"),
+        "{said}"
+    );
+    Ok(())
 }
