@@ -157,34 +157,53 @@ pub(crate) fn handshake(socket: &Path, timeout: Duration) -> Result<UnixStream, 
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
+    exchange_flags(&mut stream)?;
+    Ok(stream)
+}
+
+/// Reads the server's first words, and answers them.
+pub(crate) fn exchange_flags(stream: &mut (impl Read + Write)) -> Result<(), ClientError> {
     let mut received = [0; 18];
     stream.read_exact(&mut received)?;
     if received[..16] != greeting()[..16] || received[17] & FIXED_NEWSTYLE as u8 == 0 {
         return Err(ClientError::Protocol("no fixed newstyle greeting"));
     }
     let accepted = u16::from_be_bytes([received[16], received[17]]) & (FIXED_NEWSTYLE | NO_ZEROES);
-    stream.write_all(&u32::from(accepted).to_be_bytes())?;
-    Ok(stream)
+    Ok(stream.write_all(&u32::from(accepted).to_be_bytes())?)
 }
 
 pub(crate) fn negotiate_export(stream: &mut UnixStream, option: u32, export: &str) -> Result<ExportInfo, ClientError> {
+    negotiate_with_limit(stream, option, export).map(|(info, _)| info)
+}
+
+/// The same, and the length of the longest read that the server takes, if it names one.
+pub(crate) fn negotiate_with_limit(
+    stream: &mut (impl Read + Write),
+    option: u32,
+    export: &str,
+) -> Result<(ExportInfo, Option<u32>), ClientError> {
     let payload = InfoRequest { name: export.to_owned(), kinds: vec![info::BLOCK_SIZE] }.encode();
-    let mut found = None;
+    let (mut found, mut longest) = (None, None);
     for (kind, payload) in ask_option(stream, option, &payload, export)? {
         let mut reader = Reader::new(&payload);
-        if kind == reply::INFO && reader.u16() == Some(info::EXPORT) {
-            let (size_bytes, flags) = (reader.u64(), reader.u16());
-            let short = ClientError::Protocol("short export information");
-            let (Some(size_bytes), Some(flags)) = (size_bytes, flags) else { return Err(short) };
-            found = Some(ExportInfo { size_bytes, flags });
+        match reader.u16().filter(|_| kind == reply::INFO) {
+            Some(info::EXPORT) => {
+                let (size_bytes, flags) = (reader.u64(), reader.u16());
+                let short = ClientError::Protocol("short export information");
+                let (Some(size_bytes), Some(flags)) = (size_bytes, flags) else { return Err(short) };
+                found = Some(ExportInfo { size_bytes, flags });
+            }
+            // The smallest and the preferred length come first.
+            Some(info::BLOCK_SIZE) => longest = reader.bytes(8).and_then(|_| reader.u32()),
+            _ => {}
         }
     }
-    found.ok_or(ClientError::Protocol("an export without a size"))
+    Ok((found.ok_or(ClientError::Protocol("an export without a size"))?, longest))
 }
 
 /// Sends an option and reads the replies before the one that ends them.
 pub(crate) fn ask_option(
-    stream: &mut UnixStream,
+    stream: &mut (impl Read + Write),
     option: u32,
     payload: &[u8],
     export: &str,

@@ -19,8 +19,10 @@
 //! | [`listen`], [`network`], [`grant`] | the unix socket; the port with TLS; which client may use which volumes there |
 //! | [`client`] | a small blocking NBD client, for the kernel hand-over and for the holder |
 //! | [`survey`] | another one, that asks which parts of an export hold data or differ |
+//! | [`remote`] | a client that only reads, for the exports of other servers |
 //! | [`hold`] | the process between FUSE and the server that outlives the daemon |
 //! | [`attach`] | devices: kernel nbd, or FUSE and loop; links; adoption after a restart |
+//! | [`scratch`] | a temporary device over a disk that must not change |
 //!
 //! Always true: memory of a connection and of all together is bounded ([`limits::Limits`]); nothing that a peer sends
 //! makes the server panic or answer wrongly to somebody else.
@@ -34,6 +36,8 @@ pub mod limits;
 pub mod listen;
 pub mod negotiate;
 pub mod network;
+pub mod remote;
+pub mod scratch;
 pub mod serve;
 mod source;
 pub mod survey;

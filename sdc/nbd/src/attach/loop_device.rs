@@ -5,6 +5,7 @@
 use std::ffi::c_ulong;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ const LOOP_SET_CAPACITY: c_ulong = 0x4c07;
 const LOOP_SET_STATUS64: c_ulong = 0x4c04;
 const LOOP_GET_STATUS64: c_ulong = 0x4c05;
 const FLAG_READ_ONLY: u32 = 1;
+const FLAG_AUTOCLEAR: u32 = 4;
 const FLAG_PARTITIONS: u32 = 8;
 const FLAG_DIRECT_IO: u32 = 16;
 /// Logical and, since the kernel has one number for both, physical sector: that of ordinary disks, so that file systems and
@@ -73,7 +75,7 @@ struct LoopConfig {
 
 const _: () = assert!(size_of::<LoopInfo>() == 232 && size_of::<LoopConfig>() == 304);
 
-pub(super) fn device_path(index: u32) -> PathBuf {
+pub(crate) fn device_path(index: u32) -> PathBuf {
     PathBuf::from(format!("/dev/loop{index}"))
 }
 
@@ -82,13 +84,24 @@ pub(super) fn is_one(device: &Path) -> bool {
     device.file_name().is_some_and(|name| name.to_string_lossy().starts_with("loop"))
 }
 
-/// Has the kernel read the partition table, now and whenever it changes. Waits for the file under the device.
-pub(super) fn show_partitions(device: &File) -> io::Result<()> {
+/// The settings of a device. The kernel asks the file under it, too.
+fn status(device: &File) -> io::Result<LoopInfo> {
     let mut info = LoopInfo::new(0);
     // SAFETY: the kernel writes one loop_info64, which has its layout and lives through the call.
     if unsafe { libc::ioctl(device.as_raw_fd(), LOOP_GET_STATUS64, &raw mut info) } != 0 {
         return Err(io::Error::last_os_error());
     }
+    Ok(info)
+}
+
+/// True if the device is on a FUSE file whose process has ended.
+pub(crate) fn has_lost_its_file(device: &File) -> bool {
+    status(device).is_err_and(|error| error.raw_os_error() == Some(libc::ENOTCONN))
+}
+
+/// Has the kernel read the partition table, now and whenever it changes. Waits for the file under the device.
+pub(super) fn show_partitions(device: &File) -> io::Result<()> {
+    let mut info = status(device)?;
     info.flags |= FLAG_PARTITIONS;
     // SAFETY: the kernel reads one loop_info64, which has its layout and lives through the call.
     match unsafe { libc::ioctl(device.as_raw_fd(), LOOP_SET_STATUS64, &raw const info) } {
@@ -99,6 +112,17 @@ pub(super) fn show_partitions(device: &File) -> io::Result<()> {
 
 /// Puts a loop device with direct I/O on an open file. Returns its number.
 pub(super) fn configure(backing: &File, read_only: bool) -> io::Result<u32> {
+    let info = || LoopInfo::new(FLAG_DIRECT_IO | if read_only { FLAG_READ_ONLY } else { 0 });
+    configure_free(backing, read_only, info).map(|(index, _)| index)
+}
+
+/// The same on a range of the file. The kernel removes the device when the returned file and all other users have closed it.
+pub(crate) fn configure_temporary(backing: &File, range: &Range<u64>) -> io::Result<(u32, File)> {
+    let (offset, size_limit) = (range.start, range.end - range.start);
+    configure_free(backing, false, || LoopInfo { offset, size_limit, ..LoopInfo::new(FLAG_DIRECT_IO | FLAG_AUTOCLEAR) })
+}
+
+fn configure_free(backing: &File, read_only: bool, info: impl Fn() -> LoopInfo) -> io::Result<(u32, File)> {
     let control = OpenOptions::new().read(true).write(true).open("/dev/loop-control")?;
     for _ in 0..ATTEMPTS {
         // SAFETY: takes no argument.
@@ -108,12 +132,12 @@ pub(super) fn configure(backing: &File, read_only: bool) -> io::Result<u32> {
         let config = LoopConfig {
             fd: u32::try_from(backing.as_raw_fd()).expect("an open descriptor is not negative"),
             block_size: SECTOR_BYTES,
-            info: LoopInfo::new(FLAG_DIRECT_IO | if read_only { FLAG_READ_ONLY } else { 0 }),
+            info: info(),
             reserved: [0; 8],
         };
         // SAFETY: the kernel reads one loop_config, which has its layout and lives through the call.
         if unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, &raw const config) } == 0 {
-            return Ok(index);
+            return Ok((index, device));
         }
         let error = io::Error::last_os_error();
         if error.raw_os_error() != Some(libc::EBUSY) {
@@ -146,12 +170,12 @@ pub(super) fn take_size(index: u32) -> io::Result<()> {
     }
 }
 
-pub(super) fn open(index: u32, write: bool) -> io::Result<File> {
+pub(crate) fn open(index: u32, write: bool) -> io::Result<File> {
     OpenOptions::new().read(true).write(write).custom_flags(libc::O_CLOEXEC).open(device_path(index))
 }
 
 /// The file under a loop device, as the kernel calls it; `None` if there is none.
-pub(super) fn backing_file(index: u32) -> io::Result<Option<String>> {
+pub(crate) fn backing_file(index: u32) -> io::Result<Option<String>> {
     match fs::read_to_string(format!("/sys/block/loop{index}/loop/backing_file")) {
         Ok(text) => Ok(Some(text.trim_end_matches('\n').to_owned())),
         // Without a file there is no such entry, or it goes while it is read.

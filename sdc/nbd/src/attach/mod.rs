@@ -21,7 +21,7 @@ mod failures;
 pub mod fuse_loop;
 mod helper;
 pub mod links;
-mod loop_device;
+pub(crate) mod loop_device;
 mod motion;
 pub mod nbd;
 pub mod netlink;

@@ -7,11 +7,11 @@
 #![allow(clippy::host_endian_bytes)] // The protocol never leaves the machine and is defined in host order.
 
 /// Header of a request, bytes.
-pub(super) const IN_HEADER: usize = 40;
+pub(crate) const IN_HEADER: usize = 40;
 /// Header of READ and WRITE arguments, bytes.
-pub(super) const IO_ARGUMENTS: usize = 40;
+pub(crate) const IO_ARGUMENTS: usize = 40;
 /// Largest READ or WRITE, bytes: what the kernel allows at most by default.
-pub(super) const MAX_IO: u32 = 1 << 20;
+pub(crate) const MAX_IO: u32 = 1 << 20;
 /// The only file.
 const ROOT: u64 = 1;
 /// Requests that the kernel may have queued in the background.
@@ -28,7 +28,7 @@ const OPEN_PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
 
 /// What the kernel asks.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum FuseRequest<'a> {
+pub(crate) enum FuseRequest<'a> {
     Init {
         minor: u32,
         flags: u32,
@@ -59,7 +59,7 @@ pub(super) enum FuseRequest<'a> {
 }
 
 /// Reads a request: its number for the reply, and what it asks. `None` if it is cut short.
-pub(super) fn decode(bytes: &[u8]) -> Option<(u64, FuseRequest<'_>)> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, FuseRequest<'_>)> {
     let word = |at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let long = |at: usize| Some(u64::from_ne_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     let (opcode, unique) = (word(4)?, long(8)?);
@@ -96,7 +96,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<(u64, FuseRequest<'_>)> {
 }
 
 /// Header of a reply with `length` bytes behind it; `error` is a positive errno or 0.
-pub(super) fn reply_header(unique: u64, error: i32, length: usize) -> [u8; 16] {
+pub(crate) fn reply_header(unique: u64, error: i32, length: usize) -> [u8; 16] {
     let mut out = [0; 16];
     let whole = u32::try_from(16 + length).expect("replies fit a buffer");
     out[0..4].copy_from_slice(&whole.to_ne_bytes());
@@ -106,7 +106,7 @@ pub(super) fn reply_header(unique: u64, error: i32, length: usize) -> [u8; 16] {
 }
 
 /// Answer to INIT.
-pub(super) fn init(minor: u32, flags: u32) -> [u8; 64] {
+pub(crate) fn init(minor: u32, flags: u32) -> [u8; 64] {
     let mut out = [0; 64];
     let wanted = flags & (ASYNC_READ | BIG_WRITES | ASYNC_DIO | MAX_PAGES);
     out[0..4].copy_from_slice(&7u32.to_ne_bytes());
@@ -121,7 +121,7 @@ pub(super) fn init(minor: u32, flags: u32) -> [u8; 64] {
 }
 
 /// Answer to GETATTR: a regular file of that size, never cached, so that growth is seen.
-pub(super) fn attributes(size_bytes: u64) -> [u8; 104] {
+pub(crate) fn attributes(size_bytes: u64) -> [u8; 104] {
     let mut out = [0; 104];
     out[16..24].copy_from_slice(&ROOT.to_ne_bytes());
     out[24..32].copy_from_slice(&size_bytes.to_ne_bytes());
@@ -133,21 +133,21 @@ pub(super) fn attributes(size_bytes: u64) -> [u8; 104] {
 }
 
 /// Answer to OPEN.
-pub(super) fn open() -> [u8; 16] {
+pub(crate) fn open() -> [u8; 16] {
     let mut out = [0; 16];
     out[8..12].copy_from_slice(&(OPEN_DIRECT_IO | OPEN_PARALLEL_DIRECT_WRITES).to_ne_bytes());
     out
 }
 
 /// Answer to WRITE.
-pub(super) fn written(size: u32) -> [u8; 8] {
+pub(crate) fn written(size: u32) -> [u8; 8] {
     let mut out = [0; 8];
     out[0..4].copy_from_slice(&size.to_ne_bytes());
     out
 }
 
 /// Answer to STATFS. The block size becomes the loop device's discard granularity.
-pub(super) fn statfs(size_bytes: u64) -> [u8; 80] {
+pub(crate) fn statfs(size_bytes: u64) -> [u8; 80] {
     let mut out = [0; 80];
     out[0..8].copy_from_slice(&(size_bytes / 4096).to_ne_bytes());
     out[40..44].copy_from_slice(&4096u32.to_ne_bytes());

@@ -19,7 +19,7 @@
 //! without the server. Else a daemon that is killed in such a call could not end before the next one serves, while no
 //! service manager starts the next one before it has ended.
 
-mod fuse;
+pub(crate) mod fuse;
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice};
@@ -196,9 +196,17 @@ fn run(target: Target, threads: usize) -> io::Result<()> {
 fn work(target: &Target) -> io::Result<()> {
     let stdin = io::stdin();
     let device = stdin.as_fd();
-    let mut input = vec![0; IN_HEADER + IO_ARGUMENTS + MAX_IO as usize + 4096];
     let mut output = vec![0; MAX_IO as usize];
     let mut link = Link { target, client: None };
+    for_each_request(device, |unique, request| answer(device, unique, request, &mut link, &mut output))
+}
+
+/// Takes requests from an open `/dev/fuse` until its file is unmounted.
+pub(crate) fn for_each_request(
+    device: BorrowedFd<'_>,
+    mut answer: impl FnMut(u64, FuseRequest<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut input = vec![0; IN_HEADER + IO_ARGUMENTS + MAX_IO as usize + 4096];
     loop {
         let length = match rustix::io::read(device, &mut input[..]) {
             Ok(length) => length,
@@ -211,7 +219,7 @@ fn work(target: &Target) -> io::Result<()> {
             eprintln!("sdc-hold: a request of {length} bytes is invalid");
             continue;
         };
-        answer(device, unique, request, &mut link, &mut output)?;
+        answer(unique, request)?;
     }
 }
 
@@ -257,7 +265,7 @@ fn answer(
     }
 }
 
-fn send(device: BorrowedFd<'_>, unique: u64, outcome: Result<&[u8], i32>) -> io::Result<()> {
+pub(crate) fn send(device: BorrowedFd<'_>, unique: u64, outcome: Result<&[u8], i32>) -> io::Result<()> {
     let (error, payload) = match outcome {
         Ok(payload) => (0, payload),
         Err(error) => (error, &[][..]),
