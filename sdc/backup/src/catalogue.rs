@@ -284,7 +284,7 @@ pub(crate) async fn withdraw(target: &Target, backup: &Backup) -> anyhow::Result
     let removal = Removal::begin(target).await?;
     if removal.is_read(backup) {
         target.remove(&removal.place).await?;
-        bail!("backup {} is being restored or verified: remove it afterwards", backup.id());
+        bail!("backup {} is being restored or verified, or is mounted: remove it afterwards", backup.id());
     }
     removal.remove(target, &backup.id()).await
 }

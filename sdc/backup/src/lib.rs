@@ -16,6 +16,7 @@
 //! | [`codec`] | one object: its name, compression, encryption |
 //! | [`catalogue`] | which backups there are; `names` finds the one that a name means |
 //! | [`save`], [`restore`], [`verify`], [`clean`] | what is done |
+//! | [`reader`], [`cache`] | single ranges of a backup, for a mount |
 //! | [`list`], [`plan`] | the blocks and patches of a backup, and when a change becomes a patch |
 //! | [`copier`], [`objects`] | what a backup writes, and what it shares after a check |
 //! | [`checkpoint`] | where an interrupted backup continues |
@@ -32,6 +33,7 @@
 //! match its hash.
 
 mod bucket;
+mod cache;
 pub mod catalogue;
 pub mod check;
 mod checkpoint;
@@ -52,6 +54,7 @@ mod owner;
 mod pace;
 mod plan;
 pub mod progress;
+pub mod reader;
 pub mod restore;
 pub mod retention;
 pub mod s3;

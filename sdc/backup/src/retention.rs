@@ -99,7 +99,8 @@ async fn remove_old(
         None => Retired::default(),
     };
     if retired.read > 0 {
-        progress.note(format!("kept {} older backups that are being restored or verified", retired.read));
+        progress
+            .note(format!("kept {} older backups that are being restored or verified, or are mounted", retired.read));
     }
     if retired.removed > 0 {
         let freed = if cleans { free_space(target, progress).await } else { "; the space is freed later".to_owned() };

@@ -37,6 +37,11 @@ impl Volume {
         Ok(Self { socket, export, size_bytes, former, idle: Mutex::new(vec![first]) })
     }
 
+    /// Makes a range read as zeros, and frees its space.
+    pub fn zero(&self, offset: u64, length: u32) -> anyhow::Result<()> {
+        self.with_client(|client| Ok(client.command(Command::WriteZeroes, 0, offset, length)?))
+    }
+
     /// Does something on a connection that nobody else uses. One that failed is not used again.
     fn with_client<T>(&self, work: impl FnOnce(&mut Client) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();

@@ -1,6 +1,7 @@
 //! A database that changes single pages: what its backups cost, and that each is whole.
 
 use backup::catalogue::VERIFIED_LABEL;
+use backup::reader::Reader;
 use backup::save::{Changes, PAGE_BYTES};
 use mdm_api::protection::{ERA_LABEL, IDENTITY_LABEL, LOSSES_LABEL};
 use random::Random;
@@ -89,7 +90,7 @@ impl Series {
         progress
     }
 
-    /// Restores the newest backup, compares it, and returns the bytes that were fetched.
+    /// Restores the newest backup and reads it in pieces, compares both, and returns the bytes that the restore has fetched.
     async fn check(&self) -> u64 {
         let mut expected = vec![0; self.database.size_bytes() as usize];
         let image = Arc::new(Image(expected.clone().into()));
@@ -97,6 +98,13 @@ impl Series {
         restore(&self.target, self.backups.last().unwrap(), image.clone(), &progress).await.unwrap();
         self.database.read(0, &mut expected).unwrap();
         assert!(*image.0.lock().unwrap() == expected, "backup {} differs", self.backups.len());
+        let reader = Reader::open(&self.target, self.backups.last().unwrap(), &progress).await.unwrap();
+        let step = MIB + 12_345;
+        for (offset, expected) in (0..).step_by(step).zip(expected.chunks(step)) {
+            let mut found = vec![1; expected.len()];
+            reader.read(offset, &mut found).await.unwrap();
+            assert!(found == expected, "a reader of backup {} differs after byte {offset}", self.backups.len());
+        }
         progress.moved_bytes.load(Ordering::Relaxed)
     }
 
