@@ -9,6 +9,7 @@ mod tests;
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
+use mdm_api::command::VolumeUse;
 use mdm_api::epoch::Nanos;
 use mdm_api::file_system::Fill;
 use mdm_api::ids::{StoragePoolId, VolumeId};
@@ -19,7 +20,8 @@ use mdm_api::text::size;
 use crate::observed::Observed;
 use crate::observed::room::room;
 use crate::observed::survey::Survey;
-use crate::observed::trash::trash_bytes;
+use crate::observed::trash::{trash_bytes, use_of};
+use crate::observed::volume_use::volume_use;
 use crate::replicated::command::{Command, LeaderCommand};
 use crate::replicated::state::State;
 
@@ -48,6 +50,8 @@ pub(crate) struct Budget<'a> {
     pools: BTreeMap<StoragePoolId, u64>,
     /// Those with a quota of bytes.
     projects: BTreeMap<String, u64>,
+    /// What each volume takes in its pool.
+    uses: Vec<VolumeUse>,
 }
 
 impl<'a> Budget<'a> {
@@ -60,7 +64,7 @@ impl<'a> Budget<'a> {
         });
         let limited = state.project_views().into_iter().filter(|project| project.quota.bytes > 0);
         let projects = limited.map(|own| (own.name, own.quota.bytes.saturating_sub(own.used.bytes)));
-        Self { state, pools: pools.collect(), projects: projects.collect() }
+        Self { state, pools: pools.collect(), projects: projects.collect(), uses: volume_use(state, observed) }
     }
 
     /// The size that a volume gets next. `None` while the pool's free space is not known.
@@ -69,8 +73,10 @@ impl<'a> Budget<'a> {
         let usual = if fill.is_rushing() { volume.size_bytes } else { volume.size_bytes / 2 };
         let wanted = usual.max(STEP_BYTES_USUAL_MIN).min(to_max);
         let in_pool = self.pools.get_mut(&volume.pool)?;
-        // A thin volume's free space has no place in the pool yet.
-        let by_pool = in_pool.saturating_sub(if volume.is_thick { 0 } else { fill.available_bytes });
+        // A thin volume's free space has no place in the pool yet. Nor has the data that is still in its host's memory.
+        let stored = use_of(&self.uses, volume.id);
+        let unwritten = volume.size_bytes.saturating_sub(stored.own_bytes + stored.shared_bytes);
+        let by_pool = in_pool.saturating_sub(if volume.is_thick { 0 } else { unwritten.max(fill.available_bytes) });
         let project = volume.project.as_deref().unwrap_or_default();
         let in_quota = self.projects.get_mut(project);
         let by_quota = in_quota.as_deref().copied().unwrap_or(u64::MAX);

@@ -157,8 +157,8 @@ fn volumes_that_grow_at_once_share_what_the_quota_has_left() {
 }
 
 #[test]
-fn growth_leaves_a_tenth_of_the_pool_free() {
-    let mut site = Site::new(92);
+fn growth_leaves_a_tenth_of_the_pool_free_even_if_the_volumes_data_has_not_arrived_yet() {
+    let mut site = Site::new(82);
     let db = site.add("db", "50GiB");
     assert_eq!(site.after(db, site.fill(db, 100)), 8);
     assert!(site.obstacle(db).ends_with("would be more than 90 % full"));
