@@ -25,6 +25,7 @@ pub mod join;
 pub mod listen;
 pub mod memory;
 mod podman;
+pub mod prune;
 mod removal;
 pub mod restart;
 pub mod run;

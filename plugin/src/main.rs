@@ -7,7 +7,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use daemon::printing::printed;
 use daemon::token::TokenArguments;
 use plugin::config::Config;
-use plugin::{check, import, join, run};
+use plugin::{check, import, join, prune, run};
 
 /// Docker volume plugin for Ashlar.
 #[derive(Parser)]
@@ -31,6 +31,12 @@ enum Command {
     Check,
     /// Move a Docker volume of another driver, or a directory, into Ashlar. Run it again to continue after an interruption.
     Import(import::Arguments),
+    /// List the anonymous volumes that no container on any host refers to.
+    Prune {
+        /// Move them to the trash.
+        #[arg(long)]
+        remove: bool,
+    },
     /// Release mounts that no container uses any more, then unmount the volume.
     Release {
         /// The volume.
@@ -77,6 +83,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
         Command::Join(token) => block_on(join::run(&arguments.config, &config()?, &token.read()?)),
         Command::Check => block_on(check::run(&config()?)),
+        Command::Prune { remove } => block_on(prune::run(&config()?, *remove)),
         Command::Import(import) => block_on(import::run(&config()?, import)),
         Command::Release { volume, id } => run::release(&config()?.socket, volume, id.as_deref()),
         Command::Man { directory } => daemon::manual::write(Arguments::command(), Some(directory)),

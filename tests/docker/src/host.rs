@@ -102,6 +102,13 @@ impl Host {
         Ok(before)
     }
 
+    /// Restarts the plugin with the program in another folder, and returns the folder that it had.
+    pub fn replace_plugin(&mut self, programs: PathBuf) -> anyhow::Result<PathBuf> {
+        let before = std::mem::replace(&mut self.around.programs, programs);
+        self.signal(Daemon::Plugin, Signal::TERM)?;
+        self.start(Daemon::Plugin).map(|()| before)
+    }
+
     /// Starts a daemon and waits until it answers.
     pub fn start(&mut self, daemon: Daemon) -> anyhow::Result<()> {
         self.spawn(daemon)?;

@@ -30,9 +30,12 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(max_term_width = 100)]
 struct Arguments {
-    /// Tell the long stories too.
+    /// Tell all stories.
     #[arg(long)]
     long: bool,
+    /// Tell the stories of CI's pool instead of the short ones.
+    #[arg(long, conflicts_with = "long")]
+    pool: bool,
     /// Only every other story, so that two sites can share the work.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
     half: Option<u8>,
@@ -43,8 +46,9 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let is_named = |name: &str| arguments.names.iter().any(|wanted| name.contains(wanted.as_str()));
+    let group = if arguments.pool { stories::Group::Pool } else { stories::Group::Short };
     let is_told = |story: &&stories::Story| {
-        if arguments.names.is_empty() { arguments.long || !story.is_long } else { is_named(story.name) }
+        if arguments.names.is_empty() { arguments.long || story.group == group } else { is_named(story.name) }
     };
     let (first, step) = arguments.half.map_or((0, 1), |half| (usize::from(half) - 1, 2));
     let told: Vec<&stories::Story> = stories::ALL.iter().filter(is_told).skip(first).step_by(step).collect();

@@ -39,9 +39,17 @@ pub struct Site {
 
 /// Brings a site up, does something with it, takes it down.
 pub fn with_site<T>(plan: &Plan, body: impl FnOnce(&mut Site) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    with_site_of(cluster::programs::folder()?, plan, body)
+}
+
+/// The same with the programs in this folder.
+pub fn with_site_of<T>(
+    programs: PathBuf,
+    plan: &Plan,
+    body: impl FnOnce(&mut Site) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let folder = tempfile::Builder::new().prefix("ashd-").tempdir().context("cannot make a directory")?;
-    let mut site =
-        Site { folder, programs: cluster::programs::folder()?, environment: vec![], around: None, hosts: vec![] };
+    let mut site = Site { folder, programs, environment: vec![], around: None, hosts: vec![] };
     let result = site.up(plan).and_then(|()| body(&mut site));
     if result.is_err() {
         site.hosts.iter().for_each(Host::complain);

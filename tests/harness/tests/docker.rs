@@ -18,6 +18,11 @@ fn the_second_half_of_the_stories_holds() {
 }
 
 #[test]
+fn volumes_move_in_grow_and_are_removed_with_care() {
+    run("tests/docker/run", &["--pool"]);
+}
+
+#[test]
 #[ignore = "long: databases under kills, and 10,000 volumes"]
 fn all_stories_hold() {
     run("tests/docker/run", &["--long"]);

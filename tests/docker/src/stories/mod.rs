@@ -13,6 +13,7 @@ mod images;
 mod import;
 mod installed;
 mod killed_at_random;
+mod last_release;
 mod managed;
 mod many;
 mod podman;
@@ -28,20 +29,33 @@ use std::time::Duration;
 
 use crate::site::{Plan, Site};
 
+/// Which runs tell a story.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Group {
+    /// Every run.
+    Short,
+    /// A suite of CI's pool.
+    Pool,
+    Long,
+}
+
 pub struct Story {
     /// Its name, a promise.
     pub name: &'static str,
-    /// Not for every run.
-    pub is_long: bool,
+    pub group: Group,
     pub tell: fn(&mut Site) -> anyhow::Result<()>,
 }
 
 const fn short(name: &'static str, tell: fn(&mut Site) -> anyhow::Result<()>) -> Story {
-    Story { name, is_long: false, tell }
+    Story { name, group: Group::Short, tell }
+}
+
+const fn pool(name: &'static str, tell: fn(&mut Site) -> anyhow::Result<()>) -> Story {
+    Story { name, group: Group::Pool, tell }
 }
 
 const fn long(name: &'static str, tell: fn(&mut Site) -> anyhow::Result<()>) -> Story {
-    Story { name, is_long: true, tell }
+    Story { name, group: Group::Long, tell }
 }
 
 /// All of them, in order.
@@ -70,14 +84,15 @@ pub const ALL: &[Story] = &[
     short("hostile_requests_make_nothing", hostile::hostile_requests_get_an_error_and_make_nothing),
     short("podman_starts_no_container_without_its_volume", podman::podman_starts_no_container_without_its_volume),
     short("a_full_volume_is_an_alert", usage::a_full_volume_is_an_alert_that_names_its_container),
-    short("no_host_removes_anothers_volume", usage::no_host_removes_the_volume_of_anothers_container),
-    short("a_volume_grows_by_itself", usage::a_volume_grows_by_itself_up_to_its_maximum_size),
+    pool("no_host_removes_anothers_volume", usage::no_host_removes_the_volume_of_anothers_container),
+    pool("anonymous_volumes_are_pruned", usage::only_anonymous_volumes_without_a_container_on_any_host_are_pruned),
+    pool("a_volume_grows_by_itself", usage::a_volume_grows_by_itself_up_to_its_maximum_size),
     short("import_keeps_all_that_a_volume_holds", import::a_local_volume_moves_in_with_all_that_it_holds),
-    short("import_writes_only_changes_at_last", import::the_last_pass_writes_only_what_has_changed),
-    short("import_is_repeated_after_a_kill", import::a_killed_import_is_repeated_and_no_container_gets_an_empty_volume),
-    short("import_lets_nothing_start_half_way", import::no_container_starts_in_the_middle_of_a_switch),
-    short("import_takes_any_driver", import::volumes_of_other_drivers_move_in_and_are_deleted_only_on_request),
-    short("podman_is_checked_and_its_data_moves_in", podman::podman_is_checked_and_its_data_moves_in),
+    pool("import_writes_only_changes_at_last", import::the_last_pass_writes_only_what_has_changed),
+    pool("import_is_repeated_after_a_kill", import::a_killed_import_is_repeated_and_no_container_gets_an_empty_volume),
+    pool("import_lets_nothing_start_half_way", import::no_container_starts_in_the_middle_of_a_switch),
+    pool("import_takes_any_driver", import::volumes_of_other_drivers_move_in_and_are_deleted_only_on_request),
+    pool("podman_is_checked_and_its_data_moves_in", podman::podman_is_checked_and_its_data_moves_in),
     long("import_takes_a_quiet_directory", import::a_directory_moves_in_only_when_it_has_stopped_changing),
     long(
         "import_refuses_what_does_not_fit",
@@ -112,6 +127,11 @@ pub const ALL: &[Story] = &[
         "the_cost_of_volumes_in_use_is_linear",
         usage_cost::ten_times_the_volumes_in_use_cost_at_most_twelve_times_as_much,
     ),
+    long(
+        "the_last_release_has_a_plugin",
+        last_release::an_old_plugin_serves_a_volume_with_a_maximum_size_and_reports_after_its_upgrade,
+    ),
+    long("the_last_release_has_the_managers", last_release::a_new_plugin_serves_and_imports_under_old_managers),
     long("counts_are_recovered", checklist::counts_are_recovered),
     long("drivers_that_are_down_or_late", engine::drivers_that_are_down_or_late_hold_up_only_their_own),
     long("an_engine_that_starts_again", engine::an_engine_that_starts_again_makes_nothing_anew),
@@ -129,7 +149,7 @@ const SHORT_MOUNT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The site that these stories need.
 pub fn plan(stories: &[&Story]) -> Plan {
-    let is_strict = harness::checks_speed() || stories.iter().any(|story| story.is_long);
+    let is_strict = harness::checks_speed() || stories.iter().any(|story| story.group == Group::Long);
     let mount_timeout = if is_strict { SHORT_MOUNT_TIMEOUT } else { harness::DEADLINE_MIN };
     Plan { mdm: 3, sds: 3, hosts: 3, first_host: 1, replicators: 0, plugin_config: PLUGIN.to_owned(), mount_timeout }
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use harness::DEADLINE_MIN;
 use serde_json::{Value, json};
 
-use crate::shell::wait_until;
+use crate::shell::{self, wait_until};
 use crate::site::Site;
 use crate::stories::checklist::sleeper;
 
@@ -16,7 +16,7 @@ fn named(site: &Site, noun: &str, key: &str, name: &str) -> anyhow::Result<Vec<V
     Ok(site.list(noun)?.into_iter().filter(|row| row[key] == name).collect())
 }
 
-fn volume(site: &Site, name: &str) -> anyhow::Result<Value> {
+pub fn volume(site: &Site, name: &str) -> anyhow::Result<Value> {
     named(site, "volume", "name", name)?.pop().context("there is no such volume")
 }
 
@@ -69,6 +69,28 @@ pub fn no_host_removes_the_volume_of_anothers_container(site: &mut Site) -> anyh
     one.docker(&["rm", "shop"])?;
     wait_until("its end is reported", DEADLINE_MIN, || Ok(volume(site, "kept")?["containers"] == json!([])))?;
     two.docker(&["volume", "rm", "kept"]).map(drop)
+}
+
+pub fn only_anonymous_volumes_without_a_container_on_any_host_are_pruned(site: &mut Site) -> anyhow::Result<()> {
+    let [one, two, ..] = &site.hosts[..] else { anyhow::bail!("a site has two hosts") };
+    let anonymous = |container: &str| {
+        two.docker(&["create", "--name", container, "--volume-driver", "ashlar", "-v", "/cache", "bb:1", "true"])?;
+        two.docker(&["inspect", "--format", "{{(index .Mounts 0).Name}}", container])
+    };
+    let (kept, left) = (anonymous("stays")?, anonymous("goes")?);
+    one.docker(&["volume", "create", "--driver", "ashlar", "has-a-name"])?;
+    two.docker(&["rm", "goes"])?;
+    let containers = || {
+        anyhow::Ok(Vec::from_iter(
+            site.list("volume")?.iter().filter_map(|row| row["containers"][0]["name"].as_str().map(str::to_owned)),
+        ))
+    };
+    wait_until("only the first container is reported", DEADLINE_MIN, || Ok(containers()? == ["stays"]))?;
+    let removed = shell::run(one.plugin_command().args(["prune", "--remove"]))?;
+    ensure!(removed.contains(&left) && !removed.contains(&kept), "{removed}");
+    ensure!(named(site, "trash", "container_name", &left)?.len() == 1);
+    two.docker(&["rm", "--volumes", "stays"])?;
+    one.docker(&["volume", "rm", "has-a-name"]).map(drop)
 }
 
 /// It takes ten minutes, and as long a host may take to reboot.
