@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`programs`] | the programs under test, built once |
 //! | [`shell`] | running commands, with their words in the error |
+//! | [`running`] | a command that runs beside a test |
 //! | [`system`] | a system under `dev`: started, asked, killed, taken down |
 //! | [`nbd`] | a small NBD client of our own |
 //! | [`fio`] | `fio` and its reports |
@@ -51,6 +52,7 @@ pub mod proxy;
 pub mod records;
 pub mod registers;
 pub mod released;
+pub mod running;
 pub mod runs;
 pub mod shell;
 pub mod system;

@@ -17,7 +17,9 @@ use crate::diff;
 use crate::docker_token;
 use crate::follow;
 use crate::help;
+use crate::import;
 use crate::jobs;
+use crate::mount;
 use crate::output::{self, Format};
 use crate::protect;
 use crate::rehearse;
@@ -114,6 +116,14 @@ async fn special(matches: &ArgMatches, format: Format) -> anyhow::Result<()> {
         Some(("snapshot", sub)) if sub.subcommand_name() == Some(diff::VERB) => {
             let given = sub.subcommand_matches(diff::VERB).context("name two snapshots")?;
             diff::run(matches, given, format).await
+        }
+        Some(("snapshot", sub)) if sub.subcommand_name() == Some(mount::VERB) => {
+            let given = sub.subcommand_matches(mount::VERB).context("name a snapshot")?;
+            mount::snapshot::run(matches, given, format).await
+        }
+        Some(("volume", sub)) if sub.subcommand_name() == Some(import::VERB) => {
+            let given = sub.subcommand_matches(import::VERB).context("name a source")?;
+            import::run(matches, given, format).await
         }
         _ => bail!("unknown command: see 'scli --help'"),
     }
@@ -255,7 +265,10 @@ pub fn command() -> Command {
             group = group.subcommand(verb_command(verb));
         }
         if noun == "snapshot" {
-            group = group.subcommand(diff::command());
+            group = group.subcommand(diff::command()).subcommand(mount::snapshot::command());
+        }
+        if noun == "volume" {
+            group = group.subcommand(import::command());
         }
         if noun == "system" {
             group = group.subcommand(docker_token::command());

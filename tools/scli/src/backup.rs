@@ -25,6 +25,7 @@ use serde_json::json;
 use crate::ask::{self, Outcome};
 use crate::host::{Host, find};
 use crate::jobs;
+use crate::mount;
 use crate::output::{self, Format};
 use crate::progress::shown;
 use crate::restore::to_file;
@@ -101,6 +102,12 @@ pub fn command() -> Command {
                 ),
         )
         .subcommand(
+            mount::command("Show the files of a backup read-only, even without a running system", backup())
+                .arg(target("from"))
+                .arg(key())
+                .after_help("Needs root. It fetches only what is read, and runs until Ctrl-C or `umount`."),
+        )
+        .subcommand(
             verb("upgrade", "Let an older store take small changes; releases before 0.4.0 can then no longer use it")
                 .arg(target("from"))
                 .arg(key()),
@@ -128,6 +135,9 @@ pub async fn run(matches: &ArgMatches, group: &ArgMatches, format: Format) -> an
         }
         let backups: Vec<Row> = catalogue.backups.iter().map(row).collect();
         return output::print_list("backup list", &backups, format);
+    }
+    if verb == mount::VERB {
+        return mount::backup::run(&target, &find_backup(&target, matches, verb, given).await?, given, format).await;
     }
     if verb == "upgrade" {
         target.upgrade().await?;

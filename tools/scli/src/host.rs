@@ -13,11 +13,12 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{
     AccessMode, CSI_CLAIM_LABEL, CSI_NAME_LABEL, CSI_SNAPSHOT_LABEL, DOCKER_NAME_LABEL, Limits, Volume as Record,
 };
-use sdc_api::client::status_here;
-use sdc_api::uri;
+use sdc_api::client::{ask_here, status_here};
+use sdc_api::{LocalAnswer, LocalRequest, uri};
 use tokio::time::Instant;
 
 use crate::ask;
+use crate::progress::remark;
 use crate::session::Session;
 
 /// How long the data client may take to serve a volume that has just been mapped to it.
@@ -45,6 +46,20 @@ impl Served {
     /// Makes release unmap the volume, even if this process did not map it.
     pub fn ours(self) -> Self {
         Self { is_ours: true, ..self }
+    }
+
+    /// Takes away the block device that a data client attaches by default, unless somebody else has mapped the volume. It has the
+    /// UUIDs of another disk, by which the host might mount it. The work can go on if it stays, so a failure is only a warning.
+    pub fn detach(&self) {
+        if !self.is_ours {
+            return;
+        }
+        let reason = match ask_here(&LocalRequest::Detach { volume: self.volume.to_string(), force: false }) {
+            Ok(LocalAnswer::Refused(error)) => error.message,
+            Ok(_) => return,
+            Err(error) => error.to_string(),
+        };
+        remark(&format!("the volume is also a block device until this command ends; do not use that: {reason}"));
     }
 }
 

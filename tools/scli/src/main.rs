@@ -14,10 +14,13 @@ mod estimate;
 mod follow;
 mod health;
 mod help;
+mod holes;
 mod host;
+mod import;
 mod jobs;
 mod maintenance;
 mod managers;
+mod mount;
 mod nvme;
 mod output;
 mod progress;
@@ -28,8 +31,10 @@ mod replication;
 mod report;
 mod restore;
 mod rollback;
+mod served_volume;
 mod session;
 mod signals;
+mod signature;
 mod sync;
 mod table;
 mod top;
@@ -56,6 +61,12 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_REFUSED);
         }
     };
+    if let [_, verb, order] = &arguments[..]
+        && verb == mount::mounter::VERB
+    {
+        let _context = runtime.enter();
+        return mount::mounter::main(order);
+    }
     if classic::is_classic(&arguments) {
         return match runtime.block_on(classic::run(&arguments[1..])) {
             Ok(()) => ExitCode::SUCCESS,
@@ -73,7 +84,10 @@ fn main() -> ExitCode {
             }
         };
     }
-    match runtime.block_on(args::run(arguments)) {
+    let done = runtime.block_on(args::run(arguments));
+    // An interrupted command may leave a read that waits for a server.
+    runtime.shutdown_background();
+    match done {
         Ok(code) => code,
         Err(error) => {
             eprintln!("scli: {}", daemon::printing::printable(&format!("{error:#}")));

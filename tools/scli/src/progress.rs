@@ -1,10 +1,12 @@
 //! Progress bars, on a terminal.
 
+use std::io::Write;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use backup::progress::Progress;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use mdm_api::text::printable;
 use mdm_view::rows::size;
 
 /// How often the progress is shown.
@@ -23,6 +25,11 @@ pub fn show(bar: &ProgressBar, done_bytes: u64, all_bytes: u64, copied_bytes: u6
     bar.set_message(format!("{} copied", size(copied_bytes)));
 }
 
+/// Prints a remark, if the terminal is still there. A command that has lost it must still clean up.
+pub fn remark(text: &str) {
+    let _nobody_to_tell = writeln!(std::io::stderr(), "scli: {}", printable(text));
+}
+
 /// Shows the progress and the notes of work that this process does.
 pub async fn shown<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
     let (bar, mut work) = (bar(), std::pin::pin!(work));
@@ -31,7 +38,7 @@ pub async fn shown<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
         let [done_bytes, all_bytes, copied_bytes] = [&progress.done_bytes, &progress.all_bytes, &progress.moved_bytes]
             .map(|bytes| bytes.load(Ordering::Relaxed));
         show(&bar, done_bytes, all_bytes, copied_bytes);
-        progress.notes().into_iter().for_each(|note| bar.suspend(|| eprintln!("scli: {note}")));
+        progress.notes().into_iter().for_each(|note| bar.suspend(|| remark(&note)));
         if let Ok(done) = done {
             return done;
         }

@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ::backup::BLOCK_BYTES;
 use ::backup::catalogue::Backup;
 use ::backup::progress::Progress;
 use ::backup::restore::{Sink, restore};
 use ::backup::target::{Damaged, Target};
 use anyhow::Context;
-use rustix::fs::{CWD, OFlags, RenameFlags, SeekFrom, renameat_with, seek};
+use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
+use crate::holes::blocks_with_data;
 use crate::progress::shown;
 use crate::signals::unless_interrupted;
 
@@ -34,18 +34,7 @@ impl Sink for Image {
     }
 
     fn holds(&self, first: usize, count: usize) -> anyhow::Result<Vec<bool>> {
-        let mut held = vec![false; count];
-        let mut block = 0;
-        while block < count {
-            let at = match seek(&self.0, SeekFrom::Data((first + block) as u64 * BLOCK_BYTES)) {
-                Ok(at) => (at / BLOCK_BYTES) as usize - first,
-                Err(Errno::NXIO) => break, // nothing but a hole from there on
-                Err(error) => return Err(error.into()),
-            };
-            held[at.min(count)..].first_mut().into_iter().for_each(|held| *held = true);
-            block = at + 1;
-        }
-        Ok(held)
+        Ok(blocks_with_data(&self.0, first, count)?)
     }
 
     fn read_back(&self, offset: u64, into: &mut [u8]) -> anyhow::Result<()> {
@@ -113,6 +102,7 @@ fn open_unfinished(path: &Path) -> std::io::Result<(File, bool)> {
 
 #[cfg(test)]
 mod tests {
+    use ::backup::BLOCK_BYTES;
     use ::backup::codec::Codec;
     use ::backup::save::{Source, State, save};
 

@@ -259,6 +259,22 @@ impl Session {
         done
     }
 
+    /// Keeps the session alive during work that asks the managers nothing for a long time.
+    pub async fn kept_during<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let keep = async {
+                tokio::time::sleep(USED_EVERY).await;
+                // If it is refused, the request after the work says why.
+                let _ = self.ask(Request::Query(Query::Cluster), QUERY_TIMEOUT).await;
+            };
+            tokio::select! {
+                done = &mut work => return done,
+                () = keep => {}
+            }
+        }
+    }
+
     async fn begin_task(&self) -> Result<(), ClientError> {
         let begun = self.task.get_or_try_init(|| async {
             match self.client.request(Request::BeginTask, QUERY_TIMEOUT).await? {

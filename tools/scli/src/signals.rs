@@ -6,15 +6,31 @@ use anyhow::anyhow;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// How many signals have come. While nobody listens, and from the second one on, they end the process as they always do.
+/// How many signals have come. See [`ends_at_once`] for those that end the process as they always do.
 static COUNT: OnceLock<watch::Sender<u32>> = OnceLock::new();
 
 /// Runs `work` until it finishes or is interrupted. After an interrupt the caller cleans up and exits.
 pub async fn unless_interrupted<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let mut count = COUNT.get_or_init(watch_signals).subscribe();
-    tokio::select! {
-        done = work => done,
-        Ok(()) = count.changed() => Err(anyhow!("interrupted")),
+    // The work may be large, and each layer of an unoptimised build has copies of it on the stack.
+    Interrupt::listen().unless(Box::pin(work)).await.unwrap_or_else(|| Err(anyhow!("interrupted")))
+}
+
+/// While it exists, the first signal does not end the process, but is kept. So steps that must not be cut short can finish.
+pub struct Interrupt(watch::Receiver<u32>);
+
+impl Interrupt {
+    pub fn listen() -> Self {
+        Self(COUNT.get_or_init(watch_signals).subscribe())
+    }
+
+    /// Runs `work` until it finishes. `None` if a signal comes first, or has come before.
+    pub async fn unless<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut count = self.0.clone();
+        tokio::select! {
+            biased;
+            Ok(()) = count.changed() => None,
+            done = work => Some(done),
+        }
     }
 }
 
@@ -36,11 +52,16 @@ fn watch_signals() -> watch::Sender<u32> {
 
 async fn count_signals(mut signal: Signal, number: i32, count: watch::Sender<u32>) {
     while signal.recv().await.is_some() {
-        if *count.borrow() > 0 || count.receiver_count() == 0 {
+        if ends_at_once(number, *count.borrow(), count.receiver_count()) {
             std::process::exit(128 + number);
         }
         count.send_modify(|count| *count += 1);
     }
+}
+
+/// A terminal that closes sends two hangups, one through its shell. The second one is no request to skip the cleanup.
+fn ends_at_once(number: i32, earlier: u32, listeners: usize) -> bool {
+    listeners == 0 || earlier > 0 && number != SignalKind::hangup().as_raw_value()
 }
 
 /// The signals that a process ignores, as the kernel shows them: a bit for each, from 1 on.
@@ -52,6 +73,13 @@ fn ignored(status: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_second_signal_skips_the_cleanup_unless_it_is_a_hangup() {
+        let [interrupt, hangup] = [SignalKind::interrupt(), SignalKind::hangup()].map(|kind| kind.as_raw_value());
+        assert!(!ends_at_once(interrupt, 0, 1) && ends_at_once(interrupt, 1, 1));
+        assert!(!ends_at_once(hangup, 1, 1) && ends_at_once(hangup, 0, 0));
+    }
 
     #[test]
     fn what_nohup_ignores_is_known() {
