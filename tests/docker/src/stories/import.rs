@@ -154,7 +154,8 @@ fn last_pass_is_small(site: &Site, mib: u64) -> anyhow::Result<()> {
     let host = first(site)?;
     sleeper(host, "app", &["-v", "large:/d"])?;
     within(host, "large", &format!("for f in a b c d; do head -c {}M /dev/urandom >$f; done", mib / 4))?;
-    let mut running = Running::start(import(host, "large"))?;
+    // The kernel would zero the new inode tables at a random moment, and that would count as written.
+    let mut running = Running::start(import(host, "large -o mount-opts=noinit_itable"))?;
     running.says("Waiting")?;
     let pages = format!("$(seq 0 100 {})", mib * 32 - 1);
     let change = "dd if=/dev/urandom of=$f bs=8K count=1 seek=$page conv=notrunc status=none";

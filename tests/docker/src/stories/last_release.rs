@@ -6,13 +6,8 @@ use harness::DEADLINE_MIN;
 
 use super::checklist::sleeper;
 use super::usage::volume;
-use crate::host::Host;
 use crate::shell::{self, wait_until};
 use crate::site::{Plan, Site, with_site_of};
-
-fn shell_on(host: &Host, volume: &str, script: &str) -> anyhow::Result<String> {
-    host.docker(&["run", "--rm", "--network", "none", "-v", &format!("{volume}:/d"), "bb:1", "sh", "-c", script])
-}
 
 pub fn an_old_plugin_serves_a_volume_with_a_maximum_size_and_reports_after_its_upgrade(
     site: &mut Site,
@@ -20,8 +15,8 @@ pub fn an_old_plugin_serves_a_volume_with_a_maximum_size_and_reports_after_its_u
     let today = site.hosts[1].replace_plugin(LATEST.folder()?)?;
     let [new, old, ..] = &site.hosts[..] else { anyhow::bail!("a site has two hosts") };
     new.docker(&["volume", "create", "--driver", "ashlar", "-o", "max-size=1GiB", "mixed"])?;
-    shell_on(new, "mixed", "echo kept >/d/file")?;
-    ensure!(shell_on(old, "mixed", "cat /d/file")? == "kept");
+    new.container(&["-v", "mixed:/d"], "echo kept >/d/file")?;
+    ensure!(old.container(&["-v", "mixed:/d"], "cat /d/file")? == "kept");
     sleeper(old, "lasting", &["-v", "mixed:/d"])?;
     site.hosts[1].replace_plugin(today)?;
     let is_named = || Ok(volume(site, "mixed")?["containers"][0]["name"] == "lasting");
@@ -40,9 +35,9 @@ pub fn a_new_plugin_serves_and_imports_under_old_managers(_: &mut Site) -> anyho
         for why in [growing, shell::refused(host.plugin_command().arg("prune"))?] {
             ensure!(why.contains("needs metadata managers of release 0.5.0"), "{why}");
         }
-        shell_on(host, "db", "echo kept >/d/file")?;
+        host.container(&["-v", "db:/d"], "echo kept >/d/file")?;
         shell::run(host.plugin_command().args(["import", "db"]))?;
-        ensure!(host.inspect("db")?["Driver"] == "ashlar" && shell_on(host, "db", "cat /d/file")? == "kept");
+        ensure!(host.inspect("db")?["Driver"] == "ashlar" && host.container(&["-v", "db:/d"], "cat /d/file")? == "kept");
         host.docker(&["volume", "rm", "db"])?;
         site.demand_clean()
     })
