@@ -122,7 +122,7 @@ impl Api {
         let cleared =
             self.volumes.request(name, CLEAR_TIMEOUT, |token, deadline| Event::Clear { token, deadline }).await;
         if let Err(why) = cleared {
-            return Reply::Refused(why);
+            return self.refuse(name, why);
         }
         let context = self.volumes.context();
         if let Err(why) = removal::clear_other_hosts(context, self.volumes.policy().preempt, name, until).await {
@@ -153,7 +153,7 @@ impl Api {
                 if let Some(engine) = context.host.engine().filter(|_| why.contains(LATE)) {
                     context.restarts.failed(engine);
                 }
-                Reply::Refused(why)
+                self.refuse(&named.name, why)
             }
         }
     }
@@ -168,6 +168,14 @@ impl Api {
             Ok(_) => Reply::done(),
             Err(why) => Reply::Refused(why),
         }
+    }
+
+    /// For a step on this host that has failed or is late.
+    fn refuse(&self, name: &str, why: String) -> Reply {
+        Reply::Refused(match self.volumes.context().system.last_view() {
+            Some(view) => show::with_cause(&view, name, why),
+            None => why,
+        })
     }
 
     /// Forgets one mount, or all, by hand.

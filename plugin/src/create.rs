@@ -9,7 +9,7 @@ use std::path::Path;
 use mdm_api::command::{AdminCommand, NewSnapshot, ObjectRef, SystemView};
 use mdm_api::error::ErrorCode;
 use mdm_api::limits::VOLUME_GRANULE_BYTES;
-use mdm_api::model::{AccessMode, Volume};
+use mdm_api::model::{AccessMode, KEY_LABEL, Volume};
 use mdm_api::text::size;
 use mdm_client::ClientError;
 use tokio::time::Instant;
@@ -67,6 +67,11 @@ pub async fn create(
         let spec = Spec::of(&labels);
         if !spec.shared {
             options::check_size(spec.filesystem.name(), size_bytes).map_err(|error| error.to_string())?;
+        }
+        if labels.contains_key(KEY_LABEL) && !spec.shared {
+            let inside = size_bytes.saturating_sub(VOLUME_GRANULE_BYTES);
+            options::check_size(spec.filesystem.name(), inside)
+                .map_err(|_| "encryption takes 1 MiB, so an encrypted xfs volume needs size=301MiB or more")?;
         }
         trial::check(&spec, size_bytes, directory).await.map_err(|failure| failure.text)?;
         let storage_pool = Some(ObjectRef(pool.to_string()));
@@ -220,7 +225,9 @@ pub async fn remove(system: &System, name: &str, until: Instant) -> Result<(), S
     };
     let hosts = Vec::from_iter(view.hosts_using(volume).into_iter().map(|(sdc, _)| users::host_name(&view, sdc)));
     if !hosts.is_empty() {
-        return Err(format!("volume '{name}' is in use on {}", hosts.join(", ")));
+        let users = users::titles(&view, volume.id, None);
+        let users = if users.is_empty() { String::new() } else { format!(", by {}", users.join(", ")) };
+        return Err(format!("volume '{name}' is in use on {}{users}", hosts.join(", ")));
     }
     match system.change(view.careful_removal(volume), left(until)).await {
         Ok(_) => Ok(()),

@@ -45,7 +45,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     };
     let api = Arc::new(Api::new(volumes.clone(), defaults, timeout, config.state_directory.clone()));
     let (found_users, reported_users) = watch::channel(HostUsers::new());
-    tokio::spawn(users::run(context.clone(), driver(&config), api.called.clone(), found_users));
+    let containers = config.state_directory.join("containers.json");
+    tokio::spawn(users::run(context.clone(), driver(&config), containers, api.called.clone(), found_users));
     tokio::spawn(reporter::run(volumes, reported_users));
     if config.mdm.is_empty() {
         tokio::spawn(start::learn_members(context.clone()));

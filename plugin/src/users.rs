@@ -1,7 +1,8 @@
 //! Asks this host's engines which containers use which volumes, for the reports to the leader.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use anyhow::{Context, ensure};
 use mdm_api::file_system::{LONG_SILENT_MS, REPORT_MS, Users};
 use plugin_volumes::reporter::HostUsers;
 use tokio::sync::{Notify, watch};
+use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
 use crate::core::show;
@@ -61,8 +63,16 @@ impl Engines {
 }
 
 /// Runs for ever. `called` is notified when an engine has called the driver about a container.
-pub(crate) async fn run(context: Arc<TaskContext>, driver: Driver, called: Arc<Notify>, out: watch::Sender<HostUsers>) {
-    let (mut engines, mut by_name, mut answered_at) = (None, ByName::new(), Instant::now());
+///
+/// The last list is kept in `file`, so that it protects the volumes while the engine has not started after a reboot.
+pub(crate) async fn run(
+    context: Arc<TaskContext>,
+    driver: Driver,
+    file: PathBuf,
+    called: Arc<Notify>,
+    out: watch::Sender<HostUsers>,
+) {
+    let (mut engines, mut by_name, mut answered_at) = (None, remembered(&file), Instant::now());
     loop {
         let asked = async {
             let found = match engines.take() {
@@ -72,7 +82,12 @@ pub(crate) async fn run(context: Arc<TaskContext>, driver: Driver, called: Arc<N
             anyhow::Ok((found.users(&driver).await?, found))
         };
         match asked.await {
-            Ok((users, found)) => (by_name, engines, answered_at) = (users, Some(found), Instant::now()),
+            Ok((users, found)) => {
+                if users != by_name {
+                    block_in_place(|| remember(&file, &users));
+                }
+                (by_name, engines, answered_at) = (users, Some(found), Instant::now());
+            }
             // The containers of an engine that restarts still exist.
             Err(error) if answered_at.elapsed() < Duration::from_millis(LONG_SILENT_MS) => {
                 tracing::debug!(%error, "cannot list the containers");
@@ -84,6 +99,26 @@ pub(crate) async fn run(context: Arc<TaskContext>, driver: Driver, called: Arc<N
         if timeout(PAUSE, called.notified()).await.is_ok() {
             sleep(PAUSE_AFTER_CALL).await;
         }
+    }
+}
+
+/// None of them runs, as far as is known.
+fn remembered(file: &Path) -> ByName {
+    let read = std::fs::read(file).and_then(|text| Ok(serde_json::from_slice::<ByName>(&text)?));
+    let mut users = read.unwrap_or_else(|error| {
+        if error.kind() != ErrorKind::NotFound {
+            tracing::warn!(path = %file.display(), %error, "cannot read the last list of containers");
+        }
+        ByName::new()
+    });
+    users.values_mut().flatten().for_each(|user| user.is_stopped = true);
+    users
+}
+
+fn remember(file: &Path, users: &ByName) {
+    let text = serde_json::to_vec(users).map_err(std::io::Error::from);
+    if let Err(error) = text.and_then(|text| daemon::files::replace(file, &text)) {
+        tracing::warn!(path = %file.display(), %error, "cannot save the list of containers");
     }
 }
 

@@ -32,6 +32,9 @@ pub enum Values {
     Size,
 }
 
+/// What `scli volume import` has copied into the volume.
+pub const IMPORT_SOURCE_LABEL: &str = "import.source";
+
 /// What holds for a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -8,6 +8,26 @@ use serde_json::{Value, json};
 use super::labels::{self, Spec};
 use super::users;
 
+/// Below this, a pool counts as full: a file system needs some space even to mount.
+pub const POOL_SPARE_BYTES: u64 = 32 << 20;
+
+/// A refusal, with what is wrong with the volume's storage if that may be the cause.
+pub fn with_cause(view: &SystemView, name: &str, refusal: String) -> String {
+    let Some(volume) = labels::Owner::Docker.find(view, name) else { return refusal };
+    let pool = view.storage_pools.iter().find(|pool| pool.pool.id == volume.pool);
+    match pool.filter(|pool| pool.room.is_some() && pool.free_for_data() < POOL_SPARE_BYTES && !volume.is_thick) {
+        Some(pool) if pool.unavailable_pgs == 0 => format!(
+            "{refusal}. Its storage pool {} is full, so its writes hang: add a disk, or remove a volume or snapshot that is \
+             not mounted",
+            pool.pool.name
+        ),
+        _ if view.unavailable_volumes.contains(&volume.id) => {
+            format!("{refusal}. Parts of the volume are unavailable: see `scli status`")
+        }
+        _ => refusal,
+    }
+}
+
 /// The `Status` of a volume.
 pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: usize) -> Value {
     let spec = Spec::of(&volume.labels);
@@ -15,6 +35,7 @@ pub fn status(view: &SystemView, volume: &Volume, usage: Option<Usage>, mounts: 
     let domain =
         pool.and_then(|pool| view.protection_domains.iter().find(|domain| domain.id == pool.pool.protection_domain));
     let health = pool.map_or("unknown", |pool| match (pool.unavailable_pgs, pool.degraded_pgs) {
+        (0, _) if view.unavailable_volumes.contains(&volume.id) => "unavailable in part",
         (0, 0) => "healthy",
         (0, _) => "degraded",
         _ => "unavailable in part",

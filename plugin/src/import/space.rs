@@ -10,11 +10,10 @@ use mdm_api::text::size;
 use super::say;
 use super::target::{TIMEOUT, temporary_name};
 use crate::core::labels::Owner;
+use crate::core::show::POOL_SPARE_BYTES;
 use crate::system::System;
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// The file system needs space for itself. With less than this, a pool counts as full.
-const SPARE_BYTES: u64 = 32 << 20;
 
 fn find(view: &SystemView, pool: StoragePoolId) -> Option<&StoragePoolView> {
     view.storage_pools.iter().find(|view| view.pool.id == pool)
@@ -23,7 +22,7 @@ fn find(view: &SystemView, pool: StoragePoolId) -> Option<&StoragePoolView> {
 /// Fails if so much data does not fit. An import that filled the pool would make the writes of all its volumes hang.
 pub fn require(view: &SystemView, pool: StoragePoolId, bytes: u64) -> anyhow::Result<()> {
     let Some(pool) = find(view, pool) else { return Ok(()) };
-    let (needed, free) = (bytes + SPARE_BYTES, pool.free_for_data());
+    let (needed, free) = (bytes + POOL_SPARE_BYTES, pool.free_for_data());
     ensure!(
         needed <= free,
         "the import needs {}, but pool {} has only {} free: add a disk, or remove volumes or snapshots",
@@ -44,7 +43,7 @@ pub async fn watch(system: &System, name: &str) -> anyhow::Result<()> {
             Ok(view) => {
                 let volume = Owner::Docker.find(&view, &temporary_name(name)).filter(|volume| !volume.is_thick);
                 let pool = volume.and_then(|volume| find(&view, volume.pool));
-                pool.filter(|pool| pool.free_for_data() < SPARE_BYTES).map(|pool| {
+                pool.filter(|pool| pool.free_for_data() < POOL_SPARE_BYTES).map(|pool| {
                     format!(
                         "Pool {} is full, so writes hang until it has space. Add a disk, or remove volumes or snapshots. \
                          The old data is unchanged.",

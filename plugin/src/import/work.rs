@@ -169,8 +169,10 @@ impl<'a> Import<'a> {
         let survey = Survey::of(&self.source.folder(Place::Original).await?).await?;
         let (config, given) = (self.config, begin::given(&self.record.options)?);
         let is_xfs = given.get("fstype").unwrap_or(&config.default_fstype) == "xfs";
-        let least = config.default_size_bytes()?.max(if is_xfs { XFS_BYTES_MIN } else { 0 });
-        let bytes = given.size_bytes().unwrap_or_else(|| survey.volume_bytes(least));
+        // Encryption takes 1 MiB.
+        let least = config.default_size_bytes()?.max(if is_xfs { XFS_BYTES_MIN + (1 << 20) } else { 0 });
+        let most = given.max_size_bytes().unwrap_or(u64::MAX);
+        let bytes = given.size_bytes().unwrap_or_else(|| survey.volume_bytes(least).min(most));
         ensure!(bytes > survey.bytes, "the source holds {}: choose a size above that", size(survey.bytes));
         let view = self.target.system.view(TIMEOUT).await?;
         let defaults =
@@ -181,7 +183,9 @@ impl<'a> Import<'a> {
         options.insert("size".to_owned(), format!("{}MiB", bytes.div_ceil(1 << 20)));
         let (name, data) = (temporary_name(self.target.name), size(survey.bytes));
         say(&format!("Creating volume '{name}' of {} for {data} of data.", size(bytes)))?;
-        self.target.create(&options).await?;
+        let hint =
+            if given.size_bytes().is_some() { "" } else { " with the size that was chosen (`-o size=` sets another)" };
+        self.target.create(&options).await.with_context(|| format!("cannot create the volume{hint}"))?;
         self.find_new_copy().await?.map(drop).context("the plugin serves another system or project than this login")
     }
 

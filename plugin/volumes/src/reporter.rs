@@ -127,8 +127,10 @@ impl<C: FrontEnd> Reporter<C> {
 
     fn due(&mut self, users: &HostUsers) -> Vec<VolumeReport> {
         let context = self.volumes.context();
-        let mut fills = context.host().board.take_parting();
-        fills.extend(self.watched.values().filter_map(|own| Some((own.mounted.volume, own.fill.clone()?))));
+        let mounted = self.watched.values().filter_map(|own| Some((own.mounted.volume, own.fill.clone()?)));
+        let parting = context.host().board.take_parting();
+        parting.keys().for_each(|volume| self.reports.expect_last(*volume));
+        let fills = mounted.chain(parting).collect();
         self.reports.due(context.now(), &fills, users)
     }
 

@@ -186,6 +186,8 @@ pub struct Spec {
     pub is_share: bool,
     /// How far the file system is.
     pub state: MakeState,
+    /// It is the copy of a disk, so it holds data even if both its ends are blank.
+    pub is_imported: bool,
     /// Why the volume cannot be mounted: a label is none that an option could have left. All else is then as if no
     /// label were there.
     pub refusal: Option<String>,
@@ -242,6 +244,7 @@ impl Spec {
             shared: text("shared") == "true",
             is_share: text("access") == "many",
             state,
+            is_imported: labels.contains_key(mdm_api::labels::IMPORT_SOURCE_LABEL),
             refusal,
         }
     }

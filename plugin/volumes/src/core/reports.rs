@@ -25,6 +25,11 @@ impl Reports {
         self.repeated_at.is_none_or(|at| now.ms_since(at) >= REPORT_MS)
     }
 
+    /// The next figures of this volume are news, however little they differ.
+    pub fn expect_last(&mut self, volume: VolumeId) {
+        self.told.entry(volume).and_modify(|told| told.fill = None);
+    }
+
     /// What to send now, given all that is known.
     pub fn due(
         &mut self,
@@ -81,6 +86,15 @@ mod tests {
             due.len()
         };
         assert_eq!([sent(0, 10), sent(100, 20), sent(200, 80), sent(300, 81), sent(REPORT_MS, 81)], [1, 0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn the_last_figures_before_an_unmount_are_told_at_once() {
+        let (mut reports, now) = (Reports::default(), Nanos(0));
+        let first = reports.due(now, &filled(1), &BTreeMap::new());
+        reports.delivered(first);
+        reports.expect_last(DB);
+        assert_eq!(reports.due(now, &filled(60), &BTreeMap::new())[0].fill.as_ref(), filled(60).get(&DB));
     }
 
     #[test]

@@ -37,7 +37,9 @@ pub fn a_new_plugin_serves_and_imports_under_old_managers(_: &mut Site) -> anyho
         }
         host.container(&["-v", "db:/d"], "echo kept >/d/file")?;
         shell::run(host.plugin_command().args(["import", "db"]))?;
-        ensure!(host.inspect("db")?["Driver"] == "ashlar" && host.container(&["-v", "db:/d"], "cat /d/file")? == "kept");
+        ensure!(
+            host.inspect("db")?["Driver"] == "ashlar" && host.container(&["-v", "db:/d"], "cat /d/file")? == "kept"
+        );
         host.docker(&["volume", "rm", "db"])?;
         site.demand_clean()
     })

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use harness::DEADLINE_MIN;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::host::Daemon;
 use crate::shell::{self, wait_until};
 use crate::site::Site;
 use crate::stories::checklist::sleeper;
@@ -66,6 +68,18 @@ pub fn no_host_removes_the_volume_of_anothers_container(site: &mut Site) -> anyh
     wait_until("the container is reported", DEADLINE_MIN, || Ok(volume(site, "kept")?["containers"] == user))?;
     let why = two.docker_refused(&["volume", "rm", "kept"])?;
     ensure!(why.contains("in use by stopped service shop/db on host1"), "{why}");
+
+    // After a power cut, the engine of that host does not start.
+    for daemon in [Daemon::Engine, Daemon::Plugin] {
+        site.hosts[0].signal(daemon, Signal::TERM)?;
+    }
+    for verb in ["kill", "start"] {
+        ["mdm1", "mdm2", "mdm3"].iter().try_for_each(|manager| site.dev(&[verb, manager]).map(drop))?;
+    }
+    site.hosts[0].start(Daemon::Plugin)?;
+    wait_until("it is reported again", DEADLINE_MIN, || Ok(volume(site, "kept")?["containers"] == user))?;
+    site.hosts[0].start(Daemon::Engine)?;
+    let [one, two, ..] = &site.hosts[..] else { anyhow::bail!("a site has two hosts") };
     one.docker(&["rm", "shop"])?;
     wait_until("its end is reported", DEADLINE_MIN, || Ok(volume(site, "kept")?["containers"] == json!([])))?;
     two.docker(&["volume", "rm", "kept"]).map(drop)

@@ -28,7 +28,7 @@ fn use_volumes(site: &Site, numbers: Range<usize>) -> anyhow::Result<()> {
     let is_reported = |row: &&serde_json::Value| row["inodes"].is_u64() && row["containers"][0].is_object();
     let count = || anyhow::Ok(site.list("volume")?.iter().filter(is_reported).count());
     wait_until("all are reported", DEADLINE_MIN, || Ok(count()? == numbers.end))
-        .with_context(|| format!("{:?}", count()))?;
+        .with_context(|| format!("{:?} have figures; {:?}", count(), site.scli(&["event", "list"])))?;
     Ok(())
 }
 

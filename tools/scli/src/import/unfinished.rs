@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail, ensure};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, SystemView};
 use mdm_api::ids::VolumeId;
+use mdm_api::labels::IMPORT_SOURCE_LABEL;
 use mdm_api::limits::LABEL_VALUE_BYTES_MAX;
 use mdm_api::model::{KEY_LABEL, Volume, WHEN_FULL_FAIL, WHEN_FULL_LABEL};
 use mdm_api::text::printable;
@@ -15,10 +16,8 @@ use crate::host::{Claim, Host, claim};
 use crate::progress::remark;
 use crate::session::Session;
 
-/// The name that the import is to give the volume.
+/// The name that the import is to give the volume. The label stays afterwards.
 const NAME_LABEL: &str = "import.name";
-/// What the volume was imported from. Both labels stay.
-const SOURCE_LABEL: &str = "import.source";
 
 /// What the user has asked for.
 pub struct Order<'a> {
@@ -39,7 +38,7 @@ impl Order<'_> {
         mdm_api::name::check(name)?;
         let Some(other) = named(view, name) else { return Ok(()) };
         let is_import = other.origin.is_none() && other.labels.get(NAME_LABEL) == Some(&other.name);
-        match other.labels.get(SOURCE_LABEL).filter(|_| is_import) {
+        match other.labels.get(IMPORT_SOURCE_LABEL).filter(|_| is_import) {
             Some(source) => bail!("volume {name} already exists: its import from {source} is complete"),
             None => bail!("volume {name} already exists, and an import never overwrites one: choose another name"),
         }
@@ -111,7 +110,7 @@ impl<'a> Unfinished<'a> {
             remark(&format!("continuing the earlier import in volume {name}"));
         }
         let shown = printable(&source.name);
-        own.label(SOURCE_LABEL, &shown[..shown.floor_char_boundary(LABEL_VALUE_BYTES_MAX)]).await?;
+        own.label(IMPORT_SOURCE_LABEL, &shown[..shown.floor_char_boundary(LABEL_VALUE_BYTES_MAX)]).await?;
         own.label(WHEN_FULL_LABEL, WHEN_FULL_FAIL).await?;
         Ok(own)
     }

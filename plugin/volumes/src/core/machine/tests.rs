@@ -365,8 +365,10 @@ fn an_unfinished_file_system_is_made_anew_and_a_finished_one_never() {
         (MakeState::Made, Content::Other, "left unchanged"),
         (MakeState::New, Content::Other, "left unchanged"),
         (MakeState::Given, Content::Other, "left unchanged"),
+        (MakeState::Given, Content::Blank, "was imported"),
     ] {
         let mut world = World::new(Preempt::Never, state, content);
+        world.system().spec.is_imported = why == "was imported";
         world.mount(1, "a");
         world.run_until_idle(1);
         let refused = world.answers[&1].clone().unwrap_err();

@@ -158,6 +158,9 @@ impl Machine {
             (MakeState::Making, _) if spec.read_only => {
                 return impossible("is read-only, and the creation of its file system was never completed");
             }
+            (MakeState::Given, Content::Blank) if spec.is_imported => {
+                return impossible("was imported from a disk without ext4 or XFS at its start, and was left unchanged");
+            }
             (MakeState::New | MakeState::Given, Content::Blank) => return label(MakeState::Making),
             // Begun, and never finished, so never mounted.
             (MakeState::Making, _) if !self.is_checked => return make(),
