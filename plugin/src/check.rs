@@ -7,6 +7,7 @@ use daemon::files::small_file;
 use daemon::printing::{print, printable};
 use mdm_net::version;
 use plugin_volumes::host::Host;
+use plugin_volumes::tools::succeed;
 use sdc_api::LocalSystem;
 use serde_json::json;
 
@@ -36,6 +37,7 @@ pub async fn run(config: &Config) -> anyhow::Result<()> {
         let text = result.map_or_else(|error| format!("FAILED: {error:#}"), |text| format!("ok: {text}"));
         print(&format!("{part:<12} {}\n", printable(&text)))?;
     }
+    print(&format!("{:<12} {}\n", "shares", shares().await))?;
     ensure!(failed.is_empty(), "these checks failed: {}", failed.join(", "));
     Ok(())
 }
@@ -89,6 +91,16 @@ pub(crate) fn require(tools: &[(&str, &[&str])]) -> anyhow::Result<()> {
 
 fn tools() -> anyhow::Result<String> {
     require(&TOOLS).map(|()| "ext4 and XFS".to_owned())
+}
+
+/// A host without NFS still serves all other volumes, so that is no failure.
+async fn shares() -> &'static str {
+    let is_loaded = std::fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("\tnfs4\n"));
+    if is_loaded || succeed("modprobe", &["--dry-run", "nfsv4"]).await.is_ok() {
+        "ok: the kernel has NFS 4"
+    } else {
+        "unavailable: the kernel lacks the module nfsv4, so volumes with access=many cannot be mounted"
+    }
 }
 
 async fn plugin(config: &Config) -> anyhow::Result<String> {

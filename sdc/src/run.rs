@@ -120,6 +120,7 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
         tracing::error!("cannot prepare for a shutdown of the host: {error:#}");
     }
     tracing::info!("shutting down: finishing requests in progress; devices stay attached for the next start");
+    manager.shares().finish().await;
     manager.server().shutdown(Ending::Resume, SHUTDOWN_GRACE).await;
     Ok(())
 }

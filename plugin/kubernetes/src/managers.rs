@@ -14,7 +14,7 @@ use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
 use mdm_net::clock::random;
 use tokio::time::Instant;
 
-use crate::core::facts::{Daemon, Device, Link, System};
+use crate::core::facts::{Daemon, Device, HostedShare, Link, System};
 use crate::core::role::Role;
 
 /// The project of the CSI driver's account.
@@ -185,6 +185,7 @@ fn system(view: &SystemView) -> System {
         daemons: managers.chain(servers).chain(clients).collect(),
         is_serving: pool.is_some_and(|pool| pool.unavailable_pgs == 0 && pool.data_room().capacity_bytes > 0),
         policies: view.policies.iter().map(|own| (own.policy.name.clone(), own.policy.settings.clone())).collect(),
+        hosted_shares: view.volumes.iter().filter_map(|volume| hosted_share(view, volume)).collect(),
         unfinished: mdm_view::unfinished::unfinished(view),
         mapped: view
             .volumes
@@ -193,6 +194,13 @@ fn system(view: &SystemView) -> System {
             .map(|volume| volume.name.clone())
             .collect(),
     }
+}
+
+fn hosted_share(view: &SystemView, volume: &Volume) -> Option<HostedShare> {
+    let share = volume.share().filter(|share| !share.is_stopping)?;
+    let owner = share.owner.filter(|owner| share.active_user(*owner).is_none())?;
+    let standbys = view.share(volume.id)?.standbys.iter().map(ToString::to_string).collect();
+    Some(HostedShare { volume: volume.id.to_string(), owner: owner.to_string(), standbys })
 }
 
 fn server(view: &SystemView, sds: &Sds) -> Daemon {

@@ -11,11 +11,14 @@ use mdm_api::share::{LEASE_MS, LEASE_WAIT_MS, OwnedShare, OwnerReport, OwnerStag
 
 /// The pause between two reports of a client that has shares.
 pub const REPORT_MS: u64 = 1000;
-const PROBE_MS: u64 = 1000;
+/// Half a lease, less one tick. More probes would only wear the disks.
+const PROBE_MS: u64 = LEASE_MS / 2 - 200;
 /// A server is restarted after so long without a probe. It hangs, or would soon drop the locks of its waiting users.
 const STALL_MS: u64 = 15_000;
 /// A server is restarted if it has not answered the last requests of a removed user within this time (I52).
 pub const DRAIN_MS: u64 = 5000;
+/// An owner that is asked to stop answers the calls that it has taken, for at most so long. The leader waits longer.
+pub const FINISH_MS: u64 = 10_000;
 /// The pause after a start has failed.
 const RETRY_MS: u64 = 3000;
 
@@ -37,6 +40,8 @@ pub enum OwnerEvent {
     Ended(String),
     /// Time has passed.
     Tick,
+    /// No request at all is in progress, and each user has got its replies.
+    Idle,
 }
 
 /// What is to be done.
@@ -65,6 +70,8 @@ pub struct Owner {
     share: OwnedShare,
     server: Server,
     is_stopping: bool,
+    /// When a server that is to stop ends, even if it has not answered all calls.
+    stop_at: Option<Nanos>,
     /// From then on, no earlier owner has a lease.
     quiet_at: Option<Nanos>,
     enforced: Revision,
@@ -78,6 +85,7 @@ impl Owner {
         Self {
             server: Server::Absent { start_at: Nanos(0) },
             is_stopping: share.is_stopping,
+            stop_at: None,
             quiet_at: (share.is_spared || mutants::is_on(Mutant::ShareWithoutWait)).then_some(Nanos(0)),
             enforced: Revision(0),
             draining_since: None,
@@ -101,6 +109,11 @@ impl Owner {
         }
     }
 
+    /// False once it is to stop. The next server does not know this one's replies, and would carry a call out again.
+    pub fn takes_calls(&self) -> bool {
+        !self.is_stopping
+    }
+
     /// What the leader is told.
     pub fn report(&self, now: Nanos) -> OwnerReport {
         let mut report = OwnerReport::default();
@@ -122,12 +135,15 @@ impl Owner {
         self.learn(now, event);
         self.draining_since = (self.enforced < self.share.version).then(|| self.draining_since.unwrap_or(now));
         let is_undrained = self.draining_since.is_some_and(|since| now.ms_since(since) >= DRAIN_MS);
+        let is_finishing = self.is_stopping
+            && matches!(self.server, Server::Running { lease_end: Some(_), .. })
+            && now < *self.stop_at.get_or_insert(now.plus_ms(FINISH_MS));
         let (server, action) = match self.server {
             Server::Absent { start_at } if now >= start_at && !self.is_stopping => {
                 (Server::Opening, OwnerAction::Start)
             }
             Server::Absent { .. } | Server::Stopping => return None,
-            _ if self.is_stopping => (Server::Stopping, OwnerAction::Stop),
+            _ if self.is_stopping && !is_finishing => (Server::Stopping, OwnerAction::Stop),
             Server::Running { probe_began, is_probing, lease_end } => {
                 let is_stalled = is_probing && now.ms_since(probe_began) >= STALL_MS;
                 let is_due = lease_end.is_none() || now.ms_since(probe_began) >= PROBE_MS;
@@ -164,7 +180,10 @@ impl Owner {
                 self.server = Server::Running { probe_began, is_probing: false, lease_end };
                 self.failure = None;
             }
-            (OwnerEvent::Drained, Server::Starting | Server::Running { .. }) => self.enforced = self.share.version,
+            (OwnerEvent::Idle, Server::Running { .. }) if self.is_stopping => self.stop_at = Some(now),
+            (OwnerEvent::Drained | OwnerEvent::Idle, Server::Starting | Server::Running { .. }) => {
+                self.enforced = self.share.version;
+            }
             (OwnerEvent::Ended(_), Server::Stopping | Server::Running { lease_end: Some(_), .. }) => {
                 self.server = Server::Absent { start_at: now };
             }

@@ -13,6 +13,7 @@ mod namespace;
 mod owner;
 mod port;
 mod process;
+mod records;
 mod relay;
 mod rpc;
 pub mod server;
@@ -20,6 +21,7 @@ mod user;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,7 +35,7 @@ use mdm_api::share::{OWNED_MAX, OwnerStage, ShareAssignments, ShareReport};
 use sdc_api::{LocalAnswer, LocalError, LocalErrorCode, LocalVolume};
 use sdc_client::runner::IDLE_REPORT_MS;
 use sdc_client::runtime::Cluster;
-use sdc_client::share::REPORT_MS;
+use sdc_client::share::{FINISH_MS, REPORT_MS};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -52,6 +54,10 @@ const REASONS_BYTES_MAX: usize = 4096;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host that has given its shares up takes none for so long.
 const RESIGNED: Duration = Duration::from_secs(120);
+/// How long a server may take to answer its last calls.
+const FINISH: Duration = Duration::from_millis(FINISH_MS);
+/// A loss of locks is reported for so long.
+const LOSS_REPORTED: Duration = Duration::from_secs(600);
 
 /// All shares of this host.
 pub(crate) struct Shares {
@@ -62,6 +68,8 @@ pub(crate) struct Shares {
     /// Of the last assignments.
     revision: watch::Sender<Revision>,
     report_now: Notify,
+    /// The daemon is about to exit.
+    is_ending: AtomicBool,
 }
 
 #[derive(Default)]
@@ -72,6 +80,8 @@ struct Table {
     /// Open only while there are owners.
     port: Option<Port>,
     resigned_at: Option<Instant>,
+    /// When this host last lost its locks on each share.
+    lost_locks: BTreeMap<VolumeId, Instant>,
 }
 
 impl Shares {
@@ -83,6 +93,7 @@ impl Shares {
             table: Mutex::default(),
             revision: watch::Sender::default(),
             report_now: Notify::new(),
+            is_ending: AtomicBool::new(false),
         }
     }
 
@@ -125,7 +136,28 @@ impl Shares {
             return false;
         };
         self.table().resigned_at = Some(Instant::now());
-        timeout(LEADER_TIMEOUT, owner).await.is_ok()
+        timeout(FINISH + LEADER_TIMEOUT, owner).await.is_ok()
+    }
+
+    /// Lets the servers answer the calls that they have taken. They end with the daemon.
+    pub(crate) async fn finish(&self) {
+        self.is_ending.store(true, Ordering::Relaxed);
+        let endpoints = Vec::from_iter(self.table().owners.values().filter_map(OwnerHandle::endpoint));
+        let finished = futures_util::future::join_all(endpoints.iter().map(|endpoint| endpoint.finished()));
+        if timeout(FINISH, finished).await.is_err() {
+            tracing::warn!("a share has not answered its last calls, so its users send them again");
+        }
+    }
+
+    fn is_ending(&self) -> bool {
+        self.is_ending.load(Ordering::Relaxed)
+    }
+
+    fn note_lost_locks(&self, volume: VolumeId) {
+        if self.table().lost_locks.insert(volume, Instant::now()).is_none() {
+            tracing::warn!(%volume, "this host has lost any locks that it held on a share");
+            self.report_now.notify_one();
+        }
     }
 }
 
@@ -179,11 +211,15 @@ async fn ask(manager: &Manager, report: ShareReport) -> anyhow::Result<ShareAssi
 
 fn report(manager: &Manager, process: u64) -> ShareReport {
     let obstacle = server::obstacle().or_else(|| manager.attacher().err().map(|error| error.to_string()));
-    let table = manager.shares().table();
+    let limitation = server::limitation();
+    let mut table = manager.shares().table();
+    table.lost_locks.retain(|_, at| at.elapsed() < LOSS_REPORTED);
     let has_resigned = table.resigned_at.is_some_and(|at| at.elapsed() < RESIGNED);
     let mut report = ShareReport::default();
     report.process = process;
     report.obstacle = obstacle.or_else(|| has_resigned.then(|| "it is shutting down".to_owned()));
+    report.limitation = limitation;
+    report.lost_locks = table.lost_locks.keys().copied().take(OWNED_MAX).collect();
     report.port = table.port.as_ref().map(Port::number);
     report.owned = table.owners.values().map(OwnerHandle::report).collect();
     let cut_off = table.users.iter().filter(|(_, user)| user.as_ref().is_ok_and(|user| user.is_cut_off()));

@@ -20,6 +20,16 @@ use super::namespace::{self, NFS_ADDRESS, Namespace};
 
 /// A soft mount could lose writes. With `lookupcache=positive`, a file that another host creates is there at once.
 const OPTIONS: &str = "vers=4.1,hard,proto=tcp,sec=sys,lookupcache=positive";
+/// The kernel's default of 128 KiB leaves the connection idle between two reads.
+const READ_AHEAD_KIB: &str = "4096";
+const CLIENT_PREFIX: &str = "ashlar-";
+
+/// The user that a server's record of a client is about, if its kernel has got its name from us.
+pub(super) fn user_in(record: &str) -> Option<(SdcId, Revision)> {
+    let (name, _) = record.rsplit_once(CLIENT_PREFIX)?.1.split_once(')')?;
+    let (sdc, since) = name.split_once('-')?;
+    Some((sdc.parse().ok()?, Revision(since.parse().ok()?)))
+}
 
 /// The users whose mounts an earlier daemon has set up.
 pub(super) fn left_behind(directory: &Path) -> io::Result<Vec<(VolumeId, Revision)>> {
@@ -49,7 +59,7 @@ impl ShareMount {
         Ok(Self {
             point,
             source: format!("{name}:/{DATA}"),
-            client_name: format!("ashlar-{sdc}-{}", since.0),
+            client_name: format!("{CLIENT_PREFIX}{sdc}-{}", since.0),
             namespace,
         })
     }
@@ -58,6 +68,11 @@ impl ShareMount {
         let listener = self.namespace.within(|| TcpListener::bind(NFS_ADDRESS))?;
         listener.set_nonblocking(true)?;
         tokio::net::TcpListener::from_std(listener)
+    }
+
+    /// True if bytes are on their way to the kernel's connection from this port, or wait in it.
+    pub(super) fn has_unread_replies(&self, port: u16) -> io::Result<bool> {
+        Ok(has_unread(&self.namespace.within(|| fs::read_to_string("/proc/thread-self/net/tcp"))?, port))
     }
 
     pub(super) fn is_mounted(&self) -> io::Result<bool> {
@@ -82,7 +97,17 @@ impl ShareMount {
         rustix::system::sethostname(self.client_name.as_bytes())?;
         let options = CString::new(format!("{OPTIONS},addr={0},clientaddr={0}", NFS_ADDRESS.ip()))?;
         let flags = if is_read_only { MountFlags::NODEV | MountFlags::RDONLY } else { MountFlags::NODEV };
-        Ok(rustix::mount::mount(&self.source, &self.point, "nfs4", flags, options.as_c_str())?)
+        rustix::mount::mount(&self.source, &self.point, "nfs4", flags, options.as_c_str())?;
+        if let Err(error) = self.read_ahead() {
+            tracing::warn!(%error, "cannot let a share read ahead, so large files are read more slowly");
+        }
+        Ok(())
+    }
+
+    fn read_ahead(&self) -> io::Result<()> {
+        let device = mounts::at(&tools::own_mounts()?, &self.point.to_string_lossy());
+        let (major, minor) = device.ok_or(ErrorKind::NotFound)?;
+        fs::write(format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"), READ_AHEAD_KIB)
     }
 
     /// The last unmount writes out cached data, which no kill interrupts. So another process does it.
@@ -106,5 +131,48 @@ impl ShareMount {
         let pin = self.point.with_extension("net");
         rustix::mount::unmount(&pin, UnmountFlags::DETACH)?;
         fs::remove_file(pin)
+    }
+}
+
+/// Each line of the table has a socket's two addresses, its state, and the bytes in its two queues, all in hexadecimal.
+fn has_unread(table: &str, port: u16) -> bool {
+    let end = format!(":{port:04X}");
+    table.lines().any(|line| {
+        let [_, local, remote, _, queues, ..] = Vec::from_iter(line.split_whitespace())[..] else { return false };
+        let Some((unsent, unread)) = queues.split_once(':') else { return false };
+        let holds_bytes = |queue: &str| queue.bytes().any(|digit| digit != b'0');
+        remote.ends_with(&end) && holds_bytes(unsent) || local.ends_with(&end) && holds_bytes(unread)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn a_reply_is_unread_until_the_other_end_has_taken_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut kernel = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut own, address) = listener.accept().unwrap();
+        let is_unread = || has_unread(&fs::read_to_string("/proc/thread-self/net/tcp").unwrap(), address.port());
+        kernel.write_all(b"a call").unwrap();
+        assert!(!is_unread());
+        own.write_all(b"r").unwrap();
+        assert!(is_unread());
+        kernel.read_exact(&mut [0]).unwrap();
+        // This acknowledges the reply.
+        kernel.write_all(b".").unwrap();
+        own.read_exact(&mut [0; 7]).unwrap();
+        assert!(!is_unread());
+    }
+
+    #[test]
+    fn only_the_records_of_our_mounts_name_a_user() {
+        let record = format!("::ffff:127.0.0.1-(41:Linux NFSv4.1 {CLIENT_PREFIX}{}-12)/", SdcId(7));
+        assert_eq!(user_in(&record), Some((SdcId(7), Revision(12))));
+        assert_eq!(user_in("127.0.0.1-(22:libnfs on ashlar-web-1)/"), None);
     }
 }

@@ -77,7 +77,7 @@ impl OwnerTask {
                     Err(_) => return,
                 },
                 Some(event) = events.recv() => event,
-                _ = ticks.tick() => if self.is_drained() { OwnerEvent::Drained } else { OwnerEvent::Tick },
+                _ = ticks.tick() => self.state_of_requests(),
             };
             match self.owner.step(clock::now(), event) {
                 Some(OwnerAction::Start) => self.start_server(sender.clone()),
@@ -89,13 +89,17 @@ impl OwnerTask {
         }
     }
 
-    fn is_drained(&self) -> bool {
-        self.progress.borrow().endpoint.as_ref().is_none_or(|endpoint| endpoint.is_drained())
+    fn state_of_requests(&self) -> OwnerEvent {
+        match &self.progress.borrow().endpoint {
+            Some(endpoint) if !endpoint.is_drained() => OwnerEvent::Tick,
+            Some(endpoint) if !endpoint.is_idle() => OwnerEvent::Drained,
+            _ => OwnerEvent::Idle,
+        }
     }
 
     fn start_server(&mut self, events: mpsc::Sender<OwnerEvent>) {
         self.progress.send_replace(Progress::default());
-        let (gate, probe) = self.server.insert(Default::default());
+        let (gate, probe) = self.server.insert((watch::Sender::new(self.gate(OwnerStage::Starting)), Arc::default()));
         let process = ServerProcess {
             manager: self.manager.clone(),
             share: self.owner.share().clone(),
@@ -107,12 +111,19 @@ impl OwnerTask {
         tokio::spawn(process.run());
     }
 
+    fn gate(&self, stage: OwnerStage) -> Gate {
+        Gate {
+            lease: if stage == OwnerStage::Serving { self.owner.lease() } else { Default::default() },
+            users: self.owner.share().users.clone(),
+            is_closing: !self.owner.takes_calls() || self.manager.shares().is_ending(),
+        }
+    }
+
     fn publish(&self) {
         let mut report = self.owner.report(clock::now());
         report.format = self.progress.borrow().format;
         if let Some((gate, _)) = &self.server {
-            let lease = if report.stage == OwnerStage::Serving { self.owner.lease() } else { Default::default() };
-            let next = Gate { lease, users: self.owner.share().users.clone() };
+            let next = self.gate(report.stage.clone());
             gate.send_if_modified(|gate| std::mem::replace(gate, next) != *gate);
         }
         let last = self.report.send_replace(report.clone());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use futures_util::future::OptionFuture;
 use mdm_api::command::Query;
 use mdm_api::control::Request;
 use mdm_api::file_system::{Fill, HostReport, VolumeReport};
@@ -20,8 +21,9 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::namespace::Namespace;
 use super::port::Port;
+use super::records::RecordWatch;
 use super::relay::{Endpoint, Gate};
-use super::server::{Message, Order};
+use super::server::{Message, Order, RECORDS, SAVE_RECORDS};
 use crate::export::VolumeExport;
 use crate::manager::Manager;
 
@@ -75,8 +77,15 @@ impl ServerProcess {
         let mut input = child.stdin.take().context("the process has no input")?;
         let mut output = BufReader::new(child.stdout.take().context("the process has no output")?).lines();
         input.write_all(format!("{}\n", serde_json::to_string(&order)?).as_bytes()).await?;
+        let (mut records, mut saving) = (None::<Arc<RecordWatch>>, None);
         loop {
+            let idle_records = records.as_ref().filter(|_| saving.is_none());
             let line = tokio::select! {
+                Some(change) = OptionFuture::from(idle_records.map(|records| records.next_change())) => {
+                    saving = Some(change?);
+                    input.write_all(format!("{SAVE_RECORDS}\n").as_bytes()).await?;
+                    continue;
+                }
                 line = output.next_line() => line?.context("its process has ended")?,
                 () = self.probe.notified() => {
                     input.write_all(b"\n").await?;
@@ -91,12 +100,18 @@ impl ServerProcess {
                     input.write_all(b"\n").await?;
                 }
                 Message::Started => {
-                    let namespace = Namespace::open(format!("/proc/{}/ns/net", child.id().context("it has ended")?))?;
-                    let endpoint = Endpoint::new(namespace, export.clone(), self.gate.clone());
+                    let process = format!("/proc/{}", child.id().context("it has ended")?);
+                    let namespace = Namespace::open(format!("{process}/ns/net"))?;
+                    let watch = RecordWatch::open(format!("{process}/root{RECORDS}").as_ref()).context(
+                        "cannot watch the records of its users: raise the sysctl fs.inotify.max_user_instances",
+                    )?;
+                    let watch = records.insert(Arc::new(watch)).clone();
+                    let endpoint = Endpoint::new(namespace, export.clone(), self.gate.clone(), watch);
                     self.progress.send_modify(|progress| progress.endpoint = Some(Arc::new(endpoint)));
                     self.events.send(OwnerEvent::Started).await?;
                 }
                 Message::Probed => self.events.send(OwnerEvent::Probed).await?,
+                Message::Saved => records.iter().zip(saving.take()).for_each(|(own, changes)| own.note_saved(changes)),
                 Message::Measured(fill) => self.report(fill),
                 Message::Failed(reason) => bail!(reason),
             }
@@ -137,7 +152,8 @@ impl ServerProcess {
         let opened = export.volume().generation().0;
         let map = self.manager.link().map().wait_for(|map| map.revision().0 >= opened).await?.clone();
         let record = map.volume(volume).context("its volume was unmapped")?;
-        Ok((export, Order { volume, name: record.name.clone(), labels: record.labels.clone(), device, since }))
+        let users = self.gate.borrow().users.iter().map(|(peer, since, _)| (peer.sdc, *since)).collect();
+        Ok((export, Order { volume, name: record.name.clone(), labels: record.labels.clone(), device, since, users }))
     }
 
     fn command(&self) -> Command {

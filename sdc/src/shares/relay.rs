@@ -1,4 +1,6 @@
 //! The owner's end of a user's connection. It passes bytes only under a lease (I51), and only for a user (I52).
+//!
+//! Before a planned stop, it takes no more calls, and delivers the replies to those that it has taken.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::namespace::{NFS_ADDRESS, Namespace};
+use super::records::RecordWatch;
 use super::rpc::{CALL, REPLY, Scanner};
 use crate::export::VolumeExport;
 
@@ -45,6 +48,8 @@ pub(super) struct Gate {
     /// Empty until it has begun.
     pub(super) lease: Range<Nanos>,
     pub(super) users: Vec<(SharePeer, Revision, AccessMode)>,
+    /// The server is about to stop, so only replies pass.
+    pub(super) is_closing: bool,
 }
 
 impl Gate {
@@ -60,15 +65,33 @@ pub(super) struct Endpoint {
     namespace: Namespace,
     export: Arc<VolumeExport>,
     gate: watch::Receiver<Gate>,
+    records: Arc<RecordWatch>,
     /// Each user's connections whose requests may be in progress.
     unfinished: watch::Sender<BTreeMap<(SdcId, Revision), usize>>,
     places: Arc<Semaphore>,
 }
 
 impl Endpoint {
-    pub(super) fn new(namespace: Namespace, export: Arc<VolumeExport>, gate: watch::Receiver<Gate>) -> Self {
+    pub(super) fn new(
+        namespace: Namespace,
+        export: Arc<VolumeExport>,
+        gate: watch::Receiver<Gate>,
+        records: Arc<RecordWatch>,
+    ) -> Self {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { namespace, export, gate, unfinished: watch::Sender::default(), places }
+        Self { namespace, export, gate, records, unfinished: watch::Sender::default(), places }
+    }
+
+    /// True if no user has a connection.
+    pub(super) fn is_idle(&self) -> bool {
+        self.unfinished.borrow().is_empty()
+    }
+
+    /// Waits until it takes no more calls, and has answered all.
+    pub(super) async fn finished(&self) {
+        self.until(|gate| gate.is_closing).await;
+        // The sender is in `self`, so this cannot fail.
+        drop(self.unfinished.subscribe().wait_for(BTreeMap::is_empty).await);
     }
 
     /// True if the server works for nobody who has been removed.
@@ -89,6 +112,7 @@ impl Endpoint {
 
     pub(super) async fn connect(self: Arc<Self>, caller: Caller) -> anyhow::Result<Connection> {
         let is_read_only = self.admit(caller).await? == AccessMode::ReadOnly;
+        ensure!(!self.gate.borrow().is_closing, "its server is about to stop");
         let place = self.places.clone().try_acquire_owned().context("the share has too many connections")?;
         let socket = self.namespace.within(TcpSocket::new_v4)?;
         socket.bind((if is_read_only { READER_ADDRESS } else { Ipv4Addr::LOCALHOST }, 0).into())?;
@@ -97,21 +121,51 @@ impl Endpoint {
         Ok(Connection { endpoint: self, caller, server, _place: place })
     }
 
-    async fn pass(
+    /// Whenever this is cancelled, `calls` has counted exactly those that the server has got.
+    async fn pass_calls(
         &self,
         caller: Caller,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
-        scanner: &mut Scanner,
+        calls: &mut Scanner,
     ) -> anyhow::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         while fill(&mut from, &mut buffer).await? {
-            scanner.scan(&buffer, drop);
+            self.admit(caller).await?;
+            let mut rest = &buffer[..];
+            while !rest.is_empty() {
+                let (written, later) = rest.split_at(to.write(rest).await?);
+                calls.count_in(written);
+                rest = later;
+            }
+        }
+        Ok(())
+    }
+
+    /// `delivered` gets the number of those that are on their way to the user.
+    async fn pass_replies(
+        &self,
+        caller: Caller,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+        replies: &mut Scanner,
+        delivered: &watch::Sender<u64>,
+    ) -> anyhow::Result<()> {
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        while fill(&mut from, &mut buffer).await? {
+            replies.count_in(&buffer);
+            self.records.until_saved().await?;
             self.admit(caller).await?;
             to.write_all(&buffer).await?;
             to.flush().await?;
+            delivered.send_replace(replies.count);
         }
         Ok(())
+    }
+
+    async fn until(&self, holds: impl Fn(&Gate) -> bool) {
+        // The gate is also gone when the server has ended.
+        drop(self.gate.clone().wait_for(holds).await);
     }
 }
 
@@ -135,6 +189,11 @@ pub(super) async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWri
     Ok(())
 }
 
+/// The user's kernel sends these calls again, to the next server.
+async fn discard(mut from: impl AsyncRead + Unpin) -> anyhow::Result<()> {
+    Ok(tokio::io::copy(&mut from, &mut tokio::io::sink()).await.map(drop)?)
+}
+
 /// A user's connection to the NFS server.
 pub(super) struct Connection {
     endpoint: Arc<Endpoint>,
@@ -149,15 +208,11 @@ impl Connection {
         let caller = self.caller;
         let key = (caller.sdc, caller.since);
         self.endpoint.unfinished.send_modify(|all| *all.entry(key).or_default() += 1);
-        let mut calls = Scanner::new(CALL);
-        let mut replies = Scanner::new(REPLY);
-        let mut gate = self.endpoint.gate.clone();
-        let (from_user, to_user) = tokio::io::split(user);
-        let (from_server, to_server) = self.server.split();
+        let (mut calls, mut replies) = (Scanner::new(CALL), Scanner::new(REPLY));
+        let endpoint = self.endpoint.clone();
         let result = tokio::select! {
-            result = self.endpoint.pass(caller, from_user, to_server, &mut calls) => result,
-            result = self.endpoint.pass(caller, from_server, to_user, &mut replies) => result,
-            () = async { drop(gate.wait_for(|gate| gate.access(caller).is_none()).await) } => Ok(()),
+            result = self.exchange(user, &mut calls, &mut replies) => result,
+            () = endpoint.until(|gate| gate.access(caller).is_none()) => Ok(()),
         };
         timeout(Duration::from_millis(DRAIN_MS), self.drain(calls.count, replies)).await??;
         self.endpoint.unfinished.send_modify(|all| {
@@ -167,12 +222,46 @@ impl Connection {
         result
     }
 
+    /// Ends when either side does, or when a closing server has answered all calls.
+    async fn exchange(
+        &mut self,
+        user: impl AsyncRead + AsyncWrite,
+        calls: &mut Scanner,
+        replies: &mut Scanner,
+    ) -> anyhow::Result<()> {
+        let (endpoint, caller, delivered) = (&self.endpoint, self.caller, watch::Sender::new(0));
+        let (mut from_user, mut to_user) = tokio::io::split(user);
+        let (from_server, to_server) = self.server.split();
+        let calling = async {
+            tokio::select! {
+                biased;
+                () = endpoint.until(|gate| gate.is_closing) => {}
+                ended = endpoint.pass_calls(caller, &mut from_user, to_server, calls) => return ended,
+            }
+            let mut delivered = delivered.subscribe();
+            tokio::select! {
+                _ = delivered.wait_for(|count| *count >= calls.count) => Ok(()),
+                ended = discard(&mut from_user) => ended,
+            }
+        };
+        tokio::select! {
+            ended = calling => ended?,
+            ended = endpoint.pass_replies(caller, from_server, &mut to_user, replies, &delivered) => return ended,
+        }
+        if caller.serial.is_some() && endpoint.gate.borrow().is_closing {
+            // The other host closes its side when it has all replies. A reset before that would destroy them.
+            to_user.shutdown().await?;
+            discard(from_user).await?;
+        }
+        Ok(())
+    }
+
     async fn drain(&mut self, calls: u64, mut replies: Scanner) -> io::Result<()> {
         let mut buffer = vec![0; BUFFER_BYTES];
         while replies.count < calls {
             match self.server.read(&mut buffer).await? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                length => replies.scan(&buffer[..length], drop),
+                length => replies.count_in(&buffer[..length]),
             }
         }
         Ok(())

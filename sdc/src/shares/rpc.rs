@@ -1,8 +1,29 @@
-//! The little of ONC RPC over TCP (RFC 5531) that a relay needs: where messages end, and two fixed messages.
+//! The little of ONC RPC over TCP (RFC 5531) that a relay needs: where messages end, their status, and two fixed messages.
 
 const LAST_FRAGMENT: u32 = 1 << 31;
 pub(super) const CALL: u32 = 0;
 pub(super) const REPLY: u32 = 1;
+/// The first words of a reply: its id and kind, four that are 0 if the call was accepted, and the status of NFS.
+const HEAD_BYTES: usize = 28;
+
+/// The beginning of a message.
+pub(super) struct Head<'a>(&'a [u8]);
+
+impl Head<'_> {
+    pub(super) fn id(&self) -> u32 {
+        word(self.0, 0).unwrap_or_default()
+    }
+
+    /// True for a reply which says that the client's open files and locks are gone (RFC 8881, 8.4.2 and 8.4.3).
+    pub(super) fn reports_lost_locks(&self) -> bool {
+        const EXPIRED: u32 = 10_011;
+        const NO_GRACE: u32 = 10_033;
+        const RECLAIM_BAD: u32 = 10_034;
+        const RECLAIM_CONFLICT: u32 = 10_035;
+        (2..6).all(|index| word(self.0, index) == Some(0))
+            && matches!(word(self.0, 6), Some(EXPIRED | NO_GRACE | RECLAIM_BAD | RECLAIM_CONFLICT))
+    }
+}
 
 /// Finds the messages of one kind in a stream, wherever that is cut into pieces. It keeps no data.
 pub(super) struct Scanner {
@@ -10,7 +31,7 @@ pub(super) struct Scanner {
     /// The header of the fragment, as far as it has come.
     mark: Vec<u8>,
     fragment_left: usize,
-    /// The id and the kind of the message, as far as they have come.
+    /// The beginning of the message, as far as it has come.
     head: Vec<u8>,
     /// The complete messages so far.
     pub(super) count: u64,
@@ -21,8 +42,8 @@ impl Scanner {
         Self { kind, mark: Vec::new(), fragment_left: 0, head: Vec::new(), count: 0 }
     }
 
-    /// Calls `found` with the id of each message that ends in this piece.
-    pub(super) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(u32)) {
+    /// Calls `found` for each message that ends in this piece.
+    pub(super) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(Head<'_>)) {
         while let Some(first) = bytes.first() {
             if self.mark.len() < 4 {
                 self.mark.push(*first);
@@ -30,26 +51,28 @@ impl Scanner {
                 bytes = &bytes[1..];
             } else {
                 let length = self.fragment_left.min(bytes.len());
-                self.head.extend(&bytes[..length.min(8 - self.head.len())]);
+                self.head.extend(&bytes[..length.min(HEAD_BYTES - self.head.len())]);
                 self.fragment_left -= length;
                 bytes = &bytes[length..];
             }
-            if let Some(id) = self.end_fragment() {
-                self.count += 1;
-                found(id);
+            if self.end_fragment().is_some_and(|mark| mark & LAST_FRAGMENT != 0) {
+                if word(&self.head, 1) == Some(self.kind) {
+                    self.count += 1;
+                    found(Head(&self.head));
+                }
+                self.head.clear();
             }
         }
     }
 
+    /// Only counts them.
+    pub(super) fn count_in(&mut self, bytes: &[u8]) {
+        self.scan(bytes, |_| {});
+    }
+
+    /// The header of a fragment that has just become complete.
     fn end_fragment(&mut self) -> Option<u32> {
-        let mark = word(&self.mark, 0).filter(|_| self.fragment_left == 0)?;
-        self.mark.clear();
-        if mark & LAST_FRAGMENT == 0 {
-            return None;
-        }
-        let id = word(&self.head, 0).filter(|_| word(&self.head, 1) == Some(self.kind));
-        self.head.clear();
-        id
+        word(&self.mark, 0).filter(|_| self.fragment_left == 0).inspect(|_| self.mark.clear())
     }
 }
 
@@ -112,15 +135,15 @@ mod tests {
             stream.extend(&look_up_export()[..20]);
             let mut scanner = Scanner::new(CALL);
             let mut found = Vec::new();
-            stream.chunks(piece).for_each(|piece| scanner.scan(piece, |id| found.push(id)));
+            stream.chunks(piece).for_each(|piece| scanner.scan(piece, |head| found.push(head.id())));
             assert_eq!(found, Vec::from_iter(messages.iter().filter(|one| one.1 == CALL).map(|one| one.0)));
         }
 
         #[test]
         fn any_bytes_take_bounded_memory(bytes in vec(0..3_usize, 0..200)) {
             let mut scanner = Scanner::new(CALL);
-            scanner.scan(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])), drop);
-            assert!(scanner.head.len() <= 8 && scanner.mark.len() <= 4);
+            scanner.count_in(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])));
+            assert!(scanner.head.len() <= HEAD_BYTES && scanner.mark.len() <= 4);
         }
     }
 }

@@ -6,18 +6,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{SystemId, VolumeId};
 use mdm_api::share::{ShareRoute, UsedShare};
 use mdm_net::admission::next_caller;
 use sdc_api::share::USER_MECHANISM;
 use sdc_api::{LocalError, LocalErrorCode, LocalVolume};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::io::InspectWriter;
 
 use super::mount::ShareMount;
 use super::port::{self, HANDSHAKE_TIMEOUT};
@@ -37,6 +38,9 @@ const CUT_OFF: Duration = Duration::from_secs(10);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(45);
 /// The kernel connects again within this time if it still has requests.
 const LINGER: Duration = Duration::from_secs(30);
+/// How long the kernel may take to read the last replies of a connection, and how often that is checked.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 struct State {
@@ -270,15 +274,41 @@ impl User {
             });
             match connected {
                 Ok(upstream) => {
-                    return tokio::select! {
-                        ended = upstream.relay(kernel) => ended,
+                    let ended = tokio::select! {
+                        ended = upstream.relay(self.watching_locks(&mut kernel)) => ended,
                         () = outdated() => Ok(()),
                     };
+                    return self.until_read(&kernel).await.and(ended);
                 }
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }
         Ok(kernel.shutdown().await?)
+    }
+
+    /// The kernel's connection, whose replies are looked at for a loss of locks.
+    fn watching_locks(&self, kernel: &mut TcpStream) -> impl AsyncRead + AsyncWrite {
+        let mut replies = rpc::Scanner::new(rpc::REPLY);
+        InspectWriter::new(kernel, move |bytes| {
+            replies.scan(bytes, |reply| {
+                if reply.reports_lost_locks() {
+                    self.manager.shares().note_lost_locks(self.volume);
+                }
+            });
+        })
+    }
+
+    /// The kernel drops the replies that it has not read when its connection closes.
+    async fn until_read(&self, kernel: &TcpStream) -> anyhow::Result<()> {
+        let (port, deadline) = (kernel.peer_addr()?.port(), Instant::now() + READ_TIMEOUT);
+        loop {
+            let mount = self.mount.clone();
+            if !tokio::task::spawn_blocking(move || mount.has_unread_replies(port)).await?? {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "the kernel does not read its last replies");
+            sleep(READ_PAUSE).await;
+        }
     }
 
     async fn connect(&self, route: Option<&ShareRoute>) -> anyhow::Result<Upstream> {
@@ -300,7 +330,7 @@ impl User {
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         while kernel.read_buf(&mut buffer).await? > 0 && self.state.borrow().is_failed {
             let mut replies = Vec::new();
-            calls.scan(&buffer, |id| replies.extend(rpc::failure(id)));
+            calls.scan(&buffer, |call| replies.extend(rpc::failure(call.id())));
             kernel.write_all(&replies).await?;
             buffer.clear();
         }
@@ -310,12 +340,12 @@ impl User {
 
 impl Upstream {
     /// Ends as soon as either side does. The kernel then connects again, and repeats its requests.
-    async fn relay(self, kernel: TcpStream) -> anyhow::Result<()> {
+    async fn relay(self, kernel: impl AsyncRead + AsyncWrite) -> anyhow::Result<()> {
         let owner = match self {
             Self::Local(connection) => return connection.relay(kernel).await,
             Self::Remote(stream) => stream,
         };
-        let (from_kernel, to_kernel) = kernel.into_split();
+        let (from_kernel, to_kernel) = tokio::io::split(kernel);
         let (from_owner, to_owner) = tokio::io::split(owner);
         tokio::select! {
             ended = super::relay::copy(from_kernel, to_owner) => ended,

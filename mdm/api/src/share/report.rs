@@ -21,6 +21,12 @@ pub struct ShareReport {
     pub owned: Vec<OwnerReport>,
     /// The shares whose owners it has not reached for some time.
     pub unreachable: Vec<VolumeId>,
+    /// What does not work in the shares that it owns. Other owners are preferred.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limitation: Option<String>,
+    /// The shares whose servers have recently refused to give its kernel its open files and locks back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_locks: Vec<VolumeId>,
 }
 
 /// An owner's report of one share.

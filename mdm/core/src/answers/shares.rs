@@ -10,7 +10,7 @@ use mdm_api::share::{
 
 use crate::observed::Observed;
 use crate::observed::shares::{ShareFacts, Trouble};
-use crate::replicated::names::client_name;
+use crate::replicated::names::{client_name, named};
 use crate::replicated::state::State;
 
 /// A share that has not been served for so long is unavailable. No failover takes this time.
@@ -34,29 +34,49 @@ pub fn report(state: &State, observed: &mut Observed, sdc: SdcId, report: ShareR
     assignments
 }
 
-/// Refuses a handover that nobody could take, and names the successor.
+/// Refuses a handover that nobody could take, and names the successor. Refuses to remove a client that only owns shares.
 pub(super) fn admit(
     state: &State,
     observed: &Observed,
     command: AdminCommand,
     now: Nanos,
 ) -> Result<AdminCommand, CommandError> {
+    if let AdminCommand::RemoveSdc { sdc } = &command
+        && let Ok(sdc) = state.find_sdc(sdc)
+    {
+        check_owns_none(state, sdc.id)?;
+    }
     let AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc }) = command.clone() else {
         return Ok(command);
     };
     // The state refuses it, which leaves a line in the audit log.
     let Ok((volume, share)) = state.find_share(&reference) else { return Ok(command) };
     let facts = ShareFacts { state, observed, volume, share, now };
-    let named = sdc.map(|sdc| state.find_sdc(&sdc).map(|sdc| sdc.id)).transpose()?;
-    let Some(successor) = named.or(facts.standbys().first().copied()) else {
-        let message = format!("No other host can serve share '{}'", volume.name);
-        return Err(CommandError::new(ErrorCode::WrongState, message, ADD_STANDBY));
+    let chosen = sdc.map(|sdc| state.find_sdc(&sdc).map(|sdc| sdc.id)).transpose()?;
+    let Some(successor) = chosen.or(facts.standbys().first().copied()) else {
+        let (message, remedy) = match facts.obstacles() {
+            reasons if reasons.is_empty() => (String::new(), ADD_STANDBY.to_owned()),
+            reasons => (format!(" ({reasons})"), format!("fix that on one of these hosts, or {ADD_STANDBY}")),
+        };
+        let message = format!("No other host can serve share '{}'{message}", volume.name);
+        return Err(CommandError::new(ErrorCode::WrongState, message, remedy));
     };
     if let Some(obstacle) = facts.obstacle(successor) {
         let message = format!("{} cannot serve share '{}' ({obstacle})", facts.host(successor), volume.name);
         return Err(CommandError::new(ErrorCode::WrongState, message, "fix that, or choose another host"));
     }
     Ok(AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc: Some(ObjectRef(successor.to_string())) }))
+}
+
+/// The state would advise an unmap, which removes all users of the share.
+fn check_owns_none(state: &State, sdc: SdcId) -> Result<(), CommandError> {
+    let owned = state.volumes.shares().filter(|(_, share)| share.owner == Some(sdc) && !share.users.contains_key(&sdc));
+    let names = named(owned.map(|(volume, _)| &volume.name));
+    if names.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{} serves the shares {names} to other hosts", state.client_title(sdc));
+    Err(CommandError::new(ErrorCode::SdcHasMappings, message, "run `scli share hand-over VOLUME` for each"))
 }
 
 pub(super) fn views(state: &State, observed: &Observed, now: Nanos) -> Vec<ShareView> {
@@ -134,13 +154,18 @@ impl<'a> ShareFacts<'a> {
         self.live_users().filter(|sdc| complains(sdc) && self.trouble().is_none()).collect()
     }
 
+    /// Why some of the users, and of the clients that may run jobs, cannot become the owner.
+    fn obstacles(&self) -> String {
+        let runners = self.state.job_runners.iter().copied().filter(|sdc| self.share.active_user(*sdc).is_none());
+        let hosts = self.share.active_users().map(|(sdc, _)| sdc).chain(runners);
+        let others = hosts.filter(|sdc| self.share.owner != Some(*sdc));
+        let reasons = others.filter_map(|sdc| Some(format!("{}: {}", self.host(sdc), self.obstacle(sdc)?)));
+        Vec::from_iter(reasons.take(NAMED_MAX)).join("; ")
+    }
+
     pub(crate) fn describe(&self, trouble: Trouble<'_>) -> String {
         match trouble {
-            Trouble::NoCandidate => {
-                let users = self.share.active_users().take(NAMED_MAX);
-                let reasons = users.filter_map(|(sdc, _)| Some(format!("{}: {}", self.host(sdc), self.obstacle(sdc)?)));
-                format!("no host can serve it ({})", Vec::from_iter(reasons).join("; "))
-            }
+            Trouble::NoCandidate => format!("no host can serve it ({})", self.obstacles()),
             Trouble::ChangingOwner => "its owner is changing".to_owned(),
             Trouble::Silent(owner) => format!("its owner, {}, is disconnected", self.host(owner)),
             Trouble::CutOff(owner) => format!("its owner, {}, cannot reach all data servers", self.host(owner)),

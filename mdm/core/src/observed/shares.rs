@@ -15,6 +15,8 @@ use crate::replicated::state::State;
 const SILENT_MS: u64 = 10_000;
 /// A client that could not serve a share is avoided for so long.
 const AVOIDED_MS: u64 = 60_000;
+/// The lost locks of a client that has fallen silent are shown for so long.
+const LOSS_SHOWN_MS: u64 = 600_000;
 
 /// The last report of each data client, and the times that the leader counts.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +32,12 @@ pub struct ShareReports {
 impl ShareReports {
     pub(crate) fn note(&mut self, sdc: SdcId, report: ShareReport, now: Nanos) {
         self.reports.insert(sdc, (now, report));
+    }
+
+    /// Each host that has recently lost its locks on a volume, which may be no share any more.
+    pub(crate) fn lost_locks(&self, now: Nanos) -> impl Iterator<Item = (VolumeId, SdcId)> {
+        let recent = self.reports.iter().filter(move |(_, (at, _))| now.ms_since(*at) < LOSS_SHOWN_MS);
+        recent.flat_map(|(sdc, (_, report))| report.lost_locks.iter().take(OWNED_MAX).map(|volume| (*volume, *sdc)))
     }
 
     pub(crate) fn note_appointment(&mut self, sdc: SdcId) {
@@ -143,7 +151,10 @@ impl<'a> ShareFacts<'a> {
     /// Why a client cannot be the owner.
     pub(crate) fn obstacle(&self, sdc: SdcId) -> Option<&'a str> {
         let Some(report) = self.report_of(sdc) else { return Some("it is disconnected, or runs an earlier release") };
-        let is_allowed = self.share.active_user(sdc).is_some() || self.state.job_runners.contains(&sdc);
+        // An owner stays when its containers end: each handover is a pause for all users.
+        let is_allowed = self.share.owner == Some(sdc)
+            || self.share.active_user(sdc).is_some()
+            || self.state.job_runners.contains(&sdc);
         let lacks_key = self.volume.labels.get(KEY_LABEL).is_some_and(|key| self.observed.runners.lacks_key(sdc, key));
         let is_full = self.share.owner != Some(sdc) && self.owned_count(sdc) >= OWNED_MAX;
         let reasons = [
@@ -154,16 +165,22 @@ impl<'a> ShareFacts<'a> {
         reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason)).or(report.obstacle.as_deref())
     }
 
+    /// What does not work while this client is the owner.
+    pub(crate) fn limitation(&self, sdc: SdcId) -> Option<&'a str> {
+        self.report_of(sdc)?.limitation.as_deref()
+    }
+
     /// The other clients that can be the owner, the best first.
     pub(crate) fn standbys(&self) -> Vec<SdcId> {
         let share = self.share;
         let allowed = BTreeSet::from_iter(share.users.keys().chain(&self.state.job_runners).copied());
         let is_standby = |sdc: &SdcId| share.owner != Some(*sdc) && self.obstacle(*sdc).is_none();
         let mut standbys = Vec::from_iter(allowed.into_iter().filter(is_standby));
-        // A client that may run jobs keeps the share when containers move.
+        // A client that may run jobs is not drained with the containers.
         let is_passing = |sdc| !self.state.job_runners.contains(&sdc);
         standbys.sort_by_key(|&sdc| {
-            (share.successor != Some(sdc), self.has_failed(sdc), is_passing(sdc), self.owned_count(sdc))
+            let is_limited = self.limitation(sdc).is_some();
+            (share.successor != Some(sdc), self.has_failed(sdc), is_limited, is_passing(sdc), self.owned_count(sdc))
         });
         standbys
     }

@@ -4,9 +4,11 @@
 //! eviction until the node is released. Its finalizer then holds the drain until maintenance mode has begun.
 
 use mdm_api::advice::Plan as Intent;
+use mdm_api::command::AdminCommand;
+use mdm_api::share::ShareCommand;
 
 use super::facts::{Daemon, Node, PodKind, System};
-use super::plan::{Action, Planner, delete, end_maintenance, start_maintenance};
+use super::plan::{Action, Planner, delete, end_maintenance, reference, start_maintenance};
 use super::role::Role;
 use super::state::DrainStage;
 
@@ -130,6 +132,18 @@ impl<'a> Planner<'a> {
                 }
                 Some(DrainStage::Returning) if system.unfinished.is_none() => self.step([set(self, None)]),
                 Some(DrainStage::Returning) | None => {}
+            }
+        }
+    }
+
+    /// A cordoned node gives up a share once its own pods have left it.
+    pub(super) fn move_shares(&mut self, system: &System) {
+        let cordoned = self.facts.nodes.iter().filter(|node| node.is_cordoned);
+        let clients = Vec::from_iter(cordoned.filter_map(|node| Some(&self.daemon(&node.name, Role::Client)?.id)));
+        for share in system.hosted_shares.iter().filter(|share| clients.contains(&&share.owner)) {
+            if let Some(next) = share.standbys.iter().find(|standby| !clients.contains(standby)) {
+                let (volume, sdc) = (reference(&share.volume), Some(reference(next)));
+                self.command(AdminCommand::Share(ShareCommand::HandOver { volume, sdc }));
             }
         }
     }

@@ -217,6 +217,16 @@ pub struct System {
     /// The names of the volumes that are mapped.
     pub mapped: BTreeSet<String>,
     pub policies: BTreeMap<String, PolicySettings>,
+    /// The shares whose owners have no pod that uses them.
+    pub hosted_shares: Vec<HostedShare>,
+}
+
+/// The ids of a share, of its owner, and of the clients that could take it over, the best first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostedShare {
+    pub volume: String,
+    pub owner: String,
+    pub standbys: Vec<String>,
 }
 
 impl System {

@@ -67,6 +67,7 @@ pub fn decide(facts: &Facts) -> Plan {
         planner.watch_pods();
         planner.follow_addresses();
         let Some(system) = planner.system().filter(|_| facts.has_accounts()) else { return };
+        planner.move_shares(system);
         planner.release_nodes(system);
         planner.remove_daemons(system);
         planner.join_daemons(system);

@@ -1,7 +1,7 @@
 //! Nodes, disks and values that change after the installation.
 
 use kubernetes::core::decide;
-use kubernetes::core::facts::{Pod, PodKind};
+use kubernetes::core::facts::{HostedShare, Pod, PodKind};
 use kubernetes::core::plan::Action;
 use kubernetes::core::role::Role;
 use kubernetes::core::settings::Disks;
@@ -17,6 +17,19 @@ fn nodes_that_were_all_cordoned_can_be_drained_in_any_order() {
     world.drains.insert("node3".to_owned(), false);
     world.settle();
     assert!(world.drains["node3"] && world.facts.budgets.iter().eq(["node1", "node2"]));
+}
+
+#[test]
+fn a_share_leaves_a_cordoned_node_for_one_that_is_not_cordoned() {
+    let mut world = World::installed(1, 3);
+    let ids = Vec::from_iter(world.daemons(Role::Client).iter().map(|client| client.id.clone()));
+    let share = HostedShare { volume: "uploads".to_owned(), owner: ids[0].clone(), standbys: ids[1..].to_vec() };
+    world.system.as_mut().unwrap().hosted_shares.push(share);
+    for (cordoned, owner) in [("node2", 0), ("node1", 2), ("node3", 2)] {
+        world.node(cordoned).is_cordoned = true;
+        world.settle();
+        assert_eq!(world.system.as_ref().unwrap().hosted_shares[0].owner, ids[owner], "after the cordon of {cordoned}");
+    }
 }
 
 #[test]

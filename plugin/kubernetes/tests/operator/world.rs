@@ -12,6 +12,7 @@ use kubernetes::core::task::{Identity, Survey, Task};
 use mdm_api::advice::{Advice, Plan as Intent, Question};
 use mdm_api::command::AdminCommand;
 use mdm_api::policy::PolicyChange;
+use mdm_api::share::ShareCommand;
 use random::Random;
 
 /// What a node keeps on its disk.
@@ -321,6 +322,11 @@ impl World {
             }
             AdminCommand::ChangePolicy { policy, change: PolicyChange::Remove } => {
                 assert!(system.policies.remove(&policy.0).is_some())
+            }
+            AdminCommand::Share(ShareCommand::HandOver { volume, sdc: Some(next) }) => {
+                let share = system.hosted_shares.iter_mut().find(|share| share.volume == volume.0).expect("a share");
+                let standby = share.standbys.iter_mut().find(|standby| **standby == next.0).expect("a standby");
+                std::mem::swap(&mut share.owner, standby);
             }
             other => panic!("the operator must never send {other:?}"),
         }

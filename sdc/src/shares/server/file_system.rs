@@ -1,15 +1,10 @@
 //! The ext4 of a share. Users get its directory `data`. The directory `share` beside it has the owner's records.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use bytes::Bytes;
-use mdm_api::epoch::Revision;
 use mdm_api::share::FormatStage;
 use plugin_volumes::core::content::Content;
 use plugin_volumes::core::facts::Device;
@@ -18,19 +13,14 @@ use plugin_volumes::core::machine::Failure;
 use plugin_volumes::host::block_device;
 use plugin_volumes::tools::{self, DATA};
 use rustix::mount::MountFlags;
-use sds_api::block::BLOCK_BYTES;
-use sds_api::buf::AlignedBuf;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::Order;
 
 pub(super) const MOUNT_POINT: &str = "/run/volume";
-/// Ganesha's records of who may reclaim locks.
-pub(super) const CLIENTS: &str = "/run/volume/share/clients";
-const LEASE_FILE: &str = "/run/volume/share/lease";
-/// NFS clients take a change of a directory as durable, and Ganesha syncs none, not even for its own records.
-const MOUNT_OPTIONS: &str = "dirsync,commit=1,errors=remount-ro,noatime";
+/// NFS clients take a change of a directory as durable, and Ganesha syncs none. Without `lazytime`, each probe would
+/// cause a commit of the journal, for the time of its file.
+const MOUNT_OPTIONS: &str = "dirsync,commit=1,errors=remount-ro,noatime,lazytime";
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn failed(failure: Failure) -> anyhow::Error {
@@ -57,6 +47,9 @@ pub(super) async fn mount(
     let spec = spec(order)?;
     let point = Path::new(MOUNT_POINT);
     let size_bytes = match (spec.state, tools::probe(device).await.map_err(failed)?) {
+        (MakeState::Given, Content::Blank) if spec.is_imported => {
+            bail!("it was imported from a disk without ext4 at its start, and was left unchanged")
+        }
         (MakeState::New | MakeState::Given, Content::Blank) | (MakeState::Making, _) => {
             record(FormatStage::Begun).await?;
             tools::make(device, &spec, point, (0, 0)).await.map_err(failed)?;
@@ -89,47 +82,4 @@ fn spec(order: &Order) -> anyhow::Result<Spec> {
     }
     let spec = spec.with_discard();
     Ok(Spec { mount_options: format!("{},{MOUNT_OPTIONS}", spec.mount_options), ..spec })
-}
-
-/// One block with two numbers, little-endian: the server's epoch, and when the share got its first user.
-pub(super) struct LeaseFile {
-    file: Arc<File>,
-    block: Bytes,
-    pub(super) epoch: u64,
-}
-
-impl LeaseFile {
-    /// The volume counts the epochs, so a server restarts without the managers. The fence orders the owners' writes.
-    pub(super) async fn with_next_epoch(since: Revision) -> io::Result<Self> {
-        spawn_blocking(move || Self::open(since)).await?
-    }
-
-    fn open(since: Revision) -> io::Result<Self> {
-        fs::create_dir_all(CLIENTS)?;
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false);
-        let mut numbers = [[0; 8]; 2];
-        let is_new = options.open(LEASE_FILE)?.read_at(numbers.as_flattened_mut(), 0)? == 0;
-        let [last_epoch, last_since] = numbers.map(u64::from_le_bytes);
-        if !is_new && last_since != since.0 {
-            // These users are gone, or are those of a clone's source. They would cause a full grace period.
-            fs::remove_dir_all(CLIENTS)?;
-            fs::create_dir(CLIENTS)?;
-        }
-        let epoch = last_epoch.wrapping_add(1);
-        let mut block = [epoch, since.0].map(u64::to_le_bytes).concat();
-        block.resize(BLOCK_BYTES, 0);
-        let block = AlignedBuf::copy_of(&block).freeze();
-        let file = options.custom_flags(libc::O_DIRECT).open(LEASE_FILE)?;
-        file.write_all_at(&block, 0)?;
-        file.sync_all()?;
-        Ok(Self { file: Arc::new(file), block, epoch })
-    }
-
-    /// Succeeds only if the data servers take the write. With `data=journal`, it needs the sync to reach them.
-    pub(super) async fn write(&self) -> io::Result<()> {
-        let file = self.file.clone();
-        let block = self.block.clone();
-        spawn_blocking(move || file.write_all_at(&block, 0).and_then(|()| file.sync_data())).await?
-    }
 }

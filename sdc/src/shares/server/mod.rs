@@ -1,31 +1,46 @@
 //! `sdc serve-share`: the process that mounts a share's volume, and runs NFS-Ganesha on it.
 //!
 //! It has its own mounts and network, so nothing is left when it ends. It reads an `Order` from its standard input, and
-//! writes `Message`s. Each further line of input asks for a probe, and the end of the input ends it.
+//! writes `Message`s. Each further line of input asks for a probe, or to save the records. The end of the input ends it.
 
+mod clients;
 mod file_system;
 mod ganesha;
 mod growth;
+mod lease_file;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::path::Path;
 
-use anyhow::{Context, anyhow};
-pub(super) use ganesha::{obstacle, search_path};
+use anyhow::{Context, bail};
+pub(super) use clients::FOLDERS as RECORD_FOLDERS;
+pub(super) use ganesha::{limitation, obstacle, search_path};
 use mdm_api::epoch::Revision;
 use mdm_api::file_system::Fill;
-use mdm_api::ids::VolumeId;
+use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::share::FormatStage;
+use plugin_volumes::core::facts::Device;
+use plugin_volumes::core::labels::FileSystem;
+use plugin_volumes::tools;
 use rustix::mount::{MountFlags, MountPropagationFlags};
 use rustix::process::{Signal, kill_current_process_group};
 use rustix::thread::UnshareFlags;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Child;
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 
-use self::file_system::LeaseFile;
-use super::namespace;
+use self::file_system::{MOUNT_POINT, failed};
+use self::ganesha::Ganesha;
+use self::lease_file::LeaseFile;
+use super::{mount, namespace};
+
+/// Where Ganesha has the records of its clients. That is in memory, so it never lacks space for one.
+pub(super) const RECORDS: &str = "/run/clients";
+/// The line of input that asks to save them to the volume.
+pub(super) const SAVE_RECORDS: &str = "save";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Order {
@@ -35,6 +50,8 @@ pub(super) struct Order {
     pub(super) device: String,
     /// When the share got its first user.
     pub(super) since: Revision,
+    /// Each with the revision in which it was added.
+    pub(super) users: Vec<(SdcId, Revision)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,8 +62,23 @@ pub(super) enum Message {
     Format(FormatStage),
     Started,
     Probed,
+    /// The records are on the volume.
+    Saved,
     Measured(Fill),
     Failed(String),
+}
+
+/// What the lines of input ask for.
+#[derive(Default)]
+struct Requests {
+    probe: Notify,
+    save: Notify,
+}
+
+impl Requests {
+    fn take(&self, line: &str) {
+        if line == SAVE_RECORDS { &self.save } else { &self.probe }.notify_one();
+    }
 }
 
 fn send(message: &Message) -> anyhow::Result<()> {
@@ -60,15 +92,15 @@ pub fn main() -> anyhow::Result<()> {
     runtime.block_on(async {
         let mut input = BufReader::new(tokio::io::stdin()).lines();
         let order = serde_json::from_str(&input.next_line().await?.context("there is no order")?)?;
-        let asked = Notify::new();
+        let asked = Requests::default();
         let mut ganesha = None;
         let sent = tokio::select! {
             Err(error) = async { isolated?; serve(&order, &asked, &mut ganesha).await } => {
                 send(&Message::Failed(format!("{error:#}")))
             }
-            () = async { while let Ok(Some(_)) = input.next_line().await { asked.notify_one() } } => Ok(()),
+            () = async { while let Ok(Some(line)) = input.next_line().await { asked.take(&line) } } => Ok(()),
         };
-        if let Some(mut ganesha) = ganesha.filter(|child| child.id().is_some()) {
+        if let Some(ganesha) = ganesha {
             // The records of its clients stay for the next server, to which they send all uncommitted writes again.
             ganesha.kill().await?;
         }
@@ -86,31 +118,64 @@ fn isolate() -> std::io::Result<()> {
     Ok(rustix::mount::mount("tmpfs", "/run", "tmpfs", MountFlags::empty(), c"mode=755")?)
 }
 
-async fn serve(order: &Order, asked: &Notify, ganesha: &mut Option<Child>) -> anyhow::Result<Infallible> {
+async fn serve(order: &Order, asked: &Requests, ganesha: &mut Option<Ganesha>) -> anyhow::Result<Infallible> {
     let device = file_system::wait_for_device(&order.device).await?;
     send(&Message::Opened)?;
     let record = async |stage| {
         send(&Message::Format(stage))?;
-        asked.notified().await;
+        asked.probe.notified().await;
         Ok(())
     };
-    let size_bytes = file_system::mount(order, &device, record).await?;
-    let lease = LeaseFile::with_next_epoch(order.since).await.context("cannot write the share's records")?;
-    let ganesha = ganesha.insert(ganesha::start(order.volume, lease.epoch)?);
+    let mut size_bytes = file_system::mount(order, &device, record).await?;
+    let lease = open_lease_file(order, &device, &mut size_bytes).await?;
+    clients::write(Path::new(RECORDS), lease.records())?;
+    let ganesha = ganesha.insert(Ganesha::start(order.volume, lease.epoch)?);
     tokio::select! {
-        status = ganesha.wait() => Err(anyhow!("NFS-Ganesha has ended ({})", status?)),
-        failure = answer_probes(&lease, asked) => failure,
+        failure = answer(ganesha, lease, asked) => failure,
         failure = growth::run(order, size_bytes) => failure,
     }
 }
 
-async fn answer_probes(lease: &LeaseFile, asked: &Notify) -> anyhow::Result<Infallible> {
-    let mut connection = ganesha::connect().await?;
+/// A file system that is too full for the file grows first, if its volume has.
+async fn open_lease_file(order: &Order, device: &Device, size_bytes: &mut u64) -> anyhow::Result<LeaseFile> {
+    loop {
+        let (since, users) = (order.since, order.users.clone());
+        let is_kept = move |record: &str| mount::user_in(record).is_none_or(|user| users.contains(&user));
+        let open = move || LeaseFile::with_next_epoch(&Path::new(MOUNT_POINT).join("share"), since, is_kept);
+        match spawn_blocking(open).await? {
+            Err(error) if error.kind() == ErrorKind::StorageFull && *size_bytes < device.size_bytes => {
+                let grown = tools::grow(device, FileSystem::Ext4, Path::new(MOUNT_POINT)).await;
+                grown.map_err(failed).context("its file system is full, and cannot grow")?;
+                *size_bytes = device.size_bytes;
+            }
+            Err(error) if error.kind() == ErrorKind::StorageFull => bail!(
+                "its file system has no space for the share's records: enlarge it with `scli volume resize {}`",
+                order.name
+            ),
+            opened => return opened.context("cannot write the share's records"),
+        }
+    }
+}
+
+async fn answer(ganesha: &mut Ganesha, mut lease: LeaseFile, asked: &Requests) -> anyhow::Result<Infallible> {
+    let mut connection = ganesha.during(ganesha::connect()).await?;
     send(&Message::Started)?;
     loop {
-        asked.notified().await;
-        lease.write().await.context("cannot write to the volume")?;
-        ganesha::probe(&mut connection).await?;
-        send(&Message::Probed)?;
+        let next = async {
+            tokio::select! {
+                () = asked.probe.notified() => Ok(true),
+                () = asked.save.notified() => Ok(false),
+            }
+        };
+        let is_probe = ganesha.during(next).await?;
+        let write = move || {
+            lease.save(&clients::read(Path::new(RECORDS))?)?;
+            if is_probe { lease.probe() } else { Ok(()) }.map(|()| lease)
+        };
+        lease = spawn_blocking(write).await?.context("cannot write to the volume")?;
+        if is_probe {
+            ganesha.during(ganesha::probe(&mut connection)).await?;
+        }
+        send(if is_probe { &Message::Probed } else { &Message::Saved })?;
     }
 }

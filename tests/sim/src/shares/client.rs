@@ -84,6 +84,8 @@ pub(super) struct Server {
     pub(super) is_hung: bool,
     /// It ends when its I/O has.
     pub(super) is_ending: bool,
+    /// It was stopped during a write, whose user gets no reply.
+    pub(super) has_cut_off_a_call: bool,
     opening: Option<u64>,
     probe: Option<u64>,
     /// The key of the write in progress, and whose it is.
@@ -97,6 +99,7 @@ impl Server {
             cached: 0,
             is_hung: false,
             is_ending: false,
+            has_cut_off_a_call: false,
             opening: None,
             probe: None,
             write: None,
@@ -112,7 +115,13 @@ impl Server {
     }
 
     pub(super) fn answers(&self, now: Nanos, user: User) -> bool {
-        self.owner.lease().contains(&now) && self.has_user(user) && !self.is_hung && !self.is_ending
+        let is_open = self.owner.lease().contains(&now) && self.owner.takes_calls();
+        is_open && self.has_user(user) && !self.is_hung && !self.is_ending
+    }
+
+    /// True if it is to stop, and has a call to answer first.
+    pub(super) fn is_finishing(&self) -> bool {
+        !self.owner.takes_calls() && self.write.is_some()
     }
 
     /// Begins to add 1 to the counter. False if another write is in progress.
@@ -140,7 +149,10 @@ impl Server {
                 let data = Bytes::from_static(&[1; BLOCK as usize]);
                 self.probe = Some(self.submit(mailbox, IoRequest::Write { offset: PROBE_OFFSET, data }));
             }
-            Some(OwnerAction::Stop) => self.is_ending = true,
+            Some(OwnerAction::Stop) => {
+                self.is_ending = true;
+                self.has_cut_off_a_call |= self.write.is_some();
+            }
             None => {}
         }
     }
@@ -172,7 +184,9 @@ impl Server {
         let is_idle = self.opening.is_none() && self.probe.is_none() && self.write.is_none();
         let event = if is_idle && std::mem::take(&mut self.is_ending) {
             OwnerEvent::Ended("NFS-Ganesha has ended".to_owned())
-        } else if self.write.is_none_or(|(_, user)| self.has_user(user)) {
+        } else if self.write.is_none() {
+            OwnerEvent::Idle
+        } else if self.write.is_some_and(|(_, user)| self.has_user(user)) {
             OwnerEvent::Drained
         } else {
             OwnerEvent::Tick

@@ -4,7 +4,7 @@ use mdm_api::advice::Plan;
 use mdm_api::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use mdm_api::share::ShareCommand;
 
-use super::client::Ganesha;
+use super::client::{Ganesha, Server};
 use super::{ENDS_WITHIN, NAME, Scenario, add_user};
 use crate::clock::{SECOND, Time};
 use crate::net::NodeId;
@@ -133,7 +133,7 @@ impl Scenario<'_> {
         })?;
         let directory = self.world.core.directory.clone();
         let owner = self.owner().ok_or("the share has no owner")?;
-        match self.rng.below(8) {
+        match self.rng.below(9) {
             0 => {
                 directory.mdm_nodes.iter().for_each(|node| self.world.crash(*node, true));
                 self.pass(12 * SECOND)?;
@@ -142,8 +142,10 @@ impl Scenario<'_> {
             }
             1 => self.break_server(owner, true),
             2 => {
+                self.is_orderly = true;
                 self.command(hand_over())?;
                 self.wait_within(FAILOVER, "the owner stays", |own| own.owner().is_some_and(|next| next != owner))?;
+                self.is_orderly = false;
                 self.world.core.marks.hit("share: a handover");
             }
             3 => {
@@ -162,9 +164,29 @@ impl Scenario<'_> {
                 // The standbys may have failed a moment ago themselves.
                 return self.await_service(2 * SLOW_FAILOVER, None);
             }
+            5 => return self.check_owner_stays(owner),
             _ => return self.check_stop(owner),
         }
         self.await_service(FAILOVER, None)
+    }
+
+    /// The owner's last container ends. It serves on, until it is asked to hand over.
+    fn check_owner_stays(&mut self, owner: NodeId) -> Result<(), String> {
+        let sdc = ObjectRef(self.clients[&owner].sdc.to_string());
+        let mapping = |own: &Self| own.clients[&owner].process.server.as_ref().map(Server::mapped);
+        let before = mapping(self);
+        self.remove_users(Some(owner))?;
+        self.pass(20 * SECOND)?;
+        if mapping(self) != before {
+            return Err(self.world.wrong("an owner has given its share up because its containers have ended"));
+        }
+        self.world.core.marks.hit("share: an owner stays without being a user");
+        match self.try_command(Admin::RemoveSdc { sdc })? {
+            Some(Err(error)) if error.remedy.contains("hand-over") => self.command(hand_over())?,
+            answer => return Err(self.world.wrong(&format!("the removal of an owner gives {answer:?}"))),
+        }
+        self.wait_within(FAILOVER, "the owner stays", |own| own.owner().is_some_and(|next| next != owner))?;
+        self.await_service(FAILOVER, Some(owner))
     }
 
     /// The answer of `can stop` comes true. An outage is reported, and ends when its remedy is followed.

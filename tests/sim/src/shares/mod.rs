@@ -27,10 +27,12 @@ use crate::trace::Trace;
 use crate::world::World;
 
 /// What many seeds must reach.
-pub const REACHED: [&str; 10] = [
+pub const REACHED: [&str; 12] = [
     "share: an owner is replaced",
     "share: a former owner still runs",
     "share: a handover",
+    "share: a stopping owner answers a call",
+    "share: an owner stays without being a user",
     "share: a user is removed",
     "share: the last user leaves",
     "share: served without managers",
@@ -81,6 +83,8 @@ struct Scenario<'a> {
     removed: BTreeSet<User>,
     /// The highest value that has become durable.
     synced: u64,
+    /// Nothing fails now, so no server may stop before it has answered its calls.
+    is_orderly: bool,
 }
 
 impl<'a> Scenario<'a> {
@@ -99,7 +103,8 @@ impl<'a> Scenario<'a> {
         let hosts = world.core.directory.sdc_ids.iter();
         let clients = hosts.map(|(sdc, node)| (*node, Client { sdc: *sdc, ..Client::default() })).collect();
         let rng = world.core.rng.fork();
-        Ok(Self { world, rng, volume, clients, writers: BTreeMap::new(), removed: BTreeSet::new(), synced: 0 })
+        let (writers, removed) = (BTreeMap::new(), BTreeSet::new());
+        Ok(Self { world, rng, volume, clients, writers, removed, synced: 0, is_orderly: false })
     }
 
     fn play(mut self) -> Result<(), String> {
@@ -214,6 +219,12 @@ impl<'a> Scenario<'a> {
                 continue;
             }
             let written = client.process.step(core.local(node), &mut host.mailbox, client.ganesha);
+            if let Some(server) = &mut client.process.server {
+                core.marks.hit_if("share: a stopping owner answers a call", server.is_finishing());
+                if std::mem::take(&mut server.has_cut_off_a_call) && self.is_orderly {
+                    return Err(format!("host {node} has stopped for a handover without answering a call"));
+                }
+            }
             core.later(node, 0, Input::EndOfTurn);
             let Some(value) = written else { continue };
             let (writer, was_removed) = self.writers[&node];

@@ -173,6 +173,8 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(recovery::check(facts));
     let mut manual = paths::check(state, view);
     manual.extend(file_systems::check(facts));
+    manual.extend(shares::lost_locks(facts));
+    manual.extend(shares::limited_owners(facts));
     manual.extend(daemons::upkeep(state, view));
     manual.extend(load::check(state, view));
     manual.extend(replication::check(state, view));

@@ -1,14 +1,18 @@
-//! Alerts about shares that are not served, or that a user cannot reach.
+//! Alerts about shares that are not served, that a user cannot reach, or in which something does not work.
 
-use mdm_api::command::Severity::Critical;
+use std::collections::BTreeMap;
+
+use mdm_api::command::Alert;
+use mdm_api::command::Severity::{Critical, Warning};
 use mdm_api::control::PeerRole;
 use mdm_api::remedy::Remedy;
+use mdm_api::text::printable;
 
 use super::{Problem, alert};
 use crate::answers::assessment::{Causes, Facts};
 use crate::answers::shares::ADD_STANDBY;
 use crate::observed::shares::{ShareFacts, Trouble};
-use crate::replicated::names::named;
+use crate::replicated::names::{client_name, named};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Problem> {
     facts.shares().filter_map(|share| not_served(facts, share).or_else(|| unreachable(facts, share))).collect()
@@ -51,4 +55,37 @@ fn unreachable(facts: &Facts<'_>, share: ShareFacts<'_>) -> Option<Problem> {
         message,
         vec![link],
     ))
+}
+
+/// One alert for each host whose NFS server has a known fault.
+pub(super) fn limited_owners(facts: &Facts<'_>) -> Vec<Alert> {
+    let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+    for share in facts.shares() {
+        let Some(owner) = share.share.owner else { continue };
+        if let Some(limitation) = share.limitation(owner) {
+            by_owner.entry((share.host(owner), limitation)).or_default().push(&share.volume.name);
+        }
+    }
+    let alerts = by_owner.into_iter().map(|((host, limitation), shares)| {
+        let message = format!("{}. This host serves the shares {}", printable(limitation), named(shares));
+        let remedy = "if that affects their programs, move each to a host with another version: \
+            `scli share hand-over VOLUME --sdc HOST`. Otherwise mute this alert";
+        alert(Warning, "share_server_limited", host, message, remedy)
+    });
+    alerts.collect()
+}
+
+pub(super) fn lost_locks(facts: &Facts<'_>) -> Vec<Alert> {
+    let (state, view) = (facts.state, facts.view);
+    let alerts = view.observed.shares.lost_locks(view.now).filter_map(|(volume, sdc)| {
+        let volume = &state.volumes().get(&volume).filter(|volume| !volume.is_removed())?.name;
+        let host = client_name(state.sdcs().get(&sdc)?);
+        let message = format!(
+            "SDC {host} has lost any locks that it held on the share, probably because it was away for 30 s. Another host may \
+             have taken them"
+        );
+        let remedy = format!("restart the containers on {host} that lock files there; they get I/O errors on those files");
+        Some(alert(Warning, "share_locks_lost", format!("volume {volume} on SDC {host}"), message, remedy))
+    });
+    alerts.collect()
 }
