@@ -6,6 +6,7 @@
 //! | [`site`] | a system, a controller and two nodes |
 //! | [`calls`] | the usual requests |
 //! | [`in_guest`] | one pod on the host that runs this |
+//! | [`nfs`] | a client of shares |
 //! | [`stories`] | what is tried, and what must come of it |
 //!
 //! Always true: only processes of the site are signalled, and whatever was made is gone at the end.
@@ -13,6 +14,7 @@
 mod calls;
 mod driver;
 mod in_guest;
+mod nfs;
 mod site;
 mod stories;
 

@@ -13,6 +13,7 @@ use cluster::programs;
 use cluster::shell::{self, wait_until};
 use cluster::system::{Options, System, with_system};
 use csi::proto::{Empty, NodeGetInfoResponse};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::driver::{Countdown, Driver};
@@ -147,9 +148,19 @@ impl Node<'_> {
     }
 
     pub fn kill_client(&self) -> anyhow::Result<()> {
+        self.end_client(Signal::KILL)
+    }
+
+    /// As an upgrade does.
+    pub fn stop_client(&self) -> anyhow::Result<()> {
+        self.end_client(Signal::TERM)
+    }
+
+    fn end_client(&self, signal: Signal) -> anyhow::Result<()> {
         let mut client =
             self.client.lock().unwrap_or_else(PoisonError::into_inner).take().context("it does not run")?;
-        Ok(client.kill().and_then(|()| client.wait()).map(drop)?)
+        kill_process(Pid::from_child(&client), signal)?;
+        Ok(client.wait().map(drop)?)
     }
 
     /// The process id of the NFS server of the one share that the node owns.

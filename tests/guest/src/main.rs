@@ -135,6 +135,18 @@ enum Command {
         /// Where the progress is noted.
         progress: PathBuf,
     },
+    /// In the guest: work with files on a share and in a local model of it, until a file appears.
+    Files {
+        /// A directory in the share, with the file `counter`.
+        share: PathBuf,
+        /// The name of this host.
+        name: String,
+        /// An empty local directory.
+        model: PathBuf,
+        /// Ends when this exists.
+        #[arg(long)]
+        until: PathBuf,
+    },
     /// Boot a guest that connects to two NVMe targets.
     Nvme {
         /// A kernel package of Debian, unpacked; only the last one is used, unless --every-kernel is given.
@@ -231,6 +243,7 @@ fn main() -> ExitCode {
         }
         Command::Shares { kernel, disk, kills, only } => hosts::shares::run(&kernel, &disk, kills, &only),
         Command::Lines { file, progress } => work::lines::run(&file, &progress),
+        Command::Files { share, name, model, until } => work::files::run(&share, &name, &model, &until),
         Command::ReadAll { devices } => work::read_all(&devices),
         Command::Ask { request } => work::ask(&request),
         Command::Churn { directory, until, threads } => work::churn::run(&directory, &until, threads),

@@ -1,6 +1,7 @@
 //! What is tried, and what must come of it. Each story begins without volumes and must leave nothing behind.
 
 mod failures;
+mod handovers;
 mod kubelet;
 mod outside;
 mod refusals;
@@ -46,5 +47,8 @@ stories! {
     kubelet::a_driver_with_a_wrong_password_is_not_ready,
     shares::a_share_serves_only_its_users_and_outlasts_its_owner,
     shares::a_share_finishes_a_slow_format_after_its_user_has_given_up,
+    handovers::no_rename_fails_in_a_planned_handover_or_a_restart_of_the_owner,
+    handovers::a_full_share_keeps_the_locks_of_a_new_user_and_lost_locks_are_an_alert,
+    handovers::the_reason_why_ganesha_does_not_start_is_in_the_alert,
     outside::csi_sanity_passes_where_it_is_installed,
 }

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::shell::{self, wait_until};
@@ -10,10 +11,12 @@ use serde_json::Value;
 use tonic::Code;
 
 use crate::calls::{ATTACH, DELETE, DETACH, Pod, STAGE, Volume, by_id, capability, shared_claim};
+use crate::nfs::Client;
 use crate::site::{Node, Site, TIMEOUT};
 
 /// Debian's libnfs cannot write more than about 4,000 bytes at once.
 const SAMPLE: &str = "/etc/os-release";
+const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
 
 /// Runs a program in the network namespace of the node's one share.
 fn as_user(node: &Node, line: &str) -> anyhow::Result<String> {
@@ -32,7 +35,7 @@ fn wait_for_file(node: &Node, file: &str) -> anyhow::Result<()> {
     )
 }
 
-fn served_by(site: &Site, node: &Node) -> anyhow::Result<Value> {
+pub(super) fn served_by(site: &Site, node: &Node) -> anyhow::Result<Value> {
     let mut share = Value::Null;
     let served = wait_until("the node serves the share", TIMEOUT, || {
         share = site.json(&["share", "list"])?[0].take();
@@ -42,12 +45,15 @@ fn served_by(site: &Site, node: &Node) -> anyhow::Result<Value> {
 }
 
 /// The first node becomes the owner.
-fn publish<'a>(site: &'a Site, volume: &Volume, second_reads_only: bool) -> anyhow::Result<[Pod<'a>; 2]> {
+pub(super) fn publish<'a>(site: &'a Site, volume: &Volume, second_reads_only: bool) -> anyhow::Result<[Pod<'a>; 2]> {
     let pods = [0, 1].map(|node| site.pod(node, volume, "web"));
     site.controller.ask(ATTACH, &pods[0].attach())?;
     served_by(site, pods[0].node)?;
     site.controller.ask(ATTACH, &ControllerPublishVolumeRequest { readonly: second_reads_only, ..pods[1].attach() })?;
-    pods.iter().try_for_each(|pod| wait_for_file(pod.node, ""))?;
+    for Pod { node, .. } in &pods {
+        let has_namespace = || Ok(node.machine.bash(&format!("ls {}/*.net", node.own("run/sdc.shares"))).is_ok());
+        wait_until("the node is a user", TIMEOUT, has_namespace)?;
+    }
     Ok(pods)
 }
 
@@ -78,8 +84,11 @@ pub fn a_share_serves_only_its_users_and_outlasts_its_owner(site: &Site) -> anyh
     served_by(site, reader.node)?;
     writer.node.start_client()?;
     wait_for_file(writer.node, "file")?;
-    // The owner leaves, as in a drain.
+    let server = reader.node.nfs_server()?;
     site.controller.ask(DETACH, &reader.detach())?;
+    wait_for_file(writer.node, "file")?;
+    ensure!(reader.node.nfs_server()? == server, "the owner has stopped because its own pod has left");
+    site.json(&["share", "hand-over", "uploads"])?;
     served_by(site, writer.node)?;
     site.controller.ask(DETACH, &writer.detach())?;
     wait_until("the port has closed", TIMEOUT, || Ok(TcpStream::connect(&address).is_err()))?;
@@ -114,10 +123,33 @@ fn strangers_get_nothing(owner: &Node, address: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// With users that only renew their leases, as their kernels do. It begins when the new file system has come to rest.
+fn idle_gib_per_day(site: &Site, pods: &[Pod<'_>; 2]) -> anyhow::Result<f64> {
+    let mut users = [Client::connect(pods[0].node, "one")?, Client::connect(pods[1].node, "other")?];
+    let mut written_after = |renewals: u32| {
+        for _ in 0..renewals {
+            std::thread::sleep(RENEWAL_PAUSE);
+            users.iter_mut().try_for_each(Client::renew)?;
+        }
+        let metrics = site
+            .system
+            .nodes("sds")?
+            .iter()
+            .map(|server| site.system.metrics(server))
+            .collect::<Result<String, _>>()?;
+        let lines = metrics.lines().filter(|line| line.starts_with("ashlar_sds_device_written_bytes_total"));
+        let bytes = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>();
+        anyhow::Ok((Instant::now(), bytes))
+    };
+    let ((began, before), (ended, after)) = (written_after(20)?, written_after(40)?);
+    Ok((after - before) / (ended - began).as_secs_f64() * 86_400.0 / f64::from(1 << 30))
+}
+
 /// Prints the rates of one share: directly at Ganesha, through the owner's relay, and through both relays with TLS.
 pub fn print_rates(site: &Site) -> anyhow::Result<()> {
     let volume = site.create(&shared_claim("rates", 2048))?;
     let pods = publish(site, &volume, false)?;
+    println!("an idle share writes {:.2} GiB a day to the disks", idle_gib_per_day(site, &pods)?);
     let mut namespaces = vec![format!("direct=/proc/{}/ns/net", pods[0].node.nfs_server()?)];
     for (name, Pod { node, .. }) in ["owner", "other host"].into_iter().zip(&pods) {
         let pin = node.machine.bash(&format!("echo {}/*.net", node.own("run/sdc.shares")))?;

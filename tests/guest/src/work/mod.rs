@@ -1,6 +1,7 @@
 //! What this program does inside the guest.
 
 pub mod churn;
+pub mod files;
 pub mod fio;
 pub mod lines;
 pub mod records;

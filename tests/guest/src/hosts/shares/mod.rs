@@ -1,5 +1,6 @@
 //! Two hosts in a Swarm, whose kernels mount one share. Each runs a replica that appends to a locked file of its own.
 
+mod daily;
 mod stories;
 
 use std::path::{Path, PathBuf};

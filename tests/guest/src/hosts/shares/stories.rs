@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::ensure;
 
-use super::{PROGRESS, SHARE, Site, TIMEOUT};
+use super::{PROGRESS, SHARE, Site, TIMEOUT, daily};
 
 /// The longest pause of an open file.
 const PAUSE_S_MAX: f64 = 30.0;
@@ -14,8 +14,12 @@ const IMAGE: &str = "127.0.0.1:1/writer";
 type Story = (&'static str, fn(&mut Site<'_>) -> anyhow::Result<String>);
 
 pub(super) const FIRST: Story = ("a service has replicas with one share on two hosts", start_service);
-pub(super) const OTHERS: [Story; 12] = [
+pub(super) const OTHERS: [Story; 16] = [
+    ("an update of the service causes no handover", daily::update_service),
+    ("a read-only file opens again while it is written, or an alert says why not", daily::reopen_read_only_file),
     ("a planned handover gives no error", hand_over),
+    ("no program on either host notices 20 handovers", daily::hand_over_under_load),
+    ("a full share keeps its locks through two handovers", daily::fill_up),
     ("an upgrade of the data clients gives no error", upgrade),
     ("killed owners lose no synced line and no lock", kill_owners),
     ("a crashed or hung Ganesha is restarted, also without managers", break_ganesha),
@@ -66,12 +70,7 @@ fn start_service(site: &mut Site<'_>) -> anyhow::Result<String> {
 }
 
 fn hand_over(site: &mut Site<'_>) -> anyhow::Result<String> {
-    let owner = site.owner("uploads")?;
-    let began = Instant::now();
-    site.system.scli(&["share", "hand-over", "uploads"])?;
-    site.wait_for_owner("uploads", 1 - owner)?;
-    site.hosts[owner].run(&format!("echo new >{SHARE}/after-handover"))?;
-    let waited = began.elapsed().as_secs_f64();
+    let waited = site.hand_over("uploads", &format!("{SHARE}/after-handover"))?;
     Ok(format!("{}, and a new file for {waited:.1} s", longest(site.check()?)?))
 }
 
