@@ -20,7 +20,8 @@ use super::namespace::{self, NFS_ADDRESS, Namespace};
 
 /// A soft mount could lose writes. With `lookupcache=positive`, a file that another host creates is there at once.
 const OPTIONS: &str = "vers=4.1,hard,proto=tcp,sec=sys,lookupcache=positive";
-/// The kernel's default of 128 KiB leaves the connection idle between two reads.
+/// The default leaves the connection idle between two reads.
+const DEFAULT_READ_AHEAD_KIB: &str = "128";
 const READ_AHEAD_KIB: &str = "4096";
 const CLIENT_PREFIX: &str = "ashlar-";
 
@@ -97,17 +98,18 @@ impl ShareMount {
         rustix::system::sethostname(self.client_name.as_bytes())?;
         let options = CString::new(format!("{OPTIONS},addr={0},clientaddr={0}", NFS_ADDRESS.ip()))?;
         let flags = if is_read_only { MountFlags::NODEV | MountFlags::RDONLY } else { MountFlags::NODEV };
-        rustix::mount::mount(&self.source, &self.point, "nfs4", flags, options.as_c_str())?;
-        if let Err(error) = self.read_ahead() {
-            tracing::warn!(%error, "cannot let a share read ahead, so large files are read more slowly");
-        }
-        Ok(())
+        Ok(rustix::mount::mount(&self.source, &self.point, "nfs4", flags, options.as_c_str())?)
     }
 
-    fn read_ahead(&self) -> io::Result<()> {
+    /// Raises the read-ahead, unless somebody has chosen another one than the default.
+    pub(super) fn read_ahead(&self) -> io::Result<()> {
         let device = mounts::at(&tools::own_mounts()?, &self.point.to_string_lossy());
         let (major, minor) = device.ok_or(ErrorKind::NotFound)?;
-        fs::write(format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"), READ_AHEAD_KIB)
+        let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
+        if fs::read_to_string(&setting)?.trim() == DEFAULT_READ_AHEAD_KIB {
+            fs::write(setting, READ_AHEAD_KIB)?;
+        }
+        Ok(())
     }
 
     /// The last unmount writes out cached data, which no kill interrupts. So another process does it.

@@ -32,6 +32,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The kernel renews its locks only after two thirds of the server's lease. More requests leave more time for a pause.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
+/// The read-ahead is set at so many renewals after a mount, because a udev rule of nfs-utils resets it a little later.
+const READ_AHEAD_ROUNDS: u64 = 10;
 /// A user that has waited so long for an owner that serves is cut off from it.
 const CUT_OFF: Duration = Duration::from_secs(10);
 /// At shutdown, a mount that has hung for so long gets errors.
@@ -211,6 +213,7 @@ impl User {
 
     /// Keeps the locks alive, and lets a hung mount fail when the host shuts down.
     async fn keep_alive(&self) {
+        let mut attached_rounds = 0;
         loop {
             sleep(RENEWAL_PAUSE).await;
             let is_hung = self.state.borrow().waiting_since.is_some_and(|at| at.elapsed() >= SHUTDOWN_TIMEOUT);
@@ -219,6 +222,13 @@ impl User {
                 self.state.send_modify(|state| state.is_failed = true);
             }
             let is_attached = self.state.borrow().is_attached;
+            attached_rounds = if is_attached { attached_rounds + 1 } else { 0 };
+            if (1..=READ_AHEAD_ROUNDS).contains(&attached_rounds)
+                && let Err(error) = self.mount.read_ahead()
+                && attached_rounds == READ_AHEAD_ROUNDS
+            {
+                tracing::warn!(volume = %self.volume, %error, "cannot let a share read ahead, so large files are read slowly");
+            }
             let renewal = self.on_mount(|mount| Ok(rustix::fs::statvfs(&mount.point).map(drop)?));
             if is_attached && let Ok(Err(error)) = timeout(RENEWAL_PAUSE, renewal).await {
                 tracing::debug!(volume = %self.volume, %error, "a share does not work");

@@ -139,7 +139,5 @@ pub(super) fn reopen_read_only_file(site: &mut Site<'_>) -> anyhow::Result<Strin
     let alerts = site.system.scli(&["alert", "list", "--output", "json"])?;
     let is_announced = alerts.contains("share_server_limited") && alerts.contains("git clone");
     ensure!(said.is_empty() != is_announced, "the second open says '{said}', and the alerts are {alerts}");
-    let read_ahead = site.on_both(|_| format!("cat /sys/class/bdi/$(mountpoint -d {SHARE})/read_ahead_kb"))?;
-    ensure!(read_ahead == ["4096"; 2], "{read_ahead:?}");
     Ok(if is_announced { "it fails, and an alert says so" } else { "it works" }.to_owned())
 }

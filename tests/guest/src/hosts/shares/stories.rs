@@ -66,7 +66,11 @@ fn start_service(site: &mut Site<'_>) -> anyhow::Result<String> {
          --mount {volume} --mount type=bind,src=/srv/progress,dst=/srv/progress \
          {IMAGE} /usr/local/bin/guest lines /srv/progress/file {PROGRESS}"
     ))?;
-    longest(site.check()?)
+    let pauses = site.check()?;
+    site.on_both(|_| {
+        format!("until grep -x 4096 /sys/class/bdi/$(mountpoint -d {SHARE})/read_ahead_kb; do sleep 1; done")
+    })?;
+    longest(pauses)
 }
 
 fn hand_over(site: &mut Site<'_>) -> anyhow::Result<String> {
