@@ -15,6 +15,7 @@ mod port;
 mod process;
 mod records;
 mod relay;
+mod rivals;
 mod rpc;
 pub mod server;
 mod user;

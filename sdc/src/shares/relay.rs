@@ -16,14 +16,15 @@ use mdm_api::ids::SdcId;
 use mdm_api::model::AccessMode;
 use mdm_api::share::{SharePeer, USERS_MAX};
 use mdm_net::clock;
-use sdc_client::share::DRAIN_MS;
+use sdc_client::share::{DRAIN_MS, FINISH_MS};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::namespace::{NFS_ADDRESS, Namespace};
 use super::records::RecordWatch;
+use super::rivals::{Finder, InProgress};
 use super::rpc::{CALL, REPLY, Scanner};
 use crate::export::VolumeExport;
 
@@ -128,37 +129,41 @@ impl Endpoint {
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
         calls: &mut Scanner,
+        rivals: &InProgress,
     ) -> anyhow::Result<()> {
-        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        let (mut buffer, mut finder) = (Vec::with_capacity(BUFFER_BYTES), Finder::new());
         while fill(&mut from, &mut buffer).await? {
             self.admit(caller).await?;
-            let mut rest = &buffer[..];
-            while !rest.is_empty() {
-                let (written, later) = rest.split_at(to.write(rest).await?);
-                calls.count_in(written);
-                rest = later;
+            let mut start = 0;
+            for rival in finder.find(&buffer) {
+                write_calls(&mut to, &buffer[start..rival.last_byte], calls).await?;
+                start = rival.last_byte;
+                rivals.admit(&rival).await;
+                self.admit(caller).await?;
             }
+            write_calls(&mut to, &buffer[start..], calls).await?;
         }
         Ok(())
     }
 
-    /// `delivered` gets the number of those that are on their way to the user.
+    /// `delivered` gets the number of those that are on their way to the user, and the time of the last one.
     async fn pass_replies(
         &self,
         caller: Caller,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
         replies: &mut Scanner,
-        delivered: &watch::Sender<u64>,
+        rivals: &InProgress,
+        delivered: &watch::Sender<(u64, Instant)>,
     ) -> anyhow::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         while fill(&mut from, &mut buffer).await? {
-            replies.count_in(&buffer);
+            replies.scan(&buffer, |reply| rivals.note_reply(&reply));
             self.records.until_saved().await?;
             self.admit(caller).await?;
             to.write_all(&buffer).await?;
             to.flush().await?;
-            delivered.send_replace(replies.count);
+            delivered.send_replace((replies.count, Instant::now()));
         }
         Ok(())
     }
@@ -167,6 +172,15 @@ impl Endpoint {
         // The gate is also gone when the server has ended.
         drop(self.gate.clone().wait_for(holds).await);
     }
+}
+
+async fn write_calls(to: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8], calls: &mut Scanner) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let (written, rest) = bytes.split_at(to.write(bytes).await?);
+        calls.count_in(written);
+        bytes = rest;
+    }
+    Ok(())
 }
 
 /// Reads all that has arrived, as far as it fits. TLS gives only one record at a time. False at the end of the stream.
@@ -229,29 +243,31 @@ impl Connection {
         calls: &mut Scanner,
         replies: &mut Scanner,
     ) -> anyhow::Result<()> {
-        let (endpoint, caller, delivered) = (&self.endpoint, self.caller, watch::Sender::new(0));
+        let (endpoint, caller, delivered) = (&self.endpoint, self.caller, watch::Sender::new((0, Instant::now())));
         let (mut from_user, mut to_user) = tokio::io::split(user);
         let (from_server, to_server) = self.server.split();
+        let rivals = InProgress::default();
         let calling = async {
             tokio::select! {
                 biased;
                 () = endpoint.until(|gate| gate.is_closing) => {}
-                ended = endpoint.pass_calls(caller, &mut from_user, to_server, calls) => return ended,
+                ended = endpoint.pass_calls(caller, &mut from_user, to_server, calls, &rivals) => return ended,
             }
             let mut delivered = delivered.subscribe();
             tokio::select! {
-                _ = delivered.wait_for(|count| *count >= calls.count) => Ok(()),
+                _ = delivered.wait_for(|(count, _)| *count >= calls.count) => Ok(()),
                 ended = discard(&mut from_user) => ended,
             }
         };
         tokio::select! {
             ended = calling => ended?,
-            ended = endpoint.pass_replies(caller, from_server, &mut to_user, replies, &delivered) => return ended,
+            ended = endpoint.pass_replies(caller, from_server, &mut to_user, replies, &rivals, &delivered) => return ended,
         }
         if caller.serial.is_some() && endpoint.gate.borrow().is_closing {
             // The other host closes its side when it has all replies. A reset before that would destroy them.
+            let deadline = delivered.borrow().1 + Duration::from_millis(FINISH_MS);
             to_user.shutdown().await?;
-            discard(from_user).await?;
+            timeout_at(deadline, discard(from_user)).await.context("the user is silent")??;
         }
         Ok(())
     }

@@ -1,17 +1,40 @@
-//! The little of ONC RPC over TCP (RFC 5531) that a relay needs: where messages end, their status, and two fixed messages.
+//! The little of ONC RPC over TCP (RFC 5531) that a relay needs: where messages end, how they begin, and two fixed messages.
 
 const LAST_FRAGMENT: u32 = 1 << 31;
 pub(super) const CALL: u32 = 0;
 pub(super) const REPLY: u32 = 1;
-/// The first words of a reply: its id and kind, four that are 0 if the call was accepted, and the status of NFS.
-const HEAD_BYTES: usize = 28;
+/// Enough for the longest credentials, and the first operations of a call.
+const HEAD_BYTES: usize = 768;
 
 /// The beginning of a message.
-pub(super) struct Head<'a>(&'a [u8]);
+pub(super) struct Head<'a> {
+    bytes: &'a [u8],
+    /// How many bytes follow the message in the piece in which it ends.
+    pub(super) bytes_after: usize,
+}
 
 impl Head<'_> {
     pub(super) fn id(&self) -> u32 {
-        word(self.0, 0).unwrap_or_default()
+        word(self.bytes, 0).unwrap_or_default()
+    }
+
+    /// The first operation of a COMPOUND that does more than prepare another one.
+    pub(super) fn main_operation(&self) -> Option<u32> {
+        const GETATTR: u32 = 9;
+        const PUTFH: u32 = 22;
+        const SEQUENCE: u32 = 53;
+        let count_at = |index: usize| Some(word(self.bytes, index)? as usize).filter(|count| *count < HEAD_BYTES);
+        let after_opaque = |index: usize| Some(index + 1 + count_at(index)?.div_ceil(4));
+        // The credentials, the verifier, the tag, the minor version, and the number of operations.
+        let mut at = after_opaque(after_opaque(after_opaque(7)? + 1)?)? + 2;
+        loop {
+            at = match word(self.bytes, at)? {
+                SEQUENCE => at + 9,
+                PUTFH => after_opaque(at + 1)?,
+                GETATTR => at + 2 + count_at(at + 1)?,
+                other => return Some(other),
+            };
+        }
     }
 
     /// True for a reply which says that the client's open files and locks are gone (RFC 8881, 8.4.2 and 8.4.3).
@@ -20,8 +43,9 @@ impl Head<'_> {
         const NO_GRACE: u32 = 10_033;
         const RECLAIM_BAD: u32 = 10_034;
         const RECLAIM_CONFLICT: u32 = 10_035;
-        (2..6).all(|index| word(self.0, index) == Some(0))
-            && matches!(word(self.0, 6), Some(EXPIRED | NO_GRACE | RECLAIM_BAD | RECLAIM_CONFLICT))
+        // Four words are 0 if the call was accepted. The status of NFS follows.
+        (2..6).all(|index| word(self.bytes, index) == Some(0))
+            && matches!(word(self.bytes, 6), Some(EXPIRED | NO_GRACE | RECLAIM_BAD | RECLAIM_CONFLICT))
     }
 }
 
@@ -58,7 +82,7 @@ impl Scanner {
             if self.end_fragment().is_some_and(|mark| mark & LAST_FRAGMENT != 0) {
                 if word(&self.head, 1) == Some(self.kind) {
                     self.count += 1;
-                    found(Head(&self.head));
+                    found(Head { bytes: &self.head, bytes_after: bytes.len() });
                 }
                 self.head.clear();
             }
@@ -80,7 +104,7 @@ fn word(bytes: &[u8], index: usize) -> Option<u32> {
     bytes.as_chunks().0.get(index).copied().map(u32::from_be_bytes)
 }
 
-fn message(words: &[u32]) -> Vec<u8> {
+pub(super) fn message(words: &[u32]) -> Vec<u8> {
     [LAST_FRAGMENT | (4 * words.len() as u32)].iter().chain(words).flat_map(|word| word.to_be_bytes()).collect()
 }
 
@@ -142,7 +166,7 @@ mod tests {
         #[test]
         fn any_bytes_take_bounded_memory(bytes in vec(0..3_usize, 0..200)) {
             let mut scanner = Scanner::new(CALL);
-            scanner.count_in(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])));
+            scanner.scan(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])), |call| _ = call.main_operation());
             assert!(scanner.head.len() <= HEAD_BYTES && scanner.mark.len() <= 4);
         }
     }

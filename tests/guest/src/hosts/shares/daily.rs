@@ -69,12 +69,12 @@ pub(super) fn hand_over_under_load(site: &mut Site<'_>) -> anyhow::Result<String
     let mut waits = Vec::new();
     for number in 1..=HANDOVERS {
         waits.push(site.hand_over("uploads", &format!("{SHARE}/after-handover"))?);
-        // Both work again before the next one.
+        // Both work again before the next one. Ganesha has not crashed.
         site.on_both(|host| {
             format!(
                 "changed() {{ stat -c %y /run/model; }}; before=$(changed)
                 until [ -e /run/ended ] || [ \"$(changed)\" != \"$before\" ]; do sleep 0.5; done
-                [ ! -e /run/ended ] || {{ echo host{host}; cat /run/said; exit 1; }}"
+                ! dmesg | grep segfault && [ ! -e /run/ended ] || {{ echo host{host}; cat /run/said; exit 1; }}"
             )
         })
         .with_context(|| format!("handover {number}"))?;
