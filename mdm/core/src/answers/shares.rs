@@ -4,6 +4,7 @@ use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::epoch::Nanos;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::SdcId;
+use mdm_api::model::Sdc;
 use mdm_api::share::{
     OwnedShare, ShareAssignments, ShareCommand, SharePeer, ShareReport, ShareRoute, ShareView, UsedShare,
 };
@@ -44,7 +45,7 @@ pub(super) fn admit(
     if let AdminCommand::RemoveSdc { sdc } = &command
         && let Ok(sdc) = state.find_sdc(sdc)
     {
-        check_owns_none(state, sdc.id)?;
+        check_owns_none(state, sdc)?;
     }
     let AdminCommand::Share(ShareCommand::HandOver { volume: reference, sdc }) = command.clone() else {
         return Ok(command);
@@ -54,12 +55,7 @@ pub(super) fn admit(
     let facts = ShareFacts { state, observed, volume, share, now };
     let chosen = sdc.map(|sdc| state.find_sdc(&sdc).map(|sdc| sdc.id)).transpose()?;
     let Some(successor) = chosen.or(facts.standbys().first().copied()) else {
-        let (message, remedy) = match facts.obstacles() {
-            reasons if reasons.is_empty() => (String::new(), ADD_STANDBY.to_owned()),
-            reasons => (format!(" ({reasons})"), format!("fix that on one of these hosts, or {ADD_STANDBY}")),
-        };
-        let message = format!("No other host can serve share '{}'{message}", volume.name);
-        return Err(CommandError::new(ErrorCode::WrongState, message, remedy));
+        return Err(facts.lacks_standby(format!("No other host can serve share '{}'", volume.name)));
     };
     if let Some(obstacle) = facts.obstacle(successor) {
         let message = format!("{} cannot serve share '{}' ({obstacle})", facts.host(successor), volume.name);
@@ -69,13 +65,14 @@ pub(super) fn admit(
 }
 
 /// The state would advise an unmap, which removes all users of the share.
-fn check_owns_none(state: &State, sdc: SdcId) -> Result<(), CommandError> {
+fn check_owns_none(state: &State, client: &Sdc) -> Result<(), CommandError> {
+    let sdc = client.id;
     let owned = state.volumes.shares().filter(|(_, share)| share.owner == Some(sdc) && !share.users.contains_key(&sdc));
     let names = named(owned.map(|(volume, _)| &volume.name));
     if names.is_empty() {
         return Ok(());
     }
-    let message = format!("{} serves the shares {names} to other hosts", state.client_title(sdc));
+    let message = format!("SDC {} serves the shares {names} to other hosts", client_name(client));
     Err(CommandError::new(ErrorCode::SdcHasMappings, message, "run `scli share hand-over VOLUME` for each"))
 }
 
@@ -159,8 +156,18 @@ impl<'a> ShareFacts<'a> {
         let runners = self.state.job_runners.iter().copied().filter(|sdc| self.share.active_user(*sdc).is_none());
         let hosts = self.share.active_users().map(|(sdc, _)| sdc).chain(runners);
         let others = hosts.filter(|sdc| self.share.owner != Some(*sdc));
-        let reasons = others.filter_map(|sdc| Some(format!("{}: {}", self.host(sdc), self.obstacle(sdc)?)));
+        let reasons =
+            others.filter_map(|sdc| Some(format!("{}: {}", self.host(sdc), self.obstacle(sdc).or(self.failure(sdc))?)));
         Vec::from_iter(reasons.take(NAMED_MAX)).join("; ")
+    }
+
+    /// A refusal, with the reasons of the hosts that might have been standbys.
+    pub(crate) fn lacks_standby(&self, message: String) -> CommandError {
+        let (message, remedy) = match self.obstacles() {
+            reasons if reasons.is_empty() => (message, ADD_STANDBY.to_owned()),
+            reasons => (format!("{message} ({reasons})"), format!("fix that on one of these hosts, or {ADD_STANDBY}")),
+        };
+        CommandError::new(ErrorCode::WrongState, message, remedy)
     }
 
     pub(crate) fn describe(&self, trouble: Trouble<'_>) -> String {

@@ -22,7 +22,8 @@ const LOSS_SHOWN_MS: u64 = 600_000;
 #[derive(Clone, Debug, Default)]
 pub struct ShareReports {
     reports: BTreeMap<SdcId, (Nanos, ShareReport)>,
-    failed_at: BTreeMap<(VolumeId, SdcId), Nanos>,
+    /// With the reason, if the client has given one.
+    failed_at: BTreeMap<(VolumeId, SdcId), (Nanos, Option<String>)>,
     /// When each share was first seen with its version.
     changed_at: BTreeMap<(VolumeId, Revision), Nanos>,
     unserved_since: BTreeMap<VolumeId, Nanos>,
@@ -56,15 +57,17 @@ impl Observed {
             facts.share.owner.into_iter().for_each(|owner| next.note_appointment(owner));
             let Some(trouble) = facts.trouble() else { continue };
             next.unserved_since.insert(id, self.shares.unserved_since.get(&id).copied().unwrap_or(now));
-            if let Trouble::Failed(owner, _) | Trouble::CutOff(owner) = trouble {
-                next.failed_at.insert((id, owner), now);
-            }
+            match trouble {
+                Trouble::Failed(owner, reason) => next.failed_at.insert((id, owner), (now, Some(reason.to_owned()))),
+                Trouble::CutOff(owner) => next.failed_at.insert((id, owner), (now, None)),
+                _ => continue,
+            };
         }
         let ShareReports { mut reports, mut failed_at, .. } = std::mem::take(&mut self.shares);
         if reports.len() > state.sdcs().len() {
             reports.retain(|sdc, _| state.sdcs().contains_key(sdc));
         }
-        failed_at.retain(|_, at| now.ms_since(*at) < AVOIDED_MS);
+        failed_at.retain(|_, (at, _)| now.ms_since(*at) < AVOIDED_MS);
         failed_at.append(&mut next.failed_at);
         self.shares = ShareReports { reports, failed_at, ..next };
     }
@@ -142,6 +145,11 @@ impl<'a> ShareFacts<'a> {
 
     pub(crate) fn has_failed(&self, sdc: SdcId) -> bool {
         self.observed.shares.failed_at.contains_key(&(self.volume.id, sdc))
+    }
+
+    /// Why a client has recently failed to start the share.
+    pub(crate) fn failure(&self, sdc: SdcId) -> Option<&'a str> {
+        self.observed.shares.failed_at.get(&(self.volume.id, sdc))?.1.as_deref()
     }
 
     fn owned_count(&self, sdc: SdcId) -> usize {

@@ -149,7 +149,8 @@ async fn open_lease_file(order: &Order, device: &Device, size_bytes: &mut u64) -
                 *size_bytes = device.size_bytes;
             }
             Err(error) if error.kind() == ErrorKind::StorageFull => bail!(
-                "its file system has no space for the share's records: enlarge it with `scli volume resize {}`",
+                "its file system has no space for the share's records: enlarge it with `scli volume resize {} --size SIZE`, or \
+                 use it with access=one and delete some files",
                 order.name
             ),
             opened => return opened.context("cannot write the share's records"),

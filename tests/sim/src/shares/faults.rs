@@ -160,6 +160,10 @@ impl Scenario<'_> {
                 } else {
                     self.set_ganesha(owner, Ganesha::FailsToStart);
                     self.break_server(owner, false);
+                    self.wait("the failed host is not reported", |own| {
+                        let alerts = own.world.view().map(|view| view.alerts).unwrap_or_default();
+                        alerts.iter().any(|alert| alert.code == "share_standby_failed")
+                    })?;
                 }
                 // The standbys may have failed a moment ago themselves.
                 return self.await_service(2 * SLOW_FAILOVER, None);

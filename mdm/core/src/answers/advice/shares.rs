@@ -1,10 +1,9 @@
 //! What the stop of data clients means for shares.
 
 use mdm_api::advice::Finding;
-use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::error::CommandError;
 
 use super::Asked;
-use crate::answers::shares::ADD_STANDBY;
 use crate::observed::shares::ShareFacts;
 use crate::replicated::names::named;
 
@@ -25,15 +24,10 @@ impl Asked<'_> {
         let is_stranded = |own: &ShareFacts<'_>| {
             own.standbys().iter().all(|standby| self.parts.clients.contains(standby) || own.has_failed(*standby))
         };
-        let names = named(self.displaced_shares().filter(is_stranded).map(|own| &own.volume.name));
-        if names.is_empty() {
-            return Ok(());
-        }
-        Err(CommandError::new(
-            ErrorCode::WrongState,
-            format!("No other host can serve the shares {names}"),
-            ADD_STANDBY,
-        ))
+        let stranded = Vec::from_iter(self.displaced_shares().filter(is_stranded));
+        let Some(first) = stranded.first() else { return Ok(()) };
+        let names = named(stranded.iter().map(|own| &own.volume.name));
+        Err(first.lacks_standby(format!("No other host can serve the shares {names}")))
     }
 
     pub(super) fn moving_shares(&self) -> Option<Finding> {

@@ -173,6 +173,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(recovery::check(facts));
     let mut manual = paths::check(state, view);
     manual.extend(file_systems::check(facts));
+    manual.extend(shares::failed_standbys(facts));
     manual.extend(shares::lost_locks(facts));
     manual.extend(shares::limited_owners(facts));
     manual.extend(daemons::upkeep(state, view));

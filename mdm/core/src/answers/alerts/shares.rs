@@ -57,6 +57,17 @@ fn unreachable(facts: &Facts<'_>, share: ShareFacts<'_>) -> Option<Problem> {
     ))
 }
 
+/// The share is served again, but a host that has tried it could not. It would fail in a failover, too.
+pub(super) fn failed_standbys(facts: &Facts<'_>) -> Vec<Alert> {
+    let alerts = facts.shares().filter(|share| share.trouble().is_none()).filter_map(|share| {
+        let (sdc, reason) = share.standbys().into_iter().find_map(|sdc| Some((sdc, share.failure(sdc)?)))?;
+        let message = format!("{} could not serve the share: {}", share.host(sdc), printable(reason));
+        let remedy = format!("fix that, and test it with `scli share hand-over {} --sdc {sdc}`", share.volume.name);
+        Some(alert(Warning, "share_standby_failed", format!("volume {}", share.volume.name), message, remedy))
+    });
+    alerts.collect()
+}
+
 /// One alert for each host whose NFS server has a known fault.
 pub(super) fn limited_owners(facts: &Facts<'_>) -> Vec<Alert> {
     let mut by_owner = BTreeMap::<_, Vec<_>>::new();
@@ -81,7 +92,7 @@ pub(super) fn lost_locks(facts: &Facts<'_>) -> Vec<Alert> {
         let volume = &state.volumes().get(&volume).filter(|volume| !volume.is_removed())?.name;
         let host = client_name(state.sdcs().get(&sdc)?);
         let message = format!(
-            "SDC {host} has lost any locks that it held on the share, probably because it was away for 30 s. Another host may \
+            "SDC {host} has lost any locks that it held on the share, as happens when it is away for 30 s. Another host may \
              have taken them"
         );
         let remedy = format!("restart the containers on {host} that lock files there; they get I/O errors on those files");
