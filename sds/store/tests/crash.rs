@@ -32,6 +32,7 @@ fn open_images(run: fn(u64, u64, Options) -> u64) {
     for seed in first..first + seeds {
         println!("seed {seed}, {images} images so far");
         images += run(seed, steps, options_of(seed));
+        println!("seed {seed}: trace {:08x}", support::trace::take());
         if images >= number("STORE_IMAGES", u64::MAX) {
             println!("seeds {first} to {seed}");
             break;

@@ -26,6 +26,7 @@ use sds_store::store::{Options, Store};
 pub mod compare;
 pub mod model;
 pub mod scene;
+pub mod trace;
 pub mod world;
 
 type Block = Arc<[u8; 4096]>;
@@ -333,6 +334,7 @@ impl Machine {
             self.store.end_slice();
         }
         for action in out.drain(..) {
+            trace::note(&action);
             match action {
                 Action::Disk(request) => self.disk.submit(request),
                 Action::Pack(task) => self.tasks.push_back(task),
