@@ -79,6 +79,9 @@ pub enum Answer {
     Changed(Vec<(u64, BlockMap)>),
 }
 
+/// What comes of a request at first: `None` if it is answered later.
+pub(crate) type Accepted = Result<Option<Answer>, StoreError>;
+
 /// What a store wants done or known.
 #[derive(Clone, Debug)]
 pub enum Action {

@@ -1,22 +1,25 @@
 //! One layer of a chunk, as it is in memory while the store is open.
 //!
 //! The resident part is small, since there is one for every chunk on the device: where its data is and how old, without
-//! the checksums ([`crate::checksum_cache`]). What goes on with a layer is kept apart and only while something does.
+//! the checksums (the table caches those). What goes on with a layer is kept apart and only while something does.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, SnapSeq, Version};
 use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
-use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, LayerKey};
+use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, CHUNK_BLOCKS, LayerKey};
 use sds_api::merge::{LayerMaps, segment_space};
 
 use crate::journal::record::NO_AU;
 use crate::meta::page::ChunkRecord;
 use crate::pack::record::{Pack, plain_blocks};
-use crate::placement::Placement;
+use crate::placement::{DataPlace, Placement};
 use crate::sparse::loose::{Address, LooseBlocks};
 use sds_api::blockmap::BlockMap;
+
+/// The checksums of one layer; 0 for blocks without data.
+pub type BlockChecksums = [u32; CHUNK_BLOCKS as usize];
 
 /// A good copy of a block whose place is bad.
 #[derive(Clone, Debug)]
@@ -59,6 +62,9 @@ impl Pending {
 
 /// Bytes of memory that a layer takes for the first entry that is pending: mostly it is the only one.
 pub(crate) const PENDING_BYTES: usize = size_of::<Active>() + 4 * size_of::<Pending>() + 32;
+
+/// The same for an open merge.
+pub(crate) const OPEN_MERGE_BYTES: usize = 96;
 
 /// What goes on with a layer.
 #[derive(Default)]
@@ -140,7 +146,7 @@ pub(crate) struct Layer {
     pub(crate) changes: u32,
     /// True if there is anything in the data area: only then it goes into a page.
     pub(crate) recorded: bool,
-    /// The units that would count as written of a reservation, one bit each; for [`crate::reservations`].
+    /// The units that would count as written of a reservation, one bit each.
     pub(crate) thick_units: u16,
     active: Option<Box<Active>>,
 }
@@ -339,6 +345,17 @@ impl Layer {
     /// The units that it has, with its containers.
     pub(crate) fn units(&self) -> impl Iterator<Item = u32> + '_ {
         self.aus.iter().copied().filter(|au| *au != NO_AU).chain(self.pack().into_iter().flat_map(Pack::units))
+    }
+
+    /// All that it has in the data area.
+    pub(crate) fn places(&self) -> impl Iterator<Item = DataPlace> + '_ {
+        self.units().map(DataPlace::Unit).chain(self.loose().addresses().map(DataPlace::Loose))
+    }
+
+    /// The units that it keeps, and those that its pending writes lie in; one bit each.
+    pub(crate) fn units_with_pending(&self) -> u16 {
+        let writes = self.pending().filter(|pending| pending.writes());
+        writes.fold(self.units_kept(), |mask, pending| mask | units_of(pending.blocks))
     }
 
     /// The units that writing these blocks needs and that the layer neither has nor was promised.

@@ -25,70 +25,47 @@
 //!
 //! Lists and removals follow the amount of stored data, so they are done in slices: `slice`, `backpressure`.
 //!
+//! The code has five floors, and each imports only from those below it:
+//!
+//! ```text
+//! open/  store/         events in, actions out; the only callers of tasks
+//! tasks/                each owns its queue; none calls another
+//! state/                the rules that concern more than one owner
+//! table/  space/  log/  the three owners, with private fields; none knows another
+//! all other modules     formats and plain values
+//! ```
+//!
 //! Memory: about 240 bytes for each chunk layer with data, a cache of their checksums, 48 bytes for each frame in the
 //! ring, the headers of the entries in it, and the payload of those that wait to be applied up to a cap.
 
 pub mod action;
-mod alloc;
-mod append;
-mod apply;
-mod apply_queue;
-mod backpressure;
 mod bit_set;
 pub mod change_log;
-mod changed;
-mod checkpoint;
-mod checksum_cache;
-mod cold_read;
-mod compaction;
 pub mod content;
-mod control;
 pub mod counters;
-mod digest;
-mod direct;
-mod discard;
-mod entry_log;
+mod entries;
 pub mod error;
 pub mod event;
-pub mod fast_read;
-mod fetch;
 pub mod format;
-mod frames;
-mod gains;
-mod group_index;
-mod index;
-mod install;
 pub mod io;
 pub mod journal;
-mod kept_sources;
 mod layer;
-mod layers;
 pub mod layout;
 pub mod limits;
-mod listing;
-mod merge;
+mod log;
 pub mod meta;
 pub mod mutants;
 pub mod open;
-mod operations;
+mod options;
 pub mod pack;
-mod packing;
-mod parts;
-mod pg;
 mod placement;
-mod read;
-mod read_retry;
 pub mod recovered;
-mod relocation;
-mod removal;
-mod repair;
-mod replay;
-mod reservations;
-mod resolve;
-mod scrub;
-mod slice;
-mod slot_table;
+mod space;
 pub mod sparse;
+mod state;
 pub mod store;
 pub mod superblock;
-mod upgrade;
+mod table;
+mod tasks;
+
+pub use tasks::fast_read;

@@ -13,14 +13,16 @@
 //! After a failed write or flush, a cache may return data that it will never write to the medium. A new flush does not help. So the
 //! frames that were not known to be durable are written again. All other unflushed data is written again by the replay.
 
+mod changes;
+mod finish;
 mod reader;
+mod replay;
 
 use std::ops::Range;
 
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
 use mdm_api::mutants::{self, Mutant};
 
-use crate::change_log::reading::LogReader;
 use crate::error::OpenError;
 use crate::io::{DiskDone, DiskError, DiskOp, DiskRequest, IoClass, OpId};
 use crate::journal::scan::{EndVerdict, Scanned, Scanner};
@@ -31,11 +33,14 @@ use crate::layout::{
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use crate::meta::page::{Kind, LocationRef, decode_page, decode_refs, is_current};
 use crate::mutants::StoreMutant;
+use crate::open::changes::LogReader;
+use crate::open::finish::Finish;
+use crate::open::reader::{Parts, Reader, block_at};
+use crate::open::replay::{Replay, load_changes, load_record, replay_frame};
+use crate::options::Options;
 use crate::recovered::{Recovered, Suspicion, Verdict};
-use crate::replay::{Finish, Replay};
-use crate::store::{Options, Store};
+use crate::store::Store;
 use crate::superblock::{Copy, FORMAT_VERSION, SUPER_MAGIC, SuperBlock, quorum};
-use reader::{Parts, Reader, block_at};
 
 /// What the opener is told about the device.
 #[derive(Clone, Copy, Debug, Default)]
@@ -227,9 +232,9 @@ impl Opener {
             return Ok(Some(PAGE_COST));
         }
         if let (Phase::Changes(reader), Some(store)) = (&mut self.phase, &mut self.store)
-            && let Some(block) = reader.next(store.super_block.salt, &mut store.change_log)
+            && let Some(block) = store.load(|state| reader.next(state.super_block.salt, &mut state.table))
         {
-            self.sound &= store.load_changes(&block);
+            self.sound &= store.load(|state| load_changes(state, &block));
             return Ok(Some(PAGE_COST));
         }
         if self.has_frames {
@@ -240,7 +245,7 @@ impl Opener {
             return Ok(Some(RANGE_COST));
         }
         if let (Phase::Finish(_), Some(store)) = (&self.phase, &mut self.store)
-            && self.finish.advance(store, &mut self.replay)
+            && store.load(|state| self.finish.advance(state, &mut self.replay))
         {
             return Ok(Some(1));
         }
@@ -315,7 +320,7 @@ impl Opener {
     }
 
     fn geometry(&self) -> Geometry {
-        self.store.as_ref().expect("chosen before").super_block.geometry
+        self.store.as_ref().expect("chosen before").super_block().geometry
     }
 
     /// Neither super block whose place is known is good. The second stands behind the journal: looked for where it would be
@@ -354,7 +359,7 @@ impl Opener {
                     return Ok(());
                 }
                 let store = self.choose()?;
-                let (geometry, root) = (store.super_block.geometry, store.super_block.checkpoint);
+                let (geometry, root) = (store.super_block().geometry, store.super_block().checkpoint);
                 self.store = Some(store);
                 self.phase = Phase::Root(Vec::new());
                 if root.generation > 0 {
@@ -367,7 +372,7 @@ impl Opener {
                 self.reader.want(self.geometry().page_location(0, 0), 2 * PAGE * self.page_end);
             }
             Phase::Pages => {
-                let reader = LogReader::new(self.store().expect("chosen before").change_log.durable());
+                let reader = LogReader::new(self.store().expect("chosen before").state().table.change_log().durable());
                 reader
                     .ranges(&self.geometry())
                     .into_iter()
@@ -377,9 +382,9 @@ impl Opener {
             Phase::Changes(reader) => {
                 self.lost_pages += reader.lost;
                 // After a short journal, earlier releases took copies before they had corrected that position.
-                let is_exact = |store: &&Store| store.has_format_3 || !store.super_block.suspect;
+                let is_exact = |store: &&Store| store.state().has_format_3() || !store.super_block().suspect;
                 let whole = self.store.as_ref().filter(is_exact).filter(|_| self.lost_pages == 0);
-                self.replay.recorded_before = whole.map_or(0, |store| store.super_block.checkpoint.durable);
+                self.replay.recorded_before = whole.map_or(0, |store| store.super_block().checkpoint.durable);
                 self.begin_ring();
             }
             Phase::Ring(scanner) => self.phase = Phase::Finish(scanner),
@@ -445,7 +450,8 @@ impl Opener {
 
     fn load_root(&mut self, bytes: &[u8]) {
         let store = self.store.as_mut().expect("chosen before");
-        let (geometry, root, salt) = (store.super_block.geometry, store.super_block.checkpoint, store.super_block.salt);
+        let (geometry, root, salt) =
+            (store.super_block().geometry, store.super_block().checkpoint, store.super_block().salt);
         self.phase = Phase::Directory;
         if root.generation == 0 {
             return;
@@ -458,7 +464,7 @@ impl Opener {
         self.directory = decode_refs(bytes);
         self.directory.truncate(geometry.directory_count as usize);
         for (block, reference) in self.directory.iter().enumerate() {
-            store.meta.load_directory(block, *reference);
+            store.load(|state| state.table.load_directory(block, *reference));
             if reference.generation > 0 {
                 self.reader.want(geometry.directory_location(block as u64, reference.location), PAGE);
             }
@@ -471,14 +477,14 @@ impl Opener {
         let block = (offset - geometry.directory_offset) / PAGE / 2;
         let reference = self.directory[block as usize];
         let bytes = block_at(offset, parts, offset, PAGE).unwrap_or_default();
-        if !is_current(&bytes, Kind::Directory, store.super_block.salt, block, &reference) {
+        if !is_current(&bytes, Kind::Directory, store.super_block().salt, block, &reference) {
             self.lost_pages += PAGES_PER_DIRECTORY.min(geometry.page_count - block * PAGES_PER_DIRECTORY);
             return;
         }
         for (index, reference) in decode_refs(&bytes).into_iter().take(PAGES_PER_DIRECTORY as usize).enumerate() {
             let page = block * PAGES_PER_DIRECTORY + index as u64;
             if reference.generation > 0 && page < geometry.page_count {
-                store.meta.load_page(page as usize, reference);
+                store.load(|state| state.table.load_page(page as usize, reference));
                 self.page_end = self.page_end.max(page + 1);
             }
         }
@@ -487,13 +493,13 @@ impl Opener {
     fn take_page(&mut self, page: u64) {
         let geometry = self.geometry();
         let store = self.store.as_mut().expect("chosen before");
-        let reference = store.meta.page(page as u32);
+        let reference = store.state().table.meta().page(page as u32);
         if reference.generation == 0 {
             return;
         }
         let place = geometry.page_location(page, reference.location);
         let mut bytes = block_at(self.pages.0, &self.pages.1, place, PAGE).unwrap_or_default();
-        let mut current = is_current(&bytes, Kind::Page, store.super_block.salt, page, &reference);
+        let mut current = is_current(&bytes, Kind::Page, store.super_block().salt, page, &reference);
         if !current && mutants::is_on(Mutant::StaleMetadataCopy) {
             let older = geometry.page_location(page, 1 - reference.location);
             bytes = block_at(self.pages.0, &self.pages.1, older, PAGE).unwrap_or_default();
@@ -501,23 +507,23 @@ impl Opener {
         }
         let Some(records) = current.then(|| decode_page(&bytes)).flatten() else {
             self.lost_pages += 1;
-            store.touch_page(page as u32);
+            store.load(|state| state.table.touch_page(page as u32));
             return;
         };
         for (index, record) in records.into_iter().enumerate() {
             let slot = page * RECORDS_PER_PAGE + index as u64;
             if let Some(record) = record {
-                self.sound &= store.load_record(slot as u32, record, &mut self.replay);
+                self.sound &= store.load(|state| load_record(state, slot as u32, record, &mut self.replay));
             }
         }
     }
 
     fn begin_ring(&mut self) {
         let store = self.store.as_mut().expect("chosen before");
-
-        let (geometry, root, salt) = (store.super_block.geometry, store.super_block.checkpoint, store.super_block.salt);
+        let (geometry, root, salt) =
+            (store.super_block().geometry, store.super_block().checkpoint, store.super_block().salt);
         let mut scanner = Scanner::new(geometry.journal_bytes, salt, root.tail, root.tail_chain, root.tail_incarnation);
-        scanner.goes_on(store.super_block.resumed_at, store.super_block.open_count);
+        scanner.goes_on(store.super_block().resumed_at, store.super_block().open_count);
         scanner.ignores_chain = self.parameters.options.has(StoreMutant::IgnoreChain);
         self.phase = Phase::Ring(Box::new(scanner));
         for (offset, length) in geometry.ring_pieces(root.tail, geometry.journal_bytes) {
@@ -533,7 +539,7 @@ impl Opener {
             Scanned::Frame(frame) => {
                 let lsn = frame.head.lsn;
                 let cost = RECORD_COST * (1 + frame.records.len() as u64);
-                if !store.replay_frame(frame, &mut self.replay) && self.contradiction.is_none() {
+                if !store.load(|state| replay_frame(state, frame, &mut self.replay)) && self.contradiction.is_none() {
                     self.contradiction = Some(lsn);
                 }
                 Ok(cost)
@@ -552,10 +558,8 @@ impl Opener {
         let store = self.store.as_mut().expect("chosen before");
         self.sound &= self.finish.is_sound;
         let twice = self.replay.twice;
-        let block = &mut store.super_block;
+        let mut block = *store.super_block();
         let known = block.checkpoint.durable;
-        // A new copy before `known` would pass as recorded.
-        store.has_pages_ahead |= end.lsn < known;
         let unconfirmed = scanner.unconfirmed_from(known.max(block.resumed_at));
         let contradiction = self.contradiction.or((!self.sound).then_some(end.lsn));
         let why = match end.verdict {
@@ -581,8 +585,14 @@ impl Opener {
         block.open_count += 1;
         block.resumed_at = end.lsn;
         block.sequence = self.newest + 1;
-        let incarnation = block.open_count;
-        store.journal.resume(end, incarnation);
+        store.load(|state| {
+            state.super_block = block;
+            state.log.resume(end, block.open_count);
+            // A new copy before `known` would pass as recorded.
+            if end.lsn < known {
+                state.demand.note_pages_ahead();
+            }
+        });
         if mutants::is_on(Mutant::OpenWithoutFlush) {
             self.phase = Phase::WriteFirst;
             self.write_supers(0, out);
@@ -616,8 +626,8 @@ impl Opener {
 
     fn write_supers(&mut self, first: usize, out: &mut Vec<DiskRequest>) {
         let store = self.store.as_ref().expect("chosen before");
-        let bytes = store.super_block.encode().freeze();
-        let offsets = store.super_block.geometry.super_offsets;
+        let bytes = store.super_block().encode().freeze();
+        let offsets = store.super_block().geometry.super_offsets;
         for offset in &offsets[first..first + 2] {
             let id = self.next_op();
             let op = DiskOp::Write { offset: *offset, buffers: vec![bytes.clone()], durable: true };
@@ -661,9 +671,9 @@ impl Opener {
             return Ok(None);
         }
         let mut store = self.store.take().expect("chosen before");
-        store.operations.next_op = self.reader.next_op;
+        store.begin_running(self.reader.next_op);
         let pgs = std::mem::take(&mut self.finish.groups).into_values().collect();
-        let recovered = Recovered { verdict: self.verdict, open_count: store.super_block.open_count, pgs };
+        let recovered = Recovered { verdict: self.verdict, open_count: store.super_block().open_count, pgs };
         Ok(Some(Opened { store, recovered }))
     }
 }

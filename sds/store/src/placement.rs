@@ -8,6 +8,14 @@ use crate::journal::record::NO_AU;
 use crate::pack::record::Pack;
 use crate::sparse::loose::{Address, LooseBlocks};
 
+/// What has one owner in the data area.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DataPlace {
+    Unit(u32),
+    /// A block of a shared unit.
+    Loose(Address),
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Placement {
     pub(crate) maps: LayerMaps,

@@ -447,3 +447,25 @@ impl<I> Journal<I> {
         in_flight.chain(building).collect()
     }
 }
+
+/// Cuts a list of buffers after so many bytes, without copying.
+pub(crate) fn split_buffers(buffers: Vec<Bytes>, at: u64) -> (Vec<Bytes>, Vec<Bytes>) {
+    let total: usize = buffers.iter().map(Bytes::len).sum();
+    if total as u64 <= at {
+        return (buffers, Vec::new());
+    }
+    let (mut first, mut second, mut left) = (Vec::new(), Vec::new(), at as usize);
+    for mut buffer in buffers {
+        if left == 0 {
+            second.push(buffer);
+        } else if buffer.len() <= left {
+            left -= buffer.len();
+            first.push(buffer);
+        } else {
+            first.push(buffer.split_to(left));
+            second.push(buffer);
+            left = 0;
+        }
+    }
+    (first, second)
+}

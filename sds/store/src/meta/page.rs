@@ -12,14 +12,14 @@ use sds_api::buf::AlignedBuf;
 use sds_api::checksum::{crc32c, crc32c_append};
 use sds_api::entry::{get_layer, get_pg, get_version, put_layer, put_pg, put_version};
 
-use crate::checksum_cache::BlockChecksums;
+use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
+
 use crate::journal::record::NO_AU;
-use crate::layer::Layer;
+use crate::layer::{BlockChecksums, Layer};
 use crate::layout::RECORDS_PER_PAGE;
 use crate::limits::PAGE_BYTES;
 use crate::pack::record::{PLACES_BYTES, Pack, plain_blocks};
 use crate::sparse::loose::LooseBlocks;
-use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
 
 /// The first bytes of every block of metadata.
 pub const META_MAGIC: u32 = u32::from_le_bytes(*b"ASMP");

@@ -6,17 +6,17 @@
 //!
 //! Always true (I43): a pack is never written after the record that names it, and changes no version, map or checksum of its layer.
 //!
-//! Nothing here knows the store. `Packer` decides, and `packing.rs` reads and installs for it.
+//! Nothing here knows the store. Its task for packing chooses the layers.
 
 pub(crate) mod cache;
 pub mod codec;
-pub(crate) mod copies;
+
 pub mod estimate;
-pub(crate) mod packer;
+
 pub mod record;
 pub(crate) mod schedule;
 pub mod sizes;
 
 pub use codec::{PackDone, PackTask};
-pub(crate) use packer::Packer;
+
 pub use schedule::Packing;

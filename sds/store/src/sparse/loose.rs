@@ -5,8 +5,8 @@ use sds_api::block::{AU_BLOCKS, CHUNK_AUS};
 use sds_api::blockmap::BlockMap;
 use sds_api::merge::SPARSE_BLOCKS_MAX;
 
-use crate::checksum_cache::BlockChecksums;
 use crate::journal::record::NO_AU;
+use crate::layer::BlockChecksums;
 use crate::layout::Geometry;
 
 /// Bytes of an address in the journal.

@@ -6,5 +6,3 @@
 //! Always true: a segment has a unit or loose blocks, never both. A segment with loose blocks has no cold ones.
 
 pub mod loose;
-pub(crate) mod repack;
-pub(crate) mod shared_units;

@@ -1,0 +1,125 @@
+//! What dropping a layer, or merging it with older ones, would free. This reads only the index.
+
+use mdm_api::epoch::SnapSeq;
+use mdm_api::gain::Gain;
+use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, LayerKey};
+use sds_api::blockmap::BlockMap;
+use sds_api::merge::{LayerMaps, MergeRoom, segment_space};
+
+use crate::journal::record::NO_AU;
+use crate::layer::{Effect, Layer};
+use crate::state::State;
+
+/// The most layers of a chunk that are visited for one of them (I45).
+const DEPTH_MAX: usize = 4096;
+
+/// What decides the space of a layer, or of several merged ones.
+#[derive(Clone, Copy, Default)]
+struct Shape {
+    maps: LayerMaps,
+    /// The blocks that are in units of their own segments.
+    in_units: BlockMap,
+    cold: BlockMap,
+    cold_bytes: i64,
+}
+
+fn segments(blocks: BlockMap) -> [u16; CHUNK_AUS] {
+    let bytes = blocks.to_bytes();
+    std::array::from_fn(|segment| u16::from_le_bytes([bytes[2 * segment], bytes[2 * segment + 1]]))
+}
+
+fn whole_segments(is_meant: impl Fn(usize) -> bool) -> BlockMap {
+    BlockMap::from_bytes(std::array::from_fn(|byte| if is_meant(byte / 2) { u8::MAX } else { 0 }))
+}
+
+impl Shape {
+    /// Writes and trims count before they are applied.
+    fn of(layer: &Layer) -> Self {
+        let mut maps = layer.maps();
+        for pending in layer.pending().filter(|pending| pending.effect != Effect::Merge) {
+            let mut change = LayerMaps::default();
+            if pending.writes() { &mut change.present } else { &mut change.zeroed }.insert_range(pending.blocks);
+            maps = change.over(maps);
+        }
+        Self {
+            maps,
+            in_units: layer.plain().intersection(whole_segments(|segment| layer.aus[segment] != NO_AU)),
+            cold: layer.cold(),
+            cold_bytes: layer.pack().map_or(0, |pack| pack.units().count() * AU_BYTES) as i64,
+        }
+    }
+
+    /// Loose blocks that replace compressed ones are expected to compress as well as those did.
+    fn over(self, older: Self) -> Self {
+        let loose = self.maps.present.difference(self.in_units).difference(self.cold);
+        let cold = older.cold.difference(self.maps.hidden().difference(loose));
+        let cold_bytes = older.cold_bytes * i64::from(cold.count()) / i64::from(older.cold.count().max(1));
+        Self {
+            maps: self.maps.over(older.maps),
+            in_units: older.in_units.difference(self.maps.hidden()).union(self.in_units),
+            cold: cold.union(self.cold),
+            cold_bytes: cold_bytes + self.cold_bytes,
+        }
+    }
+
+    /// True if its merge with an older layer would decompress data, and the device has no room for that.
+    fn waits_for_room(self, older: Self, room: MergeRoom) -> bool {
+        let are_packed = [older, self].map(|shape| !shape.cold.is_empty());
+        are_packed.contains(&true)
+            && !room.allows_growth(CHUNK_AUS as u64, are_packed)
+            && self.maps.grows(older.maps, are_packed)
+    }
+
+    /// What it takes if it is not merged with the layers that hide these blocks.
+    fn taken_under(self, hidden: BlockMap) -> Gain {
+        let maps = LayerMaps { zeroed: self.maps.freeable(hidden, !self.cold.is_empty()), ..LayerMaps::default() };
+        Self { maps, ..Self::default() }.over(self).taken(true)
+    }
+
+    /// `is_lowest`: no layer is below it, so it is dropped if it has no data.
+    fn taken(self, is_lowest: bool) -> Gain {
+        let plain = segments(self.maps.present.difference(self.cold));
+        let blocks = plain.into_iter().zip(segments(self.in_units)).map(|(plain, in_unit)| {
+            if plain & in_unit == 0 { segment_space(plain.count_ones() as u16) } else { AU_BLOCKS }
+        });
+        Gain {
+            bytes: i64::from(blocks.sum::<u16>()) * BLOCK_BYTES as i64 + self.cold_bytes,
+            records: i64::from(!is_lowest || !self.maps.present.is_empty()),
+        }
+    }
+}
+
+/// Calls `note` with each layer that this one forms a [`mdm_api::gain::LayerPair`] with, and the gain of that pair.
+pub(crate) fn layer_gains(state: &State, key: LayerKey, room: MergeRoom, mut note: impl FnMut(SnapSeq, Gain)) {
+    let Some(own) = state.table.get(&key).map(Shape::of) else { return };
+    let taken = own.taken(false);
+    note(key.snap_seq, taken);
+    let hidden = own.maps.hidden();
+    let is_thick = state.space.reservations().covers(key);
+    let touched = whole_segments(|segment| is_thick || hidden.touches_au(segment));
+    let is_seen = state.branches.seen_from(key);
+    let older = state.table.layers().through(key).take(DEPTH_MAX).skip(1);
+    let mut older = older.filter(|layer| is_seen(layer.key.snap_seq)).peekable();
+    let (mut below, mut noted) = (Shape::default(), Gain::default());
+    let mut stays_apart = false;
+    while let Some(layer) = older.next() {
+        let (shape, between) = (Shape::of(layer), below.maps.hidden());
+        stays_apart = stays_apart || !is_thick && own.over(below).waits_for_room(shape, room);
+        below = below.over(shape);
+        let is_lowest = older.peek().is_none();
+        let merged = own.over(below);
+        // What moves into the layer of a thick volume takes space that is reserved already.
+        let growth = if is_thick { Gain::default() } else { merged.taken(is_lowest) - taken };
+        let gain = if stays_apart {
+            noted + shape.taken_under(between) - shape.taken_under(between.union(hidden))
+        } else {
+            below.taken(is_lowest) - growth
+        };
+        note(layer.key.snap_seq, gain - noted);
+        noted = gain;
+        // Layers further down can change only whether an empty result is dropped.
+        if touched.is_within(&below.maps.hidden()) && !merged.maps.present.is_empty() {
+            break;
+        }
+    }
+}
