@@ -40,6 +40,7 @@
 
 pub mod action;
 mod bit_set;
+mod census;
 pub mod change_log;
 pub mod content;
 pub mod counters;

@@ -671,7 +671,7 @@ impl Opener {
             return Ok(None);
         }
         let mut store = self.store.take().expect("chosen before");
-        store.begin_running(self.reader.next_op);
+        store.begin_running(self.reader.next_op, self.sound && self.contradiction.is_none() && self.replay.twice == 0);
         let pgs = std::mem::take(&mut self.finish.groups).into_values().collect();
         let recovered = Recovered { verdict: self.verdict, open_count: store.super_block().open_count, pgs };
         Ok(Some(Opened { store, recovered }))

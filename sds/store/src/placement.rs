@@ -64,6 +64,11 @@ impl Placement {
         }
     }
 
+    /// All that it has in the data area.
+    pub(crate) fn places(&self) -> impl Iterator<Item = DataPlace> {
+        self.units().map(DataPlace::Unit).chain(self.loose.addresses().map(DataPlace::Loose))
+    }
+
     /// Its own units, with its containers.
     pub(crate) fn units(&self) -> impl Iterator<Item = u32> {
         self.aus.iter().copied().filter(|unit| *unit != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))

@@ -10,7 +10,7 @@ pub mod frame;
 pub mod record;
 pub mod scan;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -437,6 +437,18 @@ impl<I> Journal<I> {
     /// The tail of the last checkpoint.
     pub fn tail(&self) -> u64 {
         self.tail
+    }
+
+    /// What the records are that are not durable, with the position of their frame if it has one.
+    pub(crate) fn open_items(&self) -> impl Iterator<Item = (Option<u64>, &I)> {
+        let in_flight =
+            self.in_flight.iter().flat_map(|frame| frame.done.items.iter().map(|item| (Some(frame.done.lsn), item)));
+        in_flight.chain(self.building.iter().flat_map(|frame| &frame.items).map(|item| (None, item)))
+    }
+
+    /// By how many things each frame is needed, if by any.
+    pub(crate) fn needed_frames(&self) -> BTreeMap<u64, u32> {
+        self.frames.iter().filter(|frame| frame.needed > 0).map(|frame| (frame.mark.lsn, frame.needed)).collect()
     }
 
     /// Returns the tokens of all requests that wait for a frame, so that they can be failed after an error.

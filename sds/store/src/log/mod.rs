@@ -8,6 +8,7 @@ mod entries;
 mod entry_log;
 pub(crate) mod frames;
 pub(crate) mod group;
+mod invariants;
 mod queued;
 mod records;
 mod replay;

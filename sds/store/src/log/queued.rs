@@ -6,6 +6,7 @@ use mdm_api::epoch::Seq;
 use mdm_api::ids::PgId;
 use sds_api::store::Token;
 
+use crate::census::Census;
 use crate::entries::{link_bytes_max, record_bytes_max};
 use crate::journal::Journal;
 use crate::journal::record::{Record, encode_entry, encode_link};
@@ -13,6 +14,7 @@ use crate::log::GroupLogs;
 use crate::log::control::Control;
 use crate::log::frames::Item;
 use crate::log::group::LogEntry;
+use crate::placement::DataPlace;
 
 /// A record that waits for its place in the order of its group.
 pub(crate) struct QueuedRecord {
@@ -39,6 +41,14 @@ enum RecordKind {
 }
 
 impl QueuedRecord {
+    pub(super) fn count(&self, census: &mut Census) {
+        match &self.what {
+            RecordKind::Entry { orphans, .. } => census.places.extend(orphans.iter().copied().map(DataPlace::Unit)),
+            RecordKind::Truncate { .. } => census.open_controls += 1,
+            RecordKind::Forget { .. } => {}
+        }
+    }
+
     fn is_ready(&self) -> bool {
         match &self.what {
             RecordKind::Entry { writes_left, .. } => *writes_left == 0,

@@ -88,6 +88,10 @@ impl Meta {
         self.dirty.contains(&page)
     }
 
+    pub(crate) fn dirty(&self) -> impl Iterator<Item = u32> {
+        self.dirty.iter().copied()
+    }
+
     /// Pages that differ from the medium.
     pub fn dirty_pages(&self) -> usize {
         self.dirty.len()

@@ -273,6 +273,23 @@ impl Allocator {
         self.quarantine.back().map_or(0, |(until, _)| *until)
     }
 
+    /// Exactly these units and those in quarantine must be taken, each once.
+    pub(super) fn check_invariants(&self, mut units: Vec<u32>) {
+        assert!(self.quarantine.iter().is_sorted_by_key(|(until, _)| *until), "the quarantine ascends");
+        units.extend(self.quarantine.iter().map(|(_, unit)| *unit));
+        let mut taken = vec![0_u64; self.taken.len()];
+        for unit in &units {
+            let (word, bit) = (&mut taken[*unit as usize / 64], 1 << (unit % 64));
+            assert!(*word & bit == 0, "I19: unit {unit} has two owners");
+            assert!(self.is_taken(*unit), "I19: unit {unit} is free, and has an owner");
+            *word |= bit;
+        }
+        let beyond = self.taken.len() as u64 * 64 - self.count;
+        let count = self.taken.iter().map(|word| u64::from(word.count_ones())).sum::<u64>() - beyond;
+        assert_eq!(count, units.len() as u64, "each taken unit has an owner");
+        assert_eq!(self.free, self.count - count, "the free units");
+    }
+
     /// All units.
     pub fn total(&self) -> u64 {
         self.count

@@ -4,6 +4,7 @@
 //! [`DataArea::free`] alone decides for how long.
 
 pub(crate) mod alloc;
+mod invariants;
 mod reservations;
 pub(crate) mod shared_units;
 

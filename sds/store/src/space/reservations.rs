@@ -65,6 +65,15 @@ impl Reservations {
         }
     }
 
+    /// `written`: the units and the layers of each family.
+    pub(super) fn check_invariants(&self, written: &BTreeMap<FamilyKey, (u64, u64)>) {
+        let known = BTreeMap::from_iter(self.by_family.iter().map(|(key, sum)| (*key, (sum.units, sum.layers))));
+        assert_eq!(known, *written, "I44: what the families have written");
+        let thick = self.thick.iter().filter_map(|family| written.get(family));
+        let total = thick.fold((0, 0), |total, (units, layers)| (total.0 + units, total.1 + layers));
+        assert_eq!((self.total.units, self.total.layers), total, "I44: what thick volumes have written");
+    }
+
     /// Thick volumes write to these layers, and have so many chunks in the groups of this device.
     pub(super) fn set(&mut self, layers: &BTreeSet<FamilyKey>, chunks: u64) {
         self.chunks = chunks;

@@ -92,6 +92,17 @@ impl SharedUnits {
         self.closed[used.count_ones() as usize] += u64::from(used != 0 && (is_closed || !was_filling));
     }
 
+    /// `used`: for each shared unit, the blocks that have an owner.
+    pub(super) fn check_invariants(&self, used: &BTreeMap<u32, u16>) {
+        let mut closed = [0; AU_BLOCKS as usize + 1];
+        for (unit, blocks) in used {
+            assert_eq!(self.used(*unit), *blocks, "I19: the blocks of the shared unit {unit}");
+            closed[blocks.count_ones() as usize] += u64::from(!self.filling.contains_key(unit));
+        }
+        let blocks = used.values().map(|blocks| u64::from(blocks.count_ones())).sum();
+        assert_eq!((self.units, self.blocks, self.closed), (used.len() as u64, blocks, closed), "the shared units");
+    }
+
     /// The fresh units that so many more blocks of a family take.
     pub(crate) fn units_for(&self, family: FamilyKey, blocks: u16) -> u64 {
         let left = self.next.get(&family).map_or(0, |next| AU_BLOCKS - u16::from(next.index));

@@ -56,7 +56,7 @@ impl State {
         let Some(layer) = self.table.get(&key) else { return };
         let (slot, thick_units) = (layer.slot, layer.units_with_pending());
         let needs_review = layer.active().is_some_and(|active| active.reserved != 0 || !active.pending.is_empty());
-        if needs_review && self.log.groups().get(&layer.pg()).is_some() {
+        if needs_review {
             let wanted = self.units_written(layer) & !layer.units_kept();
             let active = self.table.active_at(slot);
             self.space.unreserve(u64::from(active.reserved.count_ones()));
@@ -68,7 +68,7 @@ impl State {
 
     /// The units of the chunk that a layer's pending writes lie in, but for those that bring their own; one bit each.
     pub(crate) fn units_written(&self, layer: &Layer) -> u16 {
-        let Some(pg) = self.log.groups().get(&layer.pg()) else { return 0 };
+        let pg = self.log.groups().get(&layer.pg()).expect("a group with layers has a log");
         let needs_room = |seq: &Seq| pg.log.get(seq).is_some_and(|log| log.direct.is_none());
         let writes = layer.pending().filter(|pending| pending.writes() && needs_room(&pending.seq));
         writes.fold(0, |mask, pending| mask | units_of(pending.blocks))

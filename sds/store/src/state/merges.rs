@@ -66,7 +66,9 @@ impl State {
 
     #[inline(never)]
     pub(super) fn open_merge(&mut self, entry: &Entry) {
-        let EntryBody::Merge { source, target, .. } = entry.body else { return };
+        let EntryBody::Merge { source, target, .. } = entry.body else {
+            unreachable!("only a merge entry opens a merge")
+        };
         self.work.cancel_packing(source);
         self.work.cancel_packing(target);
         self.table.insert_merge(entry.pg, source, target, entry.version.seq);

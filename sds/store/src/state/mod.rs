@@ -7,6 +7,7 @@ pub(crate) mod bad_blocks;
 mod commits;
 mod demand;
 pub(crate) mod due;
+mod invariants;
 mod layers;
 pub(crate) mod merges;
 pub(crate) mod operations;

@@ -93,7 +93,7 @@ impl State {
 
     /// Decides the open blocks that the layer has, after the entries up to `through`.
     fn resolve_layer(&self, layer: &Layer, through: Seq, search: &mut Search) {
-        let Some(pg) = self.log.groups().get(&layer.pg()) else { return };
+        let pg = self.log.groups().get(&layer.pg()).expect("a group with layers has a log");
         let dropped_at = pg.dropped_through(layer.key, through);
         let wanted = search.blocks;
         let counts = |pending: &&Pending| {
@@ -128,7 +128,7 @@ impl State {
     }
 
     fn resolve_entry(&self, layer: &Layer, pg: &Pg, &Pending { seq, blocks, effect }: &Pending, search: &mut Search) {
-        let Some(log) = pg.log.get(&seq) else { return };
+        let log = pg.log.get(&seq).expect("a pending entry is in the log");
         search.decide(blocks.iter().collect(), |block| {
             if effect == Effect::Zero {
                 return Source::Zero(layer.key);
@@ -184,7 +184,7 @@ impl State {
 
     /// The version of a layer's committed content.
     pub(crate) fn version_of(&self, layer: &Layer) -> Version {
-        let Some(pg) = self.log.groups().get(&layer.pg()) else { return Version::default() };
+        let pg = self.log.groups().get(&layer.pg()).expect("a group with layers has a log");
         let newest = layer.pending().rev().find(|pending| pg.is_visible(pending.seq));
         let newest = newest.and_then(|pending| pg.log.get(&pending.seq)).map(|log| log.entry.version);
         let version = newest.unwrap_or(layer.version);

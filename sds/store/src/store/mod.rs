@@ -5,6 +5,7 @@
 
 mod due;
 mod figures;
+mod invariants;
 mod upkeep;
 
 use std::sync::Arc;
@@ -57,6 +58,8 @@ pub use crate::options::Options;
 pub struct Store {
     state: State,
     failed: Option<DiskError>,
+    /// False if the opening found records that contradict each other: places may then have no owner, or two.
+    has_sound_places: bool,
     apply: ApplyQueue,
     change_lists: ChangeLists,
     checkpoints: Checkpoints,
@@ -84,6 +87,7 @@ impl Store {
         Self {
             state: State::new(super_block, options),
             failed: None,
+            has_sound_places: true,
             apply: ApplyQueue::default(),
             change_lists: ChangeLists::default(),
             checkpoints: Checkpoints::default(),
@@ -120,7 +124,8 @@ impl Store {
     }
 
     /// The opening has ended, and has used the numbers of operations below this one.
-    pub(crate) fn begin_running(&mut self, next_op: u64) {
+    pub(crate) fn begin_running(&mut self, next_op: u64, has_sound_places: bool) {
+        self.has_sound_places = has_sound_places;
         self.state.operations.continue_at(next_op);
         self.compaction = Compaction::new(self.state.log.journal().head());
     }

@@ -5,6 +5,7 @@
 //! being written, or is in use by a job, is pinned and stays.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use sds_api::blockmap::BlockMap;
 
@@ -146,6 +147,15 @@ impl ChecksumCache {
         page.pins = page.pins.checked_sub(1).expect("unpinned as often as pinned");
         self.review(at);
         self.make_room();
+    }
+
+    /// `pins`: how often each page must be pinned.
+    pub(super) fn check_invariants(&self, pins: &BTreeMap<u32, u32>) {
+        let pages = || (0..).zip(&self.pages).filter_map(|(number, page)| Some((number, page.as_deref()?)));
+        let pinned = pages().filter(|(_, page)| page.pins > 0).map(|(number, page)| (number, page.pins));
+        assert_eq!(BTreeMap::from_iter(pinned), *pins, "the pins of each page");
+        assert!(pages().all(|(number, page)| self.evictable.contains(number.into()) == (page.pins == 0)));
+        assert_eq!(self.held, pages().map(|(_, page)| page.slots.iter().flatten().count()).sum(), "the cached layers");
     }
 
     /// Lets a few pages go that were not used since the hand last passed them, if there is no room.

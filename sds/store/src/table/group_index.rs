@@ -87,8 +87,8 @@ impl GroupIndex {
             self.chunks.remove(key.chunk);
             self.maybe_empty.remove(key.chunk);
         }
-        let Some(family) = self.families.get_mut(&family_of(key)) else { return };
-        family.indexes.remove(&(key.chunk.index as u32));
+        let family = self.families.get_mut(&family_of(key)).expect("a layer is in the index of its family");
+        assert!(family.indexes.remove(&(key.chunk.index as u32)), "a layer leaves its family once");
         if family.indexes.is_empty() {
             self.families.remove(&family_of(key));
         }

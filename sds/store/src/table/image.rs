@@ -18,6 +18,10 @@ pub(super) struct CheckpointImage {
 }
 
 impl CheckpointImage {
+    pub(super) fn pages(&self) -> impl Iterator<Item = u32> {
+        self.pages.iter().copied()
+    }
+
     pub(super) fn has_page(&self, page: u32) -> bool {
         self.pages.contains(&page)
     }

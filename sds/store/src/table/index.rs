@@ -209,4 +209,37 @@ impl ChunkTable {
         let of_layers = self.layers.count() * LAYER_BYTES + self.totals.packs * PACK_BYTES + self.totals.extra_bytes;
         of_layers + self.change_log.memory_bytes() as u64 + self.totals.families * FAMILY_BYTES
     }
+
+    /// Recounts the figures, and the index of each group.
+    pub(super) fn check_totals(&self) {
+        let mut sum = Share::default();
+        let mut families = BTreeMap::<_, (u64, u64)>::new();
+        let mut extents = BTreeMap::<_, u64>::new();
+        for layer in self.layers.iter() {
+            let Share { packs, containers, cold_units, extra_bytes, bytes } = Share::of(layer);
+            sum.packs += packs;
+            sum.containers += containers;
+            sum.cold_units += cold_units;
+            sum.extra_bytes += extra_bytes;
+            let family = families.entry((layer.pg(), layer.family())).or_default();
+            *family = (family.0 + 1, family.1 + bytes);
+            *extents.entry((layer.pg().pool, layer.family())).or_default() += 1;
+            let (group, chunk) = (self.group(layer.pg()).expect("a layer has a group"), layer.key.chunk);
+            assert_eq!(group.chunks.iter_from(chunk).next(), Some(chunk), "a layer's chunk is in its group");
+            let index = group.families.get(&layer.family()).and_then(|family| family.indexes_from(chunk.index).next());
+            assert_eq!(index, Some(chunk.index), "a layer is in the index of its family");
+        }
+        let Totals { packs, containers, cold_units, extra_bytes, .. } = self.totals;
+        assert_eq!(
+            [packs, containers, cold_units, extra_bytes],
+            [sum.packs, sum.containers, sum.cold_units, sum.extra_bytes]
+        );
+        let known = self.groups.iter().flat_map(|(pg, group)| {
+            group.families.iter().map(|(key, family)| ((*pg, *key), (family.layers(), family.bytes)))
+        });
+        assert_eq!(BTreeMap::from_iter(known), families, "the layers and bytes of each family in each group");
+        assert_eq!(self.totals.families, families.len() as u64, "the number of families");
+        let known = self.totals.extents.iter().map(|(key, extent)| (*key, extent.layers));
+        assert_eq!(BTreeMap::from_iter(known), extents, "the layers of each family");
+    }
 }

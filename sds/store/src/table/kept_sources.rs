@@ -11,6 +11,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 
+use crate::census::Census;
 use crate::layer::{BlockChecksums, Layer};
 use crate::meta::page::RecordParts;
 use crate::placement::Placement;
@@ -71,6 +72,14 @@ impl KeptSources {
             lost: BlockMap::EMPTY,
             is_kept_source: true,
         })
+    }
+
+    pub(super) fn count(&self, census: &mut Census) {
+        census.places.extend(self.by_id.values().flat_map(|kept| kept.places.places()));
+    }
+
+    pub(super) fn records(&self) -> u64 {
+        self.by_slot.len() as u64
     }
 
     /// A layer of the chunk was repaired or removed.

@@ -350,6 +350,23 @@ impl Layers {
         self.segments.place(slot)?.take()
     }
 
+    /// So many records belong to no layer.
+    pub(super) fn check_invariants(&self, other_records: u64) {
+        assert_eq!(self.iter().count() as u64 + other_records, self.count(), "each taken slot has a layer");
+        for layer in self.iter() {
+            let is_own = |slot| slot == layer.slot;
+            assert!(self.by_key.find(layer_hash(layer.key), is_own).is_some(), "a layer is found by its key");
+            let is_newest = self.chunks.find(chunk_hash(layer.key.chunk), is_own).is_some();
+            match self.segments.peek(layer.newer) {
+                Some(newer) => {
+                    assert!(newer.older == layer.slot && newer.key.chunk == layer.key.chunk && newer.key > layer.key)
+                }
+                None => assert!(is_newest, "a chunk's newest layer is found by the chunk"),
+            }
+            assert!(layer.older == NOTHING || self.segments.peek(layer.older).is_some_and(|older| is_own(older.newer)));
+        }
+    }
+
     /// Every layer, by slot. Only for checks: the visits are not counted.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Layer> {
         self.segments.all.iter().flat_map(|segment| segment.iter().flatten())

@@ -7,6 +7,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{ChunkId, LayerKey};
 use smallvec::SmallVec;
 
+use crate::census::Census;
 use crate::entries::MergeId;
 use crate::layer::OPEN_MERGE_BYTES;
 use crate::table::ChunkTable;
@@ -74,6 +75,18 @@ impl Merges {
 
     pub(crate) fn has_ended_merges(&self) -> bool {
         !self.ended.is_empty()
+    }
+
+    pub(super) fn count(&self, census: &mut Census) {
+        for merge in self.open.values() {
+            census.reserved_units += u64::from(merge.reserved_units);
+            census.pins.extend(merge.pinned.iter().map(PagePin::page));
+        }
+    }
+
+    /// Merges that have ended, and that no finished checkpoint has.
+    pub(super) fn unrecorded(&self) -> u64 {
+        self.ended.values().chain(self.being_recorded.values()).sum()
     }
 
     pub(super) fn begin_checkpoint(&mut self) {

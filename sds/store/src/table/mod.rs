@@ -9,6 +9,7 @@ pub(crate) mod edit;
 pub(crate) mod group_index;
 mod image;
 mod index;
+mod invariants;
 pub(crate) mod kept_sources;
 mod layers;
 mod loading;

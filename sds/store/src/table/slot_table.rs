@@ -38,7 +38,8 @@ impl SlotTable {
     /// Replaces a slot by another one with the same key, or removes it.
     pub(crate) fn replace(&mut self, hash: u64, old: u32, new: Option<u32>) {
         let part = self.part(hash);
-        let Ok(mut entry) = self.parts[part].find_entry(hash, |slot| *slot == old) else { return };
+        let mut entry =
+            self.parts[part].find_entry(hash, |slot| *slot == old).expect("only a slot in the table is replaced");
         match new {
             Some(new) => *entry.get_mut() = new,
             None => _ = entry.remove(),

@@ -17,6 +17,7 @@ use sds_api::buf::aligned;
 use sds_api::store::{LayerContent, Token};
 
 use crate::action::{Action, Answer};
+use crate::census::Census;
 use crate::error::StoreError;
 use crate::io::{DiskOp, IoClass};
 use crate::journal::record::{InstallRecord, NO_AU, Record};
@@ -63,6 +64,16 @@ impl Installs {
     /// True if a copy of one of the chunk's layers is on its way in.
     pub(crate) fn has_copy_in(&self, chunk: ChunkId) -> bool {
         self.installs.values().any(|install| install.token.is_some() && install.record.layer.chunk == chunk)
+    }
+
+    /// See [`crate::store::Store::check_invariants`].
+    pub(crate) fn count(&self, census: &mut Census) {
+        for record in self.installs.values().map(|install| &install.record) {
+            census.holds.push(record.layer);
+            census
+                .places
+                .extend(record.units().map(DataPlace::Unit).chain(record.loose.addresses().map(DataPlace::Loose)));
+        }
     }
 
     pub(crate) fn has_any_in(&self, pg: PgId) -> bool {

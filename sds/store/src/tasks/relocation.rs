@@ -10,6 +10,7 @@ use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS, ChunkId, LayerKey};
 use sds_api::blockmap::BlockMap;
 
 use crate::action::{Action, Piece, PieceContent};
+use crate::census::Census;
 use crate::io::{DiskOp, IoClass};
 use crate::layer::{BlockChecksums, Layer};
 use crate::state::State;
@@ -35,6 +36,16 @@ pub(crate) struct Relocations {
 impl Relocations {
     pub(crate) fn is_empty(&self) -> bool {
         self.relocations.is_empty()
+    }
+
+    /// See [`crate::store::Store::check_invariants`].
+    pub(crate) fn count(&self, state: &State, census: &mut Census) {
+        assert_eq!(state.work.relocations(), self.relocations.len(), "the relocations under way");
+        for Move { old, new, .. } in self.relocations.values().map(|job| &job.plan) {
+            census.busy.extend(old.iter().map(|(key, _)| *key));
+            let taken_over = Vec::from_iter(old.iter().flat_map(|(_, old)| old.places()));
+            census.places.extend(new.places().filter(|place| !taken_over.contains(place)));
+        }
     }
 
     pub(crate) fn has_any_in(&self, pg: PgId) -> bool {

@@ -17,6 +17,7 @@ use sds_api::block::{LayerKey, LayerSet};
 use sds_api::store::Token;
 
 use crate::action::{Accepted, Action, Answer};
+use crate::census::Census;
 use crate::error::StoreError;
 use crate::journal::Purpose;
 use crate::journal::record::Record;
@@ -60,6 +61,16 @@ pub(crate) struct Removals {
 impl Removals {
     pub(crate) fn is_empty(&self) -> bool {
         self.single.is_empty() && self.long.is_empty()
+    }
+
+    /// See [`crate::store::Store::check_invariants`].
+    pub(crate) fn count(&self, census: &mut Census) {
+        for removal in &self.long {
+            if let Cause::Forget(forgetting) = &removal.cause {
+                census.frames.push(forgetting.lsn);
+                census.open_controls += u32::from(forgetting.blocks_checkpoints);
+            }
+        }
     }
 
     fn forgettings(&mut self) -> impl Iterator<Item = (PgId, &mut Forgetting)> {

@@ -23,6 +23,7 @@ use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 
 use crate::action::{Action, Damage};
+use crate::census::Census;
 use crate::change_log::block::LogBlock;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::journal::record::NO_AU;
@@ -124,6 +125,11 @@ impl Scrub {
         Self { place: Place::Super(0), resumes_at: page, due: Nanos(0), step: None, is_probed: false, pinned: None }
     }
 
+    /// See [`crate::store::Store::check_invariants`].
+    pub(crate) fn count(&self, census: &mut Census) {
+        census.pins.extend(self.pinned.as_ref().map(PagePin::page));
+    }
+
     /// The device has passed a probe.
     pub(crate) fn probe_passed(&mut self) {
         self.step.take_if(|step| matches!(step, Step::Probe));
@@ -213,7 +219,9 @@ impl Scrub {
     }
 
     fn check_changes(&self, state: &mut State, result: &Result<Bytes, DiskError>, out: &mut Vec<Action>) {
-        let Place::Changes { position, .. } = self.place else { return };
+        let Place::Changes { position, .. } = self.place else {
+            unreachable!("the scrub stays at a place until it is read")
+        };
         let is_whole =
             result.as_ref().is_ok_and(|bytes| LogBlock::decode(bytes, state.super_block.salt, position).is_some());
         if !is_whole && position >= state.table.change_log().durable().tail {

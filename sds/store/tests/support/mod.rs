@@ -275,6 +275,7 @@ pub fn open_as(disk: &mut Disk, parameters: OpenParameters) -> Result<(Store, Re
         let done = disk.complete(0);
         if let Some(result) = opener.step(done, &mut out) {
             let Opened { store, recovered } = result?;
+            store.check_invariants();
             return Ok((store, recovered));
         }
     }
@@ -282,6 +283,9 @@ pub fn open_as(disk: &mut Disk, parameters: OpenParameters) -> Result<(Store, Re
 
 /// Packs every layer as soon as it can.
 pub const FORCED: Option<Packing> = Some(Packing { after_ms: 0, speed: mdm_api::model::RebuildSpeed::Fast });
+
+/// The store of a disk up to this size recounts itself after each event. A larger one does so when it is opened.
+const CHECKED_BYTES_MAX: u64 = 64 << 20;
 
 /// A store, its disk, and the time.
 pub struct Machine {
@@ -332,6 +336,9 @@ impl Machine {
             self.store.begin_slice();
             self.store.upkeep(&mut out);
             self.store.end_slice();
+        }
+        if self.disk.size <= CHECKED_BYTES_MAX {
+            self.store.check_invariants();
         }
         for action in out.drain(..) {
             trace::note(&action);

@@ -389,10 +389,8 @@ fn plan_loose_blocks(state: &State, job: &Job, layer: &Layer, without_unit: u16)
 /// A segment gets a fresh unit: its loose blocks, or those in a unit that must not be overwritten, move there.
 fn move_remaining(state: &State, job: &mut Job, au: usize) {
     let Some(layer) = state.table.at(job.slot).filter(|layer| layer.present.touches_au(au)) else { return };
-    let (Some(checksums), lost) = (state.table.checksums().get(job.slot), state.table.checksums().lost(job.slot))
-    else {
-        return;
-    };
+    let checksums = state.table.checksums().get(job.slot).expect("the page is pinned");
+    let lost = state.table.checksums().lost(job.slot);
     let decided: BlockMap = job.targets.iter().map(|target| target.block).collect();
     for block in layer.plain().in_segment(au).difference(decided).iter() {
         if !lost.contains(block) {
@@ -424,7 +422,7 @@ fn find_fetches(job: &mut Job) {
 /// until it would fill the journal and stop the device. Then the block is bad again, and is fetched at its next
 /// read.
 fn give_up_repairs_without_space(state: &mut State, slot: u32) {
-    let Some(plain) = state.table.at(slot).map(|layer| layer.plain()) else { return };
+    let plain = state.table.at(slot).expect("it was just folded").plain();
     if state.log.journal().used() > state.log.journal().ring_bytes() / 2 {
         let gone = state.table.retain_repairs(slot, |_, repair| repair.over.is_some() || plain.contains(repair.block));
         state.log.end_repairs(gone);

@@ -12,8 +12,10 @@ use sds_api::blockmap::BlockMap;
 use sds_api::id_table::IdTable;
 
 use crate::action::Action;
+use crate::census::Census;
 use crate::journal::record::NO_AU;
 use crate::limits::{APPLY_AGE_MS, APPLY_JOBS_IDLE, APPLY_JOBS_MAX, APPLY_OPERATIONS_AT_EASE, APPLY_OPERATIONS_MAX};
+use crate::placement::DataPlace;
 use crate::state::State;
 use crate::table::pages::PagePin;
 use crate::tasks::apply::job::Job;
@@ -54,6 +56,18 @@ impl ApplyQueue {
     /// The numbers of layers that wait, and of those that are being applied.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.layers.len(), self.jobs.len())
+    }
+
+    /// See [`crate::store::Store::check_invariants`].
+    pub(crate) fn count(&self, state: &State, census: &mut Census) {
+        assert_eq!(state.work.jobs(), self.jobs.len() + self.jobs_fetching, "the jobs under way");
+        assert_eq!(state.work.waits_for_record(), !self.without_record.is_empty());
+        for (job, pin) in self.jobs.values() {
+            census.pins.push(pin.page());
+            census.busy.push(job.key);
+            census.places.extend(job.fresh.iter().map(|(_, unit)| DataPlace::Unit(*unit)));
+            census.places.extend(job.loose.iter().map(|(_, address)| DataPlace::Loose(*address)));
+        }
     }
 
     pub(crate) fn wants_slice(&self) -> bool {

@@ -167,6 +167,10 @@ impl Packs {
         Err(StoreError::Compressing)
     }
 
+    pub(crate) fn has_job(&self) -> bool {
+        self.packer.has_job()
+    }
+
     /// That copy is being installed.
     pub(crate) fn forget_image(&mut self, content: &LayerContent) {
         self.packer.copies.remove(content);

@@ -109,7 +109,9 @@ impl Packer {
     /// Hands that image out.
     pub(crate) fn begin_writing(&mut self) -> Option<(LayerContent, Image)> {
         let job = self.job.as_mut().filter(|job| matches!(job.step, Step::Ready(..)))?;
-        let Step::Ready(content, image) = std::mem::replace(&mut job.step, Step::Writing) else { return None };
+        let Step::Ready(content, image) = std::mem::replace(&mut job.step, Step::Writing) else {
+            unreachable!("it was just ready")
+        };
         Some((content, image))
     }
 }
