@@ -46,6 +46,9 @@ pub(super) struct Replay {
     pub(super) forgotten: BTreeMap<PgId, u64>,
     /// For each group, the latest position at which one of its layers was made.
     pub(super) newest_base: BTreeMap<PgId, u64>,
+    /// The layers that copies in the present frame have made. Their positions say "after this frame", yet they are older
+    /// than its later records.
+    copies_in_frame: BTreeMap<LayerKey, PgId>,
 }
 
 impl Replay {
@@ -129,6 +132,7 @@ pub(super) fn replay_frame(state: &mut State, frame: ScannedFrame, replay: &mut 
         };
         payload_lsn += length;
     }
+    std::mem::take(&mut replay.copies_in_frame).into_values().for_each(|pg| replay.note_base(pg, lsn + 1));
     sound
 }
 
@@ -164,9 +168,11 @@ fn replay_control(state: &mut State, record: Record, lsn: u64, replay: &mut Repl
             for merge in state.log.replay_removal(pg, &layers.iter().copied().collect(), through) {
                 state.close_merge(merge);
             }
+            remove_copies_in_frame(state, pg, |key| layers.contains(key), lsn, replay);
             layers.into_iter().for_each(|key| replay_removal(state, pg, key, lsn));
         }
         Record::ForgetPg { pg } => {
+            remove_copies_in_frame(state, pg, |_| true, lsn, replay);
             state.forget_log(pg);
             replay.forgotten.insert(pg, lsn);
         }
@@ -175,6 +181,18 @@ fn replay_control(state: &mut State, record: Record, lsn: u64, replay: &mut Repl
         }
     }
     true
+}
+
+fn remove_copies_in_frame(
+    state: &mut State,
+    pg: PgId,
+    is_meant: impl Fn(&LayerKey) -> bool,
+    lsn: u64,
+    replay: &mut Replay,
+) {
+    for (key, _) in replay.copies_in_frame.extract_if(.., |key, of| *of == pg && is_meant(key)) {
+        state.remove_layer(pg, key, Seq(0), Reason::Replaced { lsn });
+    }
 }
 
 /// Removes a record, unless it was made after this position in the journal.
@@ -188,7 +206,8 @@ pub(super) fn replay_removal(state: &mut State, pg_id: PgId, key: LayerKey, lsn:
 fn replay_install(state: &mut State, install: InstallRecord, lsn: u64, replay: &mut Replay) -> bool {
     let units = Vec::from_iter(install.units());
     replay.claimed.extend(install.loose.addresses().map(|address| address.unit));
-    let is_recorded = state.table.get(&install.layer).is_some_and(|layer| layer.recorded && layer.base > lsn);
+    let is_recorded = state.table.get(&install.layer).is_some_and(|layer| layer.recorded && layer.base > lsn)
+        && !replay.copies_in_frame.contains_key(&install.layer);
     if is_recorded || lsn < replay.recorded_before || is_merged(state, install.layer, &units, &install.loose) {
         replay.claimed.extend(units);
         return true;
@@ -204,7 +223,7 @@ fn replay_install(state: &mut State, install: InstallRecord, lsn: u64, replay: &
     if state.layer_or_new(install.pg, install.layer, Seq(0)).is_none() || !state.table.has_record(install.layer) {
         return false;
     }
-    replay.note_base(install.pg, lsn + 1);
+    replay.copies_in_frame.insert(install.layer, install.pg);
     state.replace_record(&install, lsn);
     state.refresh_reservation(install.layer);
     state.drop_if_unused(install.layer);

@@ -19,6 +19,7 @@ mod reservations;
 mod reused_positions;
 mod room;
 mod scrub;
+mod shared_frames;
 mod shared_units;
 mod size;
 #[path = "../support/mod.rs"]
