@@ -37,6 +37,7 @@ use crate::model::{
 };
 use crate::mute::Mute;
 use crate::nvme::{NvmeCommand, NvmeView, TargetCommand};
+use crate::opening::OpeningProgress;
 use crate::places::{Place, PlacesOf};
 use crate::policy::{PolicyChange, PolicySettings, PolicyView};
 use crate::project::{Amount, ProjectView};
@@ -1042,6 +1043,9 @@ pub struct Hardware {
     /// True if its server uses io_uring for it, and false if it uses threads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uses_io_uring: Option<bool>,
+    /// How far the opening is, while `is_opening`. Servers before release 0.5.0 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub opening: Option<OpeningProgress>,
 }
 
 /// A client and whether it is there.

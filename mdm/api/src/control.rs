@@ -42,6 +42,7 @@ use crate::memory::MemoryReport;
 use crate::model::UserRole;
 use crate::msgpack;
 use crate::nvme::TargetReport;
+use crate::opening::OpeningProgress;
 use crate::recollection::Recollection;
 use crate::recovery::Leftovers;
 use crate::replication::{Briefing, ReplicatorReport};
@@ -456,6 +457,9 @@ pub struct HeartbeatExtra {
     /// Its setting of this name. `None` before release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_after_ms: Option<u64>,
+    /// The progress of the devices in [`Heartbeat::opening`], after their first seconds. Empty before release 0.5.0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub opening_progress: Vec<(DeviceId, OpeningProgress)>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -50,6 +50,7 @@ pub mod mutants;
 pub mod mute;
 pub mod name;
 pub mod nvme;
+pub mod opening;
 pub mod password;
 pub mod placement;
 pub mod places;
