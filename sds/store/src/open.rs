@@ -59,6 +59,14 @@ pub struct Opened {
     pub recovered: Recovered,
 }
 
+/// How much of the chunk table and the journal an opening has to take in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    pub total_bytes: u64,
+    pub left_bytes: u64,
+}
+
 /// Work besides visits of layers, in visits: for a page, a record of the journal, and a range that was read.
 const PAGE_COST: u64 = 16;
 const RECORD_COST: u64 = 2;
@@ -218,6 +226,18 @@ impl Opener {
     /// The same, for its settings.
     pub fn store_mut(&mut self) -> Option<&mut Store> {
         self.store.as_mut()
+    }
+
+    /// How far it is, once the size of the chunk table is known.
+    pub fn progress(&self) -> Option<Progress> {
+        let journal_bytes = self.store()?.super_block.geometry.journal_bytes;
+        let left_bytes = match self.phase {
+            Phase::Root(_) | Phase::Directory => return None,
+            Phase::Pages => self.reader.left_bytes() + journal_bytes,
+            Phase::Changes(_) => journal_bytes,
+            _ => self.reader.left_bytes(),
+        };
+        Some(Progress { total_bytes: 2 * PAGE * self.page_end + journal_bytes, left_bytes })
     }
 
     /// Does one small piece of work, and returns its cost. `None` if it waits for the disk.

@@ -98,6 +98,12 @@ impl Reader {
         self.wanted.clear();
     }
 
+    /// What is wanted and not handed over yet.
+    pub(super) fn left_bytes(&self) -> u64 {
+        let in_slots = self.slots.iter().flat_map(|slot| &slot.parts).map(|(length, _)| length);
+        self.wanted.iter().map(|(_, length)| length).chain(in_slots).sum()
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.wanted.is_empty() && self.slots.is_empty()
     }
