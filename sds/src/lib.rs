@@ -9,8 +9,9 @@
 //!                               └────────────────────────────────────┘
 //! ```
 //!
-//! The event loop does nothing that blocks: files are opened, closed and written elsewhere. Heartbeats are sent only when
-//! the event loop has just made one, so that a server whose node hangs falls silent, as it should.
+//! The event loop does nothing that blocks: files are opened, closed and written elsewhere, and other threads take in
+//! the stores of devices. Heartbeats are sent only when the event loop has just made one, so that a server whose node hangs falls
+//! silent, as it should.
 
 pub mod allocator;
 pub mod args;

@@ -79,6 +79,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
         heartbeat_ms,
         connections,
         memory: crate::memory_limits::read(config.memory_budget_mib),
+        processors: processors(),
     };
     let listeners = listen::for_data(&config.listeners().collect::<Vec<_>>())?;
     memory.log();
@@ -141,6 +142,14 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     runtime.shutdown_background();
     encrypting.shutdown_background();
     result
+}
+
+/// The processors that the affinity and the cgroup of this process allow.
+fn processors() -> usize {
+    let count = std::thread::available_parallelism();
+    count
+        .inspect_err(|error| tracing::warn!(%error, "cannot count the processors: devices open on one"))
+        .map_or(1, usize::from)
 }
 
 /// Until a signal asks for the end, and then until it has come; or until the event loop ends by itself.

@@ -39,6 +39,7 @@ use crate::layer_use::LayerCount;
 use crate::loading::Loading;
 use crate::new_disks::Next;
 use crate::node::{Node, Process, Work};
+use crate::opening::{Opening, OpeningMeter};
 use crate::report::DeviceStats;
 use crate::returning::Failure;
 use crate::stall::Stalls;
@@ -83,7 +84,7 @@ pub(crate) enum Stage {
         ended: Option<Result<(), FormatError>>,
     },
     Opening {
-        opener: Box<Opener>,
+        opening: Opening,
     },
     Loading {
         store: Box<OpenStore>,
@@ -114,8 +115,9 @@ pub(crate) struct Device {
     pub(crate) stalls: Stalls,
     pub(crate) meter: DiskMeter,
     pub(crate) queue: DiskQueue,
-    /// When an operation last ended.
-    progress_at: Option<Nanos>,
+    /// When an operation last ended, or its opening last advanced.
+    pub(crate) progress_at: Option<Nanos>,
+    pub(crate) opening_meter: OpeningMeter,
     pub(crate) is_rotational: bool,
     pub(crate) uses_threads: bool,
     /// The present size of its disk.
@@ -145,6 +147,7 @@ impl Device {
             meter: DiskMeter::default(),
             queue: DiskQueue::default(),
             progress_at: None,
+            opening_meter: OpeningMeter::new(now),
             is_rotational: false,
             uses_threads: false,
             disk_bytes: 0,
@@ -414,7 +417,7 @@ impl Node {
         let mut opener = Opener::new(parameters);
         let mut requests = Vec::new();
         match opener.start(&mut requests) {
-            Ok(()) => self.enter(device, Stage::Opening { opener: Box::new(opener) }, requests),
+            Ok(()) => self.enter(device, Stage::Opening { opening: Opening::new(Box::new(opener)) }, requests),
             Err(error) => {
                 out.push(Action::CloseDevice { device });
                 self.not_opened(device, error.to_string(), out);
@@ -496,11 +499,11 @@ impl Node {
         }
     }
 
-    fn open_step(&mut self, device: DeviceId, done: DiskDone, out: &mut Vec<Action>) {
+    pub(crate) fn open_step(&mut self, device: DeviceId, done: DiskDone, out: &mut Vec<Action>) {
         let Some(slot) = self.devices.get_mut(&device) else { return };
-        let Stage::Opening { opener } = &mut slot.stage else { return };
+        let Stage::Opening { opening } = &mut slot.stage else { return };
         let mut requests = Vec::new();
-        let result = opener.handle(done, &mut requests);
+        let result = opening.handle(done, &mut requests);
         slot.outbox.extend(requests);
         match result {
             None => {}
@@ -519,24 +522,8 @@ impl Node {
         }
     }
 
-    pub(crate) fn run_opening_slice(&mut self, device: DeviceId, out: &mut Vec<Action>) {
-        self.share_memory();
-        let Some(slot) = self.devices.get_mut(&device) else { return };
-        let Stage::Opening { opener } = &mut slot.stage else { return };
-        slot.progress_at = Some(self.now);
-        if let Err(error) = opener.run_slice(&mut slot.outbox) {
-            self.end_opening(device, error.to_string(), out);
-        } else if let Some(reason) = self.lack_of_memory() {
-            self.end_opening(device, reason, out);
-            // Another try would read all of it again, with the same result.
-            if let Some(Stage::Absent { again }) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
-                *again = Nanos::NEVER;
-            }
-        }
-    }
-
     /// The opening has failed.
-    fn end_opening(&mut self, device: DeviceId, reason: String, out: &mut Vec<Action>) {
+    pub(crate) fn end_opening(&mut self, device: DeviceId, reason: String, out: &mut Vec<Action>) {
         self.devices.entry(device).and_modify(|slot| slot.outbox.clear());
         out.push(Action::CloseDevice { device });
         self.not_opened(device, reason, out);

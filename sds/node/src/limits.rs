@@ -66,6 +66,8 @@ pub const EMPTY_LAYERS_AGAIN_MS: u64 = 5000;
 /// From the start of one slice of work to the next: at once, and while clients leave no time unused.
 pub const SLICE_EVERY_NS: u64 = 100_000;
 pub const SLICE_EVERY_BUSY_NS: u64 = 4_000_000;
+/// Slices of an opening that another thread runs before the next device has its turn.
+pub const OPENING_TASK_SLICES: usize = 16;
 /// Layers that one step visits at most (I45), unless single chunks have hundreds of them.
 pub const STEP_LAYERS_MAX: u64 = 8192;
 /// How long there must be no room for whole writes before a device counts as full, and room before it does no longer.

@@ -48,6 +48,19 @@ impl MemoryLimits {
     }
 }
 
+/// What a store takes, and what it could use for checksums.
+#[derive(Clone, Copy)]
+pub(crate) struct StoreMemory {
+    index_bytes: u64,
+    checksum_bytes: u64,
+}
+
+impl StoreMemory {
+    pub(crate) fn of(store: &Store) -> Self {
+        Self { index_bytes: store.index_bytes(), checksum_bytes: store.checksum_bytes() }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Memory {
     limits: MemoryLimits,
@@ -71,8 +84,16 @@ impl Node {
         self.devices.values().filter_map(Device::store)
     }
 
+    /// Also of the stores that other threads are opening.
+    fn memory_of_stores(&self) -> impl Iterator<Item = StoreMemory> {
+        self.devices.values().filter_map(|slot| match &slot.stage {
+            Stage::Opening { opening } => opening.memory(),
+            _ => slot.store().map(StoreMemory::of),
+        })
+    }
+
     fn needed_bytes(&self) -> u64 {
-        PROCESS_BYTES + self.stores().map(|store| DEVICE_BYTES + store.index_bytes()).sum::<u64>()
+        PROCESS_BYTES + self.memory_of_stores().map(|store| DEVICE_BYTES + store.index_bytes).sum::<u64>()
     }
 
     /// Why an opening must not go on, if the process would soon be killed for it.
@@ -111,7 +132,7 @@ impl Node {
         let needed = self.needed_bytes();
         let devices = self.devices.len().max(1) as u64;
         let cache = self.memory.limits.cache_bytes(needed, devices, self.memory.servers.unwrap_or(SERVERS_UNKNOWN));
-        let wanted: u64 = self.stores().map(Store::checksum_bytes).sum();
+        let wanted: u64 = self.memory_of_stores().map(|store| store.checksum_bytes).sum();
         for slot in self.devices.values_mut() {
             // The index still grows during an opening, and freed memory is not returned to the system.
             let most = if slot.open().is_some() { cache } else { cache / devices / 8 };

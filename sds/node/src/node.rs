@@ -30,6 +30,7 @@ use crate::latencies::Latencies;
 use crate::layer_use::LayerReport;
 use crate::limits::{STORE_TICK_IDLE_MS, STORE_TICK_MS, UPKEEP_MS, UPKEEP_REST_MS};
 use crate::memory::Memory;
+use crate::opening::OpeningThreads;
 use crate::orphans::Orphans;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
@@ -105,6 +106,7 @@ pub struct Node {
     last_event: Nanos,
     pub(crate) throttles: Throttles,
     pub(crate) slices: Slices,
+    pub(crate) opening_threads: OpeningThreads,
     pub(crate) memory: Memory,
     pub(crate) shares: Shares,
     pub(crate) thick: ThickVolumes,
@@ -156,6 +158,7 @@ impl Node {
             last_event: Nanos(0),
             throttles: Throttles::default(),
             slices: Slices::default(),
+            opening_threads: OpeningThreads::default(),
             memory: Memory::default(),
             shares: Shares::default(),
             thick: ThickVolumes::default(),
@@ -179,10 +182,7 @@ impl Node {
 
     /// The same for one of several events that are there at once. [`Node::finish_turn`] must follow the last of them.
     pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
-        self.now = self.now.max(now);
-        self.stepped.clear();
-        self.slices.closed.clear();
-        if self.stopped {
+        if !self.begin_step(now) {
             return;
         }
         // A busy server need not look for probes.
@@ -240,6 +240,15 @@ impl Node {
         }
         self.run(out);
         self.count_step();
+    }
+
+    /// False if this process takes no more steps.
+    #[inline(always)]
+    pub(crate) fn begin_step(&mut self, now: Nanos) -> bool {
+        self.now = self.now.max(now);
+        self.stepped.clear();
+        self.slices.closed.clear();
+        !self.stopped
     }
 
     /// When [`Event::Tick`] is due at the latest.

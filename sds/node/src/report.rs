@@ -226,6 +226,9 @@ impl Node {
         extra.threaded_devices =
             Some(self.devices.iter().filter(|(_, slot)| slot.uses_threads).map(|(id, _)| *id).collect());
         extra.dead_after_ms = Some(self.timing().dead_after_ms);
+        let opening = || self.devices.iter().filter(|(_, slot)| slot.is_opening(now));
+        extra.opening_progress =
+            opening().filter_map(|(id, slot)| Some((*id, slot.opening_meter.report(now)?))).collect();
         let mut heartbeat = Heartbeat {
             sds: self.settings.sds,
             incarnation: self.incarnation(),
@@ -246,7 +249,7 @@ impl Node {
             emptied: self.emptied(),
             slow_peers: self.peers.round_trips.slow_peers(now),
             paths: Default::default(),
-            opening: self.devices.iter().filter(|(_, slot)| slot.is_opening(now)).map(|(id, _)| *id).collect(),
+            opening: opening().map(|(id, _)| *id).collect(),
             latencies: self.latencies.report.clone(),
             is_stopping: self.is_stopping,
             extra,

@@ -58,10 +58,10 @@ impl Slices {
 }
 
 impl Device {
-    /// Its store, also while it is being opened.
+    /// Its store, also while it is being opened, unless another thread has it.
     pub(crate) fn store(&self) -> Option<&Store> {
         match &self.stage {
-            Stage::Opening { opener } => opener.store(),
+            Stage::Opening { opening } => opening.store(),
             Stage::Loading { store, .. } => Some(store.inner()),
             Stage::Open(open) => Some(open.store.inner()),
             _ => None,
@@ -70,16 +70,16 @@ impl Device {
 
     pub(crate) fn store_mut(&mut self) -> Option<&mut Store> {
         match &mut self.stage {
-            Stage::Opening { opener } => opener.store_mut(),
+            Stage::Opening { opening } => opening.store_mut(),
             Stage::Loading { store, .. } => Some(store.inner_mut()),
             Stage::Open(open) => Some(open.store.inner_mut()),
             _ => None,
         }
     }
 
-    fn wants_slice(&self) -> bool {
+    fn wants_slice(&self, runs_openings: bool) -> bool {
         match &self.stage {
-            Stage::Opening { opener } => opener.wants_slice(),
+            Stage::Opening { opening } => runs_openings && opening.wants_slice(),
             Stage::Open(open) => open.store.inner().wants_slice(),
             _ => false,
         }
@@ -125,9 +125,16 @@ impl Node {
         self.slices.step_layers_max = self.slices.step_layers_max.max(visits.saturating_sub(before));
     }
 
+    /// A store has gone to another thread, or come back. Its visits there are no work of a step.
+    pub(crate) fn skip_visits(&mut self) {
+        self.slices.visits = self.layers_visited();
+    }
+
     /// Runs a slice if one is due, with all that follows from it.
     pub(crate) fn run_slice(&mut self, out: &mut Vec<Action>) {
-        let waiting = self.devices.iter().filter(|(_, slot)| slot.wants_slice()).map(|(device, _)| *device);
+        let runs_openings = self.opening_threads.are_absent();
+        let waiting =
+            self.devices.iter().filter(|(_, slot)| slot.wants_slice(runs_openings)).map(|(device, _)| *device);
         let next = waiting.min_by_key(|device| (*device <= self.slices.last, *device));
         self.slices.is_wanted = next.is_some();
         let Some(device) = next.filter(|_| self.now >= self.slices.next_at) else { return };
@@ -142,6 +149,6 @@ impl Node {
         if let Some(store) = self.devices.get_mut(&device).and_then(Device::store_mut) {
             store.end_slice();
         }
-        self.slices.is_wanted = self.devices.values().any(Device::wants_slice);
+        self.slices.is_wanted = self.devices.values().any(|slot| slot.wants_slice(runs_openings));
     }
 }

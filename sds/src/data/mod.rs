@@ -6,6 +6,7 @@ mod client;
 mod handshake;
 mod links;
 mod losses;
+mod opening;
 mod packing;
 mod paths;
 mod places;
@@ -33,6 +34,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::alarm::Alarm;
+use self::opening::OpeningTasks;
 use self::places::Places;
 pub(crate) use self::protect::Tls;
 use self::shared::Shared;
@@ -61,12 +63,15 @@ pub(crate) struct Wiring {
     /// How many connections this process may have.
     pub(crate) connections: usize,
     pub(crate) memory: MemoryLimits,
+    /// How many processors this process may use.
+    pub(crate) processors: usize,
 }
 
 /// What wakes the event loop besides requests and completions.
 enum Seldom {
     Control(Option<Event>),
     Opened(Opened),
+    OpeningTask(opening::Ended),
     Stop,
     Alarm(std::io::Result<()>),
 }
@@ -76,6 +81,7 @@ pub(crate) struct EventLoop {
     shared: Rc<Shared>,
     disks: Disks,
     opened: mpsc::Receiver<Opened>,
+    opening_tasks: OpeningTasks,
     inbox: Inbox,
     wiring: Wiring,
     seldom: Gate,
@@ -102,10 +108,12 @@ impl EventLoop {
         let places = Places::of(wiring.connections);
         let shared = Shared::new(settings.system, settings.sds, Node::new(settings), places, tls);
         shared.node.borrow_mut().set_memory_limits(wiring.memory);
+        shared.node.borrow_mut().set_opening_threads(wiring.processors);
         Self {
             shared,
             disks,
             opened,
+            opening_tasks: OpeningTasks::new(),
             inbox,
             wiring,
             seldom: Gate::default(),
@@ -177,6 +185,8 @@ impl EventLoop {
                     Poll::Ready(Seldom::Opened(opened))
                 } else if drain_until.is_none() && Pin::new(&mut *stop).poll(cx).is_ready() {
                     Poll::Ready(Seldom::Stop)
+                } else if let Poll::Ready(Some(ended)) = self.opening_tasks.poll_ended(cx) {
+                    Poll::Ready(Seldom::OpeningTask(ended))
                 } else {
                     alarm.poll_rung(cx).map(Seldom::Alarm)
                 }
@@ -195,6 +205,12 @@ impl EventLoop {
             None => {}
             Some(Seldom::Control(event)) => self.step(event.context("the control threads have ended")?),
             Some(Seldom::Opened(opened)) => self.disks.opened(opened).into_iter().for_each(|event| self.step(event)),
+            Some(Seldom::OpeningTask(ended)) => {
+                let task = ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                self.run_node(StepCpu::of_kind("opening"), |node, now, actions| {
+                    node.opening_task_done(now, task, actions)
+                });
+            }
             Some(Seldom::Stop) => {
                 *drain_until = Some(clock::now().plus_ms(DRAIN_MS));
                 self.next_heartbeat = Nanos(0);
@@ -264,6 +280,7 @@ impl EventLoop {
         for event in self.disks.submit() {
             self.shared.push(event);
         }
+        self.opening_tasks.start(&mut self.shared.node.borrow_mut());
     }
 
     fn step(&mut self, event: Event) {
@@ -417,6 +434,7 @@ mod tests {
             recollections,
             metrics,
             memory: MemoryLimits::default(),
+            processors: 1,
             steps: crate::metrics::Steps::new().unwrap(),
             devices,
             heartbeat_ms,

@@ -10,6 +10,7 @@ mod life;
 mod lost_blocks;
 mod map_store;
 mod memory;
+mod opening;
 mod protected;
 mod quiet;
 mod recollection;

@@ -29,7 +29,7 @@ use sds_api::client::{ClientAnswer, ClientError, ClientOperation, ClientRequest,
 use sds_api::client_codec::piece_checksums;
 use sds_api::open::{BATCH_VERSION, OPEN_VERSION};
 use sds_api::peer::{EncodedPeer, LeaseMessage, PeerFrame};
-use sds_node::{Action, ClientOpen, CommandFailure, Event, KnownDevice, Node, Settings};
+use sds_node::{Action, ClientOpen, CommandFailure, Event, KnownDevice, Node, OpeningTask, Settings};
 use sds_store::io::DiskError;
 use sds_store::layout::Geometry;
 
@@ -328,6 +328,15 @@ impl World {
         if !holds {
             self.stall(number, None);
         }
+    }
+
+    /// Returns a task to its server, and carries out all that follows.
+    pub fn end_opening_task(&mut self, id: SdsId, task: OpeningTask) {
+        let (node, mut actions) = (&mut self.servers.get_mut(&id).unwrap().node, Vec::new());
+        node.opening_task_done(self.now, task, &mut actions);
+        node.finish_turn(self.now, &mut actions);
+        actions.into_iter().for_each(|action| self.carry_out(id, action));
+        self.run_once();
     }
 
     /// Sends a server an event from outside.
