@@ -332,6 +332,8 @@ pub(crate) struct Live {
     pub(crate) dead: BTreeSet<SdsId>,
     /// Devices that do not answer.
     pub(crate) stalled: BTreeSet<DeviceId>,
+    /// Devices whose opening advances, and when it began.
+    pub(crate) opening: Vec<(DeviceId, Nanos)>,
     /// Devices without room.
     pub(crate) full: BTreeSet<DeviceId>,
     /// What each copy of a group takes, if devices report their space.
@@ -354,6 +356,7 @@ impl Live {
             now: Nanos(0).plus_ms(100_000),
             dead: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            opening: Vec::new(),
             full: BTreeSet::new(),
             group_bytes: None,
             whole: BTreeSet::new(),
@@ -393,6 +396,14 @@ impl Live {
                 heartbeat.devices.extend(own.map(full));
                 heartbeat.devices.extend(self.group_bytes.into_iter().flat_map(|bytes| self.space_reports(sds, bytes)));
                 heartbeat.tails.extend(self.learners(sds));
+                for (device, began) in
+                    self.opening.iter().filter(|(device, _)| self.world.state.devices()[device].sds == sds)
+                {
+                    let mut progress = mdm_api::opening::OpeningProgress::default();
+                    progress.elapsed_s = self.now.ms_since(*began) / 1000;
+                    heartbeat.opening.push(*device);
+                    heartbeat.extra.opening_progress.push((*device, progress));
+                }
                 self.observed.heartbeat(self.now, heartbeat, timing.dead_after_ms);
             }
             if self.seen != self.world.state {

@@ -231,6 +231,7 @@ fn hardware(view: &LeaderView<'_>, row: &Row<'_>) -> Option<Box<Hardware>> {
     found.discard_problem = row.report.and_then(|report| report.discard_problem.clone());
     found.chunk_table_percent = row.report.map(|report| report.places_percent).filter(|percent| *percent > 0);
     found.is_opening = view.observed.opening_advances(row.device, view.now);
+    found.opening = view.observed.opening_progress(row.device, view.now);
     let heartbeat = row.report.and_then(|_| view.observed.heartbeat_record(row.device.sds));
     let threaded = heartbeat.and_then(|last| last.heartbeat.extra.threaded_devices.as_ref());
     found.uses_io_uring = threaded.map(|devices| !devices.contains(&row.device.id));

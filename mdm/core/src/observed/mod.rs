@@ -22,6 +22,7 @@ pub(crate) mod kept;
 pub mod latencies;
 mod links;
 pub(crate) mod nvme;
+mod opening;
 pub(crate) mod pace;
 pub mod renewals;
 pub(crate) mod replicators;
@@ -41,7 +42,7 @@ use mdm_api::control::{DeviceReport, Heartbeat, PeerRole};
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::launcher::Launcher;
-use mdm_api::model::{Device, Mapping, Sds};
+use mdm_api::model::{Mapping, Sds};
 use mdm_api::timing::Timing;
 
 use self::backlog::BacklogLows;
@@ -68,11 +69,6 @@ use crate::replicated::state::{PgRecord, State};
 
 /// How often a server's heartbeats count for the forecast of full pools.
 const GROWTH_EVERY_MS: u64 = 5000;
-
-/// A hard disk of 16 TiB is read in within about five minutes.
-const OPENING_MS_MAX: u64 = 900_000;
-/// How long a server's word that it opens a device holds.
-const OPENING_SAID_MS: u64 = 5000;
 
 /// A server's heartbeats: the last one, and how steadily they come.
 #[derive(Clone, Debug)]
@@ -160,6 +156,8 @@ pub struct Observed {
     full: BTreeMap<DeviceId, Complaint>,
     /// Since when devices cannot be counted on.
     lost_since: BTreeMap<DeviceId, Nanos>,
+    /// When an opening of each of these was first heard of.
+    opening_since: BTreeMap<DeviceId, Nanos>,
     /// Since when groups have no primary.
     unavailable_since: BTreeMap<PgId, Nanos>,
     /// Since when mappings wait for their client to open them.
@@ -198,6 +196,7 @@ impl Observed {
     pub fn lead(&mut self, now: Nanos) {
         self.leader_since = now;
         self.lost_since.clear();
+        self.opening_since.clear();
         self.unavailable_since.clear();
         self.unopened_since.clear();
         self.snapshots_since.clear();
@@ -349,6 +348,7 @@ impl Observed {
         self.stalled = self.find_stalled(state);
         let lost: BTreeSet<DeviceId> = state.unfit_devices().chain(self.stalled.keys().copied()).collect();
         self.lost_since.retain(|device, _| lost.contains(device));
+        self.note_openings(state, &lost, now);
         for device in lost {
             self.lost_since.entry(device).or_insert(now);
         }
@@ -497,18 +497,6 @@ impl Observed {
     /// How long the device has not been one to count on, in milliseconds; 0 if it is.
     pub fn lost_ms(&self, device: DeviceId, now: Nanos) -> u64 {
         self.lost_since.get(&device).map_or(0, |since| now.ms_since(*since))
-    }
-
-    /// True while its server is reading the device in, for at most [`OPENING_MS_MAX`]. Its copies are then not rebuilt elsewhere.
-    pub(crate) fn is_opening(&self, state: &State, device: DeviceId, now: Nanos) -> bool {
-        let is_advancing = state.devices().get(&device).is_some_and(|record| self.opening_advances(record, now));
-        is_advancing && self.lost_ms(device, now) < OPENING_MS_MAX
-    }
-
-    /// True while its server makes progress in reading the device in, however long that takes.
-    pub(crate) fn opening_advances(&self, device: &Device, now: Nanos) -> bool {
-        let last = self.heartbeats.get(&device.sds);
-        last.is_some_and(|last| now.ms_since(last.at) < OPENING_SAID_MS && last.heartbeat.opening.contains(&device.id))
     }
 
     /// How long the group has had no primary, in milliseconds; 0 if it has.

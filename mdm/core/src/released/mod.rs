@@ -15,6 +15,7 @@ mod hardware;
 mod jobs;
 mod messages;
 mod nvme;
+mod opening;
 mod projects;
 mod protection;
 mod records;
