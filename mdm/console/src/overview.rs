@@ -41,12 +41,41 @@ pub fn content(seen: &Seen<'_>, range: Range) -> Content {
     let state = html! { dl.facts { @for finding in findings { (fact(&finding.title, linked(view, &finding.text))) } } };
     let parts = vec![
         problems(seen, SHOWN, |_| true),
+        opening(view),
         copying(view, &view.storage_pools),
         html! { div.columns { (plain_panel("State", &state)) (space(view)) } },
         performance(seen, range, ""),
         load(view, "Busiest volumes", |_| true),
     ];
     Content { head: Some(head), ..Content::new("Overview", parts) }
+}
+
+/// The disks that are being opened, the slowest first. Empty if there are none.
+fn opening(view: &SystemView) -> Markup {
+    let mut disks = Vec::from_iter(mdm_view::opening::devices(view));
+    disks.sort_by_key(|(_, progress)| Reverse(progress.remaining_s));
+    let body = html! {
+        @for (disk, progress) in disks.iter().take(SHOWN) {
+            div.progress {
+                p.row.apart {
+                    span {
+                        "Disk " (links::disk(view, disk.device.id))
+                        @if let Some(done) = progress.done_percent { ": " b { (done) " % done" } }
+                    }
+                    @if let Some(seconds) = progress.remaining_s { span { (span(seconds)) " left" } }
+                }
+                @if let Some(done) = progress.done_percent {
+                    svg.bar role="img" aria-label={ (done) " % done" } { rect width={ (done) "%" } height="100%" {} }
+                }
+            }
+        }
+        @if disks.len() > SHOWN { p.quiet { "And " (count(disks.len() - SHOWN, "more disk")) "." } }
+    };
+    if disks.is_empty() {
+        html! {}
+    } else {
+        plain_panel("Opening disks", &body)
+    }
 }
 
 /// What is being copied in these pools. Empty if nothing is.
@@ -164,4 +193,36 @@ pub fn load(view: &SystemView, title: &str, is_wanted: impl Fn(&RecentIo) -> boo
         }
     };
     panel(title, &html! { a href={ (links::list("volume")) "?sort=-requests" } { "All volumes by load" } }, &body)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn system(hardware: &serde_json::Value) -> SystemView {
+        let device = json!({
+            "id": 11, "name": "disk1", "sds": 1, "pool": 8, "path": "/dev/sdb", "incarnation": 1, "open_count": 1, "opened_by": 1,
+            "size_bytes": 1, "state": "Normal", "suspect": false, "error": null,
+        });
+        let view = json!({
+            "system": { "id": 1, "name": "dev" }, "revision": 1, "protection_domains": [], "fault_sets": [], "storage_pools": [],
+            "sds": [], "devices": [{ "device": device, "used_bytes": 0, "hardware": hardware }], "sdcs": [], "volumes": [],
+            "mappings": [], "cluster": { "system": 1, "name": "dev", "members": [], "leader": null, "answered_by": 3 },
+        });
+        serde_json::from_value(view).unwrap()
+    }
+
+    #[test]
+    fn a_disk_that_is_being_opened_has_a_bar_if_its_server_reports_progress() {
+        let panel = |hardware| opening(&system(&hardware)).into_string();
+        assert_eq!(panel(json!({})), "");
+        let of_an_earlier_release = panel(json!({ "is_opening": true }));
+        assert!(of_an_earlier_release.contains("disk1") && !of_an_earlier_release.contains("% done"));
+        let shown = panel(json!({ "is_opening": true, "opening": { "percent": 40, "remaining_s": 180 } }));
+        for part in ["disk1", "40 % done", "3 min left", "width=\"40%\""] {
+            assert!(shown.contains(part), "{part}: {shown}");
+        }
+    }
 }

@@ -8,6 +8,7 @@ pub mod jobs;
 pub mod latency;
 pub mod managers;
 pub mod nvme;
+pub mod opening;
 pub mod remedy;
 pub mod replication;
 pub mod rows;

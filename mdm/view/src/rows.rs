@@ -94,7 +94,7 @@ pub fn rows(view: &SystemView, noun: &str) -> Vec<Row> {
     }
 }
 
-fn id(id: impl ToString) -> Value {
+pub(crate) fn id(id: impl ToString) -> Value {
     Value::String(id.to_string())
 }
 
@@ -385,7 +385,12 @@ pub fn device_notes(device: &DeviceView) -> Vec<String> {
     let Some(hardware) = &device.hardware else { return Vec::new() };
     let health = hardware.health.and_then(|health| health.error).map(|error| error.to_string());
     let grow = |bytes| format!("its disk has grown: `scli device grow {}` adds {}", device.device.id, size(bytes));
-    [hardware.can_grow_by_bytes.map(grow), health, hardware.discard_problem.clone()].into_iter().flatten().collect()
+    let opening =
+        crate::opening::Progress::of(device).map(|progress| format!("it is being opened{}", progress.words()));
+    [opening, hardware.can_grow_by_bytes.map(grow), health, hardware.discard_problem.clone()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Which devices have what of volumes.
@@ -614,11 +619,11 @@ pub fn join_tokens(tokens: &[TokenView]) -> Vec<Row> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Two servers of which the second is off, with a device each; the second volume has parts there alone.
-    fn half_a_system() -> SystemView {
+    pub(crate) fn half_a_system() -> SystemView {
         let sds = |id: u64, connected: bool, until_s: Option<u64>| {
             let maintenance = until_s.map(|until_s| json!({ "until_s": until_s, "protected": false }));
             json!({

@@ -51,6 +51,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Status {
             ("Projects", full_projects(view)),
             ("Failures", failures(view, &facts)),
             ("Managers", managers(view)),
+            ("Opening", crate::opening::status(view)),
             ("Rebuild", rebuild(view)),
             ("Backlog", backlog(&facts)),
             ("Jobs", jobs(view)),

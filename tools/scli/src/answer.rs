@@ -5,7 +5,7 @@ use mdm_api::command::SystemView;
 use mdm_api::event::Event;
 use mdm_api::latency::{Explanation, Part};
 use mdm_view::rows::Row;
-use mdm_view::{latency, remedy, status};
+use mdm_view::{latency, opening, remedy, status};
 use serde_json::{Value, json};
 
 use crate::ask::Outcome;
@@ -38,6 +38,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Outcome {
     let object = json!({
         "system": view.system.name, "state": state, "findings": findings, "remedies": remedies,
         "backlog": { "merge_layers": backlog.merge_layers, "removal_layers": backlog.removal_layers },
+        "opening": opening::json(view),
     });
     let exit_code = status.safety.exit_code();
     let text = move |columns| shown(&format!("{heading}\n"), &status.findings, columns);
