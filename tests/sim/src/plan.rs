@@ -269,6 +269,8 @@ pub struct Plan {
     pub peer_version: u16,
     /// The pool is one of hard disks.
     pub hard_disks: bool,
+    /// The threads on which a data server opens its devices. With 0, its event loop does that.
+    pub opening_threads: usize,
     /// The fault phase.
     pub fault_time: Time,
     /// Mean time between faults.
@@ -349,6 +351,8 @@ impl Plan {
             turn_time: *Rng::new(seed ^ 0x5455_524e).pick(&[0, 0, MS / 10, MS / 2]),
             peer_version: if Rng::new(seed ^ 0x5045_4552).one_in(8) { BATCH_VERSION - 1 } else { OPEN_VERSION },
             hard_disks: Rng::new(seed ^ 0x4844_4453).one_in(12),
+            // Low seeds are named in tests, and keep their runs. Nearly all random seeds are higher.
+            opening_threads: if seed >> 32 == 0 { 0 } else { *Rng::new(seed ^ 0x4f50_454e).pick(&[1, 2]) },
             fault_time: 30 * SECOND + rng.below(10 * SECOND),
             fault_every: *rng.pick(&[700, 1500, 3000, 5000]) * MS,
             faults,

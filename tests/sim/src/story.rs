@@ -4,7 +4,8 @@
 //! a seed: the production cores, the checkers at every step, the check of the clients' history at the end.
 //!
 //! ```text
-//! cluster sds 2 groups 1     mdms, sds, devices, sdcs, volumes, copies, min-isr, groups, chunks, device-mib, retained-kib;
+//! cluster sds 2 groups 1     mdms, sds, devices, sdcs, volumes, copies, min-isr, groups, chunks, device-mib, retained-kib,
+//!                            journal-mib, opening-threads;
 //!                            local-reads 1 puts sdc0 on the host of sds0, and so on; the rest by default
 //! write a at 0 [by sdc1]     a block gets a value, which the story names
 //! read 0 [by sdc1]           what a block holds
@@ -19,6 +20,7 @@
 //! disk sds0 is-failing       it says so itself; also is-worn, is-hot and is-good
 //! disk sds0 doubles          its size does; grow sds0 lets the device use it
 //! disk leader hangs          the disk of a manager
+//! opening sds0 crawls        each task of its opening threads takes 7 s; also stops and speeds-up
 //! lossy-network sds0         its links to other servers lose a tenth of the packets
 //! slow-network sds0          its round trips to other servers take 30 ms
 //! flap sds0                  its link is down for 2 s of every 6
@@ -139,7 +141,8 @@ impl Story {
         (plan.discards, plan.hard_disks) = (true, number(words, "hard-disks", 0)? == 1);
         plan.tiny_pages = number(words, "tiny-pages", 0)? != 0;
         (plan.fast_writes, plan.turn_time, plan.peer_version) = (true, 0, sds_api::open::OPEN_VERSION);
-        (plan.shares, plan.workers, plan.journal_bytes) = (1, 4, 8 << 20);
+        (plan.shares, plan.workers, plan.journal_bytes) = (1, 4, number(words, "journal-mib", 8)? << 20);
+        plan.opening_threads = number(words, "opening-threads", 0)? as usize;
         (plan.clock_spread_ppm, plan.doubles_ppm, plan.faults, plan.linger) = (0, 0, Vec::new(), 0);
         let mut world = World::new(1, plan, Trace::new(prints));
         cluster::build(&mut world)?;
@@ -229,6 +232,7 @@ impl Story {
                 Ok(Vec::new())
             }
             ["disk", host, what] => self.disk(host, what),
+            ["opening", host, pace] => self.pace_opening(host, pace),
             ["wait", what @ ..] => self.wait(what),
             ["run", count, unit] => {
                 let count: u64 = count.parse().map_err(|_| "how long?")?;
@@ -525,6 +529,18 @@ impl Story {
             "rolls-back" => slot.roll_back(),
             _ => return Err("no such fault".to_owned()),
         }
+        Ok(Vec::new())
+    }
+
+    fn pace_opening(&mut self, host: &str, pace: &str) -> Result<Vec<String>, String> {
+        let node = self.node(host)?;
+        let Host::Sds(server) = &mut self.world.hosts[node] else { return Err("no data server".to_owned()) };
+        server.opening_task_time = match pace {
+            "crawls" => Some(7 * SECOND),
+            "stops" => Some(86_400 * SECOND),
+            "speeds-up" => None,
+            _ => return Err("no such pace".to_owned()),
+        };
         Ok(Vec::new())
     }
 

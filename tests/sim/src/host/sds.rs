@@ -12,11 +12,14 @@ use mdm_api::map::{MapDelta, MapView};
 use mdm_api::timing::Timing;
 use sds_api::client::{ClientError, ClientReply};
 use sds_api::open::OpenMessage;
-use sds_node::{Action, CommandFailure, CommandId, Event, KnownDevice, MapEvent, Node as DataNode, Settings};
+use sds_node::{
+    Action, CommandFailure, CommandId, Event, KnownDevice, MapEvent, Node as DataNode, OpeningTask, Settings,
+};
 use sds_store::io::{DiskError, DiskOp};
 use sds_store::pack::PackTask;
 
 use crate::check::blocks::Unread;
+use crate::clock::{MS, Time};
 use crate::core::{Core, Input};
 use crate::disk::{Disk, Finished, Image};
 use crate::host::control::{Control, Received};
@@ -172,6 +175,11 @@ pub struct SdsHost {
     /// Layers that are being compressed, and how many there were.
     pack_tasks: BTreeMap<u64, (DeviceId, Box<PackTask>)>,
     packs_begun: u64,
+    /// The same for the tasks of openings.
+    opening_tasks: BTreeMap<u64, OpeningTask>,
+    opening_tasks_begun: u64,
+    /// How long each of these takes, if not some milliseconds.
+    pub opening_task_time: Option<Time>,
     /// What its earlier processes counted.
     seen: Seen,
 }
@@ -211,6 +219,9 @@ impl SdsHost {
             is_in_turn: false,
             pack_tasks: BTreeMap::new(),
             packs_begun: 0,
+            opening_tasks: BTreeMap::new(),
+            opening_tasks_begun: 0,
+            opening_task_time: None,
             seen: Seen::default(),
         }
     }
@@ -260,6 +271,7 @@ impl SdsHost {
         self.links = None;
         self.stored_map.ended();
         self.pack_tasks.clear();
+        self.opening_tasks.clear();
         for slot in &mut self.slots {
             slot.forget();
             if power_lost {
@@ -289,6 +301,15 @@ impl SdsHost {
             Input::Packed(number) => {
                 if let Some((device, task)) = self.pack_tasks.remove(&number) {
                     self.step(core, Event::Packed { device, done: Box::new(task.run()) });
+                }
+            }
+            Input::OpeningTask(number) => {
+                if let Some(mut task) = self.opening_tasks.remove(&number) {
+                    task.run();
+                    self.run_node(core, |data_node, now, actions| {
+                        data_node.opening_task_done(now, task, actions);
+                        data_node.finish_turn(now, actions);
+                    });
                 }
             }
             Input::Saved(_) => {}
@@ -328,6 +349,7 @@ impl SdsHost {
             limits.page_layers = 2;
             data_node.set_work_limits(limits);
         }
+        data_node.set_opening_threads(core.plan.opening_threads);
         if !core.plan.fast_writes {
             data_node.disable_fast_writes();
         }
@@ -507,6 +529,12 @@ impl SdsHost {
             self.next_heartbeat = core.local(self.node);
         }
         self.carry_out(core, actions);
+        while let Some(task) = self.data_node.as_mut().and_then(DataNode::take_opening_task) {
+            self.opening_tasks_begun += 1;
+            self.opening_tasks.insert(self.opening_tasks_begun, task);
+            let takes = self.opening_task_time.unwrap_or_else(|| MS << self.rng.below(5));
+            core.later(self.node, takes, Input::OpeningTask(self.opening_tasks_begun));
+        }
     }
 
     fn carry_out(&mut self, core: &mut Core, actions: Vec<Action>) {
@@ -531,7 +559,7 @@ impl SdsHost {
                 Action::Pack { device, task } => {
                     self.packs_begun += 1;
                     self.pack_tasks.insert(self.packs_begun, (device, task));
-                    core.later(self.node, crate::clock::MS << self.rng.below(7), Input::Packed(self.packs_begun));
+                    core.later(self.node, MS << self.rng.below(7), Input::Packed(self.packs_begun));
                 }
                 Action::SaveDeviceList(devices) => self.device_list = devices,
                 Action::Command { id, command } => {
