@@ -6,6 +6,7 @@
 mod managers;
 mod median;
 mod memory;
+mod opening;
 mod record;
 mod size;
 mod store;
@@ -41,6 +42,8 @@ enum Command {
     Store(store::Arguments),
     /// Memory and opening time of a filled store, on a device that keeps journal and metadata and makes its data up.
     Memory(memory::Arguments),
+    /// How long a real data server takes to open two full disks, on one core and on two.
+    Opening(opening::Arguments),
     /// A whole system on this machine beside the bare disk, qemu-nbd and others.
     System(system::Arguments),
     /// What a system of hundreds of servers costs its metadata manager, on virtual time.
@@ -54,6 +57,7 @@ fn main() -> ExitCode {
     let result = match arguments.command {
         Command::Store(options) => store::run(&options, arguments.output),
         Command::Memory(options) => memory::run(&options, arguments.output),
+        Command::Opening(options) => opening::run(&options, arguments.output),
         Command::System(options) => system::run(&options, arguments.output),
         Command::Managers(options) => managers::run(&options, arguments.output),
         Command::Size(options) => size::run(&options, arguments.output),

@@ -7,7 +7,7 @@
 pub mod device;
 mod filler;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
@@ -67,8 +67,7 @@ struct Opening {
 
 /// `bench memory`.
 pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
-    // Data, metadata, journal, and some room for what is freed later than it is taken.
-    let size = (arguments.data_gib << 30) / 100 * 103 + (6 << 30);
+    let size = device_bytes(arguments.data_gib);
     if arguments.reopen {
         return reopen(arguments, size);
     }
@@ -80,16 +79,27 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     measured
 }
 
-fn chunks(arguments: &Arguments) -> u64 {
-    (arguments.data_gib << 30) / CHUNK_BYTES as u64
+/// Data, metadata, journal, and some room for what is freed later than it is taken.
+fn device_bytes(data_gib: u64) -> u64 {
+    (data_gib << 30) / 100 * 103 + (6 << 30)
 }
 
-fn measure(arguments: &Arguments, size: u64, format: Format) -> anyhow::Result<()> {
-    let mut device = Device::open(&arguments.scratch, size)?;
+fn chunks(data_gib: u64) -> u64 {
+    (data_gib << 30) / CHUNK_BYTES as u64
+}
+
+/// Creates a device with so much data.
+pub fn create_filled(
+    path: &Path,
+    data_gib: u64,
+    (system, id, incarnation): (SystemId, DeviceId, DeviceIncarnation),
+) -> anyhow::Result<()> {
+    let size = device_bytes(data_gib);
+    let mut device = Device::open(path, size)?;
     let mut formatter = Formatter::new(FormatParameters {
-        system: SystemId(1),
-        device: DeviceId(2),
-        incarnation: DeviceIncarnation(3),
+        system,
+        device: id,
+        incarnation,
         size_bytes: size,
         salt: 4,
         journal_bytes: None,
@@ -101,15 +111,20 @@ fn measure(arguments: &Arguments, size: u64, format: Format) -> anyhow::Result<(
     let opened = open(&mut device)?;
     let mut filler = Filler::new(device, opened.store, &opened.recovered);
     let begin = Instant::now();
-    filler.fill(chunks(arguments))?;
+    filler.fill(chunks(data_gib))?;
     drop(filler);
-    eprintln!("filled {} GiB in {:.0} s", arguments.data_gib, begin.elapsed().as_secs_f64());
+    eprintln!("filled {data_gib} GiB in {:.0} s", begin.elapsed().as_secs_f64());
+    Ok(())
+}
+
+fn measure(arguments: &Arguments, size: u64, format: Format) -> anyhow::Result<()> {
+    create_filled(&arguments.scratch, arguments.data_gib, (SystemId(1), DeviceId(2), DeviceIncarnation(3)))?;
     let clean = child(arguments, arguments.overwrites)?;
     let mut device = Device::open(&arguments.scratch, size)?;
     let opened = open(&mut device)?;
     let mut filler = Filler::new(device, opened.store, &opened.recovered);
     let begin = Instant::now();
-    let entries = filler.fill_journal(chunks(arguments))?;
+    let entries = filler.fill_journal(chunks(arguments.data_gib))?;
     drop(filler);
     eprintln!("{entries} small writes filled the journal in {:.0} s", begin.elapsed().as_secs_f64());
     let crashed = child(arguments, 0)?;
@@ -139,7 +154,7 @@ fn reopen(arguments: &Arguments, size: u64) -> anyhow::Result<()> {
     drop(opened.recovered);
     opening.resident_bytes = resident_bytes().saturating_sub(before);
     if arguments.overwrites > 0 {
-        filler.overwrite(arguments.overwrites, chunks(arguments))?;
+        filler.overwrite(arguments.overwrites, chunks(arguments.data_gib))?;
     }
     opening.resident_bytes_after = resident_bytes().saturating_sub(before);
     println!("{}", serde_json::to_string(&opening)?);

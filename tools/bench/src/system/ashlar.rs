@@ -79,7 +79,7 @@ pub fn start(
     with_nvme: bool,
 ) -> anyhow::Result<Vec<Target>> {
     let paths = disks.create_three("ashlar", if with_nvme { size * 3 / 2 } else { size })?;
-    let mut system = System { dev, folder: scratch.join("ashlar"), daemons: vec![] };
+    let mut system = System::new(dev, scratch.join("ashlar"));
     let (client, other) = LIBRARY;
     let volumes = [format!("bench:{size}B"), format!("{other}:{size}B")];
     let mut devices: Vec<String> = paths.iter().map(|path| format!("--device-path={}", path.display())).collect();
@@ -139,8 +139,13 @@ pub fn start(
 }
 
 impl System {
+    /// One that is not up yet.
+    pub fn new(dev: PathBuf, folder: PathBuf) -> Self {
+        Self { dev, folder, daemons: Vec::new() }
+    }
+
     /// Runs `dev` to its end, whatever is pressed meanwhile: half a start would leave processes that nobody knows of.
-    fn ask<A: AsRef<OsStr>>(&self, arguments: &[A]) -> anyhow::Result<String> {
+    pub fn ask<A: AsRef<OsStr>>(&self, arguments: &[A]) -> anyhow::Result<String> {
         let mut command = Command::new(&self.dev);
         command.arg("--dir").arg(&self.folder);
         answer(command.args(arguments))

@@ -4,7 +4,7 @@
 //! in every round, so that what disturbs the machine disturbs them all. Whatever was started is taken down at the end, on an
 //! error and on Ctrl-C too: each [`target::Target`] ends what it stands for when it is dropped, and the folder goes last.
 
-mod ashlar;
+pub mod ashlar;
 mod calls;
 mod cell;
 mod counters;
