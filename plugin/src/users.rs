@@ -1,16 +1,15 @@
 //! Asks this host's engines which containers use which volumes, for the reports to the leader.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use mdm_api::file_system::{LONG_SILENT_MS, REPORT_MS, Users};
 use plugin_volumes::reporter::HostUsers;
+use plugin_volumes::user_file::UserFile;
 use tokio::sync::{Notify, watch};
-use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
 use crate::core::show;
@@ -72,6 +71,7 @@ pub(crate) async fn run(
     called: Arc<Notify>,
     out: watch::Sender<HostUsers>,
 ) {
+    let file = UserFile::new(file, "the list of containers");
     let (mut engines, mut by_name, mut answered_at) = (None, remembered(&file), Instant::now());
     loop {
         let asked = async {
@@ -84,7 +84,7 @@ pub(crate) async fn run(
         match asked.await {
             Ok((users, found)) => {
                 if users != by_name {
-                    block_in_place(|| remember(&file, &users));
+                    file.save(&users).await;
                 }
                 (by_name, engines, answered_at) = (users, Some(found), Instant::now());
             }
@@ -103,23 +103,10 @@ pub(crate) async fn run(
 }
 
 /// None of them runs, as far as is known.
-fn remembered(file: &Path) -> ByName {
-    let read = std::fs::read(file).and_then(|text| Ok(serde_json::from_slice::<ByName>(&text)?));
-    let mut users = read.unwrap_or_else(|error| {
-        if error.kind() != ErrorKind::NotFound {
-            tracing::warn!(path = %file.display(), %error, "cannot read the last list of containers");
-        }
-        ByName::new()
-    });
+fn remembered(file: &UserFile) -> ByName {
+    let mut users: ByName = file.load();
     users.values_mut().flatten().for_each(|user| user.is_stopped = true);
     users
-}
-
-fn remember(file: &Path, users: &ByName) {
-    let text = serde_json::to_vec(users).map_err(std::io::Error::from);
-    if let Err(error) = text.and_then(|text| daemon::files::replace(file, &text)) {
-        tracing::warn!(path = %file.display(), %error, "cannot save the list of containers");
-    }
 }
 
 fn by_volume(context: &TaskContext, by_name: &ByName) -> HostUsers {

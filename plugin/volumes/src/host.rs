@@ -7,11 +7,12 @@ use std::time::Duration;
 use mdm_api::ids::{SdcId, VolumeId};
 use sdc_api::mounts::{file_systems, parse};
 use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus, LocalVolume, client, share};
+pub use sdc_filesystem::tools::block_device;
 
 use crate::core::facts::Device;
 use crate::core::machine::Failure;
 use crate::reporter::MountBoard;
-use crate::tools::{blocking, definite, device_number, own_mounts, passing, succeed};
+use crate::tools::{blocking, definite, own_mounts, passing, succeed};
 
 /// How long the data client may take for what needs no other host.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -161,14 +162,4 @@ pub fn device_of(volume: &LocalVolume) -> Result<Option<Device>, Failure> {
 /// Only the share's server may use that block device.
 fn is_served_share(volume: &LocalVolume) -> bool {
     volume.mechanism.as_deref() == Some(share::OWNER_MECHANISM)
-}
-
-/// The block device at a path. `size_bytes` counts if the kernel tells no size.
-pub fn block_device(path: &str, size_bytes: u64) -> Result<Device, Failure> {
-    let number = device_number(path).map_err(|error| passing(format!("cannot access {path}: {error}")))?;
-    // As the kernel has it: after the volume has grown it takes a moment until the device does.
-    let size = std::fs::read_to_string(format!("/sys/dev/block/{}:{}/size", number.0, number.1));
-    let sectors = size.ok().and_then(|size| size.trim().parse::<u64>().ok());
-    let size_bytes = sectors.map_or(size_bytes, |sectors| sectors * 512);
-    Ok(Device { path: path.to_owned(), number, size_bytes })
 }

@@ -11,15 +11,15 @@
 //! restarted and upgraded at any time without affecting I/O.
 
 pub mod core;
-mod features;
-pub mod gauge;
 pub mod host;
 pub mod reporter;
 pub mod scan;
 pub mod start;
 pub mod store;
 pub mod system;
-pub mod tools;
 pub mod trial;
+pub mod user_file;
 pub mod volume_task;
 pub mod volumes;
+
+pub use sdc_filesystem::{gauge, tools};

@@ -1,10 +1,10 @@
 //! A periodic scan of the whole host: its devices, and the mounts of all processes. Each volume's task decides how to react.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sdc_api::LocalVolume;
+pub use sdc_filesystem::mounts::all_mounts;
 
 use crate::core::labels::Owner;
 use crate::tools::own_mounts;
@@ -45,29 +45,4 @@ async fn scan<C: FrontEnd>(volumes: &Volumes<C>) -> std::io::Result<HostSnapshot
     let tables = tokio::task::spawn_blocking(move || Ok::<_, std::io::Error>((own_mounts()?, others()?)));
     let (own_mounts, all_mounts) = tables.await.map_err(std::io::Error::other)??;
     Ok(HostSnapshot { volumes: connected.map(|status| status.volumes), own_mounts, all_mounts })
-}
-
-/// One table of each mount namespace. A process that ends meanwhile has none.
-pub fn all_mounts() -> std::io::Result<Vec<String>> {
-    let mut seen = BTreeSet::new();
-    let mut tables = Vec::new();
-    for process in std::fs::read_dir("/proc")? {
-        let process = process?;
-        if !process.file_name().to_string_lossy().bytes().all(|byte| byte.is_ascii_digit()) {
-            continue;
-        }
-        let Ok(namespace) = std::fs::read_link(process.path().join("ns/mnt")) else { continue };
-        if seen.contains(&namespace) {
-            continue;
-        }
-        // One that is ending shows no table: another of its namespace may.
-        match std::fs::read_to_string(process.path().join("mountinfo")) {
-            Ok(table) if !table.is_empty() => {
-                seen.insert(namespace);
-                tables.push(table);
-            }
-            _ => {}
-        }
-    }
-    Ok(tables)
 }

@@ -34,14 +34,37 @@ impl Mount {
     }
 }
 
+/// The same line with its other fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry<'a> {
+    /// What is mounted, and where.
+    pub mount: Mount,
+    /// The directory or file of the file system that the mount shows.
+    pub root: String,
+    /// The options of this mount, with commas between them.
+    pub options: &'a str,
+    /// The type of the file system, such as `ext4`.
+    pub file_system: &'a str,
+    /// The options that all mounts of the file system have in common.
+    pub file_system_options: &'a str,
+}
+
 /// Reads a whole table. Lines that do not read are left out: the kernel writes none.
 pub fn parse(mountinfo: &str) -> impl Iterator<Item = Mount> {
+    entries(mountinfo).map(|entry| entry.mount)
+}
+
+/// As [`parse`], with the other fields.
+pub fn entries(mountinfo: &str) -> impl Iterator<Item = Entry<'_>> {
     mountinfo.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(2);
         let device = number(words.next()?)?;
-        let point = unescape(words.nth(1)?);
-        let source = unescape(words.skip_while(|word| *word != "-").nth(2)?);
-        Some(Mount { device, point, source })
+        let (root, point, options) = (unescape(words.next()?), unescape(words.next()?), words.next()?);
+        let mut words = words.skip_while(|word| *word != "-").skip(1);
+        let (file_system, source) = (words.next()?, unescape(words.next()?));
+        let file_system_options = words.next().unwrap_or_default();
+        Some(Entry { mount: Mount { device, point, source }, root, options, file_system, file_system_options })
     })
 }
 
@@ -137,6 +160,13 @@ mod tests {
         let mount = |device, point: &str, source: &str| Mount { device, point: point.into(), source: source.into() };
         let found: Vec<Mount> = parse(table).collect();
         assert_eq!(found, [mount((98, 0), "/", "/dev/root"), mount((0, 41), "/var/v/a b", "/dev/nbd3")]);
+    }
+
+    #[test]
+    fn an_entry_keeps_the_options_of_the_mount_apart_from_those_of_its_file_system() {
+        let entry = entries("31 1 7:1 /a\\040b /d ro,noatime master:2 - ext4 /dev/loop1 rw,discard\n").next().unwrap();
+        assert_eq!((entry.root.as_str(), entry.options), ("/a b", "ro,noatime"));
+        assert_eq!((entry.file_system, entry.file_system_options), ("ext4", "rw,discard"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use daemon::printing::print;
 use sdc_api::client::{ask_here, status_here};
-use sdc_api::mounts::{file_systems, parse};
+use sdc_api::mounts::{Mount, file_systems, parse};
 use sdc_api::{LocalAnswer, LocalErrorCode, LocalRequest, LocalStatus};
 use sdc_nbd::attach::links::Links;
 
@@ -192,30 +192,20 @@ fn mount_points(device: &Path, mounts: Mounts) -> anyhow::Result<Vec<PathBuf>> {
     // The data client ends its own mount of a share.
     let of_share = parse(&table).filter(|own| own.is_share_of(device) && !own.is_share_of(own.point.as_ref()));
     let mut points = Vec::from_iter(of_share.map(|mount| PathBuf::from(mount.point)));
-    for line in table.lines() {
-        let fields: Vec<&str> = line.split(' ').collect();
-        let [_, _, number, _, point, ..] = fields[..] else { continue };
+    for Mount { device: (major, minor), point, source } in parse(&table) {
         // Some file systems have a number of their own, and name the device.
-        let source = fields.iter().position(|field| *field == "-").and_then(|at| fields.get(at + 2));
         // Of other paths nothing is asked: they may be on a mount that does not answer.
-        let source = source.filter(|source| source.starts_with("/dev/"));
-        let source = source.and_then(|source| std::fs::canonicalize(unescape(source)).ok());
+        let source = Some(source).filter(|source| source.starts_with("/dev/"));
+        let source = source.and_then(|source| std::fs::canonicalize(source).ok());
         let node = source.as_ref().and_then(|source| source.file_name());
-        if is_of(Path::new("/sys/dev/block").join(number))
+        if is_of(Path::new("/sys/dev/block").join(format!("{major}:{minor}")))
             || node.is_some_and(|node| is_of(Path::new("/sys/class/block").join(node)))
         {
-            points.push(PathBuf::from(unescape(point)));
+            points.push(PathBuf::from(point));
         }
     }
     points.reverse();
     Ok(points)
-}
-
-/// The kernel writes blanks and the like as three octal digits.
-fn unescape(point: &str) -> String {
-    [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-        .iter()
-        .fold(point.to_owned(), |text, (escaped, plain)| text.replace(escaped, plain))
 }
 
 /// The property by which systemd knows other names of a device.

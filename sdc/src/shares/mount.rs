@@ -9,12 +9,11 @@ use std::path::{Path, PathBuf};
 
 use mdm_api::epoch::Revision;
 use mdm_api::ids::{SdcId, VolumeId};
-use plugin_volumes::core::mounts;
-use plugin_volumes::scan::all_mounts;
-use plugin_volumes::tools::{self, DATA};
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::thread::UnshareFlags;
 use sdc_api::share::{mount_name, parse_mount_name};
+use sdc_filesystem::mounts::{self, all_mounts};
+use sdc_filesystem::tools::{self, DATA};
 
 use super::namespace::{self, NFS_ADDRESS, Namespace};
 
@@ -83,7 +82,7 @@ impl ShareMount {
     /// Where else it is mounted, in any mount namespace.
     pub(super) async fn other_point(&self) -> io::Result<Option<String>> {
         let tables = tokio::task::spawn_blocking(all_mounts).await??;
-        let mut all = tables.iter().flat_map(|table| mounts::parse(table));
+        let mut all = tables.iter().flat_map(|table| sdc_api::mounts::parse(table));
         Ok(all.find(|own| own.is_share_of(&self.point) && !own.is_share_of(own.point.as_ref())).map(|own| own.point))
     }
 

@@ -42,7 +42,7 @@ pub(crate) struct Init {
 /// This process's own group in the unified hierarchy, below which there can be others.
 fn own_group() -> Option<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let unified = mounts.lines().find(|line| line.contains(" - cgroup2 "))?.split(' ').nth(4)?.to_owned();
+    let unified = sdc_api::mounts::entries(&mounts).find(|entry| entry.file_system == "cgroup2")?.mount.point;
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?.to_owned();
     Some(Path::new(&unified).join(own))

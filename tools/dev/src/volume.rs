@@ -169,7 +169,7 @@ fn wait(child: &mut Child, timeout: Duration) -> Option<bool> {
 
 fn is_mounted(path: &Path) -> bool {
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    table.lines().any(|line| line.split(' ').nth(4).is_some_and(|point| Path::new(point) == path))
+    sdc_api::mounts::parse(&table).any(|mount| Path::new(&mount.point) == path)
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@
 //! A failure of that file costs only names, and fails no call.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use mdm_api::file_system::{UserKind, Users, VolumeUser};
 use mdm_api::ids::VolumeId;
 use plugin_volumes::reporter::HostUsers;
+use plugin_volumes::user_file::UserFile;
 use tokio::sync::{Mutex, watch};
 
 use super::target;
@@ -21,7 +21,7 @@ type Targets = BTreeMap<PathBuf, (VolumeId, String)>;
 
 /// The pods of this node.
 pub struct Pods {
-    file: PathBuf,
+    file: UserFile,
     targets: Mutex<Targets>,
     users: watch::Sender<HostUsers>,
 }
@@ -29,14 +29,8 @@ pub struct Pods {
 impl Pods {
     /// Reads the file in this directory. Targets that are no longer mounted, as after a reboot, are left out.
     pub fn open(directory: &Path) -> Self {
-        let file = directory.join("pods.json");
-        let read = std::fs::read(&file).and_then(|text| Ok(serde_json::from_slice::<Targets>(&text)?));
-        let mut targets = read.unwrap_or_else(|error| {
-            if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(path = %file.display(), %error, "cannot read the names of this node's pods");
-            }
-            Targets::new()
-        });
+        let file = UserFile::new(directory.join("pods.json"), "the names of this node's pods");
+        let mut targets: Targets = file.load();
         targets.retain(|path, _| matches!(target::mounted(path), Ok(Some(_))));
         Self { file, users: watch::Sender::new(users_of(&targets)), targets: Mutex::new(targets) }
     }
@@ -65,11 +59,7 @@ impl Pods {
 
     async fn save(&self, targets: &Targets) {
         self.users.send_replace(users_of(targets));
-        let (file, text) = (self.file.clone(), serde_json::to_vec(targets));
-        let saved = tokio::task::spawn_blocking(move || daemon::files::replace(&file, &text?)).await;
-        if let Err(error) = saved.unwrap_or_else(|error| Err(error.into())) {
-            tracing::warn!(path = %self.file.display(), %error, "cannot save the names of this node's pods");
-        }
+        self.file.save(targets).await;
     }
 }
 

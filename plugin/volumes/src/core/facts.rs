@@ -7,28 +7,10 @@ use mdm_api::ids::{SdcId, VolumeId};
 use mdm_api::model::{AccessMode, Limits, Mapping, Volume};
 use mdm_api::share::Share;
 use sdc_api::share::mount_name;
+pub use sdc_filesystem::device::{Device, DeviceNumber};
 
 use super::labels::{MakeState, Owner, Spec};
 use super::replay::Replays;
-
-/// Major and minor number of a block device.
-pub type DeviceNumber = (u32, u32);
-
-/// A block device of this host, or the data client's mount of a share.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Device {
-    pub path: String,
-    /// Its number, which a mount shows.
-    pub number: DeviceNumber,
-    pub size_bytes: u64,
-}
-
-impl Device {
-    /// File systems without a block device have the major number 0.
-    pub fn is_share(&self) -> bool {
-        self.number.0 == 0
-    }
-}
 
 /// Another host that has the volume mapped.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,14 +2,12 @@
 //! takes events and gives actions. No clock, no files, no sockets: time comes in, and what was seen comes in.
 
 pub mod conflict;
-pub mod content;
 pub mod facts;
-pub mod labels;
 pub mod machine;
 pub mod mounts;
 pub mod names;
-pub mod options;
 pub mod placement;
 pub mod record;
 pub mod replay;
-pub mod reports;
+
+pub use sdc_filesystem::{content, labels, options, reports};

@@ -1,13 +1,10 @@
 //! The kernel's tables of mounts, read.
 
+use sdc_api::mounts::entries;
 pub use sdc_api::mounts::{Mount, parse};
+pub use sdc_filesystem::mounts::at;
 
 use super::facts::{DeviceNumber, Use};
-
-/// What is mounted at a point: of several mounts on top of each other the last.
-pub fn at(mountinfo: &str, point: &str) -> Option<DeviceNumber> {
-    parse(mountinfo).filter(|mount| mount.point == point).last().map(|mount| mount.device)
-}
 
 /// True if a share is mounted at a point. A call on it may then hang.
 pub fn is_share_at(mountinfo: &str, point: &str) -> bool {
@@ -47,12 +44,9 @@ pub fn other_point(tables: &[String], device: DeviceNumber, point: &str) -> Opti
 
 /// True if the file system at a writable mount has stopped writing, as ext4 does after an error.
 pub fn has_stopped_writing(mountinfo: &str, point: &str) -> bool {
-    let has = |options: Option<&str>, wanted: &[&str]| {
-        options.is_some_and(|options| options.split(',').any(|option| wanted.contains(&option)))
-    };
-    mountinfo.lines().rfind(|line| parse(line).any(|mount| mount.point == point)).is_some_and(|line| {
-        let (of_mount, of_file_system) = (line.split(' ').nth(5), line.rsplit(' ').next());
-        has(of_mount, &["rw"]) && has(of_file_system, &["ro", "emergency_ro", "shutdown"])
+    let has = |options: &str, wanted: &[&str]| options.split(',').any(|option| wanted.contains(&option));
+    entries(mountinfo).filter(|entry| entry.mount.point == point).last().is_some_and(|entry| {
+        has(entry.options, &["rw"]) && has(entry.file_system_options, &["ro", "emergency_ro", "shutdown"])
     })
 }
 

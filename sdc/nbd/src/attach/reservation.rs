@@ -12,6 +12,8 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use sdc_api::mounts::{DeviceNumber, entries};
+
 use super::helper;
 
 /// First argument of the process.
@@ -21,8 +23,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// A device file, as mount tables name it.
 struct DeviceFile {
-    /// The number of the file system that it is in, such as `0:5`.
-    file_system: String,
+    /// The number of the file system that it is in.
+    file_system: DeviceNumber,
     name: String,
 }
 
@@ -30,17 +32,15 @@ impl DeviceFile {
     fn of(device: &Path) -> io::Result<Self> {
         let number = fs::metadata(device)?.dev();
         let name = device.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Self { file_system: format!("{}:{}", libc::major(number), libc::minor(number)), name })
+        Ok(Self { file_system: (libc::major(number), libc::minor(number)), name })
     }
 
     /// True if a mount table has a bind mount of this file, or of the file of a partition.
     fn is_in(&self, mountinfo: &str) -> bool {
-        mountinfo.lines().any(|line| {
-            let mut words = line.split(' ').skip(2);
-            let (file_system, root) = (words.next(), words.next().unwrap_or_default());
-            let file = root.trim_end_matches("//deleted").rsplit('/').next().unwrap_or_default();
+        entries(mountinfo).any(|entry| {
+            let file = entry.root.trim_end_matches("//deleted").rsplit('/').next().unwrap_or_default();
             let is_own = file.strip_prefix(&self.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('p'));
-            is_own && file_system == Some(&self.file_system)
+            is_own && entry.mount.device == self.file_system
         })
     }
 
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn only_bind_mounts_of_the_device_file_reserve_its_number() {
-        let file = DeviceFile { file_system: "0:5".to_owned(), name: "nbd1".to_owned() };
+        let file = DeviceFile { file_system: (0, 5), name: "nbd1".to_owned() };
         let has = |mount: &str| file.is_in(&format!("36 35 {mount} /pods/a rw - devtmpfs udev rw\n"));
         assert!(has("0:5 /nbd1") && has("0:5 /nbd1p2") && has("0:5 /nbd1//deleted"));
         assert!(!has("0:5 /") && !has("0:5 /nbd10") && !has("8:1 /nbd1") && !has("43:16 /"));

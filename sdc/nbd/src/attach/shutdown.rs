@@ -14,6 +14,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, Scope};
 use std::time::Duration;
 
+use sdc_api::mounts::{DeviceNumber, entries};
+
 use super::helper::{self, Started};
 use super::users::partitions;
 
@@ -42,9 +44,9 @@ pub(super) fn find(device: &Path) -> io::Result<Vec<Mounted>> {
     let numbers = partitions(&disk).into_iter().map(|(_, number)| number).chain([device.metadata()?.rdev()]);
     let tables = helper::mount_tables()?;
     let mounted = |number| {
-        let name = format!("{}:{}", libc::major(number), libc::minor(number));
+        let own = (libc::major(number), libc::minor(number));
         let paths = tables.iter().flat_map(|(process, table)| {
-            mount_points(table, &name).map(move |point| process.join("root").join(point.trim_start_matches('/')))
+            mount_points(table, own).map(move |point| process.join("root").join(point.trim_start_matches('/')))
         });
         Mounted { number, paths: paths.collect() }
     };
@@ -52,14 +54,10 @@ pub(super) fn find(device: &Path) -> io::Result<Vec<Mounted>> {
 }
 
 /// Where a `mountinfo` has writable file systems of this device number.
-fn mount_points<'a>(table: &'a str, number: &'a str) -> impl Iterator<Item = String> {
-    table.lines().filter_map(move |line| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let [_, _, own, _, point, ..] = Vec::from_iter(mount.split(' '))[..] else { return None };
-        let [kind, _, options] = Vec::from_iter(file_system.split(' '))[..] else { return None };
-        let is_meant = own == number && KINDS.contains(&kind) && options.starts_with("rw");
-        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-        is_meant.then(|| escapes.iter().fold(point.to_owned(), |point, (escape, plain)| point.replace(escape, plain)))
+fn mount_points(table: &str, number: DeviceNumber) -> impl Iterator<Item = String> {
+    entries(table).filter_map(move |entry| {
+        let is_writable = KINDS.contains(&entry.file_system) && entry.file_system_options.starts_with("rw");
+        (entry.mount.device == number && is_writable).then_some(entry.mount.point)
     })
 }
 
@@ -143,7 +141,7 @@ mod tests {
                      33 1 7:2 / /frozen ro - ext4 /dev/loop2 ro,norecovery\n\
                      34 1 7:3 / /fat rw - vfat /dev/loop3 rw\n";
         let points = |number| Vec::from_iter(mount_points(table, number));
-        assert_eq!(points("7:1"), ["/mnt/a b", "/d"]);
-        assert!(points("7:2").is_empty() && points("7:3").is_empty());
+        assert_eq!(points((7, 1)), ["/mnt/a b", "/d"]);
+        assert!(points((7, 2)).is_empty() && points((7, 3)).is_empty());
     }
 }

@@ -11,6 +11,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use sdc_api::mounts::{DeviceNumber, parse};
+
 use super::{AttachError, failed};
 
 /// How long to wait for a brief user to close the device: programs that probe for file systems open every device.
@@ -70,8 +72,8 @@ pub fn users(device: &Path) -> BTreeSet<String> {
         let Some(pid) = process.file_name().to_str().and_then(|text| text.parse::<u32>().ok()) else { continue };
         let mounts = fs::read_to_string(process.path().join("mountinfo")).unwrap_or_default();
         for (_, number) in &parts {
-            let number = format!("{}:{}", libc::major(*number), libc::minor(*number));
-            users.extend(mounts_of(&mounts, &number).map(|point| format!("mount {point}")));
+            let number = (libc::major(*number), libc::minor(*number));
+            users.extend(mounts_of(&mounts, number).map(|point| format!("mount {point}")));
         }
         if pid != own && has_open(&process.path(), &parts) {
             let command = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
@@ -112,12 +114,8 @@ fn has_open(process: &Path, parts: &[(String, u64)]) -> bool {
 }
 
 /// Mount points of a device in a `mountinfo`.
-fn mounts_of<'a>(mountinfo: &'a str, device: &'a str) -> impl Iterator<Item = &'a str> {
-    mountinfo.lines().filter_map(move |line| {
-        let mut words = line.split(' ').skip(2);
-        (words.next()? == device).then_some(())?;
-        words.nth(1)
-    })
+fn mounts_of(mountinfo: &str, device: DeviceNumber) -> impl Iterator<Item = String> {
+    parse(mountinfo).filter(move |mount| mount.device == device).map(|mount| mount.point)
 }
 
 #[cfg(test)]
@@ -128,8 +126,8 @@ mod tests {
     fn mount_points_are_found_by_device_number() {
         let text =
             "36 35 98:0 / /mnt2 rw master:1 - ext3 /dev/root rw\n37 35 7:1 / /mnt/a\\040b rw - ext4 /dev/loop1 rw\n";
-        assert_eq!(mounts_of(text, "7:1").collect::<Vec<_>>(), ["/mnt/a\\040b"]);
-        assert_eq!(mounts_of(text, "7:11").count(), 0);
+        assert_eq!(mounts_of(text, (7, 1)).collect::<Vec<_>>(), ["/mnt/a b"]);
+        assert_eq!(mounts_of(text, (7, 11)).count(), 0);
     }
 
     #[test]

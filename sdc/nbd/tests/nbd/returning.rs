@@ -81,6 +81,6 @@ async fn a_client_does_not_wait_longer_than_a_handshake_may_take() {
     let (mut client, served) = asks(&server, code::GO, "disk").await;
     let mut said = Vec::new();
     client.read_to_end(&mut said).await.unwrap();
-    assert_eq!(said, [], "no refusal: the client may try again");
+    assert_eq!(said, b"", "no refusal: the client may try again");
     assert!(matches!(served.await.unwrap(), Err(ConnectionError::HandshakeTimeout(_))));
 }

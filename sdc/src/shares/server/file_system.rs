@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use mdm_api::share::FormatStage;
-use plugin_volumes::core::content::Content;
-use plugin_volumes::core::facts::Device;
-use plugin_volumes::core::labels::{self, FileSystem, MakeState, Owner, Spec};
-use plugin_volumes::core::machine::Failure;
-use plugin_volumes::host::block_device;
-use plugin_volumes::tools::{self, DATA};
 use rustix::mount::MountFlags;
+use sdc_filesystem::content::Content;
+use sdc_filesystem::device::Device;
+use sdc_filesystem::failure::Failure;
+use sdc_filesystem::labels::{self, FileSystem, MakeState, Owner, Spec};
+use sdc_filesystem::tools::{self, DATA, block_device};
 use tokio::time::sleep;
 
 use super::Order;

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, ensure};
 use mdm_api::ids::VolumeId;
 use mdm_api::text::printable;
 use mdm_net::version;
-use plugin_volumes::tools::DATA;
+use sdc_filesystem::tools::DATA;
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
 };

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 
 use mdm_api::file_system::MAX_SIZE_LABEL;
 use mdm_net::clock;
-use plugin_volumes::core::labels::FileSystem;
-use plugin_volumes::core::reports::Reports;
-use plugin_volumes::gauge::Gauge;
-use plugin_volumes::host::block_device;
-use plugin_volumes::tools;
+use sdc_filesystem::gauge::Gauge;
+use sdc_filesystem::labels::FileSystem;
+use sdc_filesystem::reports::Reports;
+use sdc_filesystem::tools::{self, block_device};
 use tokio::time::sleep;
 
 use super::file_system::{MOUNT_POINT, failed};

@@ -75,12 +75,8 @@ pub(super) fn sql(host: &Host, query: &str) -> anyhow::Result<String> {
 /// Mount points of the host that may have to do with it: others use the machine too.
 fn mount_points(host: &Host) -> anyhow::Result<Vec<String>> {
     let table = host.bash("cat /proc/self/mountinfo")?;
-    let mut points: Vec<String> = table
-        .lines()
-        .filter_map(|line| {
-            Some(format!("{} {}", line.split(' ').nth(4)?, line.split_once(" - ")?.1.split(' ').next()?))
-        })
-        .collect();
+    let mut points: Vec<String> =
+        sdc_api::mounts::entries(&table).map(|entry| format!("{} {}", entry.mount.point, entry.file_system)).collect();
     let home = host.home().display().to_string();
     points.retain(|point| [home.as_str(), "/run/docker", "/dev/"].iter().any(|own| point.starts_with(own)));
     points.sort_unstable();

@@ -61,8 +61,8 @@ pub fn a_service_whose_node_is_cut_off_runs_elsewhere(site: &mut Site) -> anyhow
 /// What the file system that is mounted on a host says of itself, without blanks in a row.
 fn superblock(host: &Host) -> anyhow::Result<String> {
     let mounts = host.volume_mounts()?;
-    let mount = mounts.first().and_then(|line| line.split_once(" - ")).context("nothing is mounted")?.1;
-    let device = mount.split(' ').nth(1).context("a mount has a source")?;
+    let mount = mounts.first().and_then(|line| sdc_api::mounts::parse(line).next());
+    let device = mount.context("nothing is mounted")?.source;
     let shown = host.bash(&format!("dumpe2fs -h {device} 2>/dev/null"))?;
     Ok(shown.split_whitespace().collect::<Vec<_>>().join(" "))
 }

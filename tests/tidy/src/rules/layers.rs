@@ -1,7 +1,7 @@
 //! Dependencies point one way, and every crate has its place.
 
 use crate::manifest::{Section, Workspace};
-use crate::rules::table::{BORDERS, may_use, place_of};
+use crate::rules::table::{BORDERS, LEVELS, may_use, place_of, runs_upwards};
 use crate::violation::Violation;
 
 /// Names of crates that would gather what belongs to nobody.
@@ -41,6 +41,10 @@ pub fn direction(workspace: &Workspace) -> Vec<Violation> {
             if is_ours && !is_for_tests && !dependency.is_own(krate) && !may_use(place, package) {
                 let what = format!("`{}` may not use `{package}`", krate.name);
                 let remedy = format!("it may use: {}; move the code to where both may see it", list(place.uses));
+                violations.push(Violation::new(&manifest, dependency.line, what, remedy));
+            } else if is_ours && !is_for_tests && place_of(package).is_some_and(|used| runs_upwards(place, used)) {
+                let what = format!("`{}` uses `{package}`, which is in a higher top folder", krate.name);
+                let remedy = format!("move the code to a crate below both; the order is {}", list(&LEVELS.concat()));
                 violations.push(Violation::new(&manifest, dependency.line, what, remedy));
             }
             if let Some((_, borders)) = BORDERS.iter().find(|(name, _)| *name == package)

@@ -63,7 +63,8 @@ pub const PLACES: &[Place] = &[
     place("sds-node", "sds/node", Kind::Pure(&[]), &["mdm-api", "sds-api", "sds-replica", "sds-store"]),
     // Borders to the kernel and to the network.
     place("sds-disk", "sds/disk", Kind::Shell, &["mdm-api", "sds-api", "sds-store"]),
-    place("sdc-nbd", "sdc/nbd", Kind::Shell, &["mdm-api", "mdm-net", "sds-api"]),
+    place("sdc-nbd", "sdc/nbd", Kind::Shell, &["mdm-api", "mdm-net", "sds-api", "sdc-api"]),
+    place("sdc-filesystem", "sdc/filesystem", Kind::Shell, &["mdm-api", "sdc-api"]),
     place("docker-engine", "plugin/engine", Kind::Shell, &[]),
     // What the processes have in common beside their work.
     place("daemon", "mdm/daemon", Kind::Shell, &["mdm-api", "mdm-net", "mdm-client"]),
@@ -84,7 +85,12 @@ pub const PLACES: &[Place] = &[
         &["mdm-api", "mdm-net", "mdm-client", "sds-api", "sdc-nbd", "sdc-volume", "daemon"],
     ),
     // Volumes on a host, for containers.
-    place("plugin-volumes", "plugin/volumes", Kind::Shell, &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "daemon"]),
+    place(
+        "plugin-volumes",
+        "plugin/volumes",
+        Kind::Shell,
+        &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "sdc-filesystem", "daemon"],
+    ),
     // Daemons and front ends: wiring.
     place(
         "mdm",
@@ -120,11 +126,11 @@ pub const PLACES: &[Place] = &[
             "sds-api",
             "sdc-api",
             "sdc-client",
+            "sdc-filesystem",
             "sdc-nbd",
             "sdc-volume",
             "backup",
             "daemon",
-            "plugin-volumes",
         ],
     ),
     place(
@@ -187,6 +193,9 @@ pub const PLACES: &[Place] = &[
     place("model", "tests/model", Kind::Outside, &[]),
 ];
 
+/// The top folders, the lowest first. No crate uses one of a higher level. Tools and tests use each other.
+pub const LEVELS: &[&[&str]] = &[&["mdm"], &["sds"], &["sdc"], &["plugin"], &["tools", "tests"]];
+
 /// Front ends and daemons, which no other crate of the product may use as a library, and others only if it is said above.
 const TOPS: &[&str] = &["mdm", "sds", "sdc", "sdt", "plugin", "csi", "kubernetes", "scli", "replicator"];
 
@@ -239,6 +248,15 @@ pub fn place_of(name: &str) -> Option<&'static Place> {
     PLACES.iter().find(|place| place.name == name)
 }
 
+/// Whether `used` is in a higher top folder than `user`. `features` has no code, so it counts for none.
+pub fn runs_upwards(user: &Place, used: &Place) -> bool {
+    let level = |place: &Place| {
+        let top = place.folder.split('/').next().unwrap_or_default();
+        LEVELS.iter().position(|folders| folders.contains(&top))
+    };
+    used.name != "features" && level(used) > level(user)
+}
+
 /// Whether `user` may depend on `used`, both being ours.
 pub fn may_use(user: &Place, used: &str) -> bool {
     match (user.kind, place_of(used)) {
@@ -266,6 +284,20 @@ mod tests {
                 let is_pure_throughout = place.kind == Kind::Pure(&[]);
                 assert!(!is_pure_throughout || matches!(above.kind, Kind::Pure(_)), "{} uses {used}", place.name);
             }
+        }
+    }
+
+    #[test]
+    fn no_arrow_runs_upwards_between_the_top_folders() {
+        let place = |name| place_of(name).expect("a crate of the plan");
+        for user in PLACES {
+            assert!(LEVELS.concat().iter().any(|top| user.folder.split('/').next() == Some(top)), "{user:?}");
+            for used in user.uses {
+                assert!(!runs_upwards(user, place(used)), "{} uses {used}", user.name);
+            }
+        }
+        for (lower, higher) in [("mdm", "sds-api"), ("sds", "sdc-api"), ("sdc", "plugin-volumes"), ("csi", "dev")] {
+            assert!(runs_upwards(place(lower), place(higher)) && !runs_upwards(place(higher), place(lower)));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Events of the state machine: requests, and the outcomes of its steps.
 
 use mdm_api::epoch::Nanos;
+pub use sdc_filesystem::failure::Failure;
 
 use crate::core::content::Content;
 use crate::core::facts::{Device, Facts};
@@ -127,13 +128,4 @@ pub enum Outcome {
     },
     /// It did not work.
     Failed(Failure),
-}
-
-/// Why a step did not work.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// For people.
-    pub text: String,
-    /// Trying again by itself is of no use.
-    pub is_final: bool,
 }

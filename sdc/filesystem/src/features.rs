@@ -1,7 +1,7 @@
 //! The features of new file systems. A volume moves between hosts, so the defaults of the newest `mkfs` must not decide them.
 //! Linux 5.14, e2fsprogs 1.46 and xfsprogs 5.10 know all of these.
 
-use crate::core::labels::FileSystem;
+use crate::labels::FileSystem;
 
 /// `none` clears the defaults. A later `-O` of the user changes the list.
 const EXT4: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\

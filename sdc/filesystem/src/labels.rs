@@ -321,7 +321,7 @@ mod tests {
             assert_eq!(Spec::of(&labels).state, MakeState::Made);
         }
     }
-    use crate::core::options::parse;
+    use crate::options::parse;
 
     fn given(options: &[(&str, &str)]) -> Given {
         let options = options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();

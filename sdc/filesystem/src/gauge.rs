@@ -7,7 +7,7 @@ use std::time::Instant;
 use mdm_api::file_system::Fill;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags, fstat, fstatvfs, major, minor, open};
 
-use crate::core::facts::DeviceNumber;
+use crate::device::DeviceNumber;
 
 /// A rate is taken over at least so many milliseconds.
 const RATE_MS_MIN: u128 = 50;

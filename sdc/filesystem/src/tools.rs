@@ -13,11 +13,11 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::process::Command;
 
-use crate::core::content::{Content, PROBE_BYTES, classify};
-use crate::core::facts::{Device, DeviceNumber};
-use crate::core::labels::{FileSystem, Spec};
-use crate::core::machine::Failure;
+use crate::content::{Content, PROBE_BYTES, classify};
+use crate::device::{Device, DeviceNumber};
+use crate::failure::Failure;
 use crate::features;
+use crate::labels::{FileSystem, Spec};
 
 /// Longest piece of a tool's output that is passed on.
 const MESSAGE_BYTES_MAX: usize = 600;
@@ -92,6 +92,16 @@ pub fn device_number(path: &str) -> io::Result<DeviceNumber> {
     Ok((rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev())))
 }
 
+/// The block device at a path. `size_bytes` counts if the kernel tells no size.
+pub fn block_device(path: &str, size_bytes: u64) -> Result<Device, Failure> {
+    let number = device_number(path).map_err(|error| passing(format!("cannot access {path}: {error}")))?;
+    // As the kernel has it: after the volume has grown it takes a moment until the device does.
+    let size = std::fs::read_to_string(format!("/sys/dev/block/{}:{}/size", number.0, number.1));
+    let sectors = size.ok().and_then(|size| size.trim().parse::<u64>().ok());
+    let size_bytes = sectors.map_or(size_bytes, |sectors| sectors * 512);
+    Ok(Device { path: path.to_owned(), number, size_bytes })
+}
+
 /// What is on a device, by its two ends.
 pub async fn probe(device: &Device) -> Result<Content, Failure> {
     let path = device.path.clone();
@@ -148,7 +158,7 @@ fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
 }
 
 /// All arguments of this host's `mkfs`, but for the device.
-pub(crate) async fn portable_arguments(spec: &Spec, size_bytes: u64) -> Result<Vec<String>, Failure> {
+pub async fn portable_arguments(spec: &Spec, size_bytes: u64) -> Result<Vec<String>, Failure> {
     let usage = match spec.filesystem {
         FileSystem::Xfs => String::from_utf8_lossy(&output("mkfs.xfs", &[]).await?.stderr).into_owned(),
         FileSystem::Ext4 => String::new(),
