@@ -2,17 +2,26 @@
 //!
 //! The fence stops the writes of a former owner, but not the answers from its cache. So an owner probes its volume
 //! with small writes, and each that succeeds is a lease from its start on. The next owner waits for one lease (I51).
+//!
+//! An idle owner probes with reads, which the fence refuses too, and which wear no disk. A read gives only a renewal
+//! lease: users keep their locks under it. A call about files waits for a write.
 
 use std::ops::Range;
 
 use mdm_api::epoch::{Nanos, Revision};
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::share::{LEASE_MS, LEASE_WAIT_MS, OwnedShare, OwnerReport, OwnerStage};
+use mdm_api::timing::Timing;
 
 /// The pause between two reports of a client that has shares.
 pub const REPORT_MS: u64 = 1000;
-/// Half a lease, less one tick. More probes would only wear the disks.
-const PROBE_MS: u64 = LEASE_MS / 2 - 200;
+/// A probe begins when so much of a lease is left: half of it, and one tick. More probes would only wear the disks.
+const PROBE_AHEAD_MS: u64 = LEASE_MS / 2 + 200;
+/// The renewal lease of a read. After a fence, a deposed primary may serve reads until its own lease ends (I13, I14).
+const READ_LEASE_MS: u64 = LEASE_MS - 1000;
+const _: () = assert!(READ_LEASE_MS + Timing::DEFAULT.lease_ms < LEASE_MS);
+/// A share is idle after so long without a call about files.
+const IDLE_MS: u64 = 1000;
 /// A server is restarted after so long without a probe. It hangs, or would soon drop the locks of its waiting users.
 const STALL_MS: u64 = 15_000;
 /// A server is restarted if it has not answered the last requests of a removed user within this time (I52).
@@ -42,6 +51,10 @@ pub enum OwnerEvent {
     Tick,
     /// No request at all is in progress, and each user has got its replies.
     Idle,
+    /// A call about files waits or is in progress, or has come since the last of these two events.
+    Used,
+    /// Since then, users have only renewed their leases, or asked how full the share is.
+    Unused,
 }
 
 /// What is to be done.
@@ -49,10 +62,16 @@ pub enum OwnerEvent {
 pub enum OwnerAction {
     /// Open the volume, and start a server with a higher epoch.
     Start,
-    /// Write to the volume, and ask the server whether it lives.
+    /// Write to the volume, and ask the server whether it lives. If [`Owner::may_probe_by_reading`], a read is enough.
     Probe,
     /// End the server, or its start.
     Stop,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Probe {
+    Write { began: Nanos },
+    Read { began: Nanos },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +79,7 @@ enum Server {
     Absent { start_at: Nanos },
     Opening,
     Starting,
-    Running { probe_began: Nanos, is_probing: bool, lease_end: Option<Nanos> },
+    Running { probe: Option<Probe>, lease_end: Option<Nanos>, renewal_end: Nanos },
     Stopping,
 }
 
@@ -76,6 +95,7 @@ pub struct Owner {
     quiet_at: Option<Nanos>,
     enforced: Revision,
     draining_since: Option<Nanos>,
+    unused_since: Option<Nanos>,
     failure: Option<String>,
 }
 
@@ -89,6 +109,7 @@ impl Owner {
             quiet_at: (share.is_spared || mutants::is_on(Mutant::ShareWithoutWait)).then_some(Nanos(0)),
             enforced: Revision(0),
             draining_since: None,
+            unused_since: None,
             failure: None,
             share,
         }
@@ -109,6 +130,21 @@ impl Owner {
         }
     }
 
+    /// The time within which calls may pass that only renew a user's lease, or ask how full the share is.
+    /// It includes [`Self::lease`].
+    pub fn renewal_lease(&self) -> Range<Nanos> {
+        let lease = self.lease();
+        match (self.server, self.quiet_at) {
+            (Server::Running { renewal_end, .. }, Some(start)) => start..renewal_end.max(lease.end),
+            _ => lease,
+        }
+    }
+
+    /// True if the probe in progress need not write. Its read must reach the data servers.
+    pub fn may_probe_by_reading(&self) -> bool {
+        matches!(self.server, Server::Running { probe: Some(Probe::Read { .. }), .. })
+    }
+
     /// False once it is to stop. The next server does not know this one's replies, and would carry a call out again.
     pub fn takes_calls(&self) -> bool {
         !self.is_stopping
@@ -124,7 +160,7 @@ impl Owner {
             Server::Absent { .. } if self.is_stopping => {
                 OwnerStage::Stopped { is_quiet: self.quiet_at.is_some_and(|at| at <= now) }
             }
-            _ if self.lease().contains(&now) => OwnerStage::Serving,
+            _ if self.renewal_lease().contains(&now) => OwnerStage::Serving,
             _ => self.failure.clone().map_or(OwnerStage::Starting, OwnerStage::Failed),
         };
         report
@@ -144,16 +180,18 @@ impl Owner {
             }
             Server::Absent { .. } | Server::Stopping => return None,
             _ if self.is_stopping && !is_finishing => (Server::Stopping, OwnerAction::Stop),
-            Server::Running { probe_began, is_probing, lease_end } => {
-                let is_stalled = is_probing && now.ms_since(probe_began) >= STALL_MS;
-                let is_due = lease_end.is_none() || now.ms_since(probe_began) >= PROBE_MS;
-                if is_stalled || is_undrained {
-                    (Server::Stopping, OwnerAction::Stop)
-                } else if is_due && !is_probing {
-                    (Server::Running { probe_began: now, is_probing: true, lease_end }, OwnerAction::Probe)
+            Server::Running { .. } if is_undrained => (Server::Stopping, OwnerAction::Stop),
+            Server::Running { probe: Some(Probe::Write { began } | Probe::Read { began }), .. } => {
+                (now.ms_since(began) >= STALL_MS).then_some((Server::Stopping, OwnerAction::Stop))?
+            }
+            Server::Running { probe: None, lease_end, renewal_end } => {
+                let (probe, end) = if self.unused_since.is_some_and(|since| now.ms_since(since) >= IDLE_MS) {
+                    (Probe::Read { began: now }, renewal_end)
                 } else {
-                    return None;
-                }
+                    (Probe::Write { began: now }, lease_end.unwrap_or(now))
+                };
+                let probing = Server::Running { probe: Some(probe), lease_end, renewal_end };
+                (now.plus_ms(PROBE_AHEAD_MS) >= end).then_some((probing, OwnerAction::Probe))?
             }
             Server::Opening | Server::Starting => return None,
         };
@@ -173,13 +211,20 @@ impl Owner {
                 self.server = Server::Starting;
             }
             (OwnerEvent::Started, Server::Starting) => {
-                self.server = Server::Running { probe_began: now, is_probing: false, lease_end: None };
+                self.server = Server::Running { probe: None, lease_end: None, renewal_end: Nanos(0) };
+                self.unused_since = None;
             }
-            (OwnerEvent::Probed, Server::Running { probe_began, is_probing: true, .. }) => {
-                let lease_end = Some(probe_began.plus_ms(LEASE_MS));
-                self.server = Server::Running { probe_began, is_probing: false, lease_end };
+            (OwnerEvent::Probed, Server::Running { probe: Some(Probe::Write { began }), .. }) => {
+                let end = began.plus_ms(LEASE_MS);
+                self.server = Server::Running { probe: None, lease_end: Some(end), renewal_end: end };
                 self.failure = None;
             }
+            (OwnerEvent::Probed, Server::Running { probe: Some(Probe::Read { began }), lease_end, .. }) => {
+                self.server = Server::Running { probe: None, lease_end, renewal_end: began.plus_ms(READ_LEASE_MS) };
+            }
+            (OwnerEvent::Used, _) => self.unused_since = None,
+            // A new server writes until its lease has begun, so that the users who wait for it need no further probe.
+            (OwnerEvent::Unused, _) if self.lease().contains(&now) => _ = self.unused_since.get_or_insert(now),
             (OwnerEvent::Idle, Server::Running { .. }) if self.is_stopping => self.stop_at = Some(now),
             (OwnerEvent::Drained | OwnerEvent::Idle, Server::Starting | Server::Running { .. }) => {
                 self.enforced = self.share.version;
@@ -192,6 +237,115 @@ impl Owner {
                 self.server = Server::Absent { start_at: now.plus_ms(RETRY_MS) };
             }
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK_MS: u64 = 200;
+
+    /// An owner after a failover, and its clock.
+    struct Run {
+        owner: Owner,
+        now: Nanos,
+    }
+
+    impl Run {
+        fn started() -> Self {
+            let mut run = Self { owner: Owner::new(OwnedShare::default()), now: Nanos(0) };
+            let actions = [OwnerEvent::Tick, OwnerEvent::Opened, OwnerEvent::Started].map(|event| run.step(event));
+            assert_eq!(actions, [Some(OwnerAction::Start), None, Some(OwnerAction::Probe)]);
+            run.step(OwnerEvent::Probed);
+            run
+        }
+
+        fn idle() -> Self {
+            let mut run = Self::started();
+            run.writes_in(20_000, &OwnerEvent::Unused);
+            run
+        }
+
+        fn step(&mut self, event: OwnerEvent) -> Option<OwnerAction> {
+            self.owner.step(self.now, event)
+        }
+
+        fn tick(&mut self, event: &OwnerEvent) -> Option<OwnerAction> {
+            self.now = self.now.plus_ms(TICK_MS);
+            self.step(event.clone())
+        }
+
+        /// Each probe succeeds at once.
+        fn writes_in(&mut self, ms: u64, event: &OwnerEvent) -> u64 {
+            let mut writes = 0;
+            for _ in 0..ms / TICK_MS {
+                if let Some(action) = self.tick(event) {
+                    assert_eq!(action, OwnerAction::Probe);
+                    writes += u64::from(!self.owner.may_probe_by_reading());
+                    self.step(OwnerEvent::Probed);
+                }
+            }
+            writes
+        }
+
+        fn has_lease(&self) -> bool {
+            self.owner.lease().contains(&self.now)
+        }
+
+        fn is_serving(&self) -> bool {
+            self.owner.report(self.now).stage == OwnerStage::Serving
+        }
+    }
+
+    #[test]
+    fn an_idle_owner_serves_for_a_day_without_a_write() {
+        let mut run = Run::idle();
+        for _ in 0..86_400_000 / TICK_MS {
+            assert_eq!(run.writes_in(TICK_MS, &OwnerEvent::Unused), 0);
+            assert!(run.is_serving() && !run.has_lease());
+        }
+    }
+
+    #[test]
+    fn a_lone_call_about_files_waits_for_one_write_that_begins_at_once() {
+        let mut run = Run::idle();
+        assert_eq!(run.step(OwnerEvent::Used), Some(OwnerAction::Probe));
+        assert!(!run.owner.may_probe_by_reading() && !run.has_lease());
+        run.step(OwnerEvent::Probed);
+        assert!(run.has_lease());
+        assert_eq!(run.writes_in(60_000, &OwnerEvent::Unused), 0);
+    }
+
+    #[test]
+    fn a_read_that_ends_after_a_call_has_come_gives_that_call_no_lease() {
+        let mut run = Run::idle();
+        while run.tick(&OwnerEvent::Unused).is_none() {}
+        assert_eq!(run.step(OwnerEvent::Used), None);
+        assert_eq!(run.step(OwnerEvent::Probed), Some(OwnerAction::Probe));
+        assert!(!run.owner.may_probe_by_reading() && !run.has_lease());
+    }
+
+    #[test]
+    fn a_new_owner_has_its_lease_as_soon_as_its_wait_ends_and_keeps_it_while_it_is_used() {
+        let mut run = Run::started();
+        run.writes_in(LEASE_WAIT_MS, &OwnerEvent::Unused);
+        assert!(!run.is_serving());
+        for _ in 0..100 {
+            run.writes_in(TICK_MS, &OwnerEvent::Used);
+            assert!(run.has_lease());
+        }
+    }
+
+    #[test]
+    fn an_idle_owner_whose_probe_hangs_loses_its_lease_and_is_restarted() {
+        let mut run = Run::idle();
+        while run.tick(&OwnerEvent::Unused).is_none() {}
+        let began = run.now;
+        while run.tick(&OwnerEvent::Unused) != Some(OwnerAction::Stop) {
+            assert!(!run.is_serving() || run.now.ms_since(began) < PROBE_AHEAD_MS);
+            assert!(run.now.ms_since(began) < STALL_MS);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! Always true: no thread of the daemon waits for a share in a way that a kill could not end. The next daemon, which
 //! would serve that wait, could then never start.
 
+mod demand;
 mod mount;
 mod namespace;
 mod owner;

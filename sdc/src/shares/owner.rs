@@ -6,9 +6,10 @@ use std::time::Duration;
 use mdm_api::share::{OwnedShare, OwnerReport, OwnerStage};
 use mdm_net::clock;
 use sdc_client::share::{Owner, OwnerAction, OwnerEvent};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
-use super::process::{Progress, ServerProcess};
+use super::demand::Demand;
+use super::process::{Probe, Progress, ServerProcess};
 use super::relay::{Endpoint, Gate};
 use crate::manager::Manager;
 
@@ -25,7 +26,14 @@ impl OwnerHandle {
     pub(super) fn start(manager: Arc<Manager>, share: OwnedShare) -> Self {
         let owner = Owner::new(share.clone());
         let report = watch::Sender::new(owner.report(clock::now()));
-        let task = OwnerTask { manager, owner, report, progress: watch::Sender::default(), server: None };
+        let task = OwnerTask {
+            manager,
+            owner,
+            report,
+            progress: watch::Sender::default(),
+            demand: Arc::default(),
+            server: None,
+        };
         let handle = Self {
             share: watch::Sender::new(share),
             report: task.report.subscribe(),
@@ -61,8 +69,9 @@ struct OwnerTask {
     owner: Owner,
     report: watch::Sender<OwnerReport>,
     progress: watch::Sender<Progress>,
+    demand: Arc<Demand>,
     /// The server's gate, with which it ends, and its signal to probe.
-    server: Option<(watch::Sender<Gate>, Arc<Notify>)>,
+    server: Option<(watch::Sender<Gate>, watch::Sender<Probe>)>,
 }
 
 impl OwnerTask {
@@ -77,16 +86,27 @@ impl OwnerTask {
                     Err(_) => return,
                 },
                 Some(event) = events.recv() => event,
-                _ = ticks.tick() => self.state_of_requests(),
+                () = self.demand.waiting.notified() => OwnerEvent::Used,
+                _ = ticks.tick() => {
+                    self.step(if self.demand.take() { OwnerEvent::Used } else { OwnerEvent::Unused }, &sender);
+                    self.state_of_requests()
+                }
             };
-            match self.owner.step(clock::now(), event) {
-                Some(OwnerAction::Start) => self.start_server(sender.clone()),
-                Some(OwnerAction::Probe) => self.server.iter().for_each(|(_, probe)| probe.notify_one()),
-                Some(OwnerAction::Stop) => self.server = None,
-                None => {}
-            }
-            self.publish();
+            self.step(event, &sender);
         }
+    }
+
+    fn step(&mut self, event: OwnerEvent, events: &mpsc::Sender<OwnerEvent>) {
+        match self.owner.step(clock::now(), event) {
+            Some(OwnerAction::Start) => self.start_server(events.clone()),
+            Some(OwnerAction::Probe) => {
+                let kind = if self.owner.may_probe_by_reading() { Probe::Read } else { Probe::Write };
+                self.server.iter().for_each(|(_, probe)| _ = probe.send_replace(kind));
+            }
+            Some(OwnerAction::Stop) => self.server = None,
+            None => {}
+        }
+        self.publish();
     }
 
     fn state_of_requests(&self) -> OwnerEvent {
@@ -99,12 +119,14 @@ impl OwnerTask {
 
     fn start_server(&mut self, events: mpsc::Sender<OwnerEvent>) {
         self.progress.send_replace(Progress::default());
-        let (gate, probe) = self.server.insert((watch::Sender::new(self.gate(OwnerStage::Starting)), Arc::default()));
+        let gate = watch::Sender::new(self.gate(OwnerStage::Starting));
+        let (gate, probe) = self.server.insert((gate, watch::Sender::new(Probe::Write)));
         let process = ServerProcess {
             manager: self.manager.clone(),
             share: self.owner.share().clone(),
             gate: gate.subscribe(),
-            probe: probe.clone(),
+            probe: probe.subscribe(),
+            demand: self.demand.clone(),
             progress: self.progress.clone(),
             events,
         };
@@ -112,8 +134,10 @@ impl OwnerTask {
     }
 
     fn gate(&self, stage: OwnerStage) -> Gate {
+        let if_serving = |lease| if stage == OwnerStage::Serving { lease } else { Default::default() };
         Gate {
-            lease: if stage == OwnerStage::Serving { self.owner.lease() } else { Default::default() },
+            lease: if_serving(self.owner.lease()),
+            renewal_lease: if_serving(self.owner.renewal_lease()),
             users: self.owner.share().users.clone(),
             is_closing: !self.owner.takes_calls() || self.manager.shares().is_ending(),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::OptionFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use mdm_api::command::Query;
 use mdm_api::control::Request;
 use mdm_api::file_system::{Fill, HostReport, VolumeReport};
@@ -15,15 +16,18 @@ use mdm_api::share::{FormatStage, OwnedShare};
 use sdc_api::LocalAnswer;
 use sdc_client::runtime::Cluster;
 use sdc_client::share::OwnerEvent;
+use sdc_nbd::export::Export;
+use sds_api::block::BLOCK_BYTES;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
+use super::demand::Demand;
 use super::namespace::Namespace;
 use super::port::Port;
 use super::records::RecordWatch;
 use super::relay::{Endpoint, Gate};
-use super::server::{Message, Order, RECORDS, SAVE_RECORDS};
+use super::server::{CHECK, Message, Order, RECORDS, SAVE_RECORDS};
 use crate::export::VolumeExport;
 use crate::manager::Manager;
 
@@ -38,11 +42,19 @@ pub(super) struct Progress {
     pub(super) endpoint: Option<Arc<Endpoint>>,
 }
 
+/// What a probe does with the volume.
+#[derive(Clone, Copy)]
+pub(super) enum Probe {
+    Write,
+    Read,
+}
+
 pub(super) struct ServerProcess {
     pub(super) manager: Arc<Manager>,
     pub(super) share: OwnedShare,
     pub(super) gate: watch::Receiver<Gate>,
-    pub(super) probe: Arc<Notify>,
+    pub(super) probe: watch::Receiver<Probe>,
+    pub(super) demand: Arc<Demand>,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) events: mpsc::Sender<OwnerEvent>,
 }
@@ -78,6 +90,7 @@ impl ServerProcess {
         let mut output = BufReader::new(child.stdout.take().context("the process has no output")?).lines();
         input.write_all(format!("{}\n", serde_json::to_string(&order)?).as_bytes()).await?;
         let (mut records, mut saving) = (None::<Arc<RecordWatch>>, None);
+        let (mut probes, mut reading) = (self.probe.clone(), FuturesUnordered::new());
         loop {
             let idle_records = records.as_ref().filter(|_| saving.is_none());
             let line = tokio::select! {
@@ -87,8 +100,17 @@ impl ServerProcess {
                     continue;
                 }
                 line = output.next_line() => line?.context("its process has ended")?,
-                () = self.probe.notified() => {
-                    input.write_all(b"\n").await?;
+                Ok(()) = probes.changed() => {
+                    let probe = *probes.borrow();
+                    match probe {
+                        Probe::Write => input.write_all(b"\n").await?,
+                        Probe::Read => reading.push(can_read(&export)),
+                    }
+                    continue;
+                }
+                Some(has_read) = reading.next() => {
+                    // One bad block must not end the server. A write proves more, and fails too after a fence.
+                    input.write_all(format!("{}\n", if has_read { CHECK } else { "" }).as_bytes()).await?;
                     continue;
                 }
             };
@@ -106,7 +128,8 @@ impl ServerProcess {
                         "cannot watch the records of its users: raise the sysctl fs.inotify.max_user_instances",
                     )?;
                     let watch = records.insert(Arc::new(watch)).clone();
-                    let endpoint = Endpoint::new(namespace, export.clone(), self.gate.clone(), watch);
+                    let endpoint =
+                        Endpoint::new(namespace, export.clone(), self.gate.clone(), watch, self.demand.clone());
                     self.progress.send_modify(|progress| progress.endpoint = Some(Arc::new(endpoint)));
                     self.events.send(OwnerEvent::Started).await?;
                 }
@@ -172,4 +195,10 @@ impl ServerProcess {
         self.manager.link().map().wait_for(has_it).await?;
         Ok(())
     }
+}
+
+/// The daemon reads the block itself, because the kernel could answer from a cache.
+async fn can_read(export: &VolumeExport) -> bool {
+    let read = export.read(0, BLOCK_BYTES as u32, &mut Vec::new()).await;
+    read.inspect_err(|error| tracing::debug!(?error, "cannot probe an idle share by a read")).is_ok()
 }

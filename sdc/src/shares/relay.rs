@@ -22,6 +22,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::demand::{ConnectionDemand, Demand};
 use super::namespace::{NFS_ADDRESS, Namespace};
 use super::records::RecordWatch;
 use super::rivals::{Finder, InProgress};
@@ -48,6 +49,8 @@ pub(super) struct Caller {
 pub(super) struct Gate {
     /// Empty until it has begun.
     pub(super) lease: Range<Nanos>,
+    /// It is enough for a connection without a call about files.
+    pub(super) renewal_lease: Range<Nanos>,
     pub(super) users: Vec<(SharePeer, Revision, AccessMode)>,
     /// The server is about to stop, so only replies pass.
     pub(super) is_closing: bool,
@@ -67,6 +70,7 @@ pub(super) struct Endpoint {
     export: Arc<VolumeExport>,
     gate: watch::Receiver<Gate>,
     records: Arc<RecordWatch>,
+    demand: Arc<Demand>,
     /// Each user's connections whose requests may be in progress.
     unfinished: watch::Sender<BTreeMap<(SdcId, Revision), usize>>,
     places: Arc<Semaphore>,
@@ -78,9 +82,10 @@ impl Endpoint {
         export: Arc<VolumeExport>,
         gate: watch::Receiver<Gate>,
         records: Arc<RecordWatch>,
+        demand: Arc<Demand>,
     ) -> Self {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { namespace, export, gate, records, unfinished: watch::Sender::default(), places }
+        Self { namespace, export, gate, records, demand, unfinished: watch::Sender::default(), places }
     }
 
     /// True if no user has a connection.
@@ -101,10 +106,16 @@ impl Endpoint {
         self.unfinished.borrow().keys().all(|&(sdc, since)| gate.access(Caller { sdc, since, serial: None }).is_some())
     }
 
-    /// Waits until the caller's bytes may pass.
-    async fn admit(&self, caller: Caller) -> anyhow::Result<AccessMode> {
+    /// Waits until the caller's bytes may pass. `needs_lease` is false if they concern no file.
+    async fn admit(&self, caller: Caller, needs_lease: bool) -> anyhow::Result<AccessMode> {
         let mut gate = self.gate.clone();
-        let is_decided = |gate: &Gate| gate.lease.contains(&clock::now()) || gate.access(caller).is_none();
+        let is_decided = |gate: &Gate| {
+            let is_open = if needs_lease { &gate.lease } else { &gate.renewal_lease }.contains(&clock::now());
+            if needs_lease && !is_open {
+                self.demand.waiting.notify_one();
+            }
+            is_open || gate.access(caller).is_none()
+        };
         let access = gate.wait_for(is_decided).await?.access(caller).context("the caller is no user of the share")?;
         // A fenced volume gives Ganesha errors. The user must not get them: the next owner answers instead.
         ensure!(gate.has_changed().is_ok() && !self.export.has_ended(), "the server has ended");
@@ -112,7 +123,7 @@ impl Endpoint {
     }
 
     pub(super) async fn connect(self: Arc<Self>, caller: Caller) -> anyhow::Result<Connection> {
-        let is_read_only = self.admit(caller).await? == AccessMode::ReadOnly;
+        let is_read_only = self.admit(caller, false).await? == AccessMode::ReadOnly;
         ensure!(!self.gate.borrow().is_closing, "its server is about to stop");
         let place = self.places.clone().try_acquire_owned().context("the share has too many connections")?;
         let socket = self.namespace.within(TcpSocket::new_v4)?;
@@ -130,16 +141,18 @@ impl Endpoint {
         mut to: impl AsyncWrite + Unpin,
         calls: &mut Scanner,
         rivals: &InProgress,
+        demand: &ConnectionDemand<'_>,
     ) -> anyhow::Result<()> {
         let (mut buffer, mut finder) = (Vec::with_capacity(BUFFER_BYTES), Finder::new());
         while fill(&mut from, &mut buffer).await? {
-            self.admit(caller).await?;
+            let found = finder.find(&buffer, |call| demand.note_call(call.is_renewal()));
+            self.admit(caller, demand.is_busy()).await?;
             let mut start = 0;
-            for rival in finder.find(&buffer) {
+            for rival in found {
                 write_calls(&mut to, &buffer[start..rival.last_byte], calls).await?;
                 start = rival.last_byte;
                 rivals.admit(&rival).await;
-                self.admit(caller).await?;
+                self.admit(caller, demand.is_busy()).await?;
             }
             write_calls(&mut to, &buffer[start..], calls).await?;
         }
@@ -154,15 +167,17 @@ impl Endpoint {
         mut to: impl AsyncWrite + Unpin,
         replies: &mut Scanner,
         rivals: &InProgress,
+        demand: &ConnectionDemand<'_>,
         delivered: &watch::Sender<(u64, Instant)>,
     ) -> anyhow::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         while fill(&mut from, &mut buffer).await? {
             replies.scan(&buffer, |reply| rivals.note_reply(&reply));
             self.records.until_saved().await?;
-            self.admit(caller).await?;
+            self.admit(caller, demand.is_busy()).await?;
             to.write_all(&buffer).await?;
             to.flush().await?;
+            demand.note_delivered(replies.count);
             delivered.send_replace((replies.count, Instant::now()));
         }
         Ok(())
@@ -246,12 +261,12 @@ impl Connection {
         let (endpoint, caller, delivered) = (&self.endpoint, self.caller, watch::Sender::new((0, Instant::now())));
         let (mut from_user, mut to_user) = tokio::io::split(user);
         let (from_server, to_server) = self.server.split();
-        let rivals = InProgress::default();
+        let (rivals, demand) = (InProgress::default(), ConnectionDemand::new(&endpoint.demand));
         let calling = async {
             tokio::select! {
                 biased;
                 () = endpoint.until(|gate| gate.is_closing) => {}
-                ended = endpoint.pass_calls(caller, &mut from_user, to_server, calls, &rivals) => return ended,
+                ended = endpoint.pass_calls(caller, &mut from_user, to_server, calls, &rivals, &demand) => return ended,
             }
             let mut delivered = delivered.subscribe();
             tokio::select! {
@@ -259,9 +274,10 @@ impl Connection {
                 ended = discard(&mut from_user) => ended,
             }
         };
+        let replying = endpoint.pass_replies(caller, from_server, &mut to_user, replies, &rivals, &demand, &delivered);
         tokio::select! {
             ended = calling => ended?,
-            ended = endpoint.pass_replies(caller, from_server, &mut to_user, replies, &rivals, &delivered) => return ended,
+            ended = replying => return ended,
         }
         if caller.serial.is_some() && endpoint.gate.borrow().is_closing {
             // The other host closes its side when it has all replies. A reset before that would destroy them.

@@ -35,13 +35,14 @@ impl Finder {
         Self(Scanner::new(CALL))
     }
 
-    /// Those that end in this piece.
-    pub(super) fn find(&mut self, piece: &[u8]) -> Vec<Rival> {
+    /// Those that end in this piece. `note` gets every call that does.
+    pub(super) fn find(&mut self, piece: &[u8], mut note: impl FnMut(&Head<'_>)) -> Vec<Rival> {
         const CLOSE: u32 = 4;
         const FREE_STATEID: u32 = 45;
         const TEST_STATEID: u32 = 55;
         let mut found = Vec::new();
         self.0.scan(piece, |call| {
+            note(&call);
             let side = match call.main_operation() {
                 Some(CLOSE) => Side::Closes,
                 Some(FREE_STATEID | TEST_STATEID) => Side::HasNoFile,
@@ -90,7 +91,7 @@ mod tests {
     fn a_close_waits_for_the_reply_to_a_free_stateid_and_other_calls_do_not() {
         let calls = [call(1, &[45, 0]), call(2, &[22, 5, 4, 4, 25, 0]), call(3, &[22, 5, 45, 45, 9, 2, 45, 45, 4, 0])];
         let stream = calls.concat();
-        let [free, close] = &Finder::new().find(&stream)[..] else { panic!("there are two rivals") };
+        let [free, close] = &Finder::new().find(&stream, |_| {})[..] else { panic!("there are two rivals") };
         assert_eq!([free.last_byte, close.last_byte], [calls[0].len() - 1, stream.len() - 1]);
         let in_progress = InProgress::default();
         let may_pass = |call| in_progress.admit(call).now_or_never().is_some();

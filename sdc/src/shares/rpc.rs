@@ -5,6 +5,15 @@ pub(super) const CALL: u32 = 0;
 pub(super) const REPLY: u32 = 1;
 /// Enough for the longest credentials, and the first operations of a call.
 const HEAD_BYTES: usize = 768;
+/// The program, its version, and the procedure.
+const COMPOUND_OF_NFS_4: [u32; 3] = [100_003, 4, 1];
+const GETATTR: u32 = 9;
+const PUTFH: u32 = 22;
+const SEQUENCE: u32 = 53;
+/// The words of a SEQUENCE, with its arguments.
+const SEQUENCE_WORDS: usize = 9;
+/// The attributes that `statfs` asks for: the available, free and total numbers of files (21 to 23) and of bytes (42 to 44).
+const SPACE_ATTRIBUTES: [u32; 2] = [0b111 << 21, 0b111 << (42 - 32)];
 
 /// The beginning of a message.
 pub(super) struct Head<'a> {
@@ -20,20 +29,52 @@ impl Head<'_> {
 
     /// The first operation of a COMPOUND that does more than prepare another one.
     pub(super) fn main_operation(&self) -> Option<u32> {
-        const GETATTR: u32 = 9;
-        const PUTFH: u32 = 22;
-        const SEQUENCE: u32 = 53;
-        let count_at = |index: usize| Some(word(self.bytes, index)? as usize).filter(|count| *count < HEAD_BYTES);
-        let after_opaque = |index: usize| Some(index + 1 + count_at(index)?.div_ceil(4));
-        // The credentials, the verifier, the tag, the minor version, and the number of operations.
-        let mut at = after_opaque(after_opaque(after_opaque(7)? + 1)?)? + 2;
+        let mut at = self.operations_at()? + 1;
         loop {
-            at = match word(self.bytes, at)? {
-                SEQUENCE => at + 9,
-                PUTFH => after_opaque(at + 1)?,
-                GETATTR => at + 2 + count_at(at + 1)?,
+            match word(self.bytes, at)? {
+                SEQUENCE | PUTFH | GETATTR => at = self.after_operation(at)?,
                 other => return Some(other),
-            };
+            }
+        }
+    }
+
+    /// True for a call that only renews its client's lease, or asks how full the share is. An idle kernel sends no others.
+    pub(super) fn is_renewal(&self) -> bool {
+        let asks_for_space = |at: usize| {
+            let allowed = |index: usize| SPACE_ATTRIBUTES.get(index).copied().unwrap_or(0);
+            let is_allowed = |index| word(self.bytes, at + 2 + index).is_some_and(|bits| bits & !allowed(index) == 0);
+            self.count_at(at + 1).is_some_and(|count| (0..count).all(is_allowed))
+        };
+        let after_harmless = |at: usize, _| {
+            self.after_operation(at).filter(|_| word(self.bytes, at) != Some(GETATTR) || asks_for_space(at))
+        };
+        let end = || {
+            let at = self.operations_at()?;
+            (0..self.count_at(at)?).try_fold(at + 1, after_harmless)
+        };
+        (3..).zip(COMPOUND_OF_NFS_4).all(|(index, own)| word(self.bytes, index) == Some(own)) && end().is_some()
+    }
+
+    fn count_at(&self, index: usize) -> Option<usize> {
+        Some(word(self.bytes, index)? as usize).filter(|count| *count < HEAD_BYTES)
+    }
+
+    fn after_opaque(&self, index: usize) -> Option<usize> {
+        Some(index + 1 + self.count_at(index)?.div_ceil(4))
+    }
+
+    /// Where the number of operations is: after the credentials, the verifier, the tag and the minor version.
+    fn operations_at(&self) -> Option<usize> {
+        Some(self.after_opaque(self.after_opaque(self.after_opaque(7)? + 1)?)? + 1)
+    }
+
+    /// `None` for an operation that does more than prepare another one.
+    fn after_operation(&self, at: usize) -> Option<usize> {
+        match word(self.bytes, at)? {
+            SEQUENCE => Some(at + SEQUENCE_WORDS),
+            PUTFH => self.after_opaque(at + 1),
+            GETATTR => Some(at + 2 + self.count_at(at + 1)?),
+            _ => None,
         }
     }
 
@@ -118,10 +159,9 @@ pub(super) fn failure(id: u32) -> Vec<u8> {
 pub(super) fn look_up_export() -> Vec<u8> {
     const PUTROOTFH: u32 = 24;
     const LOOKUP: u32 = 15;
-    let compound_of_nfs_4 = [1, CALL, 2, 100_003, 4, 1];
     let as_root = [1, 20, 0, 0, 0, 0, 0, 0, 0];
     let operations = [0, 0, 2, PUTROOTFH, LOOKUP, 4, u32::from_be_bytes(*b"data")];
-    message(&[&compound_of_nfs_4[..], &as_root, &operations].concat())
+    message(&[&[1, CALL, 2][..], &COMPOUND_OF_NFS_4, &as_root, &operations].concat())
 }
 
 /// True if this reply, with its header, was accepted and has the status `NFS4_OK`.
@@ -136,6 +176,31 @@ mod tests {
     use proptest::test_runner::{Config, RngSeed};
 
     use super::*;
+
+    fn is_renewal(operations: &[&[u32]]) -> bool {
+        let head = [1, CALL, 2, 100_003, 4, 1, 1, 22, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, operations.len() as u32];
+        let mut found = None;
+        let call = message(&[&head[..], &operations.concat()].concat());
+        Scanner::new(CALL).scan(&call, |call| found = Some(call.is_renewal()));
+        found.unwrap()
+    }
+
+    #[test]
+    fn only_a_sequence_and_a_statfs_are_renewals() {
+        let (sequence, file): (&[u32], &[u32]) = (&[53, 1, 2, 3, 4, 7, 0, 0, 0], &[22, 5, 9, 9]);
+        let statfs: &[u32] = &[9, 2, 0x00e0_0000, 0x1c00];
+        assert!(is_renewal(&[sequence]) && is_renewal(&[sequence, file, statfs]));
+        let (size, mode, third_word) = ([9, 1, 1 << 4], [9, 2, 0x00e0_0000, 0x1c02], [9, 3, 0, 0, 1]);
+        let (read, cut_short) = ([25, 0, 0, 0, 0, 0, 0, 4096], [9, 2, 0]);
+        for other in [&size[..], &mode, &third_word, &read, &cut_short, &[]] {
+            assert!(
+                !is_renewal(&[sequence, file, other]) && !is_renewal(&[sequence, file, statfs, other]),
+                "{other:?}"
+            );
+        }
+        let beyond_the_head = [vec![sequence; HEAD_BYTES / 36], vec![file, &read]].concat();
+        assert!(!is_renewal(&beyond_the_head));
+    }
 
     proptest! {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
@@ -166,7 +231,7 @@ mod tests {
         #[test]
         fn any_bytes_take_bounded_memory(bytes in vec(0..3_usize, 0..200)) {
             let mut scanner = Scanner::new(CALL);
-            scanner.scan(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])), |call| _ = call.main_operation());
+            scanner.scan(&Vec::from_iter(bytes.iter().map(|index| [0, 3, 128][*index])), |call| _ = (call.main_operation(), call.is_renewal()));
             assert!(scanner.head.len() <= HEAD_BYTES && scanner.mark.len() <= 4);
         }
     }

@@ -203,6 +203,13 @@ impl Client {
         self.call(|_| Vec::new()).map(drop)
     }
 
+    /// Asks how full the share is, as the kernel does for `statfs`. That renews its lease too.
+    pub fn ask_for_space(&mut self, file: &OpenFile) -> anyhow::Result<()> {
+        let (status, _) = self.call(|_| vec![file.choose(), words(&[9, 2, 0x00e0_0000, 0x1c00])])?;
+        ensure!(status == OK, "GETATTR gives {status}");
+        Ok(())
+    }
+
     /// Creates the file if it is missing.
     pub fn open(&mut self, name: &str) -> anyhow::Result<OpenFile> {
         let how = [words(&[1, 0, 2, 0, 2, 4, 0o600, 0]), opaque(name)].concat();

@@ -20,6 +20,8 @@ use crate::driver::{Countdown, Driver};
 
 /// How long anything may take that happens by itself.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// Of the data client, in the network of its node.
+const METRICS_PORT: u16 = 9100;
 
 pub struct Site<'a> {
     pub system: &'a System,
@@ -91,7 +93,10 @@ impl<'a> Site<'a> {
             Ok(())
         };
         let node = |machine: &'a Machine, attach: &str| -> anyhow::Result<Node<'a>> {
-            let more = format!("attach = {attach:?}\n[encryption.keys.tenant]\nfile = {:?}\n", folder.join("key"));
+            let more = format!(
+                "attach = {attach:?}\nmetrics_listen = \"127.0.0.1:{METRICS_PORT}\"\n[encryption.keys.tenant]\nfile = {:?}\n",
+                folder.join("key")
+            );
             machine.join(&programs::folder()?, system.scli(&["system", "join-token"])?.trim(), &more)?;
             let mut command = machine.inside(&program.display().to_string());
             command.arg("node").arg("--sdc-socket").arg(machine.home().join("run/sdc.sock"));
@@ -161,6 +166,16 @@ impl Node<'_> {
             self.client.lock().unwrap_or_else(PoisonError::into_inner).take().context("it does not run")?;
         kill_process(Pid::from_child(&client), signal)?;
         Ok(client.wait().map(drop)?)
+    }
+
+    /// How many requests of a kind, such as `read`, its data client has begun for all volumes.
+    pub fn requests(&self, operation: &str) -> anyhow::Result<u64> {
+        let metrics = self.machine.bash(&format!(
+            r"exec 3<>/dev/tcp/127.0.0.1/{METRICS_PORT}; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3"
+        ))?;
+        let label = format!("operation=\"{operation}\"");
+        let lines = metrics.lines().filter(|line| line.starts_with("ashlar_sdc_io_total") && line.contains(&label));
+        lines.map(|line| Ok(line.rsplit(' ').next().unwrap_or_default().parse::<u64>()?)).sum()
     }
 
     /// The process id of the NFS server of the one share that the node owns.

@@ -17,9 +17,8 @@ use tokio::time::sleep;
 use super::Order;
 
 pub(super) const MOUNT_POINT: &str = "/run/volume";
-/// NFS clients take a change of a directory as durable, and Ganesha syncs none. Without `lazytime`, each probe would
-/// cause a commit of the journal, for the time of its file.
-const MOUNT_OPTIONS: &str = "dirsync,commit=1,errors=remount-ro,noatime,lazytime";
+/// NFS clients take a change of a directory as durable, and Ganesha syncs none.
+const MOUNT_OPTIONS: &str = "dirsync,commit=1,errors=remount-ro,noatime";
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn failed(failure: Failure) -> anyhow::Error {

@@ -1,7 +1,8 @@
 //! `sdc serve-share`: the process that mounts a share's volume, and runs NFS-Ganesha on it.
 //!
 //! It has its own mounts and network, so nothing is left when it ends. It reads an `Order` from its standard input, and
-//! writes `Message`s. Each further line of input asks for a probe, or to save the records. The end of the input ends it.
+//! writes `Message`s. Each further line of input asks for a probe, for a check, or to save the records. The end of the
+//! input ends it.
 
 mod clients;
 mod file_system;
@@ -24,10 +25,10 @@ use mdm_api::share::FormatStage;
 use rustix::mount::{MountFlags, MountPropagationFlags};
 use rustix::process::{Signal, kill_current_process_group};
 use rustix::thread::UnshareFlags;
-use serde::{Deserialize, Serialize};
 use sdc_filesystem::device::Device;
 use sdc_filesystem::labels::FileSystem;
 use sdc_filesystem::tools;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -41,6 +42,8 @@ use super::{mount, namespace};
 pub(super) const RECORDS: &str = "/run/clients";
 /// The line of input that asks to save them to the volume.
 pub(super) const SAVE_RECORDS: &str = "save";
+/// The line of input that asks for a probe without its write.
+pub(super) const CHECK: &str = "check";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Order {
@@ -72,12 +75,17 @@ pub(super) enum Message {
 #[derive(Default)]
 struct Requests {
     probe: Notify,
+    check: Notify,
     save: Notify,
 }
 
 impl Requests {
     fn take(&self, line: &str) {
-        if line == SAVE_RECORDS { &self.save } else { &self.probe }.notify_one();
+        match line {
+            SAVE_RECORDS => self.save.notify_one(),
+            CHECK => self.check.notify_one(),
+            _ => self.probe.notify_one(),
+        }
     }
 }
 
@@ -164,14 +172,15 @@ async fn answer(ganesha: &mut Ganesha, mut lease: LeaseFile, asked: &Requests) -
     loop {
         let next = async {
             tokio::select! {
-                () = asked.probe.notified() => Ok(true),
-                () = asked.save.notified() => Ok(false),
+                () = asked.probe.notified() => Ok((true, true)),
+                () = asked.check.notified() => Ok((true, false)),
+                () = asked.save.notified() => Ok((false, false)),
             }
         };
-        let is_probe = ganesha.during(next).await?;
+        let (is_probe, must_write) = ganesha.during(next).await?;
         let write = move || {
             lease.save(&clients::read(Path::new(RECORDS))?)?;
-            if is_probe { lease.probe() } else { Ok(()) }.map(|()| lease)
+            if must_write { lease.probe() } else { Ok(()) }.map(|()| lease)
         };
         lease = spawn_blocking(write).await?.context("cannot write to the volume")?;
         if is_probe {

@@ -46,6 +46,7 @@ stories! {
     kubelet::a_snapshot_is_restored_by_its_class_although_the_volume_left_that_pool,
     kubelet::a_driver_with_a_wrong_password_is_not_ready,
     shares::a_share_serves_only_its_users_and_outlasts_its_owner,
+    shares::an_idle_share_writes_nothing_and_keeps_its_locks,
     shares::a_share_finishes_a_slow_format_after_its_user_has_given_up,
     handovers::no_rename_fails_in_a_planned_handover_or_a_restart_of_the_owner,
     handovers::a_full_share_keeps_the_locks_of_a_new_user_and_lost_locks_are_an_alert,

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tonic::Code;
 
 use crate::calls::{ATTACH, DELETE, DETACH, Pod, STAGE, Volume, by_id, capability, shared_claim};
-use crate::nfs::Client;
+use crate::nfs::{Client, DENIED, OK};
 use crate::site::{Node, Site, TIMEOUT};
 
 /// Debian's libnfs cannot write more than about 4,000 bytes at once.
@@ -113,6 +113,37 @@ pub fn a_share_finishes_a_slow_format_after_its_user_has_given_up(site: &Site) -
     site.delete(&volume)
 }
 
+/// The owner's probes measure the time here. Each read of the volume is one, because the file system needs none.
+pub fn an_idle_share_writes_nothing_and_keeps_its_locks(site: &Site) -> anyhow::Result<()> {
+    let mut claim = shared_claim("idle", 64);
+    // Otherwise the kernel zeroes the tables of inodes at some time after the mount.
+    claim.parameters.insert("mkfs-opts".to_owned(), "-E lazy_itable_init=0".to_owned());
+    let volume = site.create(&claim)?;
+    let pods = publish(site, &volume, false)?;
+    let owner = pods[0].node;
+    let mut users = [Client::connect(owner, "one")?, Client::connect(pods[1].node, "other")?];
+    ensure!(users[0].lock("file")? == OK, "the file cannot be locked");
+    let file = users[1].open("file")?;
+    let mut idle_for = |probes: u64| {
+        let end = owner.requests("read")? + probes;
+        wait_until("the owner probes by reading", TIMEOUT, || {
+            users.iter_mut().try_for_each(|user| user.renew().and_then(|()| user.ask_for_space(&file)))?;
+            Ok(owner.requests("read")? >= end)
+        })
+    };
+    idle_for(1)?;
+    shell::succeed("sync", &["--file-system", &format!("/proc/{}/root/run/volume", owner.nfs_server()?)])?;
+    let before = owner.requests("write")?;
+    // That is longer than the lease of the last write.
+    idle_for(5)?;
+    let writes = owner.requests("write")? - before;
+    ensure!(writes == 0, "an idle share has written {writes} times");
+    ensure!(users[1].lock("file")? == DENIED, "the lock is lost");
+    ensure!(owner.requests("write")? > before, "a call about a file has passed without the lease of a write");
+    pods.iter().try_for_each(Pod::stop)?;
+    site.delete(&volume)
+}
+
 fn strangers_get_nothing(owner: &Node, address: &str) -> anyhow::Result<()> {
     ensure!(owner.machine.bash("ss -Hltn sport = 2049")?.is_empty(), "local users can reach NFS");
     let mut stranger = TcpStream::connect(address)?;
@@ -126,10 +157,11 @@ fn strangers_get_nothing(owner: &Node, address: &str) -> anyhow::Result<()> {
 /// With users that only renew their leases, as their kernels do. It begins when the new file system has come to rest.
 fn idle_gib_per_day(site: &Site, pods: &[Pod<'_>; 2]) -> anyhow::Result<f64> {
     let mut users = [Client::connect(pods[0].node, "one")?, Client::connect(pods[1].node, "other")?];
+    let file = users[0].open("idle")?;
     let mut written_after = |renewals: u32| {
         for _ in 0..renewals {
             std::thread::sleep(RENEWAL_PAUSE);
-            users.iter_mut().try_for_each(Client::renew)?;
+            users.iter_mut().try_for_each(|user| user.ask_for_space(&file))?;
         }
         let metrics = site
             .system
@@ -149,7 +181,7 @@ fn idle_gib_per_day(site: &Site, pods: &[Pod<'_>; 2]) -> anyhow::Result<f64> {
 pub fn print_rates(site: &Site) -> anyhow::Result<()> {
     let volume = site.create(&shared_claim("rates", 2048))?;
     let pods = publish(site, &volume, false)?;
-    println!("an idle share writes {:.2} GiB a day to the disks", idle_gib_per_day(site, &pods)?);
+    println!("an idle share writes {:.3} GiB a day to the disks", idle_gib_per_day(site, &pods)?);
     let mut namespaces = vec![format!("direct=/proc/{}/ns/net", pods[0].node.nfs_server()?)];
     for (name, Pod { node, .. }) in ["owner", "other host"].into_iter().zip(&pods) {
         let pin = node.machine.bash(&format!("echo {}/*.net", node.own("run/sdc.shares")))?;

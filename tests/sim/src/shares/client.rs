@@ -86,6 +86,10 @@ pub(super) struct Server {
     pub(super) is_ending: bool,
     /// It was stopped during a write, whose user gets no reply.
     pub(super) has_cut_off_a_call: bool,
+    /// A user has sent a call about the file since the last step.
+    pub(super) is_used: bool,
+    /// How many of its probes were writes.
+    pub(super) written_probes: u64,
     opening: Option<u64>,
     probe: Option<u64>,
     /// The key of the write in progress, and whose it is.
@@ -100,6 +104,8 @@ impl Server {
             is_hung: false,
             is_ending: false,
             has_cut_off_a_call: false,
+            is_used: false,
+            written_probes: 0,
             opening: None,
             probe: None,
             write: None,
@@ -145,7 +151,11 @@ impl Server {
                 self.is_hung = false;
                 self.opening = Some(self.submit(mailbox, IoRequest::Read { offset: 0, length: BLOCK }));
             }
+            Some(OwnerAction::Probe) if self.owner.may_probe_by_reading() => {
+                self.probe = Some(self.submit(mailbox, IoRequest::Read { offset: 0, length: BLOCK }));
+            }
             Some(OwnerAction::Probe) => {
+                self.written_probes += 1;
                 let data = Bytes::from_static(&[1; BLOCK as usize]);
                 self.probe = Some(self.submit(mailbox, IoRequest::Write { offset: PROBE_OFFSET, data }));
             }
@@ -181,6 +191,8 @@ impl Server {
         }
         let is_written = self.output(mailbox, self.write.map(|(key, _)| key)).is_some();
         self.cached += u64::from(is_written);
+        let is_used = std::mem::take(&mut self.is_used) || self.write.is_some();
+        self.tell(now, mailbox, if is_used { OwnerEvent::Used } else { OwnerEvent::Unused });
         let is_idle = self.opening.is_none() && self.probe.is_none() && self.write.is_none();
         let event = if is_idle && std::mem::take(&mut self.is_ending) {
             OwnerEvent::Ended("NFS-Ganesha has ended".to_owned())

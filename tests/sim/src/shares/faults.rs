@@ -14,6 +14,8 @@ use crate::statements::status_lines;
 const FAILOVER: Time = 30 * SECOND;
 /// The same for an owner that lives and cannot serve, and the time until an outage is reported.
 const SLOW_FAILOVER: Time = 60 * SECOND;
+/// After so long without calls, no lease of a write is left.
+const COMES_TO_REST: Time = 7 * SECOND;
 
 fn hand_over() -> Admin {
     Admin::Share(ShareCommand::HandOver { volume: NAME.into(), sdc: None })
@@ -46,6 +48,8 @@ impl Scenario<'_> {
     /// Each fault may come while the one before is still being dealt with.
     pub(super) fn disturb(&mut self) -> Result<(), String> {
         for _ in 0..self.rng.between(2, 7) {
+            self.is_idle = self.rng.one_in(3);
+            self.pass(if self.is_idle { COMES_TO_REST } else { 0 })?;
             let any = *self.rng.pick(&self.world.core.directory.sdc_nodes);
             let before = self.owner();
             let node = before.filter(|_| !self.rng.one_in(4)).unwrap_or(any);
@@ -56,8 +60,31 @@ impl Scenario<'_> {
             self.wait("time stands still", |own| own.world.core.now >= end || ends_early && is_replaced(own))?;
             let is_replaced = is_replaced(self);
             self.world.core.marks.hit_if("share: an owner is replaced", is_replaced);
+            self.world.core.marks.hit_if("share: an idle owner is replaced", is_replaced && self.is_idle);
         }
+        self.is_idle = false;
         Ok(())
+    }
+
+    /// The owner of an idle share holds a lease all the time without a write, and then serves its users again.
+    pub(super) fn check_idle_writes(&mut self) -> Result<(), String> {
+        self.is_idle = true;
+        self.pass(COMES_TO_REST)?;
+        let writes = |own: &Self| {
+            let node = own.owner()?;
+            let server = own.clients[&node].process.server.as_ref()?;
+            server.owner.renewal_lease().contains(&own.world.core.local(node)).then_some(server.written_probes)
+        };
+        let before = writes(self);
+        for _ in 0..20 {
+            self.pass(SECOND)?;
+            if before.is_none() || writes(self) != before {
+                return Err(self.world.wrong("an idle owner has written, or has lost its lease"));
+            }
+        }
+        self.world.core.marks.hit("share: an idle share writes nothing");
+        self.is_idle = false;
+        self.await_service(FAILOVER, None)
     }
 
     fn strike(&mut self, node: NodeId, any: NodeId) -> Result<(), String> {

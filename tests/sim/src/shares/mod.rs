@@ -1,7 +1,7 @@
 //! The scenario with a share: three hosts count up in one file, while its owner fails and its users come and go.
 //!
 //! At most one owner has a lease, and no answer is older than a confirmed write (I51). A removed user changes nothing
-//! (I52). `status` and `can stop` say what the users experience.
+//! (I52). `status` and `can stop` say what the users experience. An idle share writes nothing.
 
 mod client;
 mod faults;
@@ -27,7 +27,7 @@ use crate::trace::Trace;
 use crate::world::World;
 
 /// What many seeds must reach.
-pub const REACHED: [&str; 12] = [
+pub const REACHED: [&str; 14] = [
     "share: an owner is replaced",
     "share: a former owner still runs",
     "share: a handover",
@@ -40,6 +40,8 @@ pub const REACHED: [&str; 12] = [
     "share: an outage is reported",
     "share: a stop is refused",
     "share: a stop is allowed",
+    "share: an idle share writes nothing",
+    "share: an idle owner is replaced",
 ];
 
 const NAME: &str = "uploads";
@@ -85,6 +87,8 @@ struct Scenario<'a> {
     synced: u64,
     /// Nothing fails now, so no server may stop before it has answered its calls.
     is_orderly: bool,
+    /// The users only renew their leases.
+    is_idle: bool,
 }
 
 impl<'a> Scenario<'a> {
@@ -104,7 +108,7 @@ impl<'a> Scenario<'a> {
         let clients = hosts.map(|(sdc, node)| (*node, Client { sdc: *sdc, ..Client::default() })).collect();
         let rng = world.core.rng.fork();
         let (writers, removed) = (BTreeMap::new(), BTreeSet::new());
-        Ok(Self { world, rng, volume, clients, writers, removed, synced: 0, is_orderly: false })
+        Ok(Self { world, rng, volume, clients, writers, removed, synced: 0, is_orderly: false, is_idle: false })
     }
 
     fn play(mut self) -> Result<(), String> {
@@ -114,6 +118,9 @@ impl<'a> Scenario<'a> {
         self.heal()?;
         self.disturb()?;
         self.heal()?;
+        if self.rng.one_in(4) {
+            self.check_idle_writes()?;
+        }
         self.check_one_promise()?;
         self.heal()?;
         self.wait("an alert stays, or `status` does not show the share", |own| {
@@ -193,7 +200,7 @@ impl<'a> Scenario<'a> {
             self.step_clients()?;
             self.check_leases()?;
             let user = *self.rng.pick(&self.world.core.directory.sdc_nodes);
-            if self.rng.one_in(2) {
+            if !self.is_idle && self.rng.one_in(2) {
                 self.send_request(user).transpose()?;
             }
         }
@@ -241,7 +248,7 @@ impl<'a> Scenario<'a> {
         let core = &mut self.world.core;
         let servers = self.clients.iter().filter_map(|(node, client)| Some((*node, client.process.server.as_ref()?)));
         core.marks.hit_if("share: a former owner still runs", servers.clone().count() > 1);
-        let leased = servers.filter(|(node, server)| server.owner.lease().contains(&core.local(*node)));
+        let leased = servers.filter(|(node, server)| server.owner.renewal_lease().contains(&core.local(*node)));
         match Vec::from_iter(leased.map(|(node, _)| node))[..] {
             [one, other, ..] => Err(format!("I51: the hosts {one} and {other} both have a lease")),
             _ => Ok(()),
@@ -259,6 +266,7 @@ impl<'a> Scenario<'a> {
         let is_connected = self.runs(node) && self.runs(owner) && !core.net.is_cut(node, owner);
         let server =
             self.clients.get_mut(&owner)?.process.server.as_mut().filter(|own| own.mapped() == route.mapped)?;
+        server.is_used |= is_connected;
         if !is_connected || !server.answers(core.local(owner), user) {
             return None;
         }

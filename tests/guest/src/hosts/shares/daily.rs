@@ -26,6 +26,21 @@ impl Site<'_> {
     }
 }
 
+/// Each probe that writes changes the time of the owner's file. The replicas are paused with their files open and locked.
+pub(super) fn stay_idle(site: &mut Site<'_>) -> anyhow::Result<String> {
+    let owner = site.owner("uploads")?;
+    site.on_both(|_| "docker pause $(docker ps --quiet)".to_owned())?;
+    site.hosts[owner].run(
+        r#"set -e
+        written() { stat --format=%Y /proc/$(pidof ganesha.nfsd)/root/run/volume/share/lease; }
+        until last=$(written) && [ $(($(date +%s) - last)) -gt 10 ]; do sleep 1; done
+        sleep 40
+        [ $(written) = $last ] || { echo an idle share has written; exit 1; }"#,
+    )?;
+    site.on_both(|_| "docker unpause $(docker ps --quiet)".to_owned())?;
+    site.check().map(|_| "no probe has written in 40 s, which is longer than the lease of a lock".to_owned())
+}
+
 /// Beside the replicas, each host opens a file five times a second while it has the share.
 pub(super) fn update_service(site: &mut Site<'_>) -> anyhow::Result<String> {
     let owner = site.owner("uploads")?;

@@ -14,7 +14,8 @@ const IMAGE: &str = "127.0.0.1:1/writer";
 type Story = (&'static str, fn(&mut Site<'_>) -> anyhow::Result<String>);
 
 pub(super) const FIRST: Story = ("a service has replicas with one share on two hosts", start_service);
-pub(super) const OTHERS: [Story; 16] = [
+pub(super) const OTHERS: [Story; 17] = [
+    ("a share that both kernels have mounted writes nothing while it is idle", daily::stay_idle),
     ("an update of the service causes no handover", daily::update_service),
     ("a read-only file opens again while it is written, or an alert says why not", daily::reopen_read_only_file),
     ("a planned handover gives no error", hand_over),
