@@ -102,13 +102,18 @@ impl Daemon {
     }
 }
 
-const SHARES: &str = "ashlar-shares";
+/// Packages that go with another one if the source has them. A host works without them.
+const COMPANIONS: [(&str, &str); 2] = [("ashlar-docker", "ashlar-shares"), ("ashlar-mdm", "ashlar-doc")];
+
+fn companions<'a>(packages: &'a [&str]) -> impl Iterator<Item = &'a str> {
+    COMPANIONS.into_iter().filter(|(package, _)| packages.contains(package)).map(|(_, companion)| companion)
+}
 
 /// Brings all packages to this machine before a host is changed.
 pub fn fetch_packages(source: &mut Source, hosts: &[Host]) -> anyhow::Result<()> {
     for host in hosts {
         let missing = host.missing(&source.catalog);
-        for package in missing.iter().chain(missing.contains(&"ashlar-docker").then_some(&SHARES)) {
+        for package in missing.iter().copied().chain(companions(&missing)) {
             source.fetch(package, &host.facts.platform)?;
         }
     }
@@ -200,8 +205,8 @@ impl Install<'_> {
         if packages.contains(&"ashlar-sds") {
             steps.push(format!("[ -x /usr/sbin/smartctl ] || {}", format.try_to_install("smartmontools")));
         }
-        if packages.contains(&"ashlar-docker") && self.source.file(SHARES, platform).is_some() {
-            steps.push(format.try_to_install(&send(SHARES)?));
+        for companion in companions(packages).filter(|companion| self.source.file(companion, platform).is_some()) {
+            steps.push(format.try_to_install(&send(companion)?));
         }
         let script = format!("{}\nrm -r {CACHE}", steps.join("\n"));
         self.run(host, &format!("installing {}", packages.join(", ")), &script).map(drop)

@@ -40,7 +40,7 @@ impl Install<'_> {
         for packages in [
             "ashlar-dev ashlar-docker ashlar-shares ashlar-sdc ashlar-sdt ashlar-replicator",
             "ashlar-sds",
-            "ashlar-mdm ashlar-scli ashlar-inspect",
+            "ashlar-mdm ashlar-scli ashlar-inspect ashlar-doc",
         ] {
             self.each(&all, |host| {
                 let (version, remove) = (host.facts.platform.format.version(), host.facts.platform.format.remove());
