@@ -57,6 +57,16 @@ def any_object_is_found_by_its_name(console):
     assert console.text("h1") == "sds3"
 
 
+def an_alert_leads_to_the_manual(console):
+    console.follow(console.find(".problems a[href$='#sds_away']"))
+    assert console.text(":target") == "sds_away", "the link leads to the alert's own heading"
+    console.find("#mdbook-search-toggle").click()
+    console.wait("the search opens", lambda: console.find("#mdbook-searchbar").is_displayed())
+    console.find("#mdbook-searchbar").send_keys("replace disk")
+    console.wait("the search finds the guide", lambda: console.all("#mdbook-searchresults a[href*='guides/replace-a-disk.html']"))
+    console.open()
+
+
 def a_dead_server_is_shown_first(console):
     console.open("/map")
     system.run("dev", "kill", "sds2")
@@ -65,6 +75,7 @@ def a_dead_server_is_shown_first(console):
     console.open()
     console.wait("the data is less safe", lambda: console.text("h1").endswith("is at risk") and "sds2" in console.text(".problems"))
     console.check("at-risk")
+    an_alert_leads_to_the_manual(console)
     console.press("Mute")
     console.fill(**{"for": "1h"})
     console.open()

@@ -10,7 +10,7 @@ use mdm_view::status::{Safety, status};
 use crate::page::Page;
 use crate::seen::{Seen, digest};
 use crate::widgets::{Tone, code, notice};
-use crate::{SCRIPT, STYLE, links, words};
+use crate::{SCRIPT, STYLE, links, manual, words};
 
 /// The groups of the navigation: title, path, and the kinds of objects below it.
 const GROUPS: [(&str, &str, &[&str]); 5] = [
@@ -188,7 +188,7 @@ pub fn page(seen: &Seen<'_>, page: &Page, content: Content) -> String {
     let done =
         seen.query.text("done").and_then(|done| done.split_once('.')).and_then(|(noun, verb)| verbs::find(noun, verb));
     let own = links::named(seen.view, "mdm", &seen.own.to_string());
-    let foot = html! { footer { "Updated at " (moment(seen.now_s)[11..]) ". Served by manager " (own) "." } };
+    let foot = html! { footer { "Updated at " (moment(seen.now_s)[11..]) ". Served by manager " (own) ". " (manual::first_page()) } };
     let body = html! {
         a.skip href="#content" { "Skip to content" }
         (seen.part(&top(seen)))

@@ -21,6 +21,7 @@ mod latency;
 mod links;
 mod list;
 mod login;
+mod manual;
 mod mutes;
 mod object;
 mod offers;
@@ -43,6 +44,7 @@ use mdm_api::verbs::Verb;
 pub use form::{Typed, Why, typed};
 pub use frame::{message, waiting};
 pub use login::{Wanted, login};
+pub use manual::ManualFile;
 pub use page::Page;
 pub use seen::{Answers, Seen};
 

@@ -436,7 +436,12 @@ fn table(seen: &Seen<'_>, listing: &Listing, usual: &Usual, columns: &[&str], ro
                                         None => (value(seen.view, columns[0], field(row, columns[0]))),
                                     }
                                 }
-                                @for (key, class) in columns.iter().zip(&classes).skip(1) { td class=(class) { (value(seen.view, key, field(row, key))) } }
+                                @for (key, class) in columns.iter().zip(&classes).skip(1) {
+                                    td class=(class) {
+                                        (value(seen.view, key, field(row, key)))
+                                        @if let ("alert", "message", Some(code)) = (listing.noun, *key, row.text("code")) { p { (crate::manual::alert(code)) } }
+                                    }
+                                }
                             }
                         }
                     }

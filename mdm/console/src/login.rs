@@ -5,6 +5,7 @@ use mdm_api::verbs::Verb;
 
 use crate::form::Typed;
 use crate::frame::{document, mark};
+use crate::manual::ManualFile;
 use crate::page::Page;
 use crate::widgets::{Tone, notice};
 
@@ -61,8 +62,8 @@ impl Wanted {
 
     /// The address of the page that was wanted; the console's own if there is none.
     pub fn address(&self) -> String {
-        let to = self.page().map_or("", |_| self.to.as_str());
-        format!("/console{to}")
+        let exists = self.page().is_some() || ManualFile::at(&self.to).is_some();
+        format!("/console{}", if exists { self.to.as_str() } else { "" })
     }
 
     fn fields(&self) -> Markup {

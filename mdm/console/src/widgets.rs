@@ -124,6 +124,7 @@ pub fn problems(seen: &Seen<'_>, most: usize, is_wanted: impl Fn(&Alert) -> bool
                     }
                     p { (linked(view, &sentence(&alert.message))) }
                     @if !alert.remedy.is_empty() { p { (linked(view, &sentence(&alert.remedy))) } }
+                    p { (crate::manual::alert(&alert.code)) }
                     (crate::remedies::buttons(seen, alert))
                     (crate::mutes::line(seen, alert))
                 }

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use hyper::body::Bytes;
 use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, SET_COOKIE,
 };
 use hyper::header::{REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use mdm_api::command::{Query, SystemView};
 use mdm_api::control::{Request, Response};
-use mdm_console::{Answers, Page, Seen, Wanted};
+use mdm_console::{Answers, ManualFile, Page, Seen, Wanted};
 use mdm_gateway::{Method, Refusal};
 use mdm_net::clock;
 
-use super::{Asked, Gateway, QUERY_TIMEOUT, Session, unexpected};
+use super::{Asked, Gateway, QUERY_TIMEOUT, Session, manual, unexpected};
 
 /// Where the console is.
 pub(super) const ROOT: &str = "/console";
@@ -26,11 +27,11 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; c
 pub(super) struct Reply {
     pub(super) status: u16,
     pub(super) headers: Vec<(HeaderName, HeaderValue)>,
-    pub(super) body: String,
+    pub(super) body: Bytes,
 }
 
 impl Reply {
-    fn new(status: u16, kind: &'static str, body: impl Into<String>) -> Self {
+    pub(super) fn new(status: u16, kind: &'static str, body: impl Into<Bytes>) -> Self {
         let headers = [
             (CONTENT_TYPE, kind),
             (CONTENT_SECURITY_POLICY, POLICY),
@@ -47,11 +48,15 @@ impl Reply {
     }
 
     /// A file that pages name with its digest, so that browsers may keep it for ever.
-    fn lasting(kind: &'static str, body: &str) -> Self {
-        let mut reply = Self::new(200, kind, body);
-        reply.headers.retain(|(name, _)| name != CACHE_CONTROL);
-        reply.headers.push((CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable")));
-        reply
+    fn lasting(kind: &'static str, body: &'static str) -> Self {
+        Self::new(200, kind, body).with_header(CACHE_CONTROL, "max-age=31536000, immutable")
+    }
+
+    /// Replaces a header.
+    pub(super) fn with_header(mut self, name: HeaderName, value: &'static str) -> Self {
+        self.headers.retain(|(other, _)| *other != name);
+        self.headers.push((name, HeaderValue::from_static(value)));
+        self
     }
 
     /// Has the browser ask for another page.
@@ -147,6 +152,12 @@ impl Gateway {
                 }
             };
             return reply.with_token("");
+        }
+        if path == "/manual" {
+            return Reply::to(&format!("{ROOT}{}", ManualFile::FIRST_PAGE));
+        }
+        if let Some(file) = ManualFile::at(path) {
+            return manual::serve(file).await;
         }
         match Page::of(path, &asked.query) {
             None => Reply::refused(&Refusal::unknown("There is no such page")),

@@ -7,6 +7,7 @@ mod certificate;
 mod console;
 mod forms;
 mod http;
+mod manual;
 mod sessions;
 
 use std::sync::Arc;

@@ -103,9 +103,14 @@ impl Member {
 
     /// Starts it with these variables in its environment.
     pub fn start_with(&mut self, variables: &[(&str, &str)]) {
+        self.start_program(Path::new(env!("CARGO_BIN_EXE_mdm")), variables);
+    }
+
+    /// Starts it from this copy of the program.
+    pub fn start_program(&mut self, program: &Path, variables: &[(&str, &str)]) {
         assert!(self.process.is_none(), "it runs");
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log()).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_mdm"))
+        let child = Command::new(program)
             .args(["run", "--config", &self.config()])
             .env("ASHLAR_LOG", "info,mdm=debug")
             .envs(variables.iter().copied())

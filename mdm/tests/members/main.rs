@@ -11,4 +11,5 @@ mod events;
 mod gateway;
 mod hosts;
 mod mail;
+mod manual;
 mod people;
