@@ -1,4 +1,4 @@
-//! A device read by hand: byte positions from `docs/store-format.md`, CRC32C, and nothing of the store's own code.
+//! A device read by hand: byte positions from `docs/internals/store-format.md`, CRC32C, and none of the store's code.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `docs/store-format.md` says where everything is: its tables against what the code writes, row by row.
+//! `docs/internals/store-format.md` says where everything is: its tables against what the code writes, row by row.
 //!
 //! A row that the test does not know, or a gap between rows, fails it: whoever changes the format changes the document.
 
@@ -10,7 +10,7 @@ use sds_store::limits::{FRAMES_IN_FLIGHT, JOURNAL_BYTES_MAX};
 use sds_store::meta::page::{LOCATION_REF_BYTES, META_HEAD_BYTES, META_VERSION, RECORD_BYTES, RECORDS_AT};
 use sds_store::superblock::{CheckpointRoot, FORMAT_VERSION, SUPER_MAGIC, SuperBlock};
 
-const DOCUMENT: &str = include_str!("../../../../docs/store-format.md");
+const DOCUMENT: &str = include_str!("../../../../docs/internals/store-format.md");
 
 /// A row: where, how many bytes (for several of a kind, of all), and what.
 struct Row {

@@ -1,5 +1,5 @@
 //! Images of devices that version 1 wrote. They open for ever, with what was acknowledged on them; and they are read here by
-//! hand, from `docs/store-format.md` alone.
+//! hand, from `docs/internals/store-format.md` alone.
 //!
 //! An image is a list of pages that are not zeros: number (8), length (2) of what follows without its trailing zeros, bytes; a
 //! page of one repeated word has length `ffff` and the word. The images are never made again for version 1: a version 2 gets

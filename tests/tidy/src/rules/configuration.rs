@@ -11,7 +11,7 @@ use crate::regions::attributes;
 use crate::tree::Tree;
 use crate::violation::Violation;
 
-const PAGE: &str = "docs/configuration.md";
+const PAGE: &str = "docs/reference/configuration.md";
 
 /// Configuration files, and the sources of the programs that read them.
 const FILES: &[(&str, &[&str])] = &[

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use crate::tree::Tree;
 use crate::violation::Violation;
 
-const PAGE: &str = "docs/metrics.md";
+const PAGE: &str = "docs/reference/metrics.md";
 
 /// Metrics that the page forgets, and metrics that it invents.
 pub fn names(tree: &Tree) -> Vec<Violation> {

@@ -20,7 +20,7 @@ pub fn versions(tree: &Tree) -> Vec<Violation> {
         !rest.is_some_and(|rest| rest.is_empty() || !after.is_empty() && rest.starts_with(after))
     };
     let report = |(path, ..): (&str, &str, &str)| {
-        Violation::new(path, 0, format!("does not begin with release {version}"), "see docs/releases.md")
+        Violation::new(path, 0, format!("does not begin with release {version}"), "see docs/internals/releases.md")
     };
     CHANGELOGS.into_iter().filter(is_behind).map(report).collect()
 }
