@@ -1,4 +1,4 @@
-//! The installation guide as something that can be carried out.
+//! The guides of the manual as something that can be carried out.
 //!
 //! A fenced block whose first line reads ```` ```sh host1 ```` is typed on `host1`, ```` ```sh every-host ```` on each
 //! host in turn, and ```` ```toml host1 /etc/ashlar/mdm.toml ```` is a file there; `>>/etc/ashlar/mdm.toml` adds to one.
@@ -6,7 +6,40 @@
 
 use anyhow::{Context, bail};
 
-/// A step of the guide.
+use crate::programs;
+
+/// The pages that install a system by hand, in the order in which they are carried out.
+pub const INSTALLATION: [&str; 6] = [
+    "docs/guides/install-without-packages.md",
+    "docs/guides/create-a-system.md",
+    "docs/guides/add-data-servers.md",
+    "docs/guides/add-a-disk.md",
+    "docs/guides/add-a-client.md",
+    "docs/guides/create-a-volume.md",
+];
+
+/// The pages that look after that system, in the order in which they are carried out. The last one gives up a host.
+pub const OPERATION: [&str; 17] = [
+    "docs/guides/check-the-system.md",
+    "docs/guides/reboot-a-host.md",
+    "docs/guides/rehearse-a-failure.md",
+    "docs/guides/use-maintenance-mode.md",
+    "docs/guides/shut-down-the-system.md",
+    "docs/guides/upgrade.md",
+    "docs/guides/replace-a-disk.md",
+    "docs/guides/change-the-number-of-copies.md",
+    "docs/guides/change-the-rebuild-speed.md",
+    "docs/guides/compare-copies.md",
+    "docs/guides/replace-a-server.md",
+    "docs/guides/replace-a-manager.md",
+    "docs/guides/reset-a-password.md",
+    "docs/guides/change-addresses.md",
+    "docs/guides/free-space.md",
+    "docs/guides/use-ldap.md",
+    "docs/guides/revoke-a-host.md",
+];
+
+/// A step of a guide.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// The host, or `every-host`.
@@ -30,6 +63,20 @@ pub enum Action {
 
 /// The name that means all hosts.
 pub const EVERY_HOST: &str = "every-host";
+
+/// The text of a page, by its path in the source tree.
+pub fn read(page: &str) -> anyhow::Result<String> {
+    std::fs::read_to_string(programs::root().join(page)).with_context(|| format!("cannot read {page}"))
+}
+
+/// The steps of all pages of [`INSTALLATION`], in order.
+pub fn installation() -> anyhow::Result<Vec<Step>> {
+    let mut all = Vec::new();
+    for page in INSTALLATION {
+        all.extend(steps(&read(page)?)?);
+    }
+    Ok(all)
+}
 
 /// The steps of a document, in order.
 pub fn steps(text: &str) -> anyhow::Result<Vec<Step>> {

@@ -28,7 +28,7 @@ fn a_manager_that_was_made_as_root_goes_on_as_its_own_user_wherever_it_lives() {
         return;
     }
     let root = programs::root().canonicalize().unwrap();
-    let steps = document::steps(&std::fs::read_to_string(root.join("docs/install.md")).unwrap()).unwrap();
+    let steps = document::installation().unwrap();
     let hosts = Hosts::create(&[("host1", "10.0.0.1")], &programs::folder().unwrap().canonicalize().unwrap()).unwrap();
     let is_later = |action: &Action| matches!(action, Action::Type(lines) if lines.starts_with("rm "));
     for step in steps.iter().take_while(|step| !is_later(&step.action)) {
@@ -44,8 +44,7 @@ fn a_manager_that_was_made_as_root_goes_on_as_its_own_user_wherever_it_lives() {
 
 #[test]
 fn the_guide_installs_the_units_of_the_packages() {
-    let guide = std::fs::read_to_string(programs::root().join("docs").join("install.md")).unwrap();
-    let block = document::steps(&guide).unwrap().into_iter().find_map(|step| match step.action {
+    let block = document::installation().unwrap().into_iter().find_map(|step| match step.action {
         Action::Type(lines) if lines.contains(SOURCE_TREE) => Some(lines),
         _ => None,
     });

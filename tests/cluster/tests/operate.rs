@@ -130,18 +130,20 @@ fn everything_that_the_guide_says_is_carried_out_while_a_volume_is_in_use() {
             panic!("{what}: {error:#}\nthe volume is let go: {released:?}");
         })
     };
-    for name in ["install.md", "operate.md", "security.md"] {
-        let guide = std::fs::read_to_string(programs::root().join("docs").join(name)).unwrap();
-        if name != "install.md" {
-            assert!(document::for_people(&guide).is_empty(), "nobody carries out these lines");
+    let count = document::installation().unwrap().len();
+    assert!(count > 10, "the installation guide has only {count} steps");
+    for page in document::INSTALLATION.into_iter().chain(document::OPERATION) {
+        let guide = document::read(page).unwrap();
+        if document::OPERATION.contains(&page) {
+            assert!(document::for_people(&guide).is_empty(), "nobody carries out these lines of {page}");
         }
         let steps = document::steps(&guide).unwrap();
-        assert!(name != "install.md" || steps.len() > 10, "the installation guide has only {} steps", steps.len());
-        if name == "operate.md" {
+        assert!(!steps.is_empty(), "{page} has no steps");
+        if page == document::OPERATION[0] {
             // The installation guide ends by removing its volume.
             let is_gone = || hosts.type_on("host1", "[ ! -L /dev/ashlar/data ]").map(|_| true);
             let gone = shell::wait_until("the block device is gone", Duration::from_secs(10), is_gone);
-            demand("docs/install.md", gone.map(|()| String::new()));
+            demand("the installation", gone.map(|()| String::new()));
             demand("a volume", hosts.type_on("host1", USE));
         }
         for step in &steps {
@@ -156,8 +158,8 @@ fn everything_that_the_guide_says_is_carried_out_while_a_volume_is_in_use() {
                 demand("copies on the other hosts", hosts.type_on("host1", HEALTHY));
             }
             let started = Instant::now();
-            demand(&format!("docs/{name}"), hosts.carry_out(step).map(|()| String::new()));
-            println!("docs/{name}, line {}: {:.1} s", step.line, started.elapsed().as_secs_f64());
+            demand(page, hosts.carry_out(step).map(|()| String::new()));
+            println!("{page}, line {}: {:.1} s", step.line, started.elapsed().as_secs_f64());
             if says("systemctl poweroff") {
                 demand("a boot", hosts.boot().map(|()| String::new()));
             }

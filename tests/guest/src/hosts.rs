@@ -187,9 +187,9 @@ fn join(host: &mut Host<'_>) -> anyhow::Result<String> {
     ))?;
     host.system.scli(&["volume", "add", "--name", "data", "--size", "384MiB"])?;
     host.system.scli(&["volume", "map", "data", "--sdc", "guest"])?;
-    let guide = include_str!("../../../docs/install.md");
+    let guide = include_str!("../../../docs/guides/create-a-volume.md");
     let line = guide.lines().find(|line| line.starts_with("/dev/ashlar/data "));
-    let line = line.context("docs/install.md has no line for /etc/fstab")?;
+    let line = line.context("docs/guides/create-a-volume.md has no line for /etc/fstab")?;
     host.run(&format!(
         "set -e
         until [ -b /dev/ashlar/data ]; do sleep 1; done

@@ -1,4 +1,4 @@
-//! Every request to a metadata manager, by every kind of caller. What comes out stands in `docs/security.md`.
+//! Every request to a metadata manager, by every kind of caller. The result is in `docs/reference/permissions.md`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -192,16 +192,16 @@ fn name(request: &Request) -> String {
         Request::Admin { command, .. } => return format!("`{}`", command.name()),
         Request::Login { .. } | Request::Resume { .. } => "log in",
         Request::Logout => "log out",
-        Request::BeginTask => "begin a long task",
+        Request::BeginTask => "start a session for a long command",
         Request::TestReceivers => "test the receivers of events",
         Request::Query(Query::System | Query::SystemSince(_) | Query::May(_) | Query::Places(_) | Query::WhySlow(_) | Query::Job(_)) => "see the system",
         Request::Query(Query::Scope | Query::Protection | Query::RoleChange(..)) => "see the system",
         Request::Query(Query::Cluster) => "see the managers",
         Request::Query(Query::Users) => "see accounts",
-        Request::Query(Query::Audit(_)) => "see who did what",
-        Request::Query(Query::Events(_)) => "see what was wrong",
+        Request::Query(Query::Audit(_)) => "see the audit list",
+        Request::Query(Query::Events(_)) => "see events",
         Request::Query(Query::JoinTokens) => "see join tokens",
-        Request::Query(Query::Shares(_)) => "own and use its shares",
+        Request::Query(Query::Shares(_)) => "serve and use its shares",
         Request::Query(Query::BackupStore(..)) => "run its own jobs",
         Request::Query(Query::FileSystems(_)) => "report how full volumes are",
         Request::Query(other) => panic!("{other:?} has no row"),
@@ -214,18 +214,18 @@ fn name(request: &Request) -> String {
         }
         | Request::Present
         | Request::Io(_) => "use its own mappings",
-        Request::Credential { .. } => "get tickets for what it has opened",
+        Request::Credential { .. } => "get access tickets for its open volumes",
         Request::Daemon { command: DaemonCommand::Target { .. }, .. } | Request::Target(_) => "use the mappings of NVMe hosts",
         Request::Daemon { command: DaemonCommand::ReportTask { .. }, .. } | Request::Tasks(_) => "run its own jobs",
-        Request::Daemon { command: DaemonCommand::Replicator { .. }, .. } | Request::Replicator(_) => "carry cuts and summaries",
-Request::Daemon { .. } => "report of its own devices and groups",
+        Request::Daemon { command: DaemonCommand::Replicator { .. }, .. } | Request::Replicator(_) => "replicate recovery points and report their state",
+Request::Daemon { .. } => "report the state of its own devices and placement groups",
         Request::Join { .. } => "join",
         Request::NewJoinToken(order) if order.invited == Invited::Mdm => "make a join token for a manager",
         Request::JoinToken | Request::NewJoinToken(_) => "make a join token",
         Request::Usage { .. } => "get I/O statistics for its console",
-        Request::MemberMoved { .. } => "say where it is",
+        Request::MemberMoved { .. } => "report its own address",
         Request::CertificateHeld | Request::RenewCertificate { .. } => "renew its own certificate",
-        Request::OnBehalf { .. } => "pass on what somebody asks of its gateway",
+        Request::OnBehalf { .. } => "forward the requests of console and REST users",
     }
     .to_owned()
 }
@@ -266,7 +266,7 @@ fn every_caller_may_ask_what_the_manual_says_and_nothing_else() {
         table.push_str(&format!("| {} | {} | {} |\n", noun.unwrap_or_default(), names.join(", "), marks.join(" | ")));
     }
     let table = table.replace("|  |", "| |").replace("|  |", "| |");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/permissions.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(BEGIN).unwrap();
     let (written, after) = rest.split_once(END).unwrap();

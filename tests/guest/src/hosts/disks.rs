@@ -135,7 +135,7 @@ fn removal(host: &mut Host<'_>) -> anyhow::Result<String> {
 }
 
 fn flash_cache(host: &mut Host<'_>) -> anyhow::Result<String> {
-    let manual = include_str!("../../../../docs/hardware.md");
+    let manual = include_str!("../../../../docs/guides/use-hard-disks.md");
     let commands =
         manual.lines().filter(|line| ["vgcreate", "lvcreate", "lvconvert"].iter().any(|name| line.starts_with(name)));
     let script = commands
