@@ -22,7 +22,7 @@ mkdir "$1"
 tar -C "$1" -xpf "$(tests/guest/debian "$cache/host-$suite" "$suite" "$packages")" --exclude='./dev/*'
 tests/docker/image postgres >"$1/srv/postgres.tar"
 cp plugin/examples/shop-db.* "$1/srv"
-grep -A8 -m1 '^```toml' docs/podman.md | sed '1d; /^```/,$d' >"$1/etc/containers/containers.conf"
+grep -A8 -m1 '^```toml' docs/guides/use-podman.md | sed '1d; /^```/,$d' >"$1/etc/containers/containers.conf"
 mkdir -p "$1"/etc/{docker,containers/containers.conf.d}
 cd "$1/etc"
 printf '[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=true\n' >systemd/system/ashlar-docker.service
