@@ -27,7 +27,7 @@ pub async fn run(path: &Path, config: &Config, token: &str) -> anyhow::Result<()
     let token = DockerToken::parse(token)?;
     ensure!(
         Path::new("/run/systemd/system").is_dir(),
-        "this host does not run systemd: install by hand, as docs/docker.md says"
+        "this host does not run systemd: install by hand, as docs/guides/install-the-docker-plugin-by-hand.md says"
     );
     crate::trial_system::refuse_other(config).await?;
     std::fs::create_dir_all("/etc/ashlar").context("cannot create /etc/ashlar: run this as root")?;

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. The managers decide what is wrong; docs/alerts.md has each code and what to do.
+# Alert rules for Prometheus. The managers decide what is wrong; docs/reference/alerts.md has each code and what to do.
 groups:
   - name: ashlar
     rules:

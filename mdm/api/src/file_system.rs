@@ -1,4 +1,4 @@
-//! How full the file systems of containers' volumes are, and who uses them (docs/growth.md).
+//! How full the file systems of containers' volumes are, and who uses them (docs/reference/growth.md).
 //!
 //! Hosts report this to the leader, which keeps it in memory. None of it is replicated.
 

@@ -1,4 +1,4 @@
-//! Decisions that the system leaves to a person after a disaster (docs/disasters.md).
+//! Decisions that the system leaves to a person after a disaster (docs/guides/recover-from-a-disaster.md).
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::PeerRole;
 
-/// The version of this build. docs/releases.md says when it changes.
+/// The version of this build. docs/internals/releases.md says when it changes.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The version of all builds that do not report one.

@@ -279,7 +279,11 @@ mod tests {
         assert_eq!(reached(Monitor), [Monitor]);
         assert_eq!(reached(Configure), [Monitor, Configure]);
         assert_eq!(reached(Administrator), [Monitor, Configure, Administrator]);
-        assert_eq!(reached(Security), [Monitor, Configure, Security], "docs/scli.md says that it may make volumes");
+        assert_eq!(
+            reached(Security),
+            [Monitor, Configure, Security],
+            "docs/reference/scli.md says that it may make volumes"
+        );
         assert_eq!(reached(SuperUser), [Monitor, Configure, Administrator, Security, SuperUser]);
     }
 }

@@ -1,4 +1,4 @@
-//! The trash: removed volumes that can be restored for some time (docs/trash.md).
+//! The trash: removed volumes that can be restored for some time (docs/reference/trash.md).
 //!
 //! Such a volume stays in the map, so data servers keep its data. Commands do not find it, and views do not list it.
 

@@ -139,7 +139,7 @@ impl Route {
 }
 
 fn nowhere() -> Refusal {
-    Refusal::unknown("There is no such resource: see docs/rest.md")
+    Refusal::unknown("There is no such resource: see docs/reference/rest.md")
 }
 
 fn known(kind: &str) -> Result<Kind, Refusal> {

@@ -1,4 +1,4 @@
-# The CSI driver on every Nomad client that has a data client. docs/csi.md explains the installation.
+# The CSI driver on every Nomad client that has a data client. docs/guides/use-csi-with-nomad-or-swarm.md explains the installation.
 # The clients' Docker driver must allow privileged containers and host volumes.
 
 variable "image" {

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the installation. Sizes and durations have a unit: 1.5GiB, 1h30m.
+# docs/start/kubernetes.md explains the installation. Sizes and durations have a unit: 1.5GiB, 1h30m.
 
 global:
   # Built by tools/image/kubernetes. The tag defaults to the chart's appVersion.

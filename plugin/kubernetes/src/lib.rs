@@ -1,4 +1,4 @@
-//! Ashlar inside Kubernetes: the operator, and what runs in its pods. See docs/kubernetes.md.
+//! Ashlar inside Kubernetes: the operator, and what runs in its pods. See docs/reference/kubernetes.md.
 //!
 //! | module | owns |
 //! |---|---|

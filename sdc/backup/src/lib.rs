@@ -2,7 +2,7 @@
 //!
 //! A volume is cut into blocks of 1 MiB. Each is kept once, under the hash of its content, however many backups have it. Lists
 //! of hashes stand under their hashes too, so a backup of which little changed shares nearly all of them with the one before,
-//! and each is whole by itself: any may be removed. `docs/backups.md` has the layout.
+//! and each is whole by itself: any may be removed. `docs/internals/backup-format.md` has the layout.
 //!
 //! ```text
 //!   Source ─▶ save ─▶ ┌────────┐ ─▶ restore ─▶ Sink

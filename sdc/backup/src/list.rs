@@ -1,4 +1,4 @@
-//! The list of 4 GiB of a backup: its blocks, and the patches that lie over them. `docs/backups.md` has the bytes.
+//! The list of 4 GiB of a backup: its blocks, and the patches that lie over them. `docs/internals/backup-format.md` has the bytes.
 
 use anyhow::Context;
 use blake3::{Hash, OUT_LEN};

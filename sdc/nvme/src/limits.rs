@@ -25,7 +25,7 @@ pub const PATH_BYTES_MAX: usize = 64 << 20;
 /// What all paths together can borrow.
 pub const SHARED_BYTES_MAX: usize = 256 << 20;
 
-/// The most memory that a target takes with so many I/O controllers and paths, as docs/sizing.md explains it.
+/// The most memory that a target takes with so many I/O controllers and paths, as docs/reference/sizing.md explains it.
 pub const fn memory_bound(controllers: usize, paths: usize) -> usize {
     const PROCESS_BYTES: usize = 128 << 20;
     let capsule_bytes = QUEUES_MAX as usize * QUEUE_DEPTH_MAX as usize * CAPSULE_DATA_BYTES_MAX;

@@ -1,5 +1,5 @@
 //! `drv_cfg`: what ScaleIO's clients call on a host to learn who it is and what it has. The output is theirs; see
-//! `docs/scli.md`.
+//! `docs/reference/scli.md`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};

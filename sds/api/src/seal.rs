@@ -11,8 +11,8 @@
 //! nobody on the way can change, forge, repeat, reorder, reflect or leave out a frame unnoticed; the reader ends the
 //! connection, and what was asked on it is asked again. Nothing is hidden: `tls` is for that.
 //!
-//! The authenticator is AEGIS-128L as a MAC, with the frame's number as nonce; docs/performance.md says what it
-//! and others cost.
+//! The authenticator is AEGIS-128L as a MAC, with the frame's number as nonce; docs/internals/decisions/0003-wire-formats.md
+//! says why.
 
 use aegis::aegis128l::Aegis128LMac;
 use bytes::Bytes;

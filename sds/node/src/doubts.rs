@@ -3,7 +3,7 @@
 //! The super block keeps one verdict for the whole device, so that it survives a restart. Rebuilding every copy on a suspect
 //! device takes time, so each copy first saves the suspect flag in its own state, and the super block records that. After a
 //! restart only the copies still to be rebuilt are suspect, and a rebuilt copy may lead again. For what a suspect copy may do
-//! meanwhile, see docs/architecture.md, "Damaged copies".
+//! meanwhile, see docs/internals/architecture.md, "Damaged copies".
 
 use mdm_api::ids::{DeviceId, PgId};
 use sds_replica::{Event, Role};

@@ -1,4 +1,4 @@
-//! Activation: promise, wait, tails, reconcile, epoch start (docs/architecture.md, section 7).
+//! Activation: promise, wait, tails, reconcile, epoch start (docs/internals/architecture.md, section 7).
 
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{Epoch, Nanos, Seq, Term, Version};

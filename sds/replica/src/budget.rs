@@ -1,7 +1,7 @@
 //! What resync may take, and which copies come first.
 //!
 //! Each storage pool has a budget on each server, which the server refills by the pool's speed
-//! (docs/decisions/0015-resync-takes-time.md). Always true: no copy begins while a more urgent one waits for the same budget.
+//! (docs/internals/decisions/0015-resync-takes-time.md). Always true: no copy begins while a more urgent one waits for the same budget.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Leases between servers: who may serve reads, and until when (docs/architecture.md, section 6).
+//! Leases between servers: who may serve reads, and until when (docs/internals/architecture.md, section 6).
 //!
 //! One table for each server, shared by all its replicas. As *holder* it knows which servers promised, until when, not to
 //! help anybody else lead, and for which groups that promise does not hold. As *granter* it knows what it has granted and

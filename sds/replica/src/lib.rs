@@ -1,7 +1,7 @@
 //! The replication of a placement group, as a pure state machine.
 //!
 //! One [`Replica`] is one group on one device. It is told what happens ([`Event`]) together with the time, and says
-//! what is to be done ([`Action`]): no clock, no randomness, no I/O. Sections 4 to 7 of docs/architecture.md describe
+//! what is to be done ([`Action`]): no clock, no randomness, no I/O. Sections 4 to 7 of docs/internals/architecture.md describe
 //! the protocol; the invariants (I1 to I28) and failures (F1 to F34) that are cited by number are in its sections 9 and
 //! 10.
 //!

@@ -1,4 +1,4 @@
-//! Read grants: the promises under which a secondary serves reads (docs/architecture.md, section 6).
+//! Read grants: the promises under which a secondary serves reads (docs/internals/architecture.md, section 6).
 //!
 //! A secondary needs a grant from every other member of the ISR, under its own configuration. The granter promises two things for
 //! the span of the grant, in case it leads: it commits nothing without the holder (I26), and it proposes no learner (I27). Whoever

@@ -16,7 +16,7 @@
 //!   Failed: the device is gone; from any role, for good (I22).
 //! ```
 
-/// Where an activation stands (docs/architecture.md, section 7).
+/// Where an activation stands (docs/internals/architecture.md, section 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ActivationStep {
     /// The promise of the new term is being made durable (I7).

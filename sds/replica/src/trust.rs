@@ -1,4 +1,4 @@
-//! How far one copy can be believed, and what it may therefore do (docs/architecture.md, "Damaged copies").
+//! How far one copy can be believed, and what it may therefore do (docs/internals/architecture.md, "Damaged copies").
 //!
 //! ```text
 //!                        damage found at a start

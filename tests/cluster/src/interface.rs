@@ -17,7 +17,7 @@ const PROGRAMS: [&str; 10] =
 
 /// Pages of the manual with tables of what can be set, each with the headings of these tables. `tests/tidy` holds the first
 /// against the code.
-pub const PAGES: [(&str, &str); 2] = [("docs/configuration.md", ""), ("docs/docker.md", "Options")];
+pub const PAGES: [(&str, &str); 2] = [("docs/reference/configuration.md", ""), ("docs/reference/docker.md", "Options")];
 
 /// All that the programs in a folder offer, and the running daemons of a system of `dev`: a line for each piece.
 pub fn of(system: &System, programs: &Path) -> anyhow::Result<BTreeSet<String>> {

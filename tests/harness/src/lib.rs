@@ -31,7 +31,7 @@ pub fn time_limit(strict: Duration) -> Duration {
 
 /// Options of `dev up` for a system that shares the machine with those of other tests.
 ///
-/// `tests/run` gives such a system fewer placement groups, except in `speed` and `long`: see `docs/testing.md`.
+/// `tests/run` gives such a system fewer placement groups, except in `speed` and `long`: see `docs/internals/testing.md`.
 pub fn pool_options() -> Vec<String> {
     let count = std::env::var("TEST_PLACEMENT_GROUPS");
     count.map_or_else(|_| Vec::new(), |count| vec![format!("--placement-groups={count}")])

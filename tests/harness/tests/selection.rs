@@ -42,9 +42,10 @@ fn a_test_chooses_only_its_own_crate() {
 
 #[test]
 fn a_page_chooses_the_tests_that_read_it() {
-    check("docs/glossary.md", &["tests/tidy"], &["cluster"]);
+    check("docs/reference/glossary.md", &["tests/tidy"], &["cluster"]);
+    check("docs/guides/replace-a-disk.md", &["tests/tidy", "cluster"], &["guest"]);
     check("README.md", &["tests/tidy", "docker"], &["cluster"]);
-    check("docs/store-format.md", &["tests/tidy", "sds/store"], &["cluster"]);
+    check("docs/internals/store-format.md", &["tests/tidy", "sds/store"], &["cluster"]);
 }
 
 #[test]

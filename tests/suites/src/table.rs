@@ -21,7 +21,7 @@ pub enum Kind {
 pub struct Entry {
     pub name: String,
     pub kind: Kind,
-    /// CPU seconds on the machine of `docs/testing.md`.
+    /// CPU seconds on the machine of `docs/internals/testing.md`.
     pub cost: u64,
     /// The part or crate that has its tests, as `tests/run` names it.
     pub part: String,

@@ -9,7 +9,7 @@ use crate::table::{Costs, Table};
 
 /// The compiler's time for other people's crates. It is a part of `build`, and shows the speed of the machine.
 const LIBRARIES: &str = "libraries";
-/// That time on the machine of `docs/testing.md`, in CPU seconds.
+/// That time on the machine of `docs/internals/testing.md`, in CPU seconds.
 const LIBRARIES_COST: f64 = 536.0;
 /// A build from nothing compiles more libraries than this.
 const FRESH_LIBRARIES_MIN: u64 = 350;

@@ -24,7 +24,10 @@ fn changes(table: &Table) -> Vec<Vec<&str>> {
 #[test]
 fn the_fixed_part_leaves_room_for_the_pool() {
     let cost = table().fixed_cost();
-    assert!(cost <= FIXED_COST_MAX, "the fixed part costs {cost} s: move tests to the pool, see docs/testing.md");
+    assert!(
+        cost <= FIXED_COST_MAX,
+        "the fixed part costs {cost} s: move tests to the pool, see docs/internals/testing.md"
+    );
 }
 
 #[test]

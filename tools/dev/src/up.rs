@@ -578,7 +578,10 @@ fn report(state: &State, up: &Up) -> anyhow::Result<()> {
     }
     if let Some(target) = state.saved.nodes.iter().find(|node| node.role == Role::Sdt) {
         let (ip, port) = target.address.rsplit_once(':').unwrap_or_default();
-        hint(&format!("nvme connect-all -t tcp -a {ip} -s {port}"), "after scli nvme-host add; see docs/nvme.md");
+        hint(
+            &format!("nvme connect-all -t tcp -a {ip} -s {port}"),
+            "after scli nvme-host add; see docs/guides/connect-an-nvme-host.md",
+        );
     }
     if let Some(address) = console(state)? {
         let password = state.password_file();

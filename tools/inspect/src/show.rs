@@ -141,7 +141,7 @@ pub fn journal(device: &Path, format: Format) -> anyhow::Result<bool> {
 /// A record in a word.
 fn word(record: &sds_store::journal::record::Record) -> String {
     if let sds_store::journal::record::Record::Truncate { .. } = record {
-        return "Void".to_owned(); // as `docs/store-format.md` calls it
+        return "Void".to_owned(); // as `docs/internals/store-format.md` calls it
     }
     let text = format!("{record:?}");
     text.split([' ', '(', '{']).next().unwrap_or_default().to_owned()

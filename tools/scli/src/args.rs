@@ -193,7 +193,7 @@ pub fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .after_help(
-            "ScaleIO's classic spellings work too: scli --query_all_volumes, scli --add_volume ..; see docs/scli.md.",
+            "ScaleIO's classic spellings work too: scli --query_all_volumes, scli --add_volume ..; see docs/reference/scli.md.",
         )
         .arg(
             Arg::new(MDM)

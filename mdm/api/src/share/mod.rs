@@ -1,4 +1,4 @@
-//! Shares: volumes whose files several hosts use at once (docs/shares.md).
+//! Shares: volumes whose files several hosts use at once (docs/concepts/shares.md).
 //!
 //! A volume is a share while it has users. It is then mapped to one data client, its owner, which serves it over NFS.
 

@@ -1,4 +1,4 @@
-# docs/csi.md explains the installation.
+# docs/guides/install-the-csi-driver.md explains the installation.
 
 # Every persistent volume records this name, so it cannot be changed later. A second system needs a second release with another name.
 driverName: ashlar.csi

@@ -60,7 +60,8 @@ impl<'a> Planner<'a> {
         let named = |pod: &Workload| Some(format!("{}/{} ({})", pod.namespace, pod.name, pod.obstacle?));
         let staying = Vec::from_iter(workloads.iter().filter_map(named));
         if !staying.is_empty() {
-            let text = "These pods stay, with those that share their volumes; see \"Node failure\" in docs/csi.md";
+            let text =
+                "These pods stay, with those that share their volumes; see docs/guides/move-pods-off-a-lost-node.md";
             self.notice(Some(&node.name), WAITS, format!("{text}: {}", staying.join(", ")));
         }
         let held = held_volumes(workloads);

@@ -103,7 +103,7 @@ impl Planner<'_> {
             } else if is_disconnected
                 && pod.started_s.is_some_and(|started_s| facts.now_s >= started_s + CONNECTED_WITHIN_S)
             {
-                let remedy = "Its log says why. If its certificate is rejected, see \"Joining a daemon again\" in docs/kubernetes.md";
+                let remedy = "Its log says why. If its certificate is rejected, see docs/guides/join-a-daemon-again-on-kubernetes.md";
                 self.notice(
                     Some(&pod.node),
                     "DaemonDisconnected",

@@ -1,4 +1,4 @@
-//! Feeding a learner: one ordered stream of entries and copies (docs/architecture.md, section 7).
+//! Feeding a learner: one ordered stream of entries and copies (docs/internals/architecture.md, section 7).
 //!
 //! The primary's layers are the truth. Lists of (layer, version) are compared; equal versions mean equal content (I23), what
 //! differs is copied, what the primary does not have is removed. A layer is *live* when writes to it go to the learner

@@ -236,7 +236,9 @@ fn still_offers_on(
         prepare(system)?;
         let mut offered = interface::of(system, &programs)?;
         for (page, headings) in interface::PAGES {
-            offered.extend(interface::settings(&release.page(page)?, headings));
+            // Up to release 0.4.0, the manual had no folder `reference`.
+            let text = release.page(page)? + &release.page(&page.replace("reference/", ""))?;
+            offered.extend(interface::settings(&text, headings));
         }
         Ok(std::fs::write(release.record(), offered.into_iter().map(|piece| piece + "\n").collect::<String>())?)
     })

@@ -1,4 +1,4 @@
-//! A host with systemd and udev that uses a volume over NVMe, as `docs/nvme.md` says.
+//! A host with systemd and udev that uses a volume over NVMe, as `docs/guides/connect-an-nvme-host.md` says.
 
 use std::path::Path;
 

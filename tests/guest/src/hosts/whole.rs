@@ -2,7 +2,7 @@
 
 use super::Host;
 
-/// A full queue must be written within the kernel's time-out (docs/nbd.md). An emulated system does that only on an idle machine.
+/// A full queue must be written within the kernel's time-out (docs/reference/block-devices.md). An emulated system does that only on an idle machine.
 fn shorten_queue(host: &mut Host<'_>) -> anyhow::Result<()> {
     if !harness::checks_speed() {
         host.run("echo 16 >/sys/block/$(basename $(realpath /dev/ashlar/own))/queue/nr_requests")?;

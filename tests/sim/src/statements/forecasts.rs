@@ -95,7 +95,7 @@ impl World {
         Ok(())
     }
 
-    /// True if the probes end in time. Where jumbo frames are lost, each path pauses at its first use (docs/networks.md), and a
+    /// True if the probes end in time. Where jumbo frames are lost, each path pauses at its first use (docs/reference/networks.md), and a
     /// failover brings new paths into use. Then each request has that time, and not the whole probe.
     fn resumes(&mut self, have_ended: impl Fn(&Self) -> bool) -> bool {
         loop {

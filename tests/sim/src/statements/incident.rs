@@ -144,7 +144,7 @@ impl World {
             Lasting::HangManagerDisk => drop(self.hang_manager_disk(manager)),
             Lasting::StopClient => self.crash(client, is_hard),
             Lasting::CutClientFromServer => self.cut_both_ways(server, &[client]),
-            // A client that reaches no manager cannot report anything (docs/alerts.md).
+            // A client that reaches no manager cannot report anything (docs/reference/monitoring.md).
             Lasting::CutClientFromLeaderAndServer => {
                 let leader = self.leader().map(|(node, _)| node).filter(|_| directory.mdm_nodes.len() > 1);
                 self.cut_both_ways(client, &Vec::from_iter(leader.into_iter().chain([server])));

@@ -72,7 +72,7 @@ impl World {
     }
 
     /// The volumes of a client that take probes. It cannot open one while it is cut off from the leader, and then counts as stopped
-    /// (docs/alerts.md).
+    /// (docs/reference/monitoring.md).
     fn probed_at(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
         let volumes = match &self.hosts[node] {
             Host::Sdc(host) if self.core.reach[node].running => &host.volumes[..],
@@ -87,7 +87,7 @@ impl World {
     }
 
     /// The system knows of an NVMe host only through targets. One that is cut off from a target that runs may count as switched off, and
-    /// a target that is cut off from the leader counts as stopped (docs/nvme.md).
+    /// a target that is cut off from the leader counts as stopped (docs/reference/nvme.md).
     fn is_nvme_host_seen(&self, host: NodeId) -> bool {
         let mut running = self.core.directory.sdt_nodes();
         running.retain(|target| self.core.reach[*target].running);

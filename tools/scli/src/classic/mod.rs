@@ -1,7 +1,7 @@
 //! ScaleIO's classic spellings: `scli --query_all_volumes` and kin.
 //!
 //! They are synonyms: each builds the same command as a verb of the table, asks the same way, and prints what ScaleIO's
-//! scripts expect. Sizes round up to 8 GiB here, and it says so. Differences to ScaleIO are listed in `docs/scli.md`.
+//! scripts expect. Sizes round up to 8 GiB here, and it says so. Differences to ScaleIO are listed in `docs/reference/scli.md`.
 
 mod flags;
 mod print;

@@ -99,7 +99,7 @@ fn parse(words: &[String]) -> Result<(&'static Classic, Flags, Vec<String>), Fai
     let command = COMMANDS
         .iter()
         .find(|command| words.iter().any(|word| word.strip_prefix("--") == Some(command.name)))
-        .ok_or_else(|| Failure::Usage("no command: see docs/scli.md for the classic spellings".to_owned()))?;
+        .ok_or_else(|| Failure::Usage("no command: see docs/reference/scli.md for the classic spellings".to_owned()))?;
     let flags = Flags::parse(command.name, &words, command.flags, command.switches)?;
     Ok((command, flags, mdms))
 }

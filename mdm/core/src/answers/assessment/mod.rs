@@ -1,7 +1,7 @@
 //! The one assessment of the system: which volumes work, why others do not, what may fail, and what is being copied.
 //!
 //! A pure function of the state and of the leader's observations. Alerts, answers to `scli can` and the [`Assessment`] that tools show
-//! are made from the same facts. The simulator checks them against what clients experience (S1 to S9 in docs/simulation.md).
+//! are made from the same facts. The simulator checks them against what clients experience (S1 to S9 in docs/internals/simulation.md).
 
 mod causes;
 mod failures;

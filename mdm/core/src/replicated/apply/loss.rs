@@ -1,6 +1,6 @@
 //! Data loss that an operator accepts: copies that will not return, and data missing from the last remaining copy.
 //!
-//! See docs/architecture.md, "Damaged copies".
+//! See docs/internals/architecture.md, "Damaged copies".
 
 use std::collections::BTreeSet;
 

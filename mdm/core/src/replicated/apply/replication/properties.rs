@@ -1,4 +1,4 @@
-//! The properties of a volume that travel with its cuts (I48). `docs/replication.md` has the table.
+//! The properties of a volume that travel with its cuts (I48). `docs/reference/replication.md` has the table.
 //!
 //! A volume that is opened gets the properties of its cut. What this system cannot give it travels on unchanged, so a
 //! switchover there and back changes nothing.
