@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use tidy::manifest::Workspace;
 use tidy::modules::{Source, sources};
 use tidy::rules::{
-    code, configuration, features, floors, layers, layout, links, members, metrics, purity, readme, release, text,
-    unsafety,
+    code, configuration, features, floors, layers, layout, links, manual, members, metrics, purity, readme, release,
+    text, unsafety,
 };
 use tidy::tree::Tree;
 use tidy::violation::Violation;
@@ -124,6 +124,30 @@ mod tree_keeps_its_rules {
     #[test]
     fn links_in_documents_resolve() {
         none(&links::dangling(tree()));
+    }
+
+    #[test]
+    fn the_manual_keeps_its_limits_of_words() {
+        none(&manual::words(tree()));
+    }
+
+    #[test]
+    fn every_page_is_in_the_table_of_contents() {
+        none(&manual::contents(tree()));
+    }
+
+    #[test]
+    fn places_in_the_manual_that_other_files_name_exist() {
+        none(&manual::mentions(tree()));
+    }
+
+    #[test]
+    fn every_alert_has_the_heading_that_the_console_links_to() {
+        let workspace = Workspace::of(tree());
+        let sources = sources(tree(), &workspace);
+        none(&manual::alerts(tree(), sources.values()));
+        let without_the_page = manual::alerts(&Tree::of(&[]), sources.values());
+        assert!(without_the_page.iter().any(|found| found.what.contains("`pool_full`")), "the rule finds no codes");
     }
 
     #[test]
@@ -477,6 +501,42 @@ mod each_rule_can_fire {
     }
 
     #[test]
+    fn one_word_too_many_in_the_guides_or_in_the_whole_manual() {
+        let of = |guide: usize, reference: usize| {
+            let (guide, reference) = ("word ".repeat(guide), "word\n".repeat(reference));
+            manual::words(&Tree::of(&[("docs/guides/a.md", &guide), ("docs/reference/b.md", &reference)]))
+        };
+        fires(&of(35_000, 59_999), &[]);
+        fires(&of(35_001, 0), &[("docs/start/", 0)]);
+        fires(&of(35_000, 60_000), &[("docs/", 0)]);
+    }
+
+    #[test]
+    fn page_that_the_table_of_contents_lacks() {
+        let tree = Tree::of(&[
+            ("docs/SUMMARY.md", "- [A](guides/a.md)\n"),
+            ("docs/guides/a.md", "# A\n"),
+            ("docs/guides/b.md", "# B\n"),
+            ("docs/c.md", "# This page has moved\n"),
+        ]);
+        fires(&manual::contents(&tree), &[("docs/guides/b.md", 0)]);
+    }
+
+    #[test]
+    fn mention_of_a_page_or_a_heading_that_is_gone() {
+        let source = r#"// docs/a.md, docs/a.md#node-failure, and docs/a.md, "Node failure". All of docs/ is *.md.
+            "see \"Node failure\" in docs/a.md"
+            include_str!("../docs/b.md")
+            // docs/a.md#other
+            // docs/a.md, "Other"
+            "see \"Other\" in docs/a.md"
+            // docs/c.md"#;
+        let moved = "# This page has moved\n";
+        let tree = Tree::of(&[("docs/a.md", "## Node failure\n"), ("docs/c.md", moved), ("a.rs", source)]);
+        fires(&manual::mentions(&tree), &[3, 4, 5, 6, 7].map(|line| ("a.rs", line)));
+    }
+
+    #[test]
     fn changelog_without_the_present_version() {
         let tree = Tree::of(&[
             ("Cargo.toml", "[workspace.package]\nversion = \"0.3.1\"\n"),
@@ -494,7 +554,7 @@ mod each_rule_can_fire {
         let keys = "#[derive(Deserialize)]\nstruct Source { file: PathBuf, command: Vec<(String, u8)> }\n";
         let text = "## `sds.toml`\n| key | |\n|---|---|\n| `name` | `port` |\n| `nam` | |\n### `[near]`\n| `port` | |\n\
             ### `[keys.NAME]`\n| `file` | |\n## Variables\n| `ASHLAR_LOG` | |\n";
-        let page = "docs/configuration.md";
+        let page = "docs/reference/configuration.md";
         let tree = Tree::of(&[("sds/src/config.rs", config), ("sds/src/keys.rs", keys), (page, text)]);
         let found = configuration::keys(&tree);
         fires(&found, &[(page, 0), (page, 5)]);
@@ -506,7 +566,7 @@ mod each_rule_can_fire {
         let source = "use prometheus::Opts;\nadd(\n\"ashlar_sds_up\",\n\"1 if up\", &[(\"why\", \"retry\")]);\n\
             add(\"reads_total\", \"Reads\", &[(\"op\", kind)]);\nadd(\"peers\", help);\n";
         let text = "| `ashlar_sds_up` | |\n| `ashlar_sds_reads_total` | |\n| `ashlar_sds_why` | |\n| `op` | |\n";
-        let page = "docs/metrics.md";
+        let page = "docs/reference/metrics.md";
         let tree = Tree::of(&[("sds/src/a.rs", source), ("sds/src/b.rs", "say(\"word\", \"Text\");"), (page, text)]);
         let found = metrics::names(&tree);
         fires(&found, &[(page, 3), (page, 0)]);

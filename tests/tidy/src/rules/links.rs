@@ -66,7 +66,7 @@ fn without_inline_code(line: &str) -> String {
 }
 
 /// Targets of all links, `[text](target)` and `[label]: target`, with their lines.
-fn links(text: &str) -> Vec<(usize, String)> {
+pub(crate) fn links(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (line, prose) in prose(text) {
         for (offset, _) in prose.match_indices("](") {
@@ -87,7 +87,7 @@ fn links(text: &str) -> Vec<(usize, String)> {
 }
 
 /// The anchors that headings give, in the form that forges use.
-fn anchors(text: &str) -> BTreeSet<String> {
+pub(crate) fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut fenced = false;
     for line in text.lines() {
@@ -107,7 +107,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
     found
 }
 
-fn slug(title: &str) -> String {
+pub(crate) fn slug(title: &str) -> String {
     let kept = title.chars().filter_map(|character| match character {
         ' ' => Some('-'),
         '-' | '_' => Some(character),

@@ -7,6 +7,7 @@ pub mod floors;
 pub mod layers;
 pub mod layout;
 pub mod links;
+pub mod manual;
 pub mod members;
 pub mod metrics;
 pub mod purity;
