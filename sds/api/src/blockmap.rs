@@ -125,6 +125,7 @@ impl BlockMap {
     }
 
     /// The encoded form: block 0 is the lowest bit of the first byte.
+    #[inline]
     pub fn to_bytes(self) -> [u8; BLOCK_MAP_BYTES] {
         let mut out = [0; BLOCK_MAP_BYTES];
         for (bytes, word) in out.chunks_exact_mut(8).zip(self.0) {
@@ -134,12 +135,10 @@ impl BlockMap {
     }
 
     /// From the encoded form.
+    #[inline]
     pub fn from_bytes(bytes: [u8; BLOCK_MAP_BYTES]) -> Self {
-        let mut words = [0_u64; 4];
-        for (index, byte) in bytes.into_iter().enumerate() {
-            words[index / 8] |= u64::from(byte) << (index % 8 * 8);
-        }
-        Self(words)
+        let (words, _) = bytes.as_chunks();
+        Self(std::array::from_fn(|word| u64::from_le_bytes(words[word])))
     }
 }
 

@@ -12,7 +12,6 @@ use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, CHUNK_BLOCKS
 use sds_api::merge::{LayerMaps, segment_space};
 
 use crate::journal::record::NO_AU;
-use crate::meta::page::ChunkRecord;
 use crate::pack::record::{Pack, plain_blocks};
 use crate::placement::{DataPlace, Placement};
 use crate::sparse::loose::{Address, LooseBlocks};
@@ -173,16 +172,6 @@ impl Layer {
             recorded: false,
             active: None,
         }
-    }
-
-    /// As a page has it.
-    pub(crate) fn of_record(record: &ChunkRecord) -> Self {
-        let mut layer = Self::new(record.pg, record.layer);
-        (layer.version, layer.base, layer.present, layer.aus) =
-            (record.version, record.base, record.present, record.aus);
-        layer.set_extras(record.zeroed, record.pack.clone(), record.loose.clone());
-        layer.recorded = true;
-        layer
     }
 
     /// By which its group finds it.

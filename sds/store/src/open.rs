@@ -31,7 +31,7 @@ use crate::layout::{
     last_super_offset,
 };
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
-use crate::meta::page::{Kind, LocationRef, decode_page, decode_refs, is_current};
+use crate::meta::page::{Kind, LocationRef, decode_refs, is_current, stored_records};
 use crate::mutants::StoreMutant;
 use crate::open::changes::LogReader;
 use crate::open::finish::Finish;
@@ -235,7 +235,7 @@ impl Opener {
 
     /// How far it is, once the size of the chunk table is known.
     pub fn progress(&self) -> Option<Progress> {
-        let journal_bytes = self.store()?.super_block.geometry.journal_bytes;
+        let journal_bytes = self.store()?.super_block().geometry.journal_bytes;
         let left_bytes = match self.phase {
             Phase::Root(_) | Phase::Directory => return None,
             Phase::Pages => self.reader.left_bytes() + journal_bytes,
@@ -389,9 +389,11 @@ impl Opener {
             Phase::Root(bytes) => self.load_root(&bytes),
             Phase::Directory => {
                 self.phase = Phase::Pages;
+                self.expect_layers(self.page_end * RECORDS_PER_PAGE);
                 self.reader.want(self.geometry().page_location(0, 0), 2 * PAGE * self.page_end);
             }
             Phase::Pages => {
+                self.expect_layers(0);
                 let reader = LogReader::new(self.store().expect("chosen before").state().table.change_log().durable());
                 reader
                     .ranges(&self.geometry())
@@ -412,6 +414,10 @@ impl Opener {
             Phase::Rewrite | Phase::Flush | Phase::Recheck | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
         }
         Ok(())
+    }
+
+    fn expect_layers(&mut self, count: u64) {
+        self.store.as_mut().expect("chosen before").load(|state| state.table.expect_layers(count));
     }
 
     /// A super block is known, and with it the places of the others.
@@ -523,19 +529,18 @@ impl Opener {
         if !current && mutants::is_on(Mutant::StaleMetadataCopy) {
             let older = geometry.page_location(page, 1 - reference.location);
             bytes = block_at(self.pages.0, &self.pages.1, older, PAGE).unwrap_or_default();
-            current = decode_page(&bytes).is_some();
+            current = stored_records(&bytes).is_some();
         }
-        let Some(records) = current.then(|| decode_page(&bytes)).flatten() else {
+        let Some(records) = current.then(|| stored_records(&bytes)).flatten() else {
             self.lost_pages += 1;
             store.load(|state| state.table.touch_page(page as u32));
             return;
         };
-        for (index, record) in records.into_iter().enumerate() {
-            let slot = page * RECORDS_PER_PAGE + index as u64;
-            if let Some(record) = record {
-                self.sound &= store.load(|state| load_record(state, slot as u32, record, &mut self.replay));
+        store.load(|state| {
+            for (slot, record) in (page * RECORDS_PER_PAGE..).zip(records) {
+                self.sound &= record.is_none_or(|record| load_record(state, slot as u32, record, &mut self.replay));
             }
-        }
+        });
     }
 
     fn begin_ring(&mut self) {
@@ -692,7 +697,7 @@ impl Opener {
         }
         let mut store = self.store.take().expect("chosen before");
         store.begin_running(self.reader.next_op, self.sound && self.contradiction.is_none() && self.replay.twice == 0);
-        let pgs = std::mem::take(&mut self.finish.groups).into_values().collect();
+        let pgs = self.finish.take_groups();
         let recovered = Recovered { verdict: self.verdict, open_count: store.super_block().open_count, pgs };
         Ok(Some(Opened { store, recovered }))
     }

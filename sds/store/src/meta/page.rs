@@ -123,9 +123,25 @@ impl ChunkRecord {
     pub fn units(&self) -> impl Iterator<Item = u32> + '_ {
         self.aus.iter().copied().filter(|au| *au != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))
     }
+}
 
-    fn decode(slot: &[u8], places: &[u8]) -> Option<Option<Self>> {
-        let (mut head, checksums) = slot.split_at_checked(CHECKSUMS_AT)?;
+/// A record as it lies in a page. Its checksums are decoded only when they are wanted: an opening needs few of them.
+pub(crate) struct StoredRecord<'a> {
+    pub(crate) layer: Layer,
+    pub(crate) lost: BlockMap,
+    pub(crate) is_kept_source: bool,
+    /// The checksums, and the units of loose blocks.
+    fields: &'a [[u8; 4]; CHUNK_BLOCKS as usize],
+}
+
+fn get_map(input: &mut &[u8]) -> Option<BlockMap> {
+    Some(BlockMap::from_bytes(input.split_off(..BLOCK_MAP_BYTES)?.try_into().ok()?))
+}
+
+impl<'a> StoredRecord<'a> {
+    fn decode(slot: &'a [u8], places: &[u8]) -> Option<Option<Self>> {
+        let (mut head, fields) = slot.split_at_checked(CHECKSUMS_AT)?;
+        let fields: &[[u8; 4]; _] = fields.as_chunks().0.try_into().ok()?;
         let input = &mut head;
         let kind = input.get_u8();
         let is_packed = match kind & !KEPT_SOURCE {
@@ -134,26 +150,44 @@ impl ChunkRecord {
             PACKED => true,
             _ => return None,
         };
-        let (pg, layer, version) = (get_pg(input).ok()?, get_layer(input).ok()?, get_version(input).ok()?);
-        let mut record = Self::new(pg, layer, input.get_u64_le());
-        record.version = version;
-        record.is_kept_source = kind & KEPT_SOURCE != 0;
-        record.present = BlockMap::from_bytes(input.copy_to_bytes(BLOCK_MAP_BYTES).as_ref().try_into().ok()?);
-        record.zeroed = BlockMap::from_bytes(input.copy_to_bytes(BLOCK_MAP_BYTES).as_ref().try_into().ok()?);
-        record.aus.iter_mut().for_each(|au| *au = input.get_u32_le());
-        record.lost = BlockMap::from_bytes(input.copy_to_bytes(BLOCK_MAP_BYTES).as_ref().try_into().ok()?);
-        for (sum, bytes) in record.checksums.iter_mut().zip(checksums.chunks_exact(4)) {
-            *sum = u32::from_le_bytes(bytes.try_into().ok()?);
-        }
-        if is_packed {
-            record.pack = Some(Box::new(Pack::decode(input, places, &record.present)?));
-        }
-        let plain = plain_blocks(record.present, record.pack.as_deref());
+        let mut layer = Layer::new(get_pg(input).ok()?, get_layer(input).ok()?);
+        (layer.version, layer.base, layer.recorded) = (get_version(input).ok()?, input.get_u64_le(), true);
+        let (present, zeroed) = (get_map(input)?, get_map(input)?);
+        let (aus, _) = input.split_off(..4 * CHUNK_AUS)?.as_chunks();
+        (layer.present, layer.aus) = (present, std::array::from_fn(|au| u32::from_le_bytes(aus[au])));
+        let lost = get_map(input)?;
+        let pack = if is_packed { Some(Box::new(Pack::decode(input, places, &present)?)) } else { None };
         let segments = (&slot[LOOSE_SEGMENTS_AT..]).get_u16_le();
-        record.loose = LooseBlocks::take_from_record(segments, &record.present, &mut record.aus, &mut record.checksums);
-        let units_fit = record.loose.fits(&record.present, &plain, &record.aus);
-        let maps_fit = !record.present.intersects(&record.zeroed) && record.lost.is_within(&record.present);
-        (units_fit && maps_fit).then_some(Some(record))
+        let field = |block: u16| u32::from_le_bytes(fields[usize::from(block)]);
+        let loose = LooseBlocks::take_from_record(segments, &present, &mut layer.aus, field);
+        let units_fit = loose.fits(&present, &plain_blocks(present, pack.as_deref()), &layer.aus);
+        let maps_fit = !present.intersects(&zeroed) && lost.is_within(&present);
+        layer.set_extras(zeroed, pack, loose);
+        (units_fit && maps_fit).then_some(Some(Self { layer, lost, is_kept_source: kind & KEPT_SOURCE != 0, fields }))
+    }
+
+    pub(crate) fn checksums(&self) -> Box<BlockChecksums> {
+        let mut checksums = Box::new(self.fields.map(u32::from_le_bytes));
+        self.layer.loose().clear_fields(&self.layer.present, &mut checksums);
+        checksums
+    }
+
+    fn to_record(&self) -> ChunkRecord {
+        let layer = &self.layer;
+        ChunkRecord {
+            pg: layer.pg(),
+            layer: layer.key,
+            version: layer.version,
+            base: layer.base,
+            present: layer.present,
+            zeroed: layer.zeroed(),
+            aus: layer.aus,
+            checksums: self.checksums(),
+            lost: self.lost,
+            pack: layer.pack().cloned().map(Box::new),
+            loose: layer.loose().clone(),
+            is_kept_source: self.is_kept_source,
+        }
     }
 }
 
@@ -250,9 +284,14 @@ pub(crate) fn encode_page<'a>(
 
 /// The records of a page that [`is_current`]. `None` if they make no sense.
 pub fn decode_page(page: &[u8]) -> Option<[Option<ChunkRecord>; RECORDS_PER_PAGE as usize]> {
+    Some(stored_records(page)?.map(|stored| stored.as_ref().map(StoredRecord::to_record)))
+}
+
+/// The same, without a copy of the checksums.
+pub(crate) fn stored_records(page: &[u8]) -> Option<[Option<StoredRecord<'_>>; RECORDS_PER_PAGE as usize]> {
     let mut slots = page.get(RECORDS_AT..)?.chunks_exact(RECORD_BYTES);
     let mut places = page[PLACES_AT..].chunks_exact(PLACES_BYTES);
-    let mut next = || ChunkRecord::decode(slots.next()?, places.next()?);
+    let mut next = || StoredRecord::decode(slots.next()?, places.next()?);
     Some([next()?, next()?, next()?])
 }
 
@@ -312,7 +351,9 @@ mod tests {
         record.aus[1] = 42;
         record.checksums[17] = 0xdead_beef;
         record.lost.insert(17);
-        let known = Layer::of_record(&record);
+        let mut known = Layer::new(pg, layer);
+        (known.version, known.base, known.present, known.aus) = (record.version, 77, record.present, record.aus);
+        known.set_extras(record.zeroed, None, LooseBlocks::default());
         let parts =
             RecordParts { layer: &known, checksums: &record.checksums, lost: record.lost, is_kept_source: false };
         let (page, crc) = encode_page(9, 10, 11, [None, Some(parts), None].into_iter());

@@ -3,12 +3,12 @@
 //! Each call handles one layer or one entry, so that an opening can pause anywhere (I45). Large removals are left to
 //! the running store.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
 use sds_api::block::{CHUNK_AUS, LayerKey};
+use sds_api::pg_table::PgTable;
 
 use crate::entries::{MergeId, effect};
 use crate::journal::record::NO_AU;
@@ -56,16 +56,23 @@ pub(super) struct Finish {
     stage: Stage,
     /// False if the journal contradicts itself or the pages.
     pub(super) is_sound: bool,
-    pub(super) groups: BTreeMap<PgId, RecoveredPg>,
+    groups: PgTable<RecoveredPg>,
 }
 
 impl Finish {
     pub(super) fn new() -> Self {
-        Self { stage: Stage::ForgottenLayers { after: None }, is_sound: true, groups: BTreeMap::new() }
+        Self { stage: Stage::ForgottenLayers { after: None }, is_sound: true, groups: PgTable::default() }
     }
 
     fn group(&mut self, pg: PgId) -> &mut RecoveredPg {
-        self.groups.entry(pg).or_insert_with(|| RecoveredPg { pg, ..RecoveredPg::default() })
+        self.groups.get_or_default(pg)
+    }
+
+    /// What was found of each group, ascending.
+    pub(super) fn take_groups(&mut self) -> Vec<RecoveredPg> {
+        let mut groups = Vec::new();
+        self.groups.for_each_mut(|pg, group| groups.push(RecoveredPg { pg, ..std::mem::take(group) }));
+        groups
     }
 
     /// Does the next small piece of work. False if nothing was left.

@@ -12,15 +12,15 @@ use mdm_api::ids::PgId;
 use sds_api::block::LayerKey;
 use sds_api::buf::AlignedBuf;
 use sds_api::entry::Entry;
+use sds_api::pg_table::PgTable;
 
 use crate::change_log::block::LogBlock;
 use crate::journal::record::{InstallRecord, NO_AU, Record};
 use crate::journal::scan::ScannedFrame;
 use crate::layer::Layer;
 use crate::log::group::{DirectUnits, LogEntry};
-use crate::meta::page::ChunkRecord;
-use crate::placement::DataPlace;
-use crate::space::{DataArea, Reason};
+use crate::meta::page::StoredRecord;
+use crate::space::Reason;
 use crate::sparse::loose::LooseBlocks;
 use crate::state::State;
 use crate::state::due::GoodBlock;
@@ -45,38 +45,27 @@ pub(super) struct Replay {
     /// Groups whose layers are gone if they were made before this position.
     pub(super) forgotten: BTreeMap<PgId, u64>,
     /// For each group, the latest position at which one of its layers was made.
-    pub(super) newest_base: BTreeMap<PgId, u64>,
+    pub(super) newest_base: PgTable<u64>,
     /// The layers that copies in the present frame have made. Their positions say "after this frame", yet they are older
     /// than its later records.
     copies_in_frame: BTreeMap<LayerKey, PgId>,
 }
 
 impl Replay {
-    /// Claims places that a record names, and counts those that something else has.
-    fn claim(&mut self, space: &mut DataArea, places: impl Iterator<Item = DataPlace>) {
-        self.twice += places.filter(|place| !space.claim(*place)).count() as u64;
-    }
-
     fn note_base(&mut self, pg: PgId, base: u64) {
-        let newest = self.newest_base.entry(pg).or_default();
+        let newest = self.newest_base.get_or_default(pg);
         *newest = base.max(*newest);
     }
 }
 
 /// Takes a record from a page. False if it contradicts what is known: its layer is there twice.
-pub(super) fn load_record(state: &mut State, slot: u32, record: ChunkRecord, replay: &mut Replay) -> bool {
-    if !state.table.may_load(slot, &record) {
-        return false;
-    }
-    replay.claim(
-        &mut state.space,
-        record.units().map(DataPlace::Unit).chain(record.loose.addresses().map(DataPlace::Loose)),
-    );
-    let (pg, base, is_layer) = (record.pg, record.base, !record.is_kept_source);
-    state.table.load_record(slot, record);
+pub(super) fn load_record(state: &mut State, slot: u32, record: StoredRecord<'_>, replay: &mut Replay) -> bool {
+    let is_layer = !record.is_kept_source;
+    let Some(layer) = state.table.load_record(slot, record) else { return false };
+    replay.twice += state.space.claim_all(layer.units(), layer.loose());
     if is_layer {
-        replay.note_base(pg, base);
-        state.log.add_group(pg);
+        replay.note_base(layer.pg(), layer.base);
+        state.log.add_group(layer.pg());
         state.recount_thick(slot);
     }
     true
@@ -215,10 +204,7 @@ fn replay_install(state: &mut State, install: InstallRecord, lsn: u64, replay: &
     // A unit that a copy in the journal claims can be in the hands of a page's record only by corruption, or in
     // quarantine, when both copies are in the journal and the first was replaced.
     replay.claimed.extend(&units);
-    replay.claim(
-        &mut state.space,
-        units.into_iter().map(DataPlace::Unit).chain(install.loose.addresses().map(DataPlace::Loose)),
-    );
+    replay.twice += state.space.claim_all(units, &install.loose);
     free_record_for(state, install.layer, replay);
     if state.layer_or_new(install.pg, install.layer, Seq(0)).is_none() || !state.table.has_record(install.layer) {
         return false;

@@ -81,14 +81,27 @@ impl Allocator {
 
     /// Notes at open that a unit is in use. False if it is already, or does not exist: corruption.
     pub fn claim(&mut self, au: u32) -> bool {
-        let (word, bit) = (au as usize / 64, 1 << (au % 64));
-        if u64::from(au) >= self.count || self.taken[word] & bit != 0 {
-            return false;
-        }
-        self.taken[word] |= bit;
-        self.classify(u64::from(au) / EXTENT_UNITS);
-        self.free -= 1;
-        true
+        self.claim_all([au]) == 0
+    }
+
+    /// The same for several units. Returns how many of them it could not claim.
+    #[inline]
+    pub(crate) fn claim_all(&mut self, units: impl IntoIterator<Item = u32>) -> u64 {
+        let (mut refused, mut changed) = (0, None);
+        units.into_iter().for_each(|au| {
+            let (word, bit) = (au as usize / 64, 1 << (au % 64));
+            if u64::from(au) >= self.count || self.taken[word] & bit != 0 {
+                refused += 1;
+                return;
+            }
+            self.taken[word] |= bit;
+            self.free -= 1;
+            // The units of a layer mostly lie in one extent.
+            let extent = u64::from(au) / EXTENT_UNITS;
+            changed.replace(extent).filter(|last| *last != extent).inspect(|last| self.classify(*last));
+        });
+        changed.inspect(|last| self.classify(*last));
+        refused
     }
 
     /// True if the unit is neither free nor out of range.

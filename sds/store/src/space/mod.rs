@@ -20,7 +20,7 @@ use crate::placement::DataPlace;
 use crate::space::alloc::{Allocator, EXTENT_UNITS};
 use crate::space::reservations::Reservations;
 use crate::space::shared_units::SharedUnits;
-use crate::sparse::loose::Address;
+use crate::sparse::loose::{Address, LooseBlocks};
 
 /// Why places in the data area have lost their owner.
 #[derive(Clone, Copy, Debug)]
@@ -158,6 +158,12 @@ impl DataArea {
             DataPlace::Unit(unit) => self.units.claim(unit),
             DataPlace::Loose(address) => self.shared.claim(address, &mut self.units),
         }
+    }
+
+    /// The same for all places of a record. Returns how many of them it could not claim.
+    pub(crate) fn claim_all(&mut self, units: impl IntoIterator<Item = u32>, loose: &LooseBlocks) -> u64 {
+        let refused = self.units.claim_all(units);
+        refused + loose.addresses().filter(|address| !self.shared.claim(*address, &mut self.units)).count() as u64
     }
 
     /// See [`SharedUnits::end_replay`].

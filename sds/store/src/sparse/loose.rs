@@ -6,7 +6,7 @@ use sds_api::blockmap::BlockMap;
 use sds_api::merge::SPARSE_BLOCKS_MAX;
 
 use crate::journal::record::NO_AU;
-use crate::layer::BlockChecksums;
+use crate::layer::{BlockChecksums, bits};
 use crate::layout::Geometry;
 
 /// Bytes of an address in the journal.
@@ -105,7 +105,7 @@ impl LooseBlocks {
     ) -> u16 {
         let absent = BlockMap::ALL.difference(*present);
         let mut segments = 0;
-        for blocks in self.0.chunk_by(|one, next| segment_of(one.0.into()) == segment_of(next.0.into())) {
+        for blocks in self.by_segment() {
             assert!(blocks.len() <= SPARSE_BLOCKS_MAX.into(), "a denser segment has a unit");
             let segment = segment_of(blocks[0].0.into());
             segments |= 1 << segment;
@@ -117,24 +117,37 @@ impl LooseBlocks {
         segments
     }
 
-    /// The reverse, which clears these fields.
+    /// The reverse. `field` reads the checksum field of a block.
     pub(crate) fn take_from_record(
         segments: u16,
         present: &BlockMap,
         aus: &mut [u32; CHUNK_AUS],
-        sums: &mut BlockChecksums,
+        field: impl Fn(u16) -> u32,
     ) -> Self {
         let absent = BlockMap::ALL.difference(*present);
-        let mut loose = Self::default();
-        for segment in (0..CHUNK_AUS).filter(|segment| segments >> segment & 1 == 1) {
+        let count = bits(segments).map(|segment| usize::from(present.in_segment(segment).count())).sum();
+        let mut loose = Self(Vec::with_capacity(count));
+        for segment in bits(segments) {
             let mut indexes = std::mem::replace(&mut aus[segment], NO_AU);
-            for (block, field) in present.in_segment(segment).iter().zip(absent.in_segment(segment).iter()) {
-                let unit = std::mem::take(&mut sums[usize::from(field)]);
-                loose.0.push((block as u8, Address { unit, index: indexes as u8 & 15 }));
+            for (block, absent) in present.in_segment(segment).iter().zip(absent.in_segment(segment).iter()) {
+                loose.0.push((block as u8, Address { unit: field(absent), index: indexes as u8 & 15 }));
                 indexes >>= 4;
             }
         }
         loose
+    }
+
+    /// Clears the checksum fields that hold its units.
+    pub(crate) fn clear_fields(&self, present: &BlockMap, sums: &mut BlockChecksums) {
+        let absent = BlockMap::ALL.difference(*present);
+        for blocks in self.by_segment() {
+            let fields = absent.in_segment(segment_of(blocks[0].0.into()));
+            fields.iter().take(blocks.len()).for_each(|field| sums[usize::from(field)] = 0);
+        }
+    }
+
+    fn by_segment(&self) -> impl Iterator<Item = &[(u8, Address)]> {
+        self.0.chunk_by(|one, next| segment_of(one.0.into()) == segment_of(next.0.into()))
     }
 
     /// For the journal.
@@ -185,7 +198,11 @@ mod tests {
             let mut aus = layer.aus;
             let mut sums = checksums;
             let segments = layer.loose.write_to_record(&present, &mut aus, &mut sums);
-            assert_eq!(LooseBlocks::take_from_record(segments, &present, &mut aus, &mut sums), layer.loose);
+            assert_eq!(
+                LooseBlocks::take_from_record(segments, &present, &mut aus, |block| sums[usize::from(block)]),
+                layer.loose
+            );
+            layer.loose.clear_fields(&present, &mut sums);
             assert_eq!((aus, sums), (layer.aus, checksums));
             let mut bytes = Vec::new();
             layer.loose.encode(&mut bytes);
@@ -198,7 +215,7 @@ mod tests {
         for count in 1..=AU_BLOCKS {
             let present: BlockMap = (0..count).collect();
             let mut aus = [NO_AU; CHUNK_AUS];
-            let loose = LooseBlocks::take_from_record(1, &present, &mut aus, &mut [1; _]);
+            let loose = LooseBlocks::take_from_record(1, &present, &mut aus, |_| 1);
             assert_eq!(loose.fits(&present, &present, &aus), count <= SPARSE_BLOCKS_MAX);
         }
     }

@@ -117,11 +117,9 @@ impl ChecksumCache {
         self.make_room();
     }
 
-    /// The same, but only if nothing must go for it.
-    pub(crate) fn set_if_room(&mut self, slot: u32, checksums: Box<BlockChecksums>, lost: BlockMap) {
-        if self.held < self.most {
-            self.set(slot, checksums, lost);
-        }
+    /// True if nothing must go for one more layer.
+    pub(crate) fn has_room(&self) -> bool {
+        self.held < self.most
     }
 
     /// The layer has no checksums any more.

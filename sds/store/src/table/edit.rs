@@ -45,15 +45,6 @@ impl ChunkTable {
         self.touch(slot);
     }
 
-    pub(crate) fn forget_checksums(&mut self, slot: u32) {
-        self.checksum_cache.clear(slot);
-    }
-
-    pub(crate) fn set_checksums(&mut self, slot: u32, checksums: Box<BlockChecksums>, lost: BlockMap) {
-        self.checksum_cache.set(slot, checksums, lost);
-        self.touch(slot);
-    }
-
     /// The same where these blocks get these checksums. The layer's page must be pinned.
     #[inline]
     pub(crate) fn edit_blocks(

@@ -78,7 +78,8 @@ impl GroupIndex {
     /// `seq`: the entry that creates the layer, or 0.
     pub(crate) fn insert(&mut self, key: LayerKey, seq: Seq) {
         self.chunks.insert(key.chunk);
-        let family = self.families.entry(family_of(key)).or_insert(Family { created: seq, ..Family::default() });
+        let family =
+            self.families.entry(family_of(key)).or_insert_with(|| Family { created: seq, ..Family::default() });
         family.indexes.insert(key.chunk.index as u32);
     }
 

@@ -46,12 +46,13 @@ pub(crate) struct KeptSources {
 }
 
 impl KeptSources {
-    pub(super) fn insert(&mut self, places: Layer, checksums: Box<BlockChecksums>, slot: Option<u32>) {
+    pub(super) fn insert(&mut self, places: Layer, checksums: Box<BlockChecksums>, slot: Option<u32>) -> &Layer {
         let id = (places.key.chunk, self.inserted);
         self.inserted += 1;
         self.by_id.insert(id, KeptSource { places, checksums, slot, due: Nanos(0), pause_ms: PAUSE_MS_MIN });
         self.by_slot.extend(slot.map(|slot| (slot, id)));
         self.by_due.insert((Nanos(0), id));
+        &self.by_id[&id].places
     }
 
     pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = &Layer> {

@@ -297,10 +297,22 @@ impl Layers {
         Some(slot)
     }
 
-    /// Takes a layer in, at the slot in which a page has it.
-    pub(crate) fn load(&mut self, slot: u32, layer: Layer) {
-        self.claim_record(slot);
-        self.put(slot, layer);
+    /// About so many layers are to come. Without that, each growth of a hash table visits all its layers.
+    pub(super) fn expect(&mut self, count: u64) {
+        self.by_key.expect(count);
+        // With snapshots there are far fewer chunks, and without them the table grows once.
+        self.chunks.expect(count / 2);
+    }
+
+    /// Takes a layer in, at the slot in which a page has it. False if it is there already.
+    pub(crate) fn load(&mut self, slot: u32, layer: Layer) -> bool {
+        let neighbours = self.neighbours(layer.key);
+        let is_new = self.segments.peek(neighbours.1).is_none_or(|older| older.key != layer.key);
+        if is_new {
+            self.claim_record(slot);
+            self.link(slot, layer, neighbours);
+        }
+        is_new
     }
 
     /// Slots come in ascending order.
@@ -309,30 +321,38 @@ impl Layers {
         self.recorded.next = slot + 1;
     }
 
-    fn put(&mut self, slot: u32, mut layer: Layer) {
+    fn put(&mut self, slot: u32, layer: Layer) {
+        let neighbours = self.neighbours(layer.key);
+        self.link(slot, layer, neighbours);
+    }
+
+    /// The slots of the oldest layer of the chunk that is newer than this key, and of the layer after that.
+    fn neighbours(&self, key: LayerKey) -> (u32, u32) {
+        let mut newer = NOTHING;
+        for layer in self.of_chunk(key.chunk) {
+            if layer.key.snap_seq <= key.snap_seq {
+                return (newer, layer.slot);
+            }
+            newer = layer.slot;
+        }
+        (newer, NOTHING)
+    }
+
+    fn link(&mut self, slot: u32, mut layer: Layer, (newer, older): (u32, u32)) {
         let key = layer.key;
-        layer.slot = slot;
-        layer.newer = NOTHING;
-        if let Some(newer) = self.next_newer(key) {
-            layer.newer = newer.slot;
-            layer.older = std::mem::replace(&mut newer.older, slot);
-        } else if let Some(newest) = self.newest(key.chunk) {
-            layer.older = newest;
-            self.chunks.replace(chunk_hash(key.chunk), newest, Some(slot));
+        (layer.slot, layer.newer, layer.older) = (slot, newer, older);
+        if newer != NOTHING {
+            self.at_mut(newer).expect("it was just there").older = slot;
+        } else if older != NOTHING {
+            self.chunks.replace(chunk_hash(key.chunk), older, Some(slot));
         } else {
-            layer.older = NOTHING;
             self.chunks.insert(chunk_hash(key.chunk), slot, |slot| chunk_hash(self.segments.key(slot).chunk));
         }
-        if let Some(older) = self.at_mut(layer.older) {
-            older.newer = slot;
+        if older != NOTHING {
+            self.at_mut(older).expect("it was just there").newer = slot;
         }
         self.by_key.insert(layer_hash(key), slot, |slot| layer_hash(self.segments.key(slot)));
         self.segments.put(layer);
-    }
-
-    fn next_newer(&mut self, key: LayerKey) -> Option<&mut Layer> {
-        let slot = self.of_chunk(key.chunk).take_while(|layer| layer.key.snap_seq > key.snap_seq).last()?.slot;
-        self.at_mut(slot)
     }
 
     /// Takes a layer out. It visits only its neighbours, however many layers the chunk has (I45).

@@ -5,7 +5,7 @@ use mdm_api::epoch::Seq;
 use crate::change_log::block::Change;
 use crate::journal::record::NO_AU;
 use crate::layer::Layer;
-use crate::meta::page::{ChunkRecord, LocationRef};
+use crate::meta::page::{LocationRef, StoredRecord};
 use crate::placement::DataPlace;
 use crate::sparse::loose::{may_be_loose, segment_of};
 use crate::table::ChunkTable;
@@ -23,24 +23,33 @@ impl ChunkTable {
         self.meta.load_page(page, reference);
     }
 
-    /// False if the record contradicts what is known: its layer is there twice.
-    pub(crate) fn may_load(&self, slot: u32, record: &ChunkRecord) -> bool {
-        let is_duplicate = !record.is_kept_source && self.layers.get(&record.layer).is_some();
-        is_valid(record.layer.chunk) && self.layers.is_record(slot) && !is_duplicate
+    /// About so many layers are to be loaded; 0 once they are.
+    pub(crate) fn expect_layers(&mut self, count: u64) {
+        self.layers.expect(count);
     }
 
-    /// Takes a record from a page. Slots come in ascending order.
-    pub(crate) fn load_record(&mut self, slot: u32, record: ChunkRecord) {
-        let layer = Layer::of_record(&record);
+    /// Takes a record from a page, and returns its places. Slots come in ascending order. `None` if the record
+    /// contradicts what is known: its layer is there twice.
+    pub(crate) fn load_record(&mut self, slot: u32, record: StoredRecord<'_>) -> Option<&Layer> {
+        let (pg, key) = (record.layer.pg(), record.layer.key);
+        if !is_valid(key.chunk) || !self.layers.is_record(slot) {
+            return None;
+        }
         if record.is_kept_source {
             self.layers.claim_record(slot);
-            return self.kept_sources.insert(layer, record.checksums, Some(slot));
+            let checksums = record.checksums();
+            return Some(self.kept_sources.insert(record.layer, checksums, Some(slot)));
         }
-        self.join_group(record.pg, record.layer, Seq(0));
-        assert!(self.layers.at(slot).is_none(), "each slot is loaded once");
-        self.layers.load(slot, layer);
+        let checksums = self.checksum_cache.has_room().then(|| record.checksums());
+        if !self.layers.load(slot, record.layer) {
+            return None;
+        }
+        self.join_group(pg, key, Seq(0));
         self.recount(slot, Share::default());
-        self.checksum_cache.set_if_room(slot, record.checksums, record.lost);
+        if let Some(checksums) = checksums {
+            self.checksum_cache.set(slot, checksums, record.lost);
+        }
+        self.layers.at(slot)
     }
 
     /// Applies a change to the record in its slot. False if it does not fit, or `claim` refuses its place.

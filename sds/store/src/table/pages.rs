@@ -10,7 +10,7 @@ use sds_api::blockmap::BlockMap;
 
 use crate::io::DiskError;
 use crate::layer::{BlockChecksums, Repair};
-use crate::meta::page::{ChunkRecord, Kind, decode_page, is_current};
+use crate::meta::page::{Kind, StoredRecord, is_current, stored_records};
 use crate::table::checksum_cache::BYTES_PER_LAYER;
 use crate::table::{ChunkTable, PER_PAGE};
 
@@ -90,7 +90,7 @@ impl ChunkTable {
     pub(crate) fn take_page(&mut self, page: u32, salt: u64, result: Result<Bytes, DiskError>) -> FetchedPage {
         let reference = self.meta.page(page);
         let current = result.ok().filter(|bytes| is_current(bytes, Kind::Page, salt, u64::from(page), &reference));
-        let records = current.and_then(|bytes| decode_page(&bytes));
+        let records = current.as_deref().and_then(stored_records);
         let pin = self.pin(page);
         let lost = match records {
             Some(records) => {
@@ -108,16 +108,19 @@ impl ChunkTable {
     }
 
     /// `has_changed`: some record of the page has, so this one may be gone.
-    fn fill_checksums(&mut self, slot: u32, record: Option<ChunkRecord>, has_changed: bool) {
+    fn fill_checksums(&mut self, slot: u32, record: Option<StoredRecord<'_>>, has_changed: bool) {
         let Some(record) = record.filter(|record| !record.is_kept_source && self.checksum_cache.get(slot).is_none())
         else {
             return;
         };
         if has_changed {
             let Some(layer) = self.layers.at(slot).filter(|layer| layer.recorded) else { return };
-            assert!(layer.key == record.layer, "a record changes its page's slot only with its checksums in memory");
+            assert!(
+                layer.key == record.layer.key,
+                "a record changes its page's slot only with its checksums in memory"
+            );
         }
-        self.cache_with_changes(slot, record.checksums, record.lost);
+        self.cache_with_changes(slot, record.checksums(), record.lost);
     }
 
     fn cache_with_changes(&mut self, slot: u32, mut checksums: Box<BlockChecksums>, mut lost: BlockMap) {

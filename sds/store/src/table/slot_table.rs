@@ -11,12 +11,19 @@ const ENTRIES_PER_PART: u64 = 2048;
 
 pub(crate) struct SlotTable {
     parts: Vec<HashTable<u32>>,
+    /// The entries that a small table gets room for when it is first used.
+    first_capacity: usize,
 }
 
 impl SlotTable {
     /// An empty table for at most so many entries.
     pub(crate) fn new(most: u64) -> Self {
-        Self { parts: vec![HashTable::new(); (most / ENTRIES_PER_PART + 1) as usize] }
+        Self { parts: vec![HashTable::new(); (most / ENTRIES_PER_PART + 1) as usize], first_capacity: 0 }
+    }
+
+    /// About so many entries are to come.
+    pub(crate) fn expect(&mut self, entries: u64) {
+        self.first_capacity = entries as usize / self.parts.len();
     }
 
     /// A small table uses the lowest and the highest bits of a hash, so the middle ones choose it.
@@ -32,6 +39,9 @@ impl SlotTable {
     /// Adds a slot whose key is not in the table.
     pub(crate) fn insert(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64) {
         let part = self.part(hash);
+        if self.parts[part].capacity() == 0 {
+            self.parts[part] = HashTable::with_capacity(self.first_capacity);
+        }
         self.parts[part].insert_unique(hash, slot, |slot| hash_of(*slot));
     }
 

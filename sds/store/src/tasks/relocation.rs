@@ -124,7 +124,7 @@ fn finish_relocation(state: &mut State, job: Relocation) {
         None => {
             state.free_unless_in(&job.plan.old[0].1, &[&job.plan.new]);
             state.hand_on(Due::Repacked);
-            edit_record(state, job.plan.target, |layer| layer.set_placement(job.plan.new.clone()));
+            edit_record(state, job.plan.target, NewChecksums::Same, |layer| layer.set_placement(job.plan.new.clone()));
         }
     }
     for (key, _) in &job.plan.old {
@@ -156,21 +156,19 @@ fn finish_merge(state: &mut State, job: &Relocation, seq: Seq) {
     for (key, _) in &job.plan.old {
         if *key != job.plan.target {
             state.table.retarget_sources(*key, job.plan.target);
-            let slot = edit_record(state, *key, Layer::clear);
-            state.table.forget_checksums(slot);
+            edit_record(state, *key, NewChecksums::Gone, Layer::clear);
         }
     }
     let log = state.log.groups().get(&job.plan.pg).and_then(|pg| pg.log.get(&seq));
     let version = log.expect("a pending entry is in the log").entry.version;
     let head = state.log.journal().head();
-    let slot = edit_record(state, job.plan.target, |layer| {
+    edit_record(state, job.plan.target, NewChecksums::All(checksums, lost), |layer| {
         layer.set_placement(job.plan.new.clone());
         layer.version = version;
         layer.base = head;
         layer.recorded = true;
         layer.active_mut().pending.pop_front();
     });
-    state.table.set_checksums(slot, checksums, lost);
     state.counters.merges += 1;
     state.mark_applied(job.plan.pg, seq);
 }
@@ -190,9 +188,7 @@ fn free_or_keep_sources(state: &mut State, job: &Relocation, checksums: &BlockCh
     }
 }
 
-/// Returns the layer's slot.
-fn edit_record(state: &mut State, key: LayerKey, edit: impl FnOnce(&mut Layer)) -> u32 {
+fn edit_record(state: &mut State, key: LayerKey, checksums: NewChecksums, edit: impl FnOnce(&mut Layer)) {
     let slot = state.table.get(&key).expect("a busy layer stays").slot;
-    state.table.edit(slot, NewChecksums::Same, edit);
-    slot
+    state.table.edit(slot, checksums, edit);
 }

@@ -35,7 +35,8 @@ impl Device {
         let result = match request.op {
             DiskOp::Read { offset, length } if self.data.contains(&offset) => Ok(self.zero.slice(..length as usize)),
             DiskOp::Read { offset, length } => {
-                let mut buffer = AlignedBuf::zeroed(length as usize);
+                // From the pool, as in a data server.
+                let mut buffer = AlignedBuf::to_fill(length as usize);
                 self.file.read_exact_at(&mut buffer, offset).map(|()| buffer.freeze()).map_err(failed)
             }
             DiskOp::Write { offset, .. } if self.data.contains(&offset) => Ok(Bytes::new()),
