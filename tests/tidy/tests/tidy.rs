@@ -7,7 +7,7 @@ use tidy::manifest::Workspace;
 use tidy::modules::{Source, sources};
 use tidy::rules::{
     code, configuration, features, floors, layers, layout, links, manual, members, metrics, purity, readme, release,
-    text, unsafety,
+    store_floors, text, unsafety,
 };
 use tidy::tree::Tree;
 use tidy::violation::Violation;
@@ -58,6 +58,11 @@ mod tree_keeps_its_rules {
     #[test]
     fn no_import_of_the_managers_runs_upwards() {
         none(&of_sources(tree(), |sources| floors::imports(sources.iter().copied())));
+    }
+
+    #[test]
+    fn the_store_imports_only_downwards_and_its_tasks_do_not_know_each_other() {
+        none(&of_sources(tree(), |sources| store_floors::imports(sources.iter().copied())));
     }
 
     #[test]
@@ -296,6 +301,21 @@ mod each_rule_can_fire {
         ]);
         let found = of_sources(&tree, |sources| floors::imports(sources.iter().copied()));
         fires(&found, &[("mdm/core/src/loose.rs", 1), (file, 1), (file, 2), (file, 3)]);
+    }
+
+    #[test]
+    fn import_of_the_store_from_above_or_beside() {
+        let (task, owner, format) = ("sds/store/src/tasks/read.rs", "sds/store/src/table.rs", "sds/store/src/io.rs");
+        let tree = Tree::of(&[
+            ("sds/store/Cargo.toml", &package("sds-store", "")),
+            ("sds/store/src/lib.rs", "mod io;\nmod table;\nmod tasks;\n"),
+            ("sds/store/src/tasks/mod.rs", "mod read;\n"),
+            (task, "use super::scrub::A;\nuse crate::store::B;\nuse crate::{state::C, tasks::read::D};\n"),
+            (owner, "use crate::log::A;\nuse crate::io::B;\n"),
+            (format, "use crate::table::A;\nuse crate::layout::B;\n"),
+        ]);
+        let found = of_sources(&tree, |sources| store_floors::imports(sources.iter().copied()));
+        fires(&found, &[(format, 1), (owner, 1), (task, 1), (task, 2)]);
     }
 
     #[test]

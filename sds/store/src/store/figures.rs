@@ -9,6 +9,7 @@ use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 use sds_api::merge::{LayerMaps, MergeRoom};
 
+use crate::census::Census;
 use crate::counters::{Counters, Space};
 use crate::io::{DiskError, OpId};
 use crate::journal::Purpose;
@@ -255,5 +256,31 @@ impl Store {
     /// Zeros that wait hold up the journal's tail. Half of the journal then stays for the merges that free records (I56).
     pub fn accepts_zeros(&self, key: LayerKey) -> bool {
         self.state.accepts_zeros(key)
+    }
+
+    /// Recounts units, pins, needed frames and totals. It visits everything in memory, and changes nothing.
+    ///
+    /// A failed store has given up its work, and is not checked.
+    ///
+    /// # Panics
+    /// If a figure differs from its recount.
+    pub fn check_invariants(&self) {
+        if self.failed.is_some() {
+            return;
+        }
+        let state = &self.state;
+        let mut census = Census::default();
+        self.apply.count(state, &mut census);
+        self.relocations.count(state, &mut census);
+        self.installs.count(&mut census);
+        self.removals.count(&mut census);
+        self.scrub.count(&mut census);
+        state.table.count(&mut census);
+        state.log.count(&mut census);
+        state.table.check_invariants(&census);
+        state.log.check_invariants(&census);
+        state.space.check_invariants(&census, self.has_sound_places);
+        state.check_invariants();
+        assert_eq!(state.work.is_packing(), self.packs.has_job(), "the layer that is being packed");
     }
 }

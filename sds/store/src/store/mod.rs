@@ -5,7 +5,6 @@
 
 mod due;
 mod figures;
-mod invariants;
 mod upkeep;
 
 use std::sync::Arc;

@@ -38,11 +38,16 @@ pub const NOT_LINEARIZABLE: &str = "not linearizable (P2)";
 /// Begins a failure in which a client has read bytes that nobody wrote there.
 pub const WRONG_BYTES: &str = "wrong bytes were served (P3)";
 
+/// Of so many steps of data servers, one ends with a recount of its stores, which visits all their layers. The number
+/// is prime, so that servers which take turns are all met.
+const STEPS_PER_RECOUNT: u64 = 211;
+
 /// What is watched all the time.
 #[derive(Debug, Default)]
 pub struct Watch {
     /// The first violation, and when.
     pub failure: Option<(Time, String)>,
+    server_steps: u64,
     /// Processes that ended by their own will.
     pub wants_restart: Vec<NodeId>,
     /// Processes that do nothing for so many milliseconds, by their own will.
@@ -273,6 +278,10 @@ impl Watch {
                     return self.fail(now, text);
                 }
             }
+        }
+        self.server_steps += 1;
+        if self.server_steps.is_multiple_of(STEPS_PER_RECOUNT) {
+            data_node.open_stores().for_each(|(_, store)| store.check_invariants());
         }
         if let Some(excess) = data_node.excess_work() {
             return self.fail(now, format!("I45: {excess}"));

@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod purity;
 pub mod readme;
 pub mod release;
+pub mod store_floors;
 pub mod table;
 pub mod text;
 pub mod unsafety;
