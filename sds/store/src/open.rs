@@ -31,7 +31,7 @@ use crate::layout::{
     last_super_offset,
 };
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
-use crate::meta::page::{Kind, LocationRef, decode_refs, is_current, stored_records};
+use crate::meta::page::{Kind, LocationRef, decode_refs, is_current, peek_layers, stored_records};
 use crate::mutants::StoreMutant;
 use crate::open::changes::LogReader;
 use crate::open::finish::Finish;
@@ -305,6 +305,7 @@ impl Opener {
                 let start = offset - self.geometry().page_offset;
                 let end = start + parts.iter().map(|(length, _)| length).sum::<u64>();
                 self.pages = (offset, parts, start / (2 * PAGE)..end.div_ceil(2 * PAGE));
+                self.prefetch_layers();
             }
             Phase::Changes(reader) => {
                 let blocks = 0..parts.iter().map(|(length, _)| length / PAGE).sum();
@@ -514,6 +515,16 @@ impl Opener {
                 self.page_end = self.page_end.max(page + 1);
             }
         }
+    }
+
+    fn prefetch_layers(&self) {
+        let (geometry, table) = (self.geometry(), &self.store().expect("chosen before").state().table);
+        let mut keys = Vec::new();
+        for page in self.pages.2.clone() {
+            let place = geometry.page_location(page, table.meta().page(page as u32).location);
+            keys.extend(peek_layers(&block_at(self.pages.0, &self.pages.1, place, PAGE).unwrap_or_default()));
+        }
+        table.layers().prefetch(&keys);
     }
 
     fn take_page(&mut self, page: u64) {

@@ -27,9 +27,12 @@ const SERVER: &str = "sds1";
 /// How much, and where.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Data on each disk, in GiB. The folder needs 6 MiB for each.
+    /// Data on each disk, in GiB. The folder needs about 30 MiB for each.
     #[arg(long, default_value_t = 256)]
     data_gib: u64,
+    /// Snapshots of that data. After each, a tenth of the chunks gets one small write.
+    #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u64).range(..=100))]
+    snapshots: u64,
     /// How often each is measured.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -56,7 +59,7 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
     let dev = find_dev(arguments.dev.as_deref())?;
     let folder = std::path::absolute(&arguments.directory)?.join(format!("ashlar-bench-{}", std::process::id()));
     let system = System::new(dev.clone(), folder.clone());
-    create_disks(&system, &folder, arguments.data_gib)?;
+    let layers = create_disks(&system, &folder, arguments)?;
     let mut starts = [Vec::new(), Vec::new()];
     for _ in 0..arguments.rounds {
         for (index, starts) in starts.iter_mut().enumerate() {
@@ -65,23 +68,26 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
             starts.push(start_on(&cores[..=index], &mut command)?);
         }
     }
-    report(arguments.data_gib, &starts, format)
+    report(arguments.data_gib, layers, &starts, format)
 }
 
-fn create_disks(system: &System, folder: &Path, data_gib: u64) -> anyhow::Result<()> {
+/// Returns the number of layers on both together.
+fn create_disks(system: &System, folder: &Path, arguments: &Arguments) -> anyhow::Result<u64> {
     system.ask(&["up", "--mdm=1", "--sds=2", "--devices=2", "--device-size=1GiB", "--no-attach", "--detach"])?;
     system.ask(&["kill", "all"])?;
     let list = folder.join(SERVER).join("devices");
     let list = std::fs::read_to_string(&list).with_context(|| format!("cannot read {}", list.display()))?;
     let paths = Vec::from_iter(list.lines().filter_map(|line| Some(Path::new(line.split_once(' ')?.1))));
     ensure!(paths.len() == 2, "the data server knows {} disks, not two", paths.len());
+    let mut layers = 0;
     for path in paths {
         let opened = device::open(&mut device::Device::open(path, path.metadata()?.len())?)?;
         let block = opened.store.super_block();
         std::fs::remove_file(path)?;
-        memory::create_filled(path, data_gib, (block.system, block.device, block.incarnation))?;
+        let identity = (block.system, block.device, block.incarnation);
+        layers += memory::create_filled(path, arguments.data_gib, arguments.snapshots, identity)?;
     }
-    Ok(())
+    Ok(layers)
 }
 
 fn start_on(cores: &[usize], command: &mut Command) -> anyhow::Result<Start> {
@@ -122,18 +128,22 @@ fn cpu_seconds(process: u32) -> anyhow::Result<f64> {
     Ok(ticks as f64 / TICKS_PER_SECOND)
 }
 
-fn report(data_gib: u64, starts: &[Vec<Start>; 2], format: Format) -> anyhow::Result<()> {
+fn report(data_gib: u64, layers: u64, starts: &[Vec<Start>; 2], format: Format) -> anyhow::Result<()> {
     let seconds = starts.each_ref().map(|starts| median(starts.iter().map(|start| start.seconds)));
     let ratio = seconds[1] / seconds[0];
     if format == Format::Json {
-        let all = json!({ "data_gib": data_gib, "one_core": starts[0], "two_cores": starts[1], "ratio": ratio });
+        let all = json!({ "data_gib": data_gib, "layers": layers, "one_core": starts[0], "two_cores": starts[1], "ratio": ratio });
         println!("{}", serde_json::to_string_pretty(&all)?);
         return Ok(());
     }
-    println!("two disks with {data_gib} GiB of data each, medians of {} starts", starts[0].len());
+    println!(
+        "two disks with {data_gib} GiB of data each and {layers} layers in all, medians of {} starts",
+        starts[0].len()
+    );
     for ((cores, starts), seconds) in ["one core", "two cores"].into_iter().zip(starts).zip(seconds) {
         let cpu_seconds = median(starts.iter().map(|start| start.cpu_seconds));
-        println!("on {cores}: {seconds:.2} s, with {cpu_seconds:.2} s of CPU time");
+        let each = cpu_seconds * 1e6 / layers as f64;
+        println!("on {cores}: {seconds:.2} s, with {cpu_seconds:.2} s of CPU time, or {each:.1} µs for each layer");
     }
     println!("two cores against one: {ratio:.2} (at most {RATIO_MAX})");
     Ok(())

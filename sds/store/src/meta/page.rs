@@ -295,6 +295,15 @@ pub(crate) fn stored_records(page: &[u8]) -> Option<[Option<StoredRecord<'_>>; R
     Some([next()?, next()?, next()?])
 }
 
+/// The layers that a page seems to have. Nothing is verified: this is only a hint of what comes.
+pub(crate) fn peek_layers(page: &[u8]) -> impl Iterator<Item = LayerKey> {
+    let slots = page.get(RECORDS_AT..).unwrap_or_default().chunks_exact(RECORD_BYTES);
+    slots.filter_map(|slot| {
+        let input = &mut &slot[1..];
+        get_pg(input).and_then(|_| get_layer(input)).ok()
+    })
+}
+
 /// The bytes of a directory block or of the root, and their CRC.
 pub fn encode_refs(
     kind: Kind,

@@ -304,6 +304,16 @@ impl Layers {
         self.chunks.expect(count / 2);
     }
 
+    /// These layers are about to be loaded. One by one, each would wait for memory twice. In this short loop, the processor
+    /// waits for many of them at once.
+    pub(crate) fn prefetch(&self, keys: &[LayerKey]) {
+        keys.iter().for_each(|key| self.by_key.prefetch(layer_hash(*key)));
+        for key in keys {
+            let newest = self.chunks.find(chunk_hash(key.chunk), |_| true).and_then(|slot| self.segments.peek(slot));
+            std::hint::black_box(newest.map(|layer| (layer.key, layer.newer)));
+        }
+    }
+
     /// Takes a layer in, at the slot in which a page has it. False if it is there already.
     pub(crate) fn load(&mut self, slot: u32, layer: Layer) -> bool {
         let neighbours = self.neighbours(layer.key);

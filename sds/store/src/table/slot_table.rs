@@ -36,6 +36,12 @@ impl SlotTable {
         self.parts[self.part(hash)].find(hash, |slot| matches(*slot)).copied()
     }
 
+    /// Brings the place of this hash into the processor's cache.
+    #[inline]
+    pub(crate) fn prefetch(&self, hash: u64) {
+        std::hint::black_box(self.find(hash, |_| true));
+    }
+
     /// Adds a slot whose key is not in the table.
     pub(crate) fn insert(&mut self, hash: u64, slot: u32, hash_of: impl Fn(u32) -> u64) {
         let part = self.part(hash);

@@ -1,6 +1,7 @@
 //! A store on the made-up device, and a primary that never waits.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -40,6 +41,8 @@ pub struct Filler {
     done: Vec<u64>,
     refused: bool,
     drained: bool,
+    /// The layers that are written to.
+    snapshot: SnapSeq,
     /// What is written, and its checksums.
     chunk: (Bytes, Vec<u32>),
 }
@@ -65,6 +68,7 @@ impl Filler {
             last,
             refused: false,
             drained: false,
+            snapshot: SnapSeq(0),
             chunk: (data, checksums),
         }
     }
@@ -126,7 +130,7 @@ impl Filler {
     fn write(&mut self, chunk: u64, blocks: BlockRange) -> anyhow::Result<bool> {
         let group = (chunk % GROUPS) as usize;
         let seq = Seq(self.last[group] + 1);
-        let layer = LayerKey { chunk: ChunkId { vtree: VtreeId(1), index: chunk }, snap_seq: SnapSeq(0) };
+        let layer = LayerKey { chunk: ChunkId { vtree: VtreeId(1), index: chunk }, snap_seq: self.snapshot };
         let checksums = self.chunk.1[..usize::from(blocks.count())].to_vec();
         let data = self.chunk.0.slice(..blocks.bytes());
         let body = EntryBody::Write { layer, blocks, checksums, data };
@@ -181,9 +185,25 @@ impl Filler {
         self.wait_until_applied()
     }
 
-    /// Writes so many blocks again, spread over so many chunks, to the end.
-    pub fn overwrite(&mut self, blocks: u64, chunks: u64) -> anyhow::Result<()> {
-        for at in 0..blocks {
+    /// Takes so many snapshots. After each, a tenth of the chunks gets one small write.
+    pub fn add_snapshots(&mut self, snapshots: u64, chunks: u64) -> anyhow::Result<()> {
+        self.store.upgrade_format();
+        self.wait_until_applied()?;
+        for done in 0..snapshots {
+            self.snapshot = self.snapshot.next();
+            self.overwrite(done * chunks / 10..(done + 1) * chunks / 10, chunks)?;
+        }
+        self.save_states()
+    }
+
+    pub fn layers(&self) -> u64 {
+        let space = self.store.space();
+        space.records_total - space.records_free
+    }
+
+    /// Writes one block for each of these numbers, spread over so many chunks, to the end.
+    pub fn overwrite(&mut self, numbers: Range<u64>, chunks: u64) -> anyhow::Result<()> {
+        for at in numbers {
             let block = BlockRange::new((at * 97 % u64::from(CHUNK_BLOCKS)) as u16, 1).context("one block")?;
             while !self.write(spread(at, chunks), block)? {
                 self.pass_time()?;

@@ -88,13 +88,15 @@ fn chunks(data_gib: u64) -> u64 {
     (data_gib << 30) / CHUNK_BYTES as u64
 }
 
-/// Creates a device with so much data.
+/// Creates a device with so much data, and so many snapshots of it. Returns the number of its layers.
 pub fn create_filled(
     path: &Path,
     data_gib: u64,
+    snapshots: u64,
     (system, id, incarnation): (SystemId, DeviceId, DeviceIncarnation),
-) -> anyhow::Result<()> {
-    let size = device_bytes(data_gib);
+) -> anyhow::Result<u64> {
+    // A snapshot takes 4 KiB of every tenth MiB.
+    let size = device_bytes(data_gib + data_gib * snapshots / 2048);
     let mut device = Device::open(path, size)?;
     let mut formatter = Formatter::new(FormatParameters {
         system,
@@ -112,13 +114,15 @@ pub fn create_filled(
     let mut filler = Filler::new(device, opened.store, &opened.recovered);
     let begin = Instant::now();
     filler.fill(chunks(data_gib))?;
-    drop(filler);
+    if snapshots > 0 {
+        filler.add_snapshots(snapshots, chunks(data_gib))?;
+    }
     eprintln!("filled {data_gib} GiB in {:.0} s", begin.elapsed().as_secs_f64());
-    Ok(())
+    Ok(filler.layers())
 }
 
 fn measure(arguments: &Arguments, size: u64, format: Format) -> anyhow::Result<()> {
-    create_filled(&arguments.scratch, arguments.data_gib, (SystemId(1), DeviceId(2), DeviceIncarnation(3)))?;
+    create_filled(&arguments.scratch, arguments.data_gib, 0, (SystemId(1), DeviceId(2), DeviceIncarnation(3)))?;
     let clean = child(arguments, arguments.overwrites)?;
     let mut device = Device::open(&arguments.scratch, size)?;
     let opened = open(&mut device)?;
@@ -154,7 +158,7 @@ fn reopen(arguments: &Arguments, size: u64) -> anyhow::Result<()> {
     drop(opened.recovered);
     opening.resident_bytes = resident_bytes().saturating_sub(before);
     if arguments.overwrites > 0 {
-        filler.overwrite(arguments.overwrites, chunks(arguments.data_gib))?;
+        filler.overwrite(0..arguments.overwrites, chunks(arguments.data_gib))?;
     }
     opening.resident_bytes_after = resident_bytes().saturating_sub(before);
     println!("{}", serde_json::to_string(&opening)?);
