@@ -17,7 +17,7 @@ use mdm_api::timing::Timing;
 pub const REPORT_MS: u64 = 1000;
 /// A probe begins when so much of a lease is left: half of it, and one tick. More probes would only wear the disks.
 const PROBE_AHEAD_MS: u64 = LEASE_MS / 2 + 200;
-/// The renewal lease of a read. After a fence, a deposed primary may serve reads until its own lease ends (I13, I14).
+/// The renewal lease of a read. It is shorter by more than a data server's grant lasts, in case one outlives a fence.
 const READ_LEASE_MS: u64 = LEASE_MS - 1000;
 const _: () = assert!(READ_LEASE_MS + Timing::DEFAULT.lease_ms < LEASE_MS);
 /// A share is idle after so long without a call about files.
