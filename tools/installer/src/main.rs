@@ -184,7 +184,8 @@ fn say_disks(install: &Install<'_>) -> anyhow::Result<&'static str> {
     install.hosts.iter().filter_map(|host| servers::planned(host, &servers)).for_each(|line| println!("{line}"));
     for disks in disks::list(install.hosts, &known, Disk::GivenUp) {
         println!(
-            "Skipped, removed from the system earlier: {disks}. To use a disk again, run `scli device add --erase`."
+            "Skipped, removed from the system earlier: {disks}. If you have replaced such a disk, put the path that \
+             `scli device list` shows into the table. To use a removed disk again, run `scli device add --erase`."
         );
     }
     let fresh = disks::list(install.hosts, &known, Disk::New);
@@ -231,6 +232,19 @@ fn confirm(what: &str) -> anyhow::Result<()> {
     std::io::stdout().flush()?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
-    ensure!(answer.trim().eq_ignore_ascii_case("y"), "nothing was done");
+    ensure!(is_yes(&answer), "nothing was done");
     Ok(())
+}
+
+fn is_yes(answer: &str) -> bool {
+    ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_y_and_yes_confirm() {
+        let answers = ["y\n", "YES\r\n", " Yes ", "\n", "no", "yesterday"];
+        assert_eq!(answers.map(super::is_yes), [true, true, true, false, false, false]);
+    }
 }
