@@ -13,7 +13,7 @@
 //! The life of a copied chunk: `install` writes the data to fresh units, then one record in the journal claims them.
 //!
 //! Where to look: [`layout`] for places, [`superblock`], [`journal`] for frames and their recovery table, [`meta`] for pages
-//! and their directory, [`open`] and [`format`] for beginnings, [`limits`] for bounds. `docs/internals/store-format.md` has the bytes.
+//! and their directory, [`open`] and [`mod@format`] for beginnings, [`limits`] for bounds. `docs/internals/store-format.md` has the bytes.
 //!
 //! The life of a large write: its data goes to fresh units, durable, then one record in the journal links them.
 //!

@@ -143,7 +143,7 @@ impl GroupLogs {
         self.journal.need_times(lsn, needs);
     }
 
-    /// See [`Journal::written`]. Each item of the frame must go to [`GroupLogs::item_durable`].
+    /// See [`crate::journal::Journal::written`]. Each item of the frame must go to [`GroupLogs::item_durable`].
     pub(crate) fn frame_written(&mut self, lsn: Option<u64>) -> Option<Durable<Item>> {
         self.journal.written(lsn)
     }

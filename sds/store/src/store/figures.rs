@@ -1,4 +1,4 @@
-//! The settings of a running store, and what it tells about itself.
+//! The settings of a running store, what it tells about itself, and its recount of that.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::superblock::SuperBlock;
 use crate::tasks::listing::gains::layer_gains;
 
 impl Store {
-    /// Changes [`Options::checksum_cache_bytes`]. A cache that is too large shrinks a little with each call.
+    /// Changes [`super::Options::checksum_cache_bytes`]. A cache that is too large shrinks a little with each call.
     pub fn set_checksum_cache(&mut self, bytes: usize) {
         self.state.table.resize_cache(bytes);
     }

@@ -140,7 +140,7 @@ impl ChunkTable {
         self.change_log.note_damage(position);
     }
 
-    /// See [`Meta::distrust_roots`].
+    /// The roots on the medium may not be what was written.
     pub(crate) fn distrust_roots(&mut self) {
         self.meta.distrust_roots();
     }

@@ -79,7 +79,7 @@ impl ChunkTable {
         self.layers.is_record(layer.slot) || self.layers.give_record(layer.slot).is_some()
     }
 
-    /// See [`Layers::give_record`].
+    /// Moves a layer that waits to a record, and returns its slot. `None` if there is no record.
     pub(crate) fn give_record(&mut self, slot: u32) -> Option<u32> {
         self.layers.give_record(slot)
     }

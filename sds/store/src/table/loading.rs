@@ -13,12 +13,12 @@ use crate::table::group_index::is_valid;
 use crate::table::index::Share;
 
 impl ChunkTable {
-    /// See [`Meta::load_directory`].
+    /// Notes where the newest version of a directory block is.
     pub(crate) fn load_directory(&mut self, block: usize, reference: LocationRef) {
         self.meta.load_directory(block, reference);
     }
 
-    /// See [`Meta::load_page`].
+    /// Notes where the newest version of a page is.
     pub(crate) fn load_page(&mut self, page: usize, reference: LocationRef) {
         self.meta.load_page(page, reference);
     }
@@ -28,7 +28,7 @@ impl ChunkTable {
         self.layers.expect(count);
     }
 
-    /// Takes a record from a page, and returns its places. Slots come in ascending order. `None` if the record
+    /// Takes a record from a page, and returns it as a layer. Slots come in ascending order. `None` if the record
     /// contradicts what is known: its layer is there twice.
     pub(crate) fn load_record(&mut self, slot: u32, record: StoredRecord<'_>) -> Option<&Layer> {
         let (pg, key) = (record.layer.pg(), record.layer.key);

@@ -63,7 +63,7 @@ impl Checkpoints {
         scrub_page: u32,
         out: &mut Vec<Action>,
     ) {
-        // Truncations and removals on their way: see `truncate`.
+        // Truncations and removals on their way: see `GroupLogs::add_truncation`.
         if self.running.is_some()
             || state.log.open_controls() > 0
             || self.pages_wanted > 0

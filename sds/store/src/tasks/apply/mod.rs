@@ -83,7 +83,7 @@ impl ApplyQueue {
         self.jobs.values().any(|(job, _)| job.key == key && blocks.iter().any(|block| job.writes(block)))
     }
 
-    /// See [`Due::Apply`].
+    /// The layer has committed entries or repairs, and its flag `queued` is set.
     pub(crate) fn push(&mut self, key: LayerKey) {
         self.layers.push_back(key);
     }

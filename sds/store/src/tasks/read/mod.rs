@@ -6,13 +6,14 @@
 mod cold;
 mod digest;
 mod parts;
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
-use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, LayerKey};
+use sds_api::block::{BlockRange, CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
 use sds_api::digest::LayerDigest;
@@ -24,7 +25,7 @@ use crate::action::{Accepted, Action, Answer, Piece, PieceContent};
 use crate::error::StoreError;
 use crate::io::{DiskError, DiskOp, IoClass};
 use crate::layer::{Layer, follows_snapshot};
-use crate::pack::cache::{SegmentCache, SegmentKey};
+use crate::pack::cache::SegmentCache;
 use crate::pack::record::Pack;
 use crate::state::State;
 use crate::state::bad_blocks::is_out_of_reach;
@@ -36,7 +37,8 @@ use crate::table::page_of;
 use crate::table::pages::Waiter;
 use crate::tasks::read::cold::{SegmentRead, include, take_cached};
 use crate::tasks::read::digest::digest;
-use crate::tasks::read::parts::{Found, Part, RangeRead, Ranges, fill_from_repairs, follows, join_ranges, verified};
+use crate::tasks::read::parts::{Found, Part, RangeRead, Ranges, fill_from_repairs, join_ranges, verified};
+use crate::tasks::read::plan::{add_parts, fill_in, parts_of, plan_parts};
 
 /// What the bytes are for.
 #[derive(Clone)]
@@ -538,72 +540,6 @@ fn finish_read(state: &mut State, job: ReadJob, out: &mut Vec<Action>) {
 fn answer_entry(token: Option<Token>, result: Result<Answer, StoreError>, out: &mut Vec<Action>) {
     if let Some(token) = token {
         out.push(Action::Done { token, result });
-    }
-}
-
-fn plan_parts(state: &State, layer: LayerKey, blocks: BlockRange, through: bool) -> Vec<Part> {
-    parts_of(state, blocks, &state.resolve(layer, blocks, through))
-}
-
-/// Runs of blocks that lie together.
-fn parts_of(state: &State, blocks: BlockRange, sources: &[Source]) -> Vec<Part> {
-    let mut parts = Vec::new();
-    add_parts(state, blocks.first(), sources, &mut parts);
-    parts
-}
-
-fn add_parts(state: &State, first_block: u16, sources: &[Source], parts: &mut Vec<Part>) {
-    let mut start = 0;
-    while start < sources.len() {
-        let mut end = start + 1;
-        while end < sources.len() && follows(sources[start], sources[end], end - start) {
-            end += 1;
-        }
-        let first = first_block + start as u16;
-        let range = BlockRange::new(first, (end - start) as u16).expect("a part of the blocks asked for");
-        parts.push(part(state, range, &sources[start..end]));
-        start = end;
-    }
-}
-
-fn part(state: &State, blocks: BlockRange, sources: &[Source]) -> Part {
-    let first = sources[0];
-    let (checksums, lost, found) = (None, BlockMap::EMPTY, Found::Zeros);
-    let mut part = Part { blocks, first, checksums, lost, found, is_right: false, changes: 0 };
-    match first {
-        Source::Absent | Source::Zero(_) => {}
-        Source::DataArea { slot, .. } | Source::Packed { segment: SegmentKey { slot, .. }, .. } => {
-            part.found = Found::Waiting;
-            part.changes = state.table.at(slot).map_or(0, |layer| layer.changes);
-            fill_in(state, &mut part);
-        }
-        Source::Repaired { slot, over, .. } => {
-            let repair = state.table.repaired(slot, blocks.first(), over).expect("it was just found there");
-            part.checksums = Some(vec![repair.checksum]);
-            part.found = Found::Memory(repair.data.clone());
-        }
-        Source::Log { pg, seq, index, .. } => {
-            let log = state.log.groups().get(&pg).and_then(|pg| pg.log.get(&seq)).expect("it was just found there");
-            let EntryBody::Write { checksums, data, .. } = &log.entry.body else {
-                unreachable!("only writes have content")
-            };
-            part.checksums = Some(checksums[index..index + sources.len()].to_vec());
-            part.found = if data.is_empty() {
-                Found::Waiting
-            } else {
-                Found::Memory(data.slice(index * BLOCK_BYTES..(index + sources.len()) * BLOCK_BYTES))
-            };
-        }
-    }
-    part
-}
-
-/// Notes what blocks in the data area must be, if that is in memory.
-fn fill_in(state: &State, part: &mut Part) {
-    let (None, Some((_, slot))) = (&part.checksums, part.first.record()) else { return };
-    if let Some(checksums) = state.table.checksums().get(slot) {
-        part.checksums = Some(checksums[usize::from(part.blocks.first())..usize::from(part.blocks.end())].to_vec());
-        part.lost = state.table.checksums().lost(slot);
     }
 }
 
