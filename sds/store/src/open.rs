@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! super blocks 0, 3 (else a search for 1) -> 1, 2 -> root -> directory -> pages -> change log -> ring, once around
-//!   -> last frames again -> flush -> unreadable blocks again -> super blocks 0, 1 -> 2, 3 -> Opened
+//!   -> after read errors, the super blocks again -> last frames again -> flush -> unreadable blocks again
+//!   -> super blocks 0, 1 -> 2, 3 -> Opened
 //! ```
 //!
 //! Nothing is written before everything was read. The super block gets a higher open count, and records what was found wrong, so
@@ -18,6 +19,7 @@ mod finish;
 mod reader;
 mod replay;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
@@ -87,6 +89,8 @@ enum Phase {
     Pages,
     Changes(LogReader),
     Ring(Box<Scanner>),
+    /// Blocks were unreadable. If a super block that was good is now lost too, the device has failed meanwhile.
+    Probe(Box<Scanner>),
     /// All is read.
     Finish(Box<Scanner>),
     /// The last frames of the journal.
@@ -116,6 +120,8 @@ pub struct Opener {
     phase: Phase,
     reader: Reader,
     copies: [Copy; SUPER_COPIES],
+    /// Where good super blocks were read.
+    good_supers: BTreeSet<u64>,
     /// Super blocks that are all zeros: they were erased, and other data may have been too.
     blank_copies: u64,
     /// There was something that may have been a super block.
@@ -147,6 +153,7 @@ impl Opener {
             phase: Phase::OuterSupers,
             reader: Reader::default(),
             copies: [Copy::Bad; SUPER_COPIES],
+            good_supers: BTreeSet::new(),
             blank_copies: 0,
             is_damaged: false,
             newest: 0,
@@ -261,7 +268,7 @@ impl Opener {
             return self.take_frame().map(Some);
         }
         if let Some((offset, parts)) = self.reader.next() {
-            self.take_range(offset, parts);
+            self.take_range(offset, parts)?;
             return Ok(Some(RANGE_COST));
         }
         if let (Phase::Finish(_), Some(store)) = (&self.phase, &mut self.store)
@@ -275,11 +282,11 @@ impl Opener {
         self.next_phase(out).map(|()| Some(1))
     }
 
-    fn take_range(&mut self, offset: u64, parts: Parts) {
+    fn take_range(&mut self, offset: u64, parts: Parts) -> Result<(), OpenError> {
         match &mut self.phase {
             Phase::OuterSupers => {
                 let index = if offset == 0 { 0 } else { SUPER_COPIES - 1 };
-                self.take_super(index, &parts);
+                self.take_super(index, offset, &parts);
             }
             Phase::Search => {
                 let page = parts.first().and_then(|(_, bytes)| bytes.clone()).unwrap_or_default();
@@ -290,7 +297,7 @@ impl Opener {
             }
             Phase::InnerSupers(geometry) => {
                 let index = geometry.super_offsets.iter().position(|place| *place == offset);
-                self.take_super(index.unwrap_or(0), &parts);
+                self.take_super(index.unwrap_or(0), offset, &parts);
             }
             Phase::Root(bytes) => {
                 for (length, part) in &parts {
@@ -320,6 +327,12 @@ impl Opener {
                 }
                 self.has_frames = true;
             }
+            Phase::Probe(_) => {
+                let page = block_at(offset, &parts, offset, PAGE).unwrap_or_default();
+                if !matches!(SuperBlock::decode(&page), Copy::Good(_)) {
+                    return Err(DiskError::Io.into());
+                }
+            }
             Phase::Finish(_)
             | Phase::Rewrite
             | Phase::Flush
@@ -328,9 +341,10 @@ impl Opener {
             | Phase::WriteSecond
             | Phase::Ended => {}
         }
+        Ok(())
     }
 
-    fn take_super(&mut self, index: usize, parts: &Parts) {
+    fn take_super(&mut self, index: usize, offset: u64, parts: &Parts) {
         let page = parts.first().and_then(|(_, bytes)| bytes.clone()).unwrap_or_default();
         // The last one's place is known for certain only the second time: the device may have grown.
         let is_certain = index == 0 || matches!(self.phase, Phase::InnerSupers(_));
@@ -338,6 +352,9 @@ impl Opener {
         let resembles_one = page.starts_with(&SUPER_MAGIC) || page.is_empty();
         self.is_damaged |= resembles_one;
         self.copies[index] = SuperBlock::decode(&page);
+        if matches!(self.copies[index], Copy::Good(_)) {
+            self.good_supers.insert(offset);
+        }
     }
 
     fn geometry(&self) -> Geometry {
@@ -410,7 +427,11 @@ impl Opener {
                 self.replay.recorded_before = whole.map_or(0, |store| store.super_block().checkpoint.durable);
                 self.begin_ring();
             }
-            Phase::Ring(scanner) => self.phase = Phase::Finish(scanner),
+            Phase::Ring(scanner) if self.reader.unreadable.is_some() => {
+                self.phase = Phase::Probe(scanner);
+                self.good_supers.iter().for_each(|offset| self.reader.want(*offset, PAGE));
+            }
+            Phase::Ring(scanner) | Phase::Probe(scanner) => self.phase = Phase::Finish(scanner),
             Phase::Finish(scanner) => self.conclude(&scanner, out),
             Phase::Rewrite | Phase::Flush | Phase::Recheck | Phase::WriteFirst | Phase::WriteSecond | Phase::Ended => {}
         }

@@ -300,28 +300,21 @@ fn space_given_back_by_zeroing_is_used_again_for_ever() {
 }
 
 #[test]
-fn a_device_that_goes_dumb_while_it_is_opened_is_refused_in_words_or_suspect() {
+fn a_device_that_fails_all_reads_from_any_moment_of_its_opening_is_refused() {
     let mut machine = filled(5);
     machine.call(Request::Checkpoint).unwrap();
-    for first_is_gone in [false, true] {
-        let mut outcomes = Vec::new();
-        for reads in 0..16 {
+    for unreadable in [vec![], vec![0]] {
+        // The error if there is one, and the number of reads that went to the disk.
+        let open_with = |good_reads| {
             let mut disk = machine.disk.without_cache();
-            if first_is_gone {
-                disk.unreadable.push(0);
-            }
-            disk.reads_left = Some(reads);
-            let (store, _) = match open(&mut disk, Options::default()) {
-                Ok(opened) => opened,
-                Err(error) => {
-                    outcomes.push(error.to_string());
-                    continue;
-                }
-            };
-            outcomes.push(format!("{:?}", store.space()));
+            (disk.unreadable, disk.reads_left) = (unreadable.clone(), Some(good_reads));
+            (open(&mut disk, Options::default()).err(), good_reads - disk.reads_left.unwrap())
+        };
+        let (error, all_reads) = open_with(u64::MAX);
+        assert_eq!(error, None);
+        for good_reads in 0..all_reads {
+            assert!(open_with(good_reads).0.is_some(), "after {good_reads} of {all_reads} reads");
         }
-        outcomes.dedup();
-        assert!(outcomes.len() > 1, "{outcomes:?}");
     }
 }
 
