@@ -156,8 +156,8 @@ pub struct Observed {
     full: BTreeMap<DeviceId, Complaint>,
     /// Since when devices cannot be counted on.
     lost_since: BTreeMap<DeviceId, Nanos>,
-    /// When an opening of each of these was first heard of.
-    opening_since: BTreeMap<DeviceId, Nanos>,
+    /// The openings of these.
+    openings: BTreeMap<DeviceId, opening::Openings>,
     /// Since when groups have no primary.
     unavailable_since: BTreeMap<PgId, Nanos>,
     /// Since when mappings wait for their client to open them.
@@ -196,7 +196,7 @@ impl Observed {
     pub fn lead(&mut self, now: Nanos) {
         self.leader_since = now;
         self.lost_since.clear();
-        self.opening_since.clear();
+        self.openings.clear();
         self.unavailable_since.clear();
         self.unopened_since.clear();
         self.snapshots_since.clear();

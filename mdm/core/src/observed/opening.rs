@@ -20,8 +20,16 @@ const ANY_OPENING_MS: u64 = 900_000;
 const RESTARTS_MS: u64 = 900_000;
 /// An opening that needs so long for one percent has stopped. A failing disk can answer every read and still take weeks.
 const ONE_PERCENT_MS: u64 = 900_000;
-/// How long a server's word that it opens a device holds.
+/// How long a server's word that it opens a device holds. A restarted server's first heartbeats do not name the opening yet.
 const SAID_MS: u64 = 5000;
+
+/// What was heard of the openings of a lost device.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Openings {
+    first_heard: Nanos,
+    /// The last heartbeat with an opening that was worth waiting for.
+    awaited_at: Option<Nanos>,
+}
 
 /// `tried_ms`: the time since the first opening of the lost device was heard of.
 fn is_worth_waiting(lost_ms: u64, tried_ms: u64, progress: Option<OpeningProgress>) -> bool {
@@ -33,19 +41,27 @@ fn is_worth_waiting(lost_ms: u64, tried_ms: u64, progress: Option<OpeningProgres
 }
 
 impl Observed {
-    /// Notes when the first opening of each lost device was heard of.
+    /// Notes the openings of the lost devices.
     pub(super) fn note_openings(&mut self, state: &State, lost: &BTreeSet<DeviceId>, now: Nanos) {
-        self.opening_since.retain(|device, _| lost.contains(device));
+        self.openings.retain(|device, _| lost.contains(device));
         for device in lost.iter().filter_map(|device| state.devices().get(device)) {
             if self.opening_advances(device, now) {
-                self.opening_since.entry(device.id).or_insert(now);
+                let first_heard = self.openings.get(&device.id).map_or(now, |known| known.first_heard);
+                let awaited_at = self.is_opening(state, device.id, now).then(|| self.heartbeats[&device.sds].at);
+                self.openings.insert(device.id, Openings { first_heard, awaited_at });
             }
         }
     }
 
-    /// True while its server is reading the device in, and that is worth waiting for. Its copies are then not rebuilt elsewhere.
+    /// True if its copies are not to be rebuilt elsewhere: it is being opened, or was a moment ago.
+    pub(crate) fn awaits_opening(&self, state: &State, device: DeviceId, now: Nanos) -> bool {
+        let awaited_at = self.openings.get(&device).and_then(|known| known.awaited_at);
+        self.is_opening(state, device, now) || awaited_at.is_some_and(|at| now.ms_since(at) < SAID_MS)
+    }
+
+    /// True while its server is reading the device in, and that is worth waiting for.
     pub(crate) fn is_opening(&self, state: &State, device: DeviceId, now: Nanos) -> bool {
-        let tried_ms = self.opening_since.get(&device).map_or(0, |since| now.ms_since(*since));
+        let tried_ms = self.openings.get(&device).map_or(0, |known| now.ms_since(known.first_heard));
         state.devices().get(&device).is_some_and(|record| {
             self.opening_advances(record, now)
                 && is_worth_waiting(self.lost_ms(device, now), tried_ms, self.opening_progress(record, now))
@@ -116,6 +132,17 @@ mod tests {
         }
         begin_opening(&mut live, device);
         assert!(is_rebuilt_after(&mut live, 1));
+    }
+
+    #[test]
+    fn a_quick_restart_during_an_opening_starts_no_rebuild() {
+        let (mut live, device) = system();
+        begin_opening(&mut live, device);
+        assert!(!is_rebuilt_after(&mut live, 2));
+        live.opening.clear();
+        live.pass(3000);
+        begin_opening(&mut live, device);
+        assert!(!is_rebuilt_after(&mut live, 2));
     }
 
     /// All in minutes.

@@ -363,6 +363,22 @@ fn a_replacement_that_is_too_small_raises_an_alert_and_can_be_cancelled() {
 }
 
 #[test]
+fn nobody_is_told_to_start_a_server_that_opens_its_devices() {
+    let mut watch = Watch::new(3);
+    let sds = *watch.live.world.state.sds().keys().next().unwrap();
+    let remedy = |watch: &Watch| watch.alerts().into_iter().find(|alert| alert.code == "sds_away").unwrap().remedy;
+    watch.live.kill(sds);
+    watch.live.pass(10_000);
+    let start = remedy(&watch);
+    let mut heartbeat = watch.live.world.heartbeat(sds);
+    heartbeat.opening = watch.live.world.state.devices_of(sds);
+    watch.live.observed.heartbeat(watch.live.now, heartbeat, 1000);
+    assert!(start.starts_with("start") && remedy(&watch).starts_with("wait"), "{start}");
+    watch.live.kill(sds);
+    assert_eq!(remedy(&watch), start);
+}
+
+#[test]
 fn a_server_that_was_reset_is_told_to_join_again() {
     let mut watch = Watch::new(3);
     let sds = *watch.live.world.state.sds().keys().next().unwrap();

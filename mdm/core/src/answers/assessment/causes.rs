@@ -53,6 +53,11 @@ impl Causes {
                 *remedy = of_flapping(*sds, flapping);
             }
         }
+        for (sds, remedy) in &mut servers {
+            if matches!(remedy, Remedy::Start { .. }) && is_starting(view, *sds) {
+                *remedy = Remedy::Wait { until: Condition::DeviceInUse };
+            }
+        }
         let is_unheard = |sds: &Sds| sds.connected && view.observed.silent_ms(sds.id, view.now) >= UNHEARD_MS;
         let unheard = comebacks(state, view, is_unheard);
         let stopping = view.observed.heartbeat_records().filter(|(_, last)| last.heartbeat.is_stopping);
@@ -143,6 +148,13 @@ impl Causes {
             _ => Remedy::Start { daemon },
         }
     }
+}
+
+/// True if a disconnected server runs, and opens its devices before it registers.
+fn is_starting(view: &LeaderView<'_>, sds: SdsId) -> bool {
+    view.observed.heartbeat_record(sds).is_some_and(|last| {
+        view.now.ms_since(last.at) < UNHEARD_MS && last.reset_at.is_none() && !last.heartbeat.opening.is_empty()
+    })
 }
 
 fn lacks_memory(view: &LeaderView<'_>, row: &Row<'_>) -> bool {

@@ -199,7 +199,7 @@ impl View<'_> {
             is_in_trouble
                 || is_too_slow(self.state, record, device)
                 || self.observed.lost_ms(device, self.now) >= self.timing.rebuild_grace_ms
-                    && !self.observed.is_opening(self.state, device, self.now)
+                    && !self.observed.awaits_opening(self.state, device, self.now)
         };
         let overdue = |device: &DeviceId| is_late(*device) && !self.state.is_in_maintenance(*device);
         let from = lost.into_iter().find(overdue)?;
