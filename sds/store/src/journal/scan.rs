@@ -11,6 +11,8 @@
 //!
 //! Whole and chaining, but written before the last opening, which went on here: as "not whole".
 //!
+//! The end is also uncertain if a frame for position n or a later one lies elsewhere in the ring. The disk has misdirected that write.
+//!
 //! "Of this life": at the position its `lsn` says, with the device's salt, written under the open count of the last accepted
 //! frame or a later one. What an earlier recovery cut off carries a lower one and is never picked up again.
 
@@ -103,6 +105,8 @@ pub struct Scanner {
     /// Whole frames behind the end, by the open count under which they were written.
     later: BTreeMap<u64, usize>,
     known_durable: bool,
+    /// A frame that belongs at the end or behind it was found at another position.
+    has_misplaced_frame: bool,
     /// From this position on there is nothing that was written under an older open count than this one.
     resumed: (u64, u64),
     /// The last frames, by position, that no later frame knew as durable.
@@ -126,6 +130,7 @@ impl Scanner {
             search: 0,
             later: BTreeMap::new(),
             known_durable: false,
+            has_misplaced_frame: false,
             resumed: (0, 0),
             unconfirmed: VecDeque::new(),
             ignores_chain: false,
@@ -184,6 +189,7 @@ impl Scanner {
         let verdict = match self.stop {
             Some(Stop::Contradiction) => EndVerdict::Contradiction,
             _ if suspect => EndVerdict::Corrupt,
+            _ if self.has_misplaced_frame => EndVerdict::Uncertain,
             None | Some(Stop::DoesNotChain) => EndVerdict::Clean,
             Some(Stop::NothingOfThisLap) if self.later.is_empty() => EndVerdict::Clean,
             Some(Stop::NothingOfThisLap | Stop::NotWhole) => EndVerdict::Uncertain,
@@ -263,12 +269,13 @@ impl Scanner {
             };
             let head = FrameHead::decode(&block).filter(|head| {
                 head.salt == self.salt
-                    && head.lsn == self.search
+                    && head.lsn >= self.next
                     && head.incarnation >= self.incarnation
                     && !self.is_cut_off(head)
             });
+            self.has_misplaced_frame |= head.as_ref().is_some_and(|head| head.lsn != self.search);
             let mut step = PAGE;
-            if let Some(head) = head
+            if let Some(head) = head.filter(|head| head.lsn == self.search)
                 && self.search + u64::from(head.header_bytes) <= self.limit
             {
                 match self.get(self.search, u64::from(head.header_bytes)) {

@@ -96,6 +96,19 @@ fn a_damaged_last_frame_ends_the_journal_uncertainly() {
 }
 
 #[test]
+fn a_last_frame_that_the_disk_wrote_elsewhere_ends_the_journal_uncertainly() {
+    for shift in [1, 7, 60] {
+        let mut ring = Ring::new();
+        ring.frames(3, 1, 0);
+        let last = ring.frame(1, 3 * PAGE);
+        ring.bytes.copy_within(last as usize..(last + PAGE) as usize, (last + shift * PAGE) as usize);
+        ring.erase(last);
+        assert_eq!(ring.scan(), (3, last, EndVerdict::Uncertain), "{shift} pages further");
+        assert_eq!(ring.scan_resumed(last, 2), (3, last, EndVerdict::Clean), "a later opening has dealt with it");
+    }
+}
+
+#[test]
 fn a_torn_group_is_no_corruption() {
     let mut ring = Ring::new();
     ring.frame(1, 0);
