@@ -18,6 +18,7 @@ mod changes;
 mod finish;
 mod reader;
 mod replay;
+mod supers;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -28,21 +29,18 @@ use mdm_api::mutants::{self, Mutant};
 use crate::error::OpenError;
 use crate::io::{DiskDone, DiskError, DiskOp, DiskRequest, IoClass, OpId};
 use crate::journal::scan::{EndVerdict, Scanned, Scanner};
-use crate::layout::{
-    Geometry, PAGE, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE, SUPER_AREA_BYTES, SUPER_COPIES, default_journal_bytes,
-    last_super_offset,
-};
-use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
+use crate::layout::{Geometry, PAGE, PAGES_PER_DIRECTORY, RECORDS_PER_PAGE, SUPER_COPIES, last_super_offset};
 use crate::meta::page::{Kind, LocationRef, decode_refs, is_current, peek_layers, stored_records};
 use crate::mutants::StoreMutant;
 use crate::open::changes::LogReader;
 use crate::open::finish::Finish;
 use crate::open::reader::{Parts, Reader, block_at};
 use crate::open::replay::{Replay, load_changes, load_record, replay_frame};
+use crate::open::supers::first_page;
 use crate::options::Options;
 use crate::recovered::{Recovered, Suspicion, Verdict};
 use crate::store::Store;
-use crate::superblock::{Copy, FORMAT_VERSION, SUPER_MAGIC, SuperBlock, quorum};
+use crate::superblock::{Copy, FORMAT_VERSION, SuperBlock};
 
 /// What the opener is told about the device.
 #[derive(Clone, Copy, Debug, Default)]
@@ -289,8 +287,7 @@ impl Opener {
                 self.take_super(index, offset, &parts);
             }
             Phase::Search => {
-                let page = parts.first().and_then(|(_, bytes)| bytes.clone()).unwrap_or_default();
-                if let Copy::Good(block) = SuperBlock::decode(&page) {
+                if let Copy::Good(block) = SuperBlock::decode(&first_page(&parts)) {
                     self.copies[1] = Copy::Good(block);
                     self.reader.forget_wanted();
                 }
@@ -328,8 +325,7 @@ impl Opener {
                 self.has_frames = true;
             }
             Phase::Probe(_) => {
-                let page = block_at(offset, &parts, offset, PAGE).unwrap_or_default();
-                if !matches!(SuperBlock::decode(&page), Copy::Good(_)) {
+                if !matches!(SuperBlock::decode(&first_page(&parts)), Copy::Good(_)) {
                     return Err(DiskError::Io.into());
                 }
             }
@@ -344,34 +340,8 @@ impl Opener {
         Ok(())
     }
 
-    fn take_super(&mut self, index: usize, offset: u64, parts: &Parts) {
-        let page = parts.first().and_then(|(_, bytes)| bytes.clone()).unwrap_or_default();
-        // The last one's place is known for certain only the second time: the device may have grown.
-        let is_certain = index == 0 || matches!(self.phase, Phase::InnerSupers(_));
-        self.blank_copies += u64::from(is_certain && !page.is_empty() && page.iter().all(|byte| *byte == 0));
-        let resembles_one = page.starts_with(&SUPER_MAGIC) || page.is_empty();
-        self.is_damaged |= resembles_one;
-        self.copies[index] = SuperBlock::decode(&page);
-        if matches!(self.copies[index], Copy::Good(_)) {
-            self.good_supers.insert(offset);
-        }
-    }
-
     fn geometry(&self) -> Geometry {
         self.store.as_ref().expect("chosen before").super_block().geometry
-    }
-
-    /// Neither super block whose place is known is good. The second stands behind the journal: looked for where it would be
-    /// by default, and, if there was something, wherever it could be.
-    fn search(&mut self) {
-        let size = self.parameters.size_bytes;
-        let default = Geometry::new(size, default_journal_bytes(size)).map(|geometry| geometry.super_offsets);
-        default.iter().flat_map(|offsets| &offsets[1..3]).for_each(|offset| self.reader.want(*offset, PAGE));
-        if self.is_damaged {
-            let first = (SUPER_AREA_BYTES + JOURNAL_BYTES_MIN).next_multiple_of(SUPER_AREA_BYTES);
-            let last = (SUPER_AREA_BYTES + JOURNAL_BYTES_MAX).min(size.saturating_sub(PAGE));
-            (first..=last).step_by(SUPER_AREA_BYTES as usize).for_each(|offset| self.reader.want(offset, PAGE));
-        }
     }
 
     fn next_phase(&mut self, out: &mut Vec<DiskRequest>) -> Result<(), OpenError> {
@@ -440,60 +410,6 @@ impl Opener {
 
     fn expect_layers(&mut self, count: u64) {
         self.store.as_mut().expect("chosen before").load(|state| state.table.expect_layers(count));
-    }
-
-    /// A super block is known, and with it the places of the others.
-    fn read_inner_supers(&mut self) -> Result<(), OpenError> {
-        let good = |copy: &Copy| if let Copy::Good(block) = copy { Some(block.geometry) } else { None };
-        let Some(geometry) = self.copies.iter().find_map(good) else {
-            // What could not be read is not known to be blank.
-            return Err(if self.reader.unreadable.is_some() { DiskError::Io.into() } else { OpenError::NotFormatted });
-        };
-        let found = self.parameters.size_bytes;
-        if geometry.size_bytes > found {
-            return Err(OpenError::Truncated { found, expected: geometry.size_bytes });
-        }
-        self.read_supers_of(geometry);
-        Ok(())
-    }
-
-    fn read_supers_of(&mut self, geometry: Geometry) {
-        self.phase = Phase::InnerSupers(geometry);
-        geometry.super_offsets[1..].iter().for_each(|offset| self.reader.want(*offset, PAGE));
-    }
-
-    /// If a growth was interrupted, the two copies that agree may be 2 and the former 3.
-    fn geometry_before_growth(&self, tried: Geometry) -> Option<Geometry> {
-        let good = self
-            .copies
-            .iter()
-            .filter_map(|copy| if let Copy::Good(block) = copy { Some(block.geometry) } else { None });
-        let mut smaller = good.filter(|geometry| geometry.size_bytes < tried.size_bytes);
-        smaller.next().filter(|_| quorum(&self.copies).chosen.is_none())
-    }
-
-    /// Finds the super block that counts and compares it with what the caller expects.
-    fn choose(&mut self) -> Result<Store, OpenError> {
-        let mut quorum = quorum(&self.copies);
-        if self.parameters.options.has(StoreMutant::TrustLoneSuper) {
-            let newest = self.copies.iter().filter_map(|copy| if let Copy::Good(b) = copy { Some(*b) } else { None });
-            quorum.chosen = newest.max_by_key(|block| block.sequence);
-        }
-        self.newest = quorum.newest;
-        let Some(block) = quorum.chosen else {
-            return Err(OpenError::TooFewSuperBlocks { valid: quorum.valid, newest: quorum.newest });
-        };
-        let expected = self.parameters;
-        if let Some(system) = expected.system.filter(|system| *system != block.system) {
-            return Err(OpenError::OtherSystem { found: block.system, expected: system });
-        }
-        if let Some(device) = expected.device.filter(|device| *device != block.device) {
-            return Err(OpenError::OtherDevice { found: block.device, expected: device });
-        }
-        if let Some(incarnation) = expected.incarnation.filter(|incarnation| *incarnation != block.incarnation) {
-            return Err(OpenError::OtherIncarnation { found: block.incarnation, expected: incarnation });
-        }
-        Ok(Store::blank(block, self.parameters.options))
     }
 
     fn load_root(&mut self, bytes: &[u8]) {

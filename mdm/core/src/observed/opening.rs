@@ -45,9 +45,9 @@ impl Observed {
     pub(super) fn note_openings(&mut self, state: &State, lost: &BTreeSet<DeviceId>, now: Nanos) {
         self.openings.retain(|device, _| lost.contains(device));
         for device in lost.iter().filter_map(|device| state.devices().get(device)) {
-            if self.opening_advances(device, now) {
+            if let Some(heard_at) = self.heartbeat_with_opening(device, now).map(|(at, _)| at) {
                 let first_heard = self.openings.get(&device.id).map_or(now, |known| known.first_heard);
-                let awaited_at = self.is_opening(state, device.id, now).then(|| self.heartbeats[&device.sds].at);
+                let awaited_at = self.is_opening(state, device.id, now).then_some(heard_at);
                 self.openings.insert(device.id, Openings { first_heard, awaited_at });
             }
         }
@@ -75,13 +75,14 @@ impl Observed {
 
     /// How far that is, if its server says so.
     pub(crate) fn opening_progress(&self, device: &Device, now: Nanos) -> Option<OpeningProgress> {
-        let reports = &self.heartbeat_with_opening(device, now)?.extra.opening_progress;
-        reports.iter().find(|(id, _)| *id == device.id).map(|(_, progress)| *progress)
+        let (_, heartbeat) = self.heartbeat_with_opening(device, now)?;
+        heartbeat.extra.opening_progress.iter().find(|(id, _)| *id == device.id).map(|(_, progress)| *progress)
     }
 
-    fn heartbeat_with_opening(&self, device: &Device, now: Nanos) -> Option<&Heartbeat> {
+    /// The last heartbeat of its server and when it came, if it is recent and names the device as being opened.
+    fn heartbeat_with_opening(&self, device: &Device, now: Nanos) -> Option<(Nanos, &Heartbeat)> {
         let last = self.heartbeats.get(&device.sds).filter(|last| now.ms_since(last.at) < SAID_MS)?;
-        last.heartbeat.opening.contains(&device.id).then_some(&last.heartbeat)
+        last.heartbeat.opening.contains(&device.id).then_some((last.at, &last.heartbeat))
     }
 }
 
