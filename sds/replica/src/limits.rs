@@ -76,9 +76,12 @@ pub const FRESH_COPY_MS: u64 = 5000;
 pub const CHECK_AGAIN_MS: u64 = 2000;
 /// Doublings of that at most: about an hour.
 pub const CHECK_AGAIN_DOUBLINGS_MAX: u32 = 11;
+/// Bad blocks of a layer that are repaired at once before it is copied. Their good copies share frames of the journal.
+pub(crate) const COPY_REPAIRS_AT_ONCE: usize = 16;
 /// Lost blocks in a group that are copied as such at once: 1 MiB. With more of them, the cause may be a cable.
 pub const LOST_BLOCKS_MAX: usize = 256;
-/// Tries after which the others are copied as lost too, so that the rest of the group gets its copy: about a minute.
+/// After the time for so many tries, a minute, the others are copied as lost too, so that the rest of the group gets its copy. A disk
+/// that is slow to fail gets fewer tries in that time.
 pub const STUCK_TRIES_MAX: u32 = 12;
 /// How often a layer is tried again of which too much cannot be read.
 pub const STUCK_AGAIN_MS: u64 = 5000;

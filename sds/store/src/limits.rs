@@ -42,7 +42,7 @@ pub const OPEN_READ_BYTES: u64 = 1 << 20;
 pub const OPEN_READS: usize = 8;
 /// Times that a block is read before it counts as unreadable.
 pub const READ_TRIES: u32 = 5;
-/// The same where a client waits.
+/// The same where a client or a rebuild waits, and other copies are asked next.
 pub const READ_TRIES_FOREGROUND: u32 = 2;
 /// Payload of entries that wait to be applied that is kept in memory by default; beyond it the journal is read again.
 pub const PAYLOAD_CACHE_BYTES: usize = 64 << 20;

@@ -15,7 +15,9 @@ use super::{Current, Phase};
 use crate::budget::charge;
 use crate::event::StoreDone;
 use crate::leader::{Member, Stage};
-use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS, STUCK_TRIES_MAX};
+use crate::limits::{
+    COPY_BATCH_LAYERS, COPY_REPAIRS_AT_ONCE, COPY_WINDOW, LOST_BLOCKS_MAX, STUCK_AGAIN_MS, STUCK_TRIES_MAX,
+};
 use crate::overlap::Mode;
 use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
@@ -102,7 +104,6 @@ impl Replica {
         if resync.pending.is_empty() && resync.join.is_none() && now >= resync.stuck_again {
             resync.pending = std::mem::take(&mut resync.stuck);
             resync.stuck_again = Nanos::NEVER;
-            resync.stuck_tries += 1;
         }
         if resync.pending.is_empty() || !budget.allows(urgency, now) {
             return;
@@ -115,7 +116,14 @@ impl Replica {
         for layer in Vec::from_iter(fitting.take(most as usize)) {
             let lock = self.number();
             let Some(resync) = self.resync(learner, stream) else { return };
-            resync.batch.push(Current { layer, lock, capturing: false, salvaging: false, is_dropped: false });
+            resync.batch.push(Current {
+                layer,
+                lock,
+                capturing: false,
+                repairs: 0,
+                salvaging: false,
+                is_dropped: false,
+            });
             if mutants::is_on(Mutant::CopyWithoutDrain)
                 || self.lead().overlaps.claim(layer.chunk, lock, BlockRange::WHOLE, Mode::Exclusive)
             {
@@ -158,11 +166,12 @@ impl Replica {
         match done {
             StoreDone::Layer(copy) => {
                 let copy = copy.filter(|_| !current.is_dropped);
+                let now = self.now;
                 let lost = copy.as_ref().map_or(0, |copy| copy.lost().count());
                 let Some(resync) = self.resync(learner, stream) else { return };
                 resync.blocks_lost += lost;
                 let is_too_many = resync.blocks_lost > LOST_BLOCKS_MAX && lost > 0;
-                if is_too_many && resync.stuck_tries < STUCK_TRIES_MAX {
+                if is_too_many && now < resync.stuck_until {
                     resync.blocks_lost -= lost;
                     self.put_off(cx, learner, stream, current);
                 } else {
@@ -170,11 +179,20 @@ impl Replica {
                 }
             }
             StoreDone::BadBlocks(..) if current.salvaging => self.put_off(cx, learner, stream, current),
-            StoreDone::BadBlocks(_, blocks) => {
-                let requester = Requester::Copy { learner, stream };
-                self.start_repair(cx, requester, current.layer, blocks, None);
-            }
+            StoreDone::BadBlocks(_, blocks) => self.repair_for_copy(cx, learner, stream, layer, &blocks),
             _ => {}
+        }
+    }
+
+    /// Divides the blocks among several repairs. A single one would take minutes for a few layers on a hard disk, and writes may be
+    /// waiting for this copy.
+    fn repair_for_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, layer: LayerKey, blocks: &[u16]) {
+        let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
+        let repairs = blocks.len().clamp(1, COPY_REPAIRS_AT_ONCE);
+        current.repairs = repairs;
+        for first in 0..repairs {
+            let part = blocks.iter().skip(first).step_by(repairs).copied().collect();
+            self.start_repair(cx, Requester::Copy { learner, stream }, layer, part, None);
         }
     }
 
@@ -239,7 +257,7 @@ impl Replica {
         }
     }
 
-    /// The repair of blocks that stood in the way of a copy has ended. Those that are lost travel as such: the learner is no worse
+    /// A repair of blocks that stood in the way of a copy has ended. Those that are lost travel as such: the learner is no worse
     /// off than everybody else, and the group has its copies (F16).
     pub(crate) fn copy_repaired(
         &mut self,
@@ -250,17 +268,22 @@ impl Replica {
         good: bool,
     ) {
         let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
-        current.salvaging = !good;
-        let request = if good { Request::Capture { layer } } else { Request::Salvage { layer } };
+        current.salvaging |= !good;
+        current.repairs -= 1;
+        if current.repairs > 0 {
+            return;
+        }
+        let request = if current.salvaging { Request::Salvage { layer } } else { Request::Capture { layer } };
         self.store(cx, Purpose::Capture { learner, stream, layer }, request);
     }
 
     /// Postpones a copy with too many unreadable blocks: the device may recover, and a copy without them would pass as complete.
     fn put_off(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, current: Current) {
-        let again = self.now.plus_ms(STUCK_AGAIN_MS);
+        let (again, until) =
+            (self.now.plus_ms(STUCK_AGAIN_MS), self.now.plus_ms(u64::from(STUCK_TRIES_MAX) * STUCK_AGAIN_MS));
         let Some(resync) = self.resync(learner, stream) else { return };
         resync.stuck.extend(resync.pending.remove_entry(&current.layer));
-        resync.stuck_again = again;
+        (resync.stuck_again, resync.stuck_until) = (again, resync.stuck_until.min(until));
         self.let_go(cx, learner, stream, current);
     }
 

@@ -61,6 +61,8 @@ struct Current {
     /// Owner of the chunk's blocks.
     lock: u64,
     capturing: bool,
+    /// Repairs of its blocks that have not ended.
+    repairs: usize,
     /// Some of its blocks are lost.
     salvaging: bool,
     /// The capture may not show its drop. The learner drops it with the entry, and must not get it back behind that.
@@ -91,7 +93,8 @@ pub(crate) struct Resync {
     stuck: BTreeMap<LayerKey, Wanted>,
     /// When those are tried again: an overwrite may have healed them.
     stuck_again: Nanos,
-    stuck_tries: u32,
+    /// From then on they are copied with their lost blocks.
+    stuck_until: Nanos,
     /// Layers whose copy covers entries that are not sent yet: through which entry.
     copied: BTreeMap<LayerKey, Seq>,
     /// The rest of the batch that is being captured. It holds a slot of the budget.
@@ -118,7 +121,7 @@ impl Resync {
             blocks_lost: 0,
             stuck: BTreeMap::new(),
             stuck_again: Nanos::NEVER,
-            stuck_tries: 0,
+            stuck_until: Nanos::NEVER,
             copied: BTreeMap::new(),
             batch: Vec::new(),
             slots: VecDeque::new(),

@@ -322,7 +322,10 @@ impl Store {
         match (place, done.result) {
             // Its blocks are not bad: they may all be there when it is plugged in again.
             (_, Err(DiskError::Gone)) => self.fail(DiskError::Gone, out),
-            (Some(place), Err(DiskError::Io)) => self.retries.retry_read(&mut self.state, operation, place, out),
+            (Some(place), Err(DiskError::Io)) => {
+                let is_read_again = self.reads.is_before_salvage(&operation);
+                self.retries.retry_read(&mut self.state, operation, place, is_read_again, out);
+            }
             (_, result) => self.disk_done(operation, result, out),
         }
         self.run_due(out);

@@ -2,7 +2,7 @@
 //!
 //! An error affects only the blocks that have it, and none if it is transient. Data read to apply an entry, or for the checksums
 //! of a page, is soon rewritten; a block that could not be read by then is lost for good, even if it was the last copy. A read
-//! that a client waits for gets fewer retries: reading another copy is faster.
+//! that a client waits for gets fewer retries: reading another copy is faster. So does the first read of a layer for a rebuild.
 //!
 //! If no super block can be read either, the whole device is gone, perhaps only for a moment. The store then fails as after a write
 //! error, and gives up no block.
@@ -33,14 +33,11 @@ struct Block {
 struct ReadRetry {
     operation: Operation,
     place: Place,
+    tries_max: u32,
     blocks: Vec<Block>,
     left: usize,
     /// The device was probed, because some blocks could not be read.
     is_probed: bool,
-}
-
-fn tries_max(place: Place) -> u32 {
-    if place.class == IoClass::Foreground { READ_TRIES_FOREGROUND } else { READ_TRIES }
 }
 
 #[derive(Default)]
@@ -102,14 +99,23 @@ impl Retries {
         Ok(())
     }
 
-    /// A read has failed.
-    pub(crate) fn retry_read(&mut self, state: &mut State, operation: Operation, place: Place, out: &mut Vec<Action>) {
+    /// A read has failed. `is_read_again`: its blocks are read once more before they are given up.
+    pub(crate) fn retry_read(
+        &mut self,
+        state: &mut State,
+        operation: Operation,
+        place: Place,
+        is_read_again: bool,
+        out: &mut Vec<Action>,
+    ) {
+        let tries_max =
+            if is_read_again || place.class == IoClass::Foreground { READ_TRIES_FOREGROUND } else { READ_TRIES };
         let id = state.operations.fresh_id();
         let count = place.length as usize / BLOCK_BYTES;
         // Of a single block this was the first try.
         let tries = u32::from(count == 1);
         let blocks = (0..count).map(|_| Block { tries, content: None }).collect();
-        self.read_retries.insert(id, ReadRetry { operation, place, blocks, left: count, is_probed: false });
+        self.read_retries.insert(id, ReadRetry { operation, place, tries_max, blocks, left: count, is_probed: false });
         for index in 0..count {
             read_block(state, id, index, place, out);
         }
@@ -154,7 +160,7 @@ impl Retries {
         let retry = self.read_retries.get_mut(&id).expect("a retry waits for its operations");
         let (place, block) = (retry.place, &mut retry.blocks[index]);
         block.tries += 1;
-        if result == Err(DiskError::Io) && block.tries < tries_max(place) {
+        if result == Err(DiskError::Io) && block.tries < retry.tries_max {
             read_block(state, id, index, place, out);
             return None;
         }

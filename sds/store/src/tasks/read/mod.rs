@@ -118,6 +118,12 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
+    /// True if the operation is of a capture that fails at a bad block. A salvage reads that block again before it is given up.
+    pub(crate) fn is_before_salvage(&self, operation: &Operation) -> bool {
+        let (Operation::Read(id, _) | Operation::PackRead(id, _)) = operation else { return false };
+        self.reads.get(id).is_some_and(|job| matches!(job.purpose, Purpose::Capture { salvages: false, .. }))
+    }
+
     /// Entries that are being read to be written again at the head.
     pub(crate) fn entries_on_their_way(&self) -> BTreeSet<(PgId, Seq)> {
         self.reads.values().filter_map(ReadJob::compacted_entry).collect()
