@@ -184,11 +184,11 @@ impl Replica {
         }
     }
 
-    /// Divides the blocks among several repairs. A single one would take minutes for a few layers on a hard disk, and writes may be
+    /// Divides many blocks among several repairs. A single one would take minutes for a few layers on a hard disk, and writes may be
     /// waiting for this copy.
     fn repair_for_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, layer: LayerKey, blocks: &[u16]) {
         let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
-        let repairs = blocks.len().clamp(1, COPY_REPAIRS_AT_ONCE);
+        let repairs = (blocks.len() / COPY_REPAIRS_AT_ONCE).clamp(1, COPY_REPAIRS_AT_ONCE);
         current.repairs = repairs;
         for first in 0..repairs {
             let part = blocks.iter().skip(first).step_by(repairs).copied().collect();
