@@ -307,6 +307,7 @@ impl World {
     /// Devices that failed are taken out and new ones put in their place, as people do.
     pub(crate) fn replace_failed(&mut self, outcome: &mut Outcome) -> Result<(), String> {
         self.run_for(8 * SECOND);
+        self.resume_pool_with_lost_disk()?;
         for (place, node) in self.core.directory.sds_nodes.clone().into_iter().enumerate() {
             let Host::Sds(host) = &mut self.hosts[node] else { continue };
             let sick: Vec<usize> = (0..host.slots.len()).filter(|at| host.slots[*at].is_sick()).collect();
@@ -379,9 +380,13 @@ impl World {
         let pool = self.pool_of(device).unwrap_or("pool").into();
         let remove =
             AdminCommand::RemoveDevice { device: ObjectRef(device.to_string()), force: false, accept_loss: vec![] };
-        // It is refused while a group has no other copy; then the new device helps first.
-        let _ = cluster::command(self, remove);
+        // It is refused while the other devices cannot take its copies; then the new device helps first.
+        let is_refused = cluster::command(self, remove.clone()).is_err();
         cluster::add_device_to(self, place, slot, pool)?;
+        if is_refused {
+            // It is refused again while a group has no other copy.
+            let _ = cluster::command(self, remove);
+        }
         // F32: once the system has let go of it, it comes back.
         let is_gone = |world: &Self| world.device_state(device).is_none();
         if self.core.rng.one_in(2) && self.run_until(REDUNDANT_WITHIN / 2, is_gone) {
