@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use daemon::polling::WithPolling;
 use mdm_net::small_file;
 use sdc_nbd::grant::Grants;
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,8 @@ use crate::jobs::stores::{self, StoreConfig};
 
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, managers, control_socket, nbd_socket, nbd_mode, nbd_group, nbd_network, \
-                    run_directory, holder_cgroup, detach_at_shutdown, metrics_listen, data_threads, attach, \
-                    attach_volumes, encryption, backup_stores";
+                    run_directory, holder_cgroup, detach_at_shutdown, metrics_listen, data_threads, poll_us, \
+                    attach, attach_volumes, encryption, backup_stores";
 
 /// `sdc.toml`. Unknown keys are refused.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -127,7 +128,13 @@ fn nbd_mode() -> u32 {
 impl Config {
     /// Reads a file.
     pub fn load(path: &Path) -> anyhow::Result<Self> {
-        let config: Self = daemon::config::read(path, KEYS)?;
+        Ok(Self::load_all(path)?.config)
+    }
+
+    /// The same with the setting `poll_us`.
+    pub fn load_all(path: &Path) -> anyhow::Result<WithPolling<Self>> {
+        let all = WithPolling::<Self>::read(path, KEYS)?;
+        let config = &all.config;
         if config.attach != AttachPolicy::Listed && !config.attach_volumes.is_empty() {
             anyhow::bail!("in {}: attach_volumes requires attach = \"listed\"", path.display());
         }
@@ -139,7 +146,7 @@ impl Config {
         }
         config.encryption.check().with_context(|| format!("in {}", path.display()))?;
         stores::check(&config.backup_stores).with_context(|| format!("in {}", path.display()))?;
-        Ok(config)
+        Ok(all)
     }
 
     /// Where metrics are served, if anywhere.

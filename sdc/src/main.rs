@@ -79,9 +79,9 @@ fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
         Command::Run { config, log_format } => {
             // Before there are threads.
             let refused = daemon::memory::carry_io();
-            let config = Config::load(&config)?;
+            let config = Config::load_all(&config)?;
             daemon::log::start(log_format);
-            runtime()?.block_on(run::run(config, &refused))
+            runtime()?.block_on(run::run_with(config, &refused))
         }
         Command::Check { config } => check::check(&config),
         Command::Join { config, token } => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use daemon::polling::WithPolling;
 use sdc_client::runtime::Cluster;
 use sdc_nbd::attach::AttachConfig;
 use sdc_nbd::attach::links::Links;
@@ -39,6 +40,12 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// Runs until told to end. `memory`: what this process was refused, for the log.
 pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Result<()> {
+    run_with(WithPolling::by_default(config), memory).await
+}
+
+/// As [`run`], with the setting `poll_us`.
+pub async fn run_with(all: WithPolling<Config>, memory: &daemon::memory::Refused) -> anyhow::Result<()> {
+    let (poll_span_max, config) = (all.span_max(), all.config);
     // A thousand volumes need some thousand sockets.
     daemon::files::raise().context("cannot raise the limit of open files")?;
     let membership = Membership::load(&config.data_directory)?;
@@ -69,7 +76,8 @@ pub async fn run(config: Config, memory: &daemon::memory::Refused) -> anyhow::Re
 
     let link = Arc::new(SystemLink::connect_or_at(&membership, config.managers.clone())?);
     let cluster: Arc<dyn Cluster> = link.clone();
-    let threads = DataThreads::start_with(config.data_threads, &cluster, membership.system, membership.sdc)?;
+    let threads =
+        DataThreads::start_polling(config.data_threads, poll_span_max, &cluster, membership.system, membership.sdc)?;
     let attach = attach_config(&config, &membership)?;
     let (name, in_pod) = (config.name.clone(), config.detach_at_shutdown.then(|| config.control_socket.clone()));
     let manager =

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use daemon::config::ConfigError;
+use daemon::polling::WithPolling;
 use mdm_api::timing::Timing;
 use sds_disk::EngineChoice;
 use serde::{Deserialize, Serialize};
 
 /// The keys that may stand in the file, for the message about one that may not.
 const KEYS: &str = "name, data_directory, listen, also_listen, managers, metrics_listen, disk_engine, \
-                    scrub_period_s, memory_budget_mib, dead_after_ms";
+                    scrub_period_s, memory_budget_mib, dead_after_ms, poll_us";
 
 /// How devices are driven.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -87,7 +88,12 @@ fn read_dead_after_ms<'de, D: serde::Deserializer<'de>>(value: D) -> Result<u64,
 impl Config {
     /// Reads and checks a file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        daemon::config::read(path, KEYS)
+        Ok(Self::read_all(path)?.config)
+    }
+
+    /// The same with the setting `poll_us`.
+    pub fn read_all(path: &Path) -> Result<WithPolling<Self>, ConfigError> {
+        WithPolling::read(path, KEYS)
     }
 
     /// The addresses that this server reports to the MDM; if empty, the MDM keeps the ones it has.

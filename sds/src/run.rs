@@ -1,6 +1,7 @@
 //! `sds run`: threads, and what connects them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 use mdm_api::control::MdmAddress;
@@ -29,7 +30,8 @@ const ENCRYPTING: usize = 2;
 
 /// Runs until SIGTERM or SIGINT, or until this process must not go on. `memory`: what it was refused, for the log.
 pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Result<()> {
-    let config = Config::read(config_path)?;
+    let all = Config::read_all(config_path)?;
+    let config = &all.config;
     let timing = Timing::with_dead_after_ms(config.dead_after_ms)?;
     let _lock = identity::lock(&config.data_directory)?;
     let membership = Membership::load(&config.data_directory)?;
@@ -100,7 +102,7 @@ pub fn run(config_path: &Path, memory: &daemon::memory::Refused) -> anyhow::Resu
     let shown = connector.clone();
     let tls = Tls { tunnels: Tunnels::new(move || shown.identity()), runtime: encrypting.handle().clone() };
     let inbox = Inbox::default();
-    let shard = shard_runtime(inbox.clone()).context("shard thread")?;
+    let shard = shard_runtime(inbox.clone(), all.span_max()).context("shard thread")?;
     let (found_disks, blank_disks) = watch::channel(Vec::new());
     runtime.spawn(crate::blank_disks::watch(found_disks));
     runtime.spawn(crate::health::watch(event_sender.clone()));
@@ -169,8 +171,9 @@ async fn wait(stop: oneshot::Sender<()>, mut ended: oneshot::Receiver<()>) -> an
 
 /// A disk completion interrupts the thread's `epoll_wait`, which reports it only in the next call. So the event loop looks for
 /// completions itself whenever the thread wakes.
-fn shard_runtime(inbox: Inbox) -> std::io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().on_thread_unpark(move || inbox.wake()).build()
+fn shard_runtime(inbox: Inbox, poll_span_max: Duration) -> std::io::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    daemon::polling::runtime(builder.enable_all().on_thread_unpark(move || inbox.wake()), poll_span_max)
 }
 
 fn run_event_loop(

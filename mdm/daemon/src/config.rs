@@ -36,22 +36,27 @@ pub enum ConfigError {
 
 /// Reads a file. `keys` are those that may stand in it, for the message about one that may not.
 pub fn read<C: DeserializeOwned>(path: &Path, keys: &'static str) -> Result<C, ConfigError> {
-    let text =
-        small_file::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    parse(path, &text, keys)
+    parse(path, &text_of(path)?, keys)
+}
+
+pub(crate) fn text_of(path: &Path) -> Result<String, ConfigError> {
+    small_file::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })
 }
 
 /// As [`read`], with the text at hand.
 pub fn parse<C: DeserializeOwned>(path: &Path, text: &str, keys: &'static str) -> Result<C, ConfigError> {
-    toml::from_str(text).map_err(|error| {
-        let text_of_error = error.message().replace('\n', " ");
-        let (what, keys) = explain(&text_of_error, keys);
-        // A key that is missing at the top level has no line.
-        let span = error.span().filter(|span| span.start > 0 || !what.starts_with("missing key"));
-        let line = span.and_then(|span| text.get(..span.start)).map(|before| before.matches('\n').count() + 1);
-        let message = line.map_or_else(|| what.clone(), |line| format!("line {line}: {what}"));
-        ConfigError::Parse { path: path.to_owned(), message, keys }
-    })
+    toml::from_str(text).map_err(|error| refusal(path, text, keys, &error))
+}
+
+/// The parser's error in one line.
+pub(crate) fn refusal(path: &Path, text: &str, keys: &'static str, error: &toml::de::Error) -> ConfigError {
+    let text_of_error = error.message().replace('\n', " ");
+    let (what, keys) = explain(&text_of_error, keys);
+    // A key that is missing at the top level has no line.
+    let span = error.span().filter(|span| span.start > 0 || !what.starts_with("missing key"));
+    let line = span.and_then(|span| text.get(..span.start)).map(|before| before.matches('\n').count() + 1);
+    let message = line.map_or_else(|| what.clone(), |line| format!("line {line}: {what}"));
+    ConfigError::Parse { path: path.to_owned(), message, keys }
 }
 
 /// Fails if two of these keys would open the same port.

@@ -34,6 +34,7 @@ pub mod memory;
 pub mod metrics;
 pub mod packages;
 pub mod password;
+pub mod polling;
 pub mod printing;
 pub mod signal;
 pub mod timer;

@@ -7,6 +7,7 @@ pub mod gate;
 pub mod local;
 mod lock;
 pub mod mtu;
+pub mod polling;
 pub mod resolve;
 pub mod same_host;
 pub mod search;

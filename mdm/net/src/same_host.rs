@@ -5,10 +5,11 @@
 //! one; a client uses it only if root or its own user listens there, so nobody else on the host can take a server's place.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as PlainStream;
 
 use mdm_api::ids::{SdsId, SystemId};
-use socket2::SockRef;
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::net::{UnixListener, UnixStream};
 
 /// What the kernel may hold for each direction, as far as `net.core.wmem_max` allows: large payloads then take few turns.
@@ -24,6 +25,16 @@ fn name(system: SystemId, sds: SdsId) -> String {
 /// The system refuses, or another process has this server's name.
 pub fn listen(system: SystemId, sds: SdsId) -> io::Result<UnixListener> {
     UnixListener::bind(name(system, sds))
+}
+
+/// Takes the name of a server that does not run, for as long as the result is kept. Its clients then use TCP, as those of other hosts do.
+///
+/// # Errors
+/// As [`listen`].
+pub fn withhold(system: SystemId, sds: SdsId) -> io::Result<OwnedFd> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.bind(&SockAddr::unix(name(system, sds))?)?;
+    Ok(socket.into())
 }
 
 /// Connects to a server, if it runs on this host.
@@ -73,6 +84,14 @@ mod tests {
         drop(accepted);
         assert_eq!(called.read(&mut received).await.unwrap(), 0);
         drop(listener);
+        assert!(connect(system, sds).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_name_that_is_withheld_serves_neither_a_server_nor_a_client() {
+        let (system, sds) = (SystemId(u64::from(std::process::id())), SdsId(9));
+        let _withheld = withhold(system, sds).unwrap();
+        assert_eq!(listen(system, sds).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         assert!(connect(system, sds).await.is_none());
     }
 }

@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use daemon::polling::WithPolling;
 use sdc_volume::keys::Encryption;
 use serde::{Deserialize, Serialize};
 
-const KEYS: &str = "name, data_directory, managers, metrics_listen, encryption";
+const KEYS: &str = "name, data_directory, managers, metrics_listen, poll_us, encryption";
 
 /// `sdt.toml`.
 #[derive(Debug, Deserialize, Serialize)]
@@ -30,8 +31,9 @@ fn host_name() -> String {
 }
 
 impl Config {
-    pub(crate) fn load(path: &Path) -> anyhow::Result<Self> {
-        let config: Self = daemon::config::read(path, KEYS)?;
+    pub(crate) fn load(path: &Path) -> anyhow::Result<WithPolling<Self>> {
+        let all = WithPolling::<Self>::read(path, KEYS)?;
+        let config = &all.config;
         config.encryption.check().with_context(|| format!("in {}", path.display()))?;
         // Otherwise two targets could serve different content for one volume.
         ensure!(
@@ -39,6 +41,6 @@ impl Config {
             "in {}: a target takes only encryption.keys; name each volume's key with its label 'encryption-key'",
             path.display()
         );
-        Ok(config)
+        Ok(all)
     }
 }

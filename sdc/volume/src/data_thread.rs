@@ -4,6 +4,7 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use mdm_api::ids::{SdcId, SystemId};
@@ -56,10 +57,22 @@ impl DataThreads {
         system: SystemId,
         sdc: SdcId,
     ) -> anyhow::Result<Self> {
+        Self::start_polling(wanted, Duration::ZERO, cluster, system, sdc)
+    }
+
+    /// The same with threads that poll for at most that long before they sleep.
+    pub fn start_polling(
+        wanted: Option<usize>,
+        poll_span_max: Duration,
+        cluster: &Arc<dyn Cluster>,
+        system: SystemId,
+        sdc: SdcId,
+    ) -> anyhow::Result<Self> {
         let processors = processors();
         let count = wanted.unwrap_or_else(|| count(processors));
         let start = |number| {
-            let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
+            let runtime = daemon::polling::runtime(Builder::new_current_thread().enable_all(), poll_span_max)
+                .context("cannot start a runtime")?;
             let handle = runtime.handle().clone();
             let thread = thread::Builder::new().name(format!("data-{number}"));
             thread.spawn(move || runtime.block_on(pending::<()>())).context("cannot start a thread")?;

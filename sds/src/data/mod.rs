@@ -43,7 +43,7 @@ use crate::control::ControlRequest;
 use crate::disks::{Disks, Opened};
 use crate::inbox::{Completions, Inbox};
 use mdm_net::gate::Gate;
-use mdm_net::{clock, mtu};
+use mdm_net::{clock, mtu, polling};
 
 /// How often metrics are made.
 const STATS_MS: u64 = 1000;
@@ -241,6 +241,7 @@ impl EventLoop {
     }
 
     fn run_once(&mut self) {
+        polling::note_work(clock::now());
         self.take_completions();
         let mut events = std::mem::take(&mut self.events);
         self.shared.take(&mut events);

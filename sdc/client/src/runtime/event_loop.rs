@@ -23,6 +23,7 @@ use mdm_api::latency::{ClientTimes, ReadWrite};
 use mdm_api::map::ClusterMap;
 use mdm_api::ticket::Credential;
 use mdm_net::gate::Gate;
+use mdm_net::polling;
 use sds_api::client::ClientOperation;
 use sds_api::open::OpenRefusal;
 use tokio::runtime::Handle;
@@ -244,6 +245,7 @@ impl EventLoop {
                 return;
             }
             self.now = clock::now();
+            polling::note_work(self.now);
             // After the commands were taken: a read that another thread has lent is served by a map at least as new as that thread's.
             if maps.has_changed().unwrap_or(false) {
                 self.map = maps.borrow_and_update().clone();
