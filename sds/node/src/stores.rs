@@ -214,6 +214,10 @@ impl OpenStore {
         format!("{}; held: [{}]", self.store.describe(), held.join("; "))
     }
 
+    pub(crate) fn set_slow_disk(&mut self, is_slow: bool) {
+        self.store.set_slow_disk(is_slow);
+    }
+
     /// Returns why they have stopped, if they have.
     pub(crate) fn set_discards(&mut self, is_enabled: bool) -> Option<DiskError> {
         self.store.set_discards(is_enabled);

@@ -64,6 +64,9 @@ impl Node {
                 slot.queue.journal_percent = used_percent.max(space.log_percent * 3 / 4);
             }
             let requests = slot.queue.release(self.now, new, slot.meter.load(self.now));
+            if let Some(store) = slot.stage.store_mut() {
+                store.set_slow_disk(slot.queue.is_limited());
+            }
             if !requests.is_empty() {
                 slot.meter.began(self.now, &requests);
                 out.push(Action::Disk { device, requests });

@@ -1,5 +1,5 @@
 //! The instructions that all data servers spend on a small write, counted by callgrind. A busy machine does not
-//! change that count. It covers the cores and the messages between servers, but not sockets and disks.
+//! change that count. With `CACHE_MISSES=1`, the profile also has the misses in a cache of 2 MiB. It covers the cores and the messages between servers, but not sockets and disks.
 
 #![allow(clippy::unwrap_used)]
 
@@ -37,6 +37,7 @@ fn a_small_write_takes_no_more_instructions_than_recorded() {
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--compress-strings=no", "--toggle-collect=*::load::counted*"])
         .arg("--instr-atstart=no")
+        .args(std::env::var_os("CACHE_MISSES").iter().flat_map(|_| ["--cache-sim=yes", "--LL=2097152,16,64"]))
         .arg(format!("--callgrind-out-file={}", profile.display()))
         .arg(std::env::current_exe().unwrap())
         .arg("--ignored")

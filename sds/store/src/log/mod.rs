@@ -98,6 +98,10 @@ impl GroupLogs {
         self.resident
     }
 
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.state_bytes
+    }
+
     pub(crate) fn log_bytes(&self) -> usize {
         self.log_bytes
     }

@@ -18,8 +18,8 @@ pub(crate) enum Operation {
     PackRead(u64, (usize, usize)),
     /// A read of journal payload for an apply job; which of its parts.
     JobRead(u64, usize),
-    /// A write in place of an apply job.
-    JobWrite(u64),
+    /// A write in place of an apply job, with the number of its blocks.
+    JobWrite(u64, usize),
     /// A write of a merge or a repacking.
     Relocation(u64),
     /// A data write of a copy.
@@ -42,7 +42,7 @@ pub(crate) enum Operation {
 
 impl Operation {
     fn is_job(&self) -> bool {
-        matches!(self, Self::JobRead(..) | Self::JobWrite(_) | Self::Relocation(_))
+        matches!(self, Self::JobRead(..) | Self::JobWrite(..) | Self::Relocation(_))
     }
 }
 

@@ -43,6 +43,11 @@ impl Store {
         self.state.space.set_thick(layers, chunks);
     }
 
+    /// A slow disk, such as a hard disk, applies its journal only in batches.
+    pub fn set_slow_disk(&mut self, is_slow: bool) {
+        self.apply.set_slow_disk(is_slow);
+    }
+
     /// Discards are off after an opening. Switching them off and on forgets an error.
     pub fn set_discards(&mut self, is_enabled: bool) {
         self.discards.set_enabled(is_enabled);

@@ -358,7 +358,7 @@ impl Store {
             // I22: the first write or flush error is the last thing that happens.
             (_, Err(cause)) => self.fail(cause, out),
             (Operation::Frame(lsn), Ok(_)) => self.frame_written(lsn, out),
-            (Operation::JobWrite(id), Ok(_)) => self.apply.job_write_done(state, id),
+            (Operation::JobWrite(id, blocks), Ok(_)) => self.apply.job_write_done(state, id, blocks),
             (Operation::Relocation(id), Ok(_)) => self.relocations.relocation_written(state, id),
             (Operation::Install(id), Ok(_)) => self.installs.install_written(state, id, out),
             (Operation::DirectWrite(pg, entry), Ok(_)) => {

@@ -21,6 +21,8 @@ const READS_MAX: usize = 256;
 const RETRY_MS: u64 = 100;
 /// Entries of a group that are searched during a push: twice as many as can be uncommitted, and so out of order.
 const PUSH_ENTRIES_MAX: usize = 512;
+/// States are small while together they take less than this part of the journal.
+const SMALL_STATES_SHARE: u64 = 64;
 
 /// How far the journal is compacted.
 pub(crate) struct Compaction {
@@ -101,7 +103,10 @@ impl Compaction {
         let free_before = if frees_units { goal } else { 0 }.max(state.backpressure.goal());
         // A push comes here often, and the oldest entries come first.
         let most = if state.is_pushing_tail() && !state.log.is_nearly_full() { PUSH_ENTRIES_MAX } else { usize::MAX };
-        let (kept_before, wanted_before) = (half.max(free_before), quarter.max(free_before));
+        // A journal that is half full is applied in a batch. Small records make way before that, if it costs little.
+        let are_states_small = state.log.state_bytes() < ring / SMALL_STATES_SHARE;
+        let kept_before = if are_states_small { quarter } else { half }.max(free_before);
+        let wanted_before = quarter.max(free_before);
         let old = TooOld { kept_before, wanted_before, pushed_before: state.backpressure.goal(), most };
         state.log.compact_groups(old, regular, out);
         self.resumes_from = None;

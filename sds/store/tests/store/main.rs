@@ -12,6 +12,7 @@ mod growth;
 mod killed;
 mod merges;
 mod moved_segments;
+mod pace;
 mod packs;
 mod passing_errors;
 mod repair;

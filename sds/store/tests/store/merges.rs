@@ -221,6 +221,8 @@ fn a_device_without_a_free_unit_merges_and_gains_space() {
     scene.rest();
     for number in 0..scene.machine.store.space().aus_free {
         scene.write(layer(2, number / 7, 0), 16 * (number % 7) as u16, 1);
+        // While a write is being applied, its unit counts twice.
+        scene.machine.run_disk();
     }
     scene.settle();
     assert_eq!(scene.machine.store.space().aus_free, 0);

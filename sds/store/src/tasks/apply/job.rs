@@ -90,6 +90,7 @@ pub(super) struct Job {
     written: u16,
     /// It writes to a unit that a large write in the log still needs.
     is_on_pins: bool,
+    /// Reads or writes that have not ended, including those that wait to be sent.
     operations_left: usize,
 }
 
@@ -169,6 +170,8 @@ impl ApplyQueue {
             }
             return;
         }
+        let first_lsn = job.seqs.first().and_then(|seq| state.log.logged(job.pg, *seq)?.lsn);
+        self.oldest = self.oldest.max(first_lsn.unwrap_or_default());
         find_fetches(&mut job);
         state.table.active_at(slot).busy = true;
         let id = state.operations.fresh_id();
@@ -223,18 +226,13 @@ impl ApplyQueue {
 
     /// Writes runs of blocks that lie together in one unit.
     fn write_in_place(&mut self, state: &mut State, id: u64, out: &mut Vec<Action>) {
+        let pace = self.pace(state);
         let job = &mut *self.jobs.get_mut(id).expect("the job has just become ready").0;
         let layer = state.table.at(job.slot).expect("a busy layer stays");
         let mut aus = layer.aus;
         job.fresh.iter().for_each(|(au, unit)| aus[*au] = *unit);
         let geometry = &state.super_block.geometry;
-        let mut write = |offset, buffers: Vec<Bytes>| {
-            job.operations_left += 1;
-            state.counters.in_place_writes += 1;
-            state.counters.in_place_bytes += (buffers.len() * BLOCK_BYTES) as u64;
-            let op = DiskOp::Write { offset, buffers, durable: false };
-            state.operations.submit(Operation::JobWrite(id), IoClass::Apply, op, out);
-        };
+        let mut write = |offset, buffers| job.operations_left += self.writes.push(id, offset, buffers, pace);
         // New loose blocks lie together. In the order of the chunk, each other block would split their write.
         let mut targets = job.targets.iter_mut();
         let new_loose = job.loose.iter().filter_map(|(block, address)| {
@@ -252,9 +250,12 @@ impl ApplyQueue {
             self.needs_no_disk = true;
             self.finish_job(state, id);
         }
+        self.writes.send(state, pace, out);
     }
 
-    pub(crate) fn job_write_done(&mut self, state: &mut State, id: u64) {
+    /// A write of so many blocks has ended.
+    pub(crate) fn job_write_done(&mut self, state: &mut State, id: u64, blocks: usize) {
+        self.writes.note_end(blocks);
         let (job, _) = self.jobs.get_mut(id).expect("a job waits for its operations");
         job.operations_left -= 1;
         if job.operations_left == 0 {

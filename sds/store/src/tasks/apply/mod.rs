@@ -2,6 +2,8 @@
 
 mod finish;
 mod job;
+mod pace;
+mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,6 +21,8 @@ use crate::placement::DataPlace;
 use crate::state::State;
 use crate::table::pages::PagePin;
 use crate::tasks::apply::job::Job;
+use crate::tasks::apply::pace::{LOWEST, Pace};
+use crate::tasks::apply::writes::Writes;
 
 /// Entries of a layer after which it is applied without waiting for pressure: reads walk through them.
 const PENDING_MAX: usize = 128;
@@ -30,15 +34,23 @@ const JOB_COST: u64 = 16;
 pub(crate) struct ApplyQueue {
     /// Layers with committed entries, in the order of commit.
     layers: VecDeque<LayerKey>,
+    /// About where in the journal their entries begin: at the first entry of the last job.
+    oldest: u64,
     /// Each with the pin of its layer's page.
     jobs: IdTable<(Box<Job>, PagePin)>,
+    writes: Writes,
     /// Layers that are to be applied and wait for a page.
     jobs_fetching: usize,
     /// What waits is being applied in one batch, many at a time.
     is_batching: bool,
+    /// The disk is so slow that single jobs between the clients' requests would cost more than batches do.
+    keeps_to_batches: bool,
     /// So many layers at the front of the queue have waited long enough, found at the time beside it.
     aged: usize,
     aged_when: Nanos,
+    /// So many have been in the queue since that time, and whether any was applied at a pace since.
+    left_since_aged: usize,
+    was_paced: bool,
     /// Layers that wait for states.
     parked: BTreeMap<PgId, Vec<LayerKey>>,
     /// Layers that wait for a record. What comes after them goes on: it may free some.
@@ -70,6 +82,10 @@ impl ApplyQueue {
         }
     }
 
+    pub(crate) fn set_slow_disk(&mut self, is_slow: bool) {
+        self.keeps_to_batches = is_slow;
+    }
+
     pub(crate) fn wants_slice(&self) -> bool {
         self.needs_no_disk
     }
@@ -93,8 +109,7 @@ impl ApplyQueue {
         self.layers.extend(self.parked.remove(&pg).unwrap_or_default());
     }
 
-    /// Under pressure nearly all that lies there is applied in one batch, many at a time, and then nothing for long:
-    /// that costs less for each block, and delays fewer requests, than a trickle between them.
+    /// Under pressure nearly all that lies there is applied in one batch, many at a time, and then nothing for long.
     fn update_batching(&mut self, state: &State) {
         if state.is_pressed() || state.is_passing_damage() {
             self.is_batching = true;
@@ -103,10 +118,11 @@ impl ApplyQueue {
         }
     }
 
-    /// What lay there when this was last determined has waited long enough.
+    /// From time to time, all that waits has waited long enough. A queue that moves at a pace keeps its newer layers.
     fn update_aged(&mut self, state: &State) {
         if state.time().ms_since(self.aged_when) >= APPLY_AGE_MS {
-            (self.aged, self.aged_when) = (self.layers.len(), state.time());
+            self.aged = if std::mem::take(&mut self.was_paced) { self.left_since_aged } else { self.layers.len() };
+            (self.left_since_aged, self.aged_when) = (self.layers.len(), state.time());
         }
     }
 
@@ -119,6 +135,12 @@ impl ApplyQueue {
         } else {
             0
         }
+    }
+
+    /// What limits the writes in place. Nothing does in a batch, or while no client writes.
+    fn pace(&self, state: &State) -> Option<Pace> {
+        let is_paced = !self.keeps_to_batches && !self.is_batching && !state.is_hurried();
+        is_paced.then(|| Pace::of(state, self.oldest).unwrap_or(LOWEST))
     }
 
     pub(crate) fn start_jobs(&mut self, state: &mut State, out: &mut Vec<Action>) {
@@ -134,12 +156,21 @@ impl ApplyQueue {
         self.update_batching(state);
         self.update_aged(state);
         self.needs_no_disk = false;
+        if self.layers.is_empty() {
+            self.oldest = state.log.journal().head();
+        }
+        if self.writes.is_waiting() {
+            self.writes.send(state, self.pace(state), out);
+        }
         if self.layers.is_empty() || state.log.next_control().is_some() || !state.may_change_records() {
             return;
         }
         let allowed = self.jobs_allowed(state);
         let busy = self.jobs.len() + self.jobs_fetching;
         if allowed == 0 {
+            if let Some(pace) = Pace::of(state, self.oldest).filter(|_| !self.keeps_to_batches) {
+                return self.start_at(pace, state, out);
+            }
             // A layer with a long list is applied whatever the pressure.
             let is_long = |key: &LayerKey| {
                 let active = state.table.get(key).and_then(|layer| layer.active());
@@ -153,12 +184,23 @@ impl ApplyQueue {
         }
     }
 
+    /// Begins the layers that have waited longest, as far as the pace allows.
+    fn start_at(&mut self, pace: Pace, state: &mut State, out: &mut Vec<Action>) {
+        self.was_paced = true;
+        for _ in self.jobs.len() + self.jobs_fetching..pace.jobs {
+            if self.writes.is_waiting() || !self.writes.has_room(state, Some(pace)) {
+                return;
+            }
+            self.start_batch(state, 1, out);
+        }
+    }
+
     /// Goes on with trims and large writes, which change only records. False if there were none.
     pub(crate) fn apply_without_disk(&mut self, state: &mut State, out: &mut Vec<Action>) -> bool {
         if !self.needs_no_disk {
             return false;
         }
-        state.slice.charge(JOB_COST * self.jobs_allowed(state) as u64);
+        state.slice.charge(JOB_COST * self.jobs_allowed(state).max(1) as u64);
         self.start_jobs(state, out);
         true
     }
@@ -172,6 +214,7 @@ impl ApplyQueue {
             let Some(key) = self.layers.pop_front() else { break };
             visited += 1;
             self.aged = self.aged.saturating_sub(1);
+            self.left_since_aged = self.left_since_aged.saturating_sub(1);
             let Some(layer) = state.table.get(&key) else {
                 self.needs_no_disk = true;
                 continue;
