@@ -71,6 +71,11 @@ impl Order {
         pairs
     }
 
+    /// True if a change that is not answered ends just before this byte.
+    pub fn has_change_ending_at(&self, end: u64) -> bool {
+        self.changes.iter().any(|(_, change)| change.end == end)
+    }
+
     /// The oldest change that is not answered.
     pub fn oldest(&self) -> Option<IoId> {
         self.changes.first_key()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 44] = [
+pub const ROWS: [(&str, &str); 45] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -42,6 +42,7 @@ pub const ROWS: [(&str, &str); 44] = [
     ("F34", "most metadata managers are lost for good"),
     ("quiet", "a fault while a primary's server renews no leases"),
     ("batch", "messages of several groups share a frame"),
+    ("joined", "the tail of a large write travels with the next write"),
     ("credit", "a write waits for credit"),
     ("slow", "a device is marked as slow"),
     ("excused", "all in-sync copies of a group are on damaged devices"),

@@ -92,6 +92,23 @@ pub fn draw(rng: &mut Rng, history: &mut History, volume: u8, chunks: u64, focus
     }
 }
 
+/// The writes that follow a request at once. Some large writes continue as a stream, which the client cuts and joins.
+pub fn continuation(rng: &mut Rng, history: &mut History, volume: u8, request: &IoRequest) -> Vec<Drawn> {
+    let IoRequest::Write { offset, data } = request else { return Vec::new() };
+    let mut next = (offset + data.len() as u64) / BLOCK as u64;
+    let end = offset / BLOCK as u64 / CHUNK_BLOCKS * CHUNK_BLOCKS + LARGE_FIRST + LARGE_BLOCKS;
+    let is_large = data.len() > UNIT_BLOCKS as usize * BLOCK;
+    let mut writes = Vec::new();
+    if is_large && next + 2 * UNIT_BLOCKS < end && rng.one_in(2) {
+        while next < end {
+            let count = rng.between(2 * UNIT_BLOCKS, 3 * UNIT_BLOCKS).min(end - next);
+            writes.push(write(history, volume, next * BLOCK as u64, count as usize * BLOCK));
+            next += count;
+        }
+    }
+    writes
+}
+
 pub fn read(offset: u64, length: usize) -> Drawn {
     let request = IoRequest::Read { offset, length: length as u64 };
     Drawn { request, writes: Vec::new(), reads: length, offset }

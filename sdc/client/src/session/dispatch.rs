@@ -21,15 +21,21 @@ pub(super) const SESSION_INDEX_SHIFT: u32 = 48;
 impl Session {
     /// Cuts the next pieces of an I/O, as many as may be under way.
     pub(super) fn feed(&mut self, now: Nanos, id: IoId) {
+        let may_take_tail = !self.with_tails.is_empty();
+        let start = may_take_tail.then(|| self.operations.get(id).map(|operation| operation.next)).flatten();
+        let mut takes_tail = start.is_some_and(|start| self.tail_before(id, start).is_some());
         let Some(operation) = self.operations.get_mut(id) else { return };
         let begins_trim = matches!(operation.request, IoRequest::Zero { .. }) && operation.cut == 0;
         if begins_trim && self.trim_method != TrimMethod::WithoutAsking {
             operation.trim = Some(Box::new(Trim::new(operation.next..operation.end, &self.strays)));
         }
         while operation.live < PIECES_PER_OPERATION_MAX && operation.has_more() {
-            let Some((part, work)) = operation.next_piece(&self.geometry) else { break };
+            let Some((part, work)) = operation.next_piece(&self.geometry, std::mem::take(&mut takes_tail)) else {
+                break;
+            };
             let slot = self.pieces.insert(Piece {
                 io: id,
+                joined: None,
                 index: operation.cut,
                 chunk: part.chunk,
                 group: self.geometry.pg(part.chunk).index,
@@ -67,6 +73,10 @@ impl Session {
         if piece.changes() {
             if piece.number.is_none() {
                 piece.number = if group.queue.is_empty() { group.admit() } else { None };
+                if piece.number.is_some() && !self.with_tails.is_empty() {
+                    self.join_tail(slot);
+                    return self.dispatch(step, slot);
+                }
             }
             if piece.number.is_none() {
                 piece.state = State::Queued;

@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use mdm_api::epoch::Nanos;
+
 use super::operation::{NoSpacePolicy, Operation, Outcome};
 use super::piece::{Slot, State};
 use super::{Ready, Session, Step};
@@ -26,8 +28,9 @@ impl Session {
         let since = *piece.no_space_since.get_or_insert(step.now);
         let (io, bytes, has_lost_send) = (piece.io, piece.bytes(), piece.has_lost_send);
         let is_oldest = self.groups.get(&piece.group).map(|group| group.oldest_unacked()) == piece.number;
-        let is_abandoned = self.operations.get(io).is_some_and(|operation| operation.abandoned);
+        let is_abandoned = piece.ios().all(|io| self.operations.get(io).is_some_and(|operation| operation.abandoned));
         let covers = |discard: Range<u64>| discard.start <= bytes.start && bytes.end <= discard.end;
+        let mut tail = None;
         if !has_lost_send || is_oldest && (is_abandoned || self.discards_behind(io).any(covers)) {
             if is_abandoned {
                 return self.complete_piece(step, slot, Err(IoError::NoSpace));
@@ -36,13 +39,25 @@ impl Session {
                 self.strays.note_refused(piece);
             }
             self.give_number_back(slot);
+            tail = self.part_tail(slot);
+        }
+        for slot in tail.into_iter().chain([slot]) {
+            self.wait_for_space(step, slot, since);
+        }
+        self.let_discards_pass();
+    }
+
+    /// A piece has found no space since that time.
+    fn wait_for_space(&mut self, step: &mut Step<'_>, slot: Slot, since: Nanos) {
+        let unnumbered = self.pieces.get(slot).filter(|piece| piece.number.is_none());
+        if unnumbered.and_then(|piece| self.operations.get(piece.io)).is_some_and(|operation| operation.abandoned) {
+            return self.complete_piece(step, slot, Err(IoError::NoSpace));
         }
         match self.policy.no_space {
             NoSpacePolicy::Hold => self.wait(slot, step.now.plus_ms(NO_SPACE_BACKOFF_MS)),
             NoSpacePolicy::Fail if step.now.ms_since(since) < NO_SPACE_CERTAIN_MS => self.back_off(step, slot),
             NoSpacePolicy::Fail => self.complete_piece(step, slot, Err(IoError::NoSpace)),
         }
-        self.let_discards_pass();
     }
 
     /// The discards that wait for a write.
@@ -60,7 +75,7 @@ impl Session {
             return;
         }
         let numbered = self.pieces.iter().filter(|(_, piece)| piece.number.is_some());
-        let under_way: BTreeSet<IoId> = numbered.map(|(_, piece)| piece.io).collect();
+        let under_way: BTreeSet<IoId> = numbered.flat_map(|(_, piece)| piece.ios()).collect();
         let is_passed =
             |id: IoId| !under_way.contains(&id) && self.operations.get(id).is_some_and(Operation::may_be_passed);
         let mut passed = BTreeSet::new();

@@ -13,6 +13,7 @@
 //! * I16: a change keeps its number through every retry, so it takes effect once; see `group`.
 //! * Of two overlapping changes the later one is first sent after the earlier one was answered; see `order`. Only a discard
 //!   passes a write that waits for space, with the same result; see `full_pool`.
+//! * Large writes are cut and joined at allocation units; see `large_write`.
 //! * Zeros are sent only where data is; see `trim`.
 //! * No changes of two snapshot sequences are under way together: hold, drain, switch.
 //! * Nothing fails but for the reasons in [`IoError`]; whatever else happens is retried, from a deadline, never in a loop.
@@ -23,6 +24,7 @@ mod dispatch;
 mod event;
 mod full_pool;
 mod group;
+mod large_write;
 mod local;
 mod operation;
 mod piece;
@@ -116,6 +118,9 @@ pub struct Session {
     order: Order,
     /// Flushes and the changes before them, oldest first.
     flushes: VecDeque<IoId>,
+    /// Writes whose tails may wait for the next write, and how many tails were joined so far.
+    with_tails: Vec<IoId>,
+    joins: u64,
     pieces: Slab,
     /// Requests on their way, by tag.
     sent: Ordered<u64, Slot>,
@@ -182,6 +187,8 @@ impl Session {
             payload_bytes: 0,
             order: Order::default(),
             flushes: VecDeque::new(),
+            with_tails: Vec::new(),
+            joins: 0,
             pieces: Slab::default(),
             sent: Ordered::default(),
             last_tag: identity.first_tag,
@@ -336,6 +343,7 @@ impl Session {
             operation.cover_all_groups(self.geometry.pg_count, self.geometry.size_bytes);
         }
         if operation.request.changes() {
+            self.plan_tail(id, &mut operation);
             operation.blockers = self.order.enter(id, operation.next, operation.end);
             self.stats.waited_for_order += u64::from(operation.blockers > 0);
         }
@@ -500,6 +508,7 @@ impl Session {
         self.uncertain = 0;
         self.local_load = 0;
         self.flushes.clear();
+        self.with_tails.clear();
         self.pieces.clear();
         self.sent = Ordered::default();
         self.groups.clear();
@@ -515,6 +524,7 @@ impl Session {
         let Some(operation) = self.operations.remove(id) else { return };
         self.payload_bytes -= operation.request.payload_bytes();
         self.deadlines.remove(&(operation.deadline, id));
+        self.with_tails.retain(|other| *other != id);
         let changes = operation.request.changes();
         let discarded = operation.discard().filter(|_| !operation.abandoned && operation.error.is_none());
         if operation.request == IoRequest::Flush {

@@ -11,6 +11,7 @@ use sds_api::client::{CHANGED_CHUNKS_MAX, is_whole_blocks};
 use sds_api::client_codec::piece_checksums;
 use smallvec::SmallVec;
 
+use super::large_write::next_part;
 use super::piece::Work;
 use super::trim::Trim;
 use crate::io::{IoError, IoId, IoOutput, IoRequest};
@@ -35,6 +36,8 @@ pub(super) struct Operation {
     pub next: u64,
     /// One past the last byte.
     pub end: u64,
+    /// So many bytes at the end of a write are not cut while another of its pieces is under way.
+    pub tail_bytes: u64,
     /// Cuts the pieces of a zero request, once that has begun.
     pub trim: Option<Box<Trim>>,
     /// Pieces cut so far.
@@ -67,6 +70,7 @@ impl Operation {
             request,
             next: offset,
             end,
+            tail_bytes: 0,
             trim: None,
             cut: 0,
             live: 0,
@@ -96,12 +100,17 @@ impl Operation {
         has_rest && self.error.is_none() && !self.abandoned
     }
 
-    /// Cuts the next piece: where it is, and what it does.
-    pub fn next_piece(&mut self, geometry: &Geometry) -> Option<(Part, Work)> {
+    /// Cuts the next piece: where it is, and what it does. `takes_tail`: the tail of another write waits for it.
+    pub fn next_piece(&mut self, geometry: &Geometry, takes_tail: bool) -> Option<(Part, Work)> {
         if let Some(trim) = &mut self.trim {
             return trim.cut(geometry);
         }
-        let part = first_part(self.next, self.end)?;
+        let part = if matches!(self.request, IoRequest::Write { .. }) {
+            let is_tail_due = self.live == 0 && self.next + self.tail_bytes == self.end;
+            next_part(self.next, if is_tail_due { self.end } else { self.end - self.tail_bytes }, takes_tail)?
+        } else {
+            first_part(self.next, self.end)?
+        };
         let work = match &self.request {
             IoRequest::Read { .. } => Work::Read,
             IoRequest::Status { since, .. } => Work::Status { since: *since },

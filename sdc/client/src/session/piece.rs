@@ -74,9 +74,17 @@ pub(super) enum State {
     Sent { sds: SdsId, tag: u64, at: Nanos, handle: u32 },
 }
 
+/// The tail of an earlier write, with which a piece begins. See `large_write`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Joined {
+    pub io: IoId,
+    pub length: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct Piece {
     pub io: IoId,
+    pub joined: Option<Joined>,
     /// Its place in the I/O's answer.
     pub index: usize,
     pub chunk: u64,
@@ -116,6 +124,11 @@ impl Piece {
     /// True if it changes the volume.
     pub fn changes(&self) -> bool {
         matches!(self.work, Work::Write { .. } | Work::Zero | Work::CompareWrite { .. })
+    }
+
+    /// The I/Os that wait for it.
+    pub fn ios(&self) -> impl Iterator<Item = IoId> + use<> {
+        self.joined.map(|joined| joined.io).into_iter().chain([self.io])
     }
 
     /// Its bytes in the volume.

@@ -9,7 +9,7 @@ use sds_api::client_codec::piece_checksums;
 use super::operation::Outcome;
 use super::piece::{Piece, Slot, State, Work};
 use super::{Action, Path, Ready, Session, Step};
-use crate::io::IoError;
+use crate::io::{IoError, IoId};
 use crate::limits::{DAMAGED_ANSWERS_MAX, OUT_OF_RANGE_MS_MAX};
 use crate::route::newest;
 
@@ -189,15 +189,24 @@ impl Session {
         }
         self.give_number_back(slot);
         let Some(piece) = self.pieces.remove(slot) else { return };
-        let Some(operation) = self.operations.get_mut(piece.io) else { return };
+        if let Some(joined) = piece.joined {
+            let same = outcome.as_ref().map(|_| Outcome::Nothing).map_err(IoError::clone);
+            self.count_piece(step, joined.io, &piece, same);
+        }
+        self.count_piece(step, piece.io, &piece, outcome);
+    }
+
+    /// Tells an I/O what became of a piece, and goes on with it.
+    fn count_piece(&mut self, step: &mut Step<'_>, id: IoId, piece: &Piece, outcome: Result<Outcome, IoError>) {
+        let Some(operation) = self.operations.get_mut(id) else { return };
         if let (Some(trim), Ok(Outcome::Changed(chunks))) = (&mut operation.trim, &outcome) {
-            trim.found(&self.geometry, &piece, chunks);
+            trim.found(&self.geometry, piece, chunks);
         }
         operation.complete_piece(piece.index, outcome);
         if operation.has_more() {
-            self.ready.push_back(Ready::Feed(piece.io));
+            self.ready.push_back(Ready::Feed(id));
         } else if operation.live == 0 {
-            self.finish(step, piece.io);
+            self.finish(step, id);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Promises of a session, against model servers.
 
 mod full_pool;
+mod large_write;
 mod local;
 mod trim;
 mod waiting;

@@ -418,7 +418,9 @@ impl SdcHost {
         while let Some(event) = events.pop_front() {
             let Some(session) = self.volumes[usize::from(session_index) - 1].session() else { return };
             let mut actions = Vec::new();
+            let joined = session.joined_writes();
             session.step(now, &self.map, event, &mut actions);
+            core.marks.hit_if("joined", session.joined_writes() > joined);
             self.tag_floor = self.tag_floor.max(session.last_tag());
             let is_over = session.failed().is_some();
             for action in actions {

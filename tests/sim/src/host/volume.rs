@@ -14,7 +14,7 @@ use crate::core::Core;
 use crate::history::{Cell, History, Kind, seen};
 use crate::plan::Fault;
 use crate::rng::Rng;
-use crate::workload::{Drawn, draw, everything, read_chunk, write, write_chunk, zero_chunks};
+use crate::workload::{Drawn, continuation, draw, everything, read_chunk, write, write_chunk, zero_chunks};
 
 /// Chunks that are given back at once.
 const GIVEN_BACK: u64 = 4;
@@ -192,26 +192,32 @@ impl Volume {
                 self.choose_trim_method(!is_last);
             }
             self.workers[worker].busy = true;
-            let id = self.next_id();
-            let op = if !drawn.writes.is_empty() {
-                Some(core.history.begin(self.session, Kind::Write, drawn.writes))
-            } else if drawn.reads > 0 && self.seen.is_none() {
-                Some(core.history.begin(self.session, Kind::Read, Vec::new()))
-            } else {
-                None
-            };
-            let place = self.place;
-            core.trace.line(core.now, || format!("volume {place}: {id:?} {:?} op {op:?}", drawn.request));
-            self.running.insert(
-                id,
-                Running { op, given_up: Vec::new(), worker, offset: drawn.offset, reads: drawn.reads, is_last },
-            );
-            if let Some(changes) = self.task.changes.as_mut().filter(|_| drawn.request.changes()) {
-                changes.push(drawn.request.range());
-            }
-            list.push((id, drawn.request));
+            let more = continuation(&mut self.rng, &mut core.history, self.place, &drawn.request);
+            list.extend([drawn].into_iter().chain(more).map(|drawn| self.begin(core, worker, drawn, is_last)));
         }
         list
+    }
+
+    /// A worker sends a request.
+    fn begin(&mut self, core: &mut Core, worker: usize, drawn: Drawn, is_last: bool) -> (IoId, IoRequest) {
+        let id = self.next_id();
+        let op = if !drawn.writes.is_empty() {
+            Some(core.history.begin(self.session, Kind::Write, drawn.writes))
+        } else if drawn.reads > 0 && self.seen.is_none() {
+            Some(core.history.begin(self.session, Kind::Read, Vec::new()))
+        } else {
+            None
+        };
+        let place = self.place;
+        core.trace.line(core.now, || format!("volume {place}: {id:?} {:?} op {op:?}", drawn.request));
+        self.running.insert(
+            id,
+            Running { op, given_up: Vec::new(), worker, offset: drawn.offset, reads: drawn.reads, is_last },
+        );
+        if let Some(changes) = self.task.changes.as_mut().filter(|_| drawn.request.changes()) {
+            changes.push(drawn.request.range());
+        }
+        (id, drawn.request)
     }
 
     /// The load trims in all ways, also as a client of 0.3.0 does. Stories and probes trim as the product does.
@@ -316,7 +322,7 @@ impl Volume {
         };
         let think = think + core.plan.rest_of_lull(core.now + think);
         let worker = &mut self.workers[running.worker];
-        worker.busy = false;
+        worker.busy = self.running.values().any(|other| other.worker == running.worker);
         worker.next = Nanos(now.0 + if core.directory.load { think } else { 0 });
         let place = self.place;
         core.trace.line(core.now, || match &result {

@@ -125,6 +125,8 @@ pub(super) struct World {
     refused: BTreeSet<u64>,
     /// Requests that reached a server and took effect.
     pub applied: u64,
+    /// Their bytes.
+    pub ordered: Vec<std::ops::Range<u64>>,
     pub renewals: u64,
     happenings: BTreeMap<(u64, u64), Happening>,
     happening_count: u64,
@@ -268,6 +270,7 @@ impl World {
             is_full: false,
             refused: BTreeSet::new(),
             applied: 0,
+            ordered: Vec::new(),
             renewals: 0,
             happenings: BTreeMap::new(),
             happening_count: 0,
@@ -546,14 +549,16 @@ impl World {
                 let data = self.data_in(request.chunk.index, blocks);
                 Ok(ClientAnswer::Status(blocks.iter().map(|block| data.contains(block)).collect()))
             }
-            ClientOperation::Zero { identity, .. } => self.order(request, *identity, cells, 0),
+            ClientOperation::Zero { identity, .. } => {
+                self.order(request, *identity, cells.clone(), &vec![0; cells.len()])
+            }
             ClientOperation::Write { identity, data, checksums, .. } => {
                 assert_eq!(piece_checksums(offset, [data]), *checksums);
                 if self.rng.chance(self.faults.damage) {
                     return Err(ClientError::Damaged);
                 }
-                let value = u64::from_le_bytes(data[..8].try_into().unwrap());
-                self.order(request, *identity, cells, value)
+                let value = |cell: &[u8]| u64::from_le_bytes(cell[..8].try_into().unwrap());
+                self.order(request, *identity, cells, &Vec::from_iter(data.chunks(CELL as usize).map(value)))
             }
         }
     }
@@ -573,7 +578,7 @@ impl World {
         request: &ClientRequest,
         identity: sds_api::client::RequestIdentity,
         cells: std::ops::Range<usize>,
-        value: u64,
+        values: &[u64],
     ) -> Result<ClientAnswer, ClientError> {
         let (number, watermark) = (identity.request.0, identity.oldest_unacked.0);
         assert!(number >= watermark && number - watermark < REQUEST_WINDOW, "I16: outside of the window");
@@ -585,7 +590,7 @@ impl World {
             || self.is_full && request.operation.held_bytes() > 0
             || self.refused.contains(&request.tag);
         let truth = &mut self.pgs[request.pg.index as usize];
-        let content = (request.chunk.index, cells.start as u32, cells.len() as u32, value);
+        let content = (request.chunk.index, cells.start as u32, cells.len() as u32, values.iter().sum());
         assert_eq!(*truth.content.entry(number).or_insert(content), content, "I16: a number was used twice");
         truth.watermark = truth.watermark.max(watermark);
         if number < truth.watermark {
@@ -599,7 +604,8 @@ impl World {
             return Err(ClientError::NoSpace);
         }
         truth.done.insert(number);
-        self.content[cells].fill(value);
+        self.ordered.push(cells.start as u64 * CELL..cells.end as u64 * CELL);
+        self.content[cells].copy_from_slice(values);
         self.applied += 1;
         Ok(ClientAnswer::Done)
     }
