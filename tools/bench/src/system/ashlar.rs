@@ -1,23 +1,31 @@
 //! A whole system of this tree, started and taken down by the program `dev`.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use mdm_api::ids::{SdsId, SystemId};
+use mdm_net::same_host;
+use sdc_volume::identity::Membership;
 use serde::Deserialize;
 
+use super::Arguments;
 use super::disks::Disks;
 use super::job::Reach;
 use super::library::Library;
 use super::nvme::NvmeHost;
 use super::processes::Process;
-use super::program::answer;
+use super::program::{PAUSE, answer};
 use super::target::{Sender, Target, Workers};
 
 /// A device's least size: `dev`'s own.
 const DEVICE_BYTES_MIN: u64 = 4 << 30;
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes the system down when it is dropped.
 pub struct System {
@@ -25,6 +33,8 @@ pub struct System {
     folder: PathBuf,
     /// Its processes, once they run.
     pub daemons: Vec<Process>,
+    /// The names of the servers' unix sockets, where clients are to use TCP.
+    withheld: Vec<OwnedFd>,
 }
 
 /// What `dev status` says.
@@ -70,14 +80,8 @@ pub fn find_dev(given: Option<&Path>) -> anyhow::Result<PathBuf> {
 
 /// Starts three managers, three servers with a device each, and a client that serves a volume of that size; another volume is open
 /// in this process.
-pub fn start(
-    dev: PathBuf,
-    scratch: &Path,
-    disks: &mut Disks,
-    size: u64,
-    data_threads: Option<u8>,
-    with_nvme: bool,
-) -> anyhow::Result<Vec<Target>> {
+pub fn start(dev: PathBuf, scratch: &Path, disks: &mut Disks, arguments: &Arguments) -> anyhow::Result<Vec<Target>> {
+    let Arguments { size, data_threads, nvme: with_nvme, tcp, .. } = *arguments;
     let paths = disks.create_three("ashlar", if with_nvme { size * 3 / 2 } else { size })?;
     let mut system = System::new(dev, scratch.join("ashlar"));
     let (client, other) = LIBRARY;
@@ -106,6 +110,9 @@ pub fn start(
     if let Some(count) = data_threads {
         system.set_data_threads(count)?;
     }
+    if tcp {
+        system.withhold_unix_sockets()?;
+    }
     let daemon = |node: Node| {
         let id = node.pid.with_context(|| format!("{} does not run", node.name))?;
         Ok(Process { id, name: node.name, program: node.role })
@@ -115,11 +122,14 @@ pub fn start(
     let without_client: Vec<Process> =
         system.daemons.iter().filter(|daemon| daemon.program != "sdc").cloned().collect();
     let servers = without_client.iter().filter(|daemon| daemon.program != "sdt").cloned().collect();
+    let way = if tcp { "TCP" } else { "unix sockets" };
     let library = Library::open(&system.folder.join(client), other)?;
     let system = Arc::new(system);
     let target = Target {
         name: "ashlar".to_owned(),
-        about: "3 managers, 3 servers with a device each, 2 copies, 1 client, over NBD".to_owned(),
+        about: format!(
+            "3 managers, 3 servers with a device each, 2 copies, 1 client, over NBD, and by {way} to the servers"
+        ),
         sender: Sender::Fio(Reach::Nbd(served.nbd_uri)),
         workers: Workers::System { system: system.clone(), volume: "bench", daemons: system.daemons.clone() },
     };
@@ -138,10 +148,23 @@ pub fn start(
     Ok([target, library].into_iter().chain(nvme).collect())
 }
 
+/// The kernel closes the sockets of a killed server a moment after the process has ended.
+fn withhold_when_free(system: SystemId, sds: SdsId) -> anyhow::Result<OwnedFd> {
+    let deadline = Instant::now() + SOCKET_TIMEOUT;
+    loop {
+        match same_host::withhold(system, sds) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
+                std::thread::sleep(PAUSE)
+            }
+            result => return result.context("cannot take the name of a data server's unix socket"),
+        }
+    }
+}
+
 impl System {
     /// One that is not up yet.
     pub fn new(dev: PathBuf, folder: PathBuf) -> Self {
-        Self { dev, folder, daemons: Vec::new() }
+        Self { dev, folder, daemons: Vec::new(), withheld: Vec::new() }
     }
 
     /// Runs `dev` to its end, whatever is pressed meanwhile: half a start would leave processes that nobody knows of.
@@ -173,6 +196,22 @@ impl System {
         std::fs::write(&path, format!("data_threads = {count}\n{settings}"))
             .with_context(|| format!("cannot write {}", path.display()))?;
         self.ask(&["start", DAEMON])?;
+        Ok(())
+    }
+
+    /// Restarts each data server, and takes the name of its unix socket meanwhile.
+    fn withhold_unix_sockets(&mut self) -> anyhow::Result<()> {
+        let system = Membership::load(&self.folder.join(DAEMON))?.system;
+        for node in self.status()?.nodes.into_iter().filter(|node| node.role == "sds") {
+            let shown: serde_json::Value =
+                serde_json::from_str(&self.scli(&["sds", "show", &node.name, "--output", "json"])?)?;
+            let sds =
+                shown["id"].as_str().and_then(|id| id.parse::<SdsId>().ok()).context("'scli sds show' gives no id")?;
+            self.ask(&["kill", &node.name])?;
+            self.withheld.push(withhold_when_free(system, sds)?);
+            self.ask(&["start", &node.name])?;
+            self.scli(&["wait", "healthy"])?;
+        }
         Ok(())
     }
 

@@ -1,31 +1,34 @@
 //! A cell of the measurement: one pattern of requests, for every target.
 
 use anyhow::bail;
+use sdc_filesystem::labels::FileSystem;
 
 /// One pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
     /// In results and for `--cell`.
     pub name: &'static str,
-    /// What fio calls it, or [`DATABASE`].
+    /// What fio calls it, or [`DATABASE`], or the file system in which files are written.
     pub pattern: &'static str,
-    /// Bytes of a request.
+    /// Bytes of a request, or of a file.
     pub bytes: u64,
     /// Requests under way.
     pub depth: u32,
     /// Requests begin at multiples of so many bytes.
     pub stride: u64,
+    /// And so many bytes later, as those of file systems do.
+    pub shift: u64,
 }
 
 /// The pattern of cells that run `pgbench`. Their requests are transactions.
 const DATABASE: &str = "pgbench";
 
 pub const fn cell(name: &'static str, pattern: &'static str, bytes: u64, depth: u32) -> Cell {
-    Cell { name, pattern, bytes, depth, stride: bytes }
+    Cell { name, pattern, bytes, depth, stride: bytes, shift: 0 }
 }
 
 /// All of them, in the order of measuring.
-const ALL: [Cell; 11] = [
+const ALL: [Cell; 18] = [
     cell("4k-read-d1", "randread", 4 << 10, 1),
     cell("4k-read-d32", "randread", 4 << 10, 32),
     cell("4k-read-d64", "randread", 4 << 10, 64),
@@ -35,6 +38,13 @@ const ALL: [Cell; 11] = [
     cell("64k-sequential-d1", "write", 64 << 10, 1),
     cell("1m-read-d8", "read", 1 << 20, 8),
     cell("1m-write-d8", "write", 1 << 20, 8),
+    Cell { shift: 4 << 10, ..cell("1m-shifted-d8", "write", 1 << 20, 8) },
+    Cell { shift: 4 << 10, ..cell("128k-shifted-d32", "write", 128 << 10, 32) },
+    cell("ext4-synced-4k", "ext4", 4 << 10, 1),
+    cell("ext4-files-3mb", "ext4", 2932 << 10, 1),
+    cell("ext4-files-100mb", "ext4", 96 << 20, 1),
+    cell("xfs-files-3mb", "xfs", 2932 << 10, 1),
+    cell("xfs-files-100mb", "xfs", 96 << 20, 1),
     cell("pgbench-c1", DATABASE, 0, 1),
     cell("pgbench-c8", DATABASE, 0, 8),
 ];
@@ -43,6 +53,11 @@ const ALL: [Cell; 11] = [
 pub const THROUGH: Cell = cell("through", "write", 1 << 20, 8);
 
 impl Cell {
+    /// The bytes of a volume of this size that its requests go over, after the shift.
+    pub fn span(&self, size: u64) -> u64 {
+        size - self.shift.next_multiple_of(self.stride)
+    }
+
     /// True if it changes the volume.
     pub fn writes(&self) -> bool {
         self.write_percent() > 0
@@ -60,6 +75,15 @@ impl Cell {
     /// True if a database makes its load.
     pub fn is_database(&self) -> bool {
         self.pattern == DATABASE
+    }
+
+    /// The file system in which it writes files, if it does.
+    pub fn file_system(&self) -> Option<FileSystem> {
+        match self.pattern {
+            "ext4" => Some(FileSystem::Ext4),
+            "xfs" => Some(FileSystem::Xfs),
+            _ => None,
+        }
     }
 
     /// True if its requests go anywhere, and not one behind the other.

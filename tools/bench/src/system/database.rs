@@ -1,7 +1,4 @@
 //! PostgreSQL on ext4 on a target's volume, and `pgbench` against it.
-//!
-//! Every target gets the same block device: a loop device on the FUSE holder, which sends no flushes. All of them answer a write when
-//! it is durable.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -9,17 +6,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use sdc_nbd::attach::links::Links;
-use sdc_nbd::attach::{AttachConfig, Attacher, Mechanism, VolumeSpec, WriteCache};
-use tokio::runtime::Runtime;
+use sdc_filesystem::labels::FileSystem;
 
 use super::cell::Cell;
 use super::job::Outcome;
+use super::mount::{Mount, NOBODY};
 use super::program::{Program, answer};
 use super::served::wait;
 
-/// PostgreSQL refuses to run as root.
-const NOBODY: u32 = 65534;
 /// Bytes of the volume for each unit of `pgbench`'s scale, which takes 16 MiB and its log.
 const BYTES_PER_SCALE: u64 = 100 << 20;
 /// Room for the system tables and the log of the smallest database.
@@ -38,56 +32,7 @@ pub struct Database {
     programs: PathBuf,
 }
 
-/// A file system on an NBD export.
-struct Mount {
-    runtime: Runtime,
-    attacher: Attacher,
-    name: String,
-    /// Outside of the benchmark's folder, which only root may enter.
-    point: PathBuf,
-    is_mounted: bool,
-}
-
-/// The export and the socket of an NBD URI, if that is a unix socket. The benchmark's programs run in `folder`.
-pub fn unix_export(uri: &str, folder: &Path) -> Option<(String, PathBuf)> {
-    let (export, socket) = uri.strip_prefix("nbd+unix:///")?.split_once("?socket=")?;
-    Some((export.to_owned(), folder.join(socket.strip_prefix("/proc/self/cwd/").unwrap_or(socket))))
-}
-
 impl Mount {
-    fn new(
-        name: &str,
-        (export, socket): (String, PathBuf),
-        size_bytes: u64,
-        holder: &Path,
-        folder: &Path,
-    ) -> anyhow::Result<Self> {
-        let run_dir = folder.join(format!("{name}.attach"));
-        let links = Links { by_name: run_dir.join("by-name"), by_id: run_dir.join("by-id"), system: 0 };
-        let holder = vec![holder.into()];
-        let config = AttachConfig { run_dir, socket, holder, holder_threads: 16, nbd_connections: 1, links };
-        let attacher = Attacher::with_cache(config, Mechanism::FuseLoop, WriteCache::None)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let volume = VolumeSpec { name: name.to_owned(), id: 1, generation: 1, export, size_bytes, read_only: false };
-        let device = runtime.block_on(attacher.attach(volume))?.device;
-        let point = std::env::temp_dir().join(format!("ashlar-bench-{}-{name}", std::process::id()));
-        let mut mount = Self { runtime, attacher, name: name.to_owned(), point, is_mounted: false };
-        std::fs::create_dir(&mount.point).with_context(|| format!("cannot create {}", mount.point.display()))?;
-        let options = format!("nodiscard,lazy_itable_init=0,lazy_journal_init=0,root_owner={NOBODY}:{NOBODY}");
-        answer(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096", "-E", &options]).arg(&device))?;
-        answer(Command::new("mount").arg(&device).arg(&mount.point))?;
-        mount.is_mounted = true;
-        Ok(mount)
-    }
-
-    fn remove(&self) -> anyhow::Result<()> {
-        if self.is_mounted {
-            answer(Command::new("umount").arg(&self.point))?;
-        }
-        self.runtime.block_on(self.attacher.detach(&self.name, false))?;
-        Ok(std::fs::remove_dir(&self.point)?)
-    }
-
     /// A program of PostgreSQL that uses the database here.
     fn command(&self, program: PathBuf) -> Command {
         let mut command = Command::new(program);
@@ -98,14 +43,6 @@ impl Mount {
             .env("PGDATA", self.point.join("data"));
         command.current_dir(&self.point).uid(NOBODY).gid(NOBODY);
         command
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        if let Err(error) = self.remove() {
-            eprintln!("bench: {} is not removed: {error:#}", self.point.display());
-        }
     }
 }
 
@@ -120,7 +57,7 @@ impl Database {
     ) -> anyhow::Result<Self> {
         eprintln!("creating a database on {name}");
         let programs = programs().context("PostgreSQL is not installed")?;
-        let mount = Mount::new(name, export, size, holder, folder)?;
+        let mount = Mount::new(name, export, (FileSystem::Ext4, size), holder, folder)?;
         let command = |program: &str| mount.command(programs.join(program));
         answer(command("initdb").arg("--no-sync"))?;
         let mut server = command("postgres");
@@ -168,13 +105,5 @@ mod tests {
         let log = "0 1 2500 0 1700000000 5\n1 1 40 0 1700000000 9\n";
         assert_eq!(latencies(log).unwrap(), [2500, 40].map(Duration::from_micros));
         assert!(latencies("0 1 failed 0 1700000000 5\n").is_err());
-    }
-
-    #[test]
-    fn only_exports_on_unix_sockets_get_a_database() {
-        let of = |uri| unix_export(uri, Path::new("/b"));
-        assert_eq!(of("nbd+unix:///v?socket=/run/s"), Some(("v".to_owned(), "/run/s".into())));
-        assert_eq!(of("nbd+unix:///?socket=/proc/self/cwd/s"), Some((String::new(), "/b/s".into())));
-        assert_eq!(of("nbd://127.0.0.1/v"), None);
     }
 }

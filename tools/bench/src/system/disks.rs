@@ -67,6 +67,18 @@ impl Disks {
         (1..=count).map(|number| self.create(&format!("{name}{number}"), bytes.max(1 << 30))).collect()
     }
 
+    /// What the kernel has written to all loop devices. `None` if there are none.
+    pub fn written_bytes(&self) -> anyhow::Result<Option<u64>> {
+        let of = |device: &PathBuf| {
+            let path = in_sysfs(device, "stat");
+            let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            let sectors = text.split_whitespace().nth(6).and_then(|field| field.parse::<u64>().ok());
+            Ok(512 * sectors.with_context(|| format!("{} has no count of written sectors", path.display()))?)
+        };
+        let sum: anyhow::Result<u64> = self.loop_devices.iter().map(of).sum();
+        Ok(Some(sum?).filter(|_| !self.loop_devices.is_empty()))
+    }
+
     fn attach(&mut self, file: &Path) -> anyhow::Result<PathBuf> {
         let direct = (self.medium == Medium::WriteThrough).then_some("--direct-io=on");
         let device =
@@ -87,8 +99,12 @@ fn fill(mut file: File, bytes: u64) -> anyhow::Result<()> {
     Ok(file.sync_all()?)
 }
 
+fn in_sysfs(device: &Path, file: &str) -> PathBuf {
+    Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join(file)
+}
+
 fn set_cache(device: &Path, mode: &str) -> anyhow::Result<()> {
-    let path = Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join("queue/write_cache");
+    let path = in_sysfs(device, "queue/write_cache");
     std::fs::write(&path, mode).with_context(|| format!("cannot write {}", path.display()))
 }
 

@@ -1,6 +1,6 @@
 //! One run of `fio`: its arguments and its results.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -47,7 +47,8 @@ pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<S
         format!("--rw={}", cell.pattern),
         format!("--bs={}", cell.bytes),
         format!("--iodepth={}", cell.depth),
-        format!("--size={size}"),
+        format!("--offset={}", cell.shift),
+        format!("--size={}", cell.span(size)),
         // From the moment a request is made, and not from when the kernel has taken it.
         "--lat_percentiles=1".to_owned(),
         "--clat_percentiles=0".to_owned(),
@@ -78,6 +79,24 @@ pub fn arguments(cell: &Cell, reach: &Reach, size: u64, extent: Extent) -> Vec<S
         Reach::Engine(options) => arguments.extend_from_slice(options),
     }
     arguments
+}
+
+/// The arguments for a cell that writes files into a directory, and removes them. Large files fill a third of the volume, and each is
+/// synced when it is closed. Small writes are appended to one file for that many seconds, and each is synced.
+pub fn file_arguments(cell: &Cell, directory: &Path, size: u64, seconds: u64) -> Vec<String> {
+    let common = "--output-format=json --rw=write --ioengine=psync --fallocate=none --create_on_open=1 --unlink=1 \
+                  --lat_percentiles=1 --clat_percentiles=0";
+    let own = if cell.is_large() {
+        let (files, bytes) = ((size / 3 / cell.bytes).max(1), cell.bytes);
+        let write_bytes = if bytes.is_multiple_of(1 << 20) { 1 << 20 } else { bytes };
+        format!(
+            "--nrfiles={files} --filesize={bytes} --bs={write_bytes} --openfiles=1 --file_service_type=sequential --fsync_on_close=1"
+        )
+    } else {
+        format!("--size={} --bs={} --sync=dsync --runtime={seconds}", size / 3, cell.bytes)
+    };
+    let named = [format!("--name={}", cell.name), format!("--directory={}", directory.display())];
+    named.into_iter().chain(common.split_whitespace().chain(own.split(' ')).map(str::to_owned)).collect()
 }
 
 /// What a run did.

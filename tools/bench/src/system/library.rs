@@ -78,8 +78,9 @@ async fn find(link: &SystemLink, name: &str) -> anyhow::Result<VolumeId> {
 
 /// Where one of a cell's senders reads or writes: at random, or its part of what all do one behind the other.
 pub(super) fn places(cell: &Cell, size: u64, extent: Extent, sender: u64) -> Box<dyn Iterator<Item = u64> + Send> {
-    let (bytes, count, depth) = (cell.stride, size / cell.stride, cell.depth as usize);
-    let in_order = (sender..count).step_by(depth).map(move |place| place * bytes);
+    let (bytes, count, depth) = (cell.stride, cell.span(size) / cell.stride, cell.depth as usize);
+    let shift = cell.shift;
+    let in_order = (sender..count).step_by(depth).map(move |place| shift + place * bytes);
     match extent {
         Extent::Once => Box::new(in_order),
         Extent::Requests(count, seed) => Box::new(
@@ -87,7 +88,7 @@ pub(super) fn places(cell: &Cell, size: u64, extent: Extent, sender: u64) -> Box
         ),
         Extent::Seconds(_, seed) if cell.is_random() => {
             let mut random = Random(random::mix(seed as u64) ^ sender);
-            Box::new(std::iter::repeat_with(move || random.below(count) * bytes))
+            Box::new(std::iter::repeat_with(move || shift + random.below(count) * bytes))
         }
         Extent::Seconds(..) => Box::new(in_order.cycle()),
     }

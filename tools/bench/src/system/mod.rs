@@ -15,7 +15,9 @@ mod interrupt;
 mod job;
 mod kernel;
 mod library;
+mod mount;
 mod nvme;
+mod ping_pong;
 mod processes;
 mod program;
 mod raw;
@@ -31,12 +33,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use daemon::printing::print;
+use sdc_filesystem::labels::FileSystem;
 
 use crate::Format;
 use cell::Cell;
 use database::Database;
 use disks::{Disks, Medium};
 use job::{Extent, Reach};
+use mount::Mount;
 use program::Program;
 use scenes::Scene;
 use scratch::Scratch;
@@ -92,6 +96,9 @@ pub struct Arguments {
     /// The setting data_threads of Ashlar's client daemon; its own default if not given.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=4))]
     data_threads: Option<u8>,
+    /// Ashlar's clients reach the servers by TCP, as those of other hosts do, and not by their unix sockets.
+    #[arg(long)]
+    tcp: bool,
     /// Also measure the same system through an NVMe/TCP target.
     #[arg(long)]
     nvme: bool,
@@ -114,13 +121,15 @@ fn size(text: &str) -> Result<u64, String> {
 
 /// `bench system`.
 pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
-    let (mut database_cells, cells): (Vec<Cell>, _) =
+    let (mut database_cells, cells): (Vec<Cell>, Vec<Cell>) =
         cell::chosen(&arguments.cell)?.into_iter().partition(Cell::is_database);
-    if let Some(reason) = why_no_database(arguments).filter(|_| !database_cells.is_empty() && arguments.scene.is_none())
-    {
-        anyhow::ensure!(!cells.is_empty(), "pgbench {reason}");
-        eprintln!("bench: pgbench is left out: it {reason}");
-        database_cells.clear();
+    let (mut file_cells, cells): (Vec<Cell>, Vec<Cell>) =
+        cells.into_iter().partition(|cell| cell.file_system().is_some());
+    if arguments.scene.is_none() {
+        let has_others = !cells.is_empty();
+        file_cells = runnable(file_cells, has_others, |cell| why_no_files(cell, arguments))?;
+        database_cells =
+            runnable(database_cells, has_others || !file_cells.is_empty(), |_| why_no_database(arguments))?;
     }
     let dev = ashlar::find_dev(arguments.dev.as_deref())?;
     if !Program::is_installed("fio")? {
@@ -159,20 +168,30 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<()> {
         size: arguments.size,
         seconds: arguments.seconds,
         rounds: arguments.rounds.into(),
+        ping_pong_us: ping_pong::median_us()?,
         cells: vec![],
         idle: vec![],
     };
     for cell in cells {
-        results.cells.push((cell, measure(&cell, arguments, &targets, scratch.path(), with_calls)?));
+        results.cells.push((cell, measure(&cell, arguments, &targets, (scratch.path(), &disks), with_calls)?));
     }
     if arguments.idle > 0 {
         eprintln!("idle");
         results.idle = idle::watch(&targets, arguments.idle)?;
     }
+    let (size, holder) = (arguments.size, dev.with_file_name("sdc-hold"));
+    for (cell, filesystem) in file_cells.into_iter().filter_map(|cell| Some((cell, cell.file_system()?))) {
+        let mounted = on_exports(&targets, scratch.path(), |name, export| {
+            Ok(Sender::Files(Box::new(Mount::new(name, export, (filesystem, size), &holder, scratch.path())?)))
+        })?;
+        results.cells.push((cell, measure(&cell, arguments, &mounted, (scratch.path(), &disks), false)?));
+    }
     if !database_cells.is_empty() {
-        let databases = start_databases(&targets, arguments.size, &dev.with_file_name("sdc-hold"), scratch.path())?;
+        let databases = on_exports(&targets, scratch.path(), |name, export| {
+            Ok(Sender::Database(Box::new(Database::start(name, export, size, &holder, scratch.path())?)))
+        })?;
         for cell in database_cells {
-            results.cells.push((cell, measure(&cell, arguments, &databases, scratch.path(), false)?));
+            results.cells.push((cell, measure(&cell, arguments, &databases, (scratch.path(), &disks), false)?));
         }
     }
     show(format, &results.text(), &results.json())
@@ -184,6 +203,30 @@ fn show(format: Format, table: &str, json: &serde_json::Value) -> anyhow::Result
         Format::Json => serde_json::to_string_pretty(json)?,
     };
     Ok(print(&format!("{text}\n"))?)
+}
+
+/// Leaves out the cells that cannot run here, and says why. That is an error if nothing else is to be measured.
+fn runnable(
+    cells: Vec<Cell>,
+    has_others: bool,
+    why_not: impl Fn(&Cell) -> Option<&'static str>,
+) -> anyhow::Result<Vec<Cell>> {
+    let has_others = has_others || cells.iter().any(|cell| why_not(cell).is_none());
+    for (name, reason) in cells.iter().filter_map(|cell| Some((cell.name, why_not(cell)?))) {
+        anyhow::ensure!(has_others, "{name} {reason}");
+        eprintln!("bench: {name} is left out: it {reason}");
+    }
+    Ok(cells.into_iter().filter(|cell| why_not(cell).is_none()).collect())
+}
+
+fn why_no_files(cell: &Cell, arguments: &Arguments) -> Option<&'static str> {
+    if !rustix::process::geteuid().is_root() {
+        Some("needs root, to mount a file system")
+    } else if cell.file_system() == Some(FileSystem::Xfs) && !Program::is_installed("mkfs.xfs").unwrap_or(false) {
+        Some("needs mkfs.xfs; Debian has it in package xfsprogs")
+    } else {
+        (arguments.size < 512 << 20).then_some("needs a --size of 512MiB or more")
+    }
 }
 
 fn why_no_database(arguments: &Arguments) -> Option<&'static str> {
@@ -216,8 +259,7 @@ fn start(
         targets.extend(served::qemu(scratch, disks, size)?);
     }
     let needs_ashlar = is_wanted("ashlar") || is_wanted("library") || arguments.nvme;
-    let own = needs_ashlar
-        .then(|| ashlar::start(dev.to_owned(), scratch, disks, size, arguments.data_threads, arguments.nvme));
+    let own = needs_ashlar.then(|| ashlar::start(dev.to_owned(), scratch, disks, arguments));
     for target in own.transpose()?.into_iter().flatten() {
         if is_wanted(&target.name) {
             targets.push(written(target, size, scratch)?);
@@ -231,17 +273,21 @@ fn start(
     Ok((targets, unmeasured))
 }
 
-/// A database on each target that serves NBD on a unix socket.
-fn start_databases(targets: &[Target], size: u64, holder: &Path, scratch: &Path) -> anyhow::Result<Vec<Target>> {
-    let mut databases = Vec::new();
+/// Each target that serves NBD on a unix socket, with a sender that works on its export.
+fn on_exports(
+    targets: &[Target],
+    scratch: &Path,
+    start: impl Fn(&str, (String, PathBuf)) -> anyhow::Result<Sender>,
+) -> anyhow::Result<Vec<Target>> {
+    let mut started = Vec::new();
     for target in targets {
         let Sender::Fio(Reach::Nbd(uri)) = &target.sender else { continue };
-        let Some(export) = database::unix_export(uri, scratch) else { continue };
-        let sender = Sender::Database(Box::new(Database::start(&target.name, export, size, holder, scratch)?));
-        let (name, about) = (target.name.clone(), target.about.clone());
-        databases.push(Target { name, about, sender, workers: Workers::Shared(target.processes()) });
+        let Some(export) = mount::unix_export(uri, scratch) else { continue };
+        let (name, about, sender) = (target.name.clone(), target.about.clone(), start(&target.name, export)?);
+        target.wait_until_idle()?;
+        started.push(Target { name, about, sender, workers: Workers::Shared(target.processes()) });
     }
-    Ok(databases)
+    Ok(started)
 }
 
 /// All turns of a cell.
@@ -249,7 +295,7 @@ fn measure(
     cell: &Cell,
     arguments: &Arguments,
     targets: &[Target],
-    scratch: &Path,
+    (scratch, disks): (&Path, &Disks),
     with_calls: bool,
 ) -> anyhow::Result<Vec<Row>> {
     let of = |target: &Target| Rounds { target: target.name.clone(), turns: vec![], calls: None };
@@ -260,7 +306,10 @@ fn measure(
             // Everybody comes first once, and behind everybody else.
             let at = (turn + round) % targets.len();
             let extent = Extent::Seconds(arguments.seconds, round + 1);
-            all[at].turns.push(targets[at].turn(cell, arguments.size, extent, scratch)?);
+            let before = disks.written_bytes()?;
+            let turn = targets[at].turn(cell, arguments.size, extent, scratch)?;
+            let on_devices = disks.written_bytes()?.zip(before).map(|(after, before)| after - before);
+            all[at].turns.push(turn.with_wear(on_devices));
         }
     }
     if with_calls {

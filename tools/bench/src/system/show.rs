@@ -18,6 +18,7 @@ pub struct Results {
     pub size: u64,
     pub seconds: u64,
     pub rounds: usize,
+    pub ping_pong_us: f64,
     pub cells: Vec<(Cell, Vec<Row>)>,
     pub idle: Vec<Idle>,
 }
@@ -30,8 +31,8 @@ pub fn table(head: &[String], rows: impl Iterator<Item = Vec<String>>) -> String
 }
 
 /// Columns of what requests cost; system calls come behind them.
-const HEAD: [&str; 8] =
-    ["cell", "target", "cpu us", "fio's cpu us", "switches", "written", "later cpu us", "later written"];
+const HEAD: [&str; 9] =
+    ["cell", "target", "cpu us", "fio's cpu us", "switches", "written", "later cpu us", "later written", "wear"];
 
 fn figure(value: Option<f64>, digits: usize) -> String {
     value.map_or("-".to_owned(), |value| format!("{value:.digits$}"))
@@ -52,6 +53,7 @@ impl Results {
     /// For people.
     pub fn text(&self) -> String {
         let about = self.targets.iter().map(|(name, about)| format!("{name}: {about}"));
+        let about = about.chain([format!("A TCP ping-pong between two processors takes {:.0} us.", self.ping_pong_us)]);
         let mut blocks = vec![about.collect::<Vec<_>>().join("\n")];
         if !self.cells.is_empty() {
             blocks.push(self.speed());
@@ -69,6 +71,7 @@ impl Results {
         let mut head = ["cell", "target", "rate", "lowest", "highest"].map(str::to_owned).to_vec();
         head.extend(there.iter().map(|measure| format!("to {measure}")));
         head.extend(["p50 us", "p99 us", "steal"].map(str::to_owned));
+        head.extend(there.iter().map(|measure| format!("p99 to {measure}")));
         let rows = self.rows().map(|(cell, row)| {
             let unit = if cell.is_large() { " MiB/s" } else { "/s" };
             let rate = row.rate;
@@ -77,6 +80,7 @@ impl Results {
             line.extend(there.iter().map(|measure| figure(row.ratios.get(*measure).copied(), 2)));
             line.extend([row.p50_us, row.p99_us].map(|us| format!("{us:.0}")));
             line.push(format!("{:.2}", row.steal));
+            line.extend(there.iter().map(|measure| figure(row.p99_ratios.get(*measure).copied(), 2)));
             line
         });
         table(&head, rows)
@@ -94,6 +98,7 @@ impl Results {
             line.push(figure(row.written, 2));
             line.push(figure(row.later.map(|later| later.cpu_us), 1));
             line.push(figure(row.later.map(|later| later.written), 2));
+            line.push(figure(row.wear, 2));
             line.extend(with_calls.then(|| row.calls.as_ref().map_or("-".to_owned(), |calls| parts(calls, ""))));
             line
         });
@@ -119,6 +124,7 @@ impl Results {
                 "ratio_to": row.ratios,
                 "p50_us": row.p50_us,
                 "p99_us": row.p99_us,
+                "p99_ratio_to": row.p99_ratios,
                 "steal_processors": row.steal,
                 "cpu_us_per_request": by_program(row, |share| share.cpu_us),
                 "fio_cpu_us_per_request": row.fio_cpu_us,
@@ -126,6 +132,7 @@ impl Results {
                 "device_bytes_per_byte": row.written,
                 "later_cpu_us_per_request": row.later.map(|later| later.cpu_us),
                 "later_device_bytes_per_byte": row.later.map(|later| later.written),
+                "wear_bytes_per_byte": row.wear,
                 "system_calls_per_request": row.calls,
             })
         });
@@ -137,6 +144,7 @@ impl Results {
             "size_bytes": self.size,
             "seconds": self.seconds,
             "rounds": self.rounds,
+            "ping_pong_us": self.ping_pong_us,
             "cells": cells.collect::<Vec<_>>(),
             "idle": idle.collect::<Vec<_>>(),
         })
@@ -157,6 +165,8 @@ mod tests {
             target: "ashlar".to_owned(),
             rate: Spread { median: 1000.4, low: 900.0, high: 1100.0 },
             ratios: BTreeMap::from([("raw".to_owned(), 0.5)]),
+            p99_ratios: BTreeMap::from([("raw".to_owned(), 3.0)]),
+            wear: Some(3.75),
             steal: 0.0,
             p50_us: 10.0,
             p99_us: 20.0,
@@ -169,7 +179,7 @@ mod tests {
         let idle = Idle { target: "ashlar".to_owned(), cpu_percent: named(0.4), switches: 12.0 };
         let targets = vec![("ashlar".to_owned(), "a system".to_owned())];
         let cells = vec![(chosen(&["4k-write-d1".to_owned()]).unwrap()[0], vec![row])];
-        Results { targets, size: 1 << 30, seconds: 5, rounds: 3, cells, idle: vec![idle] }
+        Results { targets, size: 1 << 30, seconds: 5, rounds: 3, ping_pong_us: 98.0, cells, idle: vec![idle] }
     }
 
     #[test]
@@ -178,6 +188,7 @@ mod tests {
         assert!(text.contains("to raw") && !text.contains("to qemu-nbd") && !text.contains("calls"), "{text}");
         assert!(text.contains("1000/s") && text.contains("5.0 (sdc 1.0, sds 4.0)"), "{text}");
         assert!(text.contains("2.50") && text.contains("7.0") && text.contains("1.25"), "{text}");
+        assert!(text.contains("p99 to raw") && text.contains("3.75") && text.contains("takes 98 us"), "{text}");
         assert!(text.contains("1.2 % (sdc 0.4, sds 0.8)"), "{text}");
         assert!(results(true).text().contains("3.0 (sdc 1.0, sds 2.0)"));
     }

@@ -23,6 +23,8 @@ pub struct Row {
     pub rate: Spread,
     /// Medians of the ratios of the rounds, to each target that is not Ashlar.
     pub ratios: BTreeMap<String, f64>,
+    /// The same for p99.
+    pub p99_ratios: BTreeMap<String, f64>,
     /// The most processors that the machine's host took away in a round.
     pub steal: f64,
     pub p50_us: f64,
@@ -31,6 +33,7 @@ pub struct Row {
     pub shares: BTreeMap<String, Share>,
     pub written: Option<f64>,
     pub later: Option<Later>,
+    pub wear: Option<f64>,
     /// System calls for each request, by program, if they were counted.
     pub calls: Option<BTreeMap<String, f64>>,
 }
@@ -50,10 +53,13 @@ pub fn rows(all: &[Rounds]) -> Vec<Row> {
 fn row(own: &Rounds, all: &[Rounds]) -> Row {
     let of = |figure: fn(&Turn) -> f64| median(own.turns.iter().map(figure));
     let rates = || own.turns.iter().map(|turn| turn.rate);
-    let ratio = |other: &Rounds| {
-        // Round by round: what disturbs the machine for a while disturbs both.
-        let pairs = own.turns.iter().zip(&other.turns);
-        (other.target.clone(), median(pairs.map(|(turn, other)| turn.rate / other.rate.max(1e-9))))
+    let ratios = |figure: fn(&Turn) -> f64| {
+        let ratio = |other: &Rounds| {
+            // Round by round: what disturbs the machine for a while disturbs both.
+            let pairs = own.turns.iter().zip(&other.turns);
+            (other.target.clone(), median(pairs.map(|(turn, other)| figure(turn) / figure(other).max(1e-9))))
+        };
+        all.iter().filter(|other| !OURS.contains(&other.target.as_str())).map(ratio).collect()
     };
     let programs: BTreeSet<&String> = own.turns.iter().flat_map(|turn| turn.shares.keys()).collect();
     let share = |program: &String| {
@@ -75,7 +81,8 @@ fn row(own: &Rounds, all: &[Rounds]) -> Row {
             low: rates().fold(f64::INFINITY, f64::min),
             high: rates().fold(0.0, f64::max),
         },
-        ratios: all.iter().filter(|other| !OURS.contains(&other.target.as_str())).map(ratio).collect(),
+        ratios: ratios(|turn| turn.rate),
+        p99_ratios: ratios(|turn| turn.p99_us),
         steal: own.turns.iter().map(|turn| turn.steal).fold(0.0, f64::max),
         p50_us: of(|turn| turn.p50_us),
         p99_us: of(|turn| turn.p99_us),
@@ -83,6 +90,7 @@ fn row(own: &Rounds, all: &[Rounds]) -> Row {
         shares: programs.into_iter().map(share).collect(),
         written: written.map(median),
         later,
+        wear: own.turns.iter().map(|turn| turn.wear).collect::<Option<Vec<f64>>>().map(median),
         calls: own.calls.clone(),
     }
 }
@@ -101,6 +109,8 @@ mod tests {
             shares: BTreeMap::from([("sds".to_owned(), Share { cpu_us: *rate, switches: 1.0 })]),
             written: Some(2.0),
             later: None,
+            data_bytes: 0,
+            wear: None,
         };
         Rounds { target: target.to_owned(), turns: rates.iter().map(turn).collect(), calls: None }
     }

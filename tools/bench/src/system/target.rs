@@ -11,9 +11,10 @@ use super::ashlar::System;
 use super::cell::{Cell, THROUGH, cell};
 use super::database::Database;
 use super::interrupt;
-use super::job::{Extent, Outcome, Reach, arguments, outcome};
+use super::job::{Extent, Outcome, Reach, arguments, file_arguments, outcome};
 use super::kernel::steal_seconds;
 use super::library::Library;
+use super::mount::Mount;
 use super::nvme::NvmeHost;
 use super::processes::{Process, UsageSnapshot, tree};
 use super::program::{Program, answer};
@@ -73,6 +74,8 @@ pub enum Sender {
     Nvme(NvmeHost),
     /// `pgbench`.
     Database(Box<Database>),
+    /// fio, through a file system.
+    Files(Box<Mount>),
 }
 
 /// Something that keeps a volume.
@@ -136,14 +139,15 @@ impl Target {
             // Time limit: a target slower than 2 MiB/s counts as broken.
             Extent::Once | Extent::Requests(..) => size >> 21,
         };
-        let reach = match &self.sender {
-            Sender::Fio(reach) => reach,
+        let arguments = match &self.sender {
+            Sender::Fio(reach) => arguments(cell, reach, size, extent),
+            Sender::Files(mount) => file_arguments(cell, &mount.point, size, seconds),
             Sender::Library(library) => return library.run(cell, size, extent).with_context(context),
             Sender::Nvme(host) => return host.run(cell, size, extent).with_context(context),
             Sender::Database(database) => return database.run(cell, seconds, folder).with_context(context),
         };
         let mut command = Command::new("fio");
-        command.args(arguments(cell, reach, size, extent)).current_dir(folder);
+        command.args(arguments).current_dir(folder);
         let fio = Program::start("fio", &mut command, folder)?;
         fio.succeed(Duration::from_secs(seconds + 60)).and_then(|text| outcome(&text, cell)).with_context(context)
     }

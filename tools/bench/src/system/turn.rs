@@ -42,6 +42,10 @@ pub struct Turn {
     pub written: Option<f64>,
     /// What came behind that; known where `written` is.
     pub later: Option<Later>,
+    /// Bytes of data that the requests have written.
+    pub data_bytes: u64,
+    /// Bytes for each of these that the devices themselves have counted, until the target was at rest.
+    pub wear: Option<f64>,
 }
 
 /// Bytes that all of them had written, if the kernel tells it of each.
@@ -60,7 +64,8 @@ impl Turn {
             share.cpu_us += used.cpu_ns as f64 / 1e3 / requests;
             share.switches += used.switches as f64 / requests;
         }
-        let bytes = (outcome.bytes * cell.write_percent() / 100) as f64;
+        let data_bytes = outcome.bytes * cell.write_percent() / 100;
+        let bytes = data_bytes as f64;
         let later_cpu_ns: u64 = later.iter().map(|(_, used)| used.cpu_ns).sum();
         let done = if cell.is_large() { outcome.bytes as f64 / f64::from(1 << 20) } else { requests };
         Self {
@@ -74,7 +79,15 @@ impl Turn {
             later: written(later)
                 .filter(|_| bytes > 0.0)
                 .map(|written| Later { cpu_us: later_cpu_ns as f64 / 1e3 / requests, written: written / bytes }),
+            data_bytes,
+            wear: None,
         }
+    }
+
+    /// The devices have counted so many written bytes for this turn.
+    pub fn with_wear(self, on_devices: Option<u64>) -> Self {
+        let wear = on_devices.filter(|_| self.data_bytes > 0).map(|bytes| bytes as f64 / self.data_bytes as f64);
+        Self { wear, ..self }
     }
 }
 
@@ -109,6 +122,7 @@ mod tests {
         assert_eq!(turn.shares["sdc"], Share { cpu_us: 1.0, switches: 3.0 });
         assert_eq!((turn.rate, turn.fio_cpu_us, turn.written), (5.0, 5.0, Some(3.0)));
         assert_eq!(turn.later, Some(Later { cpu_us: 0.5, written: 1.0 }));
+        assert_eq!(turn.with_wear(Some(184_320)).wear, Some(4.5));
     }
 
     #[test]
