@@ -153,14 +153,7 @@ fn make_arguments_for(spec: &Spec, size_bytes: u64) -> Vec<String> {
         FileSystem::Xfs if !is_given("-b") && !is_given("-s") => &["-s", "size=4096"],
         FileSystem::Ext4 | FileSystem::Xfs => &[],
     };
-    // XFS then begins large files at multiples of that, and the data servers write them once.
-    let is_aligned_by_user = ["su=", "sw=", "sunit=", "swidth=", "noalign", "agsize="]
-        .iter()
-        .any(|option| spec.make_arguments.iter().any(|word| word.contains(option)));
-    let is_aligned_here = spec.filesystem == FileSystem::Xfs && !is_aligned_by_user;
-    let stripes: &[&str] = if is_aligned_here { &["-d", "su=128k,sw=8"] } else { &[] };
-    let given: Vec<String> =
-        sizes.iter().chain(stripes).map(|word| (*word).to_owned()).chain(spec.make_arguments.clone()).collect();
+    let given: Vec<String> = sizes.iter().map(|word| (*word).to_owned()).chain(spec.make_arguments.clone()).collect();
     make_arguments(spec.filesystem, &given)
 }
 
@@ -377,12 +370,9 @@ mod tests {
         assert_eq!(made(FileSystem::Ext4, "", 8 << 20), "-q -F -b 4096 -E nodiscard");
         assert_eq!(made(FileSystem::Ext4, "", 7 << 20), "-q -F -E nodiscard");
         assert_eq!(made(FileSystem::Ext4, "-b1024", 1 << 30), "-q -F -b1024 -E nodiscard");
-        assert_eq!(made(FileSystem::Xfs, "", 1 << 30), "-q -f -K -s size=4096 -d su=128k,sw=8");
+        assert_eq!(made(FileSystem::Xfs, "", 1 << 30), "-q -f -K -s size=4096");
         for given in ["-s size=512", "-b size=1024", "-d sectsize=512"] {
-            assert_eq!(made(FileSystem::Xfs, given, 1 << 30), format!("-q -f -K -d su=128k,sw=8 {given}"));
-        }
-        for given in ["-d su=64k,sw=4", "-dsunit=8,swidth=8", "-d noalign", "-d agsize=100m"] {
-            assert_eq!(made(FileSystem::Xfs, given, 1 << 30), format!("-q -f -K -s size=4096 {given}"));
+            assert_eq!(made(FileSystem::Xfs, given, 1 << 30), format!("-q -f -K {given}"));
         }
     }
 }
