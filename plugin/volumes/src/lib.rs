@@ -14,6 +14,7 @@ pub mod core;
 pub mod host;
 pub mod reporter;
 pub mod scan;
+mod session_file;
 pub mod start;
 pub mod store;
 pub mod system;

@@ -18,6 +18,8 @@ use mdm_client::{ClientError, Connector, MdmClient, Members, SystemCache, pki};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
+use crate::session_file::SessionFile;
+
 /// How long one attempt to log in may take.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits for the data client to name the managers.
@@ -31,6 +33,8 @@ pub struct System {
     user: String,
     password_file: PathBuf,
     session: Mutex<Option<MdmClient>>,
+    /// Where the session is kept for later processes.
+    session_file: Option<SessionFile>,
     cache: SystemCache,
     /// Why no metadata manager can be asked at all; none once addresses are known.
     obstacle: watch::Sender<Option<String>>,
@@ -57,7 +61,24 @@ impl System {
         let obstacle = mdm.is_empty().then(|| "no address of a metadata manager is known yet".to_owned());
         let (obstacle, is_silent) = (watch::Sender::new(obstacle), AtomicBool::new(false));
         let (members, refusal) = (Members::new(mdm), watch::Sender::new(None));
-        Ok(Self { trust, members, user, password_file, session, cache, obstacle, is_silent, refusal })
+        Ok(Self {
+            trust,
+            members,
+            user,
+            password_file,
+            session,
+            session_file: None,
+            cache,
+            obstacle,
+            is_silent,
+            refusal,
+        })
+    }
+
+    /// For short-lived programs: keeps the session in this file, so that they do not each log in. Only for this
+    /// system and this user.
+    pub fn with_session_file(self, path: PathBuf) -> Self {
+        Self { session_file: Some(SessionFile::new(path)), ..self }
     }
 
     /// Sets the managers' addresses when none were configured.
@@ -120,7 +141,10 @@ impl System {
             return Err(CommandError::new(error.code, message, remedy).into());
         }
         match answer? {
-            Response::LoggedIn { token, .. } => Ok(MdmClient::start(connector, self.members.clone(), Some(token))),
+            Response::LoggedIn { token, .. } => {
+                self.session_file.iter().for_each(|file| file.save(&token));
+                Ok(MdmClient::start(connector, self.members.clone(), Some(token)))
+            }
             other => Err(ClientError::Unavailable(format!("unexpected answer to a login: {other:?}"))),
         }
     }
@@ -131,7 +155,10 @@ impl System {
         if let Some(client) = &*session {
             return Ok(client.clone());
         }
-        let client = self.login(timeout).await?;
+        let client = match self.session_file.as_ref().and_then(SessionFile::token) {
+            Some(token) => MdmClient::start(self.trust.borrow().1.clone(), self.members.clone(), Some(token)),
+            None => self.login(timeout).await?,
+        };
         *session = Some(client.clone());
         Ok(client)
     }
@@ -176,6 +203,7 @@ impl System {
         let is_over = |error: &ClientError| matches!(error, ClientError::Refused(refused) if refused.code == ErrorCode::InvalidSession);
         match first {
             Err(error) if is_over(&error) => {
+                self.session_file.iter().for_each(SessionFile::expire);
                 self.forget_session().await;
                 self.client(timeout).await?.request(request, timeout).await
             }
