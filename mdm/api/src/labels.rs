@@ -35,6 +35,9 @@ pub enum Values {
 /// What `scli volume import` has copied into the volume.
 pub const IMPORT_SOURCE_LABEL: &str = "import.source";
 
+/// The Proxmox guest that a disk belongs to, such as `VM 100 (web1)`.
+pub const GUEST_LABEL: &str = "pve.guest";
+
 /// What holds for a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

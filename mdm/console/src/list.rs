@@ -43,6 +43,7 @@ fn usual(noun: &str) -> Usual {
                 "used_percent",
                 "full_percent",
                 "containers",
+                "vm",
                 "storage_pool",
                 "claim",
                 "project",

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use mdm_api::command::SystemView;
 use mdm_api::ids::VolumeId;
 use mdm_api::job::{BACKUP_STORE_LABEL, BACKUP_UNFINISHED_LABEL};
+use mdm_api::labels::GUEST_LABEL;
 use mdm_api::model::{AccessMode, CSI_CLAIM_LABEL, KEY_LABEL, Limits, Mapping, Volume};
 use mdm_api::text::capitalized;
 use mdm_view::rows::{date, size};
@@ -58,6 +59,7 @@ pub fn sheet(seen: &Seen<'_>, volume: &Volume) -> Sheet {
                 }))
             }
             @if let Some(claim) = volume.labels.get(CSI_CLAIM_LABEL) { (fact("Claim", claim)) }
+            @if let Some(guest) = volume.labels.get(GUEST_LABEL) { (fact("VM", guest)) }
             @if let Some(key) = volume.labels.get(KEY_LABEL) { (fact("Encryption", format!("With the key {key}"))) }
             @if volume.snapshot_origin().is_none() {
                 (fact("Backup", html! {

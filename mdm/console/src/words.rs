@@ -72,6 +72,7 @@ pub fn field(key: &str) -> String {
         "requests" => "Requests/s",
         "used_percent" => "Full",
         "data_free_bytes" => "Free",
+        "vm" => "VM",
         "data_capacity_bytes" => "Space for data",
         "own_bytes" => "Own space",
         "frees_bytes" => "Removal frees",

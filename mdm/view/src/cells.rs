@@ -124,7 +124,8 @@ fn is_occasional(key: &str) -> bool {
             "engine",
         ]
         .contains(&key)
-        || ["policies", "temporary_for_job", "project", "replication", "kind", "chunk_table_percent"].contains(&key)
+        || ["policies", "temporary_for_job", "project", "replication", "kind", "vm", "chunk_table_percent"]
+            .contains(&key)
         || key.starts_with("filesystem_")
         || ["full_percent", "containers", "other_containers", "inodes", "used_inodes", "grows_to_bytes"].contains(&key)
 }

@@ -13,6 +13,7 @@ use mdm_api::health::Media;
 use mdm_api::ids::SdsId;
 use mdm_api::invite::TokenView;
 use mdm_api::io::{IoRate, RATE_S};
+use mdm_api::labels::GUEST_LABEL;
 use mdm_api::model::{
     AccessMode, CSI_CLAIM_LABEL, Device, DeviceState, MdmRole, SdcKind, Sds, StoragePool, User, Volume,
 };
@@ -516,6 +517,7 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.push(("policies", policies_of(view, volume).map(|own| json!(own.policy.name)).collect()));
         row.0.push(("temporary_for_job", json!(volume.job.map(|job| job.to_string()))));
         row.0.push(("project", json!(volume.project)));
+        row.0.push(("vm", json!(volume.labels.get(GUEST_LABEL))));
         row.0.push(("provisioning", json!(if volume.is_thick { "thick" } else { "thin" })));
         row.0.push(("replication", json!(group_of(view, volume).map(|own| &own.group.name))));
         row.0.extend(file_systems.fields(volume.id));

@@ -11,9 +11,12 @@ use mdm_api::assessment::{Assessment, CRITICAL_HOSTS_MAX, Impact};
 use mdm_api::command::{Severity, StoragePoolView, SystemView};
 use mdm_api::comparison::Comparison;
 use mdm_api::event::Event;
+use mdm_api::labels::GUEST_LABEL;
 use mdm_api::model::RebuildSpeed;
+use mdm_api::model::Volume;
 use mdm_api::placement::CHUNK_BYTES;
 use mdm_api::project::ProjectView;
+use mdm_api::text::printable;
 use mdm_api::text::{capitalized, sentence};
 
 use crate::remedy;
@@ -104,7 +107,7 @@ fn jobs(view: &SystemView) -> String {
 fn volumes(view: &SystemView, facts: &Assessment) -> String {
     let one = |(impact, before, after): (Impact, &str, &str)| {
         let volumes = view.volumes.iter().filter(|volume| facts.volumes.binary_search(&(volume.id, impact)).is_ok());
-        let names: Vec<&str> = volumes.map(|volume| volume.name.as_str()).collect();
+        let names: Vec<String> = volumes.map(with_guest).collect();
         let (shown, rest) = names.split_at(names.len().min(NAMED_MAX));
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         (!shown.is_empty()).then(|| format!("{before} {}{more} {after}.", shown.join(", ")))
@@ -120,6 +123,14 @@ fn volumes(view: &SystemView, facts: &Assessment) -> String {
         (Impact::ReadsFail, "Some blocks of", "cannot be read"),
     ];
     all.into_iter().filter_map(one).collect::<Vec<_>>().join(" ")
+}
+
+/// Such as `pve.vm-100-disk-0 of VM 100 (web1)`.
+fn with_guest(volume: &Volume) -> String {
+    match volume.labels.get(GUEST_LABEL) {
+        Some(guest) => format!("{} of {}", volume.name, printable(guest)),
+        None => volume.name.clone(),
+    }
 }
 
 fn copies(view: &SystemView, facts: &Assessment, events: &[Event]) -> String {

@@ -53,6 +53,7 @@ fn layout(command: &str) -> Option<Layout> {
             &[
                 "full_percent",
                 "containers",
+                "vm",
                 "project",
                 "replication",
                 "storage_pool",
@@ -109,7 +110,7 @@ fn layout(command: &str) -> Option<Layout> {
         "top" => of(
             &["name"],
             &["read_iops", "read_bytes_per_s", "write_iops", "write_bytes_per_s"],
-            &["containers", "full_percent", "write_latency_us", "read_latency_us", "p99_us", "p50_us"],
+            &["containers", "vm", "full_percent", "write_latency_us", "read_latency_us", "p99_us", "p50_us"],
         ),
         _ => None,
     }

@@ -8,6 +8,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use mdm_api::command::SystemView;
 use mdm_api::ids::{DeviceId, VolumeId};
 use mdm_api::io::{IoCount, IoRate, RATE_S, REPORT_MS, RecentDeviceIo, RecentIo};
+use mdm_api::labels::GUEST_LABEL;
 use mdm_view::file_systems::FileSystems;
 use mdm_view::rows::Row;
 use mdm_view::status::assessment;
@@ -109,7 +110,10 @@ fn all(view: &SystemView) -> [(&'static str, Vec<Row>); 4] {
         row
     };
     let file_systems = FileSystems::of(view);
+    let guests = view.volumes.iter().filter_map(|volume| Some((volume.id, volume.labels.get(GUEST_LABEL)?)));
+    let guests: BTreeMap<_, _> = guests.collect();
     let volume = |(id, mut row): (VolumeId, Row)| {
+        row.0.push(("vm", json!(guests.get(&id))));
         row.0.extend(
             file_systems.fields(id).into_iter().filter(|(key, _)| ["full_percent", "containers"].contains(key)),
         );
@@ -179,6 +183,23 @@ fn tables(view: &SystemView, lines: usize, format: Format) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_busy_disk_names_its_guest() {
+        let count = json!({ "n": 5, "b": 4096, "t": 250 });
+        let disk = json!({
+            "id": 7, "name": "pve.vm-100-disk-0", "pool": 1, "vtree": 1, "size_bytes": 1 << 20, "snap_seq": 1, "created_s": 1,
+            "removing": false, "labels": { GUEST_LABEL: "VM 100 (web1)" },
+        });
+        let view = json!({
+            "system": { "id": 1, "name": "dev" }, "revision": 1, "protection_domains": [], "fault_sets": [],
+            "storage_pools": [], "sds": [], "devices": [], "sdcs": [], "volumes": [disk], "mappings": [],
+            "cluster": { "system": 1, "name": "dev", "members": [], "leader": null, "answered_by": 3 },
+            "io": [{ "c": 2, "s": 5000, "i": { "v": 7, "r": count, "w": count } }],
+        });
+        let text = tables(&serde_json::from_value(view).unwrap(), 1, Format::Table);
+        assert!(text.contains("VM 100 (web1)"), "{text}");
+    }
 
     #[test]
     fn the_busiest_come_first_with_what_a_request_takes() {

@@ -208,3 +208,16 @@ fn missing_copies_are_progress_only_while_they_are_being_made() {
     view.storage_pools[0].rebuild_remaining_s = None;
     assert!(!crate::unfinished::is_progressing(&view));
 }
+
+#[test]
+fn an_affected_disk_is_named_with_its_guest() {
+    let mut view = view([1000, 0, 24], [true; 3], Vec::new());
+    let disk = json!({
+        "id": 7, "name": "pve.vm-100-disk-0", "pool": 4, "vtree": 1, "size_bytes": 1 << 20, "snap_seq": 1, "created_s": 1,
+        "removing": false, "labels": { GUEST_LABEL: "VM 100 (web1)" },
+    });
+    view.volumes.push(serde_json::from_value(disk).unwrap());
+    let mut facts = Assessment::default();
+    facts.volumes.push((view.volumes[0].id, Impact::Hangs));
+    assert_eq!(volumes(&view, &facts), "Parts of pve.vm-100-disk-0 of VM 100 (web1) cannot be read or written.");
+}
