@@ -57,6 +57,7 @@ pub const PLACES: &[Place] = &[
     place("sdc-client", "sdc/client", Kind::Pure(&["runtime"]), &["mdm-api", "mdm-net", "mdm-client", "sds-api"]),
     place("sdc-nvme", "sdc/nvme", Kind::Pure(&[]), &["mdm-api", "sdc-client"]),
     place("replicator-core", "sdc/replicator/core", Kind::Pure(&[]), &["mdm-api", "sds-api", "sdc-api", "sdc-client"]),
+    place("pve-core", "plugin/pve/core", Kind::Pure(&[]), &["mdm-api"]),
     // Compositions: what a daemon and the simulator both run.
     place("mdm-gateway", "mdm/gateway", Kind::Pure(&[]), &["mdm-api", "mdm-core"]),
     place("mdm-node", "mdm/node", Kind::Pure(&[]), &["mdm-api", "mdm-core", "mdm-raft"]),
@@ -151,6 +152,12 @@ pub const PLACES: &[Place] = &[
         Kind::Shell,
         &["mdm-api", "mdm-net", "mdm-client", "sdc-api", "sdc-client", "daemon", "plugin-volumes"],
     ),
+    place(
+        "pve",
+        "plugin/pve",
+        Kind::Shell,
+        &["mdm-api", "mdm-client", "sdc-api", "daemon", "plugin-volumes", "pve-core"],
+    ),
     place("kubernetes", "plugin/kubernetes", Kind::Shell, &["mdm-api", "mdm-net", "mdm-client", "mdm-view", "daemon"]),
     place(
         "scli",
@@ -197,7 +204,7 @@ pub const PLACES: &[Place] = &[
 pub const LEVELS: &[&[&str]] = &[&["mdm"], &["sds"], &["sdc"], &["plugin"], &["tools", "tests"]];
 
 /// Front ends and daemons, which no other crate of the product may use as a library, and others only if it is said above.
-const TOPS: &[&str] = &["mdm", "sds", "sdc", "sdt", "plugin", "csi", "kubernetes", "scli", "replicator"];
+const TOPS: &[&str] = &["mdm", "sds", "sdc", "sdt", "plugin", "csi", "kubernetes", "pve", "scli", "replicator"];
 
 /// Third-party crates whose types stop at these crates of ours.
 pub const BORDERS: &[(&str, &[&str])] = &[

@@ -1,0 +1,17 @@
+//! The goals, one for each call of Proxmox. Those without a state are functions of the facts.
+
+mod activation;
+mod boot;
+mod creation;
+mod queries;
+mod removal;
+mod renaming;
+mod snapshots;
+
+pub use activation::{Activate, Deactivate, resize};
+pub use boot::{await_system, disks_to_keep, leftovers};
+pub use creation::{Allocate, begin_import, clone, finish_import};
+pub use queries::{check_storage, list, path, size, status};
+pub use removal::{Sweep, free};
+pub use renaming::rename;
+pub use snapshots::{TakeSnapshot, check_rollback, delete_snapshot, rollback};

@@ -1,0 +1,45 @@
+//! Calls that change nothing. Their answers are lines of words.
+
+use mdm_api::model::Volume;
+
+use crate::facts::{Facts, Target, usable_bytes};
+use crate::names::{Name, Prefix, device_path};
+use crate::step::{Outcome, Step, done};
+
+/// The pool's total, free and used bytes, as data without its copies.
+pub fn status(facts: &Facts<'_>) -> Outcome {
+    let room = facts.pool()?.data_room();
+    Ok(Step::Done(format!("{} {} {}", room.capacity_bytes, room.free_bytes, room.used_bytes())))
+}
+
+/// Each disk's name, guest, size, used bytes and time of creation.
+pub fn list(facts: &Facts<'_>) -> Outcome {
+    let lines = Vec::from_iter(facts.disks().map(|(name, volume)| line(facts, &name, volume)));
+    Ok(Step::Done(lines.join("\n")))
+}
+
+/// One line of [`list`].
+pub fn size(facts: &Facts<'_>, name: &Name) -> Outcome {
+    Ok(Step::Done(line(facts, name, facts.disk(name)?)))
+}
+
+fn line(facts: &Facts<'_>, name: &Name, volume: &Volume) -> String {
+    format!("{name} {} {} {} {}", name.guest(), usable_bytes(volume), facts.used_bytes(volume), volume.created_s)
+}
+
+/// Where a volume's device is after its activation.
+pub fn path(facts: &Facts<'_>, target: &Target) -> Outcome {
+    Ok(Step::Done(device_path(&facts.get(target)?.name)))
+}
+
+/// Refuses a new storage that cannot work. `taken`: the prefixes of the cluster's other storages.
+pub fn check_storage(facts: &Facts<'_>, taken: &[Prefix]) -> Outcome {
+    let prefix = &facts.storage.prefix;
+    if taken.contains(prefix) {
+        return Err(format!(
+            "another storage has the prefix '{prefix}', and both would list the same disks: set --ashlar-prefix"
+        ));
+    }
+    facts.pool()?;
+    done()
+}

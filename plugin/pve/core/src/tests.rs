@@ -1,0 +1,173 @@
+//! The promises of this crate, for every state of a cluster. `tests/pve` has the calls on a real system.
+
+use std::collections::BTreeSet;
+
+use mdm_api::command::{AdminCommand, SystemView};
+use mdm_api::ids::{JobId, SdcId, VolumeId};
+use mdm_api::model::{Mapping, Volume};
+use serde_json::json;
+
+use crate::goals::{self, Activate, Allocate, Deactivate};
+use crate::{Cluster, Device, Facts, Goal, Name, Outcome, Prefix, Step, Storage, Target};
+
+const HERE: SdcId = SdcId(1);
+const THERE: SdcId = SdcId(2);
+const DISK: VolumeId = VolumeId(7);
+
+fn name(text: &str) -> Name {
+    text.parse().unwrap()
+}
+
+fn disk() -> Target {
+    Target::Disk(name("vm-100-disk-0"))
+}
+
+fn volume(id: u64, name: &str) -> Volume {
+    let volume = json!({
+        "id": id, "name": name, "pool": 4, "vtree": 1, "size_bytes": 1 << 20, "snap_seq": 1, "created_s": 1, "removing": false,
+        "labels": { "pve.guest": "VM 100" },
+    });
+    serde_json::from_value(volume).unwrap()
+}
+
+fn mapping(sdc: SdcId) -> Mapping {
+    let mapping = json!({
+        "volume": DISK, "sdc": sdc, "access": "ReadWrite", "limits": { "iops": 0, "bandwidth_bytes_per_s": 0 }, "mapped": 1,
+        "generation": 1, "opened_by": 1, "fence_revision": 1, "fenced": true, "revoked": false,
+    });
+    serde_json::from_value(mapping).unwrap()
+}
+
+/// The node `a`, with the guest 100. Its disk is mapped to the node `b`.
+struct World {
+    view: SystemView,
+    storage: Storage,
+    cluster: Cluster,
+    locked: BTreeSet<VolumeId>,
+}
+
+impl World {
+    fn new() -> Self {
+        let view = json!({
+            "system": { "id": 1, "name": "dev" }, "revision": 1, "protection_domains": [], "fault_sets": [], "storage_pools": [],
+            "sds": [], "devices": [], "sdcs": [], "volumes": [volume(DISK.0, "pve.vm-100-disk-0")], "mappings": [mapping(THERE)],
+            "cluster": { "system": 1, "name": "dev", "members": [], "leader": null, "answered_by": 3 },
+        });
+        let cluster = json!({
+            "node": "a", "has_quorum": true, "others": { "b": { "is_online": true }, "c": { "is_online": true } },
+            "guests": { "100": { "node": "a" } },
+        });
+        let mut cluster: Cluster = serde_json::from_value(cluster).unwrap();
+        cluster.others.get_mut("b").unwrap().sdc = Some(THERE);
+        let storage =
+            Storage { pool: "pool1".to_owned(), prefix: "pve".parse().unwrap(), key: None, keeps_attached: false };
+        Self { view: serde_json::from_value(view).unwrap(), storage, cluster, locked: [DISK].into() }
+    }
+
+    /// The goal's first step after its check of the host.
+    fn ask(&self, mut goal: impl Goal) -> Outcome {
+        let Self { view, storage, cluster, locked } = self;
+        let facts = Facts { view, storage, cluster, sdc: HERE, devices: &[], locked, now_s: 1 };
+        match goal.next(&facts)? {
+            Step::CheckHost => goal.next(&facts),
+            step => Ok(step),
+        }
+    }
+}
+
+fn summary(outcome: Outcome) -> &'static str {
+    match outcome {
+        Err(_) => "refuse",
+        Ok(Step::Change(AdminCommand::UnmapVolume { .. })) => "fence",
+        Ok(Step::Change(AdminCommand::MapVolume { .. })) => "map",
+        Ok(Step::LetGo { .. }) => "ask",
+        Ok(Step::Wait(_)) => "wait",
+        Ok(other) => panic!("{other:?}"),
+    }
+}
+
+fn free(facts: &Facts<'_>) -> Outcome {
+    goals::free(facts, &name("vm-100-disk-0"))
+}
+
+#[test]
+fn only_the_node_with_quorum_and_the_configuration_fences_and_only_an_offline_node() {
+    for holder in ["online", "offline", "outside"] {
+        for has_quorum in [true, false] {
+            for owner in ["a", "b", "c", "nowhere"] {
+                let mut world = World::new();
+                world.cluster.has_quorum = has_quorum;
+                let node = world.cluster.others.get_mut("b").unwrap();
+                (node.is_online, node.sdc) = (holder == "online", node.sdc.filter(|_| holder != "outside"));
+                owner.clone_into(&mut world.cluster.guests.get_mut(&100).unwrap().node);
+                world.cluster.guests.retain(|_, _| owner != "nowhere");
+                let expected = match (holder, has_quorum, owner) {
+                    ("online", ..) => ("map", "ask"),
+                    ("offline", true, "a") => ("fence", "fence"),
+                    ("offline", true, "c") => ("map", "refuse"),
+                    _ => ("refuse", "refuse"),
+                };
+                let found = (summary(world.ask(Activate::new(disk()))), summary(world.ask(free)));
+                assert_eq!(found, expected, "holder {holder}, quorum {has_quorum}, guest on {owner}");
+            }
+        }
+    }
+}
+
+#[test]
+fn nothing_is_attached_or_removed_before_a_fence_is_confirmed() {
+    let mut world = World::new();
+    world.view.mappings[0].revoked = true;
+    assert_eq!(summary(world.ask(free)), "wait");
+    world.view.mappings.push(mapping(HERE));
+    assert_eq!(summary(world.ask(Activate::new(disk()))), "wait");
+}
+
+#[test]
+fn a_mapping_of_this_node_changes_only_under_the_lock() {
+    let mut world = World::new();
+    world.view.mappings = vec![mapping(HERE)];
+    world.locked.clear();
+    for outcome in [world.ask(Activate::new(disk())), world.ask(Deactivate(disk())), world.ask(free)] {
+        assert_eq!(outcome, Ok(Step::Lock(DISK)));
+    }
+}
+
+#[test]
+fn without_managers_a_guest_starts_only_with_its_device_and_all_nodes() {
+    let World { storage, mut cluster, .. } = World::new();
+    let devices = [Device { volume: DISK, link: Some("pve.vm-100-disk-0".to_owned()), size_bytes: 1 << 20 }];
+    let starts =
+        |cluster: &Cluster, devices| Activate::new(disk()).without_managers(&storage, cluster, devices).is_some();
+    assert!(starts(&cluster, &devices) && !starts(&cluster, &[]));
+    cluster.others.get_mut("c").unwrap().is_online = false;
+    assert!(!starts(&cluster, &devices));
+}
+
+#[test]
+fn the_temporary_volume_of_a_job_is_no_disk_and_its_name_is_not_free() {
+    let mut world = World::new();
+    world.view.volumes[0].job = Some(JobId(3));
+    assert_eq!(world.ask(goals::list), Ok(Step::Done(String::new())));
+    assert_eq!(world.ask(free), Ok(Step::Done(String::new())));
+    let again = Allocate { guest: 100, name: Some(name("vm-100-disk-0")), size_bytes: 1 << 20 };
+    assert_eq!(summary(world.ask(again)), "refuse");
+}
+
+#[test]
+fn every_name_fits_and_is_found_again_only_with_its_prefix() {
+    let (prefix, other): (Prefix, Prefix) = ("abcdef".parse().unwrap(), "abcde".parse().unwrap());
+    for text in
+        ["vm-100-disk-0", "base-999999999-disk-1000", "vm-1-a@b", &format!("vm-999999999-state-{}", "n".repeat(40))]
+    {
+        let mut volume = volume(1, &prefix.volume(&name(text)));
+        assert_eq!(mdm_api::name::check(&volume.name), Ok(()));
+        volume.labels.extend(prefix.name_label(&name("vm-1-inherited-from-its-former-name")));
+        volume.labels.extend(prefix.name_label(&name(text)));
+        assert_eq!((prefix.name_of(&volume), other.name_of(&volume)), (Some(name(text)), None));
+    }
+    for text in ["", "vm-100", "vm-100-", "vm-0100-disk-0", "vm-+1-disk-0", "vm-1-a b", "vm-1-a/b", "subvol-1-disk-0"] {
+        assert!(text.parse::<Name>().is_err(), "{text}");
+    }
+    assert!(["", "a.b", "PVE", "abcdefg"].iter().all(|text| text.parse::<Prefix>().is_err()));
+}
