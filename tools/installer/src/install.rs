@@ -72,6 +72,7 @@ impl Host {
             (self.node.server.is_some(), "ashlar-sds"),
             (self.node.has_client(), "ashlar-sdc"),
             (self.node.is_docker, "ashlar-docker"),
+            (self.node.is_proxmox, "ashlar-pve"),
             (self.node.is_replicator, "ashlar-replicator"),
             (self.node.is_target, "ashlar-sdt"),
         ];
@@ -186,7 +187,8 @@ impl Install<'_> {
         self.join_replicators()?;
         self.join_docker_hosts()?;
         self.wait_complete()?;
-        self.apply_settings(&servers)
+        self.apply_settings(&servers)?;
+        self.join_proxmox()
     }
 
     fn put(&self, host: &Host, packages: &[&str]) -> anyhow::Result<()> {
@@ -222,6 +224,7 @@ impl Install<'_> {
             "ashlar-replicator",
             "ashlar-sdc",
             "ashlar-docker",
+            "ashlar-pve",
         ] {
             for host in self
                 .hosts

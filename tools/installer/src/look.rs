@@ -68,9 +68,10 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
             echo clock $(date +%s)
             echo processors $(nproc)
             ! command -v dockerd >/dev/null || echo engine $(dockerd --version)
+            command -v pvesm >/dev/null || echo no_proxmox
             [ ! -e /proc/net/if_inet6 ] || echo ipv6
             echo room $(df -Pk /var/lib | awk 'NR == 2 {{ print $4 }}')
-            for part in mdm sds sdc sdt scli docker replicator; do
+            for part in mdm sds sdc sdt scli docker replicator pve; do
                 package=ashlar-$part
                 version=$(case $format in rpm) {} ;; *) {} ;; esac) && echo package $package $version
             done
@@ -86,6 +87,14 @@ pub fn look(ssh: &Ssh, node: &Node, now_s: u64) -> anyhow::Result<Facts> {
         ),
     )?;
     Ok(facts(node, &said, now_s))
+}
+
+/// True if a disk could be formatted.
+pub fn is_blank(ssh: &Ssh, node: &Node, path: &str) -> anyhow::Result<bool> {
+    // A disk that cannot be read must not pass for one without data.
+    let script =
+        format!("member=\nhead -c 1 {path} >/dev/null 2>&1 || echo unreadable\n{}", check_disks(&[path.to_owned()]));
+    Ok(ssh.run(node, &script)?.trim().is_empty())
 }
 
 /// A script that says which disks are not blank. Both ends of a blank disk are zeros. It reads the shell variable `member`.
@@ -143,6 +152,9 @@ fn facts(node: &Node, said: &str, now_s: u64) -> Facts {
             "io_uring_disabled" if number > 0 && node.server.is_some() => facts.notes.push(format!(
                 "kernel.io_uring_disabled is {number}. A data server that may not use io_uring uses threads, which are slower"
             )),
+            "no_proxmox" if node.is_proxmox => {
+                facts.problems.push("it has no Proxmox VE: write no in the column Is Proxmox".to_owned());
+            }
             "trial" => facts.has_trial = true,
             "firewalld" => facts.has_firewalld = true,
             "ipv6" => facts.has_ipv6 = true,

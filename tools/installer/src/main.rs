@@ -11,6 +11,7 @@ mod look;
 mod packaging;
 mod parallel;
 mod plan;
+mod proxmox;
 mod replicators;
 mod repository;
 mod servers;
@@ -19,12 +20,13 @@ mod source;
 mod ssh;
 mod support;
 mod survey;
+mod table;
 mod targets;
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
@@ -32,6 +34,8 @@ use clap::{CommandFactory, Parser};
 use daemon::files::small_file;
 use disks::Disk;
 use install::{Host, Install};
+use plan::Node;
+use proxmox::cluster::{self, Cluster, Network};
 use source::Source;
 use ssh::Ssh;
 
@@ -40,9 +44,15 @@ use ssh::Ssh;
 #[command(name = "ashlar-install", version, max_term_width = 100)]
 struct Arguments {
     /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Is SDT, Is Docker,
-    /// Is Replicator, Protection Domain, Fault Set, Storage Pool.
-    #[arg(required_unless_present_any = ["browser", "man"])]
+    /// Is Proxmox, Is Replicator, Protection Domain, Fault Set, Storage Pool.
+    #[arg(required_unless_present_any = ["browser", "man", "proxmox"])]
     plan: Option<PathBuf>,
+    /// Install on the Proxmox VE cluster of this node, and add the storage. Without a table, propose one.
+    #[arg(long, conflicts_with = "browser")]
+    proxmox: bool,
+    /// Network of the storage, such as 10.0.1.0/24, for the nodes that --proxmox adds to its table.
+    #[arg(long, value_name = "CIDR", requires = "proxmox", conflicts_with = "plan")]
+    network: Option<Network>,
     #[command(flatten)]
     source: source::Options,
     /// Name of the system, if a new one is created.
@@ -110,15 +120,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let options = arguments.ssh_options.iter().map(|option| format!("--ssh-option={option}"));
         return browser::serve(address, given.chain(options).chain(arguments.settings.options()).collect());
     }
-    let path = arguments.plan.as_deref().context("specify the CSV file with the table of hosts")?;
-    let bytes = small_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let plan::Plan { nodes, unused, ignored } =
-        plan::read(&bytes).map_err(|wrong| anyhow::anyhow!("{}:\n  {}", path.display(), wrong.join("\n  ")))?;
-    if !unused.is_empty() {
-        println!("ignoring unknown columns (check their spelling): {}", unused.join(", "));
-    }
-    ignored.iter().for_each(|note| println!("{note}"));
-    let ssh = Ssh::new(arguments.ssh_options.clone())?;
+    let mut ssh = Ssh::new(arguments.ssh_options.clone())?;
+    let nodes = match &arguments.plan {
+        _ if arguments.proxmox => proxmox_table(arguments, &mut ssh)?,
+        Some(path) => read_table(path)?,
+        None => bail!("specify the CSV file with the table of hosts"),
+    };
     if arguments.logs.is_some() || arguments.uninstall {
         return support(arguments, &ssh, &survey::look_at(&ssh, nodes));
     }
@@ -140,9 +147,51 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         confirm(question)?;
     }
     install::fetch_packages(&mut source, &hosts).context("nothing was done")?;
+    if arguments.proxmox {
+        cluster::save(&Vec::from_iter(hosts.iter().map(|host| host.node.clone())))?;
+    }
     let install = arguments.install(&ssh, &hosts, &source);
     install.carry_out()?;
     say_completed(&install)
+}
+
+fn read_table(path: &Path) -> anyhow::Result<Vec<Node>> {
+    let bytes = small_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    parse_table(&bytes, &path.display().to_string())
+}
+
+fn parse_table(bytes: &[u8], title: &str) -> anyhow::Result<Vec<Node>> {
+    let plan::Plan { nodes, unused, ignored } =
+        plan::read(bytes).map_err(|wrong| anyhow::anyhow!("{title}:\n  {}", wrong.join("\n  ")))?;
+    if !unused.is_empty() {
+        println!("ignoring unknown columns (check their spelling): {}", unused.join(", "));
+    }
+    ignored.iter().for_each(|note| println!("{note}"));
+    Ok(nodes)
+}
+
+/// The table that is given. Otherwise that of the last run, with rows for the cluster's new nodes.
+fn proxmox_table(arguments: &Arguments, ssh: &mut Ssh) -> anyhow::Result<Vec<Node>> {
+    let (cluster, saved) = (Cluster::read()?, Path::new(cluster::TABLE));
+    let path = arguments.plan.as_deref().or(saved.exists().then_some(saved));
+    let mut nodes = path.map(read_table).transpose()?.unwrap_or_default();
+    let installs = arguments.logs.is_none() && !arguments.uninstall;
+    ensure!(installs || path.is_some(), "{} is missing: give the table of hosts", saved.display());
+    if installs && arguments.plan.is_none() {
+        let proposed = cluster.complete(ssh, nodes, arguments.network)?;
+        let table = table::write(&proposed)?;
+        path.iter().for_each(|path| println!("The table of the last run is in {}.", path.display()));
+        println!("{table}");
+        if path.is_none() {
+            cluster::check_proposal(&proposed)?;
+        }
+        nodes = parse_table(table.as_bytes(), "the table above")?;
+    }
+    if installs {
+        cluster::warn_of_corosync(&nodes, arguments.network)?;
+    }
+    cluster.share_keys(ssh, &nodes);
+    Ok(nodes)
 }
 
 /// Collects logs or uninstalls. Neither needs packages.
@@ -209,9 +258,13 @@ fn say_completed(install: &Install<'_>) -> anyhow::Result<()> {
     if install.hosts.iter().any(is_upgraded) {
         return Ok(());
     }
+    let next = match install.hosts.iter().any(|host| host.node.is_proxmox) {
+        true => "Proxmox VE now offers the storage for the disks of new guests.".to_owned(),
+        false => format!("scli volume add --name first --size 10GiB   on {address}"),
+    };
     println!(
         "  https://{host}/   in a browser: user admin\n  ssh -l '{user}' {address} {sudo}cat /etc/ashlar/admin-password   \
-         shows the password: save it, then delete the file\n  scli volume add --name first --size 10GiB   on {address}"
+         shows the password: save it, then delete the file\n  {next}"
     );
     Ok(())
 }

@@ -12,6 +12,10 @@ const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// What a name in the system may have.
 pub const NAME_BYTES_MAX: usize = 31;
 
+/// Where disks go if their row does not say.
+pub const DOMAIN_DEFAULT: &str = "domain1";
+pub const POOL_DEFAULT: &str = "pool1";
+
 /// The limits of a system: data server processes, the disks of each, and data clients.
 pub const SERVERS_MAX: usize = 1024;
 const DEVICES_MAX: usize = 64;
@@ -36,10 +40,11 @@ enum Column {
     Target,
     Docker,
     Replicator,
+    Proxmox,
 }
 
 /// What columns are called, without blanks, signs and capitals.
-const COLUMNS: [(&str, Column); 33] = [
+const COLUMNS: [(&str, Column); 35] = [
     ("ips", Column::Address),
     ("ip", Column::Address),
     ("address", Column::Address),
@@ -73,6 +78,8 @@ const COLUMNS: [(&str, Column); 33] = [
     ("isreplicator", Column::Replicator),
     ("replicator", Column::Replicator),
     ("issdr", Column::Replicator),
+    ("isproxmox", Column::Proxmox),
+    ("proxmox", Column::Proxmox),
 ];
 
 /// A member of the metadata manager.
@@ -123,6 +130,8 @@ pub struct Node {
     pub is_docker: bool,
     /// Whether it carries volumes to other systems.
     pub is_replicator: bool,
+    /// Whether it is a node of Proxmox VE, whose guests use volumes.
+    pub is_proxmox: bool,
 }
 
 impl Node {
@@ -141,9 +150,9 @@ impl Node {
         self.address.parse::<IpAddr>().is_err()
     }
 
-    /// True if it gets a data client. The Docker plugin needs one too.
+    /// True if it gets a data client. The plugins need one too.
     pub fn has_client(&self) -> bool {
-        self.is_client || self.is_docker
+        self.is_client || self.is_docker || self.is_proxmox
     }
 
     /// True if both get daemons of one kind, whose names must differ.
@@ -311,10 +320,6 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
     let is_plain = |text: &String| {
         text.chars().all(|c| c.is_ascii_alphanumeric() || "=+/._-".contains(c)) && !text.starts_with('-')
     };
-    // What udev leaves as it is, in names below /dev/disk.
-    let is_path = |path: &String| {
-        path.starts_with('/') && path.chars().all(|c| c.is_ascii_alphanumeric() || "=+/._-:@#".contains(c))
-    };
     let name = |wanted: Column, otherwise: &str| match text(wanted) {
         Some(name) if name.len() > NAME_BYTES_MAX || !is_plain(&name) => {
             Err(format!("'{name}' is not a valid name: use up to 31 letters, digits and = + / . _ -"))
@@ -358,9 +363,9 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
     }
     let fault_set = name(Column::FaultSet, "")?;
     let server = Server {
-        domain: name(Column::Domain, "domain1")?,
+        domain: name(Column::Domain, DOMAIN_DEFAULT)?,
         fault_set: (!fault_set.is_empty()).then_some(fault_set),
-        pool: name(Column::Pool, "pool1")?,
+        pool: name(Column::Pool, POOL_DEFAULT)?,
         devices,
         count,
     };
@@ -377,7 +382,13 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
         is_target: is_yes(&text(Column::Target).unwrap_or_default())?,
         is_docker: is_yes(&text(Column::Docker).unwrap_or_default())?,
         is_replicator: is_yes(&text(Column::Replicator).unwrap_or_default())?,
+        is_proxmox: is_yes(&text(Column::Proxmox).unwrap_or_default())?,
     })
+}
+
+/// True if a table can name this disk. The signs are those that udev leaves as they are, in names below /dev/disk.
+pub fn is_path(path: &str) -> bool {
+    path.starts_with('/') && path.chars().all(|c| c.is_ascii_alphanumeric() || "=+/._-:@#".contains(c))
 }
 
 fn is_yes(text: &str) -> Result<bool, String> {

@@ -1,5 +1,6 @@
 //! Runs the user's own ssh, with its agent, known hosts and jump hosts.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -16,18 +17,25 @@ pub const PASSWORD: &str = "ASHLAR_INSTALL_PASSWORD";
 /// Connections, one for each host.
 pub struct Ssh {
     options: Vec<String>,
+    /// Further options for single addresses.
+    own_options: BTreeMap<String, Vec<String>>,
     sockets: TempDir,
 }
 
 impl Ssh {
     /// `options`: more of them for each call of ssh.
     pub fn new(options: Vec<String>) -> anyhow::Result<Self> {
-        Ok(Self { options, sockets: crate::private_directory("ssh-")? })
+        Ok(Self { options, own_options: BTreeMap::new(), sockets: crate::private_directory("ssh-")? })
+    }
+
+    /// Sets options for one address. Those of the user come first, and so override them.
+    pub fn set_options(&mut self, address: &str, options: Vec<String>) {
+        self.own_options.insert(address.to_owned(), options);
     }
 
     fn command(&self, node: &Node, line: &str) -> anyhow::Result<Command> {
         let mut command = Command::new("ssh");
-        for option in &self.options {
+        for option in self.options.iter().chain(self.own_options.get(&node.address).into_iter().flatten()) {
             command.args(["-o", option]);
         }
         let path = format!("ControlPath={}/%C", self.sockets.path().display());

@@ -36,9 +36,10 @@ impl Install<'_> {
 
     /// Takes everything away from the hosts: clients first, whose volumes may be in use.
     pub fn uninstall(&self) -> anyhow::Result<()> {
+        self.leave_proxmox()?;
         let all: Vec<&Host> = self.hosts.iter().collect();
         for packages in [
-            "ashlar-dev ashlar-docker ashlar-shares ashlar-sdc ashlar-sdt ashlar-replicator",
+            "ashlar-dev ashlar-pve ashlar-docker ashlar-shares ashlar-sdc ashlar-sdt ashlar-replicator",
             "ashlar-sds",
             "ashlar-mdm ashlar-scli ashlar-inspect ashlar-doc",
         ] {

@@ -99,7 +99,9 @@ pub fn print(host: &Host) {
     if node.is_docker && facts.problems.is_empty() && !facts.has_engine {
         println!("        it has no Docker Engine yet; the plugin serves the one that you install");
     }
-    for (package, column) in [("ashlar-docker", "Is Docker"), ("ashlar-replicator", "Is Replicator")] {
+    for (package, column) in
+        [("ashlar-docker", "Is Docker"), ("ashlar-pve", "Is Proxmox"), ("ashlar-replicator", "Is Replicator")]
+    {
         let is_installed = facts.packages.get(package).is_some_and(|version| !version.is_empty());
         if is_installed && !host.packages().contains(&package) {
             println!("        its {package} is not upgraded: write yes in the column {column}");
