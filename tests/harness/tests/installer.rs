@@ -43,3 +43,9 @@ fn three_commands_give_a_container_a_volume_on_a_fresh_debian() {
     run("tests/installer/trial", &["trixie"]);
     run("tests/installer/trial", &["bookworm"]);
 }
+
+#[test]
+#[ignore = "long: three hosts and an upgrade"]
+fn a_proxmox_cluster_gets_its_storage_and_is_upgraded_under_writes() {
+    run("tests/installer/proxmox", &[]);
+}

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-const SLOW_PARTS: [&str; 9] =
-    ["all", "clients", "console", "csi", "docker", "guest", "installer", "kubernetes", "packages"];
+const SLOW_PARTS: [&str; 10] =
+    ["all", "clients", "console", "csi", "docker", "guest", "installer", "kubernetes", "packages", "pve"];
 
 #[track_caller]
 fn check(file: &str, chosen: &[&str], left_out: &[&str]) {
