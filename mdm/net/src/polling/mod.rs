@@ -17,7 +17,6 @@ use mdm_api::epoch::Nanos;
 use tokio::runtime::{Builder, Runtime};
 
 use self::policy::Policy;
-use self::quota::Quota;
 use crate::clock;
 
 thread_local! {
@@ -32,9 +31,9 @@ pub fn runtime(builder: &mut Builder, span_max: Duration) -> io::Result<Runtime>
     }
     // While a task is ready, the runtime looks at its sockets without sleeping. This one does nothing else.
     let idle_task = Arc::new(OnceLock::<Waker>::new());
-    let (waker, quota) = (Arc::clone(&idle_task), Quota::of_this_process());
+    let waker = Arc::clone(&idle_task);
     builder.on_thread_park(move || {
-        if let Some(waker) = waker.get().filter(|_| polls_again(span_max, &quota)) {
+        if let Some(waker) = waker.get().filter(|_| polls_again(span_max)) {
             std::thread::yield_now();
             waker.wake_by_ref();
         }
@@ -52,9 +51,9 @@ pub fn note_work(now: Nanos) {
     POLICY.with_borrow_mut(|policy| policy.iter_mut().for_each(|policy| policy.note_work(now)));
 }
 
-fn polls_again(span_max: Duration, quota: &Quota) -> bool {
+fn polls_again(span_max: Duration) -> bool {
     POLICY.with_borrow_mut(|policy| {
-        policy.get_or_insert_with(|| Policy::new(span_max)).polls_again(clock::now(), || quota.times_throttled())
+        policy.get_or_insert_with(|| Policy::new(span_max)).polls_again(clock::now(), quota::times_throttled)
     })
 }
 

@@ -1,34 +1,24 @@
 //! Tells whether a cgroup has taken CPU time away from this process.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// The files `cpu.stat` of the process's cgroup, and of those above it.
-#[derive(Debug)]
-pub(super) struct Quota(Vec<PathBuf>);
+/// The periods in which the process's cgroup, or one above it, has used up its quota. The process may have been moved since the last call.
+pub(super) fn times_throttled() -> u64 {
+    // Without this file, the kernel has no cgroups.
+    times_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
+}
 
-impl Quota {
-    pub(super) fn of_this_process() -> Self {
-        // Without this file, the kernel has no cgroups.
-        Self::of(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
-    }
-
-    fn of(root: &Path, groups: &str) -> Self {
-        let memberships = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        let has_quota = |controllers: &str| controllers.is_empty() || controllers.split(',').any(|name| name == "cpu");
-        let files = memberships.filter(|(controllers, _)| has_quota(controllers)).flat_map(|(controllers, path)| {
-            let groups = Path::new(path.trim_start_matches('/')).ancestors();
-            groups.map(move |group| root.join(controllers).join(group).join("cpu.stat"))
-        });
-        Self(files.collect())
-    }
-
-    /// The periods in which one of these cgroups has used up its quota. A group without the file has no quota.
-    pub(super) fn times_throttled(&self) -> u64 {
-        let count =
-            |text: String| text.lines().find_map(|line| line.strip_prefix("nr_throttled ")?.parse::<u64>().ok());
-        self.0.iter().filter_map(|path| count(fs::read_to_string(path).ok()?)).sum()
-    }
+/// A group without the file `cpu.stat` has no quota.
+fn times_in(root: &Path, groups: &str) -> u64 {
+    let memberships = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let has_quota = |controllers: &str| controllers.is_empty() || controllers.split(',').any(|name| name == "cpu");
+    let files = memberships.filter(|(controllers, _)| has_quota(controllers)).flat_map(|(controllers, path)| {
+        let groups = Path::new(path.trim_start_matches('/')).ancestors();
+        groups.map(move |group| root.join(controllers).join(group).join("cpu.stat"))
+    });
+    let count = |text: String| text.lines().find_map(|line| line.strip_prefix("nr_throttled ")?.parse::<u64>().ok());
+    files.filter_map(|path| count(fs::read_to_string(path).ok()?)).sum()
 }
 
 #[cfg(test)]
@@ -49,7 +39,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let times = |groups| Quota::of(root.path(), groups).times_throttled();
+        let times = |groups| times_in(root.path(), groups);
         assert_eq!(times("0::/pod/container\n"), 5);
         assert_eq!(times("0::/other\n"), 0);
         assert_eq!(times("5:cpuset:/pod\n4:cpu,cpuacct:/docker/hidden\n"), 7);
