@@ -34,14 +34,14 @@ pub(crate) fn wanted(facts: &Facts<'_>, name: &Name) -> BTreeMap<String, String>
     [Some(guest), storage, prefix.name_label(name)].into_iter().flatten().collect()
 }
 
-/// What to change so that a disk names its guest, and has no labels left from its origin or its former names. An
-/// operator may have removed [`STORAGE`] to exempt the disk from a policy, so that stays as it is.
+/// What to change so that a disk names its guest and its storage, and has no labels left from its origin or its former
+/// names. A disk that an operator has created, cloned or restored may lack both.
 pub(crate) fn corrections(facts: &Facts<'_>, volume: &Volume, name: &Name) -> Vec<(String, String)> {
-    let mut wanted = wanted(facts, name);
+    let wanted = wanted(facts, name);
     let is_stale = |key: &&String| *key == SNAPSHOT || *key == RENAMED || key.starts_with(NAME);
     let stale = volume.labels.keys().filter(is_stale).filter(|key| !wanted.contains_key(*key));
     let mut all = Vec::from_iter(stale.map(|key| (key.clone(), String::new())));
-    all.extend(wanted.remove_entry(GUEST_LABEL).filter(|(key, value)| volume.labels.get(key) != Some(value)));
+    all.extend(wanted.into_iter().filter(|(key, value)| volume.labels.get(key) != Some(value)));
     all
 }
 

@@ -24,11 +24,17 @@ impl FromStr for Name {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.len() > LABEL_VALUE_BYTES_MAX {
+            return Err(format!("a volume's name can have at most {LABEL_VALUE_BYTES_MAX} characters"));
+        }
+        if !text.is_ascii() {
+            return Err("a volume's name can have only ASCII characters".to_owned());
+        }
         let guest = || {
             let (id, rest) = text.strip_prefix("vm-").or(text.strip_prefix("base-"))?.split_once('-')?;
             let is_plain = !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
             let guest = id.parse::<u32>().ok().filter(|guest| guest.to_string() == id);
-            guest.filter(|_| is_plain && text.len() <= LABEL_VALUE_BYTES_MAX)
+            guest.filter(|_| is_plain)
         };
         let guest = guest().ok_or("a volume's name must be vm-ID-* or base-ID-*, without blanks and slashes")?;
         Ok(Self { text: text.to_owned(), guest })
@@ -66,6 +72,16 @@ impl Name {
         purpose == "cloudinit" || purpose.starts_with("state-") || purpose.starts_with("fleece-")
     }
 
+    /// Refuses a new name whose ending promises another format than raw.
+    pub(crate) fn check_raw(&self) -> Result<(), String> {
+        match self.text.rsplit_once('.') {
+            Some((_, format @ ("qcow2" | "vmdk"))) => {
+                Err(format!("the name '{self}' ends in .{format}, but all disks are raw: leave that ending out"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn purpose(&self) -> &str {
         self.text.splitn(3, '-').nth(2).unwrap_or_default()
     }
@@ -83,7 +99,7 @@ impl FromStr for Prefix {
         if is_plain && (1..=PREFIX_BYTES_MAX).contains(&text.len()) {
             Ok(Self(text.to_owned()))
         } else {
-            Err(format!("use 1 to {PREFIX_BYTES_MAX} small letters and digits"))
+            Err(format!("ashlar-prefix must have 1 to {PREFIX_BYTES_MAX} small letters and digits"))
         }
     }
 }

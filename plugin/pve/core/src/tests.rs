@@ -7,8 +7,8 @@ use mdm_api::ids::{JobId, SdcId, VolumeId};
 use mdm_api::model::{Mapping, Volume};
 use serde_json::json;
 
-use crate::goals::{self, Activate, Allocate, Deactivate};
-use crate::{Cluster, Device, Facts, Goal, Name, Outcome, Prefix, Step, Storage, Target};
+use crate::goals::{self, Activate, Allocate, Deactivate, Sweep};
+use crate::{Cluster, Device, Facts, Goal, Name, Outcome, Prefix, Step, Storage, Target, explain_busy_device};
 
 const HERE: SdcId = SdcId(1);
 const THERE: SdcId = SdcId(2);
@@ -25,7 +25,7 @@ fn disk() -> Target {
 fn volume(id: u64, name: &str) -> Volume {
     let volume = json!({
         "id": id, "name": name, "pool": 4, "vtree": 1, "size_bytes": 1 << 20, "snap_seq": 1, "created_s": 1, "removing": false,
-        "labels": { "pve.guest": "VM 100" },
+        "labels": { "pve.guest": "VM 100", "pve.storage": "pve" },
     });
     serde_json::from_value(volume).unwrap()
 }
@@ -170,4 +170,63 @@ fn every_name_fits_and_is_found_again_only_with_its_prefix() {
         assert!(text.parse::<Name>().is_err(), "{text}");
     }
     assert!(["", "a.b", "PVE", "abcdefg"].iter().all(|text| text.parse::<Prefix>().is_err()));
+}
+
+#[test]
+fn a_refused_name_is_refused_for_its_own_fault() {
+    assert!("vm-101-ü".parse::<Name>().unwrap_err().contains("only ASCII"));
+    assert!(format!("vm-101-{}", "a".repeat(300)).parse::<Name>().unwrap_err().contains("at most 255"));
+    let (world, qcow2) = (World::new(), name("vm-100-disk-1.qcow2"));
+    let renamed = world.ask(|facts: &Facts<'_>| goals::rename(facts, &name("vm-100-disk-0"), 100, Some(&qcow2)));
+    for outcome in [renamed, world.ask(Allocate { guest: 100, name: Some(qcow2), size_bytes: 1 << 20 })] {
+        assert!(outcome.unwrap_err().contains("all disks are raw"));
+    }
+}
+
+#[test]
+fn an_adopted_disk_gets_the_label_of_its_storage_at_its_start() {
+    let mut world = World::new();
+    world.view.volumes[0].labels.remove("pve.storage");
+    let label = crate::labels::set(&world.view.volumes[0], "pve.storage", "pve");
+    assert_eq!(world.ask(Activate::new(disk())), Ok(Step::Try(label)));
+}
+
+#[test]
+fn a_failed_activation_unmaps_only_a_volume_without_a_device() {
+    let mut world = World::new();
+    world.view.mappings = vec![mapping(HERE)];
+    let World { view, storage, cluster, locked } = &world;
+    let facts = Facts { view, storage, cluster, sdc: HERE, devices: &[], locked, now_s: 1 };
+    assert_eq!(goals::undo_activation(&facts, &disk()), Ok(crate::release::unmap(&view.volumes[0], HERE)));
+    let devices = &[Device { volume: DISK, link: None, size_bytes: 0 }];
+    assert_eq!(goals::undo_activation(&Facts { devices, ..facts }, &disk()), Ok(Step::Done(String::new())));
+}
+
+#[test]
+fn a_busy_device_without_a_user_is_explained_by_waiting_writes() {
+    let nobody = explain_busy_device("/dev/loop3 is in use by : stop them first: unmount it first");
+    assert!(nobody.starts_with("no process has /dev/loop3 open") && nobody.contains("full pool"), "{nobody}");
+    let guest = "/dev/loop3 is in use by process 7 (kvm): stop them first";
+    assert_eq!(explain_busy_device(&format!("{guest}: unmount it first")), guest);
+}
+
+#[test]
+fn one_call_removes_a_limited_number_of_snapshots_and_the_next_removes_the_rest() {
+    let mut world = World::new();
+    let snapshot = |id: u64| {
+        let mut snapshot = volume(id, &world.storage.prefix.snapshot(DISK, &id.to_string()));
+        snapshot.labels.insert("pve.snapshot".to_owned(), id.to_string());
+        let origin = json!({ "volume": DISK, "is_clone": false, "is_read_only": true, "taken": 1, "root": DISK });
+        snapshot.origin = serde_json::from_value(origin).unwrap();
+        snapshot
+    };
+    world.view.volumes = (100..).take(Sweep::SNAPSHOTS_MAX + 1).map(snapshot).collect();
+    let mut sweep = Sweep::default();
+    let mut next = |world: &World| world.ask(|facts: &Facts<'_>| sweep.next(facts)).unwrap();
+    for _ in 0..Sweep::SNAPSHOTS_MAX {
+        assert!(matches!(next(&world), Step::Try(AdminCommand::RemoveVolume { .. })));
+        world.view.volumes.remove(0);
+    }
+    assert_eq!([next(&world), next(&world)], [Step::Warn(Sweep::UNFINISHED.to_owned()), Step::Done(String::new())]);
+    assert!(matches!(world.ask(Sweep::default()), Ok(Step::Try(AdminCommand::RemoveVolume { .. }))));
 }

@@ -121,6 +121,12 @@ fn await_device(volume: &Volume, device: &Device) -> Option<Step> {
     }
 }
 
+/// Unmaps a volume that this node could not attach. A volume with a device stays: a guest may be using it.
+pub fn undo_activation(facts: &Facts<'_>, target: &Target) -> Outcome {
+    let unused = facts.find(target).filter(|volume| facts.device(volume.id).is_none());
+    unused.and_then(|volume| release::here(facts, volume)).map_or_else(done, Ok)
+}
+
 /// Takes a volume from this node. A missing volume is success.
 pub struct Deactivate(pub Target);
 

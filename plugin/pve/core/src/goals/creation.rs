@@ -45,6 +45,7 @@ fn is_blank(facts: &Facts<'_>, volume: &Volume) -> bool {
 }
 
 fn add(facts: &Facts<'_>, name: &Name, size_bytes: u64, state: &str) -> Outcome {
+    name.check_raw()?;
     let mut labels = labels::wanted(facts, name);
     labels.insert(STATE.to_owned(), state.to_owned());
     labels.extend(facts.storage.key.clone().map(|key| (KEY_LABEL.to_owned(), key)));

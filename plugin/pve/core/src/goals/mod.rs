@@ -8,7 +8,7 @@ mod removal;
 mod renaming;
 mod snapshots;
 
-pub use activation::{Activate, Deactivate, resize};
+pub use activation::{Activate, Deactivate, resize, undo_activation};
 pub use boot::{await_system, disks_to_keep, leftovers};
 pub use creation::{Allocate, begin_import, clone, finish_import};
 pub use queries::{check_storage, list, path, size, status};

@@ -34,6 +34,15 @@ pub fn free(facts: &Facts<'_>, name: &Name) -> Outcome {
 #[derive(Default)]
 pub struct Sweep {
     tried: BTreeSet<VolumeId>,
+    has_warned: bool,
+}
+
+impl Sweep {
+    /// All nodes wait for Proxmox's storage lock meanwhile. Later removals take the rest.
+    pub(crate) const SNAPSHOTS_MAX: usize = 200;
+    /// The warning if snapshots are left.
+    pub const UNFINISHED: &str =
+        "some snapshots of removed disks stay until the next `pvesm free`, which may name the same disk";
 }
 
 impl Goal for Sweep {
@@ -44,9 +53,13 @@ impl Goal for Sweep {
                 && facts.mappings(snapshot.id).next().is_none()
                 && facts.check(snapshot, Use::Remove).is_ok()
         };
-        match facts.volumes().filter(is_due).find(|snapshot| self.tried.insert(snapshot.id)) {
-            Some(snapshot) => Ok(Step::Try(remove_snapshot(snapshot))),
-            None => done(),
+        match facts.volumes().filter(is_due).find(|snapshot| !self.tried.contains(&snapshot.id)) {
+            Some(snapshot) if self.tried.len() < Self::SNAPSHOTS_MAX => {
+                self.tried.insert(snapshot.id);
+                Ok(Step::Try(remove_snapshot(snapshot)))
+            }
+            Some(_) if !std::mem::replace(&mut self.has_warned, true) => Ok(Step::Warn(Self::UNFINISHED.to_owned())),
+            _ => done(),
         }
     }
 }

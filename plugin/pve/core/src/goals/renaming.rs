@@ -27,6 +27,9 @@ pub fn rename(facts: &Facts<'_>, source: &Name, guest: u32, wanted: Option<&Name
         return Err(format!("volume '{source}' belongs to a template, and keeps its name"));
     }
     let name = wanted.cloned().unwrap_or_else(|| facts.free_name(guest));
+    if !name.is_template() {
+        name.check_raw()?;
+    }
     if facts.is_taken(&name) {
         return Err(format!("volume '{name}' already exists"));
     }
