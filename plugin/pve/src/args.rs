@@ -21,6 +21,9 @@ pub struct Options {
     /// Name of the storage; its password is in /etc/pve/priv/storage/STORAGE.pw
     #[arg(long, default_value = "ashlar", value_parser = storage_id)]
     pub storage: String,
+    /// File with a password to try instead of the storage's
+    #[arg(long, hide = true)]
+    pub password_file: Option<PathBuf>,
     /// User that logs in to the metadata managers
     #[arg(long, default_value = "pve", value_parser = object_name)]
     pub user: String,
@@ -111,9 +114,31 @@ pub enum Call {
     Boot,
 }
 
+/// How long a call may take, and how much of that it may spend on one obstacle.
+#[derive(Clone, Copy)]
+pub struct TimeLimits {
+    /// Without the copying of an export or import.
+    pub total: Duration,
+    /// For this node's data client, which may be restarting.
+    pub client: Option<Duration>,
+    /// For managers that do not respond, or that say that the volume is busy.
+    pub managers: Option<Duration>,
+}
+
 impl Call {
-    /// How long it may take, without the copying of an export or import.
-    pub fn time_limit(&self) -> Duration {
+    pub fn time_limits(&self) -> TimeLimits {
+        let (client_s, managers_s) = match self {
+            // A node that boots must wait, and a long copy is worth waiting for.
+            Self::AwaitSystem | Self::Boot | Self::Export { .. } | Self::Import { .. } => (None, None),
+            Self::Activate { .. } => (Some(10), Some(10)),
+            // This call or its caller may hold Proxmox's storage lock, for which all nodes wait.
+            _ => (Some(3), None),
+        };
+        let (client, managers) = (client_s.map(Duration::from_secs), managers_s.map(Duration::from_secs));
+        TimeLimits { total: self.total_time(), client, managers }
+    }
+
+    fn total_time(&self) -> Duration {
         Duration::from_millis(match self {
             // Proxmox asks every storage in turn, every 10 s.
             Self::Status => 1800,

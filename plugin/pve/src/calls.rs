@@ -9,7 +9,7 @@ use pve_core::goals::{self, Activate, Allocate, Deactivate, Sweep, TakeSnapshot}
 use pve_core::{Facts, Name, Target, device_path};
 
 use crate::args::{Call, Options};
-use crate::runner::{Runner, StaysAttached};
+use crate::runner::{NotAttached, Runner, StaysAttached};
 use crate::{stream, warn};
 
 /// A container's backup unmounts its snapshot lazily, so the device closes a little later.
@@ -24,7 +24,7 @@ pub async fn answer(options: Options, call: Call) -> anyhow::Result<String> {
     }
     // The password of a new storage must be tried, whatever session this node has.
     let keeps_session = !matches!(call, Call::Check { .. });
-    let mut runner = Runner::start(options, call.time_limit(), keeps_session).await?;
+    let mut runner = Runner::start(options, call.time_limits(), keeps_session).await?;
     let runner = &mut runner;
     match call {
         Call::LetGo { volume } => runner.reach(Deactivate(Target::Volume(volume))).await,
@@ -43,7 +43,7 @@ pub async fn answer(options: Options, call: Call) -> anyhow::Result<String> {
             let name = runner.reach(Allocate { guest, name, size_bytes }).await?;
             keep_attached(runner, name).await
         }
-        Call::Activate { name, snapshot } => runner.reach(Activate::new(Target::new(name, snapshot))).await,
+        Call::Activate { name, snapshot } => activate(runner, Target::new(name, snapshot)).await,
         Call::Deactivate { name, snapshot } => deactivate(runner, Target::new(name, snapshot)).await,
         Call::Resize { name, size_bytes } => {
             runner.reach(|facts: &Facts<'_>| goals::resize(facts, &name, size_bytes)).await
@@ -70,7 +70,7 @@ pub async fn answer(options: Options, call: Call) -> anyhow::Result<String> {
         Call::Free { name } => {
             runner.reach(|facts: &Facts<'_>| goals::free(facts, &name)).await?;
             if let Err(error) = runner.reach(Sweep::default()).await {
-                warn(&format!("snapshots of removed disks stay until the next removal: {error:#}"));
+                warn(&format!("{}: {error:#}", Sweep::UNFINISHED));
             }
             Ok(String::new())
         }
@@ -89,7 +89,7 @@ fn parse(name: &str) -> anyhow::Result<Name> {
 async fn keep_attached(runner: &mut Runner, name: String) -> anyhow::Result<String> {
     let disk = parse(&name)?;
     if runner.storage().keeps(&disk)
-        && let Err(error) = runner.reach(Activate::new(Target::Disk(disk))).await
+        && let Err(error) = activate(runner, Target::Disk(disk)).await
     {
         warn(&format!("cannot keep volume '{name}' attached: {error:#}"));
     }
@@ -99,6 +99,17 @@ async fn keep_attached(runner: &mut Runner, name: String) -> anyhow::Result<Stri
 async fn rename(runner: &mut Runner, name: &Name, guest: u32, target: Option<&Name>) -> anyhow::Result<String> {
     let name = runner.reach(|facts: &Facts<'_>| goals::rename(facts, name, guest, target)).await?;
     keep_attached(runner, name).await
+}
+
+/// Proxmox does not deactivate a volume whose activation has failed, so its mapping is removed here.
+async fn activate(runner: &mut Runner, target: Target) -> anyhow::Result<String> {
+    let path = runner.reach(Activate::new(target.clone())).await;
+    if path.as_ref().is_err_and(anyhow::Error::is::<NotAttached>)
+        && let Err(error) = runner.reach(|facts: &Facts<'_>| goals::undo_activation(facts, &target)).await
+    {
+        warn(&format!("{target} stays mapped to this node: {error:#}"));
+    }
+    path
 }
 
 /// A device that is in use stays.
@@ -113,7 +124,7 @@ async fn deactivate(runner: &mut Runner, target: Target) -> anyhow::Result<Strin
 }
 
 async fn export(runner: &mut Runner, target: Target) -> anyhow::Result<String> {
-    let path = runner.reach(Activate::new(target.clone())).await?;
+    let path = activate(runner, target.clone()).await?;
     // Rust's own standard output looks for line ends in the data.
     let mut output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let copied = stream::export(path.as_ref(), &mut output).with_context(|| format!("cannot export {target}"));
@@ -155,7 +166,7 @@ async fn boot(runner: &mut Runner) -> anyhow::Result<String> {
     }
     for volume in kept.lines() {
         runner.allow(STEP_TIME);
-        if let Err(error) = runner.reach(Activate::new(Target::Volume(volume.to_owned()))).await {
+        if let Err(error) = activate(runner, Target::Volume(volume.to_owned())).await {
             warn(&format!("cannot keep volume '{volume}' attached: {error:#}"));
         }
     }

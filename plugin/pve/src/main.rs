@@ -17,15 +17,29 @@ mod nodes;
 mod runner;
 mod stream;
 
+use std::error::Error;
 use std::process::ExitCode;
 
+use clap::error::ContextKind;
 use clap::{CommandFactory, Parser};
 use daemon::printing::{print, printable};
 
 use args::{Arguments, Command};
 
+/// The exit code of the argument parser.
+const USAGE_ERROR: u8 = 2;
+
 fn main() -> ExitCode {
-    match run(Arguments::parse()) {
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            // Proxmox's users have not typed this command line, so its flags and its help mean nothing to them.
+            let (Some(value), Some(why)) = (error.get(ContextKind::InvalidValue), error.source()) else { error.exit() };
+            warn(&format!("'{value}' is not valid: {why}"));
+            return ExitCode::from(USAGE_ERROR);
+        }
+    };
+    match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             warn(&format!("{error:#}"));

@@ -12,11 +12,11 @@ use mdm_api::ids::{SystemId, VolumeId};
 use mdm_client::ClientError;
 use plugin_volumes::host::Host;
 use plugin_volumes::system::{System, left};
-use pve_core::{Cluster, Facts, Goal, Step, Storage};
+use pve_core::{Cluster, Facts, Goal, Step, Storage, explain_busy_device};
 use sdc_api::{LocalStatus, LocalSystem};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::args::Options;
+use crate::args::{Options, TimeLimits};
 use crate::client::{self, Client};
 use crate::lock::Lock;
 use crate::{lvm, nodes, warn};
@@ -42,12 +42,26 @@ impl fmt::Display for StaysAttached {
 
 impl std::error::Error for StaysAttached {}
 
+/// The data client has refused to attach a volume, for example because it lacks the key.
+#[derive(Debug)]
+pub struct NotAttached(String);
+
+impl fmt::Display for NotAttached {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for NotAttached {}
+
 /// What came of a step.
 enum Progress {
     Reached(String),
     Made,
     /// Try again after a pause. The text is the error if the time runs out.
     Stalled(String),
+    /// The same, because the managers do not respond or say that the volume is busy.
+    HeldUp(String),
 }
 
 /// What is remembered while one goal is pursued.
@@ -70,20 +84,21 @@ pub struct Runner {
     system: System,
     /// The data client's membership, at the start of the call.
     member: LocalSystem,
+    limits: TimeLimits,
     until: Instant,
     close_timeout: Duration,
 }
 
 impl Runner {
-    pub async fn start(options: Options, time_limit: Duration, keeps_session: bool) -> anyhow::Result<Self> {
-        let until = Instant::now() + time_limit;
-        let Options { storage: storage_id, user, pool, prefix, key, keep_attached, cluster } = options;
+    pub async fn start(options: Options, limits: TimeLimits, keeps_session: bool) -> anyhow::Result<Self> {
+        let until = Instant::now() + limits.total;
+        let Options { storage: storage_id, password_file, user, pool, prefix, key, keep_attached, cluster } = options;
         let client = Client::find()?;
         // It mounts nothing.
         let host = Host::new(client.control_socket.clone(), PathBuf::new());
-        let member = local_status(&host, until).await?.systems.into_iter().next();
+        let member = local_status(&host, until, limits.client).await?.systems.into_iter().next();
         let member = member.context("the data client of this node has not joined a system: run `sdc join`")?;
-        let password = PathBuf::from(format!("/etc/pve/priv/storage/{storage_id}.pw"));
+        let password = password_file.unwrap_or_else(|| format!("/etc/pve/priv/storage/{storage_id}.pw").into());
         ensure!(password.exists(), "{} is missing: run `pvesm set {storage_id} --password`", password.display());
         daemon::files::make_private(RUN_DIRECTORY.as_ref())
             .with_context(|| format!("cannot create {RUN_DIRECTORY}"))?;
@@ -93,7 +108,18 @@ impl Runner {
             system = system.with_session_file(Path::new(RUN_DIRECTORY).join(name));
         }
         let storage = Storage { pool, prefix, key, keeps_attached: keep_attached };
-        Ok(Self { storage_id, user, storage, cluster, host, system, member, until, close_timeout: CLOSE_TIMEOUT })
+        Ok(Self {
+            storage_id,
+            user,
+            storage,
+            cluster,
+            host,
+            system,
+            member,
+            limits,
+            until,
+            close_timeout: CLOSE_TIMEOUT,
+        })
     }
 
     pub fn storage(&self) -> &Storage {
@@ -117,13 +143,19 @@ impl Runner {
     /// The goal's answer.
     pub async fn reach(&mut self, mut goal: impl Goal) -> anyhow::Result<String> {
         let (mut attempt, mut pause) = (Attempt::default(), PAUSES.0);
+        let mut held_up_since = None;
         loop {
-            match self.advance(&mut goal, &mut attempt).await? {
+            let begun = Instant::now();
+            let progress = self.advance(&mut goal, &mut attempt).await?;
+            held_up_since = matches!(progress, Progress::HeldUp(_)).then(|| held_up_since.unwrap_or(begun));
+            match progress {
                 Progress::Reached(answer) => return Ok(answer),
                 Progress::Made => ensure!(!left(self.until).is_zero(), "the call has timed out: try again"),
-                Progress::Stalled(why) => {
+                Progress::Stalled(why) | Progress::HeldUp(why) => {
+                    let limit = held_up_since.zip(self.limits.managers).map(|(since, time)| since + time);
+                    let until = limit.map_or(self.until, |limit| limit.min(self.until));
                     // A last attempt without time would hide the reason.
-                    ensure!(left(self.until) > pause + PAUSES.1, why);
+                    ensure!(left(until) > pause + PAUSES.1, why);
                     sleep(pause).await;
                     pause = (2 * pause).min(PAUSES.1);
                 }
@@ -132,14 +164,14 @@ impl Runner {
     }
 
     async fn advance(&mut self, goal: &mut impl Goal, attempt: &mut Attempt) -> anyhow::Result<Progress> {
-        let local = local_status(&self.host, self.until).await?;
+        let local = local_status(&self.host, self.until, self.limits.client).await?;
         let devices = client::devices(&local, self.member.system)?;
         let view = match self.system.view(VIEW_TIMEOUT.min(left(self.until))).await {
             Ok(view) => view,
             Err(ClientError::Refused(error)) if !is_passing(&error) => bail!(error),
             Err(error) => {
                 let answer = goal.without_managers(&self.storage, &self.cluster, &devices);
-                let Some(answer) = answer else { return Ok(Progress::Stalled(explain(error))) };
+                let Some(answer) = answer else { return Ok(Progress::HeldUp(explain(error))) };
                 warn("no metadata manager responds, so the devices of this node stay as they are");
                 return Ok(Progress::Reached(answer));
             }
@@ -190,7 +222,7 @@ impl Runner {
                 match timeout_at(self.until, self.host.attach(volume, view.revision.0)).await {
                     Ok(Ok(_)) => {}
                     // The data client has tried for a long time already, or knows that it is of no use.
-                    Ok(Err(failure)) if self.host.status().await.is_ok() => bail!(failed(&failure.text)),
+                    Ok(Err(failure)) if self.host.status().await.is_ok() => bail!(NotAttached(failed(&failure.text))),
                     Ok(Err(failure)) => return Ok(Progress::Stalled(failed(&failure.text))),
                     Err(_) => bail!(failed("timed out; see `scli status` and the data client's log")),
                 }
@@ -213,14 +245,19 @@ impl Runner {
     ) -> anyhow::Result<Progress> {
         if let Some((_, error)) = attempt.refused.take().filter(|(refused, _)| *refused == command) {
             if error.code == ErrorCode::VolumeNameInUse {
-                bail!("{}; if another cluster uses this system, each needs its own ashlar-prefix", error.message);
+                bail!(
+                    "the volume's name is already in use, probably outside the project of user '{}': see \
+                     `scli volume list` and `scli volume set-project`; if another cluster uses this system, each needs \
+                     its own ashlar-prefix",
+                    self.user
+                );
             }
             bail!(error);
         }
         match self.system.change(command.clone(), left(self.until)).await {
             Ok(_) => Ok(answer.map_or(Progress::Made, Progress::Reached)),
             Err(ClientError::Refused(error)) if error.code == ErrorCode::Busy => {
-                Ok(Progress::Stalled(error.to_string()))
+                Ok(Progress::HeldUp(error.to_string()))
             }
             Err(ClientError::Refused(error)) if !is_passing(&error) => {
                 attempt.refused = Some((command, error));
@@ -239,22 +276,23 @@ impl Runner {
             Ok(Err(failure)) => failure.text,
             Err(_) => "the data client does not respond".to_owned(),
         };
-        // The data client's remedy does not fit a guest.
-        let why =
-            format!("volume '{}' stays attached: {}", name(view, volume), why.trim_end_matches(": unmount it first"));
+        let why = format!("volume '{}' stays attached: {}", name(view, volume), explain_busy_device(&why));
         ensure!(attempt.busy_since.get_or_insert_with(Instant::now).elapsed() < self.close_timeout, StaysAttached(why));
         Ok(Progress::Stalled(why))
     }
 }
 
 /// Waits for a data client that is being restarted.
-async fn local_status(host: &Host, until: Instant) -> anyhow::Result<LocalStatus> {
+async fn local_status(host: &Host, until: Instant, limit: Option<Duration>) -> anyhow::Result<LocalStatus> {
     const PAUSE: Duration = Duration::from_millis(200);
+    let until = limit.map_or(until, |limit| until.min(Instant::now() + limit));
     loop {
         match timeout_at(until, host.status()).await {
             Ok(Ok(status)) => return Ok(status),
             Ok(Err(failure)) => ensure!(left(until) > 2 * PAUSE, "{}: see `systemctl status ashlar-sdc`", failure.text),
-            Err(_) => bail!("the data client of this node has not responded in time"),
+            Err(_) => {
+                bail!("the data client of this node has not responded in time: see `systemctl status ashlar-sdc`")
+            }
         }
         sleep(PAUSE).await;
     }

@@ -86,12 +86,13 @@ my sub untaint ($text) { return ($text =~ /\A(.*)\z/s)[0] }
 
 my sub is_given ($text) { return defined $text && length $text }
 
-# Runs the program, and returns the lines of its answer. `redirect` has options for run_command.
+# Runs the program, and returns the lines of its answer. `redirect` has options for run_command, and `password_file`.
 my sub run ($storeid, $scfg, $call, $cluster = undef, %redirect) {
     my @options = ("--storage=$storeid");
     for my $name (qw(pool user prefix key)) {
         push @options, "--$name=" . $scfg->{"ashlar-$name"} if is_given($scfg->{"ashlar-$name"});
     }
+    push @options, '--password-file=' . delete $redirect{password_file} if $redirect{password_file};
     push @options, '--keep-attached' if $scfg->{'ashlar-keep-attached'};
     push @options, '--cluster=' . JSON::PP->new->ascii->encode($cluster) if $cluster;
     my ($verb, @arguments) = @{$call};
@@ -150,11 +151,11 @@ my sub act ($storeid, $scfg, $verb, $volname, @arguments) {
 
 my sub password_file ($storeid) { return untaint("$PASSWORDS/$storeid.pw") }
 
-my sub save_password ($storeid, $password) {
+my sub save_password ($file, $password) {
     die "ashlar: the storage needs the password of its user: give --password\n" if !is_given($password);
     -d $PASSWORDS or mkdir $PASSWORDS or die "ashlar: cannot create $PASSWORDS: $!\n";
     utf8::encode($password) if utf8::is_utf8($password);
-    PVE::Tools::file_set_contents(password_file($storeid), "$password\n", oct 600);
+    PVE::Tools::file_set_contents($file, "$password\n", oct 600);
     return;
 }
 
@@ -163,24 +164,48 @@ my sub storages () {
     return map { $_ => $all->{$_} } grep { $all->{$_}{type} eq 'ashlar' } keys %{$all};
 }
 
-sub on_add_hook ($class, $storeid, $scfg, %sensitive) {
-    my %others = storages();
-    delete $others{$storeid};
-    save_password($storeid, $sensitive{password});
-    return if eval { run($storeid, $scfg, ['check', map { $_->{'ashlar-prefix'} // $DEFAULT_PREFIX } values %others]); 1 };
-    chomp(my $error = $@);
-    $class->on_delete_hook($storeid, $scfg);
-    die "$error\n";
+my sub remove_file ($file) {
+    unlink $file or $!{ENOENT} or die "ashlar: cannot remove $file: $!\n";
+    return;
 }
 
-sub on_update_hook ($, $storeid, $, %sensitive) {
-    save_password($storeid, $sensitive{password}) if exists $sensitive{password};
+# Stores a password only if the storage works with it. Until then, other calls use the old one.
+my sub accept_password ($storeid, $scfg, $password, @taken_prefixes) {
+    my $file = password_file($storeid) . '.unchecked';
+    save_password($file, $password);
+    my $works = eval { run($storeid, $scfg, ['check', @taken_prefixes], undef, password_file => $file); 1 };
+    chomp(my $error = $@);
+    remove_file($file);
+    die $error =~ s/: if this lasts, check the password in \Q$file\E//r . "\n" if !$works;
+    return save_password(password_file($storeid), $password);
+}
+
+sub on_add_hook ($, $storeid, $scfg, %sensitive) {
+    my %others = storages();
+    delete $others{$storeid};
+    accept_password($storeid, $scfg, $sensitive{password}, map { $_->{'ashlar-prefix'} // $DEFAULT_PREFIX } values %others);
+    return;
+}
+
+# Before version 13 of its interface, Proxmox passes only the options that are set.
+sub on_update_hook ($class, $storeid, $changes, %sensitive) {
+    return $class->on_update_hook_full($storeid, PVE::Storage::config()->{ids}{$storeid}, $changes, [], \%sensitive);
+}
+
+# Only a new password, pool or user needs the managers. So a storage can be disabled without them.
+sub on_update_hook_full ($, $storeid, $scfg, $changes, $deleted, $sensitive, @) {
+    my %new = (%{$scfg}, %{$changes});
+    delete @new{ @{ $deleted // [] } };
+    if (exists $sensitive->{password}) {
+        accept_password($storeid, \%new, $sensitive->{password});
+    } elsif (any { ($new{$_} // q{}) ne ($scfg->{$_} // q{}) } qw(ashlar-pool ashlar-user)) {
+        run($storeid, \%new, ['check']);
+    }
     return;
 }
 
 sub on_delete_hook ($, $storeid, @) {
-    my $file = password_file($storeid);
-    unlink $file or $!{ENOENT} or die "ashlar: cannot remove $file: $!\n";
+    remove_file(password_file($storeid));
     return;
 }
 
