@@ -17,7 +17,20 @@ is_deeply([@{$status}{qw(shared total)}], [1, scli(qw(storage-pool list))->[0]{d
 is(call(pve1 => 'get_identity', 'ashlar'), scli(qw(system show))->{id}, 'it is known by the id of the system');
 like(pvesm_fails(qw(add ashlar new --ashlar-prefix new --ashlar-pool pool1 --password wrong-password)), qr/cannot log in as 'pve'/, 'a wrong password');
 like(pvesm_fails(qw(add ashlar new --ashlar-prefix new --ashlar-pool none --password secret-of-pve)), qr/'none' does not exist/, 'a wrong pool');
-ok(!-e '/etc/pve/priv/storage/new.pw', 'a refused storage leaves no password');
+like(pvesm_fails(qw(add ashlar new --ashlar-prefix PVE --ashlar-pool pool1 --password secret-of-pve)),
+    qr/\Aashlar: 'PVE' is not valid: ashlar-prefix must have [^;]*\z/, 'a wrong prefix');
+
+my $config = PVE::Tools::file_get_contents('/etc/pve/storage.cfg');
+like(pvesm_fails(qw(set ashlar --password wrong-password)), qr/cannot log in as 'pve'[^\/]*\z/, 'a change to a wrong password');
+like(pvesm_fails(qw(set ashlar --ashlar-user nobody)), qr/cannot log in as 'nobody'/, 'a change to a wrong user');
+for my $version (11, 15) {
+    local $ENV{PVE_APIVER} = $version;
+    like(pvesm_fails(qw(set ashlar --ashlar-pool none)), qr/'none' does not exist/, "a change to a wrong pool, in version $version");
+}
+like(pvesm_fails(qw(set ashlar --ashlar-prefix new)), qr/is fixed/, 'a change of the prefix');
+is_deeply([map { PVE::Tools::file_get_contents("/etc/pve/$_") } qw(storage.cfg priv/storage/ashlar.pw)],
+    [$config, "secret-of-pve\n"], 'refused changes keep the options and the password');
+is_deeply([glob '/etc/pve/priv/storage/*'], ['/etc/pve/priv/storage/ashlar.pw'], 'refusals leave no password');
 unlike(PVE::Tools::file_get_contents('/etc/pve/storage.cfg'), qr/secret/, 'storage.cfg has no password');
 
 # Another cluster has its own project, and has forgotten to choose a prefix.
@@ -26,7 +39,7 @@ run(qw(scli project add --name other));
 run(qw(env ASHLAR_NEW_PASSWORD=secret-of-other scli user add --name other --role configure --project other));
 run(qw(on pve1 pvesm set ashlar --ashlar-user other --password secret-of-other));
 is_deeply(listed('ashlar'), [], 'another project sees no disks');
-refused(qr/each needs its own ashlar-prefix/, pve1 => 'vdisk_alloc', 'ashlar', 500, 'raw', q{}, 1024);
+refused(qr/outside the project of user 'other'.*each needs its own ashlar-prefix/, pve1 => 'vdisk_alloc', 'ashlar', 500, 'raw', q{}, 1024);
 run(qw(env ASHLAR_NEW_PASSWORD=second-secret scli user set-password pve));
 run(qw(on pve1 pvesm set ashlar --ashlar-user pve --password second-secret));
 is_deeply(listed('ashlar', 500), [$disk], 'a session that has ended is replaced');
@@ -50,6 +63,13 @@ set_guest(501, 'pve2');
 stop(pve3 => $kept);
 is(holders($kept), q{}, 'but not after a migration');
 
+run(qw(on pve1 pvesm set kept --ashlar-key unknown --ashlar-keep-attached 0));
+my $unreadable = new_disk(pve3 => 504, 'kept');
+refused(qr/the key 'unknown'/, pve3 => 'activate_volumes', [$unreadable]);
+is(holders($unreadable), q{}, 'a start that fails for its key leaves no mapping');
+call(pve3 => 'vdisk_free', $unreadable);
+run(qw(on pve1 pvesm set kept --ashlar-key main --ashlar-keep-attached 1));
+
 # After a power cut, mappings are left. The node starts before the manager.
 my $used = new_disk(pve2 => 502);
 start(pve2 => $used);
@@ -62,6 +82,7 @@ write_block(pve1 => $restarted, 0, 'before');
 run(qw(dev kill mdm1));
 open my $boot, q{-|}, qw(on pve2 pvecall ["boot"]) or die "cannot boot: $!\n";
 
+is(run(qw(on pve1 pvesm set ashlar --content images)), q{}, 'other options change without managers');
 ok(!status()->{active}, 'without managers, the storage is inactive');
 refused(qr/metadata managers/, pve1 => 'vdisk_list', 'ashlar');
 for my $function (qw(deactivate_volumes activate_volumes)) {
