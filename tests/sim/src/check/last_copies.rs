@@ -35,7 +35,11 @@ pub struct LastCopies {
 impl World {
     fn blocks_on(&self, pg: PgId, device: DeviceId) -> Option<Blocks> {
         let mut disk = self.slot_of(device).filter(|slot| !slot.is_lost)?.disk.duplicate();
-        Copy::open_without(&mut disk, |entry| self.core.watch.protocol.is_superseded(entry)).ok()?.blocks(pg).ok()
+        let protocol = &self.core.watch.protocol;
+        Copy::open_without(&mut disk, |entry| protocol.is_superseded(entry) || protocol.is_open_merge(entry))
+            .ok()?
+            .blocks(pg)
+            .ok()
     }
 
     /// The blocks that all in-sync copies know, and of which none has the content.

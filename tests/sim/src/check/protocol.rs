@@ -97,6 +97,11 @@ impl Protocol {
         later.any(|(_, start)| *start <= entry.version.seq)
     }
 
+    /// True for a merge that is not committed. On a disk that has it, the blocks are still in the merge's source.
+    pub fn is_open_merge(&self, entry: &Entry) -> bool {
+        matches!(entry.body, EntryBody::Merge { .. }) && entry.version.seq > self.committed(entry.pg)
+    }
+
     /// The newest term in which anybody has served the group.
     pub fn serving(&self, pg: PgId) -> Term {
         self.serving.get(&pg).copied().unwrap_or_default()
