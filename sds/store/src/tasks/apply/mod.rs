@@ -12,6 +12,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::id_table::IdTable;
+use smallvec::SmallVec;
 
 use crate::action::Action;
 use crate::census::Census;
@@ -207,7 +208,7 @@ impl ApplyQueue {
 
     /// Takes the layers that have waited longest, and begins them in the order of their place.
     fn start_batch(&mut self, state: &mut State, count: usize, out: &mut Vec<Action>) {
-        let mut batch = Vec::with_capacity(count);
+        let mut batch = SmallVec::<[_; 1]>::with_capacity(count);
         let mut passed = Vec::new();
         let mut visited = 0;
         while batch.len() < count && visited < 4 * APPLY_JOBS_MAX {
