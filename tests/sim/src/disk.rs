@@ -517,7 +517,12 @@ impl Disk {
 
     /// True if all that was written to it can be read from it at present.
     pub fn is_sound(&self) -> bool {
-        self.damaged.is_empty() && self.condition.read_errors_ppm == 0
+        self.damaged.is_empty() && !self.has_bad_sectors() && self.condition.read_errors_ppm == 0
+    }
+
+    /// True if a page cannot be read, whether or not anybody has tried. A flush of an earlier write does not cure that.
+    pub fn has_bad_sectors(&self) -> bool {
+        !self.unreadable.is_empty()
     }
 
     /// Pages on the medium that hold something, between two places.

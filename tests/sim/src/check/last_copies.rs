@@ -112,7 +112,8 @@ impl World {
             return Err(format!("I46: {pg} deletes its copy on {device}, which is the last good one of {block:?}"));
         }
         let is_overwritten = |(block, device): &(Block, DeviceId)| {
-            let is_intact = self.slot_of(*device).is_some_and(|slot| !slot.disk.damage.is_any() && !slot.is_lost);
+            let slot = self.slot_of(*device).filter(|slot| !slot.is_lost);
+            let is_intact = slot.is_some_and(|slot| !slot.disk.damage.is_any() && !slot.disk.has_bad_sectors());
             lost.contains(block) && config.names(*device) && is_intact && !is_damaged_since(device, looked_at)
         };
         if let Some((block, device)) = endangered.into_iter().find(is_overwritten) {
