@@ -124,7 +124,7 @@ mod tests {
     fn cells_are_chosen_by_any_part_of_their_names() {
         assert_eq!(names(&[]).len(), ALL.len());
         assert_eq!(names(&["1m-w", "read-d1"]), ["4k-read-d1", "1m-write-d8"]);
-        let error = chosen(&["8k".to_owned()]).unwrap_err().to_string();
-        assert!(error.contains("'8k'") && error.contains("4k-read-d1"), "{error}");
+        let error = chosen(&["16k".to_owned()]).unwrap_err().to_string();
+        assert!(error.contains("'16k'") && error.contains("4k-read-d1"), "{error}");
     }
 }
