@@ -62,6 +62,7 @@ mod tests {
             device: DeviceId(2),
             incarnation: DeviceIncarnation(3),
             salt: 4,
+            has_stripes: false,
             sequence: 1,
             open_count: 1,
             tail_uncertain: false,

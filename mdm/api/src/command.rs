@@ -13,6 +13,7 @@ use crate::assessment::Assessment;
 use crate::audit::{AuditFilter, AuditLine};
 use crate::backup_store::{StoreCheck, StoreView};
 use crate::capacity::{Compress, PoolCapacity, is_default};
+use crate::coding::CodingCommand;
 use crate::comparison::Comparison;
 use crate::config::PgChange;
 use crate::control::PeerRole;
@@ -485,6 +486,8 @@ pub enum AdminCommand {
     Replication(ReplicationCommand),
     /// A decision after a disaster.
     Recovery(RecoveryCommand),
+    /// About erasure coding.
+    Coding(CodingCommand),
     /// About removed volumes that can be restored.
     Trash(TrashCommand),
     /// About volumes whose files several hosts use.

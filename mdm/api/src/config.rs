@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::coding::{Position, PositionId, ROWS_MAX, Row, Scheme};
 use crate::epoch::{Epoch, Term};
 use crate::ids::{DeviceId, PgId, ProcessIncarnation};
 
@@ -51,6 +52,12 @@ pub struct PgConfigExtra {
     /// An operator has given up the entries that the primary lacks, up to this term. 0: never.
     #[serde(default, skip_serializing_if = "crate::capacity::is_default")]
     pub loss_accepted: Term,
+    /// The devices that hold the shards of its coded layers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rows: Vec<Row>,
+    /// No shard is deleted until a person says so: a copy that the group has given up may name it (I60).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_shards: bool,
 }
 
 /// The copy of a former member.
@@ -96,6 +103,31 @@ impl PgConfig {
         self.isr.iter().chain(&self.learners).copied().chain(self.extra.kept.iter().map(|kept| kept.device))
     }
 
+    /// The row of a scheme.
+    pub fn row(&self, scheme: Scheme) -> Option<&Row> {
+        self.extra.rows.iter().find(|row| row.scheme == scheme)
+    }
+
+    /// The row that takes new stripes.
+    pub fn target_row(&self) -> Option<&Row> {
+        self.extra.rows.iter().find(|row| row.is_target)
+    }
+
+    /// One position.
+    pub fn position(&self, id: PositionId) -> Option<&Position> {
+        self.row(id.scheme())?.positions.get(id.index())
+    }
+
+    /// The positions of all rows.
+    pub fn positions(&self) -> impl Iterator<Item = (PositionId, &Position)> {
+        self.extra.rows.iter().flat_map(Row::iter)
+    }
+
+    /// The devices that may have its shards. One may come twice.
+    pub fn shard_devices(&self) -> impl Iterator<Item = DeviceId> {
+        self.positions().flat_map(|(_, position)| position.devices())
+    }
+
     /// What every configuration satisfies. The text names the first violation.
     pub fn check(&self) -> Result<(), &'static str> {
         let sorted = |list: &[DeviceId]| list.windows(2).all(|pair| pair[0] < pair[1]);
@@ -122,6 +154,10 @@ impl PgConfig {
         }
         if !sorted(&self.isr) || !sorted(&self.learners) {
             return Err("members are not sorted and unique");
+        }
+        let rows = &self.extra.rows;
+        if rows.len() > ROWS_MAX || rows.iter().any(|row| row.positions.len() != row.scheme.width()) {
+            return Err("there are too many rows, or a row does not fit its scheme");
         }
         if self.term.0 > self.epoch.0 {
             return Err("the term is newer than the epoch (invariant I2)");
@@ -167,12 +203,23 @@ pub enum PgChangeKind {
     Release(DeviceId),
     /// This learner or kept copy has committed entries that the primary lacks: keep it for a person (I46).
     KeepNewer(DeviceId),
+    /// This device has its shard of every stripe (I59). It is the position's holder from now on.
+    ShardsComplete(PositionId, DeviceId),
+    /// The position's holder has good shards, so those of this former holder may be deleted (I46).
+    ReleaseShards(PositionId, DeviceId),
+    /// No copy names a stripe of this row, which is not the target.
+    RowEmptied(Scheme),
 }
 
 impl PgChangeKind {
     /// True for the changes that managers before 0.4.0 do not know.
     pub fn is_about_kept_copies(self) -> bool {
         matches!(self, Self::Release(_) | Self::KeepNewer(_))
+    }
+
+    /// True for the changes of rows.
+    pub fn is_about_shards(self) -> bool {
+        matches!(self, Self::ShardsComplete(..) | Self::ReleaseShards(..) | Self::RowEmptied(_))
     }
 }
 

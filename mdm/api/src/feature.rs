@@ -70,6 +70,8 @@ pub enum Feature {
     GrowingVolumes,
     /// A clone does not inherit the option `policy` of a container's volume.
     ClonesWithoutPolicies,
+    /// Pools encode their cold data, and groups have rows of devices for the shards.
+    ErasureCoding,
 }
 
 impl Feature {
@@ -105,6 +107,7 @@ impl Feature {
             NamesBeforeAddresses => (25, 1, [0, 5]),
             GrowingVolumes => (26, 1, [0, 5]),
             ClonesWithoutPolicies => (27, 1, [0, 5]),
+            ErasureCoding => (28, 12, [0, 5]),
         }
     }
 

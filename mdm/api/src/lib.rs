@@ -16,6 +16,7 @@ pub mod backlog;
 pub mod backup_store;
 pub mod calendar;
 pub mod capacity;
+pub mod coding;
 pub mod command;
 pub mod comparison;
 pub mod config;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::AddressRole;
 use crate::capacity::{Compression, is_default};
+use crate::coding::{Coding, Scheme};
 use crate::epoch::{AttachGeneration, Revision, SnapSeq};
 use crate::health::Media;
 use crate::ids::{
@@ -248,9 +249,17 @@ pub struct PoolExtra {
     /// See [`StoragePool::trash_keep_s`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trash_keep_s: Option<u64>,
+    /// Set once the pool has had erasure coding, also after that was switched off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coding: Option<Coding>,
 }
 
 impl StoragePool {
+    /// The scheme of its new stripes. `None` if it only mirrors.
+    pub fn scheme(&self) -> Option<Scheme> {
+        Scheme::new(self.extra.coding?.data_shards, self.copies.checked_sub(1)?)
+    }
+
     /// How fast copies are made at present.
     pub fn rebuild_speed(&self) -> RebuildSpeed {
         if self.paused_until_s.is_some() { RebuildSpeed::Paused } else { self.speed }

@@ -129,11 +129,37 @@ pub enum Mutant {
     ShareWithoutWait,
     /// The leader does not wait for the owner when it removes a user (I52).
     RemoveUserAtOnce,
+    /// I58: a layer is encoded although a holder has not stored its shard.
+    EncodeBeforeDurable,
+    /// I58: a layer is encoded although it was written after its capture.
+    EncodeChangedLayer,
+    /// I58: a layer is encoded although its row has changed since the shards were stored.
+    EncodeInOldRow,
+    /// I59: a holder counts as complete although a shard could not be rebuilt on it.
+    CompleteWithoutShards,
+    /// I60: the shards of a batch are deleted while it is being encoded.
+    DeleteRunningBatch,
+    /// I60: the stripes of entries that are not applied do not count as named.
+    NamesWithoutJournal,
+    /// I60: shards are deleted although the group holds them for a person.
+    DeleteDespiteHold,
+    /// I59: a holder drops the shards that it has of a batch when it gets more.
+    PutReplacesShards,
+    /// I61: a rebuilt shard is not checked, and is that of another position.
+    RebuildUnchecked,
+    /// I61: an absent page reads as zeros, and blocks are not checked.
+    DecodeUnchecked,
+    /// Each copy merges two coded layers by itself, although a layer has only one stripe.
+    MergeCodedLocally,
+    /// I46: a kept copy is released after a rebuild, although no shard was read.
+    ReleaseWithoutShards,
+    /// I46: a learner's plain layer is replaced by a coded one whose stripe was not read.
+    ReplaceUnread,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 73] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -194,6 +220,19 @@ impl Mutant {
         Self::ShareWithoutLease,
         Self::ShareWithoutWait,
         Self::RemoveUserAtOnce,
+        Self::EncodeBeforeDurable,
+        Self::EncodeChangedLayer,
+        Self::EncodeInOldRow,
+        Self::CompleteWithoutShards,
+        Self::DeleteRunningBatch,
+        Self::NamesWithoutJournal,
+        Self::DeleteDespiteHold,
+        Self::PutReplacesShards,
+        Self::RebuildUnchecked,
+        Self::DecodeUnchecked,
+        Self::MergeCodedLocally,
+        Self::ReleaseWithoutShards,
+        Self::ReplaceUnread,
     ];
 }
 

@@ -131,6 +131,7 @@ impl AdminCommand {
             Self::Share(ShareCommand::AddUser { .. }) => ("add_share_user", Configure),
             Self::Share(ShareCommand::HandOver { .. }) => ("hand_over_share", Configure),
             Self::Recovery(command) => (command.name(), Administrator),
+            Self::Coding(_) => ("set_erasure_coding", Administrator),
             Self::Replication(command) => (command.name(), Administrator),
         }
     }

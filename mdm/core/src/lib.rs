@@ -33,7 +33,9 @@ pub use observed::Observed;
 pub use observed::{capacity, latencies, renewals, versions, waits};
 pub use planning::{detector, first_table, reconcile, rescue};
 pub use replicated::apply::apply;
-pub use replicated::command::{Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind};
+pub use replicated::command::{
+    Applied, Command, Effect, LeaderCommand, LogEntry, PgUpdate, PgUpdateKind, RowChange, RowUpdate,
+};
 pub use replicated::state::State;
 pub use replicated::{apply, audit, command, events, limits, mutes, placement, policies, rules, state};
 

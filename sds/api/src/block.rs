@@ -24,7 +24,7 @@ pub const CHUNK_AUS: usize = CHUNK_BYTES / AU_BYTES;
 const _: () = assert!(CHUNK_BYTES as u64 == mdm_api::placement::CHUNK_BYTES);
 
 /// A chunk of a V-Tree.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, serde::Serialize, serde::Deserialize)]
 pub struct ChunkId {
     /// The tree.
     pub vtree: VtreeId,
@@ -39,7 +39,7 @@ impl fmt::Debug for ChunkId {
 }
 
 /// One layer of a chunk: what was written to it under one snapshot sequence.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, serde::Serialize, serde::Deserialize)]
 pub struct LayerKey {
     /// The chunk.
     pub chunk: ChunkId,

@@ -6,7 +6,7 @@ use crate::block::{BlockRange, CHUNK_BLOCKS};
 pub const BLOCK_MAP_BYTES: usize = CHUNK_BLOCKS as usize / 8;
 
 /// Which blocks of a chunk: one bit for each.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub struct BlockMap([u64; 4]);
 
 impl BlockMap {
@@ -51,6 +51,13 @@ impl BlockMap {
     /// How many blocks.
     pub fn count(&self) -> u16 {
         self.0.iter().map(|word| word.count_ones() as u16).sum()
+    }
+
+    /// How many blocks come before this one.
+    pub fn count_below(&self, block: u16) -> u16 {
+        let below =
+            |(word, first): (&u64, u16)| word & !u64::MAX.checked_shl(block.saturating_sub(first).into()).unwrap_or(0);
+        self.0.iter().zip((0..).step_by(64)).map(|word| below(word).count_ones() as u16).sum()
     }
 
     /// True if there is none.
@@ -139,6 +146,12 @@ impl BlockMap {
     pub fn from_bytes(bytes: [u8; BLOCK_MAP_BYTES]) -> Self {
         let (words, _) = bytes.as_chunks();
         Self(std::array::from_fn(|word| u64::from_le_bytes(words[word])))
+    }
+}
+
+impl From<BlockRange> for BlockMap {
+    fn from(range: BlockRange) -> Self {
+        range.iter().collect()
     }
 }
 

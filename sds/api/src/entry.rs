@@ -12,6 +12,7 @@ use mdm_api::epoch::{AttachGeneration, Epoch, RequestNumber, Seq, SnapSeq, Term,
 use mdm_api::ids::{PgId, SdcId, StoragePoolId, VolumeId, VtreeId};
 
 use crate::block::{BLOCK_BYTES, BlockRange, CHUNK_BLOCKS, ChunkId, LayerKey, LayerSet};
+use crate::stripe::Stripe;
 
 /// Version of the encoding.
 pub const ENTRY_VERSION: u8 = 1;
@@ -92,6 +93,13 @@ pub enum EntryBody {
         /// The allocation units for which the primary has taken credit.
         units: u8,
     },
+    /// The blocks of a layer are in a stripe from here on, and their space is freed. No map or checksum changes (I58).
+    Encode {
+        /// The layer.
+        layer: LayerKey,
+        /// Its cold blocks are all that the layer has.
+        stripe: Box<Stripe>,
+    },
 }
 
 /// Why bytes are not an entry.
@@ -123,15 +131,17 @@ mod kind {
     pub(super) const DROP_SNAPSHOT: u8 = 6;
     pub(super) const DROP_LAYER: u8 = 7;
     pub(super) const MERGE: u8 = 8;
+    pub(super) const ENCODE: u8 = 9;
 }
 
 impl Entry {
     /// The chunk layer it changes, if it is about one.
     pub fn layer(&self) -> Option<LayerKey> {
         match &self.body {
-            EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } | EntryBody::Elsewhere { layer } => {
-                Some(*layer)
-            }
+            EntryBody::Write { layer, .. }
+            | EntryBody::Zero { layer, .. }
+            | EntryBody::Elsewhere { layer }
+            | EntryBody::Encode { layer, .. } => Some(*layer),
             EntryBody::Merge { target, .. } => Some(*target),
             EntryBody::EpochStart { .. } | EntryBody::Drop { .. } => None,
         }
@@ -166,6 +176,7 @@ impl Entry {
             EntryBody::Drop { layers: LayerSet::One(_) } => kind::DROP_LAYER,
             EntryBody::Elsewhere { .. } => kind::ELSEWHERE,
             EntryBody::Merge { .. } => kind::MERGE,
+            EntryBody::Encode { .. } => kind::ENCODE,
         };
         out.put_slice(&[ENTRY_VERSION, kind]);
         put_pg(out, self.pg);
@@ -199,6 +210,10 @@ impl Entry {
                 put_layer(out, *source);
                 out.put_u64_le(target.snap_seq.0);
                 out.put_u8(*units);
+            }
+            EntryBody::Encode { layer, stripe } => {
+                put_layer(out, *layer);
+                stripe.encode(out);
             }
         }
     }
@@ -243,6 +258,7 @@ impl Entry {
                 }
                 EntryBody::Merge { source, target, units: get_u8(input)? }
             }
+            kind::ENCODE => EntryBody::Encode { layer: get_layer(input)?, stripe: Box::new(Stripe::decode(input)?) },
             other => return Err(EntryDecodeError::UnknownKind(other)),
         };
         Ok(Self { pg, version, identity, body })

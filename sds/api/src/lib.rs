@@ -24,4 +24,6 @@ pub mod peer;
 pub mod pg_table;
 pub mod queue;
 pub mod seal;
+pub mod shards;
 pub mod store;
+pub mod stripe;

@@ -8,6 +8,7 @@ use mdm_api::ids::VtreeId;
 
 use crate::block::{ChunkId, LayerKey};
 use crate::merge::LayerMaps;
+use crate::stripe::{LayerSpace, NamedStripe};
 
 /// A *family* is the layers of one tree that have the same snapshot sequence.
 pub type FamilyKey = (VtreeId, SnapSeq);
@@ -51,13 +52,34 @@ pub enum Query {
         /// The chunk.
         chunk: ChunkId,
     },
+    /// The space that layers take. Those with an open merge or encoding are left out.
+    Space {
+        /// The first key.
+        from: LayerKey,
+    },
+    /// The stripes that records and entries name, by whole batch numbers.
+    Stripes {
+        /// The first batch number.
+        from: u32,
+        /// The last one.
+        through: u32,
+    },
+    /// All layers of some chunks of one tree, with their blocks.
+    WholeChunks {
+        /// The first chunk.
+        from: ChunkId,
+        /// The index of the last one.
+        through: u64,
+        /// The most chunks in a page.
+        most: usize,
+    },
 }
 
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Page {
-    /// For all queries but [`Query::Families`].
+    /// For the queries that have no page of their own.
     Layers {
         /// In ascending order.
         layers: Vec<ListedLayer>,
@@ -71,6 +93,20 @@ pub enum Page {
         /// Where the next page begins.
         next: Option<FamilyKey>,
     },
+    /// For [`Query::Space`].
+    Space {
+        /// In ascending order.
+        layers: Vec<LayerSpace>,
+        /// Where the next page begins.
+        next: Option<LayerKey>,
+    },
+    /// For [`Query::Stripes`].
+    Stripes {
+        /// In no order.
+        stripes: Vec<NamedStripe>,
+        /// Where the next page begins.
+        next: Option<u32>,
+    },
 }
 
 /// A layer in a page.
@@ -83,7 +119,7 @@ pub struct ListedLayer {
     pub version: Version,
     /// It has at most so many blocks with data.
     pub blocks: u16,
-    /// Its committed blocks. Only [`Query::Chunks`] and [`Query::Chunk`] fill this in.
+    /// Its committed blocks. Only the queries for chunks fill this in.
     pub maps: LayerMaps,
 }
 

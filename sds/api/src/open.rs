@@ -36,7 +36,7 @@ use mdm_api::ticket::{Nonce, TICKET_BYTES};
 use crate::entry::{EntryDecodeError, get_u8, get_u16, get_u32, get_u64};
 
 /// The newest version of the data protocol.
-pub const OPEN_VERSION: u16 = 10;
+pub const OPEN_VERSION: u16 = 11;
 /// The oldest that is still spoken.
 pub const OPEN_VERSION_MIN: u16 = 1;
 /// The first that knows transports besides `crc`.
@@ -57,6 +57,8 @@ pub const SMALL_LAYERS_VERSION: u16 = 8;
 pub const CONTENT_DIGEST_VERSION: u16 = 9;
 /// From this version on, a member tells its primary how much room it has for merges.
 pub const MERGE_ROOM_VERSION: u16 = 10;
+/// From this version on, servers hold shards and have coded layers.
+pub const SHARDS_VERSION: u16 = 11;
 /// Longest reason in words: a line for a log.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// Longest ticket that is looked at; today's are [`TICKET_BYTES`] long.

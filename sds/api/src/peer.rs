@@ -370,6 +370,19 @@ pub enum PeerBody {
         /// What the member's device offers this primary.
         room: crate::merge::MergeRoom,
     },
+    /// As [`PeerBody::Copy`], for a coded layer. This and the next go only to servers that speak [`crate::open::SHARDS_VERSION`].
+    CodedCopy {
+        /// The stream.
+        stream: u64,
+        /// Number in the stream.
+        number: u64,
+        /// Which layer.
+        layer: LayerKey,
+        /// Its record and its plain blocks.
+        copy: Box<crate::stripe::CodedLayer>,
+    },
+    /// About shards. It is for a device, which need not have a replica of the group.
+    Shards(Box<crate::shards::ShardMessage>),
 }
 
 /// Between servers: who may serve reads, and until when. I13 to I15.

@@ -8,6 +8,7 @@ use crate::block::{BLOCK_BYTES, BlockRange, LayerKey};
 use crate::blockmap::BlockMap;
 use crate::entry::Entry;
 use crate::listing::Query;
+use crate::stripe::CodedLayer;
 
 /// Names a request; chosen by the caller, returned with the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,7 +102,8 @@ pub enum Request {
         /// The layer.
         layer: LayerKey,
     },
-    /// All of one layer (not read through) in its committed state, for a copy. Answer: [`Answer::Captured`].
+    /// All of one layer (not read through) in its committed state, for a copy. Answer: [`Answer::Captured`], or
+    /// [`Answer::Coded`] without the data of cold blocks.
     Capture {
         /// The layer.
         layer: LayerKey,
@@ -182,6 +184,17 @@ pub enum Request {
         /// The layer.
         layer: LayerKey,
     },
+    /// As [`Request::Install`], for a coded layer.
+    InstallCoded {
+        /// The group of the chunk.
+        pg: PgId,
+        /// The layer.
+        layer: LayerKey,
+        /// Its record and its plain blocks.
+        content: Box<CodedLayer>,
+    },
+    /// Done when a checkpoint that begins after this request is durable. No torn journal can then take back what is here now.
+    AwaitCheckpoint,
 }
 
 /// The content of one layer of a chunk at one version, apart from older layers.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use mdm_api::command::DaemonCommand;
+use mdm_api::ids::PgId;
 use mdm_api::ids::{DeviceId, SdsId};
 use mdm_api::recollection::Recollection;
 use sds_api::client::ClientReply;
@@ -10,6 +11,7 @@ use sds_api::open::OpenRefusal;
 use sds_api::peer::{PeerBatch, PeerFrame};
 use sds_store::io::DiskRequest;
 use sds_store::pack::PackTask;
+use sds_stripes::EncodeTask;
 
 use crate::event::KnownDevice;
 
@@ -58,6 +60,8 @@ pub enum Action {
     },
     /// Run this beside the event loop; answer with [`crate::Event::Packed`].
     Pack { device: DeviceId, task: Box<PackTask> },
+    /// Run this beside the event loop; answer with [`crate::Event::Encoded`].
+    Encode { device: DeviceId, pg: PgId, task: Box<EncodeTask> },
     /// Keep this list for the next [`crate::Event::Boot`], in place of the one before. A list that is lost is found again in
     /// the map.
     SaveDeviceList(Vec<KnownDevice>),

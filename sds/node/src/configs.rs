@@ -8,6 +8,7 @@ use mdm_api::epoch::Revision;
 use mdm_api::ids::{DeviceId, PgId, SdsId};
 use mdm_api::map::{MapDelta, MapKey, MapObject};
 use mdm_api::model::{self, DeviceState};
+use sds_api::stripe::shard_group;
 use sds_replica::{Event as ReplicaEvent, MemberLocation, Urgency};
 
 use crate::action::{Action, Severity};
@@ -28,7 +29,10 @@ impl Node {
         self.device_servers = Default::default();
         match self.map.apply(delta) {
             Ok(false) => return,
-            Ok(true) => self.note_own_groups(delta),
+            Ok(true) => {
+                self.note_own_groups(delta);
+                self.note_coded_groups(delta);
+            }
             Err(error) => {
                 out.push(Action::notice(Severity::Warning, format!("{error}: reloading the cluster map")));
                 out.push(Action::FollowAnew);
@@ -145,11 +149,12 @@ impl Node {
                 let kept = self.devices.values().filter_map(|slot| slot.open());
                 let kept: BTreeSet<PgId> = kept.flat_map(|open| open.recovered.keys().copied()).collect();
                 let led = self.groups.keys().into_iter().map(|(pg, _)| pg);
-                self.own_groups.iter().copied().chain(led).chain(kept).collect()
+                let kept = kept.into_iter().filter(|pg| *pg != shard_group(pg.pool));
+                self.own_groups.iter().chain(self.coding.groups()).copied().chain(led).chain(kept).collect()
             }
         };
         let usable: Vec<DeviceId> = self.devices.keys().copied().filter(|device| self.is_usable(*device)).collect();
-        for pg in pgs {
+        for &pg in &pgs {
             let Some(current) = self.group_config(pg) else {
                 self.forget_group(pg, &usable, out);
                 continue;
@@ -169,6 +174,7 @@ impl Node {
                 self.send_connections(pg, device);
             }
         }
+        self.follow_rows(pgs.into_iter(), &usable, out);
         // I24: a new primary asks at once, and must not be sent an empty share that nobody has set yet.
         self.shares.outdate();
         self.renew_shares();
@@ -252,10 +258,15 @@ impl Node {
         }
     }
 
-    /// The servers that share a group with this one.
+    /// The servers that share a group with this one, by copies or by shards.
     pub(crate) fn sharing_servers(&self) -> BTreeMap<SdsId, Vec<String>> {
         let me = self.settings.sds;
-        self.groups.servers().filter(|server| *server != me).filter_map(|server| self.with_addresses(server)).collect()
+        self.groups
+            .servers()
+            .filter(|server| *server != me)
+            .chain(self.coding_servers())
+            .filter_map(|server| self.with_addresses(server))
+            .collect()
     }
 
     /// A server with the addresses at which other servers reach it.

@@ -56,7 +56,7 @@ const OPEN_TIMEOUT_MS: u64 = 8000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
     incarnation: DeviceIncarnation,
-    open_count: u64,
+    pub(crate) open_count: u64,
     pub(crate) verdict: Verdict,
 }
 

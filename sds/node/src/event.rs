@@ -7,6 +7,7 @@ use mdm_api::command::CommandAnswer;
 use mdm_api::disk::DiskLabel;
 use mdm_api::error::CommandError;
 use mdm_api::health::DiskHealth;
+use mdm_api::ids::PgId;
 use mdm_api::ids::{DeviceId, ProcessIncarnation, SdcId, SdsId, SystemId};
 use mdm_api::map::MapDelta;
 use mdm_api::ticket::Nonce;
@@ -15,6 +16,7 @@ use sds_api::client::ClientRequest;
 use sds_api::peer::{PeerBatch, PeerDecodeError, PeerFrame};
 use sds_store::io::{DiskDone, DiskError};
 use sds_store::pack::PackDone;
+use sds_stripes::Encoded;
 
 use crate::action::CommandId;
 
@@ -98,6 +100,8 @@ pub enum Event {
     },
     /// The answer to [`crate::Action::Pack`].
     Packed { device: DeviceId, done: Box<PackDone> },
+    /// The answer to [`crate::Action::Encode`].
+    Encoded { device: DeviceId, pg: PgId, done: Box<Encoded> },
     /// The device was found at another path than it was asked for at: comes before [`Event::DeviceOpened`].
     DeviceMoved { device: DeviceId, path: String },
     /// What is printed on the disk: comes before [`Event::DeviceOpened`].

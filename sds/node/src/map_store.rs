@@ -204,7 +204,10 @@ fn differs_only_in_roles(old: &ClusterMap, new: &ClusterMap) -> bool {
 fn is_same_but_for_roles(map: &ClusterMap, new: &MapObject) -> bool {
     match (map.object(new.key()), new) {
         (None, _) => false,
-        (Some(MapObject::Pg(_)), _) => true,
+        // No copy shows who has the shards.
+        (Some(MapObject::Pg(old)), MapObject::Pg(new)) => {
+            (&old.extra.rows, old.extra.holds_shards) == (&new.extra.rows, new.extra.holds_shards)
+        }
         (Some(MapObject::Sds(old)), MapObject::Sds(new)) => {
             let Sds { incarnation, connected, rehearsal_s, .. } = *new;
             Sds { incarnation, connected, rehearsal_s, ..old.clone() } == *new

@@ -39,6 +39,7 @@ use crate::report::Counters;
 use crate::shares::Shares;
 use crate::slices::Slices;
 use crate::stores::Outcome;
+use crate::stripes::Coding;
 use crate::throttle::Throttles;
 use crate::trees::SharedLayers;
 
@@ -86,6 +87,7 @@ pub struct Node {
     pub(crate) drops: Drops,
     pub(crate) layers: SharedLayers,
     pub(crate) comparisons: Comparisons,
+    pub(crate) coding: Coding,
     pub(crate) commands: Commands,
     pub(crate) counters: Counters,
     pub(crate) layer_report: LayerReport,
@@ -141,6 +143,7 @@ impl Node {
             drops: Drops::default(),
             layers: SharedLayers::default(),
             comparisons: Comparisons::default(),
+            coding: Coding::default(),
             commands: Commands::default(),
             counters: Counters::default(),
             layer_report: LayerReport::default(),
@@ -198,6 +201,9 @@ impl Node {
             Event::DeviceOpened { device, result } => self.device_opened(device, result, out),
             Event::Disk { device, done } => self.device_disk(device, done, out),
             Event::Packed { device, done } => self.device_packed(device, done, out),
+            Event::Encoded { device, pg, done } => {
+                self.with_stripes(device, out, |stripes, cx| stripes.encoded(cx, pg, *done));
+            }
             Event::DeviceMoved { device, path } => self.device_moved(device, path, out),
             Event::DeviceLabelled { device, label } => self.device_labelled(device, label),
             Event::DeviceIsRotational { device } => self.device_is_rotational(device),
@@ -261,6 +267,7 @@ impl Node {
             self.peers.deadline(),
             self.outbox.deadline(),
             self.slices.deadline(),
+            self.coding.deadline(),
         ]
         .into_iter()
         .min()
@@ -279,6 +286,9 @@ impl Node {
 
         if self.commands.deadline() <= now {
             self.retry_commands(out);
+        }
+        if self.coding.deadline() <= now {
+            self.tick_stripes(out);
         }
         if self.next_store_tick <= now {
             let works = self.tick_stores() || self.throttles.is_busy(now);
@@ -317,6 +327,7 @@ impl Node {
         self.expire_opens(out);
         self.ask_drops();
         self.find_orphans();
+        self.forget_positions(out);
         self.advance_tidying();
         self.advance_comparisons();
         self.advance_fences();

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
+use sds_api::open::SHARDS_VERSION;
 use sds_api::open::{MERGE_ROOM_VERSION, SMALL_LAYERS_VERSION};
 use sds_api::peer::{LeaseMessage, PeerBatch, PeerBody, PeerFrame, PeerMessage};
 use sds_replica::Background;
@@ -27,6 +28,8 @@ struct Peer {
     up: Option<ProcessIncarnation>,
     /// What both speak.
     version: u16,
+    /// The number of the present connection.
+    connection: u64,
     /// When the connection was wanted or lost.
     down_since: Nanos,
     /// It was reset or refused since it was last up.
@@ -44,6 +47,8 @@ pub(crate) struct Peers {
     all: BTreeMap<SdsId, Peer>,
     /// Servers that the leading manager wants to be probed. True: it was reached since.
     probed: BTreeMap<SdsId, bool>,
+    /// How many connections have come up.
+    connections: u64,
     next_round: Nanos,
     /// From when on a round includes the quiet peers.
     next_full_round: Nanos,
@@ -67,6 +72,16 @@ impl Peers {
     /// The version of the data protocol that is spoken with it, while it is connected.
     pub(crate) fn version(&self, sds: SdsId) -> Option<u16> {
         self.all.get(&sds).filter(|peer| peer.up.is_some()).map(|peer| peer.version)
+    }
+
+    /// The process at the other end, if it knows the messages about shards.
+    pub(crate) fn process_with_shards(&self, sds: SdsId) -> Option<ProcessIncarnation> {
+        self.all.get(&sds).filter(|peer| peer.version >= SHARDS_VERSION)?.up
+    }
+
+    /// A number that changes whenever messages to it may have been lost.
+    pub(crate) fn connection(&self, sds: SdsId) -> Option<u64> {
+        self.all.get(&sds).map(|peer| peer.connection)
     }
 
     /// When the next round of questions is due.
@@ -183,6 +198,7 @@ impl Node {
                 addresses: Vec::new(),
                 up: None,
                 version: 0,
+                connection: 0,
                 down_since: now,
                 was_reset: false,
                 wanted_until: now,
@@ -203,6 +219,8 @@ impl Node {
         }
         let Some(peer) = self.peers.all.get_mut(&sds) else { return };
         (peer.up, peer.version, peer.was_reset) = (Some(incarnation), version, false);
+        self.peers.connections += 1;
+        peer.connection = self.peers.connections;
         peer.wanted_until = now.plus_ms(LEASES_WANTED_MS);
         self.outbox.connected(sds);
         self.peers.probed.entry(sds).and_modify(|was_reached| *was_reached = true);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::ids::{DeviceId, PgId, VtreeId};
 use mdm_api::recollection::{CopyContent, CopyReport, LayerReport, Recollection, RecollectionExtra};
+use sds_api::stripe::shard_group;
 use sds_replica::{Identity, Recovered, Replica};
 
 use crate::devices::Device;
@@ -14,7 +15,10 @@ impl Node {
     pub fn recollection(&self) -> Recollection {
         let open = || self.devices.iter().filter_map(|(device, slot)| Some((*device, slot.open()?)));
         let kept = open().flat_map(|(device, open)| {
-            open.recovered.iter().map(move |(pg, recovered)| self.report_recovered(*pg, device, recovered.clone()))
+            open.recovered
+                .iter()
+                .filter(|(pg, _)| **pg != shard_group(pg.pool))
+                .map(move |(pg, recovered)| self.report_recovered(*pg, device, recovered.clone()))
         });
         let is_open = |device: DeviceId| self.devices.get(&device).and_then(Device::open).is_some();
         let begun = self.groups.iter().filter(|(_, device, _)| is_open(*device));

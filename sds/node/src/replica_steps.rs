@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use mdm_api::ids::{DeviceId, PgId, SdsId};
 use sds_api::block::LayerSet;
 use sds_api::open::CAPACITY_VERSION;
+use sds_api::peer::PeerBody;
 use sds_api::peer::PeerMessage;
 use sds_api::store::{Request, Token};
+use sds_api::stripe::shard_group;
 use sds_replica::{Action as ReplicaAction, Event as ReplicaEvent, Replica, StoreDone};
 
 use crate::action::{Action, Severity};
@@ -20,6 +22,9 @@ use crate::stores::{Outcome, is_for_clients};
 impl Node {
     /// Gives one replica one event and carries out what it wants.
     pub(crate) fn step_replica(&mut self, pg: PgId, device: DeviceId, event: ReplicaEvent, out: &mut Vec<Action>) {
+        if let ReplicaEvent::Peer(PeerMessage { body: PeerBody::Shards(_), .. }) = event {
+            return self.shard_message(event, out);
+        }
         let (Some(group), Some(context)) = (self.groups.get_mut(pg, device), self.context.as_mut()) else {
             if let ReplicaEvent::Client { client, .. } = event {
                 self.reply(client, Err(sds_api::client::ClientError::Retry), out);
@@ -70,6 +75,9 @@ impl Node {
             ReplicaAction::Send(message) => self.send(message, false),
             ReplicaAction::SendCommit(message) => self.send(message, true),
             ReplicaAction::Store { token, request } => self.ask_store(pg, device, token, request),
+            ReplicaAction::Decode { token, layer, content } => {
+                self.with_stripes(device, out, |stripes, cx| stripes.decode(cx, (pg, token), layer, content));
+            }
             ReplicaAction::Withdraw => {
                 if let Some(Stage::Open(open)) = self.devices.get_mut(&device).map(|slot| &mut slot.stage) {
                     open.store.withdraw(self.now, pg, &mut self.outcomes);
@@ -162,6 +170,18 @@ impl Node {
             Outcome::Replica { pg, token, result } => {
                 self.step_replica(pg, device, ReplicaEvent::Store { token, result }, out);
             }
+            Outcome::Coded { pg, token, layer, blocks, pieces } => {
+                self.with_stripes(device, out, |stripes, cx| stripes.read(cx, (pg, token), layer, blocks, pieces));
+            }
+            Outcome::Stripes { pg, ask, result } => {
+                self.with_stripes(device, out, |stripes, cx| stripes.store_done(cx, pg, ask, result));
+            }
+            Outcome::WantState(pg) if pg == shard_group(pg.pool) => {
+                self.with_stripes(device, out, |stripes, cx| stripes.want_state(cx));
+            }
+            Outcome::BadBlock { pg, layer, block } if pg == shard_group(pg.pool) => {
+                self.with_stripes(device, out, |stripes, _| stripes.note_bad_page(layer, block));
+            }
             Outcome::WantState(pg) => self.step_replica(pg, device, ReplicaEvent::WantState, out),
             Outcome::BadBlock { pg, layer, block } => {
                 self.step_replica(pg, device, ReplicaEvent::BadBlock { layer, block }, out);
@@ -206,10 +226,12 @@ impl Node {
             group.replica.close(context);
         }
         self.fences.forget(pg, device);
+        self.coding.end_group(pg, device);
         self.abandon_requests(pg, device, out);
     }
 
     pub(crate) fn end_groups_of(&mut self, device: DeviceId, out: &mut Vec<Action>) {
+        self.end_stripes(device);
         for (pg, on) in self.groups.keys() {
             if on == device {
                 self.end_group(pg, device, out);

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use mdm_api::coding::Row;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{self, DeviceState};
@@ -122,7 +123,14 @@ impl Node {
     fn is_awaited(&self, device: &model::Device) -> bool {
         let min_isr = self.map.storage_pool(device.pool).map_or(1, |pool| pool.min_isr);
         let mut configs = self.map.pgs().filter(|config| config.pg.pool == device.pool);
-        configs.any(|config| config.waits_for(device.id, min_isr, |devices| self.spread(devices)))
+        let works =
+            |holder: DeviceId| self.map.device(holder).is_some_and(|holder| holder.state != DeviceState::Failed);
+        let lacks_it =
+            |row: &Row| row.spare_shards(works) < 0 && row.positions.iter().any(|at| at.holder == Some(device.id));
+        configs.any(|config| {
+            config.waits_for(device.id, min_isr, |devices| self.spread(devices))
+                || config.extra.rows.iter().any(lacks_it)
+        })
     }
 
     /// The number of fault units that these devices are in.

@@ -6,6 +6,7 @@ use mdm_api::ids::DeviceId;
 use sds_replica::limits::PAGE_LAYERS;
 use sds_store::limits::{DIRTY_PAGES_MAX, SLICE_LAYERS};
 use sds_store::store::Store;
+use sds_stripes::limits::SAVED_BLOCKS_MIN;
 
 use crate::action::Action;
 use crate::devices::{Device, Stage};
@@ -22,11 +23,18 @@ pub struct WorkLimits {
     pub dirty_pages_max: usize,
     /// See [`sds_replica::Background::page_layers`].
     pub page_layers: usize,
+    /// The blocks that the encoding of a layer must save, over all its copies.
+    pub saved_blocks_min: usize,
 }
 
 impl Default for WorkLimits {
     fn default() -> Self {
-        Self { slice_layers: SLICE_LAYERS, dirty_pages_max: DIRTY_PAGES_MAX, page_layers: PAGE_LAYERS }
+        Self {
+            slice_layers: SLICE_LAYERS,
+            dirty_pages_max: DIRTY_PAGES_MAX,
+            page_layers: PAGE_LAYERS,
+            saved_blocks_min: SAVED_BLOCKS_MIN,
+        }
     }
 }
 

@@ -11,11 +11,14 @@ use std::sync::Arc;
 use mdm_api::epoch::{Nanos, Seq};
 use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::branches::Branches;
 use sds_api::entry::Entry;
 use sds_api::id_table::IdTable;
+use sds_api::store::LayerContent;
 use sds_api::store::{Request, Token};
 use sds_replica::StoreDone;
+use sds_store::action::Piece;
 use sds_store::action::{Action, Answer, Damage, PieceContent};
 use sds_store::counters::Space;
 use sds_store::error::StoreError;
@@ -38,6 +41,10 @@ pub(crate) enum Outcome {
     Pack(Box<PackTask>),
     /// For a replica.
     Replica { pg: PgId, token: Token, result: Result<StoreDone, sds_replica::StoreError> },
+    /// A replica has read these blocks, and some of them are in stripes.
+    Coded { pg: PgId, token: Token, layer: LayerKey, blocks: BlockRange, pieces: Vec<Piece> },
+    /// For the stripes of the device.
+    Stripes { pg: PgId, ask: u64, result: Result<Answer, StoreError> },
     /// The store wants the replica's state.
     WantState(PgId),
     /// A scrub found a bad block.
@@ -76,6 +83,12 @@ enum Purpose {
     Read {
         pg: PgId,
         token: Token,
+        layer: LayerKey,
+        blocks: BlockRange,
+    },
+    Stripes {
+        pg: PgId,
+        ask: u64,
     },
     Status {
         pg: PgId,
@@ -114,6 +127,7 @@ enum Purpose {
     Repair {
         pg: PgId,
         token: Token,
+        good: Box<LayerContent>,
     },
     Entry {
         pg: PgId,
@@ -295,14 +309,13 @@ impl OpenStore {
     pub(crate) fn copies_wait(&self) -> bool {
         let is_short = !takes_copies(&self.space(), self.primaries);
         let mut first = self.held.values().filter_map(VecDeque::front);
-        first
-            .any(|(_, request)| self.is_beyond_limit(request) || is_short && matches!(request, Request::Install { .. }))
+        first.any(|(_, request)| self.is_beyond_limit(request) || is_short && is_copy(request))
     }
 
     /// True if it brings data for a new copy, and the device must keep its space for clients.
     fn is_beyond_limit(&self, request: &Request) -> bool {
         let units: u64 = match request {
-            Request::Install { pg, .. } if self.new_copies.contains(pg) => 1,
+            Request::Install { pg, .. } | Request::InstallCoded { pg, .. } if self.new_copies.contains(pg) => 1,
             // A primary that still has all entries of a group sends those instead of layers, several chunks at a time.
             Request::Append { entries } if entries.first().is_some_and(|entry| self.new_copies.contains(&entry.pg)) => {
                 entries.iter().map(|entry| sds_replica::cost(entry).aus).sum()
@@ -375,12 +388,26 @@ impl OpenStore {
     pub(crate) fn withdraw(&mut self, now: Nanos, pg: PgId, out: &mut Vec<Outcome>) {
         let Some(held) = self.held.remove(&pg) else { return };
         let is_withdrawn =
-            |(_, request): &(Token, Request)| matches!(request, Request::Append { .. } | Request::Install { .. });
+            |(_, request): &(Token, Request)| matches!(request, Request::Append { .. }) || is_copy(request);
         let (withdrawn, rest): (Vec<_>, Vec<_>) = held.into_iter().partition(is_withdrawn);
         let done = |(token, _)| Outcome::Replica { pg, token, result: Ok(StoreDone::Withdrawn) };
         out.extend(withdrawn.into_iter().map(done));
         for (token, request) in rest {
             self.submit(now, pg, token, request, out);
+        }
+    }
+
+    /// The stripes of the device ask. Nothing of theirs is held: a deletion must not wait behind a shard that has no room (P12).
+    pub(crate) fn ask_for_stripes(
+        &mut self,
+        now: Nanos,
+        (pg, ask): (PgId, u64),
+        request: Request,
+        out: &mut Vec<Outcome>,
+    ) {
+        match request {
+            Request::Commit { .. } => self.step(now, Event::Request { token: Token(0), request }, out),
+            _ => self.ask(now, Purpose::Stripes { pg, ask }, request, out),
         }
     }
 
@@ -475,7 +502,7 @@ impl OpenStore {
                 let Err(error) = self.append(now, pg, token, entries) else { return };
                 return self.refused(now, Purpose::Durable { pg, token, kept: Some(Box::new(request)) }, error, out);
             }
-            Request::Read { .. } => Purpose::Read { pg, token },
+            Request::Read { layer, blocks } => Purpose::Read { pg, token, layer: *layer, blocks: *blocks },
             Request::Status { .. } | Request::Changed { .. } => Purpose::Status { pg, token },
             Request::Maps { .. } => Purpose::Maps { pg, token },
             Request::List { .. } => Purpose::List { pg, token },
@@ -485,7 +512,14 @@ impl OpenStore {
             Request::Capture { layer } => Purpose::Capture { pg, token, layer: *layer, tries: 1 },
             Request::Salvage { layer } => Purpose::Salvage { pg, token, layer: *layer },
             Request::RemoveLayers { layers, .. } => return self.remove(now, pg, token, layers.clone(), out),
-            Request::Repair { .. } => Purpose::Repair { pg, token },
+            Request::Repair { block, checksum, data, .. } => {
+                let (present, checksums, data) = (BlockMap::from_iter([*block]), vec![*checksum], vec![data.clone()]);
+                Purpose::Repair {
+                    pg,
+                    token,
+                    good: Box::new(LayerContent { present, checksums, data, ..LayerContent::default() }),
+                }
+            }
             _ => Purpose::Durable { pg, token, kept: is_journaled(&request).then(|| Box::new(request.clone())) },
         };
         self.ask(now, purpose, request, out);
@@ -566,6 +600,7 @@ impl OpenStore {
                         }
                         out.push(Outcome::Durable { pg, token });
                     }
+                    (Some(Purpose::Stripes { pg, ask }), result) => out.push(Outcome::Stripes { pg, ask, result }),
                     (Some(purpose), result) => self.answered(now, purpose, result, out),
                     (None, _) => {}
                 },
@@ -601,7 +636,7 @@ impl OpenStore {
         };
         let mut done = |pg, token, done| out.push(Outcome::Replica { pg, token, result: Ok(done) });
         match (purpose, answer) {
-            (Purpose::Durable { pg, token, .. } | Purpose::Repair { pg, token }, _) => {
+            (Purpose::Durable { pg, token, .. } | Purpose::Repair { pg, token, .. }, _) => {
                 out.push(Outcome::Durable { pg, token })
             }
             (Purpose::Removal { pg, token, last, .. }, _) => {
@@ -609,19 +644,29 @@ impl OpenStore {
                     done(pg, token, StoreDone::Durable);
                 }
             }
-            (Purpose::Read { pg, token }, Answer::Read(pieces)) => done(pg, token, translate::read_done(pieces)),
+            (Purpose::Read { pg, token, layer, blocks }, Answer::Read(pieces)) => {
+                if pieces.iter().any(|piece| matches!(piece.content, PieceContent::Coded { .. })) {
+                    out.push(Outcome::Coded { pg, token, layer, blocks, pieces });
+                } else {
+                    done(pg, token, translate::read_done(pieces));
+                }
+            }
             (Purpose::Status { pg, token }, Answer::Status(map)) => done(pg, token, StoreDone::Status(map)),
             (Purpose::Status { pg, token }, Answer::Changed(chunks)) => done(pg, token, StoreDone::Changed(chunks)),
             (Purpose::List { pg, token }, Answer::Page(page)) => done(pg, token, StoreDone::Page(page)),
             (Purpose::Digest { pg, token }, Answer::Checksums(found)) => done(pg, token, StoreDone::Checksums(found)),
             (Purpose::Digest { pg, token }, Answer::Digest(found)) => done(pg, token, StoreDone::Digest(found)),
-            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed, has_packs }) => {
-                done(pg, token, StoreDone::Maps { present, zeroed, has_packs });
+            (Purpose::Maps { pg, token }, Answer::Maps { present, zeroed, has_packs, is_coded }) => {
+                done(pg, token, StoreDone::Maps { present, zeroed, has_packs, is_coded });
             }
             (
                 Purpose::Capture { pg, token, layer, .. } | Purpose::Salvage { pg, token, layer },
                 Answer::Captured(content),
             ) => done(pg, token, StoreDone::Layer(translate::captured(layer, content))),
+            (
+                Purpose::Capture { pg, token, layer, .. } | Purpose::Salvage { pg, token, layer },
+                Answer::Coded(content),
+            ) => done(pg, token, translate::captured_coded(layer, content)),
             (Purpose::BadBlocks { pg, token, layer, tries }, Answer::Read(pieces)) => {
                 let is_bad =
                     |content: &PieceContent| matches!(content, PieceContent::Bad { layer: of, .. } if *of == layer);
@@ -663,7 +708,10 @@ impl OpenStore {
             (Purpose::Forget { pg }, StoreError::NoJournalSpace) => {
                 self.forgetting.entry(pg).or_default().is_asked = false;
             }
-            (Purpose::Repair { pg, token }, StoreError::Changed | StoreError::NotFound) => {
+            (Purpose::Repair { pg, token, good }, StoreError::Coded) => {
+                out.push(Outcome::Replica { pg, token, result: Ok(StoreDone::NotPlain(good)) })
+            }
+            (Purpose::Repair { pg, token, .. }, StoreError::Changed | StoreError::NotFound) => {
                 // The bad copy is not there any more.
                 out.push(Outcome::Replica { pg, token, result: Ok(StoreDone::Durable) });
             }
@@ -699,7 +747,7 @@ impl Purpose {
             Self::Append { pg, token, .. }
             | Self::Durable { pg, token, .. }
             | Self::Removal { pg, token, .. }
-            | Self::Read { pg, token }
+            | Self::Read { pg, token, .. }
             | Self::Status { pg, token, .. }
             | Self::List { pg, token }
             | Self::Maps { pg, token }
@@ -707,8 +755,13 @@ impl Purpose {
             | Self::Capture { pg, token, .. }
             | Self::Salvage { pg, token, .. }
             | Self::BadBlocks { pg, token, .. }
-            | Self::Repair { pg, token } => Some((*pg, *token)),
-            Self::Entry { .. } | Self::Forget { .. } | Self::ClearVerdict | Self::DoubtsSaved | Self::Drain => None,
+            | Self::Repair { pg, token, .. } => Some((*pg, *token)),
+            Self::Stripes { .. }
+            | Self::Entry { .. }
+            | Self::Forget { .. }
+            | Self::ClearVerdict
+            | Self::DoubtsSaved
+            | Self::Drain => None,
         }
     }
 }
@@ -722,11 +775,15 @@ fn name(request: &Request) -> String {
         Request::Promise { .. } => "promise".to_owned(),
         Request::SaveState { through, .. } => format!("state {through}"),
         Request::Truncate { after, .. } => format!("truncate {after}"),
-        Request::Install { .. } => "install".to_owned(),
+        Request::Install { .. } | Request::InstallCoded { .. } => "install".to_owned(),
         Request::RemoveLayers { .. } => "remove".to_owned(),
         Request::ForgetPg { .. } => "forget".to_owned(),
         _ => "read".to_owned(),
     }
+}
+
+fn is_copy(request: &Request) -> bool {
+    matches!(request, Request::Install { .. } | Request::InstallCoded { .. })
 }
 
 /// True for an append that a client waits for.
@@ -743,6 +800,7 @@ fn is_journaled(request: &Request) -> bool {
         | Request::SaveState { .. }
         | Request::Truncate { .. }
         | Request::Install { .. }
+        | Request::InstallCoded { .. }
         | Request::RemoveLayers { .. }
         | Request::ForgetPg { .. } => true,
         Request::Commit { .. }
@@ -761,6 +819,7 @@ fn is_journaled(request: &Request) -> bool {
         | Request::ReadEntry { .. }
         | Request::ClearVerdict
         | Request::DoubtsSaved
+        | Request::AwaitCheckpoint
         | Request::Checkpoint => false,
         _ => unreachable!("clippy demands an arm for each variant"),
     }
@@ -773,8 +832,7 @@ fn may_pass(held: &VecDeque<(Token, Request)>, request: &Request) -> bool {
     held.iter().all(|(_, held)| match held {
         Request::Append { entries } => entries.first().is_some_and(|entry| entry.version.seq > *through),
         // A learner says that its copies are complete only when none waits any more.
-        Request::Install { .. } => true,
-        _ => false,
+        other => is_copy(other),
     })
 }
 

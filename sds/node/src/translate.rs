@@ -9,6 +9,7 @@ use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::peer::BlocksData;
 use sds_api::store::LayerContent;
+use sds_api::stripe::CodedLayer;
 use sds_replica as replica;
 use sds_store::action::{Piece, PieceContent};
 use sds_store::recovered::{RecoveredPg, Verdict};
@@ -31,7 +32,7 @@ pub(crate) fn read_done(pieces: Vec<Piece>) -> replica::StoreDone {
                 blocks.data.push(bytes);
             }
             // Those of one layer at a time: what lies in another is found when they are repaired.
-            PieceContent::Bad { layer, .. } => {
+            PieceContent::Bad { layer, .. } | PieceContent::Coded { layer, .. } => {
                 let (of, blocks) = bad.get_or_insert_with(|| (layer, Vec::new()));
                 if *of == layer {
                     blocks.extend(piece.blocks.iter());
@@ -53,15 +54,13 @@ pub(crate) fn captured(layer: LayerKey, mut content: LayerContent) -> Option<Lay
     (content.version != Version::default()).then_some(content)
 }
 
-/// What the store has kept of a group, whose entries are all in memory.
-pub fn recovered(group: RecoveredPg, found: Verdict) -> replica::Recovered {
-    replica::Recovered {
-        promised: group.promise.unwrap_or_default(),
-        state: group.state,
-        committed: group.committed,
-        entries: group.entries.into_iter().map(|found| found.entry).collect(),
-        verdict: found.summary(),
-    }
+/// The same for a coded layer.
+pub(crate) fn captured_coded(layer: LayerKey, mut content: Box<CodedLayer>) -> replica::StoreDone {
+    let Some(plain) = captured(layer, std::mem::take(&mut content.plain)) else {
+        return replica::StoreDone::Layer(None);
+    };
+    content.plain = plain;
+    replica::StoreDone::Coded(content)
 }
 
 #[cfg(test)]
@@ -88,5 +87,16 @@ mod tests {
         let done = read_done(vec![Piece { blocks, content: PieceContent::Zeros }]);
         let replica::StoreDone::Blocks(data) = done else { panic!("not blocks") };
         assert!(data.verify(2));
+    }
+}
+
+/// What the store has kept of a group, whose entries are all in memory.
+pub fn recovered(group: RecoveredPg, found: Verdict) -> replica::Recovered {
+    replica::Recovered {
+        promised: group.promise.unwrap_or_default(),
+        state: group.state,
+        committed: group.committed,
+        entries: group.entries.into_iter().map(|found| found.entry).collect(),
+        verdict: found.summary(),
     }
 }

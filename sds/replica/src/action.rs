@@ -7,6 +7,7 @@ use sds_api::block::{LayerKey, LayerSet};
 use sds_api::client::{ClientAnswer, ClientError};
 use sds_api::peer::PeerMessage;
 use sds_api::store::{Request, Token};
+use sds_api::stripe::CodedLayer;
 
 use crate::event::ClientRef;
 
@@ -28,6 +29,9 @@ pub enum Action {
         token: Token,
         request: Request,
     },
+    /// Read the cold blocks of a layer from its shards. Done as a `Capture` of the whole layer would be, or with
+    /// [`crate::StoreDone::Unavailable`].
+    Decode { token: Token, layer: LayerKey, content: Box<CodedLayer> },
     /// Appends and copies that still wait for room in the store are not wanted any more: each is done with
     /// [`crate::StoreDone::Withdrawn`].
     Withdraw,

@@ -195,7 +195,7 @@ impl Replica {
             if let Some(member) = self.lead().members.get_mut(&from) {
                 member.stage = Stage::Newer;
             }
-        } else if !is_starved && complete && common >= tail.committed && self.log.reaches_back_to(common) {
+        } else if !is_starved && complete && common >= tail.committed && self.may_catch_up_from(common) {
             // The shortcut: what it missed is all still here.
             self.follow_from(cx, from, ask, common);
         } else {

@@ -112,7 +112,7 @@ pub struct ResyncBudget {
 
 impl ResyncBudget {
     /// True if a copy may begin that could begin at once. One that may not waits from here on.
-    pub(crate) fn allows(&mut self, urgency: Urgency, now: Nanos) -> bool {
+    pub fn allows(&mut self, urgency: Urgency, now: Nanos) -> bool {
         if urgency < self.least {
             return false;
         }

@@ -5,6 +5,7 @@ use mdm_api::ids::DeviceId;
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::{LayerContent, Request, Token};
+use sds_api::stripe::{CodedLayer, Stripe};
 
 use crate::event::StoreDone;
 use crate::limits::{COPY_BATCH_LAYERS, COPY_WINDOW, SMALL_LAYER_BLOCKS};
@@ -15,6 +16,7 @@ use crate::resync::patch::{merge, recover};
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
     Install { layer: LayerKey, copy: LayerContent },
+    InstallCoded { layer: LayerKey, copy: Box<CodedLayer> },
     Patch(Patch),
     Remove { layers: Vec<LayerKey> },
     Complete,
@@ -28,6 +30,8 @@ pub(crate) struct Patch {
     pub(crate) base: Option<Version>,
     pub(crate) blocks: BlockMap,
     pub(crate) copy: LayerContent,
+    /// The rest of a whole copy of a coded layer: its stripe, and the checksums of its cold blocks.
+    pub(crate) cold: Option<(Stripe, Vec<u32>)>,
 }
 
 impl Patch {
@@ -96,10 +100,17 @@ impl Replica {
             Work::Patch(patch) => return self.read_base(cx, patch, (id, position)),
             // What the primary has lost is perhaps still here.
             Work::Install { layer, copy } if copy.lost().next().is_some() => {
-                let patch = Patch { layer, base: None, blocks: BlockMap::ALL, copy };
+                let patch = Patch { layer, base: None, blocks: BlockMap::ALL, copy, cold: None };
                 return self.read_base(cx, patch, (id, position));
             }
             Work::Install { layer, copy } => self.install(layer, copy),
+            Work::InstallCoded { layer, copy } if copy.plain.lost().next().is_some() => {
+                let CodedLayer { plain, stripe, checksums, .. } = *copy;
+                let patch =
+                    Patch { layer, base: None, blocks: BlockMap::ALL, copy: plain, cold: Some((stripe, checksums)) };
+                return self.read_base(cx, patch, (id, position));
+            }
+            Work::InstallCoded { layer, copy } => self.install_coded(layer, copy),
             Work::Remove { layers } => {
                 layers.iter().for_each(|layer| self.layer_replaced(*layer, None));
                 Request::RemoveLayers { pg, layers }
@@ -142,6 +153,11 @@ impl Replica {
         Request::Install { pg: self.me.pg, layer, content: copy }
     }
 
+    fn install_coded(&mut self, layer: LayerKey, copy: Box<CodedLayer>) -> Request {
+        self.layer_replaced(layer, Some(&copy.plain));
+        Request::InstallCoded { pg: self.me.pg, layer, content: copy }
+    }
+
     /// Reads what a patch goes on.
     fn read_base(&mut self, cx: &mut Cx<'_>, patch: Patch, (id, position): (u64, Seq)) {
         let layer = patch.layer;
@@ -156,8 +172,15 @@ impl Replica {
     pub(crate) fn patch_base_read(&mut self, cx: &mut Cx<'_>, token: Token, done: StoreDone) {
         let running = self.follower.running.as_ref().filter(|running| running.tokens == [token]);
         let Some(&Running { stream: id, position, .. }) = running else { return };
-        let Some(Patch { layer, base, blocks, copy }) = self.follower.patch.take().map(|patch| *patch) else { return };
+        let Some(Patch { layer, base, blocks, copy, cold }) = self.follower.patch.take().map(|patch| *patch) else {
+            return;
+        };
         let is_wanted = self.follower.stream.as_ref().is_some_and(|stream| stream.id == id);
+        let done = match done {
+            // The primary sends a patch only once all cold blocks are overwritten.
+            StoreDone::Coded(old) if old.stripe.cold.is_within(&blocks) => StoreDone::Layer(Some(old.plain)),
+            done => done,
+        };
         let whole = match (base, done) {
             (None, StoreDone::Layer(Some(old))) => Some(recover(copy, &old)),
             (None, _) => Some(copy),
@@ -167,7 +190,12 @@ impl Replica {
             _ => None,
         };
         if let Some(copy) = whole.filter(|_| is_wanted) {
-            let request = self.install(layer, copy);
+            let request = match cold {
+                Some((stripe, checksums)) => {
+                    self.install_coded(layer, Box::new(CodedLayer::new(copy, stripe, checksums)))
+                }
+                None => self.install(layer, copy),
+            };
             let token = self.store(cx, Purpose::StreamWork, request);
             self.follower.running = Some(Running::new(token, id, position));
             return;

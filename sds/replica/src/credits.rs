@@ -169,7 +169,8 @@ impl Credits {
         self.thick = layers;
     }
 
-    pub(crate) fn is_thick(&self, layer: LayerKey) -> bool {
+    /// True if a thick volume writes to this layer.
+    pub fn is_thick(&self, layer: LayerKey) -> bool {
         self.thick.contains(&(layer.chunk.vtree, layer.snap_seq))
     }
 

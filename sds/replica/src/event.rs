@@ -16,6 +16,7 @@ use sds_api::entry::{Entry, WriteIdentity};
 use sds_api::listing::Page;
 use sds_api::peer::{BlocksData, PeerMessage};
 use sds_api::store::{LayerContent, Token};
+use sds_api::stripe::CodedLayer;
 
 use crate::budget::Urgency;
 use crate::tree::Trees;
@@ -99,8 +100,10 @@ pub enum StoreDone {
         present: BlockMap,
         /// Those that read as zeros and hide older layers.
         zeroed: BlockMap,
-        /// The layer is compressed on this device, or may be soon.
+        /// The layer is compressed or coded on this device, or may be soon.
         has_packs: bool,
+        /// Some of its blocks are in a stripe.
+        is_coded: bool,
     },
     /// `Status`: blocks of the range that hold data, or may differ.
     Status(BlockMap),
@@ -114,6 +117,12 @@ pub enum StoreDone {
     Page(Page),
     /// `Capture` or `Salvage`: the committed content of a layer; none if the layer does not exist.
     Layer(Option<LayerContent>),
+    /// The same for a coded layer.
+    Coded(Box<CodedLayer>),
+    /// `Read`, or [`crate::Action::Decode`]: too many holders are away. They may return.
+    Unavailable,
+    /// `Repair`: the block is in a stripe, so nothing was done. Only a write makes it plain, with this content.
+    NotPlain(Box<LayerContent>),
 }
 
 /// A layer that a volume does not write to any more.
@@ -225,6 +234,8 @@ pub enum Event {
         fence: u64,
         left: Arc<[LeftLayer]>,
     },
+    /// Order this change of a layer, if that can be done at once. The layer's committed content is what it was made from.
+    Recode { layer: LayerKey, change: crate::Recoding },
     /// The credit that a write waits for is there: [`crate::Credits::pop_woken`] has named this replica.
     Credit,
     /// This device grants the primary much more than before. The primary may be waiting for it, and is told.

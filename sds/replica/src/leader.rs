@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mdm_api::config::PgChangeKind;
 use mdm_api::epoch::{AttachGeneration, Epoch, Nanos, RequestNumber, Seq, Term};
 use mdm_api::ids::{DeviceId, ProcessIncarnation, SdcId, VolumeId};
+use sds_api::block::BlockRange;
 use sds_api::block::LayerSet;
 use sds_api::client::{ClientAnswer, ClientError, ClientOperation};
 use sds_api::entry::{Entry, EntryBody};
@@ -610,6 +611,8 @@ impl Replica {
         for entry in self.log.range(self.log.committed(), self.log.last().seq) {
             if let EntryBody::Write { layer, blocks, .. } | EntryBody::Zero { layer, blocks } = &entry.body {
                 leader.overlaps.add_write(layer.chunk, entry.version.seq, *blocks);
+            } else if let EntryBody::Encode { layer, .. } = &entry.body {
+                leader.overlaps.add_write(layer.chunk, entry.version.seq, BlockRange::WHOLE);
             }
         }
     }

@@ -52,6 +52,7 @@ mod lost;
 mod overlap;
 mod primary;
 mod read_grants;
+mod recode;
 mod repair;
 mod replica;
 mod resync;
@@ -77,9 +78,11 @@ pub use credits::{CreditCheck, CreditWaits, Credits, cost};
 pub use event::{ClientRef, Event, Identity, LeftLayer, MemberLocation, Recovered, StoreDone, StoreError};
 pub use fast_writes::{Condition, FastWrites};
 pub use lease::Leases;
+pub use recode::Recoding;
 pub use replica::Replica;
 pub use role::{ActivationStep, Role};
 pub use settled::Settled;
+pub use tidy::written;
 pub use tree::{Fold, Tree, Trees};
 
 /// What all replicas of one server share.

@@ -49,7 +49,7 @@ impl Replica {
             }
             EntryBody::Elsewhere { layer } => layer.chunk == read.chunk,
             EntryBody::Drop { layers } => layers.vtree() == read.chunk.vtree,
-            EntryBody::EpochStart { .. } => false,
+            EntryBody::EpochStart { .. } | EntryBody::Encode { .. } => false,
             EntryBody::Merge { target, .. } => target.chunk == read.chunk,
             _ => unreachable!("clippy demands an arm for each variant"),
         };

@@ -154,6 +154,7 @@ impl Replica {
                 }
                 EntryBody::Drop { layers } => !layers.contains(*of),
                 EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => true,
+                EntryBody::Encode { layer, .. } => of != layer,
                 // The store finds them again in the target.
                 EntryBody::Merge { source, target, .. } => of != source && of != target,
                 _ => unreachable!("clippy demands an arm for each variant"),

@@ -219,6 +219,10 @@ impl Replica {
             self.begin_request_repair(cx, id, layer, blocks, Some(range));
             return;
         }
+        if done == StoreDone::Unavailable {
+            // F36: the client waits, so that this read holds up no other.
+            return self.finish_request(cx, id, Err(ClientError::Retry));
+        }
         if !lease {
             request.state = RequestState::Lease;
             self.lead().waiting.insert(id);

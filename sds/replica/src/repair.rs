@@ -14,12 +14,15 @@ use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::peer::{BlocksData, PeerBody};
+use sds_api::store::LayerContent;
 use sds_api::store::Request;
 
+use crate::event::StoreDone;
 use crate::limits::FETCH_TIMEOUT_MS;
 use crate::overlap::Mode;
 use crate::replica::{Cx, Purpose, Replica};
 use crate::spares::SpareSearch;
+use crate::tidy::written;
 
 /// Who waits for the blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,8 +173,14 @@ impl Replica {
         self.store(cx, purpose, Request::Repair { layer, block, checksum, data });
     }
 
-    /// The good copy is in place.
-    pub(crate) fn block_repaired(&mut self, cx: &mut Cx<'_>, id: u64) {
+    /// The good copy is in place, or has to be written because the block is in a stripe.
+    pub(crate) fn block_repaired(&mut self, cx: &mut Cx<'_>, id: u64, done: StoreDone) {
+        if let StoreDone::NotPlain(good) = done
+            && !self.write_back(cx, id, &good)
+        {
+            // Whoever waits for the block finds it bad again, unless there is room by then.
+            return self.next_block(cx, id);
+        }
         let Some(repair) = self.lead().repairs.get_mut(&id) else { return };
         let without_copy = std::mem::take(&mut repair.refused);
         let (layer, block) = (repair.layer, repair.blocks.front().copied());
@@ -180,6 +189,13 @@ impl Replica {
             self.announce_repair(cx, without_copy, layer, block);
         }
         self.next_block(cx, id);
+    }
+
+    /// Orders a write of one block, which the repair or its requester holds.
+    fn write_back(&mut self, cx: &mut Cx<'_>, id: u64, good: &LayerContent) -> bool {
+        let layer = self.lead().repairs.get(&id).map(|repair| repair.layer);
+        let (Some(layer), Some(block)) = (layer, good.present.runs().pop()) else { return false };
+        !self.is_being_dropped(layer) && self.order_if_room(cx, layer, Some(block), written(good, layer, block))
     }
 
     fn next_block(&mut self, cx: &mut Cx<'_>, id: u64) {

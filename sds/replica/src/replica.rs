@@ -13,6 +13,7 @@ use sds_api::block::{BlockRange, LayerKey};
 use sds_api::client::ClientError;
 use sds_api::peer::{PeerBody, PeerMessage};
 use sds_api::store::{Request, Token};
+use sds_api::stripe::CodedLayer;
 
 use crate::action::{Action, Status};
 use crate::budget::{ResyncBudget, Urgency};
@@ -332,6 +333,7 @@ impl Replica {
             Event::Tidy { pass, trees } => self.on_tidy(cx, pass, trees),
             Event::Compare { number, members } => self.on_compare(number, members),
             Event::Snapshot { fence, left } => self.on_snapshot(cx, fence, &left),
+            Event::Recode { layer, change } => self.on_recode(cx, layer, change),
             Event::GrantGrown => self.repeat_acknowledgement(),
             Event::Credit | Event::Tick => {}
         }
@@ -497,6 +499,7 @@ impl Replica {
             | PeerBody::Reset { .. }
             | PeerBody::Replicate { .. }
             | PeerBody::Copy { .. }
+            | PeerBody::CodedCopy { .. }
             | PeerBody::Patch { .. }
             | PeerBody::RemoveLayers { .. }
             | PeerBody::Complete { .. }
@@ -514,6 +517,8 @@ impl Replica {
             | PeerBody::Digests { .. }
             | PeerBody::Room { .. }
             | PeerBody::Blocks { .. } => self.on_member_message(cx, message),
+            // The server hands these to its stripes.
+            PeerBody::Shards(_) => {}
             _ => unreachable!("clippy demands an arm for each variant"),
         }
     }
@@ -584,7 +589,7 @@ impl Replica {
             Purpose::Capture { learner, stream, layer } => self.captured(cx, learner, stream, layer, done),
             Purpose::Checksums(repair) => self.checksums_read(cx, repair, done),
             Purpose::Check(number) => self.check_read(cx, number, done),
-            Purpose::Repair(repair) => self.block_repaired(cx, repair),
+            Purpose::Repair(repair) => self.block_repaired(cx, repair, done),
             Purpose::DigestListing { number } => self.layers_to_digest(cx, number, done),
             Purpose::Digest { number } => self.digest_found(cx, number, &done),
             Purpose::TidyListing => self.tidy_listed(cx, done),
@@ -637,6 +642,13 @@ impl Replica {
         let token = self.token();
         cx.out.push(Action::Store { token, request });
         token
+    }
+
+    /// Has the cold blocks of a captured layer read from its shards.
+    pub(crate) fn decode(&mut self, cx: &mut Cx<'_>, purpose: Purpose, layer: LayerKey, content: Box<CodedLayer>) {
+        let token = self.token();
+        cx.out.push(Action::Decode { token, layer, content });
+        self.tokens.insert(token, purpose);
     }
 
     #[inline(always)]

@@ -154,9 +154,14 @@ impl Replica {
                     self.on_stream_work(cx, from, verified, Work::Install { layer, copy });
                 }
             }
+            PeerBody::CodedCopy { stream, number, layer, copy } => {
+                if self.takes(cx, from, stream, number) {
+                    self.on_stream_work(cx, from, copy.plain.verify(), Work::InstallCoded { layer, copy });
+                }
+            }
             PeerBody::Patch { stream, number, layer, base, blocks, copy } => {
                 if self.takes(cx, from, stream, number) {
-                    let patch = Patch { layer, base: Some(base), blocks, copy };
+                    let patch = Patch { layer, base: Some(base), blocks, copy, cold: None };
                     self.on_stream_work(cx, from, patch.verify(), Work::Patch(patch));
                 }
             }
@@ -200,6 +205,7 @@ impl Replica {
             | PeerBody::Room { .. }
             | PeerBody::AskKept { .. }
             | PeerBody::FetchSpare { .. }
+            | PeerBody::Shards(_)
             | PeerBody::Blocks { .. } => {}
             _ => unreachable!("clippy demands an arm for each variant"),
         }
@@ -513,6 +519,8 @@ impl Replica {
                 self.repair_later(layer, blocks);
                 None
             }
+            // Nothing is known of the blocks, so they must not count as lost. The question comes again.
+            StoreDone::Unavailable => return,
             _ => None,
         };
         self.send(cx, to, term, PeerBody::Blocks { request, content });

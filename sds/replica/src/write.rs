@@ -205,6 +205,7 @@ impl Replica {
             StoreDone::BadBlocks(layer, blocks) => {
                 self.begin_request_repair(cx, id, layer, blocks, None);
             }
+            StoreDone::Unavailable => self.finish_request(cx, id, Err(ClientError::Retry)), // F36
             StoreDone::Blocks(content) => {
                 let data = Bytes::from(content.data.concat());
                 if let Work::Change(change) = &mut request.work {
@@ -286,8 +287,10 @@ impl Replica {
         if let Some(identity) = &entry.identity {
             self.sessions.record(identity, seq);
         }
-        if let EntryBody::Write { layer, .. } | EntryBody::Zero { layer, .. } | EntryBody::Merge { target: layer, .. } =
-            entry.body
+        if let EntryBody::Write { layer, .. }
+        | EntryBody::Zero { layer, .. }
+        | EntryBody::Merge { target: layer, .. }
+        | EntryBody::Encode { layer, .. } = entry.body
         {
             // Others live off the share of the journal that is kept for them.
             let (own, cost) = (self.me.device, cx.context.credits.charge(layer, cost(&entry)));
@@ -336,7 +339,8 @@ impl Replica {
                 match &entry.body {
                     EntryBody::Write { layer, .. }
                     | EntryBody::Zero { layer, .. }
-                    | EntryBody::Merge { target: layer, .. } => {
+                    | EntryBody::Merge { target: layer, .. }
+                    | EntryBody::Encode { layer, .. } => {
                         granted.extend(leader.overlaps.committed(layer.chunk, entry.version.seq));
                     }
                     EntryBody::Drop { layers } => cx.out.push(Action::Dropped { layers: *layers }),

@@ -312,7 +312,14 @@ impl EventLoop {
             Action::OpenDevice { device, path } => self.disks.open(device, path, shared.node.borrow().new_disk(device)),
             Action::CloseDevice { device } => self.disks.close(device),
             Action::Disk { device, requests } => self.disks.queue(device, requests),
-            Action::Pack { device, task } => drop(tokio::task::spawn_local(packing::run(shared.clone(), device, task))),
+            Action::Pack { device, task } => {
+                let task = move || Event::Packed { device, done: Box::new(task.run()) };
+                drop(tokio::task::spawn_local(packing::run(shared.clone(), device, task)));
+            }
+            Action::Encode { device, pg, task } => {
+                let task = move || Event::Encoded { device, pg, done: Box::new(task.run()) };
+                drop(tokio::task::spawn_local(packing::run(shared.clone(), device, task)));
+            }
             Action::SaveDeviceList(list) => {
                 self.wiring.devices.send_replace(list);
             }

@@ -9,6 +9,7 @@ use sds_api::digest::LayerDigest;
 use sds_api::entry::Entry;
 use sds_api::listing::Page;
 use sds_api::store::{LayerContent, Token};
+use sds_api::stripe::{CodedLayer, Stripe};
 
 use crate::error::{BlockError, StoreError};
 use crate::io::{DiskError, DiskRequest};
@@ -35,6 +36,14 @@ pub enum PieceContent {
         /// One CRC32C for each block.
         checksums: Vec<u32>,
     },
+    /// They are the cold blocks of this stripe, and must be read from its shards.
+    Coded {
+        stripe: Box<Stripe>,
+        /// The layer that holds the blocks.
+        layer: LayerKey,
+        /// One recorded CRC32C for each block.
+        checksums: Vec<u32>,
+    },
     /// The blocks cannot be served from here. For [`sds_api::store::Request::Repair`] the layer and the checksum to restore are given.
     Bad {
         error: BlockError,
@@ -59,8 +68,10 @@ pub enum Answer {
         present: BlockMap,
         /// Blocks that hide older layers.
         zeroed: BlockMap,
-        /// The layer is compressed, or may be soon.
+        /// The layer is compressed or coded, or may be soon.
         has_packs: bool,
+        /// Some of its blocks are in a stripe.
+        is_coded: bool,
     },
     /// To `ListChunks`, in ascending order.
     Chunks(Vec<(LayerKey, Version)>),
@@ -73,6 +84,8 @@ pub enum Answer {
     /// To `Capture` and `Salvage`: the content; a layer without anything has the version (0, 0). If a block of it is bad the request
     /// fails as [`StoreError::BadBlock`]: a copy is whole or not made; `Read` tells which block.
     Captured(LayerContent),
+    /// The same for a coded layer.
+    Coded(Box<CodedLayer>),
     /// To `ReadEntry`.
     Entry(Entry),
     /// To `Changed`: the chunks that have such blocks, in order.

@@ -22,6 +22,7 @@ pub(crate) fn effect(entry: &Entry) -> Option<(LayerKey, BlockRange, Effect)> {
         EntryBody::Write { layer, blocks, .. } => Some((*layer, *blocks, Effect::Write)),
         EntryBody::Zero { layer, blocks } => Some((*layer, *blocks, Effect::Zero)),
         EntryBody::Merge { target, .. } => Some((*target, BlockRange::WHOLE, Effect::Merge)),
+        EntryBody::Encode { layer, .. } => Some((*layer, BlockRange::WHOLE, Effect::Encode)),
         EntryBody::EpochStart { .. } | EntryBody::Drop { .. } | EntryBody::Elsewhere { .. } => None,
         _ => unreachable!("clippy demands an arm for each variant"),
     }

@@ -35,6 +35,9 @@ pub enum StoreError {
     /// `Repair`: the block's recorded checksum is another one: it was written since.
     #[error("the block has been overwritten in the meantime")]
     Changed,
+    /// `Repair`: the block is in a stripe. All copies must have the same cold blocks, so only an entry can make it plain (I23).
+    #[error("the block is in a stripe")]
+    Coded,
     /// The bytes on the medium are bad: unreadable, or not what their checksum says.
     #[error("the block on the medium is bad")]
     BadBlock,

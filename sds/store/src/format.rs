@@ -191,6 +191,7 @@ fn first_super_block(parameters: &FormatParameters, geometry: Geometry) -> Super
         resumed_at: 0,
         checkpoint: CheckpointRoot::default(),
         has_packs: false,
+        has_stripes: false,
         change_log: None,
     }
 }

@@ -11,11 +11,13 @@ use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, CHUNK_BLOCKS, LayerKey};
 use sds_api::merge::{LayerMaps, segment_space};
 
+use crate::cold::Cold;
 use crate::journal::record::NO_AU;
-use crate::pack::record::{Pack, plain_blocks};
+use crate::pack::record::Pack;
 use crate::placement::{DataPlace, Placement};
 use crate::sparse::loose::{Address, LooseBlocks};
 use sds_api::blockmap::BlockMap;
+use sds_api::stripe::Stripe;
 
 /// The checksums of one layer; 0 for blocks without data.
 pub type BlockChecksums = [u32; CHUNK_BLOCKS as usize];
@@ -43,6 +45,7 @@ pub(crate) enum Effect {
     Write,
     Zero,
     Merge,
+    Encode,
 }
 
 /// An entry that is not applied.
@@ -114,7 +117,7 @@ impl Active {
 struct Extras {
     /// Blocks that read as zeros and hide older layers.
     zeroed: BlockMap,
-    pack: Option<Box<Pack>>,
+    cold: Option<Box<Cold>>,
     loose: LooseBlocks,
 }
 
@@ -190,11 +193,21 @@ impl Layer {
     }
 
     pub(crate) fn pack(&self) -> Option<&Pack> {
-        self.extras.as_ref()?.pack.as_deref()
+        match self.extras.as_ref()?.cold.as_deref()? {
+            Cold::Pack(pack) => Some(pack),
+            Cold::Stripe(_) => None,
+        }
     }
 
-    pub(crate) fn take_pack(&mut self) -> Option<Box<Pack>> {
-        self.extras.as_mut()?.pack.take()
+    pub(crate) fn stripe(&self) -> Option<&Stripe> {
+        match self.extras.as_ref()?.cold.as_deref()? {
+            Cold::Stripe(stripe) => Some(stripe),
+            Cold::Pack(_) => None,
+        }
+    }
+
+    pub(crate) fn take_cold(&mut self) -> Option<Box<Cold>> {
+        self.extras.as_mut()?.cold.take()
     }
 
     pub(crate) fn loose(&self) -> &LooseBlocks {
@@ -205,12 +218,12 @@ impl Layer {
         self.extras.as_mut().map(|extras| std::mem::take(&mut extras.loose)).unwrap_or_default()
     }
 
-    /// A pack without cold blocks is left out.
-    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, pack: Option<Box<Pack>>, loose: LooseBlocks) {
-        let pack = pack.filter(|pack| !pack.cold.is_empty());
+    /// A pack or a stripe without cold blocks is left out.
+    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, cold: Option<Box<Cold>>, loose: LooseBlocks) {
+        let cold = cold.filter(|cold| !cold.blocks().is_empty());
         self.has_zeros = !zeroed.is_empty();
-        let has_extras = self.has_zeros || pack.is_some() || !loose.is_empty();
-        let new = Extras { zeroed, pack, loose };
+        let has_extras = self.has_zeros || cold.is_some() || !loose.is_empty();
+        let new = Extras { zeroed, cold, loose };
         match &mut self.extras {
             Some(old) if has_extras => **old = new,
             extras => *extras = has_extras.then(|| Box::new(new)),
@@ -230,14 +243,15 @@ impl Layer {
             maps: self.maps(),
             aus: self.aus,
             pack: self.pack().cloned().map(Box::new),
+            stripe: self.stripe().cloned().map(Box::new),
             loose: self.loose().clone(),
         }
     }
 
-    pub(crate) fn set_placement(&mut self, Placement { maps, aus, pack, loose }: Placement) {
+    pub(crate) fn set_placement(&mut self, Placement { maps, aus, pack, stripe, loose }: Placement) {
         self.present = maps.present;
         self.aus = aus;
-        self.set_extras(maps.zeroed, pack, loose);
+        self.set_extras(maps.zeroed, Cold::of(pack.as_deref(), stripe.as_deref()), loose);
         self.changes = self.changes.wrapping_add(1);
     }
 
@@ -247,12 +261,12 @@ impl Layer {
     }
 
     pub(crate) fn cold(&self) -> BlockMap {
-        self.pack().map_or(BlockMap::EMPTY, |pack| pack.cold)
+        self.extras.as_ref().and_then(|extras| extras.cold.as_deref()).map_or(BlockMap::EMPTY, Cold::blocks)
     }
 
     /// Blocks with data in plain units.
     pub(crate) fn plain(&self) -> BlockMap {
-        plain_blocks(self.present, self.pack())
+        self.present.difference(self.cold())
     }
 
     /// The space that it counts as. All its copies have the same figure, whatever their packs and units.
@@ -265,6 +279,11 @@ impl Layer {
             segments.filter(|segment| *segment != 0).count() as u64 * u64::from(AU_BLOCKS)
         };
         blocks * BLOCK_BYTES as u64
+    }
+
+    /// The space that it takes on the device, in blocks.
+    pub(crate) fn stored_blocks(&self) -> u16 {
+        self.units().count() as u16 * AU_BLOCKS + self.loose().len() as u16
     }
 
     /// Its containers, and the segments that have no plain unit because they are in the pack.

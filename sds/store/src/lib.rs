@@ -19,6 +19,8 @@
 //!
 //! A layer that has not changed for long is compressed: [`pack`].
 //!
+//! With format 4, the cold blocks of a layer may be in a stripe on other devices: `cold`.
+//!
 //! With format 3, a snapshot costs what changed: [`sparse`], `merge` and [`change_log`].
 //!
 //! All of it is read again from time to time, slowly: `scrub`.
@@ -42,6 +44,7 @@ pub mod action;
 mod bit_set;
 mod census;
 pub mod change_log;
+mod cold;
 pub mod content;
 pub mod counters;
 mod entries;

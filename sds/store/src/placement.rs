@@ -3,6 +3,7 @@
 use sds_api::block::CHUNK_AUS;
 use sds_api::blockmap::BlockMap;
 use sds_api::merge::LayerMaps;
+use sds_api::stripe::Stripe;
 
 use crate::journal::record::NO_AU;
 use crate::pack::record::Pack;
@@ -21,18 +22,26 @@ pub(crate) struct Placement {
     pub(crate) maps: LayerMaps,
     pub(crate) aus: [u32; CHUNK_AUS],
     pub(crate) pack: Option<Box<Pack>>,
+    pub(crate) stripe: Option<Box<Stripe>>,
     pub(crate) loose: LooseBlocks,
 }
 
 impl Default for Placement {
     fn default() -> Self {
-        Self { maps: LayerMaps::default(), aus: [NO_AU; CHUNK_AUS], pack: None, loose: LooseBlocks::default() }
+        Self {
+            maps: LayerMaps::default(),
+            aus: [NO_AU; CHUNK_AUS],
+            pack: None,
+            stripe: None,
+            loose: LooseBlocks::default(),
+        }
     }
 }
 
 impl Placement {
     pub(crate) fn cold(&self) -> BlockMap {
-        self.pack.as_ref().map_or(BlockMap::EMPTY, |pack| pack.cold)
+        let of_stripe = || self.stripe.as_ref().map_or(BlockMap::EMPTY, |stripe| stripe.cold);
+        self.pack.as_ref().map_or_else(of_stripe, |pack| pack.cold)
     }
 
     pub(crate) fn plain(&self) -> BlockMap {
@@ -53,6 +62,8 @@ impl Placement {
 
     /// Only the places of these blocks.
     pub(crate) fn restricted_to(&self, blocks: BlockMap) -> Self {
+        let coded = self.stripe.as_ref().map_or(BlockMap::EMPTY, |stripe| stripe.cold);
+        let blocks = blocks.difference(coded);
         let plain = self.plain().intersection(blocks);
         let mut loose = self.loose.clone();
         loose.remove_if(|block| !blocks.contains(block)).for_each(drop);
@@ -60,6 +71,7 @@ impl Placement {
             maps: LayerMaps { present: self.maps.present.intersection(blocks), zeroed: BlockMap::EMPTY },
             aus: std::array::from_fn(|segment| if plain.touches_au(segment) { self.aus[segment] } else { NO_AU }),
             pack: self.pack_of(blocks),
+            stripe: None,
             loose,
         }
     }

@@ -13,7 +13,9 @@ use crate::layout::{Geometry, SUPER_COPIES};
 use crate::limits::PAGE_BYTES;
 
 /// The newest version of the format of the whole store.
-pub const FORMAT_VERSION: u16 = 3;
+pub const FORMAT_VERSION: u16 = 4;
+/// The version of devices in pools that have never had erasure coding.
+pub const CHANGE_LOG_FORMAT_VERSION: u16 = 3;
 /// An older device gets this one with its first pack.
 pub const PACK_FORMAT_VERSION: u16 = 2;
 /// The version of all other devices.
@@ -65,7 +67,9 @@ pub struct SuperBlock {
     pub doubts_saved: bool,
     /// The device may have packs, and so has [`PACK_FORMAT_VERSION`] at least.
     pub has_packs: bool,
-    /// Set if the device has [`FORMAT_VERSION`].
+    /// The device may have coded layers and shards, and so has [`FORMAT_VERSION`]. It also has [`Self::change_log`] then.
+    pub has_stripes: bool,
+    /// Set from [`CHANGE_LOG_FORMAT_VERSION`] on.
     pub change_log: Option<LogRoot>,
     /// The page that a scrub had come to; a hint.
     pub scrub_page: u32,
@@ -102,7 +106,8 @@ impl SuperBlock {
     /// The version of the device's format.
     pub fn version(&self) -> u16 {
         match self.change_log {
-            Some(_) => FORMAT_VERSION,
+            Some(_) if self.has_stripes => FORMAT_VERSION,
+            Some(_) => CHANGE_LOG_FORMAT_VERSION,
             None if self.has_packs => PACK_FORMAT_VERSION,
             None => PLAIN_FORMAT_VERSION,
         }
@@ -219,7 +224,8 @@ impl SuperBlock {
             suspect: flags & 2 != 0,
             doubts_saved: flags & 4 != 0,
             has_packs: version > PLAIN_FORMAT_VERSION,
-            change_log: (version == FORMAT_VERSION).then_some(log),
+            has_stripes: version >= FORMAT_VERSION,
+            change_log: (version >= CHANGE_LOG_FORMAT_VERSION).then_some(log),
             scrub_page,
             resumed_at,
             checkpoint: CheckpointRoot {
@@ -284,6 +290,7 @@ mod tests {
                 durable: 16384,
             },
             has_packs: false,
+            has_stripes: false,
             change_log: None,
         }
     }

@@ -66,6 +66,7 @@ fn super_blocks() -> Vec<Vec<u8>> {
         device: DeviceId(2),
         incarnation: DeviceIncarnation(3),
         salt: 4,
+        has_stripes: false,
         sequence: 5,
         open_count: 6,
         tail_uncertain: true,
@@ -146,6 +147,7 @@ fn records() -> Vec<Vec<u8>> {
         Record::Commit { pg, through: Seq(11) },
         Record::Install(InstallRecord {
             loose: Default::default(),
+            stripe: None,
             pg,
             layer,
             version,

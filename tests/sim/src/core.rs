@@ -44,6 +44,8 @@ pub enum Input {
     Saved(u64),
     /// A data server has compressed a layer.
     Packed(u64),
+    /// A batch of layers is encoded.
+    Encoded(u64),
     /// A thread of a data server has run a task of an opening.
     OpeningTask(u64),
     /// The event loop of a data server has taken all that was there.

@@ -166,7 +166,7 @@ impl World {
             Input::Files => 3,
             Input::DisksChanged => 6,
             Input::EndOfTurn => 7,
-            Input::Packed(number) => 8 | number << 8,
+            Input::Packed(number) | Input::Encoded(number) => 8 | number << 8,
             Input::OpeningTask(number) => 9 | number << 8,
             Input::Saved(index) => 5 | index << 8,
             Input::Disk(slot, number) => 4 | (*slot as u64) << 8 | number << 16,

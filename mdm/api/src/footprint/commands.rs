@@ -159,6 +159,7 @@ impl AdminCommand {
             Self::Nvme(command) => of_nvme(command),
             Self::Replication(command) => of_replication(command),
             Self::Recovery(command) => of_recovery(command),
+            Self::Coding(_) => of(ErasureCoding).servers(ErasureCoding, "erasure coding"),
             Self::Trash(command) => of_trash(command),
             Self::Share(ShareCommand::AddUser { volume, sdc, .. }) => {
                 on_volume(Shares, Use::Share, volume).client(sdc).adds_metadata()

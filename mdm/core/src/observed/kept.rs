@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::config::PgConfig;
 use mdm_api::control::PeerRole;
 use mdm_api::feature::Feature;
 use mdm_api::ids::{DeviceId, PgId, VtreeId};
@@ -28,6 +29,14 @@ pub(crate) fn is_needed(state: &State, observed: &Observed, device: DeviceId) ->
     let damaged = groups_with_lost_blocks(state, observed);
     let mut configs = state.pgs.keeping(device).map(|record| &record.config);
     configs.any(|config| config.keeps_newer(device) || damaged.contains(&config.pg))
+        || state
+            .pgs
+            .with_shards_on(device)
+            .any(|record| damaged.contains(&record.config.pg) && keeps_shards(&record.config, device))
+}
+
+fn keeps_shards(config: &PgConfig, device: DeviceId) -> bool {
+    config.positions().any(|(_, position)| position.kept.contains(&device))
 }
 
 /// True if the kept copies of an emptied device still hold up its removal. Those of an absent device are never checked,
@@ -37,8 +46,9 @@ pub(crate) fn holds_up_removal(state: &State, observed: &Observed, device: Devic
         let server = record.config.primary.and_then(|primary| state.sds_of(primary));
         !server.is_some_and(|sds| observed.versions.lacks(PeerRole::Sds(sds.id), Feature::KeptCopies))
     };
+    let has_kept_shards = state.pgs.with_shards_on(device).next().is_some();
     is_needed(state, observed, device)
-        || observed.responds(state, device) && state.pgs.keeping(device).any(will_be_checked)
+        || observed.responds(state, device) && (has_kept_shards || state.pgs.keeping(device).any(will_be_checked))
 }
 
 /// The trees that have no volume and may be somebody's data, with their bytes.

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use mdm_api::address::AddressChange;
 use mdm_api::audit::{AuditFilter, AuditLine, AuditObject, By, clip};
+use mdm_api::coding::CodingCommand;
 use mdm_api::command::{AdminCommand as Admin, CommandAnswer, CommandResult, ObjectRef};
 use mdm_api::control::JoinRole;
 use mdm_api::ids::VolumeId;
@@ -399,6 +400,14 @@ impl Subject<'_> {
                 }
                 _ => unreachable!("clippy demands an arm for each variant"),
             },
+            Admin::Coding(CodingCommand::Set { storage_pool, choice, code_after_s, .. }) => {
+                let changes = [
+                    choice.map(|choice| format!("erasure coding {choice}")),
+                    code_after_s.map(|seconds| format!("after {seconds} s")),
+                ];
+                (vec![self.pool(storage_pool)], Vec::from_iter(changes.into_iter().flatten()).join(", "))
+            }
+            Admin::Coding(_) => unreachable!("all commands of erasure coding are named above"),
             Admin::Nvme(command) => self.nvme(command),
             Admin::Replication(command) => self.replication(command),
             _ => unreachable!("clippy demands an arm for each variant"),

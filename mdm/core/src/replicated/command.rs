@@ -1,6 +1,7 @@
 //! Entries of the log: the commands of people and of daemons, and those of the leader itself.
 
 use mdm_api::audit::{AuditLine, By};
+use mdm_api::coding::{PositionId, Scheme};
 use mdm_api::command::{AdminCommand, Alert, CommandResult, DaemonCommand};
 use mdm_api::comparison::Comparison;
 use mdm_api::control::JoinRole;
@@ -290,6 +291,8 @@ pub enum LeaderCommand {
     UpgradeDevices,
     /// A volume grows towards its maximum size. It is skipped unless the volume still has `from_bytes`.
     GrowVolume { volume: VolumeId, from_bytes: u64, to_bytes: u64 },
+    /// Changes of the rows of groups. Each stands alone; one that is out of date is skipped.
+    UpdateRows(Vec<RowUpdate>),
 }
 
 /// Why the system deletes volumes in the trash.
@@ -355,6 +358,7 @@ impl LeaderCommand {
             Self::ReleaseCut { .. } => "release_cut",
             Self::UpgradeDevices => "upgrade_devices",
             Self::GrowVolume { .. } => "grow_volume",
+            Self::UpdateRows(_) => "update_rows",
             Self::PurgeTrash { .. } => "purge_trash",
             Self::StepShare { .. } => "step_share",
             Self::GuardGroups => "guard_groups",
@@ -505,4 +509,28 @@ pub struct ThickRoom {
     pub max_bytes: Option<u64>,
     /// What they have written since their last snapshots. A new snapshot takes that data out of their reservations.
     pub written_bytes: u64,
+}
+
+/// A change of one group's rows. Compare-and-set on the epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RowUpdate {
+    pub pg: PgId,
+    /// The configuration that it was planned for.
+    pub epoch: Epoch,
+    pub kind: RowChange,
+}
+
+/// What the leader may change in rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RowChange {
+    /// A new target row, with a holder for each position.
+    Add(Scheme, Vec<DeviceId>),
+    /// This row takes the new stripes, or none does.
+    Target(Option<Scheme>),
+    /// A device is filled to take the holder's place.
+    Move { position: PositionId, to: DeviceId, is_balancing: bool },
+    /// The incoming device is given up.
+    CancelMove(PositionId),
 }

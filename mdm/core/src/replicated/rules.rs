@@ -147,6 +147,7 @@ fn of_daemon(command: &DaemonCommand) -> u16 {
     use DaemonCommand::*;
     match command {
         ChangePg(change) if change.kind.is_about_kept_copies() => KEPT_COPIES,
+        ChangePg(change) if change.kind.is_about_shards() => Feature::ErasureCoding.log_rules(),
         Replicator { .. } => REPLICATION,
         Target { .. } => NVME,
         ReportTask { event: TaskEvent::Verified, .. } => Feature::Calendars.log_rules(),
@@ -174,6 +175,7 @@ fn of_leader(command: &LeaderCommand) -> u16 {
         UpgradeDevices => Feature::DeviceFormat3.log_rules(),
         StepShare { .. } => Feature::Shares.log_rules(),
         GrowVolume { .. } => Feature::GrowingVolumes.log_rules(),
+        UpdateRows(_) => Feature::ErasureCoding.log_rules(),
         PurgeTrash { .. } => Feature::Trash.log_rules(),
         SetGroupSpace { .. }
         | ReleaseCut { .. }

@@ -1,5 +1,7 @@
 //! Peer frames as bytes: little-endian, fixed by [`PEER_VERSION`], every length checked before allocation.
 
+mod coded;
+
 use bytes::{Buf, BufMut, Bytes};
 use mdm_api::epoch::{Epoch, Nanos, Revision, Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdsId};
@@ -75,6 +77,9 @@ mod kind {
     pub(super) const ASK_CONTENT_DIGESTS: u8 = 25;
     pub(super) const ASK_ROOM: u8 = 26;
     pub(super) const ROOM: u8 = 27;
+    /// Nor are these two.
+    pub(super) const CODED_COPY: u8 = 28;
+    pub(super) const SHARDS: u8 = 29;
     /// Added to the kind of a `TAIL` or `DURABLE` whose grant has its own share for thick volumes, and to that of a copy or patch of a
     /// compressed layer. Not sent to servers of earlier releases.
     pub(super) const EXTENDED: u8 = 32;
@@ -136,6 +141,8 @@ impl PeerBody {
             Self::Repaired { .. } => kind::REPAIRED,
             Self::AskRoom { .. } => kind::ASK_ROOM,
             Self::Room { .. } => kind::ROOM,
+            Self::CodedCopy { .. } => kind::CODED_COPY,
+            Self::Shards(_) => kind::SHARDS,
         }
     }
 }
@@ -339,6 +346,12 @@ fn encode_message(message: &PeerMessage, encoded: &mut EncodedPeer) {
             }
         }
         PeerBody::Release => {}
+        PeerBody::CodedCopy { stream, number, layer, copy } => {
+            put_words(out, [*stream, *number]);
+            put_layer(out, *layer);
+            coded::encode_layer(copy, encoded);
+        }
+        PeerBody::Shards(message) => coded::encode_message(message, encoded),
         PeerBody::AskRoom { ask } => out.put_u64_le(*ask),
         PeerBody::Room { ask, room } => {
             out.put_u64_le(*ask);
@@ -683,6 +696,11 @@ fn decode_body(reader: &mut Reader<'_>, kind: u8) -> Result<PeerBody, PeerDecode
             PeerBody::Blocks { request, content }
         }
         kind::RELEASE => PeerBody::Release,
+        kind::CODED_COPY => {
+            let (stream, number, layer) = (reader.u64()?, reader.u64()?, reader.layer()?);
+            PeerBody::CodedCopy { stream, number, layer, copy: Box::new(coded::decode_layer(reader)?) }
+        }
+        kind::SHARDS => PeerBody::Shards(Box::new(coded::decode_message(reader)?)),
         kind::ASK_ROOM => PeerBody::AskRoom { ask: reader.u64()? },
         kind::ROOM => PeerBody::Room { ask: reader.u64()?, room: decode_room(reader)? },
         kind::ASK_KEPT => PeerBody::AskKept { commit: reader.seq()?, history: decode_history(reader)? },

@@ -159,6 +159,8 @@ impl Replica {
                 check.waiting = with_data.map(|layer| (layer.key, layer.blocks)).collect();
                 check.stage = Stage::Reading { next };
             }
+            // The kept copy may have the last plain blocks of this stripe.
+            (StoreDone::Coded(content), Some(read)) => self.decode(cx, Purpose::Check(number), read.layer, content),
             (StoreDone::Layer(_), Some(read)) => {
                 self.blocks_are_good(read.layer, BlockRange::WHOLE);
                 self.end_check_read(cx, number, true);

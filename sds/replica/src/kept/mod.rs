@@ -158,7 +158,10 @@ impl Replica {
             self.now.ms_since(at) < FRESH_COPY_MS && self.config.as_ref().is_some_and(|now| now.isr.contains(&device))
         };
         let has_no_damage = self.lost.count() == 0 && self.found.is_empty();
-        has_no_damage && self.fresh_copy.is_some_and(is_fresh)
+        // A copy of a coded layer reads no shard. A former member that missed its encoding may have the last plain blocks.
+        let has_rows = self.config.as_ref().is_some_and(|config| !config.extra.rows.is_empty())
+            && !mutants::is_on(Mutant::ReleaseWithoutShards);
+        has_no_damage && !has_rows && self.fresh_copy.is_some_and(is_fresh)
             || mutants::is_on(Mutant::ReleaseWithoutCheck)
             || self.advance_check(cx)
     }

@@ -9,7 +9,9 @@ use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
 use sds_api::peer::{LAYERS_PER_MESSAGE_MAX, PeerBody};
 use sds_api::store::{LayerContent, Request};
+use sds_api::stripe::CodedLayer;
 
+use super::StripeCheck;
 use super::patch::cut;
 use super::{Current, Phase};
 use crate::budget::charge;
@@ -21,6 +23,21 @@ use crate::limits::{
 use crate::overlap::Mode;
 use crate::repair::Requester;
 use crate::replica::{Cx, Purpose, Replica};
+
+/// A layer on its way to a learner.
+enum Captured {
+    Plain(LayerContent),
+    Coded(Box<CodedLayer>),
+}
+
+impl Captured {
+    fn plain(&self) -> &LayerContent {
+        match self {
+            Self::Plain(copy) => copy,
+            Self::Coded(copy) => &copy.plain,
+        }
+    }
+}
 
 impl Replica {
     /// Goes on with every learner as far as window and budget allow.
@@ -122,6 +139,7 @@ impl Replica {
                 capturing: false,
                 repairs: 0,
                 salvaging: false,
+                stripe: StripeCheck::Due,
                 is_dropped: false,
             });
             if mutants::is_on(Mutant::CopyWithoutDrain)
@@ -164,24 +182,74 @@ impl Replica {
             return;
         };
         match done {
-            StoreDone::Layer(copy) => {
-                let copy = copy.filter(|_| !current.is_dropped);
-                let now = self.now;
-                let lost = copy.as_ref().map_or(0, |copy| copy.lost().count());
-                let Some(resync) = self.resync(learner, stream) else { return };
-                resync.blocks_lost += lost;
-                let is_too_many = resync.blocks_lost > LOST_BLOCKS_MAX && lost > 0;
-                if is_too_many && now < resync.stuck_until {
-                    resync.blocks_lost -= lost;
-                    self.put_off(cx, learner, stream, current);
-                } else {
-                    self.send_copy(cx, learner, stream, current, copy);
-                }
+            StoreDone::Layer(_) | StoreDone::Coded(_) if current.is_dropped => {
+                self.send_copy(cx, learner, stream, current, None)
             }
+            StoreDone::Layer(_) if current.stripe == StripeCheck::Reading => {
+                self.capture_again(cx, (learner, stream), layer, StripeCheck::Passed)
+            }
+            StoreDone::Layer(None) => self.send_copy(cx, learner, stream, current, None),
+            StoreDone::Layer(Some(copy)) => self.copy_captured(cx, (learner, stream), current, Captured::Plain(copy)),
+            StoreDone::Coded(copy) => self.coded_layer_captured(cx, (learner, stream), current, copy),
+            StoreDone::Unavailable => self.put_off(cx, learner, stream, current),
             StoreDone::BadBlocks(..) if current.salvaging => self.put_off(cx, learner, stream, current),
             StoreDone::BadBlocks(_, blocks) => self.repair_for_copy(cx, learner, stream, layer, &blocks),
             _ => {}
         }
+    }
+
+    /// A learner that has the layer may have the last plain blocks of its stripe (I46). So the stripe is read first, and lost blocks
+    /// are repaired from the learner.
+    fn coded_layer_captured(
+        &mut self,
+        cx: &mut Cx<'_>,
+        (learner, stream): (DeviceId, u64),
+        current: Current,
+        copy: Box<CodedLayer>,
+    ) {
+        let Some(resync) = self.resync(learner, stream) else { return };
+        let (layer, last_of_learner) = (current.layer, resync.last_of_learner);
+        let Some(state) = resync.current(layer) else { return };
+        if Some(layer) <= last_of_learner
+            && !state.salvaging
+            && state.stripe == StripeCheck::Due
+            && !mutants::is_on(Mutant::ReplaceUnread)
+        {
+            state.stripe = StripeCheck::Reading;
+            return self.decode(cx, Purpose::Capture { learner, stream, layer }, layer, copy);
+        }
+        self.copy_captured(cx, (learner, stream), current, Captured::Coded(copy));
+    }
+
+    fn copy_captured(&mut self, cx: &mut Cx<'_>, (learner, stream): (DeviceId, u64), current: Current, copy: Captured) {
+        let (now, lost) = (self.now, copy.plain().lost().count());
+        let Some(resync) = self.resync(learner, stream) else { return };
+        if resync.blocks_lost + lost > LOST_BLOCKS_MAX && lost > 0 && now < resync.stuck_until {
+            return self.put_off(cx, learner, stream, current);
+        }
+        resync.blocks_lost += lost;
+        self.send_copy(cx, learner, stream, current, Some(copy));
+    }
+
+    /// Captures the layer once more, after its stripe was read or its blocks were repaired.
+    fn capture_again(
+        &mut self,
+        cx: &mut Cx<'_>,
+        (learner, stream): (DeviceId, u64),
+        layer: LayerKey,
+        stripe: StripeCheck,
+    ) {
+        let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
+        current.stripe = stripe;
+        let current = *current;
+        // The repair of a coded block is a write, so the chunk must be drained again.
+        if self.lead().overlaps.newest_write(layer.chunk, BlockRange::WHOLE).is_some()
+            && !mutants::is_on(Mutant::CopyWithoutDrain)
+        {
+            return self.let_go(cx, learner, stream, current);
+        }
+        let request = if current.salvaging { Request::Salvage { layer } } else { Request::Capture { layer } };
+        self.store(cx, Purpose::Capture { learner, stream, layer }, request);
     }
 
     /// Divides many blocks among several repairs. A single one would take minutes for a few layers on a hard disk, and writes may be
@@ -196,37 +264,36 @@ impl Replica {
         }
     }
 
-    fn send_copy(
-        &mut self,
-        cx: &mut Cx<'_>,
-        learner: DeviceId,
-        stream: u64,
-        current: Current,
-        copy: Option<LayerContent>,
-    ) {
+    fn send_copy(&mut self, cx: &mut Cx<'_>, learner: DeviceId, stream: u64, current: Current, copy: Option<Captured>) {
         let covered = self.log.last().seq;
         let (term, pool) = (self.lead().term, self.me.pg.pool);
         let layer = current.layer;
         // A patch costs the learner a read, so it must save something.
-        let saves_blocks =
-            |(_, blocks): &(_, BlockMap)| copy.as_ref().is_some_and(|copy| !copy.present.is_within(blocks));
+        let saves_blocks = |(_, blocks): &(_, BlockMap)| matches!(&copy, Some(Captured::Plain(copy)) if !copy.present.is_within(blocks));
         let part = self.blocks_to_send(learner, stream, layer).filter(saves_blocks);
         let Some((number, _)) = self.next_operation(learner) else { return };
         let Some(resync) = self.resync(learner, stream) else { return };
         resync.pending.remove(&layer);
         resync.copied.insert(layer, covered);
         resync.layers_copied += 1;
+        let mut count = |copy: &LayerContent| {
+            let bytes: usize = copy.data.iter().map(bytes::Bytes::len).sum();
+            resync.bytes_copied += bytes as u64;
+            cx.budget(pool).copied += bytes as u64;
+            cx.budget(pool).charged += charge(bytes);
+        };
         let body = match copy {
-            Some(whole) => {
+            Some(Captured::Plain(whole)) => {
                 let copy = part.map_or_else(|| whole.clone(), |(_, blocks)| cut(&whole, blocks));
-                let bytes: usize = copy.data.iter().map(bytes::Bytes::len).sum();
-                resync.bytes_copied += bytes as u64;
-                cx.budget(pool).copied += bytes as u64;
-                cx.budget(pool).charged += charge(bytes);
+                count(&copy);
                 match part {
                     Some((base, blocks)) => PeerBody::Patch { stream, number, layer, base, blocks, copy },
                     None => PeerBody::Copy { stream, number, layer, copy },
                 }
+            }
+            Some(Captured::Coded(copy)) => {
+                count(&copy.plain);
+                PeerBody::CodedCopy { stream, number, layer, copy }
             }
             // Dropped since the lists were compared.
             None => PeerBody::RemoveLayers { stream, number, layers: vec![layer] },
@@ -270,11 +337,9 @@ impl Replica {
         let Some(current) = self.resync(learner, stream).and_then(|resync| resync.current(layer)) else { return };
         current.salvaging |= !good;
         current.repairs -= 1;
-        if current.repairs > 0 {
-            return;
+        if current.repairs == 0 {
+            self.capture_again(cx, (learner, stream), layer, StripeCheck::Due);
         }
-        let request = if current.salvaging { Request::Salvage { layer } } else { Request::Capture { layer } };
-        self.store(cx, Purpose::Capture { learner, stream, layer }, request);
     }
 
     /// Postpones a copy with too many unreadable blocks: the device may recover, and a copy without them would pass as complete.

@@ -54,6 +54,14 @@ impl Wanted {
     const WHOLE: Self = Self { base: None, blocks: CHUNK_BLOCKS };
 }
 
+/// Whether the stripe of a coded layer was read before its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StripeCheck {
+    Due,
+    Reading,
+    Passed,
+}
+
 /// A layer that is being copied.
 #[derive(Clone, Copy, Debug)]
 struct Current {
@@ -63,6 +71,7 @@ struct Current {
     capturing: bool,
     /// Repairs of its blocks that have not ended.
     repairs: usize,
+    stripe: StripeCheck,
     /// Some of its blocks are lost.
     salvaging: bool,
     /// The capture may not show its drop. The learner drops it with the entry, and must not get it back behind that.
@@ -216,7 +225,7 @@ impl Resync {
                 Some(*layer)
             }
             // The target is copied. The survey finds the source of an earlier merge, and a drop follows a later one.
-            EntryBody::Merge { target, .. } => Some(*target),
+            EntryBody::Merge { target, .. } | EntryBody::Encode { layer: target, .. } => Some(*target),
             _ => None,
         };
         match elsewhere {

@@ -45,7 +45,9 @@ impl Dirty {
             // What it writes is not known here.
             EntryBody::Elsewhere { .. } => return false,
             // A layer that comes to life again is another one, whatever version the learner has of the old.
-            EntryBody::Drop { layers: LayerSet::One(layer) } => _ = self.layers.insert(*layer, BlockMap::ALL),
+            EntryBody::Drop { layers: LayerSet::One(layer) } | EntryBody::Encode { layer, .. } => {
+                _ = self.layers.insert(*layer, BlockMap::ALL)
+            }
             EntryBody::Drop { layers } => self.layers.retain(|layer, _| !layers.contains(*layer)),
             EntryBody::EpochStart { .. } => {}
             EntryBody::Merge { source, target, .. } => {

@@ -169,9 +169,10 @@ impl Replica {
     }
 
     pub(crate) fn merge_maps(&mut self, (lock, at): (u64, usize), done: &StoreDone) {
-        if let (&StoreDone::Maps { present, zeroed, has_packs }, Some(merge)) = (done, self.merge_under(lock)) {
+        if let (&StoreDone::Maps { present, zeroed, has_packs, is_coded }, Some(merge)) = (done, self.merge_under(lock))
+        {
             let maps = LayerMaps { present, zeroed };
-            merge.sides[at] = Some(Side { key: merge.step.layers[at], maps, is_packed: has_packs });
+            merge.sides[at] = Some(Side { key: merge.step.layers[at], maps, is_packed: has_packs, is_coded });
         }
     }
 
@@ -222,6 +223,10 @@ impl Replica {
                     budget.copied += bytes as u64;
                     merge.stage = Stage::Ordering(writes::entries(&pair, direction, Some(&copy)));
                 }
+            }
+            StoreDone::Coded(content) => {
+                let source = direction.map_or(pair.keys()[0], |direction| pair.sides(direction)[0].key);
+                self.decode(cx, Purpose::MergeSource { lock }, source, content);
             }
             StoreDone::BadBlocks(layer, blocks) => {
                 merge.stage = Stage::Unreadable;

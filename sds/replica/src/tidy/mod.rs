@@ -44,6 +44,7 @@ use merge::Merge;
 pub(crate) use plan::History;
 use plan::{Plan, Situation, Step};
 use room::RoomPoll;
+pub use writes::written;
 
 /// What a pass lists next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,7 +191,7 @@ impl Replica {
     }
 
     /// Half of what a group may have in flight is left to clients.
-    fn has_room_to_tidy(&self) -> bool {
+    pub(crate) fn has_room_to_tidy(&self) -> bool {
         self.log.last().seq.0 - self.log.committed().0 < IN_FLIGHT_ENTRIES_MAX / 2
             && self.log.uncommitted_bytes() < IN_FLIGHT_BYTES_MAX / 2
     }
@@ -204,12 +205,12 @@ impl Replica {
         credit == CreditCheck::Wait
     }
 
-    fn ask_for_credit(&mut self) {
+    pub(crate) fn ask_for_credit(&mut self) {
         self.lead().members.values_mut().for_each(|member| member.wants_grant = true);
     }
 
     /// The store shows a layer until its drop is committed.
-    fn is_being_dropped(&self, layer: LayerKey) -> bool {
+    pub(crate) fn is_being_dropped(&self, layer: LayerKey) -> bool {
         let mut uncommitted = self.log.range(self.log.committed(), self.log.last().seq);
         uncommitted.any(|entry| matches!(entry.body, EntryBody::Drop { layers } if layers.contains(layer)))
     }

@@ -12,7 +12,9 @@ const BLOCKS_PER_FREED_UNIT: usize = 64;
 pub(super) struct Side {
     pub(super) key: LayerKey,
     pub(super) maps: LayerMaps,
+    /// It is compressed or coded.
     pub(super) is_packed: bool,
+    pub(super) is_coded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

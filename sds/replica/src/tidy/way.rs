@@ -2,6 +2,7 @@
 //!
 //! The usual way is one entry without data, which each copy carries out by itself.
 
+use mdm_api::mutants::{self, Mutant};
 use sds_api::block::LayerKey;
 
 use super::pair::{Direction, Pair};
@@ -43,7 +44,10 @@ impl Replica {
         let is_thick = cx.context.credits.is_thick(pair.newer.key) && !pair.is_fold;
         let is_minor = pair.is_minor() && !is_thick;
         let without_data = pair.direction_without_data(!is_thick && self.may_drop_empty_layers(cx));
-        if !cx.context.background.merges_locally || !pair.has_both_layers() {
+        // A layer has one stripe, and a copy cannot read the blocks of another by itself. The layer of a thick volume has none.
+        let needs_shards =
+            pair.newer.is_coded && !mutants::is_on(Mutant::MergeCodedLocally) || pair.older.is_coded && is_thick;
+        if !cx.context.background.merges_locally || !pair.has_both_layers() || needs_shards {
             let direction = without_data.unwrap_or(pair.direction_of_writes());
             return if is_minor { Way::Leave(Reason::Minor) } else { Way::Writes(direction) };
         }

@@ -1,5 +1,5 @@
 //! The ordinary entries that merge two layers where a merge entry cannot: on devices before format 3, into a layer that
-//! does not exist, and from a layer that has only zeros.
+//! does not exist, from a layer that has only zeros, and where the newer layer is coded.
 
 use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, LayerKey, LayerSet};
@@ -35,8 +35,8 @@ pub(super) fn zeros(layer: LayerKey, blocks: BlockMap) -> impl Iterator<Item = E
     blocks.runs().into_iter().map(move |blocks| EntryBody::Zero { layer, blocks })
 }
 
-/// Some blocks of a copy as a write to another layer.
-fn written(copy: &LayerContent, layer: LayerKey, blocks: BlockRange) -> EntryBody {
+/// Some blocks of a copy as a write to a layer.
+pub fn written(copy: &LayerContent, layer: LayerKey, blocks: BlockRange) -> EntryBody {
     let content = copy.data.iter().flat_map(|piece| piece.chunks_exact(BLOCK_BYTES));
     let wanted = copy
         .present

@@ -13,6 +13,7 @@ use crate::limits::{REMOVE_LAYERS_MAX, STATE_BYTES_MAX};
 use crate::pack::record::{HEAD_BYTES, PLACES_BYTES, Pack, plain_blocks};
 use crate::sparse::loose::LooseBlocks;
 use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
+use sds_api::stripe::Stripe;
 
 /// Stands for "no allocation unit".
 pub const NO_AU: u32 = u32::MAX;
@@ -86,6 +87,8 @@ pub struct InstallRecord {
     pub checksums: Vec<u32>,
     /// Where its compressed blocks are.
     pub pack: Option<Box<Pack>>,
+    /// Where its coded blocks are.
+    pub stripe: Option<Box<Stripe>>,
     /// Its blocks in shared units.
     pub loose: LooseBlocks,
 }
@@ -102,6 +105,7 @@ mod tag {
     pub(super) const FORGET: u8 = 9;
     pub(super) const LINK: u8 = 10;
     pub(super) const PACK: u8 = 11;
+    pub(super) const CODED: u8 = 12;
 }
 
 /// Appends an entry record without taking the entry.
@@ -196,7 +200,7 @@ impl Record {
             }
             tag::TRUNCATE => Self::Truncate { pg: get_pg(input)?, after: Seq(get_u64(input)?) },
             tag::COMMIT => Self::Commit { pg: get_pg(input)?, through: Seq(get_u64(input)?) },
-            tag @ (tag::INSTALL | tag::PACK) => Self::Install(InstallRecord::decode(input, tag == tag::PACK)?),
+            tag @ (tag::INSTALL | tag::PACK | tag::CODED) => Self::Install(InstallRecord::decode(input, tag)?),
             tag::REMOVE => {
                 let (pg, through) = (get_pg(input)?, Seq(get_u64(input)?));
                 let count = get_u32(input)? as usize;
@@ -255,6 +259,12 @@ impl Record {
 }
 
 impl InstallRecord {
+    /// Its blocks in plain units, and its loose ones.
+    pub fn plain(&self) -> BlockMap {
+        let coded = self.stripe.as_ref().map_or(BlockMap::EMPTY, |stripe| stripe.cold);
+        plain_blocks(self.present, self.pack.as_deref()).difference(coded)
+    }
+
     /// The units that it claims.
     pub fn units(&self) -> impl Iterator<Item = u32> + '_ {
         self.aus.iter().copied().filter(|au| *au != NO_AU).chain(self.pack.iter().flat_map(|pack| pack.units()))
@@ -262,7 +272,11 @@ impl InstallRecord {
 
     fn encode(&self, out: &mut Vec<u8>) {
         assert_eq!(self.checksums.len(), usize::from(self.present.count()), "one checksum for each present block");
-        out.put_u8(if self.pack.is_some() { tag::PACK } else { tag::INSTALL });
+        out.put_u8(match (&self.pack, &self.stripe) {
+            (Some(_), _) => tag::PACK,
+            (None, Some(_)) => tag::CODED,
+            (None, None) => tag::INSTALL,
+        });
         put_pg(out, self.pg);
         put_layer(out, self.layer);
         put_version(out, self.version);
@@ -272,27 +286,30 @@ impl InstallRecord {
             out.put_slice(&head);
             out.put_slice(&places);
         }
+        self.stripe.iter().for_each(|stripe| stripe.encode(out));
         self.aus.iter().for_each(|au| out.put_u32_le(*au));
         self.checksums.iter().for_each(|sum| out.put_u32_le(*sum));
         self.loose.encode(out);
     }
 
-    fn decode(input: &mut &[u8], is_packed: bool) -> Result<Self, EntryDecodeError> {
+    fn decode(input: &mut &[u8], tag: u8) -> Result<Self, EntryDecodeError> {
         let (pg, layer, version) = (get_pg(input)?, get_layer(input)?, get_version(input)?);
         let (present, zeroed) = (get_map(input)?, get_map(input)?);
-        let pack = is_packed.then(|| get_pack(input, &present)).transpose()?;
-        let plain = plain_blocks(present, pack.as_deref());
+        let pack = (tag == tag::PACK).then(|| get_pack(input, &present)).transpose()?;
+        let stripe = (tag == tag::CODED).then(|| Stripe::decode(input).map(Box::new)).transpose()?;
+        let coded = stripe.as_ref().map_or(BlockMap::EMPTY, |stripe| stripe.cold);
+        let plain = plain_blocks(present, pack.as_deref()).difference(coded);
         let mut aus = [NO_AU; CHUNK_AUS];
         for au in &mut aus {
             *au = get_u32(input)?;
         }
-        if present.intersects(&zeroed) {
+        if present.intersects(&zeroed) || !coded.is_within(&present) {
             return Err(EntryDecodeError::BadRange);
         }
         let checksums = (0..present.count()).map(|_| get_u32(input)).collect::<Result<_, _>>()?;
         let loose = LooseBlocks::decode(input, &plain, &aus).filter(|loose| loose.fits(&present, &plain, &aus));
         let loose = loose.ok_or(EntryDecodeError::BadRange)?;
-        Ok(Self { pg, layer, version, present, zeroed, aus, checksums, pack, loose })
+        Ok(Self { pg, layer, version, present, zeroed, aus, checksums, pack, stripe, loose })
     }
 }
 
@@ -351,6 +368,7 @@ mod tests {
             Record::Commit { pg, through: Seq(11) },
             Record::Install(InstallRecord {
                 loose: LooseBlocks::default(),
+                stripe: None,
                 pg,
                 layer,
                 version,

@@ -13,12 +13,14 @@ use sds_api::checksum::{crc32c, crc32c_append};
 use sds_api::entry::{get_layer, get_pg, get_version, put_layer, put_pg, put_version};
 
 use sds_api::blockmap::{BLOCK_MAP_BYTES, BlockMap};
+use sds_api::stripe::{STRIPE_BYTES, STRIPE_HEAD_BYTES, Stripe};
 
+use crate::cold::Cold;
 use crate::journal::record::NO_AU;
 use crate::layer::{BlockChecksums, Layer};
 use crate::layout::RECORDS_PER_PAGE;
 use crate::limits::PAGE_BYTES;
-use crate::pack::record::{PLACES_BYTES, Pack, plain_blocks};
+use crate::pack::record::{PLACES_BYTES, Pack};
 use crate::sparse::loose::LooseBlocks;
 
 /// The first bytes of every block of metadata.
@@ -35,9 +37,10 @@ pub const RECORD_BYTES: usize = 1280;
 const CRC_AT: usize = 32;
 const CHECKSUMS_AT: usize = 256;
 const LOOSE_SEGMENTS_AT: usize = CHECKSUMS_AT - 2;
-/// The first byte of a record. 3 is kept for layers in stripes, which need no more space than a pack.
+/// The first byte of a record.
 const PLAIN: u8 = 1;
 const PACKED: u8 = 2;
+const CODED: u8 = 3;
 /// A flag in that byte.
 const KEPT_SOURCE: u8 = 0x80;
 
@@ -46,6 +49,7 @@ const PLACES_AT: usize = 40;
 const _: () = assert!(PLACES_AT + RECORDS_PER_PAGE as usize * PLACES_BYTES == RECORDS_AT);
 
 const _: () = assert!(RECORDS_AT + RECORDS_PER_PAGE as usize * RECORD_BYTES == PAGE_BYTES);
+const _: () = assert!(STRIPE_BYTES == STRIPE_HEAD_BYTES + PLACES_BYTES);
 const _: () = assert!(CHECKSUMS_AT + 4 * CHUNK_BLOCKS as usize == RECORD_BYTES);
 
 /// Kinds of metadata blocks.
@@ -94,6 +98,8 @@ pub struct ChunkRecord {
     pub lost: BlockMap,
     /// Where its compressed blocks are.
     pub pack: Option<Box<Pack>>,
+    /// Where its coded blocks are.
+    pub stripe: Option<Box<Stripe>>,
     /// Its blocks in shared units.
     pub loose: LooseBlocks,
     /// This is no layer. It has the old places of blocks that a merge into the layer could not read.
@@ -114,6 +120,7 @@ impl ChunkRecord {
             checksums: Box::new([0; CHUNK_BLOCKS as usize]),
             lost: BlockMap::EMPTY,
             pack: None,
+            stripe: None,
             loose: LooseBlocks::default(),
             is_kept_source: false,
         }
@@ -144,25 +151,30 @@ impl<'a> StoredRecord<'a> {
         let fields: &[[u8; 4]; _] = fields.as_chunks().0.try_into().ok()?;
         let input = &mut head;
         let kind = input.get_u8();
-        let is_packed = match kind & !KEPT_SOURCE {
-            0 if kind == 0 => return Some(None),
-            PLAIN => false,
-            PACKED => true,
-            _ => return None,
-        };
+        if kind == 0 {
+            return Some(None);
+        }
         let mut layer = Layer::new(get_pg(input).ok()?, get_layer(input).ok()?);
         (layer.version, layer.base, layer.recorded) = (get_version(input).ok()?, input.get_u64_le(), true);
         let (present, zeroed) = (get_map(input)?, get_map(input)?);
         let (aus, _) = input.split_off(..4 * CHUNK_AUS)?.as_chunks();
         (layer.present, layer.aus) = (present, std::array::from_fn(|au| u32::from_le_bytes(aus[au])));
         let lost = get_map(input)?;
-        let pack = if is_packed { Some(Box::new(Pack::decode(input, places, &present)?)) } else { None };
+        let cold = match kind & !KEPT_SOURCE {
+            PLAIN => None,
+            PACKED => Some(Cold::Pack(Pack::decode(input, places, &present)?)),
+            CODED => {
+                Some(Cold::Stripe(Stripe::decode(&mut &[input.get(..STRIPE_HEAD_BYTES)?, places].concat()[..]).ok()?))
+            }
+            _ => return None,
+        };
+        let cold_blocks = cold.as_ref().map_or(BlockMap::EMPTY, Cold::blocks);
         let segments = (&slot[LOOSE_SEGMENTS_AT..]).get_u16_le();
         let field = |block: u16| u32::from_le_bytes(fields[usize::from(block)]);
         let loose = LooseBlocks::take_from_record(segments, &present, &mut layer.aus, field);
-        let units_fit = loose.fits(&present, &plain_blocks(present, pack.as_deref()), &layer.aus);
-        let maps_fit = !present.intersects(&zeroed) && lost.is_within(&present);
-        layer.set_extras(zeroed, pack, loose);
+        let units_fit = loose.fits(&present, &present.difference(cold_blocks), &layer.aus);
+        let maps_fit = !present.intersects(&zeroed) && lost.union(cold_blocks).is_within(&present);
+        layer.set_extras(zeroed, cold.map(Box::new), loose);
         (units_fit && maps_fit).then_some(Some(Self { layer, lost, is_kept_source: kind & KEPT_SOURCE != 0, fields }))
     }
 
@@ -185,6 +197,7 @@ impl<'a> StoredRecord<'a> {
             checksums: self.checksums(),
             lost: self.lost,
             pack: layer.pack().cloned().map(Box::new),
+            stripe: layer.stripe().cloned().map(Box::new),
             loose: layer.loose().clone(),
             is_kept_source: self.is_kept_source,
         }
@@ -207,7 +220,11 @@ impl RecordParts<'_> {
         let segments = layer.loose().write_to_record(&layer.present, &mut aus, &mut checksums);
         (&mut slot[LOOSE_SEGMENTS_AT..]).put_u16_le(segments);
         let mut head = Vec::with_capacity(CHECKSUMS_AT);
-        let kind = if layer.pack().is_some() { PACKED } else { PLAIN };
+        let kind = match (layer.pack(), layer.stripe()) {
+            (Some(_), _) => PACKED,
+            (None, Some(_)) => CODED,
+            (None, None) => PLAIN,
+        };
         head.put_u8(if self.is_kept_source { kind | KEPT_SOURCE } else { kind });
         put_pg(&mut head, layer.pg());
         put_layer(&mut head, layer.key);
@@ -220,6 +237,10 @@ impl RecordParts<'_> {
         if let Some(encoded) = layer.pack().map(Pack::encode) {
             head.put_slice(&encoded.0);
             places.copy_from_slice(&encoded.1);
+        }
+        if let Some(stripe) = layer.stripe() {
+            stripe.encode(&mut head);
+            places.copy_from_slice(&head.split_off(head.len() - PLACES_BYTES));
         }
         slot[..head.len()].copy_from_slice(&head);
         for (at, sum) in slot[CHECKSUMS_AT..].chunks_exact_mut(4).zip(checksums) {

@@ -209,7 +209,7 @@ fn make_written_layer(state: &mut State, id: PgId, seq: Seq, replay: &Replay) {
     let Some(pg) = state.log.groups().get(&id) else { return };
     let committed = pg.committed_durably();
     let Some(log) = pg.log.get(&seq) else { return };
-    let Some((key, _, effect @ (Effect::Write | Effect::Zero))) = effect(&log.entry) else { return };
+    let Some((key, _, effect @ (Effect::Write | Effect::Zero | Effect::Encode))) = effect(&log.entry) else { return };
     if log.applied
         || pg.drops.newest(key, committed.min(state.table.merges().barrier(key, seq))).is_some_and(|drop| seq < drop)
     {

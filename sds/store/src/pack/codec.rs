@@ -103,6 +103,22 @@ pub fn compress(content: &LayerContent) -> Result<Option<Image>, CodecFault> {
     if image.matches(content) { Ok(Some(image)) } else { Err(CodecFault) }
 }
 
+/// All quarters of a layer, one after the other: the image of a stripe. Unlike a pack, it may be as large as the chunk.
+pub fn compress_whole(content: &LayerContent) -> (Sizes, Vec<u8>) {
+    let mut plain = vec![0; CHUNK_AUS * AU_BYTES];
+    for (block, bytes) in
+        content.present.iter().zip(content.data.iter().flat_map(|piece| piece.chunks_exact(BLOCK_BYTES)))
+    {
+        plain[usize::from(block) * BLOCK_BYTES..][..BLOCK_BYTES].copy_from_slice(bytes);
+    }
+    let (mut sizes, mut image) = (Sizes::default(), Vec::new());
+    for (quarter, encoded) in plain.chunks_exact(QUARTER_BYTES).map(encode_quarter).enumerate() {
+        sizes.set(quarter, encoded.len());
+        image.extend(encoded);
+    }
+    (sizes, image)
+}
+
 type Encoded = [Vec<u8>; SEGMENT_QUARTERS];
 
 fn encode_segment(plain: &[u8]) -> Encoded {

@@ -17,7 +17,7 @@ pub(crate) const SIZES_BYTES: usize = CHUNK_AUS * SEGMENT_QUARTERS / 2;
 
 /// Four bits for each quarter. The quarters follow each other in the pack. One of size 0 is all zeros, or not in the pack.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sizes(pub(crate) [u8; SIZES_BYTES]);
+pub struct Sizes(pub [u8; SIZES_BYTES]);
 
 /// The quarters of a segment.
 pub(crate) fn of_segment(segment: usize) -> Range<usize> {
@@ -25,13 +25,14 @@ pub(crate) fn of_segment(segment: usize) -> Range<usize> {
 }
 
 /// The quarters that have these blocks.
-pub(crate) fn of_blocks(blocks: BlockRange) -> Range<usize> {
+pub fn of_blocks(blocks: BlockRange) -> Range<usize> {
     let first = usize::from(blocks.first());
     first / QUARTER_BLOCKS..(first + usize::from(blocks.count())).div_ceil(QUARTER_BLOCKS)
 }
 
 impl Sizes {
-    pub(crate) fn bytes(&self, quarter: usize) -> usize {
+    /// The bytes that a quarter takes.
+    pub fn bytes(&self, quarter: usize) -> usize {
         match self.0[quarter / 2] >> (quarter % 2 * 4) & 15 {
             PLAIN => QUARTER_BYTES,
             steps => usize::from(steps) * STEP_BYTES,
@@ -51,7 +52,7 @@ impl Sizes {
     }
 
     /// The pages that they lie in.
-    pub(crate) fn pages(&self, quarters: Range<usize>) -> Range<usize> {
+    pub fn pages(&self, quarters: Range<usize>) -> Range<usize> {
         let bytes = self.range(quarters);
         if bytes.is_empty() { 0..0 } else { bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES) }
     }

@@ -12,7 +12,7 @@ use crate::state::State;
 pub(crate) fn bad_blocks(pieces: &[Piece]) -> impl Iterator<Item = (u16, u32)> {
     let bad = pieces.iter().filter_map(|piece| match &piece.content {
         PieceContent::Bad { checksums, .. } => Some(piece.blocks.iter().zip(checksums.iter().copied())),
-        PieceContent::Zeros | PieceContent::Data { .. } => None,
+        PieceContent::Zeros | PieceContent::Data { .. } | PieceContent::Coded { .. } => None,
     });
     bad.flatten()
 }

@@ -19,6 +19,9 @@ impl State {
         if merge_id(&log.entry).is_some() {
             self.open_merge(&log.entry);
         }
+        if matches!(log.entry.body, EntryBody::Encode { .. }) {
+            self.open_encodings.insert((log.entry.pg, log.entry.version.seq));
+        }
         let index_bytes = self.log.insert_entry(log);
         self.backpressure.entry_added(index_bytes);
     }
@@ -34,7 +37,9 @@ impl State {
         let mut drops = Vec::new();
         self.log.hand_out_committed(pg_id, last, |seq, log| match &log.entry.body {
             _ if log.applied => {}
-            EntryBody::Write { layer: key, .. } | EntryBody::Zero { layer: key, .. } => {
+            EntryBody::Write { layer: key, .. }
+            | EntryBody::Zero { layer: key, .. }
+            | EntryBody::Encode { layer: key, .. } => {
                 let active = self.table.active_near(key, log.slot).expect("a pending entry keeps its layer");
                 if !active.queued {
                     active.queued = true;
@@ -68,6 +73,9 @@ impl State {
         {
             return self.end_merge(merge);
         }
+        if !self.open_encodings.is_empty() {
+            self.end_encoding(pg, seq);
+        }
         let moment = self.moment();
         let free = |unit| self.space.free([DataPlace::Unit(unit)], Reason::EntryGone, moment);
         if let Some(log) = self.log.set_applied(pg, seq, free) {
@@ -78,6 +86,9 @@ impl State {
     /// An entry is no longer kept: what it held is let go.
     pub(crate) fn dispose(&mut self, log: &LogEntry) {
         self.log.release_entry(log);
+        if matches!(log.entry.body, EntryBody::Encode { .. }) {
+            self.open_encodings.remove(&(log.entry.pg, log.entry.version.seq));
+        }
         if let Some(merge) = merge_id(&log.entry) {
             self.close_merge(merge);
         }

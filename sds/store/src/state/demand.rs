@@ -9,6 +9,9 @@ use crate::layout::Geometry;
 use crate::limits::{CHECKPOINT_IDLE_MS, QUARANTINE_AGE_MS};
 use crate::state::State;
 
+/// The least time between two checkpoints that only waiters ask for.
+const AWAITED_CHECKPOINT_MS: u64 = 1000;
+
 /// What asks for a checkpoint, apart from the state of the three owners.
 #[derive(Default)]
 pub(crate) struct Demand {
@@ -16,6 +19,8 @@ pub(crate) struct Demand {
     drains: Vec<Token>,
     /// Requests that wait for a verdict change to be durable in the super block.
     verdict_changes: Vec<Token>,
+    /// Requests that wait for the next checkpoint, and are in no hurry.
+    waiters: Vec<Token>,
     /// Pages on the device name journal positions beyond the end that the opening found. A replay would skip copies and removals
     /// below those positions, so none is accepted until a checkpoint has corrected the pages.
     has_pages_ahead: bool,
@@ -39,6 +44,10 @@ impl Demand {
 
     pub(crate) fn add_verdict_change(&mut self, token: Token) {
         self.verdict_changes.push(token);
+    }
+
+    pub(crate) fn add_waiter(&mut self, token: Token) {
+        self.waiters.push(token);
     }
 
     pub(crate) fn note_pages_ahead(&mut self) {
@@ -71,6 +80,7 @@ impl Demand {
     pub(crate) fn checkpoint_began(&mut self, now: Nanos, is_drained: bool) -> Vec<Token> {
         (self.last_checkpoint, self.rewrites) = (now, false);
         let mut tokens = std::mem::take(&mut self.verdict_changes);
+        tokens.append(&mut self.waiters);
         if is_drained {
             tokens.append(&mut self.drains);
         }
@@ -85,7 +95,7 @@ impl Demand {
 
     /// The device has failed. Returns the tokens of the requests that wait.
     pub(crate) fn abandon(&mut self) -> impl Iterator<Item = Token> {
-        self.drains.drain(..).chain(self.verdict_changes.drain(..))
+        self.drains.drain(..).chain(self.verdict_changes.drain(..)).chain(self.waiters.drain(..))
     }
 }
 
@@ -126,6 +136,7 @@ impl State {
             || self.demand.growth.is_some()
             || self.table.meta().dirty_pages() >= self.options.dirty_pages_max
             || !self.demand.verdict_changes.is_empty()
+            || !self.demand.waiters.is_empty() && since_ms >= AWAITED_CHECKPOINT_MS
     }
 
     /// A copy or a removal needs a journal position that is later than every record on the device.

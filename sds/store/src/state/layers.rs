@@ -7,6 +7,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 
+use crate::cold::Cold;
 use crate::journal::record::InstallRecord;
 use crate::layer::{Layer, Repair, follows_snapshot, units_of};
 use crate::placement::{DataPlace, Placement};
@@ -108,7 +109,8 @@ impl State {
             // One past: a record that was made just before the claim, with the head there, is older than the claim.
             (layer.base, layer.recorded) = (lsn + 1, true);
             (layer.version, layer.present, layer.aus) = (install.version, install.present, install.aus);
-            layer.set_extras(install.zeroed, install.pack.clone(), install.loose.clone());
+            let cold = Cold::of(install.pack.as_deref(), install.stripe.as_deref());
+            layer.set_extras(install.zeroed, cold, install.loose.clone());
             let active = layer.active_mut();
             active.pinned.clear();
             self.log.end_repairs(std::mem::take(&mut active.repairs));

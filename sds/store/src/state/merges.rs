@@ -37,6 +37,7 @@ impl State {
             match pending.effect {
                 Effect::Write => change.present.insert_range(pending.blocks),
                 Effect::Zero => change.zeroed.insert_range(pending.blocks),
+                Effect::Encode => {}
                 Effect::Merge => {
                     let source = self.table.merges().open()[&(key.chunk, pending.seq)].source;
                     change = self.maps_through(source, Seq(pending.seq.0 - 1));
@@ -50,12 +51,15 @@ impl State {
         maps
     }
 
-    /// True if the layer has a pack, or may be getting one: from the packer, a copy or an open merge.
+    /// True if the layer has a pack or a stripe, or may be getting one: from the packer, an entry, a copy or an open merge.
     pub(crate) fn may_have_pack(&self, key: LayerKey) -> bool {
-        let may_be_packed =
-            |layer: &Layer| layer.pack().is_some() || layer.active().is_some_and(|active| active.holds > 0);
+        let may_be_packed = |layer: &Layer| {
+            layer.pack().is_some()
+                || Self::may_have_stripe(layer)
+                || layer.active().is_some_and(|active| active.holds > 0)
+        };
         let mut layers = self.table.merges().sources_for(key).chain([key]).filter_map(|key| self.table.get(&key));
-        (self.table.has_packs() || self.work.is_packing()) && layers.any(may_be_packed)
+        (self.table.has_packs() || self.work.is_packing() || self.has_stripe_format()) && layers.any(may_be_packed)
     }
 
     #[inline(never)]

@@ -14,13 +14,17 @@ pub(crate) mod operations;
 mod pressure;
 pub(crate) mod resolve;
 pub(crate) mod slice;
+mod stripes;
 mod upgrade;
 pub(crate) mod work;
 
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use mdm_api::epoch::Nanos;
+use mdm_api::epoch::Seq;
+use mdm_api::ids::PgId;
 use sds_api::branches::Branches;
 
 use crate::action::Action;
@@ -57,6 +61,8 @@ pub(crate) struct State {
     pub(crate) options: Options,
     /// Which layers are read through.
     pub(crate) branches: Arc<Branches>,
+    /// The `Encode` entries that have not had their effect.
+    open_encodings: BTreeSet<(PgId, Seq)>,
     durable_format: DurableFormat,
     now: Nanos,
     last_append: Nanos,
@@ -82,6 +88,7 @@ impl State {
             branches: Arc::default(),
             // An opening writes all super blocks.
             durable_format: DurableFormat::of(&super_block),
+            open_encodings: BTreeSet::new(),
             now: Nanos(0),
             last_append: Nanos(0),
             last_read: Nanos(0),

@@ -4,6 +4,7 @@ use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, LayerKey};
 use sds_api::blockmap::BlockMap;
+use sds_api::entry::EntryBody;
 use sds_api::merge::LayerMaps;
 
 use crate::action::Answer;
@@ -25,6 +26,8 @@ pub(crate) enum Source {
     DataArea { layer: LayerKey, slot: u32, offset: u64 },
     /// In a pack.
     Packed { layer: LayerKey, segment: SegmentKey },
+    /// In a stripe: that of this `Encode` entry, or else that of the layer's record. Without a checksum, the record in the slot has it.
+    Coded { layer: LayerKey, entry: Option<Seq>, slot: u32, checksum: Option<u32> },
     /// In a good copy over a bad one, of an entry or in the data area.
     Repaired { layer: LayerKey, slot: u32, over: Option<Seq> },
 }
@@ -37,6 +40,7 @@ impl Source {
             Self::Log { layer, .. }
             | Self::DataArea { layer, .. }
             | Self::Packed { layer, .. }
+            | Self::Coded { layer, .. }
             | Self::Repaired { layer, .. } => Some(layer),
         }
     }
@@ -47,6 +51,7 @@ impl Source {
             Self::DataArea { layer, slot, .. } | Self::Packed { layer, segment: SegmentKey { slot, .. } } => {
                 Some((layer, slot))
             }
+            Self::Coded { layer, slot, checksum, .. } => checksum.is_none().then_some((layer, slot)),
             Self::Absent | Self::Zero(_) | Self::Log { .. } | Self::Repaired { .. } => None,
         }
     }
@@ -87,6 +92,9 @@ impl State {
         if layer.pack().is_some_and(|pack| pack.cold.contains(block)) {
             return Source::Packed { layer: layer.key, segment: SegmentKey { slot, base: layer.base, segment } };
         }
+        if layer.stripe().is_some_and(|stripe| stripe.cold.contains(block)) {
+            return Source::Coded { layer: layer.key, entry: None, slot, checksum: None };
+        }
         let offset = layer.address(block).offset(&self.super_block.geometry);
         Source::DataArea { layer: layer.key, slot, offset }
     }
@@ -101,8 +109,12 @@ impl State {
             pending.blocks.overlaps(wanted) && is_current && pg.is_visible(pending.seq)
         };
         let mut older_sources = Vec::new();
+        // The newest `Encode`, and the blocks that no later entry changes.
+        let mut encoding = None;
         for pending in layer.pending().rev().filter(counts) {
-            if pending.effect != Effect::Merge {
+            if pending.effect == Effect::Encode {
+                encoding.get_or_insert((pending.seq, search.open));
+            } else if pending.effect != Effect::Merge {
                 self.resolve_entry(layer, pg, pending, search);
             } else if let Some(source) =
                 self.table.get(&self.table.merges().open()[&(layer.key.chunk, pending.seq)].source)
@@ -115,16 +127,44 @@ impl State {
                 }
             }
             if search.open.is_empty() {
-                return;
+                break;
             }
         }
-        if dropped_at < Some(layer.version.seq) {
+        if !search.open.is_empty() && dropped_at < Some(layer.version.seq) {
             search.decide(layer.present, |block| {
                 self.repair_of(layer, block, None).unwrap_or_else(|| self.stored_at(layer, block))
             });
             search.decide(layer.zeroed(), |_| Source::Zero(layer.key));
         }
         older_sources.into_iter().rev().for_each(|(source, before)| self.resolve_layer(source, before, search));
+        if let Some((seq, blocks)) = encoding {
+            self.resolve_encoding(layer, seq, blocks.difference(search.open), search);
+        }
+    }
+
+    /// An `Encode` has moved the data of these blocks, which are decided, into its stripe.
+    #[cold]
+    fn resolve_encoding(&self, layer: &Layer, seq: Seq, blocks: BlockMap, search: &mut Search) {
+        let (_, stripe) = self.encoding(layer.pg(), seq).expect("a pending entry is in the log");
+        for block in blocks.intersection(stripe.cold).iter() {
+            let source = &mut search.sources[usize::from(block - search.blocks.first())];
+            let (slot, checksum) = match *source {
+                Source::Absent | Source::Zero(_) => continue,
+                Source::DataArea { slot, .. } | Source::Packed { segment: SegmentKey { slot, .. }, .. } => (slot, None),
+                Source::Coded { slot, checksum, .. } => (slot, checksum),
+                Source::Repaired { slot, over, .. } => {
+                    (slot, self.table.repaired(slot, block, over).map(|repair| repair.checksum))
+                }
+                Source::Log { pg, seq, index, .. } => {
+                    let body = self.log.logged(pg, seq).map(|log| &log.entry.body);
+                    let Some(EntryBody::Write { checksums, .. }) = body else {
+                        unreachable!("only writes have content")
+                    };
+                    (layer.slot, Some(checksums[index]))
+                }
+            };
+            *source = Source::Coded { layer: layer.key, entry: Some(seq), slot, checksum };
+        }
     }
 
     fn resolve_entry(&self, layer: &Layer, pg: &Pg, &Pending { seq, blocks, effect }: &Pending, search: &mut Search) {
@@ -146,8 +186,15 @@ impl State {
     }
 
     fn repair_of(&self, layer: &Layer, block: u16, over: Option<Seq>) -> Option<Source> {
-        let is_repaired = !layer.repairs().is_empty() && self.table.repaired(layer.slot, block, over).is_some();
-        is_repaired.then_some(Source::Repaired { layer: layer.key, slot: layer.slot, over })
+        if layer.repairs().is_empty() {
+            return None;
+        }
+        let (slot, checksum) = (layer.slot, self.table.repaired(layer.slot, block, over)?.checksum);
+        // The repair of a coded block restores only its checksum.
+        if over.is_none() && layer.stripe().is_some_and(|stripe| stripe.cold.contains(block)) {
+            return Some(Source::Coded { layer: layer.key, entry: None, slot, checksum: Some(checksum) });
+        }
+        Some(Source::Repaired { layer: layer.key, slot, over })
     }
 
     /// The layer that shows what this one holds as of an entry: itself, or the target of its open merges.
@@ -160,7 +207,9 @@ impl State {
     /// The layer in which all copies have this data, whether or not they have done their merges.
     pub(crate) fn owner(&self, source: Source) -> Option<LayerKey> {
         let as_of = match source {
-            Source::Log { seq, .. } | Source::Repaired { over: Some(seq), .. } => seq,
+            Source::Log { seq, .. }
+            | Source::Repaired { over: Some(seq), .. }
+            | Source::Coded { entry: Some(seq), .. } => seq,
             _ => Seq(0),
         };
         source.data_layer().map(|key| self.final_target(key, as_of))
@@ -220,6 +269,7 @@ impl State {
     /// Of one layer, not read through: blocks with data, and those that hide older layers.
     pub(crate) fn maps(&self, layer: LayerKey) -> Answer {
         let maps = self.committed_maps(layer);
-        Answer::Maps { present: maps.present, has_packs: self.may_have_pack(layer), zeroed: maps.zeroed }
+        let is_coded = self.committed_stripe(layer).is_some();
+        Answer::Maps { present: maps.present, has_packs: self.may_have_pack(layer), is_coded, zeroed: maps.zeroed }
     }
 }

@@ -1,10 +1,11 @@
-//! Gives a device in use format 3: shared units, merge entries and the change log. No data moves.
+//! Gives a device in use a newer format. Format 3 has shared units, merge entries and the change log, and 4 has stripes. No data moves.
 //!
 //! Always true: all four super blocks have the version before anything of it is written, so that an earlier release
 //! refuses the device instead of taking it for damaged.
 
 use crate::layout::RECORDS_PER_PAGE;
 use crate::state::State;
+use crate::superblock::CHANGE_LOG_FORMAT_VERSION;
 use crate::superblock::{FORMAT_VERSION, PACK_FORMAT_VERSION, PLAIN_FORMAT_VERSION, SuperBlock};
 
 /// The change log takes this part of the metadata pages, and at least so many.
@@ -19,11 +20,16 @@ pub(super) struct DurableFormat {
     /// Before that, no pack may be journaled: an earlier release would take it for damage.
     has_packs: bool,
     has_format_3: bool,
+    has_stripes: bool,
 }
 
 impl DurableFormat {
     pub(super) fn of(super_block: &SuperBlock) -> Self {
-        Self { has_packs: super_block.has_packs, has_format_3: super_block.change_log.is_some() }
+        Self {
+            has_packs: super_block.has_packs,
+            has_format_3: super_block.change_log.is_some(),
+            has_stripes: super_block.has_stripes,
+        }
     }
 }
 
@@ -50,16 +56,19 @@ impl State {
 
     pub(crate) fn durable_format(&self) -> u16 {
         match (self.has_format_3(), self.has_pack_format()) {
-            (true, _) => FORMAT_VERSION,
+            (true, _) if self.has_stripe_format() => FORMAT_VERSION,
+            (true, _) => CHANGE_LOG_FORMAT_VERSION,
             (false, true) => PACK_FORMAT_VERSION,
             (false, false) => PLAIN_FORMAT_VERSION,
         }
     }
 
     pub(crate) fn is_upgrading(&self) -> bool {
-        self.super_block
-            .change_log
-            .is_some_and(|log| !self.has_format_3() || log.blocks != self.table.change_log().durable().blocks)
+        self.super_block.has_stripes != self.has_stripe_format()
+            || self
+                .super_block
+                .change_log
+                .is_some_and(|log| !self.has_format_3() || log.blocks != self.table.change_log().durable().blocks)
     }
 
     pub(crate) fn has_format_3(&self) -> bool {
@@ -75,6 +84,18 @@ impl State {
     pub(crate) fn ask_for_pack_format(&mut self) -> bool {
         self.super_block.has_packs = true;
         self.has_pack_format()
+    }
+
+    /// True once stripes may be journaled, and shards stored.
+    pub(crate) fn has_stripe_format(&self) -> bool {
+        self.durable_format.has_stripes
+    }
+
+    /// The same. The first call asks for the checkpoint that changes the format.
+    pub(crate) fn ask_for_stripe_format(&mut self) -> bool {
+        self.upgrade_format();
+        self.super_block.has_stripes = true;
+        self.has_stripe_format()
     }
 
     /// All copies of this super block are durable.

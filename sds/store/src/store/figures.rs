@@ -2,17 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use mdm_api::epoch::Seq;
 use mdm_api::epoch::SnapSeq;
+use mdm_api::epoch::Version;
 use mdm_api::gain::Gain;
 use mdm_api::ids::{PgId, StoragePoolId};
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 use sds_api::merge::{LayerMaps, MergeRoom};
+use sds_api::stripe::Stripe;
 
 use crate::census::Census;
 use crate::counters::{Counters, Space};
 use crate::io::{DiskError, OpId};
 use crate::journal::Purpose;
+use crate::layer::Layer;
 use crate::pack::estimate::Sample;
 use crate::pack::schedule::Packing;
 use crate::state::State;
@@ -36,6 +40,38 @@ impl Store {
     /// The next checkpoint changes the format. A device that is short of records gets its change log at a later call.
     pub fn upgrade_format(&mut self) {
         self.state.upgrade_format();
+    }
+
+    /// True if the device may have coded layers and shards. The first call asks for the checkpoint that changes the format.
+    pub fn ask_for_stripe_format(&mut self) -> bool {
+        self.state.ask_for_stripe_format()
+    }
+
+    /// The batch numbers in which a stripe may have ended since the last call, by group. `None`: more than could be noted.
+    pub fn take_ended_stripes(&mut self) -> BTreeSet<(PgId, Option<u32>)> {
+        self.state.table.take_ended_stripes()
+    }
+
+    /// The version of a layer's committed content; the default if there is none.
+    pub fn committed_version(&self, layer: LayerKey) -> Version {
+        self.state.table.get(&layer).map(|layer| self.state.version_of(layer)).unwrap_or_default()
+    }
+
+    /// The newest entry or copy that it has of a group.
+    pub fn last_of(&self, pg: PgId) -> Seq {
+        self.state.log.groups().get(&pg).map_or(Seq(0), |group| group.last.max(group.committed))
+    }
+
+    /// The space that the stripes of its coded layers spare this device.
+    pub fn coded_bytes(&self) -> u64 {
+        self.state.table.coded_bytes()
+    }
+
+    /// The stripe of each layer's committed content, for checks. This visits all layers, and does not count that.
+    pub fn stripes(&self) -> Vec<(PgId, LayerKey, Stripe)> {
+        let layers = self.state.table.layers();
+        let stripe = |layer: &Layer| Some((layer.pg(), layer.key, self.state.committed_stripe(layer.key)?.clone()));
+        layers.uncounted(|| layers.iter().filter_map(stripe).collect())
     }
 
     /// Thick volumes write to these layers, and have so many chunks in the groups of this device. Nothing is reserved after an opening.

@@ -19,6 +19,7 @@ use sds_api::branches::Branches;
 use sds_api::client::Checksums;
 use sds_api::entry::Entry;
 use sds_api::store::{LayerContent, Request, Token};
+use sds_api::stripe::CodedLayer;
 
 use crate::action::{Accepted, Action, Answer};
 use crate::error::StoreError;
@@ -36,6 +37,7 @@ use crate::tasks::checkpoint::Checkpoints;
 use crate::tasks::compaction::Compaction;
 use crate::tasks::discard::Discards;
 use crate::tasks::fast_read::{FastRead, check_fast_read, plan_fast_read};
+use crate::tasks::install::ColdPart;
 use crate::tasks::install::{Installs, admit_copy};
 use crate::tasks::kept_sources::SourceChecks;
 use crate::tasks::listing::changed::ChangeLists;
@@ -221,6 +223,11 @@ impl Store {
                 Ok(None)
             }
             Request::Install { pg, layer, content } => self.install(token, pg, layer, content, out),
+            Request::InstallCoded { pg, layer, content } => self.install_coded(token, pg, layer, *content, out),
+            Request::AwaitCheckpoint => {
+                state.demand.add_waiter(token);
+                Ok(None)
+            }
             Request::RemoveLayers { pg, layers } => remove_layers(state, token, pg, layers),
             Request::Repair { layer, block, checksum, data } => {
                 self.repairs.repair(state, token, GoodBlock { layer, block, checksum, data })
@@ -283,9 +290,38 @@ impl Store {
         admit_copy(state, pg, key, &content)?;
         let packed = content.is_packed.then(|| content.clone());
         let image = if content.is_packed { self.packs.image_of_copy(state, &content, out)? } else { None };
-        self.installs.begin_install(state, Some(token), (pg, key), content, image, out)?;
+        self.installs.begin_install(
+            state,
+            Some(token),
+            (pg, key),
+            content,
+            image.map_or(ColdPart::None, ColdPart::Image),
+            out,
+        )?;
         state.work.cancel_packing(key);
         packed.inspect(|content| self.packs.forget_image(content));
+        Ok(None)
+    }
+
+    fn install_coded(
+        &mut self,
+        token: Token,
+        pg: PgId,
+        key: LayerKey,
+        content: CodedLayer,
+        out: &mut Vec<Action>,
+    ) -> Accepted {
+        let state = &mut self.state;
+        if !content.is_well_formed() {
+            return Err(StoreError::Malformed);
+        }
+        admit_copy(state, pg, key, &content.plain)?;
+        if !state.ask_for_stripe_format() {
+            return Err(StoreError::NoJournalSpace);
+        }
+        let cold = ColdPart::Stripe(Box::new(content.stripe.clone()), content.all_checksums());
+        self.installs.begin_install(state, Some(token), (pg, key), content.plain, cold, out)?;
+        state.work.cancel_packing(key);
         Ok(None)
     }
 

@@ -6,6 +6,7 @@ use crate::action::Action;
 use crate::entries::MergeId;
 use crate::store::Store;
 use crate::tasks::append::{send_frames, write_commit_marks};
+use crate::tasks::install::ColdPart;
 use crate::tasks::merge::{Attempt, Readiness, plan_merge, prepare_to_merge};
 use crate::tasks::packing::ReadyPack;
 use crate::tasks::removal::{advance_removal_request, has_removal_request};
@@ -77,7 +78,11 @@ impl Store {
     fn advance_packing(&mut self, out: &mut Vec<Action>) {
         if let Some(ReadyPack { pg, key, content, image }) = self.packs.take_ready(&mut self.state) {
             // Without space it is tried again in the next sweep.
-            if self.installs.begin_install(&mut self.state, None, (pg, key), content, Some(image), out).is_err() {
+            if self
+                .installs
+                .begin_install(&mut self.state, None, (pg, key), content, ColdPart::Image(image), out)
+                .is_err()
+            {
                 self.packs.end_job(&mut self.state);
             }
             self.run_due(out);

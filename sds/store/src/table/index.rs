@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::ids::{PgId, StoragePoolId};
+use sds_api::block::BLOCK_BYTES;
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
+use sds_api::stripe::{BatchId, Stripe, position_of};
 
 use crate::layer::Layer;
 use crate::table::ChunkTable;
@@ -15,7 +17,7 @@ use crate::table::group_index::{family_of, is_valid};
 const LAYER_BYTES: u64 = size_of::<Layer>() as u64 + 48;
 /// Memory for a family in one group.
 const FAMILY_BYTES: u64 = 176;
-/// Memory for the description of a pack.
+/// Memory for the description of a pack or a stripe.
 const PACK_BYTES: u64 = 288;
 
 /// A family in all groups of the device.
@@ -37,6 +39,9 @@ pub(super) struct Totals {
     containers: u64,
     cold_units: u64,
     extra_bytes: u64,
+    /// The coded layers, and the space that their stripes spare this device.
+    stripes: u64,
+    coded_bytes: u64,
     new_layers: u64,
 }
 
@@ -48,13 +53,18 @@ pub(super) struct Share {
     cold_units: u64,
     extra_bytes: u64,
     bytes: u64,
+    batch: Option<BatchId>,
+    coded_bytes: u64,
 }
 
 impl Share {
     pub(super) fn of(layer: &Layer) -> Self {
         let (containers, cold_units) = layer.pack_figures();
         let packs = u64::from(layer.pack().is_some());
-        Self { packs, containers, cold_units, extra_bytes: layer.extra_bytes(), bytes: layer.unpacked_bytes() }
+        let (bytes, batch) = (layer.unpacked_bytes(), layer.stripe().map(Stripe::batch));
+        let coded_bytes =
+            batch.map_or(0, |_| bytes.saturating_sub(u64::from(layer.stored_blocks()) * BLOCK_BYTES as u64));
+        Self { packs, containers, cold_units, extra_bytes: layer.extra_bytes(), bytes, batch, coded_bytes }
     }
 }
 
@@ -133,6 +143,8 @@ impl ChunkTable {
         totals.containers = totals.containers + new.containers - old.containers;
         totals.cold_units = totals.cold_units + new.cold_units - old.cold_units;
         totals.packs = totals.packs + new.packs - old.packs;
+        totals.stripes = totals.stripes + u64::from(new.batch.is_some()) - u64::from(old.batch.is_some());
+        totals.coded_bytes = totals.coded_bytes + new.coded_bytes - old.coded_bytes;
         totals.extra_bytes = totals.extra_bytes + new.extra_bytes - old.extra_bytes;
         let group = self.groups.get_mut(&layer.pg()).expect("a layer is in the index of its group");
         if new.bytes == 0 {
@@ -141,6 +153,9 @@ impl ChunkTable {
         if new.bytes != old.bytes {
             let family = group.families.get_mut(&layer.family()).expect("a layer is in the index of its family");
             family.bytes = family.bytes + new.bytes - old.bytes;
+        }
+        if new.batch != old.batch {
+            self.restripe(layer.pg(), slot, old.batch, new.batch);
         }
     }
 
@@ -169,6 +184,11 @@ impl ChunkTable {
         self.totals.packs > 0
     }
 
+    /// The space that stripes spare this device.
+    pub(crate) fn coded_bytes(&self) -> u64 {
+        self.totals.coded_bytes
+    }
+
     /// The sum of [`Layer::pack_figures`].
     pub(crate) fn pack_figures(&self) -> (u64, u64) {
         (self.totals.containers, self.totals.cold_units)
@@ -182,9 +202,10 @@ impl ChunkTable {
         })
     }
 
-    /// Each family on the device, with a chunk index that all its layers are below.
+    /// Each family of volumes on the device, with a chunk index that all its layers are below.
     pub(crate) fn family_ends(&self) -> impl Iterator<Item = (StoragePoolId, FamilyKey, u64)> {
-        self.totals.extents.iter().map(|((pool, key), extent)| (*pool, *key, extent.end_chunk))
+        let of_volumes = self.totals.extents.iter().filter(|((_, (tree, _)), _)| position_of(*tree).is_none());
+        of_volumes.map(|((pool, key), extent)| (*pool, *key, extent.end_chunk))
     }
 
     /// About how many merges are due on the device once no volume tells this family from the next one.
@@ -206,7 +227,9 @@ impl ChunkTable {
 
     /// An estimate of the memory that the index of layers takes.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let of_layers = self.layers.count() * LAYER_BYTES + self.totals.packs * PACK_BYTES + self.totals.extra_bytes;
+        let of_layers = self.layers.count() * LAYER_BYTES
+            + (self.totals.packs + self.totals.stripes) * PACK_BYTES
+            + self.totals.extra_bytes;
         of_layers + self.change_log.memory_bytes() as u64 + self.totals.families * FAMILY_BYTES
     }
 
@@ -216,7 +239,8 @@ impl ChunkTable {
         let mut families = BTreeMap::<_, (u64, u64)>::new();
         let mut extents = BTreeMap::<_, u64>::new();
         for layer in self.layers.iter() {
-            let Share { packs, containers, cold_units, extra_bytes, bytes } = Share::of(layer);
+            let Share { packs, containers, cold_units, extra_bytes, bytes, coded_bytes, .. } = Share::of(layer);
+            sum.coded_bytes += coded_bytes;
             sum.packs += packs;
             sum.containers += containers;
             sum.cold_units += cold_units;
@@ -229,6 +253,7 @@ impl ChunkTable {
             let index = group.families.get(&layer.family()).and_then(|family| family.indexes_from(chunk.index).next());
             assert_eq!(index, Some(chunk.index), "a layer is in the index of its family");
         }
+        assert_eq!(self.totals.coded_bytes, sum.coded_bytes);
         let Totals { packs, containers, cold_units, extra_bytes, .. } = self.totals;
         assert_eq!(
             [packs, containers, cold_units, extra_bytes],

@@ -45,5 +45,6 @@ impl ChunkTable {
             assert!(!layer.recorded || self.layers.is_record(layer.slot), "a record has its place in a page");
         }
         self.check_totals();
+        self.check_stripe_index();
     }
 }

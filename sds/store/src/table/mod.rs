@@ -17,6 +17,7 @@ pub(crate) mod merges;
 pub(crate) mod pages;
 mod repairs;
 mod slot_table;
+mod stripes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,6 +64,7 @@ pub(crate) struct ChunkTable {
     unread_pages: BTreeSet<u32>,
     kept_sources: KeptSources,
     merges: Merges,
+    stripes: stripes::StripeIndex,
     /// What the running checkpoint writes.
     image: Option<CheckpointImage>,
     /// Slots whose records have changed since [`ChunkTable::pop_changed`].
@@ -88,6 +90,7 @@ impl ChunkTable {
             unread_pages: BTreeSet::new(),
             kept_sources: KeptSources::default(),
             merges: Merges::default(),
+            stripes: stripes::StripeIndex::default(),
             image: None,
             changed: Vec::new(),
         }

@@ -15,6 +15,7 @@ use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES, CHUNK_AUS, CHUNK_BLOCKS, 
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::aligned;
 use sds_api::store::{LayerContent, Token};
+use sds_api::stripe::Stripe;
 
 use crate::action::{Action, Answer};
 use crate::census::Census;
@@ -27,7 +28,7 @@ use crate::log::control::Control;
 use crate::log::frames::Item;
 use crate::mutants::StoreMutant;
 use crate::pack::codec::Image;
-use crate::pack::record::{CONTAINERS_MAX, Pack, plain_blocks};
+use crate::pack::record::{CONTAINERS_MAX, Pack};
 use crate::placement::DataPlace;
 use crate::space::Reason;
 use crate::sparse::loose::{ADDRESS_BYTES, LooseBlocks, may_be_loose};
@@ -40,6 +41,15 @@ use crate::table::group_index::{family_of, is_valid};
 const RECORD_BYTES_MAX: usize = 384 + (4 + ADDRESS_BYTES) * CHUNK_BLOCKS as usize / 2;
 /// Copies that wait for each other.
 const CLAIMS_PER_FRAME: usize = 32;
+
+/// The blocks of a copy that get no plain units.
+pub(crate) enum ColdPart {
+    None,
+    /// Some blocks of its content, compressed.
+    Image(Image),
+    /// Blocks beside its content, with the checksums of all blocks.
+    Stripe(Box<Stripe>, Vec<u32>),
+}
 
 /// A copy on its way in.
 struct Install {
@@ -97,14 +107,20 @@ impl Installs {
         token: Option<Token>,
         (pg, key): (PgId, LayerKey),
         content: LayerContent,
-        image: Option<Image>,
+        cold: ColdPart,
         out: &mut Vec<Action>,
     ) -> Result<(), StoreError> {
         state.admit_replacement()?;
         state.admit_page_changes()?;
         state.admit_after_merges(key)?;
+        let (image, coded) = match cold {
+            ColdPart::None => (None, None),
+            ColdPart::Image(image) => (Some(image), None),
+            ColdPart::Stripe(stripe, checksums) => (None, Some((stripe, checksums))),
+        };
+        let present = coded.as_ref().map_or(content.present, |(stripe, _)| content.present.union(stripe.cold));
         let plain = image.as_ref().map_or(content.present, |image| content.present.difference(image.cold));
-        let sparse = loose_blocks_of_copy(state, key, content.present, plain);
+        let sparse = loose_blocks_of_copy(state, key, present, plain);
         let dense = plain.difference(sparse);
         let copied = (0..CHUNK_AUS).filter(|au| dense.touches_au(*au)).fold(0, |mask, au| mask | 1 << au);
         let shared_units = state.space.shared().units_for(family_of(key), sparse.count());
@@ -142,15 +158,17 @@ impl Installs {
         active.leaving |= !copied;
         state.refresh_reservation(key);
         state.table.has_record(key);
+        let (stripe, all_checksums) = coded.unzip();
         let record = InstallRecord {
             pg,
             layer: key,
             version: content.version,
-            present: content.present,
+            present,
             zeroed: content.zeroed,
             aus,
-            checksums: content.checksums,
+            checksums: all_checksums.unwrap_or(content.checksums),
             pack,
+            stripe,
             loose,
         };
         let writes = data_writes(state, &record, content.data, image.map(|image| image.bytes));
@@ -283,7 +301,7 @@ fn data_writes(
     pages: Option<Bytes>,
 ) -> Vec<(u64, Vec<Bytes>)> {
     let geometry = &state.super_block.geometry;
-    let plain = plain_blocks(record.present, record.pack.as_deref());
+    let plain = record.plain();
     let of_blocks = plain
         .iter()
         .filter_map(|block| record.loose.address(&record.aus, block))

@@ -9,6 +9,8 @@
 use std::collections::VecDeque;
 
 use mdm_api::epoch::Seq;
+use sds_api::block::BlockRange;
+use sds_api::block::LayerKey;
 use sds_api::block::{BLOCK_BYTES, CHUNK_BLOCKS};
 use sds_api::checksum::crc32c;
 use sds_api::entry::EntryBody;
@@ -23,6 +25,7 @@ use crate::log::control::Control;
 use crate::log::frames::Item;
 use crate::state::State;
 use crate::state::due::GoodBlock;
+use crate::state::resolve::Source;
 
 /// The repairs that wait for room in the journal, or for a merge.
 #[derive(Default)]
@@ -51,6 +54,9 @@ impl Repairs {
         if over.is_none() && !state.table.is_repair_due(slot, block, checksum) {
             return Err(StoreError::Changed);
         }
+        if is_coded_and_known(state, layer, block) {
+            return Err(StoreError::Coded);
+        }
         if state.table.repaired(slot, block, over).is_some() {
             return Ok(Some(Answer::Done));
         }
@@ -78,6 +84,14 @@ impl Repairs {
     }
 }
 
+/// True if the block is in a stripe, and its checksum is not lost: nothing on this device is to be repaired.
+fn is_coded_and_known(state: &State, layer: LayerKey, block: u16) -> bool {
+    let Some(blocks) = BlockRange::new(block, 1) else { return false };
+    let [Source::Coded { slot, checksum, .. }] = state.resolve(layer, blocks, false)[..] else { return false };
+    let checksums = state.table.checksums();
+    checksum.is_some() || checksums.get(slot).is_some() && !checksums.lost(slot).contains(block)
+}
+
 /// Does nothing if the repair would have to wait: the old place is read again later.
 pub(crate) fn repair_from_old_place(state: &mut State, good: GoodBlock) {
     let GoodBlock { layer, block, checksum, .. } = good;
@@ -101,7 +115,10 @@ fn journal_repair(state: &mut State, token: Option<Token>, good: GoodBlock) {
 fn bad_entry(state: &State, slot: u32, block: u16, checksum: u32) -> Option<Seq> {
     let layer = state.table.at(slot)?;
     let pg = state.log.groups().get(&layer.pg())?;
-    let newest = layer.pending().rev().filter(|pending| pg.is_visible(pending.seq) && pending.effect != Effect::Merge);
+    let newest = layer
+        .pending()
+        .rev()
+        .filter(|pending| pg.is_visible(pending.seq) && matches!(pending.effect, Effect::Write | Effect::Zero));
     let newest = newest.into_iter().find(|pending| pending.blocks.iter().any(|at| at == block))?;
     let entry = &pg.log.get(&newest.seq)?.entry;
     let EntryBody::Write { blocks, checksums, data, .. } = &entry.body else { return None };

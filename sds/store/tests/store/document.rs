@@ -71,6 +71,7 @@ fn the_super_block_is_where_the_document_says() {
         device: DeviceId(0xb2),
         incarnation: DeviceIncarnation(0xb3),
         salt: 0xb4,
+        has_stripes: false,
         sequence: 0xb5,
         open_count: 0xb6,
         tail_uncertain: true,

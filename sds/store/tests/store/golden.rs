@@ -302,6 +302,7 @@ fn read(machine: &mut Machine, key: LayerKey, first: u16, count: u16) -> Vec<Opt
             PieceContent::Zeros => values.extend(piece.blocks.iter().map(|_| None)),
             PieceContent::Data { bytes, .. } => values.extend(bytes.chunks_exact(4096).map(|b| Some(value_of(b)))),
             PieceContent::Bad { .. } => panic!("a bad block"),
+            PieceContent::Coded { .. } => panic!("a coded block"),
         }
     }
     values

@@ -78,6 +78,7 @@ fn blocks(machine: &mut Machine) -> Vec<Option<Bytes>> {
         PieceContent::Data { bytes, .. } => Some(bytes.slice(index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES)),
         PieceContent::Zeros => Some(vec![0; BLOCK_BYTES].into()),
         PieceContent::Bad { .. } => None,
+        PieceContent::Coded { .. } => panic!("a coded block"),
     };
     pieces.iter().flat_map(|piece| (0..piece.blocks.count().into()).map(|index| block(&piece.content, index))).collect()
 }
@@ -116,10 +117,14 @@ fn a_packed_layer_takes_less_and_answers_everything_as_before() {
         ] {
             assert_eq!(packed.call(request.clone()), plain.call(request));
         }
-        let Ok(Answer::Maps { present, zeroed, has_packs: false }) = plain.call(Request::Maps { layer: key() }) else {
+        let Ok(Answer::Maps { present, zeroed, has_packs: false, .. }) = plain.call(Request::Maps { layer: key() })
+        else {
             panic!()
         };
-        assert_eq!(packed.call(Request::Maps { layer: key() }), Ok(Answer::Maps { present, zeroed, has_packs: true }));
+        assert_eq!(
+            packed.call(Request::Maps { layer: key() }),
+            Ok(Answer::Maps { present, zeroed, has_packs: true, is_coded: false })
+        );
         assert!(packed.store.layer_bytes().eq(plain.store.layer_bytes()));
         packed.reopen_after_crash(&mut Random(1)).unwrap();
     }

@@ -63,6 +63,7 @@ fn bad(machine: &mut Machine) -> Vec<u16> {
                 assert_eq!(bytes, data(&written), "{:?}", piece.blocks);
             }
             PieceContent::Bad { .. } => bad.extend(piece.blocks.iter()),
+            PieceContent::Coded { .. } => panic!("a coded block"),
             PieceContent::Zeros => panic!("zeros at {:?}", piece.blocks),
         }
     }

@@ -94,7 +94,7 @@ fn is_whole(machine: &mut Machine) {
         let is_right = |piece: &Piece| match &piece.content {
             PieceContent::Data { bytes, .. } => bytes.chunks(4096).all(|block| block == data(&[100 + chunk])),
             PieceContent::Zeros => piece.blocks.iter().all(|block| block % 3 != 0 || u64::from(block) >= 3 * BLOCKS),
-            PieceContent::Bad { .. } => false,
+            PieceContent::Bad { .. } | PieceContent::Coded { .. } => false,
         };
         assert!(pieces.iter().all(is_right), "chunk {chunk}: {pieces:?}");
     }

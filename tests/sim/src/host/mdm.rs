@@ -150,7 +150,12 @@ impl MdmHost {
                 }
             }
             Input::Net(conn, signal) => self.signal(core, conn, signal),
-            Input::Disk(..) | Input::Packed(_) | Input::OpeningTask(_) | Input::DisksChanged | Input::EndOfTurn => {}
+            Input::Disk(..)
+            | Input::Packed(_)
+            | Input::Encoded(_)
+            | Input::OpeningTask(_)
+            | Input::DisksChanged
+            | Input::EndOfTurn => {}
         }
         core.arm(self.node, self.next_tick);
     }

@@ -101,6 +101,7 @@ impl Operator {
             }
             Input::Disk(..)
             | Input::Packed(_)
+            | Input::Encoded(_)
             | Input::OpeningTask(_)
             | Input::DisksChanged
             | Input::EndOfTurn

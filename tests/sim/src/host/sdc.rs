@@ -178,6 +178,7 @@ impl SdcHost {
             Input::Net(conn, signal) => self.signal(core, conn, signal),
             Input::Disk(..)
             | Input::Packed(_)
+            | Input::Encoded(_)
             | Input::OpeningTask(_)
             | Input::DisksChanged
             | Input::EndOfTurn

@@ -17,6 +17,7 @@ use sds_node::{
 };
 use sds_store::io::{DiskError, DiskOp};
 use sds_store::pack::PackTask;
+use sds_stripes::image::EncodeTask;
 
 use crate::check::blocks::Unread;
 use crate::clock::{MS, Time};
@@ -175,6 +176,9 @@ pub struct SdsHost {
     /// Layers that are being compressed, and how many there were.
     pack_tasks: BTreeMap<u64, (DeviceId, Box<PackTask>)>,
     packs_begun: u64,
+    /// The same for batches that are being encoded.
+    encode_tasks: BTreeMap<u64, (DeviceId, PgId, Box<EncodeTask>)>,
+    encodings_begun: u64,
     /// The same for the tasks of openings.
     opening_tasks: BTreeMap<u64, OpeningTask>,
     opening_tasks_begun: u64,
@@ -219,6 +223,8 @@ impl SdsHost {
             is_in_turn: false,
             pack_tasks: BTreeMap::new(),
             packs_begun: 0,
+            encode_tasks: BTreeMap::new(),
+            encodings_begun: 0,
             opening_tasks: BTreeMap::new(),
             opening_tasks_begun: 0,
             opening_task_time: None,
@@ -271,6 +277,7 @@ impl SdsHost {
         self.links = None;
         self.stored_map.ended();
         self.pack_tasks.clear();
+        self.encode_tasks.clear();
         self.opening_tasks.clear();
         for slot in &mut self.slots {
             slot.forget();
@@ -301,6 +308,11 @@ impl SdsHost {
             Input::Packed(number) => {
                 if let Some((device, task)) = self.pack_tasks.remove(&number) {
                     self.step(core, Event::Packed { device, done: Box::new(task.run()) });
+                }
+            }
+            Input::Encoded(number) => {
+                if let Some((device, pg, task)) = self.encode_tasks.remove(&number) {
+                    self.step(core, Event::Encoded { device, pg, done: Box::new(task.run()) });
                 }
             }
             Input::OpeningTask(number) => {
@@ -342,13 +354,15 @@ impl SdsHost {
             timing: Timing::DEFAULT,
         };
         let data_node = self.data_node.insert(DataNode::new(settings));
+        let mut limits = sds_node::WorkLimits::default();
+        // The load writes few blocks to each chunk.
+        limits.saved_blocks_min = 1;
         if core.plan.tiny_pages {
-            let mut limits = sds_node::WorkLimits::default();
             limits.slice_layers = 4;
             limits.dirty_pages_max = 4;
             limits.page_layers = 2;
-            data_node.set_work_limits(limits);
         }
+        data_node.set_work_limits(limits);
         data_node.set_opening_threads(core.plan.opening_threads);
         if !core.plan.fast_writes {
             data_node.disable_fast_writes();
@@ -560,6 +574,11 @@ impl SdsHost {
                     self.packs_begun += 1;
                     self.pack_tasks.insert(self.packs_begun, (device, task));
                     core.later(self.node, MS << self.rng.below(7), Input::Packed(self.packs_begun));
+                }
+                Action::Encode { device, pg, task } => {
+                    self.encodings_begun += 1;
+                    self.encode_tasks.insert(self.encodings_begun, (device, pg, task));
+                    core.later(self.node, MS << self.rng.below(7), Input::Encoded(self.encodings_begun));
                 }
                 Action::SaveDeviceList(devices) => self.device_list = devices,
                 Action::Command { id, command } => {

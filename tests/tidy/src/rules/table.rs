@@ -61,7 +61,8 @@ pub const PLACES: &[Place] = &[
     // Compositions: what a daemon and the simulator both run.
     place("mdm-gateway", "mdm/gateway", Kind::Pure(&[]), &["mdm-api", "mdm-core"]),
     place("mdm-node", "mdm/node", Kind::Pure(&[]), &["mdm-api", "mdm-core", "mdm-raft"]),
-    place("sds-node", "sds/node", Kind::Pure(&[]), &["mdm-api", "sds-api", "sds-replica", "sds-store"]),
+    place("sds-stripes", "sds/stripes", Kind::Pure(&[]), &["mdm-api", "sds-api", "sds-replica", "sds-store"]),
+    place("sds-node", "sds/node", Kind::Pure(&[]), &["mdm-api", "sds-api", "sds-replica", "sds-store", "sds-stripes"]),
     // Borders to the kernel and to the network.
     place("sds-disk", "sds/disk", Kind::Shell, &["mdm-api", "sds-api", "sds-store"]),
     place("sdc-nbd", "sdc/nbd", Kind::Shell, &["mdm-api", "mdm-net", "sds-api", "sdc-api"]),

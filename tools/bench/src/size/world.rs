@@ -182,6 +182,9 @@ impl World {
             }
             Action::CloseDevice { .. } => server.disk.cut(),
             Action::Pack { device, task } => server.send(Event::Packed { device, done: Box::new(task.run()) }),
+            Action::Encode { device, pg, task } => {
+                server.send(Event::Encoded { device, pg, done: Box::new(task.run()) })
+            }
             Action::Command { id, command } => {
                 process.commands.insert(self.manager.ask(process.connection, daemon(command))?, id);
             }

@@ -127,7 +127,7 @@ impl Volume {
             match content {
                 PieceContent::Zeros => found.push(Found { blocks, content: Some(Content::Zeros) }),
                 PieceContent::Data { bytes, .. } => found.push(Found { blocks, content: Some(Content::Data(bytes)) }),
-                PieceContent::Bad { layer, checksums, .. } => {
+                PieceContent::Bad { layer, checksums, .. } | PieceContent::Coded { layer, checksums, .. } => {
                     for (block, checksum) in blocks.iter().zip(checksums) {
                         found.extend(self.find_elsewhere(layer, block, checksum, others).await);
                     }
@@ -145,7 +145,7 @@ impl Volume {
                 let bytes = match piece.content {
                     PieceContent::Data { bytes, .. } => bytes,
                     PieceContent::Zeros => Bytes::from_static(&[0; BLOCK_BYTES]),
-                    PieceContent::Bad { .. } => continue,
+                    PieceContent::Bad { .. } | PieceContent::Coded { .. } => continue,
                 };
                 if crc32c(&bytes) == checksum {
                     return Some(Found { blocks, content: Some(Content::Data(bytes)) });

@@ -48,5 +48,7 @@ pub fn propose(state: &State, observed: &Observed) -> Vec<Command> {
 }
 
 fn is_empty(state: &State, observed: &Observed, device: DeviceId) -> bool {
-    !state.pgs.holdings().contains_key(&device) && !kept::holds_up_removal(state, observed, device)
+    !state.pgs.holdings().contains_key(&device)
+        && !state.has_position(device)
+        && !kept::holds_up_removal(state, observed, device)
 }

@@ -20,6 +20,7 @@ pub mod pause;
 mod policies;
 pub mod repair;
 pub mod roles;
+mod rows;
 pub mod shares;
 pub mod slow;
 pub mod snapshot;
@@ -57,6 +58,7 @@ pub struct Reconcilers {
     even_at: Option<Nanos>,
     /// What a look at the whole state has found, if the state has not changed since.
     seen: Option<Seen>,
+    rows: rows::Rows,
 }
 
 /// What is true of a state for as long as it does not change, whatever is observed.
@@ -91,6 +93,7 @@ impl Reconcilers {
     /// The state has changed, or is another one: to be called before the next [`Reconcilers::propose`].
     pub fn state_changed(&mut self) {
         self.seen = None;
+        self.rows.state_changed();
     }
 
     /// What should be done now, in order of urgency. To be asked at every tick while leading, when everything proposed
@@ -136,6 +139,7 @@ impl Reconcilers {
             commands.extend(garbage::replaced(state, observed));
             commands.extend(copies::propose(state));
         }
+        commands.extend(self.rows.propose(state, observed, timing, now));
         if self.branches_at.is_none_or(|at| now.ms_since(at) >= BRANCHES_REST_MS) {
             self.branches_at = Some(now);
             commands.extend(branches::propose(state, observed));

@@ -297,7 +297,11 @@ impl State {
         for id in devices {
             let groups = self.pgs_naming(&BTreeSet::from([*id]));
             // A working device stays until the primaries have released its kept copies (I46).
-            let is_awaited = !force && self.is_fit(*id) && self.pgs.kept_count(*id) > 0;
+            let has_shards = self.pgs.with_shards_on(*id).next().is_some();
+            let is_awaited = !force
+                && (self.is_fit(*id) && (self.pgs.kept_count(*id) > 0 || has_shards) || self.are_shards_awaited(*id));
+            // A device that is only away may be needed for the rebuild of its shards.
+            let is_awaited = is_awaited || !force && self.is_staying(*id) && self.has_position(*id);
             if groups.is_empty() && !is_awaited {
                 self.delete_device(*id);
                 continue;
@@ -379,6 +383,7 @@ impl State {
         self.replaced.retain(|new, old| *new != id && *old != id);
         self.disks.remove(&id);
         self.release_all(id);
+        self.remove_shards(id);
         self.add_tombstone(MapKey::Device(id));
         self.delete_empty_sds(device.sds);
     }
@@ -387,7 +392,7 @@ impl State {
     pub(super) fn devices_drained(&mut self, devices: &[DeviceId]) -> CommandResult {
         for id in devices {
             let removing = self.devices.get(id).is_some_and(|device| device.state == DeviceState::Removing);
-            if removing && self.pgs_naming(&BTreeSet::from([*id])).is_empty() {
+            if removing && self.pgs_naming(&BTreeSet::from([*id])).is_empty() && !self.has_position(*id) {
                 self.delete_device(*id);
             }
         }

@@ -9,6 +9,7 @@ use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId};
 
 use super::pg::Leads;
+use super::rows::hold_shards;
 use super::{object, refuse};
 use crate::replicated::affected::volumes_in;
 use crate::replicated::names::named;
@@ -121,6 +122,7 @@ impl State {
         if self.log_rules >= KEPT_COPIES {
             record.config.extra.loss_accepted = record.config.term;
             record.config.extra.kept.retain(|kept| kept.is_newer);
+            hold_shards(&mut record.config);
         }
     }
 

@@ -8,6 +8,7 @@ mod access_limit;
 mod addresses;
 mod authority;
 mod capacity;
+mod coding;
 mod comparison;
 pub(crate) mod copies;
 mod device;
@@ -38,6 +39,7 @@ mod replacing;
 pub(crate) mod replication;
 mod rescue_notes;
 mod returning;
+pub(crate) mod rows;
 mod sdc;
 mod sds;
 mod session;
@@ -329,6 +331,7 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
         A::Share(command) => state.share_command(command),
         A::Trash(command) => state.trash_command(command, context),
+        A::Coding(command) => state.coding_command(command),
         A::Recovery(command) => state.recovery_command(command),
         A::Nvme(command) => state.nvme_command(command),
         A::Replication(command) => state.replication_command(command, context),

@@ -11,6 +11,7 @@ use mdm_api::map::MapKey;
 use mdm_api::model::DeviceState;
 use mdm_api::mutants::{self, Mutant};
 
+use super::rows::{change_rows, hold_shards};
 use super::{done, refuse};
 use crate::replicated::command::{PgUpdate, PgUpdateKind};
 use crate::replicated::limits::PG_UPDATES_MAX;
@@ -173,6 +174,9 @@ impl State {
 
     /// Notes in each of its groups what a device's store said of itself when it was opened.
     pub(super) fn note_doubt(&mut self, device: DeviceId, suspect: bool) {
+        if suspect {
+            self.doubt_shards(device);
+        }
         let revision = self.next_revision();
         for pg in self.pgs_naming(&BTreeSet::from([device])) {
             self.pgs.edit(pg, |record| {
@@ -241,6 +245,15 @@ impl State {
                 }
                 record.drop_learner(device);
                 record.config.keep(device, true);
+                hold_shards(&mut record.config);
+            }
+            kind @ (PgChangeKind::ShardsComplete(..)
+            | PgChangeKind::ReleaseShards(..)
+            | PgChangeKind::RowEmptied(_)) => {
+                if change_rows(&mut record.config, kind).is_none() {
+                    let message = format!("The rows of placement group {} do not allow this change", change.pg);
+                    return refuse(ErrorCode::WrongState, message, "retry with the current cluster map");
+                }
             }
             PgChangeKind::AddIsr(device) => {
                 self.check_add_isr(&record, device)?;

@@ -48,9 +48,9 @@ impl State {
 
     fn drop_kept_copies(&mut self, device: &ObjectRef) -> CommandResult {
         let device = self.find_device(device)?;
-        let id = device.id;
-        if self.pgs.keeping(id).next().is_none() {
-            let message = format!("No copies are set aside on device '{}'", device.name);
+        let (id, name) = (device.id, device.name.clone());
+        if !self.drop_kept_shards(id) && self.pgs.keeping(id).next().is_none() {
+            let message = format!("No copies are set aside on device '{name}'");
             return refuse(ErrorCode::WrongState, message, "see `scli alert list`");
         }
         self.release_all(id);

@@ -104,7 +104,7 @@ impl State {
             if !news.any(|new| self.is_staying(*new)) {
                 continue;
             }
-            let has_groups = !self.pgs_naming(&BTreeSet::from([*id])).is_empty();
+            let has_groups = !self.pgs_naming(&BTreeSet::from([*id])).is_empty() || self.has_position(*id);
             match self.devices.get_mut(id) {
                 Some(old) if old.state == DeviceState::Normal => {
                     old.state = DeviceState::Removing;

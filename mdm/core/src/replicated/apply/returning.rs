@@ -78,6 +78,7 @@ impl State {
         let min_isr = self.pools.get(&device.pool).map_or(1, |pool| pool.min_isr);
         let spread = |devices: &[DeviceId]| self.spread(devices.iter().copied());
         self.pgs_of(device.pool).any(|record| record.config.waits_for(device.id, min_isr, spread))
+            || self.are_shards_awaited(device.id)
     }
 
     /// Why a device that has failed cannot return now. `None` if it can, or has not failed.

@@ -69,6 +69,8 @@ pub(crate) struct Groups {
     holdings: BTreeMap<DeviceId, Holding>,
     /// The groups that keep a copy on each device. No set is empty.
     kept: BTreeMap<DeviceId, BTreeSet<PgId>>,
+    /// The groups whose rows name each device, in any role. No set is empty.
+    shards: BTreeMap<DeviceId, BTreeSet<PgId>>,
     /// See [`is_busy`].
     busy: BTreeSet<PgId>,
     /// Those that have no primary.
@@ -137,6 +139,9 @@ impl Groups {
                     .flat_map(|(_, config)| config.extra.kept.iter().map(|kept| (kept.device, config.pg)))
                     .collect(),
             ),
+            shards: sets(
+                configs().flat_map(|(_, config)| config.shard_devices().map(|device| (device, config.pg))).collect(),
+            ),
             holdings: members.chunk_by(|one, next| one.0 == next.0).map(holding).collect(),
             busy: configs().filter(|(record, _)| is_busy(record)).map(|(_, config)| config.pg).collect(),
             unled: configs().filter(|(_, config)| config.primary.is_none()).map(|(_, config)| config.pg).collect(),
@@ -181,6 +186,13 @@ impl Groups {
             mark(kept);
             if kept.is_empty() {
                 self.kept.remove(&copy.device);
+            }
+        }
+        for device in config.shard_devices() {
+            let groups = self.shards.entry(device).or_default();
+            mark(groups);
+            if groups.is_empty() {
+                self.shards.remove(&device);
             }
         }
         if is_busy(record) {
@@ -244,6 +256,11 @@ impl Groups {
     /// The groups that keep a copy on a device that has left them, in order.
     pub(crate) fn keeping(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
         self.kept.get(&device).into_iter().flatten().map(|pg| &self.records[pg])
+    }
+
+    /// The groups whose rows name a device, in any role.
+    pub(crate) fn with_shards_on(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
+        self.shards.get(&device).into_iter().flatten().map(|pg| &self.records[pg])
     }
 
     pub(crate) fn kept_count(&self, device: DeviceId) -> u64 {

@@ -7,8 +7,8 @@ use crate::replicated::rules::{EVENTS, GIVEN_UP, KEPT_COPIES, RELEASE_0_3, SNAPS
 
 /// The newest version of the encoding, whose first byte it is. The first release knows only 1; 2 has no events, 3 no
 /// snapshots of volumes, 4 no groups of which a part is given up, 5 neither sessions of long tasks nor
-/// the time, 6 nothing that release 0.3.0 adds, and 7 no kept copies.
-const SNAPSHOT_VERSION: u8 = 8;
+/// the time, 6 nothing that release 0.3.0 adds, 7 no kept copies, and 8 no erasure coding.
+const SNAPSHOT_VERSION: u8 = 9;
 
 /// The bytes are not a state.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +38,7 @@ impl State {
             GIVEN_UP..TASK_SESSIONS => 5,
             TASK_SESSIONS..RELEASE_0_3 => 6,
             RELEASE_0_3..KEPT_COPIES => 7,
+            _ if self.pools.values().all(|pool| pool.extra.coding.is_none()) => 8,
             _ => SNAPSHOT_VERSION,
         };
         let mut bytes = vec![version];

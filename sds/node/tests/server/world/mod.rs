@@ -441,6 +441,9 @@ impl World {
                 now_event(self, Event::Disk { device, done });
             }
             Action::Pack { device, task } => now_event(self, Event::Packed { device, done: Box::new(task.run()) }),
+            Action::Encode { device, pg, task } => {
+                now_event(self, Event::Encoded { device, pg, done: Box::new(task.run()) })
+            }
             Action::SaveDeviceList(list) => self.servers.get_mut(&id).unwrap().known = list,
             Action::Command { id: command_id, command } => {
                 let result = if self.is_silent { Err(CommandFailure::Unknown) } else { Ok(self.command(command)) };

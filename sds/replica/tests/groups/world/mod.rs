@@ -491,6 +491,7 @@ impl World {
     fn act(&mut self, node: usize, action: Action) {
         let incarnation = self.nodes[node].incarnation;
         match action {
+            Action::Decode { .. } => panic!("this store has no coded layers"),
             Action::Send(message) | Action::SendCommit(message) => {
                 let to = node_of(message.to);
                 match &message.body {

@@ -231,6 +231,7 @@ impl Store {
                     present: blocks.copied().collect(),
                     zeroed: BlockMap::EMPTY,
                     has_packs: false,
+                    is_coded: false,
                 });
             }
             Request::Digest { layer } | Request::ContentDigest { layer } => {

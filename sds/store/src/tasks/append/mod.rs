@@ -152,6 +152,9 @@ fn admit(
         cost += journal_cost(entry, is_direct);
         control &= matches!(entry.body, EntryBody::EpochStart { .. } | EntryBody::Drop { .. });
         units += admit_merge(state, is_copying, entry)?;
+        if matches!(entry.body, EntryBody::Encode { .. }) && !state.ask_for_stripe_format() {
+            return Err(StoreError::NoJournalSpace);
+        }
         if let Some((key, blocks, effect)) = effect(entry) {
             let writes = effect == Effect::Write;
             let needs_room = writes && !is_direct;

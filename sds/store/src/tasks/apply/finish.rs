@@ -1,7 +1,9 @@
 //! The end of an apply job: its layer's record changes, and its entries have had their effect.
 
 use sds_api::block::CHUNK_AUS;
+use sds_api::blockmap::BlockMap;
 
+use crate::cold::Cold;
 use crate::journal::record::NO_AU;
 use crate::layer::Layer;
 use crate::log::GroupLogs;
@@ -102,25 +104,23 @@ fn change_blocks(layer: &mut Layer, job: &Job, only_adds: bool, free: &mut impl 
                 layer.present.remove(*block);
                 zeroed.insert(*block);
             }
-            Content::There { .. } | Content::Data { .. } => {
+            Content::There { .. } | Content::Coded { .. } | Content::Data { .. } => {
                 layer.present.insert(*block);
                 zeroed.remove(*block);
             }
         }
     }
-    let mut pack = layer.take_pack();
-    if let Some(pack) = &mut pack {
-        job.targets.iter().for_each(|target| pack.cold.remove(target.block));
-        pack.release_unneeded(|unit| free(DataPlace::Unit(unit)));
-    }
+    let cold = change_cold_blocks(layer, job, free);
     let mut loose = layer.take_loose();
     if !only_adds {
         loose.remove_if(|block| job.unread.contains(block)).for_each(drop);
-        let is_gone = |block| !layer.present.contains(block) || layer.aus[segment_of(block)] != NO_AU;
+        let is_gone = |block| {
+            !layer.present.contains(block) || job.encoded().contains(block) || layer.aus[segment_of(block)] != NO_AU
+        };
         loose.remove_if(is_gone).for_each(|address| free(DataPlace::Loose(address)));
     }
     job.loose.iter().for_each(|(block, address)| loose.insert(*block, *address));
-    layer.set_extras(zeroed, pack, loose);
+    layer.set_extras(zeroed, cold, loose);
     if only_adds {
         return;
     }
@@ -132,4 +132,22 @@ fn change_blocks(layer: &mut Layer, job: &Job, only_adds: bool, free: &mut impl 
             layer.active_mut().unpin(au);
         }
     }
+}
+
+/// The layer's pack or stripe after the job. Its map of data is up to date.
+fn change_cold_blocks(layer: &mut Layer, job: &Job, free: &mut impl FnMut(DataPlace)) -> Option<Box<Cold>> {
+    let mut cold = layer.take_cold();
+    if let Some(cold) = &mut cold {
+        let changed = job.targets.iter().filter(|target| !matches!(target.content, Content::Coded { .. }));
+        cold.remove(changed.map(|target| target.block).collect::<BlockMap>().union(job.encoded()), |unit| {
+            free(DataPlace::Unit(unit))
+        });
+    }
+    let Some(stripe) = &job.stripe else { return cold };
+    // Only a copy that differs from its primary has cold blocks that the new stripe lacks. They are given up.
+    if let Some(mut rest) = cold {
+        layer.present = layer.present.difference(rest.blocks());
+        rest.remove(BlockMap::ALL, |unit| free(DataPlace::Unit(unit)));
+    }
+    Cold::of(None, stripe.restricted_to(layer.present).as_ref())
 }

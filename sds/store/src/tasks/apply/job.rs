@@ -16,6 +16,7 @@ use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::entry::EntryBody;
+use sds_api::stripe::Stripe;
 
 use crate::action::Action;
 use crate::io::{DiskError, DiskOp, IoClass};
@@ -34,6 +35,8 @@ pub(super) enum Content {
     Zero,
     /// It is in a unit that becomes the layer's.
     There { checksum: u32 },
+    /// It is in a stripe, and gets only its checksum.
+    Coded { checksum: u32 },
     /// It gets content: the checksum, and the bytes once they are known. Without bytes the copy is bad: the checksum is
     /// recorded all the same, so that the block reads as bad and is repaired, and nothing stale is served.
     Data { checksum: u32, bytes: Option<Bytes>, offset: u64 },
@@ -43,7 +46,7 @@ impl Content {
     pub(super) fn checksum(&self) -> u32 {
         match self {
             Self::Zero => 0,
-            Self::There { checksum } | Self::Data { checksum, .. } => *checksum,
+            Self::There { checksum } | Self::Coded { checksum } | Self::Data { checksum, .. } => *checksum,
         }
     }
 
@@ -84,6 +87,8 @@ pub(super) struct Job {
     pub(super) loose: Vec<(u16, Address)>,
     /// The same: units of large writes.
     pub(super) taken: Vec<(usize, u32, Seq)>,
+    /// The stripe of its newest `Encode`. The blocks that later entries change are not among the cold ones.
+    pub(super) stripe: Option<Box<Stripe>>,
     /// Repairs that the job writes in place.
     pub(super) repairs: Vec<u64>,
     /// The segments that it writes to, one bit each.
@@ -99,9 +104,14 @@ impl Job {
     pub(super) fn only_adds_to(&self, layer: &Layer) -> bool {
         let only_writes = self.targets.iter().all(|target| matches!(target.content, Content::Data { .. }));
         let moves_blocks = self.fresh.iter().any(|(au, _)| layer.present.touches_au(*au));
-        let unpacks =
-            layer.pack().is_some_and(|pack| self.targets.iter().any(|target| pack.cold.contains(target.block)));
-        layer.recorded && only_writes && !moves_blocks && !unpacks
+        let cold = layer.cold();
+        let unpacks = !cold.is_empty() && self.targets.iter().any(|target| cold.contains(target.block));
+        layer.recorded && only_writes && !moves_blocks && !unpacks && self.stripe.is_none()
+    }
+
+    /// The blocks that its `Encode` moves into a stripe.
+    pub(super) fn encoded(&self) -> BlockMap {
+        self.stripe.as_ref().map_or(BlockMap::EMPTY, |stripe| stripe.cold)
     }
 
     /// True if the layer has data in all blocks of the job.
@@ -282,6 +292,7 @@ fn fold(state: &State, key: LayerKey) -> Option<Box<Job>> {
         fresh: Vec::new(),
         loose: Vec::new(),
         taken: Vec::new(),
+        stripe: None,
         repairs: active.repairs.iter().filter(|repair| repair.over.is_none()).map(|repair| repair.lsn).collect(),
         written: 0,
         is_on_pins: false,
@@ -300,12 +311,23 @@ fn fold(state: &State, key: LayerKey) -> Option<Box<Job>> {
         let (blocks, written_data) = match &log.entry.body {
             EntryBody::Write { blocks, checksums, data, .. } => (*blocks, Some((checksums, data))),
             EntryBody::Zero { blocks, .. } => (*blocks, None),
+            EntryBody::Encode { stripe, .. } => {
+                job.stripe.get_or_insert_with(|| {
+                    let mut stripe = stripe.clone();
+                    stripe.cold = stripe.cold.difference(decided);
+                    stripe
+                });
+                continue;
+            }
             _ => unreachable!("only entries with an effect are pending"),
         };
         for (index, block) in blocks.iter().enumerate().filter(|(_, block)| !decided.contains(*block)) {
             let au = usize::from(block / AU_BLOCKS);
             let content = match (written_data, &log.direct) {
                 (None, _) => Content::Zero,
+                (Some((checksums, _)), _) if job.stripe.as_ref().is_some_and(|stripe| stripe.cold.contains(block)) => {
+                    Content::Coded { checksum: checksums[index] }
+                }
                 (Some((checksums, _)), Some(direct)) if written & 1 << au == 0 => {
                     if job.taken.last().is_none_or(|(last, ..)| *last != au) {
                         job.taken.push((au, direct.aus[au], *seq));
@@ -333,7 +355,12 @@ fn fold(state: &State, key: LayerKey) -> Option<Box<Job>> {
     }
     for repair in active.repairs.iter().rev().filter(|repair| repair.over.is_none()) {
         if !decided.contains(repair.block) && state.table.is_repair_due(layer.slot, repair.block, repair.checksum) {
-            let content = Content::Data { checksum: repair.checksum, bytes: Some(repair.data.clone()), offset: 0 };
+            let stripe = job.stripe.as_deref().or(layer.stripe());
+            let content = if stripe.is_some_and(|stripe| stripe.cold.contains(repair.block)) {
+                Content::Coded { checksum: repair.checksum }
+            } else {
+                Content::Data { checksum: repair.checksum, bytes: Some(repair.data.clone()), offset: 0 }
+            };
             job.targets.push(Target { block: repair.block, content });
             decided.insert(repair.block);
         }
@@ -380,8 +407,10 @@ fn plan_loose_blocks(state: &State, job: &Job, layer: &Layer, without_unit: u16)
     let units = state.space.shared().units_for(layer.family(), new.count());
     let may_add = state.shares_units(job.key)
         && (units == 0 || units + u64::from(job.written.count_ones()) <= state.space.units().available());
-    let is_loose =
-        |au: &usize| may_be_loose(&layer.present.union(new), &layer.cold(), *au) && (may_add || !new.touches_au(*au));
+    let is_loose = |au: &usize| {
+        may_be_loose(&layer.present.union(new), &layer.cold().union(job.encoded()), *au)
+            && (may_add || !new.touches_au(*au))
+    };
     bits(without_unit)
         .filter(is_loose)
         .fold((0, BlockMap::EMPTY), |(segments, blocks), au| (segments | 1 << au, blocks.union(new.in_segment(au))))
@@ -393,7 +422,7 @@ fn move_remaining(state: &State, job: &mut Job, au: usize) {
     let checksums = state.table.checksums().get(job.slot).expect("the page is pinned");
     let lost = state.table.checksums().lost(job.slot);
     let decided: BlockMap = job.targets.iter().map(|target| target.block).collect();
-    for block in layer.plain().in_segment(au).difference(decided).iter() {
+    for block in layer.plain().in_segment(au).difference(decided.union(job.encoded())).iter() {
         if !lost.contains(block) {
             let offset = layer.address(block).offset(&state.super_block.geometry);
             let content = Content::Data { checksum: checksums[usize::from(block)], bytes: None, offset };

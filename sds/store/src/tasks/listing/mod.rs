@@ -1,6 +1,7 @@
 //! Answers the queries of [`sds_api::listing`], one page at a time. A page takes at most half a slice (I45).
 
 pub(crate) mod changed;
+mod coding;
 pub(crate) mod gains;
 
 use std::collections::VecDeque;
@@ -64,11 +65,18 @@ impl Queries {
                 Ok(Page::Layers { layers: listed_layers(state, chunk, true).collect(), next: None })
             }
             Query::EmptyLayers => Ok(list_empty_layers(state, pg)),
+            Query::Space { from } => Ok(coding::list_space(state, group, from)),
+            Query::Stripes { from, through } => Ok(coding::list_stripes(state, pg, from, through)),
+            Query::WholeChunks { from, through, most } => {
+                Ok(coding::list_whole_chunks(state, group, from, through, most))
+            }
             _ => Err(StoreError::Malformed),
         };
         let rows = match &page {
             Ok(Page::Layers { layers, .. }) => layers.len(),
             Ok(Page::Families { families, .. }) => families.len(),
+            Ok(Page::Space { layers, .. }) => layers.len(),
+            Ok(Page::Stripes { stripes, .. }) => stripes.len(),
             _ => 0,
         };
         state.slice.charge(PAGE_COST + 4 * rows as u64);

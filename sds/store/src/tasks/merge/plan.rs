@@ -17,9 +17,12 @@ pub(crate) struct MergePlan {
 
 pub(crate) fn plan(older: &Placement, newer: &Placement) -> MergePlan {
     let hidden = newer.maps.hidden();
-    // A layer has one pack, so the cold blocks of a second one become plain.
-    let pack = older.pack_of(BlockMap::ALL.difference(hidden)).or_else(|| newer.pack.clone());
-    let merged = Placement { maps: newer.maps.over(older.maps), pack, ..Placement::default() };
+    let visible = BlockMap::ALL.difference(hidden);
+    // A layer has one pack or one stripe, so the cold blocks of another pack become plain. Primaries order no merge of two stripes.
+    let stripe = older.stripe.as_ref().and_then(|stripe| stripe.restricted_to(visible));
+    let stripe = stripe.map(Box::new).or_else(|| newer.stripe.clone());
+    let pack = older.pack_of(visible).or_else(|| newer.pack.clone()).filter(|_| stripe.is_none());
+    let merged = Placement { maps: newer.maps.over(older.maps), pack, stripe, ..Placement::default() };
     let mut plan = MergePlan { merged, fresh: 0, moved: BlockMap::EMPTY };
     let sides = [(older, older.plain().difference(hidden)), (newer, newer.plain())];
     for segment in 0..CHUNK_AUS {

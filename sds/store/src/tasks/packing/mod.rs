@@ -6,6 +6,7 @@ mod packer;
 use mdm_api::ids::PgId;
 use sds_api::block::{AU_BYTES, CHUNK_AUS, LayerKey};
 use sds_api::store::LayerContent;
+use sds_api::stripe::position_of;
 
 use crate::action::{Action, Damage};
 use crate::error::StoreError;
@@ -69,7 +70,9 @@ impl Packs {
         let has_data = |slot| state.table.at(slot).is_some_and(|layer| layer.units().next().is_some());
         match sampler.next(state.table.layers().used_slots(), has_data).and_then(|slot| state.table.at(slot)) {
             None => {}
-            Some(layer) if state.space.reservations().is_thick(layer) => sampler.add(layer.units().count(), 0),
+            Some(layer) if state.space.reservations().is_thick(layer) || !may_be_packed(layer) => {
+                sampler.add(layer.units().count(), 0)
+            }
             Some(layer) => self.begin_job(state, Stamp::of(layer), true),
         }
         true
@@ -98,7 +101,10 @@ impl Packs {
         }
         let is_wanted = |layer: &Layer| {
             let least = layer.pack().map_or(0, |pack| pack.live_bytes().div_ceil(AU_BYTES));
-            layer.is_at_rest() && !reservations.is_thick(layer) && is_worthwhile(layer.units().count(), least)
+            layer.is_at_rest()
+                && !reservations.is_thick(layer)
+                && may_be_packed(layer)
+                && is_worthwhile(layer.units().count(), least)
         };
         let load = Load { now: state.time(), requests: state.counters.entries + state.counters.reads };
         let slot = self.packer.schedule.next(load, slots, |slot| layers.at(slot).is_some_and(is_wanted));
@@ -196,4 +202,9 @@ impl Packs {
     pub(crate) fn record_packed(&mut self, slot: u32) {
         self.packer.schedule.tried(slot);
     }
+}
+
+/// False for coded layers and for shards. A stripe is compressed before it is encoded.
+fn may_be_packed(layer: &Layer) -> bool {
+    layer.stripe().is_none() && position_of(layer.key.chunk.vtree).is_none()
 }

@@ -1,10 +1,11 @@
 //! Digests of layers, from what entries and metadata pages say of their blocks.
 //!
-//! Copies that have the same blocks with the same checksums have the same digest, whether these are applied or not.
+//! Copies that have the same blocks with the same checksums, in the same stripe, have the same digest, whether these are applied or not.
 
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::Digest;
 
+use super::parts::Found;
 use crate::tasks::read::parts::Part;
 
 /// The digest of a layer that consists of these parts, and that hides these blocks of older layers with zeros.
@@ -17,6 +18,15 @@ pub(crate) fn digest(parts: &[Part], hides: BlockMap) -> Digest {
         };
         present.insert_range(part.blocks);
         checksums.iter().for_each(|sum| _ = hasher.update(&sum.to_le_bytes()));
+    }
+    let coded = parts.iter().filter_map(|part| match &part.found {
+        Found::Coded(stripe) => Some((part.blocks, stripe.id())),
+        _ => None,
+    });
+    for (block, (batch, first_page)) in coded.flat_map(|(blocks, id)| blocks.iter().map(move |block| (block, id))) {
+        hasher.update(
+            [batch.term.0, batch.number.into(), first_page.into(), block.into()].map(u64::to_le_bytes).as_flattened(),
+        );
     }
     if present.is_empty() && hides.is_empty() {
         return Digest::NOTHING;

@@ -3,6 +3,7 @@
 //! A read holds nothing while it waits for the disk. If a block comes back wrong and its layer has moved meanwhile, the read is
 //! planned anew; if nothing has moved the block is bad, alone (I21).
 
+mod capture;
 mod cold;
 mod digest;
 mod parts;
@@ -10,6 +11,7 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::capture::captured;
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
@@ -18,7 +20,7 @@ use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
 use sds_api::digest::LayerDigest;
 use sds_api::entry::EntryBody;
-use sds_api::store::{LayerContent, Token};
+use sds_api::store::Token;
 use smallvec::SmallVec;
 
 use crate::action::{Accepted, Action, Answer, Piece, PieceContent};
@@ -258,7 +260,7 @@ impl Reads {
             Purpose::OldPlaces(Some(pack)) => &**pack,
             _ => state.table.at(slot).and_then(Layer::pack).expect("it was just found there"),
         };
-        for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting)) {
+        for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting | Found::Coded(_))) {
             if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
                 pages.push(page_of(slot));
             }
@@ -273,7 +275,7 @@ impl Reads {
                         include(&mut job.segments, segment, pack_at(segment.slot), part);
                     }
                 }
-                Source::Absent | Source::Zero(_) | Source::Repaired { .. } => {}
+                Source::Absent | Source::Zero(_) | Source::Coded { .. } | Source::Repaired { .. } => {}
             }
         }
         reads
@@ -443,7 +445,7 @@ fn has_moved(state: &State, job: &ReadJob, is_being_written: IsBeingWritten<'_>)
     }
     job.parts.iter().any(|part| {
         if !matches!(part.found, Found::Disk(_)) {
-            return false;
+            return matches!(part.found, Found::Coded(_)) && part.checksums.is_none();
         }
         match part.first {
             Source::DataArea { layer, offset, .. } => {
@@ -475,7 +477,7 @@ fn has_moved(state: &State, job: &ReadJob, is_being_written: IsBeingWritten<'_>)
                 };
                 !part.is_right && gone
             }
-            Source::Absent | Source::Zero(_) | Source::Repaired { .. } => false,
+            Source::Absent | Source::Zero(_) | Source::Coded { .. } | Source::Repaired { .. } => false,
         }
     })
 }
@@ -513,14 +515,16 @@ fn finish_read(state: &mut State, job: ReadJob, out: &mut Vec<Action>) {
         Purpose::Scrub => return state.hand_on(Due::SegmentScrubbed),
         Purpose::Check => return,
         Purpose::Capture { version, zeroed, .. } if is_own => {
-            return state.hand_on(Due::Captured((bad == 0).then(|| Box::new(content(version, zeroed, pieces)))));
+            let content = match captured(version, zeroed, false, pieces) {
+                Answer::Captured(content) if bad == 0 => Some(Box::new(content)),
+                _ => None,
+            };
+            return state.hand_on(Due::Captured(content));
         }
         Purpose::Read => Ok(Answer::Read(pieces)),
         Purpose::Capture { salvages: true, .. } if pieces.iter().any(is_out_of_reach) => Err(StoreError::BadBlock),
         Purpose::Capture { salvages: false, .. } | Purpose::Entry { .. } if bad > 0 => Err(StoreError::BadBlock),
-        Purpose::Capture { version, zeroed, .. } => {
-            Ok(Answer::Captured(LayerContent { is_packed, ..content(version, zeroed, pieces) }))
-        }
+        Purpose::Capture { version, zeroed, .. } => Ok(captured(version, zeroed, is_packed, pieces)),
         Purpose::Checksums
         | Purpose::Digest { .. }
         | Purpose::Relocation(_)
@@ -549,28 +553,11 @@ fn answer_entry(token: Option<Token>, result: Result<Answer, StoreError>, out: &
     }
 }
 
-fn content(version: Version, zeroed: BlockMap, pieces: Vec<Piece>) -> LayerContent {
-    let mut content = LayerContent { version, zeroed, ..LayerContent::default() };
-    for piece in pieces {
-        let (data, checksums) = match piece.content {
-            PieceContent::Zeros => continue,
-            PieceContent::Data { bytes, checksums } => (vec![bytes], checksums),
-            PieceContent::Bad { checksums, .. } => {
-                (piece.blocks.iter().map(|_| Bytes::from_static(&sds_api::lost::MARK)).collect(), checksums)
-            }
-        };
-        content.present.insert_range(piece.blocks);
-        content.checksums.extend(checksums);
-        content.data.extend(data);
-    }
-    content
-}
-
 /// The data of pieces in one buffer; without a copy if it is one piece.
 fn join(pieces: Vec<Piece>) -> Bytes {
     let mut data = pieces.into_iter().filter_map(|piece| match piece.content {
         PieceContent::Data { bytes, .. } => Some(bytes),
-        PieceContent::Zeros | PieceContent::Bad { .. } => None,
+        PieceContent::Zeros | PieceContent::Coded { .. } | PieceContent::Bad { .. } => None,
     });
     let first = data.next().unwrap_or_default();
     let rest: Vec<Bytes> = data.collect();

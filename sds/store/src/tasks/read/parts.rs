@@ -7,6 +7,7 @@ use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_BYTES, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
 use sds_api::checksum::crc32c;
+use sds_api::stripe::Stripe;
 use smallvec::SmallVec;
 
 use crate::action::{Piece, PieceContent};
@@ -47,6 +48,8 @@ pub(crate) enum Found {
     Zeros,
     /// In memory, verified when it came in.
     Memory(Bytes),
+    /// In this stripe. Only its checksums may be on their way.
+    Coded(Box<Stripe>),
     /// On its way from the disk.
     Waiting,
     Disk(Result<Bytes, DiskError>),
@@ -108,7 +111,8 @@ pub(crate) fn fill_from_repairs(state: &State, part: &mut Part) {
     if part.is_right && part.lost.is_empty() {
         return;
     }
-    let (Some((layer, _)), Some(checksums)) = (part.first.record(), &mut part.checksums) else { return };
+    let record = part.first.record().filter(|_| !matches!(part.found, Found::Coded(_)));
+    let (Some((layer, _)), Some(checksums)) = (record, &mut part.checksums) else { return };
     let Some(layer) = state.table.get(&layer).filter(|layer| !layer.repairs().is_empty()) else { return };
     if layer.changes != part.changes {
         return;
@@ -148,7 +152,8 @@ pub(crate) fn follows(first: Source, next: Source, distance: usize) -> bool {
         (Source::DataArea { slot, offset, .. }, Source::DataArea { slot: s, offset: o, .. }) => {
             (slot, beyond(offset)) == (s, o)
         }
-        (Source::Packed { .. }, Source::Packed { .. }) => first == next,
+        (Source::Packed { .. }, Source::Packed { .. })
+        | (Source::Coded { checksum: None, .. }, Source::Coded { .. }) => first == next,
         _ => false,
     }
 }
@@ -172,6 +177,7 @@ pub(crate) fn verified(owner: impl Fn(Source) -> LayerKey, part: Part, pieces: &
         Found::Memory(bytes) => {
             return pieces.push(Piece { blocks: part.blocks, content: PieceContent::Data { bytes, checksums } });
         }
+        Found::Coded(stripe) => return coded(owner(part.first), &stripe, (part.blocks, part.lost), &checksums, pieces),
         Found::Disk(Ok(bytes)) if bytes.len() == part.blocks.bytes() => Ok(bytes),
         Found::Disk(Ok(_)) => Err(BlockError::Unreadable(DiskError::Io)),
         Found::Disk(Err(error)) => Err(BlockError::Unreadable(error)),
@@ -208,5 +214,25 @@ pub(crate) fn verified(owner: impl Fn(Source) -> LayerKey, part: Part, pieces: &
         };
         pieces.push(Piece { blocks: blocks.expect("a part of the part"), content });
         start = end;
+    }
+}
+
+/// Adds the pieces of a part that is in a stripe. Nothing could verify a block whose checksum is lost.
+fn coded(
+    layer: LayerKey,
+    stripe: &Stripe,
+    (all, lost): (BlockRange, BlockMap),
+    checksums: &[u32],
+    pieces: &mut Vec<Piece>,
+) {
+    let mut runs = [BlockMap::from(all).difference(lost).runs(), lost.intersection(all.into()).runs()].concat();
+    runs.sort_unstable();
+    for blocks in runs {
+        let checksums = checksums[usize::from(blocks.first() - all.first())..][..blocks.count().into()].to_vec();
+        let content = match stripe.restricted_to(BlockMap::from(blocks).difference(lost)) {
+            Some(stripe) => PieceContent::Coded { stripe: Box::new(stripe), layer, checksums },
+            None => PieceContent::Bad { error: BlockError::Checksum, layer, checksums },
+        };
+        pieces.push(Piece { blocks, content });
     }
 }

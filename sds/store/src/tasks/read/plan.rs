@@ -45,6 +45,12 @@ fn part(state: &State, blocks: BlockRange, sources: &[Source]) -> Part {
             part.changes = state.table.at(slot).map_or(0, |layer| layer.changes);
             fill_in(state, &mut part);
         }
+        Source::Coded { slot, checksum, .. } => {
+            part.found = Found::Coded(Box::new(state.stripe_at(first).expect("it was just found there").clone()));
+            part.checksums = checksum.map(|checksum| vec![checksum]);
+            part.changes = state.table.at(slot).map_or(0, |layer| layer.changes);
+            fill_in(state, &mut part);
+        }
         Source::Repaired { slot, over, .. } => {
             let repair = state.table.repaired(slot, blocks.first(), over).expect("it was just found there");
             part.checksums = Some(vec![repair.checksum]);

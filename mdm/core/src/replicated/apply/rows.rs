@@ -1,0 +1,192 @@
+//! The rows of placement groups: the leader's changes, the primary's, and what becomes of them when a device is in doubt or goes.
+//!
+//! Always true: a device that leaves a position is kept until the primary has released it, or a person has (I46). No change puts two
+//! positions of a row into one fault unit.
+
+use std::collections::BTreeSet;
+
+use mdm_api::coding::{Position, PositionId, ROWS_MAX, Row, Scheme};
+use mdm_api::config::{PgChangeKind, PgConfig};
+use mdm_api::epoch::Epoch;
+use mdm_api::error::ErrorCode;
+use mdm_api::ids::DeviceId;
+
+use super::{CommandResult, done, refuse};
+use crate::replicated::command::{RowChange, RowUpdate};
+use crate::replicated::limits::PG_UPDATES_MAX;
+use crate::replicated::state::{FaultUnit, State};
+
+fn position_mut(config: &mut PgConfig, id: PositionId) -> Option<&mut Position> {
+    config.extra.rows.iter_mut().find(|row| row.scheme == id.scheme())?.positions.get_mut(id.index())
+}
+
+fn set_target(config: &mut PgConfig, scheme: Option<Scheme>) {
+    config.extra.rows.iter_mut().for_each(|row| row.is_target = Some(row.scheme) == scheme);
+}
+
+fn cancel_move(position: &mut Position) {
+    position.kept.extend(position.incoming.take());
+    position.is_balancing = false;
+}
+
+/// Carries out what a primary asks for. `None` if it does not fit the rows.
+pub(super) fn change_rows(config: &mut PgConfig, change: PgChangeKind) -> Option<()> {
+    let is_held = config.extra.holds_shards;
+    match change {
+        PgChangeKind::ShardsComplete(id, device) => {
+            let position =
+                position_mut(config, id).filter(|position| position.members().any(|member| member == device))?;
+            if position.incoming == Some(device) {
+                position.kept.extend(position.holder.replace(device));
+                (position.incoming, position.is_balancing) = (None, false);
+            }
+            position.is_incomplete = false;
+        }
+        PgChangeKind::ReleaseShards(id, device) if !is_held => {
+            position_mut(config, id).filter(|position| position.is_settled())?.kept.retain(|kept| *kept != device);
+        }
+        PgChangeKind::RowEmptied(scheme) if !is_held => {
+            config.row(scheme).filter(|row| !row.is_target)?;
+            config.extra.rows.retain(|row| row.scheme != scheme);
+        }
+        _ => return None,
+    }
+    Some(())
+}
+
+/// A copy that the group gives up may name stripes that its other copies do not know.
+pub(crate) fn hold_shards(config: &mut PgConfig) {
+    config.extra.holds_shards |= !config.extra.rows.is_empty();
+}
+
+impl State {
+    pub(super) fn update_rows(&mut self, updates: &[RowUpdate]) -> CommandResult {
+        if updates.len() > PG_UPDATES_MAX {
+            return refuse(ErrorCode::TooMany, "Too many changes in one command", "");
+        }
+        for update in updates {
+            let Some(mut record) = self.pgs.get(&update.pg).cloned() else { continue };
+            if record.config.epoch == update.epoch && self.update_row(&mut record.config, &update.kind).is_some() {
+                self.put_pg(record);
+            }
+        }
+        done()
+    }
+
+    /// What [`Position::since`] becomes in this command.
+    fn next_since(&self, config: &PgConfig) -> Epoch {
+        Epoch(self.next_revision().0.max(config.epoch.0 + 1))
+    }
+
+    /// `None` if the change is not allowed as things are.
+    fn update_row(&self, config: &mut PgConfig, change: &RowChange) -> Option<()> {
+        let (pool, since) = (self.pools.get(&config.pg.pool)?, self.next_since(config));
+        let is_usable = |device: &DeviceId| {
+            self.is_staying(*device) && self.devices.get(device).is_some_and(|own| own.pool == pool.id)
+        };
+        match change {
+            RowChange::Add(scheme, holders) => {
+                let is_new = config.row(*scheme).is_none() && config.extra.rows.len() < ROWS_MAX;
+                let is_apart = holders.len() == scheme.width() && self.spread(holders.iter().copied()) == holders.len();
+                (is_new && is_apart && holders.iter().all(is_usable) && pool.scheme() == Some(*scheme)).then_some(())?;
+                config
+                    .extra
+                    .rows
+                    .push(Row::new(*scheme, holders.iter().map(|holder| Position::new(*holder, since)).collect()));
+                set_target(config, Some(*scheme));
+            }
+            RowChange::Target(scheme) => {
+                scheme
+                    .is_none_or(|scheme| pool.scheme() == Some(scheme) && config.row(scheme).is_some())
+                    .then_some(())?;
+                set_target(config, *scheme);
+            }
+            &RowChange::Move { position: id, to, is_balancing } => {
+                let taken = self.units_beside(config.row(id.scheme())?, id);
+                let is_apart = is_usable(&to) && self.fault_unit(to).is_some_and(|unit| !taken.contains(&unit));
+                let position =
+                    position_mut(config, id).filter(|at| is_apart && at.incoming.is_none() && at.holder != Some(to))?;
+                position.kept.retain(|kept| *kept != to);
+                (position.incoming, position.is_balancing, position.since) = (Some(to), is_balancing, since);
+            }
+            RowChange::CancelMove(id) => cancel_move(position_mut(config, *id)?),
+        }
+        Some(())
+    }
+
+    /// The fault units of the other positions of a row.
+    pub(crate) fn units_beside(&self, row: &Row, id: PositionId) -> BTreeSet<FaultUnit> {
+        let others = row.iter().filter(|(other, _)| *other != id).flat_map(|(_, position)| position.members());
+        others.filter_map(|device| self.fault_unit(device)).collect()
+    }
+
+    /// Changes the groups in which a device has shards. `edit` gets each position, and the next value of its `since`.
+    fn edit_positions(&mut self, device: DeviceId, edit: impl Fn(&mut Position, Epoch)) {
+        for mut record in Vec::from_iter(self.pgs.with_shards_on(device).cloned()) {
+            let since = self.next_since(&record.config);
+            record
+                .config
+                .extra
+                .rows
+                .iter_mut()
+                .flat_map(|row| &mut row.positions)
+                .for_each(|position| edit(position, since));
+            self.put_pg(record);
+        }
+    }
+
+    /// The device was found damaged, so it may lack shards (I59).
+    pub(super) fn doubt_shards(&mut self, device: DeviceId) {
+        self.edit_positions(device, |position, since| {
+            if position.members().any(|member| member == device) {
+                position.is_incomplete |= position.holder == Some(device);
+                position.since = since;
+            }
+        });
+    }
+
+    /// The device leaves the system.
+    pub(super) fn remove_shards(&mut self, device: DeviceId) {
+        self.edit_positions(device, |position, _| {
+            if position.incoming == Some(device) {
+                cancel_move(position);
+            }
+            position.is_incomplete |= position.holder.take_if(|holder| *holder == device).is_some();
+            position.kept.retain(|kept| *kept != device);
+        });
+    }
+
+    /// A person gives up the shards that are kept on the device, and ends the holds of its groups. False if there are none.
+    pub(super) fn drop_kept_shards(&mut self, device: DeviceId) -> bool {
+        let records = Vec::from_iter(self.pgs.with_shards_on(device).cloned());
+        let mut has_changed = false;
+        for mut record in records {
+            let before = record.config.extra.clone();
+            let extra = &mut record.config.extra;
+            extra.holds_shards = false;
+            extra
+                .rows
+                .iter_mut()
+                .flat_map(|row| &mut row.positions)
+                .for_each(|position| position.kept.retain(|kept| *kept != device));
+            has_changed |= *extra != before;
+            self.put_pg(record);
+        }
+        has_changed
+    }
+
+    /// True if the device is the holder of a position, or is being filled for one.
+    pub(crate) fn has_position(&self, device: DeviceId) -> bool {
+        let mut configs = self.pgs.with_shards_on(device).map(|record| &record.config);
+        configs.any(|config| config.positions().any(|(_, position)| position.members().any(|member| member == device)))
+    }
+
+    /// True if stripes cannot be read until this device, which has failed, returns.
+    pub(crate) fn are_shards_awaited(&self, device: DeviceId) -> bool {
+        let mut rows = self.pgs.with_shards_on(device).flat_map(|record| &record.config.extra.rows);
+        rows.any(|row| {
+            row.positions.iter().any(|at| at.holder == Some(device))
+                && row.spare_shards(|holder| self.is_fit(holder)) < 0
+        })
+    }
+}

@@ -1,0 +1,99 @@
+//! Messages about shards: from the copies of a group to its holders, and from a primary to the other copies.
+//!
+//! Each question is answered once, unless the connection ends. Only servers that speak [`crate::open::SHARDS_VERSION`] get them.
+
+use mdm_api::coding::PositionId;
+use mdm_api::epoch::{Epoch, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::block::LayerKey;
+use crate::blockmap::BlockMap;
+use crate::peer::BlocksData;
+use crate::stripe::BatchId;
+
+/// A question or its answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardMessage {
+    /// The number of the question.
+    pub ask: u64,
+    /// What it says.
+    pub body: ShardBody,
+    /// The pages of [`HolderRequest::Put`] and [`ShardBody::Pages`].
+    pub content: BlocksData,
+}
+
+impl ShardMessage {
+    /// A message without pages.
+    pub fn new(ask: u64, body: ShardBody) -> Self {
+        Self { ask, body, content: BlocksData { checksums: Vec::new(), data: Vec::new() } }
+    }
+}
+
+/// What a message says. Ranges of batch numbers include both ends, and `next` is where a list goes on that was cut short.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[allow(missing_docs)] // fields are named by their meaning
+pub enum ShardBody {
+    /// To any device that may have these pages of a shard layer.
+    Read { position: PositionId, batch: BatchId, pages: BlockMap },
+    /// The answer: those of them that are good.
+    Pages(BlockMap),
+    /// From the primary, to a holder that must know this configuration or a newer one.
+    Order { position: PositionId, epoch: Epoch, request: HolderRequest },
+    /// The answer to [`HolderRequest::List`].
+    Listed { batches: Vec<HeldBatch>, next: Option<u32> },
+    /// To an in-sync copy: "Which pages of these batches do you name?" It answers after its next checkpoint (I60).
+    AskNames { from: u32, through: u32 },
+    /// The answer.
+    Names { batches: Vec<(BatchId, BlockMap)>, next: Option<u32> },
+    /// To an in-sync copy: "What do you have in these layers?"
+    AskDigests(Vec<LayerKey>),
+    /// The answer, in the same order.
+    Digests(Vec<(Version, [u8; 16])>),
+    /// From a holder to the primary, without an answer: these batches have bad pages.
+    Damaged(Vec<u32>),
+    /// The change is durable.
+    Done,
+    /// It cannot be done or answered now.
+    Refused,
+}
+
+impl ShardBody {
+    /// True if its sender waits for an answer.
+    pub fn is_question(&self) -> bool {
+        matches!(self, Self::Read { .. } | Self::Order { .. } | Self::AskNames { .. } | Self::AskDigests(_))
+    }
+}
+
+/// What a primary wants of a holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[allow(missing_docs)] // fields are named by their meaning
+pub enum HolderRequest {
+    /// Add these pages to a shard layer. `is_rebuilt`: the stripes exist already.
+    Put { batch: BatchId, pages: BlockMap, is_rebuilt: bool },
+    /// Delete these pages.
+    Delete(Vec<(BatchId, BlockMap)>),
+    /// List the shard layers. `reads`: read their pages too.
+    List { from: u32, through: u32, reads: bool },
+}
+
+/// A shard layer in a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HeldBatch {
+    /// Its batch.
+    pub batch: BatchId,
+    /// The pages that it has.
+    pub pages: BlockMap,
+    /// Those among them that are known to be bad.
+    pub bad: BlockMap,
+}
+
+impl HeldBatch {
+    /// See the fields.
+    pub fn new(batch: BatchId, pages: BlockMap, bad: BlockMap) -> Self {
+        Self { batch, pages, bad }
+    }
+}

@@ -1,0 +1,193 @@
+//! What the stripes of a device may know of their server, and what they ask of it.
+
+use std::collections::BTreeMap;
+
+use mdm_api::config::{PgChangeKind, PgConfig};
+use mdm_api::epoch::Nanos;
+use mdm_api::epoch::Version;
+use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::map::ClusterMap;
+use sds_api::block::{AU_BYTES, BLOCK_BYTES, LayerKey};
+use sds_api::blockmap::BlockMap;
+use sds_api::shards::{ShardBody, ShardMessage};
+use sds_api::store::{LayerContent, Request, Token};
+use sds_replica::{Recoding, Replica, ResyncBudget, Urgency};
+use sds_store::action::Piece;
+
+use crate::image::EncodeTask;
+use crate::limits::{SLOT_MS, SLOTS_PER_DEVICE};
+
+/// A way to a device. While it stays the same, every question over it is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Link {
+    /// Counts the connections to its server.
+    pub connection: u64,
+    /// Counts the openings of the device.
+    pub opening: u64,
+}
+
+/// The server, as the stripes of one device see it.
+pub trait Server {
+    /// The cluster map.
+    fn map(&self) -> &ClusterMap;
+    /// `None` unless the device works, and is connected.
+    fn link(&self, device: DeviceId) -> Option<Link>;
+    /// The group's replica on this device.
+    fn replica(&self, pg: PgId) -> Option<&Replica>;
+    /// True if the layer must not be coded: a thick volume writes to it, or its tree is to stay mirrored.
+    fn stays_mirrored(&self, layer: LayerKey) -> bool;
+    /// True if a device that this server leads groups on has lacked space lately.
+    fn is_full(&self) -> bool;
+    /// True if this device has the format for shards.
+    fn has_format(&self) -> bool;
+    /// True if this device has room for the shards of new stripes, or for rebuilt ones.
+    fn takes_shards(&self, is_rebuilt: bool) -> bool;
+    /// The bytes of shard reads that this device may have under way.
+    fn read_bytes_max(&self) -> usize;
+    /// The batch numbers that a primary may keep in mind.
+    fn wanted_max(&self) -> usize;
+    /// The blocks that an encoding must save.
+    fn saved_blocks_min(&self) -> usize;
+}
+
+/// What a read through shards has come to.
+#[derive(Clone, Debug)]
+pub enum Decoded {
+    /// The pieces of a read, none of them coded.
+    Pieces(Vec<Piece>),
+    /// A whole layer. Its lost blocks are marked.
+    Layer(LayerKey, LayerContent),
+    /// Too many holders are away (F36).
+    Unavailable,
+}
+
+/// What the server is to do, in the order given.
+#[derive(Clone, Debug)]
+#[allow(missing_docs)] // fields are named by their meaning
+pub enum Action {
+    /// Ask the store, and answer with [`crate::Stripes::store_done`]. A refusal is an answer too.
+    Store { pg: PgId, ask: u64, request: Request },
+    /// Send this to a device, which may be this one.
+    Send { pg: PgId, to: DeviceId, message: ShardMessage },
+    /// Run this beside the event loop, and answer with [`crate::Stripes::encoded`].
+    Encode { pg: PgId, task: Box<EncodeTask> },
+    /// Give the change to the replica at once, if the layer's committed content still has this version (I58).
+    Recode { pg: PgId, layer: LayerKey, version: Version, change: Recoding },
+    /// Propose this under the group's present configuration.
+    Propose { pg: PgId, change: PgChangeKind },
+    /// A read of the replica has ended.
+    Decoded { pg: PgId, token: Token, result: Decoded },
+    /// Tell the replica that these blocks cannot be read.
+    BadBlocks { pg: PgId, layer: LayerKey, blocks: BlockMap },
+    /// Shards did not decode to their layers, and were not stored.
+    CodecFault,
+}
+
+/// What the stripes of a device have done since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counters {
+    /// Layers whose encoding it has handed to its replica.
+    pub encoded_layers: u64,
+    /// Layers that it has begun to mirror again.
+    pub mirrored_layers: u64,
+    /// Pages that it has received for reads and rebuilds.
+    pub read_pages: u64,
+    /// Pages that it has computed from other shards.
+    pub decoded_pages: u64,
+    /// Pages that it has sent to a holder that lacked them.
+    pub rebuilt_pages: u64,
+    /// Pages of its own shards that were bad.
+    pub bad_pages: u64,
+}
+
+/// What all parts of a device share.
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// The last number of a question, a request or a slot.
+    pub(crate) number: u64,
+    /// The slots of the budget that it has taken, and when.
+    pub(crate) slots: BTreeMap<u64, Nanos>,
+    pub(crate) counters: Counters,
+}
+
+/// One call from the server.
+#[allow(missing_docs)]
+pub struct Cx<'a> {
+    pub now: Nanos,
+    pub device: DeviceId,
+    pub server: &'a dyn Server,
+    /// What background work may take in the device's pool. Resync shares it.
+    pub budget: &'a mut ResyncBudget,
+    pub out: &'a mut Vec<Action>,
+}
+
+/// The same for the work on one group.
+pub(crate) struct GroupCx<'a, 'b> {
+    pub(crate) cx: &'a mut Cx<'b>,
+    pub(crate) shared: &'a mut Shared,
+    pub(crate) pg: PgId,
+}
+
+impl<'b> GroupCx<'_, 'b> {
+    pub(crate) fn now(&self) -> Nanos {
+        self.cx.now
+    }
+
+    pub(crate) fn server(&self) -> &'b dyn Server {
+        self.cx.server
+    }
+
+    pub(crate) fn config(&self) -> Option<&'b PgConfig> {
+        self.server().map().pg(self.pg)
+    }
+
+    pub(crate) fn number(&mut self) -> u64 {
+        self.shared.number += 1;
+        self.shared.number
+    }
+
+    pub(crate) fn act(&mut self, action: Action) {
+        self.cx.out.push(action);
+    }
+
+    /// Returns the number under which the answer comes.
+    pub(crate) fn ask_store(&mut self, request: Request) -> u64 {
+        let ask = self.number();
+        self.act(Action::Store { pg: self.pg, ask, request });
+        ask
+    }
+
+    pub(crate) fn send(&mut self, to: DeviceId, message: ShardMessage) {
+        self.act(Action::Send { pg: self.pg, to, message });
+    }
+
+    pub(crate) fn answer(&mut self, (to, ask): (DeviceId, u64), body: ShardBody) {
+        self.send(to, ShardMessage::new(ask, body));
+    }
+
+    /// A slot of the budget, if work of this urgency may begin.
+    pub(crate) fn take_slot(&mut self, urgency: Urgency) -> Option<u64> {
+        let has_room = self.shared.slots.len() < SLOTS_PER_DEVICE;
+        if !self.cx.budget.allows(urgency, self.cx.now) || !has_room {
+            return None;
+        }
+        let slot = self.number();
+        self.shared.slots.insert(slot, self.cx.now);
+        self.cx.budget.in_use += 1;
+        Some(slot)
+    }
+
+    /// The work has ended, and has moved so many pages.
+    pub(crate) fn return_slot(&mut self, slot: u64, pages: usize) {
+        self.cx.budget.in_use -= u32::from(self.shared.slots.remove(&slot).is_some());
+        self.cx.budget.charged += (pages * BLOCK_BYTES).max(AU_BYTES) as u64;
+    }
+}
+
+impl Shared {
+    /// Gives back the slots of work that takes long, or that was dropped.
+    pub(crate) fn expire_slots(&mut self, now: Nanos, budget: &mut ResyncBudget) {
+        budget.in_use -= self.slots.extract_if(.., |_, taken| now.ms_since(*taken) >= SLOT_MS).count() as u32;
+    }
+}

@@ -1,0 +1,271 @@
+//! One batch of layers on its way into stripes, or one layer on its way back to copies.
+//!
+//! ```text
+//!   compare the copies ─▶ capture, through old shards ─▶ encode and decode again ─▶ all shards durable ─▶ order (I58)
+//!                                                    └─▶ or order writes of the cold blocks
+//! ```
+//!
+//! It holds no lock, so clients never wait for it. A layer that changes meanwhile is left for the next search.
+
+use mdm_api::capacity::Compress;
+use mdm_api::coding::Row;
+use mdm_api::epoch::Version;
+use mdm_api::ids::DeviceId;
+use mdm_api::mutants::{self, Mutant};
+use sds_api::block::{CHUNK_BLOCKS, LayerKey};
+use sds_api::blockmap::BlockMap;
+use sds_api::digest::Digest;
+use sds_api::shards::{HolderRequest, ShardBody, ShardMessage};
+use sds_api::store::{LayerContent, Request};
+use sds_api::stripe::{BatchId, Stripe};
+use sds_replica::Recoding;
+use sds_store::action::Answer;
+use sds_store::error::StoreError;
+
+use crate::calls::{Calls, is_done};
+use crate::cx::{Action, Decoded, GroupCx};
+use crate::image::{EncodeTask, Encoded};
+use crate::primary::Group;
+use crate::reader::{self, Client, Reader};
+
+pub(super) enum Goal {
+    Encode(Row),
+    Mirror,
+}
+
+pub(super) enum End {
+    /// No layer was fit for it.
+    Skipped,
+    /// Some holders may have its shards, but nothing names them.
+    Refused,
+    /// So many layers were handed to the replica.
+    Handed(u64),
+}
+
+enum Load {
+    Capturing(u64),
+    Captured(Result<Answer, StoreError>),
+    Decoding(u64),
+    Loaded(LayerContent),
+    Failed,
+}
+
+struct Layer {
+    key: LayerKey,
+    /// The version on which all copies agree.
+    version: Option<Version>,
+    /// The blocks that were in a stripe.
+    cold: BlockMap,
+    load: Load,
+}
+
+enum Stage {
+    Comparing(Vec<LayerKey>),
+    Loading,
+    Encoding(u64, Option<Encoded>),
+    Storing(Vec<Stripe>),
+}
+
+pub(super) struct Batch {
+    id: BatchId,
+    slot: u64,
+    goal: Goal,
+    layers: Vec<Layer>,
+    stage: Stage,
+    calls: Calls<()>,
+    /// What it has read, for the budget.
+    blocks: usize,
+}
+
+impl Batch {
+    pub(super) fn begin(
+        cx: &mut GroupCx<'_, '_>,
+        group: &Group<'_>,
+        (id, slot): (BatchId, u64),
+        goal: Goal,
+        keys: Vec<LayerKey>,
+    ) -> Self {
+        let mut batch =
+            Self { id, slot, goal, layers: Vec::new(), stage: Stage::Loading, calls: Calls::default(), blocks: 0 };
+        if matches!(batch.goal, Goal::Mirror) {
+            keys.into_iter().for_each(|key| batch.capture(cx, key, None));
+            return batch;
+        }
+        for member in &group.config.isr {
+            batch.calls.ask(cx, (), *member, ShardBody::AskDigests(keys.clone()));
+        }
+        Self { stage: Stage::Comparing(keys), ..batch }
+    }
+
+    pub(super) fn id(&self) -> BatchId {
+        self.id
+    }
+
+    pub(super) fn return_slot(self, cx: &mut GroupCx<'_, '_>) {
+        cx.return_slot(self.slot, self.blocks);
+    }
+
+    fn capture(&mut self, cx: &mut GroupCx<'_, '_>, key: LayerKey, version: Option<Version>) {
+        let load = Load::Capturing(cx.ask_store(Request::Salvage { layer: key }));
+        self.layers.push(Layer { key, version, cold: BlockMap::EMPTY, load });
+    }
+
+    pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
+        self.calls.offer(from, message);
+    }
+
+    pub(super) fn offer_result(&mut self, ask: u64, result: &mut Option<Result<Answer, StoreError>>) {
+        if let Some(layer) =
+            self.layers.iter_mut().find(|layer| matches!(layer.load, Load::Capturing(own) if own == ask))
+        {
+            layer.load = result.take().map_or(Load::Failed, Load::Captured);
+        }
+    }
+
+    pub(super) fn decoded(&mut self, ask: u64, result: Decoded) {
+        if let Some(layer) =
+            self.layers.iter_mut().find(|layer| matches!(layer.load, Load::Decoding(own) if own == ask))
+        {
+            layer.load = if let Decoded::Layer(_, content) = result { Load::Loaded(content) } else { Load::Failed };
+        }
+    }
+
+    pub(super) fn encoded(&mut self, encoded: Encoded) {
+        if let Stage::Encoding(id, result) = &mut self.stage
+            && *id == encoded.id
+        {
+            *result = Some(encoded);
+        }
+    }
+
+    /// `None` while it goes on.
+    pub(super) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, group: &Group<'_>, reader: &mut Reader) -> Option<End> {
+        match &mut self.stage {
+            Stage::Comparing(keys) => {
+                let answers = self.calls.take_all(cx)?;
+                let keys = std::mem::take(keys);
+                let digests = |(.., answer): (_, _, Option<ShardMessage>)| match answer?.body {
+                    ShardBody::Digests(digests) if digests.len() == keys.len() => Some(digests),
+                    _ => None,
+                };
+                let Some(copies) = answers.into_iter().map(digests).collect::<Option<Vec<_>>>() else {
+                    return Some(End::Refused);
+                };
+                // The encoding would hide a difference, and free the blocks of a copy that may be the right one.
+                for (at, (key, (version, digest))) in keys.iter().zip(copies.first()?).enumerate() {
+                    if Digest(*digest) != Digest::UNKNOWN && copies.iter().all(|copy| copy[at] == (*version, *digest)) {
+                        self.capture(cx, *key, Some(*version));
+                    }
+                }
+                self.stage = Stage::Loading;
+                self.advance(cx, group, reader)
+            }
+            Stage::Loading => {
+                self.layers.iter_mut().for_each(|layer| layer.advance(cx, reader));
+                let is_loading =
+                    self.layers.iter().any(|layer| matches!(layer.load, Load::Capturing(_) | Load::Decoding(_)));
+                if is_loading { None } else { self.use_layers(cx) }
+            }
+            Stage::Encoding(_, result) => {
+                let Some((stripes, shards)) = result.take()?.into_parts() else {
+                    cx.act(Action::CodecFault);
+                    return Some(End::Refused);
+                };
+                let Goal::Encode(row) = &self.goal else { return Some(End::Skipped) };
+                let pages: BlockMap = stripes.iter().flat_map(|stripe| stripe.pages().iter()).collect();
+                for ((position, at), content) in row.iter().zip(shards) {
+                    let request = HolderRequest::Put { batch: self.id, pages, is_rebuilt: false };
+                    let mut message =
+                        ShardMessage::new(0, ShardBody::Order { position, epoch: group.config.epoch, request });
+                    message.content = content;
+                    self.calls.send(cx, (), at.holder.expect("each position of an open row has a holder"), message);
+                }
+                self.stage = Stage::Storing(stripes);
+                None
+            }
+            Stage::Storing(stripes) => {
+                let are_durable =
+                    self.calls.take_all(cx)?.iter().all(is_done) || mutants::is_on(Mutant::EncodeBeforeDurable);
+                let is_same_row = matches!(&self.goal, Goal::Encode(row) if group.config.target_row().is_some_and(|now| is_same(now, row)));
+                if !are_durable || !is_same_row && !mutants::is_on(Mutant::EncodeInOldRow) {
+                    return Some(End::Refused);
+                }
+                for (layer, stripe) in self.layers.iter().zip(stripes.drain(..)) {
+                    let (version, change) = (layer.version.unwrap_or_default(), Recoding::Encode(Box::new(stripe)));
+                    cx.act(Action::Recode { pg: cx.pg, layer: layer.key, version, change });
+                    cx.shared.counters.encoded_layers += 1;
+                }
+                Some(End::Handed(self.layers.len() as u64))
+            }
+        }
+    }
+
+    /// All layers are read, or cannot be.
+    fn use_layers(&mut self, cx: &mut GroupCx<'_, '_>) -> Option<End> {
+        let compresses =
+            cx.server().map().storage_pool(cx.pg.pool).is_some_and(|pool| pool.compression.compress == Compress::Cold);
+        let (mut contents, mut room, mut mirrored) = (Vec::new(), usize::from(CHUNK_BLOCKS), 0);
+        self.layers.retain_mut(|layer| {
+            let Load::Loaded(content) = std::mem::replace(&mut layer.load, Load::Failed) else { return false };
+            self.blocks += content.block_count();
+            let lost: BlockMap = content.lost().collect();
+            if !lost.is_empty() {
+                cx.act(Action::BadBlocks { pg: cx.pg, layer: layer.key, blocks: lost });
+            }
+            let Goal::Encode(row) = &self.goal else {
+                mirrored += u64::from(mirror(cx, layer.key, layer.cold.difference(lost), content));
+                return false;
+            };
+            let pages = content.block_count().div_ceil(row.scheme.data());
+            let is_fit = lost.is_empty() && Some(content.version) == layer.version && (1..=room).contains(&pages);
+            if is_fit {
+                room -= pages;
+                contents.push(LayerContent { is_packed: content.is_packed || compresses, ..content });
+            } else if !lost.is_empty() {
+                // The rest of a damaged stripe must not keep its row for ever.
+                mirror(cx, layer.key, layer.cold.difference(lost), content);
+            }
+            is_fit
+        });
+        let (Goal::Encode(row), false) = (&self.goal, contents.is_empty()) else {
+            return Some(if mirrored > 0 { End::Handed(mirrored) } else { End::Skipped });
+        };
+        let task = EncodeTask { id: cx.number(), batch: self.id, scheme: row.scheme, layers: contents };
+        self.stage = Stage::Encoding(task.id, None);
+        cx.act(Action::Encode { pg: cx.pg, task: Box::new(task) });
+        None
+    }
+}
+
+/// True if both have the same holders since the same time. Former holders do not matter.
+fn is_same(one: &Row, other: &Row) -> bool {
+    let mut pairs = one.positions.iter().zip(&other.positions);
+    one.scheme == other.scheme
+        && pairs.all(|(one, other)| one.is_settled() && (one.holder, one.since) == (other.holder, other.since))
+}
+
+/// False if there is no such block.
+fn mirror(cx: &mut GroupCx<'_, '_>, layer: LayerKey, blocks: BlockMap, content: LayerContent) -> bool {
+    if !blocks.is_empty() {
+        let version = content.version;
+        cx.act(Action::Recode { pg: cx.pg, layer, version, change: Recoding::Mirror(blocks, Box::new(content)) });
+        cx.shared.counters.mirrored_layers += 1;
+    }
+    !blocks.is_empty()
+}
+
+impl Layer {
+    fn advance(&mut self, cx: &mut GroupCx<'_, '_>, reader: &mut Reader) {
+        self.load = match std::mem::replace(&mut self.load, Load::Failed) {
+            Load::Captured(Ok(Answer::Captured(content))) => Load::Loaded(content),
+            Load::Captured(Ok(Answer::Coded(content))) => {
+                let ask = cx.number();
+                self.cold = content.stripe.cold;
+                reader.add(cx.pg, Client::Encoder(ask), reader::Goal::Layer(self.key, content));
+                Load::Decoding(ask)
+            }
+            Load::Captured(_) => Load::Failed,
+            other => other,
+        };
+    }
+}

@@ -1,0 +1,214 @@
+//! Reads cold blocks through their shards, for the replicas of a device and for its encoders.
+//!
+//! Every block is checked against the checksum in this device's own record (I61). Nothing waits here for an absent holder.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use mdm_api::ids::{DeviceId, PgId};
+use sds_api::block::{BlockRange, LayerKey};
+use sds_api::lost::MARK;
+use sds_api::shards::ShardMessage;
+use sds_api::store::{Request, Token};
+use sds_api::stripe::{BatchId, CodedLayer, Stripe};
+use sds_store::action::{Answer, Piece, PieceContent};
+use sds_store::error::{BlockError, StoreError};
+
+use crate::code::Decoder;
+use crate::cx::{Cx, Decoded, GroupCx, Shared};
+use crate::gather::{Gather, Outcome};
+use crate::image;
+
+/// Who waits for a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Client {
+    Replica(Token),
+    Encoder(u64),
+}
+
+/// What is to be read.
+pub(crate) enum Goal {
+    /// The coded ones among the pieces that the store has given for these blocks.
+    Pieces { layer: LayerKey, blocks: BlockRange, pieces: Vec<Piece> },
+    /// The cold blocks of a layer.
+    Layer(LayerKey, Box<CodedLayer>),
+}
+
+impl Goal {
+    /// Each stripe once, with all the cold blocks that are wanted of it.
+    fn gathers(&self) -> Vec<Gather> {
+        let mut stripes: Vec<Stripe> = Vec::new();
+        match self {
+            Self::Layer(_, layer) => stripes.push(layer.stripe.clone()),
+            Self::Pieces { pieces, .. } => {
+                for piece in pieces {
+                    let PieceContent::Coded { stripe, .. } = &piece.content else { continue };
+                    match stripes.iter_mut().find(|known| known.id() == stripe.id()) {
+                        Some(known) => known.cold = known.cold.union(stripe.cold),
+                        None => stripes.push((**stripe).clone()),
+                    }
+                }
+            }
+        }
+        let gather = |stripe: Stripe| {
+            let wanted = image::needed_pages(&stripe);
+            Gather::new(stripe, wanted)
+        };
+        stripes.into_iter().map(gather).collect()
+    }
+}
+
+struct Job {
+    pg: PgId,
+    client: Client,
+    goal: Goal,
+    gathers: Vec<Gather>,
+    /// The stripes that had lost pages before. One may just have been deleted, so the read is then planned again.
+    failed: Vec<(BatchId, u8)>,
+    /// The request under which the store plans it again.
+    planning: Option<u64>,
+}
+
+impl Job {
+    fn bytes(&self) -> usize {
+        self.gathers.iter().map(Gather::wanted_bytes).sum()
+    }
+
+    /// `None` while it goes on.
+    fn advance(&mut self, cx: &mut GroupCx<'_, '_>, decoder: &mut Decoder) -> Option<Decoded> {
+        let outcomes = Vec::from_iter(self.gathers.iter_mut().map(|gather| gather.advance(cx, decoder)));
+        if outcomes.contains(&Some(Outcome::Unavailable)) {
+            return Some(Decoded::Unavailable);
+        }
+        if self.planning.is_some() || outcomes.contains(&None) {
+            return None;
+        }
+        let lost = self.gathers.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Some(Outcome::Lost));
+        let news = Vec::from_iter(lost.map(|(gather, _)| gather.stripe().id()).filter(|id| !self.failed.contains(id)));
+        match &mut self.goal {
+            &mut Goal::Pieces { layer, blocks, .. } if !news.is_empty() => {
+                self.failed.extend(news);
+                self.gathers.clear();
+                self.planning = Some(cx.ask_store(Request::Read { layer, blocks }));
+                None
+            }
+            Goal::Pieces { pieces, .. } => Some(Decoded::Pieces(
+                std::mem::take(pieces).into_iter().flat_map(|piece| decoded(piece, &self.gathers)).collect(),
+            )),
+            Goal::Layer(key, layer) => {
+                let blocks = image::blocks(&layer.stripe, &layer.checksums, |place| self.gathers[0].page(place));
+                let marked = blocks.into_iter().map(|block| block.unwrap_or(Bytes::from_static(&MARK)));
+                Some(Decoded::Layer(*key, layer.with_cold_blocks(marked)))
+            }
+        }
+    }
+}
+
+/// A coded piece as one piece for each of its blocks.
+fn decoded(piece: Piece, gathers: &[Gather]) -> Vec<Piece> {
+    let PieceContent::Coded { stripe, layer, checksums } = &piece.content else { return vec![piece] };
+    let gather = gathers.iter().find(|gather| gather.stripe().id() == stripe.id()).expect("each stripe was gathered");
+    let blocks = image::blocks(stripe, checksums, |place| gather.page(place));
+    let one = |((block, bytes), checksum): ((u16, Option<Bytes>), &u32)| {
+        let checksums = vec![*checksum];
+        let content = match bytes {
+            Some(bytes) => PieceContent::Data { bytes, checksums },
+            None => PieceContent::Bad { error: BlockError::Checksum, layer: *layer, checksums },
+        };
+        Piece { blocks: BlockRange::new(block, 1).expect("a block of a chunk"), content }
+    };
+    piece.blocks.iter().zip(blocks).zip(checksums).map(one).collect()
+}
+
+/// A read that has ended.
+pub(crate) struct Ended {
+    pub(crate) pg: PgId,
+    pub(crate) client: Client,
+    pub(crate) result: Decoded,
+    /// The batch numbers of which a complete holder has lacked a page.
+    pub(crate) gaps: Vec<u32>,
+}
+
+#[derive(Default)]
+pub(crate) struct Reader {
+    /// Each with the bytes that it counts as.
+    running: BTreeMap<(PgId, u64), (Job, usize)>,
+    running_bytes: usize,
+    /// They hold no shard data yet. Their clients bound their number.
+    waiting: VecDeque<Job>,
+    ended: Vec<Ended>,
+    pub(crate) decoder: Decoder,
+}
+
+impl Reader {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.running.is_empty() && self.waiting.is_empty()
+    }
+
+    /// It begins with the next [`Self::take_ended`].
+    pub(crate) fn add(&mut self, pg: PgId, client: Client, goal: Goal) {
+        self.waiting.push_back(Job { pg, client, gathers: goal.gathers(), goal, failed: Vec::new(), planning: None });
+    }
+
+    /// Nobody waits for the reads of this group any more.
+    pub(crate) fn cancel(&mut self, pg: PgId) {
+        let cancelled = self.running.extract_if((pg, 0)..=(pg, u64::MAX), |_, _| true);
+        self.running_bytes -= cancelled.map(|(_, (_, bytes))| bytes).sum::<usize>();
+        self.waiting.retain(|job| job.pg != pg);
+    }
+
+    pub(crate) fn offer(&mut self, cx: &mut GroupCx<'_, '_>, from: DeviceId, message: &mut Option<ShardMessage>) {
+        let taker = self.running.range_mut((cx.pg, 0)..=(cx.pg, u64::MAX)).find_map(|(id, (job, _))| {
+            job.gathers.iter_mut().for_each(|gather| gather.offer(from, message));
+            message.is_none().then_some(*id)
+        });
+        taker.into_iter().for_each(|id| self.advance(cx, id));
+    }
+
+    pub(crate) fn offer_result(
+        &mut self,
+        cx: &mut GroupCx<'_, '_>,
+        ask: u64,
+        result: &mut Option<Result<Answer, StoreError>>,
+    ) {
+        let mut of_group = self.running.range_mut((cx.pg, 0)..=(cx.pg, u64::MAX));
+        let Some((&id, (job, _))) = of_group.find(|(_, (job, _))| job.planning == Some(ask)) else { return };
+        if let (Some(Ok(Answer::Read(new))), Goal::Pieces { pieces, .. }) = (result.take(), &mut job.goal) {
+            *pieces = new;
+            (job.gathers, job.planning) = (job.goal.gathers(), None);
+            self.advance(cx, id);
+        }
+    }
+
+    /// Looks for silent holders and for links that have changed.
+    pub(crate) fn tick(&mut self, cx: &mut Cx<'_>, shared: &mut Shared) {
+        for id in Vec::from_iter(self.running.keys().copied()) {
+            self.advance(&mut GroupCx { cx, shared, pg: id.0 }, id);
+        }
+    }
+
+    fn advance(&mut self, cx: &mut GroupCx<'_, '_>, id: (PgId, u64)) {
+        let Some(result) = self.running.get_mut(&id).and_then(|(job, _)| job.advance(cx, &mut self.decoder)) else {
+            return;
+        };
+        let (Job { pg, client, gathers, .. }, bytes) = self.running.remove(&id).expect("it was just there");
+        self.running_bytes -= bytes;
+        let gaps = gathers.iter().filter(|gather| gather.has_gap()).map(|gather| gather.stripe().batch().number);
+        self.ended.push(Ended { pg, client, result, gaps: gaps.collect() });
+    }
+
+    /// Begins the reads for which there is room, and returns those that have ended.
+    pub(crate) fn take_ended(&mut self, cx: &mut Cx<'_>, shared: &mut Shared) -> Vec<Ended> {
+        while !self.waiting.is_empty()
+            && self.running_bytes < cx.server.read_bytes_max()
+            && let Some(job) = self.waiting.pop_front()
+        {
+            let cx = &mut GroupCx { cx, shared, pg: job.pg };
+            let (id, bytes) = ((job.pg, cx.number()), job.bytes());
+            self.running_bytes += bytes;
+            self.running.insert(id, (job, bytes));
+            self.advance(cx, id);
+        }
+        std::mem::take(&mut self.ended)
+    }
+}
