@@ -247,10 +247,8 @@ impl State {
                 record.config.keep(device, true);
                 hold_shards(&mut record.config);
             }
-            kind @ (PgChangeKind::ShardsComplete(..)
-            | PgChangeKind::ReleaseShards(..)
-            | PgChangeKind::RowEmptied(_)) => {
-                if change_rows(&mut record.config, kind).is_none() {
+            PgChangeKind::ShardsComplete(..) | PgChangeKind::ReleaseShards(..) | PgChangeKind::RowEmptied(_) => {
+                if change_rows(&mut record.config, change.kind).is_none() {
                     let message = format!("The rows of placement group {} do not allow this change", change.pg);
                     return refuse(ErrorCode::WrongState, message, "retry with the current cluster map");
                 }
