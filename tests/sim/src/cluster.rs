@@ -151,6 +151,7 @@ pub fn build(world: &mut World) -> Result<(), String> {
         world.core.history.is_compressible = true;
         command(world, compress_command(Compress::Cold))?;
     }
+    world.begin_coding()?;
     world.core.directory.places = plan.volumes as u8;
     for place in 0..plan.volumes {
         let size_bytes = plan.chunks << 20;

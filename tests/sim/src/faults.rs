@@ -8,6 +8,7 @@ use mdm_api::ids::{DeviceId, SdcId, VolumeId};
 use mdm_api::model::{RebuildSpeed, Transport};
 use mdm_raft::StoreId;
 
+use crate::check::stripes::is_whole;
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::map_command;
 use crate::core::What;
@@ -22,6 +23,7 @@ use crate::world::World;
 
 pub mod capacity;
 mod clocks;
+pub mod coding;
 mod devices;
 mod disasters;
 mod evacuation;
@@ -467,6 +469,7 @@ impl World {
             Fault::Limit => self.limit(),
             Fault::Pack => self.change_compression(),
             Fault::Thick => self.change_provisioning(),
+            Fault::Code => self.change_scheme(),
             Fault::MoveServer => self.move_server(),
             Fault::Silence | Fault::Full => self.stall(fault),
             Fault::PassingErrors => self.begin_errors(),
@@ -682,7 +685,7 @@ impl World {
         (process.is_some() && record.opened_by == process).then_some(record.open_count)
     }
 
-    /// True if every group has all its copies in sync, each in a fault unit of its own.
+    /// True if every group has all its copies in sync and all its shards, each in a fault unit of its own.
     pub fn is_redundant(&self) -> bool {
         let Some(state) = self.state() else { return false };
         let copies = usize::from(self.core.plan.copies).min(self.core.plan.sds);
@@ -693,6 +696,7 @@ impl World {
                 config.primary.is_some()
                     && state.spread(config.isr.iter().copied()) >= copies
                     && config.isr.iter().all(|device| state.is_fit(*device))
+                    && config.extra.rows.iter().all(|row| is_whole(state, row))
             })
     }
 }

@@ -8,6 +8,7 @@ use sds_api::block::AU_BYTES;
 
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster;
+use crate::faults::coding::CodingPlan;
 use crate::host::Host;
 use crate::plan::Plan;
 use crate::run::{Outcome, play};
@@ -94,6 +95,7 @@ impl Growth {
             mix: Mix { writes: 47, zeros: 0, large: 10, hot: 16 },
             linger: 0,
             faults: Vec::new(),
+            coding: CodingPlan::default(),
             ..Plan::draw(seed)
         }
     }

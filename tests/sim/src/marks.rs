@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Rows that a run can reach; each is hit where the simulator sees it happen.
-pub const ROWS: [(&str, &str); 45] = [
+pub const ROWS: [(&str, &str); 51] = [
     ("F1", "a primary's process dies"),
     ("F2", "a primary's host dies"),
     ("F3", "a secondary dies"),
@@ -40,6 +40,12 @@ pub const ROWS: [(&str, &str); 45] = [
     ("F32", "an old device returns"),
     ("F33", "mixed versions"),
     ("F34", "most metadata managers are lost for good"),
+    ("F35", "a page is decoded from other shards"),
+    ("F36", "more holders are away than a stripe has parity"),
+    ("F37", "a server dies while it encodes or rebuilds"),
+    ("F38", "a page of a shard is bad"),
+    ("coded", "a seed has stripes"),
+    ("shard loss", "a seed has lost or damaged a shard"),
     ("quiet", "a fault while a primary's server renews no leases"),
     ("batch", "messages of several groups share a frame"),
     ("joined", "the tail of a large write travels with the next write"),
@@ -52,7 +58,7 @@ pub const ROWS: [(&str, &str); 45] = [
 ];
 
 /// Invariants and statements; each is hit where it is checked and could have been broken.
-pub const INVARIANTS: [(&str, &str); 38] = [
+pub const INVARIANTS: [(&str, &str); 43] = [
     ("I1", "a configuration follows another one"),
     ("I2", "a device leads again under a new process"),
     ("I3", "a configuration is looked at"),
@@ -82,6 +88,11 @@ pub const INVARIANTS: [(&str, &str); 38] = [
     ("I44", "a device with data of a thick volume is full"),
     ("I45", "a heartbeat finds layers that wait to be merged or removed"),
     ("I46", "only a copy that is not in sync has a block"),
+    ("I57", "an encoding is committed"),
+    ("I58", "the stripes of a group are decoded from the disks"),
+    ("I59", "stripes are compared with what their holders have"),
+    ("I60", "a seed with stripes ends without other shards"),
+    ("I61", "a shard is rebuilt"),
     ("S1", "all probes end"),
     ("S2", "a probe hangs"),
     ("S3", "a host is stopped after a yes"),

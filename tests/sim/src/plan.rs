@@ -8,6 +8,7 @@ use sds_store::layout::Geometry;
 
 use crate::clock::{MS, SECOND, Time};
 use crate::cluster::SYSTEM;
+use crate::faults::coding::CodingPlan;
 use crate::rng::Rng;
 use crate::workload::Mix;
 
@@ -104,6 +105,8 @@ pub enum Fault {
     RotDuringAbsence,
     /// The power fails in the middle of writes, one data server stays off, and an operator resumes the pool.
     TornBlackout,
+    /// The pool encodes data after a second. An operator sometimes changes its scheme, or switches coding off.
+    Code,
 }
 
 impl Fault {
@@ -112,7 +115,7 @@ impl Fault {
     /// Kinds that come only when they are asked for: `cargo sim --with KIND`.
     pub const ON_REQUEST: [Self; 2] = [Self::Freeze, Self::NvmeHost];
     /// All kinds.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 71] = [
         Self::CrashSds,
         Self::CrashMdm,
         Self::CrashSdc,
@@ -183,6 +186,7 @@ impl Fault {
         Self::Thick,
         Self::RotDuringAbsence,
         Self::TornBlackout,
+        Self::Code,
     ];
 
     /// True if it may take what a device holds.
@@ -291,6 +295,8 @@ pub struct Plan {
     pub shares_hosts: bool,
     /// Removed volumes and some snapshots go to the trash.
     pub uses_trash: bool,
+    /// Whether and how the pools encode their data.
+    pub coding: CodingPlan,
     /// Raft messages doubled, of a million.
     pub doubles_ppm: u64,
 }
@@ -363,6 +369,7 @@ impl Plan {
             has_second_pool: false,
             shares_hosts: false,
             uses_trash: false,
+            coding: CodingPlan::draw(seed),
             doubles_ppm: *rng.pick(&[0, 0, 50_000]),
             scrub_period_ms: *rng.pick(&[0, 10_000, 60_000]),
         };
@@ -388,6 +395,7 @@ impl Plan {
         plan.fail_in_part(&mut Rng::new(seed ^ 0x5041_5254));
         plan.change_hardware(&mut Rng::new(seed ^ 0x4841_5244));
         plan.use_capacity(&mut Rng::new(seed ^ 0x5041_434b));
+        plan.coding.is_on &= plan.peer_version == OPEN_VERSION;
         plan.faults.retain(|fault| !Fault::ON_REQUEST.contains(fault));
         plan.with(&[])
     }
@@ -579,7 +587,7 @@ impl Plan {
         plan.has_second_pool = rng.one_in(2) && plan.devices == 2 && plan.volumes > 1 && !plan.follows_remedies;
         let has_hosts_for_all_copies = plan.sds.div_ceil(2) >= plan.copies.into();
         plan.shares_hosts = rng.one_in(4) && has_hosts_for_all_copies && !plan.follows_remedies;
-        plan
+        if plan.coding.is_on { plan.with(&[Fault::Code]) } else { plan }
     }
 
     /// The first node on the same machine.
@@ -591,6 +599,9 @@ impl Plan {
     /// Adds kinds of faults to those that were drawn.
     pub fn with(mut self, faults: &[Fault]) -> Self {
         self.faults.extend(faults.iter().flat_map(|fault| [*fault; WITH_WEIGHT]));
+        if faults.contains(&Fault::Code) {
+            self.make_room_for_rows();
+        }
         // Managers refuse both while there are earlier data servers.
         if faults.contains(&Fault::Pack) || faults.contains(&Fault::Thick) {
             self.peer_version = OPEN_VERSION;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::command::{AdminCommand, ObjectRef};
 use mdm_api::comparison::Difference;
+use mdm_api::config::PgConfig;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::DeviceState;
 use sds_api::open::CONTENT_DIGEST_VERSION;
@@ -12,6 +13,7 @@ use sds_store::recovered::Verdict;
 
 use crate::check::copies::{Content, Copy, compare};
 use crate::check::linear::{self, Checked};
+use crate::check::stripes::is_whole;
 use crate::check::{BEYOND_REPAIR, NOT_LINEARIZABLE, describe, seconds};
 use crate::clock::{SECOND, Time};
 use crate::cluster;
@@ -195,6 +197,7 @@ impl World {
         if !is_excused {
             self.read_snapshots()?;
             self.check_space()?;
+            self.core.marks.hit_if("I60", self.core.marks.count("I57") > 0);
         }
         self.run_for(2 * SECOND);
         if self.core.watch.failure.is_some() {
@@ -295,7 +298,12 @@ impl World {
 
     fn are_kept_copies_gone(&self) -> bool {
         self.state().is_some_and(|state| {
-            state.pgs().values().flat_map(|record| &record.config.extra.kept).all(|kept| !state.is_fit(kept.device))
+            let configs = || state.pgs().values().map(|record| &record.config);
+            let copies = configs().flat_map(|config| &config.extra.kept).map(|kept| kept.device);
+            let positions = configs().filter(|config| !config.extra.holds_shards).flat_map(PgConfig::positions);
+            copies
+                .chain(positions.flat_map(|(_, position)| position.kept.iter().copied()))
+                .all(|kept| !state.is_fit(kept))
         })
     }
 
@@ -407,7 +415,9 @@ impl World {
         let mut degraded = BTreeSet::new();
         if let Some(state) = self.state() {
             for record in state.pgs().values().filter(|record| {
-                record.config.primary.is_none() || record.config.isr.len() < usize::from(self.core.plan.copies)
+                record.config.primary.is_none()
+                    || record.config.isr.len() < usize::from(self.core.plan.copies)
+                    || record.config.extra.rows.iter().any(|row| !is_whole(state, row))
             }) {
                 lines.push(describe(&record.config));
                 degraded.insert(record.config.pg);
@@ -470,6 +480,10 @@ impl World {
                     hits.push(("I22", seen.device_failures > 0));
                     hits.push(("I20", seen.checkpoints > 0));
                     hits.push(("I19", seen.quarantined > 0));
+                    hits.push(("F35", seen.decoded_pages > 0));
+                    hits.push(("F37", seen.cut_encodings > 0));
+                    hits.push(("F38", seen.bad_pages > 0));
+                    hits.push(("I61", seen.rebuilt_pages > 0));
                 }
                 Host::Sdc(host) => {
                     for volume in &mut host.volumes {
@@ -552,6 +566,8 @@ impl World {
             }
         }
         for config in &configs {
+            let first = config.isr.iter().find_map(|device| contents.get(device)?.get(&config.pg));
+            first.into_iter().try_for_each(|content| self.check_stripes(config, content))?;
             for pair in config.isr.windows(2) {
                 let of = |device: &DeviceId| contents.get(device).and_then(|groups| groups.get(&config.pg));
                 if let (Some(left), Some(right)) = (of(&pair[0]), of(&pair[1])) {
@@ -569,6 +585,8 @@ impl World {
         let is_beyond_repair = core.watch.failure.take_if(|(_, text)| text.starts_with(BEYOND_REPAIR)).is_some();
         core.marks.hit_if("beyond repair", is_beyond_repair);
         core.marks.hit_if("compound", core.marks.count("damage during a fault") > 0);
+        core.marks.hit_if("coded", core.marks.count("I57") > 0);
+        core.marks.hit_if("shard loss", core.watch.stripes.has_lost_shards || core.marks.count("F38") > 0);
         outcome.failure = core.watch.failure.take().map(|(at, text)| format!("at {}: {text}", seconds(at)));
         outcome.events = core.events;
         outcome.simulated = core.now;

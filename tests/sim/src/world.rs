@@ -205,6 +205,7 @@ impl World {
     /// Restarts what ended by its own will, and looks for old primaries that could still answer.
     fn inspect(&mut self) {
         self.note_exposed();
+        self.check_holders();
         self.attend_guests();
         self.attend_snapshots();
         self.attend_successor();

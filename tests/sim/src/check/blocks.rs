@@ -1,5 +1,7 @@
 //! P3: as long as one copy that is in sync is good, nobody is told that a block cannot be read.
 
+use mdm_api::coding::Row;
+use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
 
 use crate::disk::Disk;
@@ -36,6 +38,7 @@ impl World {
             match whole {
                 // It was lost before, and the others were told so.
                 Some(_) if self.core.watch.exposed.contains(&pg) => {}
+                Some(_) if self.lacks_sound_shards(config) => drop(self.core.watch.exposed.insert(pg)),
                 Some(whole) => {
                     let text = format!("P3: {device} gives a block of {pg} up, and {whole}, which is in sync, has it");
                     self.core.watch.fail(self.core.now, text);
@@ -45,7 +48,15 @@ impl World {
         }
     }
 
-    /// Notes which groups depend on damaged devices alone.
+    fn lacks_sound_shards(&self, config: &PgConfig) -> bool {
+        config
+            .extra
+            .rows
+            .iter()
+            .any(|row| row.spare_shards(|holder| self.disk_of(holder).is_some_and(Disk::is_sound)) < 0)
+    }
+
+    /// Notes which groups depend on damaged devices alone, or have too few shards on others.
     pub fn note_exposed(&mut self) {
         if !self.core.watch.is_damaged {
             return;
@@ -62,7 +73,10 @@ impl World {
             is_known_damaged(device)
                 || self.slot_of(*device).is_none_or(|slot| !slot.disk.is_sound() || slot.is_lost || is_dead(slot))
         };
-        let exposed = state.pgs().iter().filter(|(_, record)| record.config.isr.iter().all(is_bad));
+        let exposed = state.pgs().iter().filter(|(_, record)| {
+            let lacks_shards = |row: &Row| row.spare_shards(|holder| !is_bad(&holder)) < 0;
+            record.config.isr.iter().all(is_bad) || record.config.extra.rows.iter().any(lacks_shards)
+        });
         let exposed: Vec<PgId> = exposed.map(|(pg, _)| *pg).collect();
         let absent = Vec::from_iter(state.devices().keys().copied().filter(|device| !state.is_fit(*device)));
         let noticed = Vec::from_iter(state.devices().values().filter(|device| device.suspect).map(|device| device.id));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use mdm_api::epoch::{Nanos, Version};
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::{BLOCK_BYTES, BlockRange, LayerKey};
@@ -9,7 +10,8 @@ use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
 use sds_api::entry::Entry;
 use sds_api::store::{LayerContent, Request, Token};
-use sds_store::action::{Action, Answer};
+use sds_api::stripe::{CodedLayer, Stripe};
+use sds_store::action::{Action, Answer, Piece, PieceContent};
 use sds_store::event::Event;
 use sds_store::io::{DiskOp, DiskRequest, IoClass, OpId};
 use sds_store::open::{OpenParameters, Opener};
@@ -39,6 +41,8 @@ pub type Block = (LayerKey, u16, u32);
 pub struct Blocks {
     pub good: BTreeSet<Block>,
     pub bad: BTreeSet<Block>,
+    /// The layers that have more blocks in a stripe.
+    pub coded: Vec<(LayerKey, CodedLayer)>,
 }
 
 /// One layer of a chunk, as far as it can be read.
@@ -47,6 +51,8 @@ pub struct Held {
     present: BlockMap,
     /// Nothing if one of its blocks is bad: what metadata says is compared all the same.
     content: Option<LayerContent>,
+    /// Its stripe, and the checksums of its cold blocks.
+    pub(crate) cold: Option<(Stripe, Vec<u32>)>,
 }
 
 impl<'a> Copy<'a> {
@@ -107,11 +113,12 @@ impl<'a> Copy<'a> {
             else {
                 return Err("no status".to_owned());
             };
-            let captured = match self.ask(Request::Capture { layer }) {
-                Ok(Answer::Captured(captured)) => Some(captured),
+            let (captured, cold) = match self.ask(Request::Capture { layer }) {
+                Ok(Answer::Captured(captured)) => (Some(captured), None),
+                Ok(Answer::Coded(coded)) => (Some(coded.plain), Some((coded.stripe, coded.checksums))),
                 Ok(_) => return Err("no copy".to_owned()),
                 // Nobody has read it yet.
-                Err(_) if may_be_bad => None,
+                Err(_) if may_be_bad => (None, None),
                 Err(text) => return Err(text),
             };
             let whole = captured.map(|captured| {
@@ -124,7 +131,7 @@ impl<'a> Copy<'a> {
                     ..captured
                 }
             });
-            content.insert(layer, Held { version, present, content: whole });
+            content.insert(layer, Held { version, present, content: whole, cold });
         }
         Ok(content)
     }
@@ -134,7 +141,14 @@ impl<'a> Copy<'a> {
         let Answer::Chunks(layers) = self.ask(Request::ListChunks { pg })? else { return Err("no list".to_owned()) };
         let mut blocks = Blocks::default();
         for (layer, _) in layers {
-            let Answer::Captured(content) = self.ask(Request::Salvage { layer })? else { continue };
+            let content = match self.ask(Request::Salvage { layer })? {
+                Answer::Captured(content) => content,
+                Answer::Coded(coded) => {
+                    blocks.coded.push((layer, (*coded).clone()));
+                    coded.plain
+                }
+                _ => continue,
+            };
             let lost = BlockMap::from_iter(content.lost());
             for (block, checksum) in content.present.iter().zip(content.checksums) {
                 let set = if lost.contains(block) { &mut blocks.bad } else { &mut blocks.good };
@@ -142,6 +156,20 @@ impl<'a> Copy<'a> {
             }
         }
         Ok(blocks)
+    }
+
+    /// The good pages of a shard layer.
+    pub fn shard_pages(&mut self, layer: LayerKey) -> BTreeMap<u16, Bytes> {
+        let Ok(Answer::Read(pieces)) = self.ask(Request::Read { layer, blocks: BlockRange::WHOLE }) else {
+            return BTreeMap::new();
+        };
+        let mut pages = BTreeMap::new();
+        for Piece { blocks, content } in pieces {
+            if let PieceContent::Data { bytes, .. } = content {
+                pages.extend(blocks.iter().zip(bytes.chunks(BLOCK_BYTES).map(|page| bytes.slice_ref(page))));
+            }
+        }
+        pages
     }
 
     /// Changes a block together with its checksum, which no fault of a disk does. Which chunk it is of.
@@ -211,7 +239,8 @@ impl Held {
     /// True if nothing speaks against both being copies of the same.
     fn agrees(&self, other: &Self) -> bool {
         let is_whole = self.content.is_some() && other.content.is_some();
-        (self.version, self.present) == (other.version, other.present) && (!is_whole || self.content == other.content)
+        (self.version, self.present) == (other.version, other.present)
+            && (!is_whole || (&self.content, &self.cold) == (&other.content, &other.cold))
     }
 }
 

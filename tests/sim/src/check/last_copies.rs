@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::coding::PositionId;
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
 use sds_api::block::LayerKey;
@@ -33,7 +34,22 @@ pub struct LastCopies {
 }
 
 impl World {
-    fn blocks_on(&self, pg: PgId, device: DeviceId) -> Option<Blocks> {
+    /// A cold block is good if the devices that the configuration names have enough of its shards.
+    fn blocks_on(&self, config: &PgConfig, device: DeviceId) -> Option<Blocks> {
+        let mut blocks = self.plain_blocks_on(config.pg, device)?;
+        let stripes = Vec::from_iter(blocks.coded.iter().map(|(_, coded)| &coded.stripe));
+        let shards = self.shards_on_disks(config, &stripes, |position| position.devices().collect());
+        for (layer, coded) in &blocks.coded {
+            let found = shards.cold_blocks(&coded.stripe, &coded.checksums);
+            for ((block, checksum), found) in coded.stripe.cold.iter().zip(&coded.checksums).zip(found) {
+                let set = if found.is_some() { &mut blocks.good } else { &mut blocks.bad };
+                set.insert((*layer, block, *checksum));
+            }
+        }
+        Some(blocks)
+    }
+
+    fn plain_blocks_on(&self, pg: PgId, device: DeviceId) -> Option<Blocks> {
         let mut disk = self.slot_of(device).filter(|slot| !slot.is_lost)?.disk.duplicate();
         let protocol = &self.core.watch.protocol;
         Copy::open_without(&mut disk, |entry| protocol.is_superseded(entry) || protocol.is_open_merge(entry))
@@ -45,7 +61,7 @@ impl World {
     /// The blocks that all in-sync copies know, and of which none has the content.
     fn lost_blocks(&self, config: &PgConfig) -> BTreeSet<Block> {
         let mut lost: Option<BTreeSet<Block>> = None;
-        for bad in config.isr.iter().map(|device| self.blocks_on(config.pg, *device).unwrap_or_default().bad) {
+        for bad in config.isr.iter().map(|device| self.blocks_on(config, *device).unwrap_or_default().bad) {
             let still = lost.take().map_or_else(|| bad.clone(), |lost| &lost & &bad);
             if lost.insert(still).is_empty() {
                 break;
@@ -63,9 +79,9 @@ impl World {
     }
 
     /// Those of the blocks that one of the devices has.
-    fn found_on(&self, pg: PgId, lost: &BTreeSet<Block>, devices: &[DeviceId]) -> BTreeMap<Block, DeviceId> {
+    fn found_on(&self, config: &PgConfig, lost: &BTreeSet<Block>, devices: &[DeviceId]) -> BTreeMap<Block, DeviceId> {
         let found = |device: &DeviceId| {
-            let good = self.blocks_on(pg, *device).unwrap_or_default().good;
+            let good = self.blocks_on(config, *device).unwrap_or_default().good;
             Vec::from_iter(good.intersection(lost).map(|block| (*block, *device)))
         };
         devices.iter().filter(|_| !lost.is_empty()).flat_map(found).collect()
@@ -74,8 +90,9 @@ impl World {
     /// Groups have new configurations, of which no server knows yet.
     pub(crate) fn check_deletions(&mut self) {
         for before in std::mem::take(&mut self.core.watch.last_copies.replaced) {
-            let members = before.isr.iter().chain(&before.learners);
-            self.core.watch.last_copies.member_at.extend(members.map(|device| ((before.pg, *device), self.core.now)));
+            let holders = before.positions().flat_map(|(_, position)| position.members());
+            let members = before.isr.iter().chain(&before.learners).copied().chain(holders);
+            self.core.watch.last_copies.member_at.extend(members.map(|device| ((before.pg, device), self.core.now)));
             if let Err(text) = self.check_change(&before) {
                 self.core.watch.fail(self.core.now, text);
             }
@@ -88,13 +105,18 @@ impl World {
         let Some(config) = watch.newest(pg).cloned().filter(|_| watch.exposed.contains(&pg)) else { return Ok(()) };
         let has_spares = config.holders().chain(before.holders()).any(|device| !config.isr.contains(&device));
         let (looked_at, endangered) = watch.last_copies.endangered.remove(&pg).unwrap_or_default();
-        if watch.accepts_loss || !has_spares && endangered.is_empty() {
+        let is_named = |(id, device): &(PositionId, DeviceId)| {
+            config.position(*id).is_some_and(|at| at.devices().any(|own| own == *device))
+        };
+        let positions = before.positions().flat_map(|(id, at)| at.devices().map(move |device| (id, device)));
+        let former_holders = Vec::from_iter(positions.filter(|at| !is_named(at)).map(|(_, device)| device));
+        if watch.accepts_loss || !has_spares && endangered.is_empty() && former_holders.is_empty() {
             return Ok(());
         }
         let mut lost = self.lost_blocks(&config);
         // The drop of a removed layer may reach the disk of a learner before that of its primary.
         lost.retain(|(layer, ..)| !self.is_removed(*layer));
-        let spared = self.found_on(pg, &lost, &Vec::from_iter(config.holders().skip(config.isr.len())));
+        let spared = self.found_on(&config, &lost, &Vec::from_iter(config.holders().skip(config.isr.len())));
         lost.retain(|block| !spared.contains_key(block));
 
         let known = &self.core.watch.last_copies;
@@ -104,12 +126,24 @@ impl World {
         let is_unexcused = |device: &DeviceId| {
             let present_since = known.absent_at.get(device).max(known.member_at.get(&(pg, *device)));
             let proof = present_since.map_or(0, |at| at.saturating_sub(PROOF_AGE));
-            is_in_system(device) && !config.isr.iter().any(|member| is_damaged_since(member, proof))
+            is_in_system(device)
+                && !config
+                    .isr
+                    .iter()
+                    .copied()
+                    .chain(config.shard_devices())
+                    .any(|member| is_damaged_since(&member, proof))
         };
         let released = before.holders().filter(|device| config.holders().all(|other| other != *device));
         let released = Vec::from_iter(released.filter(is_unexcused));
-        if let Some((block, device)) = self.found_on(pg, &lost, &released).pop_first() {
+        if let Some((block, device)) = self.found_on(&config, &lost, &released).pop_first() {
             return Err(format!("I46: {pg} deletes its copy on {device}, which is the last good one of {block:?}"));
+        }
+        if !former_holders.is_empty()
+            && former_holders.iter().all(is_unexcused)
+            && let Some((block, _)) = self.found_on(before, &lost, &config.isr).pop_first()
+        {
+            return Err(format!("I46: {pg} deletes its shards on {former_holders:?}, without which {block:?} is lost"));
         }
         let is_overwritten = |(block, device): &(Block, DeviceId)| {
             let slot = self.slot_of(*device).filter(|slot| !slot.is_lost);
@@ -147,10 +181,15 @@ impl World {
             state.is_fit(*device) && answers
         };
         let exposed = self.core.watch.exposed.iter().filter_map(|pg| state.pg(*pg));
-        exposed.filter(|config| config.primary.is_some() && config.isr.iter().all(works)).find_map(|config| {
-            let spares = Vec::from_iter(config.holders().skip(config.isr.len()).filter(works));
-            spares.first()?;
-            self.found_on(config.pg, &self.lost_blocks(config), &spares).pop_first()
-        })
+        // A block is lost only when all holders have said so.
+        let answer =
+            |config: &PgConfig| config.positions().filter_map(|(_, at)| at.holder).all(|holder| works(&holder));
+        exposed.filter(|config| config.primary.is_some() && config.isr.iter().all(works) && answer(config)).find_map(
+            |config| {
+                let spares = Vec::from_iter(config.holders().skip(config.isr.len()).filter(works));
+                spares.first()?;
+                self.found_on(config, &self.lost_blocks(config), &spares).pop_first()
+            },
+        )
     }
 }

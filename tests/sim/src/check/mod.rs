@@ -7,10 +7,12 @@ pub mod linear;
 pub mod protocol;
 pub mod snapshots;
 mod space;
+pub mod stripes;
 mod take_overs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::coding::{Position, Row};
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{AttachGeneration, Epoch, Revision, Term};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId, ProcessIncarnation, SdcId, VolumeId};
@@ -67,6 +69,7 @@ pub struct Watch {
     /// An operator has let copies with torn journals go on alone.
     pub was_resumed: bool,
     pub last_copies: last_copies::LastCopies,
+    pub stripes: stripes::StripeWatch,
     /// Hosts whose disks or links a fault has made slow.
     pub slowed: BTreeSet<NodeId>,
     /// Hosts on which a disk has stalled.
@@ -323,13 +326,28 @@ fn check_spread(state: &State, before: &PgConfig, config: &PgConfig) -> Result<(
     }
 }
 
-/// A configuration in short.
+/// A configuration in short. In a row, `?` follows an incomplete holder, `>` leads an incoming device, and `<` a kept one.
 pub fn describe(config: &PgConfig) -> String {
     let name = |device: &DeviceId| format!("{:x}", device.0 >> 32 & 0xffff);
     let list = |devices: &[DeviceId]| devices.iter().map(name).collect::<Vec<_>>().join(" ");
     let primary = config.primary.as_ref().map_or("-".to_owned(), name);
+    let position = |at: &Position| {
+        let holder = at.holder.as_ref().map_or("-".to_owned(), name) + if at.is_incomplete { "?" } else { "" };
+        let incoming = at.incoming.iter().map(|device| format!(">{}", name(device)));
+        incoming.chain(at.kept.iter().map(|device| format!("<{}", name(device)))).fold(holder, |all, part| all + &part)
+    };
+    let row = |row: &Row| {
+        format!(
+            " {}{} [{}]",
+            row.scheme,
+            if row.is_target { "" } else { " old" },
+            Vec::from_iter(row.positions.iter().map(position)).join(" ")
+        )
+    };
+    let rows =
+        String::from_iter(config.extra.rows.iter().map(row)) + if config.extra.holds_shards { " held" } else { "" };
     format!(
-        "pg {:x} epoch {} term {} primary {primary} isr [{}] learners [{}]",
+        "pg {:x} epoch {} term {} primary {primary} isr [{}] learners [{}]{rows}",
         config.pg.index,
         config.epoch,
         config.term,

@@ -4,13 +4,14 @@
 //! every replica that had an event with it (I5 to I12, I16, I17, I23, I25); who may answer reads is compared across servers (I13
 //! to I15).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::config::PgConfig;
 use mdm_api::epoch::{AttachGeneration, Nanos, RequestNumber, Seq, Term, Version};
 use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, SdcId, VolumeId};
 use sds_api::block::LayerSet;
 use sds_api::entry::{Entry, EntryBody, WriteIdentity};
+use sds_api::stripe::{BatchId, Stripe};
 use sds_node::Node as DataNode;
 use sds_replica::{ActivationStep, Replica, Role};
 
@@ -50,6 +51,7 @@ pub struct Protocol {
     order: BTreeMap<(PgId, Seq), (Version, Option<u64>)>,
     committed: BTreeMap<PgId, Seq>,
     requests: BTreeMap<Request, Seq>,
+    stripes: BTreeSet<(PgId, (BatchId, u8))>,
     seen: BTreeMap<(PgId, DeviceId), Seen>,
     serving: BTreeMap<PgId, Term>,
     /// The last committed entry when each term began to serve. That entry is of the term (I11).
@@ -295,6 +297,10 @@ impl Protocol {
                     if let Some(identity) = &entry.identity {
                         self.note_request(pg, identity, entry.version.seq)?;
                     }
+                    if let EntryBody::Encode { stripe, .. } = &entry.body {
+                        self.note_stripe(pg, stripe, entry.version)?;
+                        around.marks.hit("I57");
+                    }
                 }
                 // Committed by a primary that had let go of it before anybody looked.
                 None => {}
@@ -329,6 +335,16 @@ impl Protocol {
                     "I9: entries through {through} are committed, {member} has them through {durable}"
                 ));
             }
+        }
+        Ok(())
+    }
+
+    fn note_stripe(&mut self, pg: PgId, stripe: &Stripe, version: Version) -> Result<(), String> {
+        if stripe.batch().term != version.term || !self.stripes.insert((pg, stripe.id())) {
+            return Err(format!(
+                "I57: {version:?} names {:?}, which is of another term or was named before",
+                stripe.id()
+            ));
         }
         Ok(())
     }
@@ -380,6 +396,11 @@ fn digest(entry: &Entry) -> Option<u64> {
         EntryBody::Elsewhere { .. } => return None,
         EntryBody::Merge { source, target, .. } => {
             [source.chunk.vtree.0, source.chunk.index, source.snap_seq.0, target.snap_seq.0]
+                .into_iter()
+                .for_each(&mut take)
+        }
+        EntryBody::Encode { layer, stripe } => {
+            [layer.chunk.index, layer.snap_seq.0, stripe.batch().number.into(), stripe.shard_checksum(0).into()]
                 .into_iter()
                 .for_each(&mut take)
         }

@@ -6,6 +6,7 @@ use mdm_api::ids::VolumeId;
 use mdm_core::State;
 use sds_api::block::{CHUNK_AUS, ChunkId};
 use sds_api::merge::LayerMaps;
+use sds_api::stripe::position_of;
 use sds_store::store::Store;
 
 use crate::clock::{SECOND, Time};
@@ -24,18 +25,23 @@ const ENDED_ALERTS: [&str; 3] = ["blocks_lost", "copies_differ", "backlog_growin
 /// The units and records that a store would take if all its merges were done, and no unit were shared.
 fn needed(state: &State, store: &Store) -> [u64; 2] {
     let mut merged: BTreeMap<(ChunkId, Vec<VolumeId>), LayerMaps> = BTreeMap::new();
+    let segments = |maps: &LayerMaps| (0..CHUNK_AUS).filter(|segment| maps.present.touches_au(*segment)).count();
+    let mut shards = [0, 0];
     for (layer, maps) in BTreeMap::from_iter(store.layer_maps()) {
         let tree = state.volumes().values().filter(|volume| volume.vtree == layer.chunk.vtree);
         let shown_by = Vec::from_iter(tree.filter(|volume| volume.shows(layer.snap_seq)).map(|volume| volume.id));
-        if !shown_by.is_empty() {
+        if position_of(layer.chunk.vtree).is_some() {
+            // Shard layers of different terms are not merged.
+            shards = [shards[0] + segments(&maps) as u64, shards[1] + 1];
+        } else if !shown_by.is_empty() {
             let older = merged.entry((layer.chunk, shown_by)).or_default();
             *older = maps.over(*older);
         }
     }
-    let segments = |maps: &LayerMaps| (0..CHUNK_AUS).filter(|segment| maps.present.touches_au(*segment)).count();
+
     let with_data = BTreeSet::from_iter(merged.iter().filter(|(_, maps)| segments(maps) > 0).map(|(key, _)| key.0));
     let records = merged.keys().filter(|(chunk, _)| with_data.contains(chunk)).count();
-    [merged.values().map(segments).sum::<usize>() as u64, records as u64]
+    [merged.values().map(segments).sum::<usize>() as u64 + shards[0], records as u64 + shards[1]]
 }
 
 impl World {
@@ -48,7 +54,8 @@ impl World {
     pub(crate) fn await_space(&mut self, percent: u64, bound: Time) -> Result<(), String> {
         let end = self.core.now + bound;
         while self.core.watch.failure.is_none()
-            && let Some(text) = self.wasted_space(percent).or_else(|| self.false_alert())
+            && let Some(text) =
+                self.wasted_space(percent).or_else(|| self.unnamed_shards()).or_else(|| self.false_alert())
         {
             if self.core.now >= end {
                 return Err(self.wrong(&text));

@@ -203,6 +203,12 @@ pub struct Seen {
     pub checkpoints: u64,
     /// Looks at which a store had units in quarantine.
     pub quarantined: u64,
+    /// Pages of shards that were computed from others, found to be bad, and sent to a holder that lacked them.
+    pub decoded_pages: u64,
+    pub bad_pages: u64,
+    pub rebuilt_pages: u64,
+    /// Processes that ended while they encoded or rebuilt.
+    pub cut_encodings: u64,
 }
 
 impl SdsHost {
@@ -261,6 +267,11 @@ impl SdsHost {
             seen.checkpoints += counters.checkpoints;
             seen.quarantined += u64::from(space.aus_quarantined > 0);
         }
+        for counters in self.data_node.iter().flat_map(DataNode::stripes).map(|(_, stripes)| stripes.counters()) {
+            seen.decoded_pages += counters.decoded_pages;
+            seen.bad_pages += counters.bad_pages;
+            seen.rebuilt_pages += counters.rebuilt_pages;
+        }
         seen
     }
 
@@ -272,6 +283,8 @@ impl SdsHost {
     /// The process has ended.
     pub fn ended(&mut self, power_lost: bool) {
         self.seen = self.counted();
+        self.seen.cut_encodings +=
+            u64::from(self.data_node.iter().flat_map(DataNode::stripes).any(|(_, stripes)| stripes.slots() > 0));
         self.data_node = None;
         self.control = None;
         self.links = None;

@@ -1,0 +1,76 @@
+//! Pools that encode their data, and an operator who changes the scheme under the load.
+
+use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
+use mdm_api::command::AdminCommand;
+use sds_api::open::OPEN_VERSION;
+
+use crate::clock::SECOND;
+use crate::cluster::{command, pools};
+use crate::plan::Plan;
+use crate::rng::Rng;
+use crate::world::World;
+
+/// What a seed draws about erasure coding.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CodingPlan {
+    pub is_on: bool,
+    /// The most data shards. A pool with too few servers gets fewer.
+    pub data_shards: u8,
+    /// One more server is there than the scheme needs.
+    pub has_spare: bool,
+}
+
+impl CodingPlan {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0x434f_4445);
+        // Low seeds are named in tests, and keep their runs.
+        let is_on = rng.one_in(5) && seed >> 32 != 0;
+        Self { is_on, data_shards: *rng.pick(&[2, 2, 3, 4]), has_spare: !rng.one_in(3) }
+    }
+}
+
+impl Plan {
+    /// Gives the plan the servers that its scheme needs, and chunks that grow cold.
+    pub(crate) fn make_room_for_rows(&mut self) {
+        (self.coding.is_on, self.peer_version) = (true, OPEN_VERSION);
+        let width = usize::from(self.coding.data_shards + self.copies - 1);
+        self.sds = self.sds.max(width + usize::from(self.coding.has_spare));
+        self.shares_hosts &= self.sds.div_ceil(2) >= width;
+        if self.linger == 0 && self.lull == 0 {
+            self.linger = 2 * SECOND;
+        }
+    }
+
+    /// The scheme with at most so many data shards that fits the servers.
+    fn scheme(&self, data_shards: u8) -> Option<Scheme> {
+        let units = if self.shares_hosts { self.sds.div_ceil(2) } else { self.sds };
+        (2..=data_shards).filter_map(|data| Scheme::new(data, self.copies - 1)).rfind(|scheme| scheme.width() <= units)
+    }
+}
+
+/// The pool encodes what has not changed for a second.
+pub fn coding_command(pool: &str, choice: CodingChoice) -> AdminCommand {
+    let (storage_pool, choice) = (pool.into(), Some(choice));
+    AdminCommand::Coding(CodingCommand::Set { storage_pool, choice, code_after_s: Some(1), accepts_no_spare: true })
+}
+
+impl World {
+    /// Gives the pools the scheme of the plan, if it has one.
+    pub(crate) fn begin_coding(&mut self) -> Result<(), String> {
+        let plan = &self.core.plan;
+        let Some(scheme) = plan.scheme(plan.coding.data_shards).filter(|_| plan.coding.is_on) else { return Ok(()) };
+        pools(plan)
+            .iter()
+            .try_for_each(|pool| command(self, coding_command(pool, CodingChoice::Scheme(scheme))).map(drop))
+    }
+
+    pub(super) fn change_scheme(&mut self) -> bool {
+        let data_shards = match self.faults.rng.below(8) {
+            other @ 1..=4 => other as u8,
+            _ => self.core.plan.coding.data_shards,
+        };
+        let choice = self.core.plan.scheme(data_shards).map_or(CodingChoice::Off, CodingChoice::Scheme);
+        self.operator().command(coding_command("pool", choice));
+        true
+    }
+}
