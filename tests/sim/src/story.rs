@@ -44,6 +44,7 @@
 //!
 //! The files in `story/` have more commands.
 
+mod coding;
 mod gains;
 mod projects;
 mod recovery;

@@ -75,7 +75,7 @@ fn shard_layers(store: &Store) -> BTreeMap<LayerKey, BlockMap> {
 
 impl World {
     /// The pages of each shard layer, on the devices that are in use.
-    fn held_shards(&self) -> BTreeMap<DeviceId, BTreeMap<LayerKey, BlockMap>> {
+    pub(crate) fn held_shards(&self) -> BTreeMap<DeviceId, BTreeMap<LayerKey, BlockMap>> {
         let mut held = BTreeMap::new();
         for server in self.data_nodes() {
             let stores = server.open_stores().filter(|(device, _)| server.stripes().any(|(own, _)| own == *device));
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// The stripes that the primaries of the newest terms name.
-    fn named_stripes(&self) -> Vec<(&PgConfig, Stripe)> {
+    pub(crate) fn named_stripes(&self) -> Vec<(&PgConfig, Stripe)> {
         let mut named = Vec::new();
         for server in self.data_nodes() {
             for (device, store) in server.open_stores() {
@@ -112,7 +112,8 @@ impl World {
 
     /// I59, for the holders that run.
     pub(crate) fn check_holders(&mut self) {
-        if !self.core.plan.coding.is_on || self.core.now < self.core.watch.stripes.next_look {
+        let has_stripes = || self.data_nodes().any(|server| server.stripes().next().is_some());
+        if self.core.now < self.core.watch.stripes.next_look || !has_stripes() {
             return;
         }
         self.core.watch.stripes.next_look = self.core.now + LOOK_EVERY;
@@ -150,7 +151,7 @@ impl World {
     }
 
     /// I60, for a system that has all its copies: a shard that no stripe needs, in a group that does not hold its shards.
-    pub(super) fn unnamed_shards(&self) -> Option<String> {
+    pub(crate) fn unnamed_shards(&self) -> Option<String> {
         let state = self.state()?;
         let mut needed = BTreeMap::<(DeviceId, LayerKey), BlockMap>::new();
         for (config, stripe) in self.named_stripes() {

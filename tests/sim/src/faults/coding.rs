@@ -6,7 +6,7 @@ use sds_api::open::OPEN_VERSION;
 
 use crate::clock::SECOND;
 use crate::cluster::{command, pools};
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 use crate::rng::Rng;
 use crate::world::World;
 
@@ -18,6 +18,8 @@ pub struct CodingPlan {
     pub data_shards: u8,
     /// One more server is there than the scheme needs.
     pub has_spare: bool,
+    /// Disks decay and are wiped more often than in other seeds.
+    pub loses_shards: bool,
 }
 
 impl CodingPlan {
@@ -25,7 +27,7 @@ impl CodingPlan {
         let mut rng = Rng::new(seed ^ 0x434f_4445);
         // Low seeds are named in tests, and keep their runs.
         let is_on = rng.one_in(5) && seed >> 32 != 0;
-        Self { is_on, data_shards: *rng.pick(&[2, 2, 3, 4]), has_spare: !rng.one_in(3) }
+        Self { is_on, data_shards: *rng.pick(&[2, 2, 3, 4]), has_spare: !rng.one_in(3), loses_shards: !rng.one_in(4) }
     }
 }
 
@@ -39,6 +41,10 @@ impl Plan {
         if self.linger == 0 && self.lull == 0 {
             self.linger = 2 * SECOND;
         }
+        if self.coding.loses_shards {
+            self.faults.extend([Fault::Decay, Fault::Decay, Fault::WipeDevice].repeat(1 + self.faults.len() / 16));
+            self.scrub_period_ms = 10_000;
+        }
     }
 
     /// The scheme with at most so many data shards that fits the servers.
@@ -48,10 +54,15 @@ impl Plan {
     }
 }
 
-/// The pool encodes what has not changed for a second.
-pub fn coding_command(pool: &str, choice: CodingChoice) -> AdminCommand {
+/// The pool encodes what has not changed for so many seconds.
+pub fn coding_command(pool: &str, choice: CodingChoice, after_s: u64) -> AdminCommand {
     let (storage_pool, choice) = (pool.into(), Some(choice));
-    AdminCommand::Coding(CodingCommand::Set { storage_pool, choice, code_after_s: Some(1), accepts_no_spare: true })
+    AdminCommand::Coding(CodingCommand::Set {
+        storage_pool,
+        choice,
+        code_after_s: Some(after_s),
+        accepts_no_spare: true,
+    })
 }
 
 impl World {
@@ -61,7 +72,7 @@ impl World {
         let Some(scheme) = plan.scheme(plan.coding.data_shards).filter(|_| plan.coding.is_on) else { return Ok(()) };
         pools(plan)
             .iter()
-            .try_for_each(|pool| command(self, coding_command(pool, CodingChoice::Scheme(scheme))).map(drop))
+            .try_for_each(|pool| command(self, coding_command(pool, CodingChoice::Scheme(scheme), 1)).map(drop))
     }
 
     pub(super) fn change_scheme(&mut self) -> bool {
@@ -70,7 +81,7 @@ impl World {
             _ => self.core.plan.coding.data_shards,
         };
         let choice = self.core.plan.scheme(data_shards).map_or(CodingChoice::Off, CodingChoice::Scheme);
-        self.operator().command(coding_command("pool", choice));
+        self.operator().command(coding_command("pool", choice, 1));
         true
     }
 }

@@ -369,7 +369,9 @@ impl SdsHost {
         let data_node = self.data_node.insert(DataNode::new(settings));
         let mut limits = sds_node::WorkLimits::default();
         // The load writes few blocks to each chunk.
-        limits.saved_blocks_min = 1;
+        if core.plan.coding.is_on {
+            limits.saved_blocks_min = 1;
+        }
         if core.plan.tiny_pages {
             limits.slice_layers = 4;
             limits.dirty_pages_max = 4;

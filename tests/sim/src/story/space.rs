@@ -124,7 +124,7 @@ impl Story {
                 let volume = self.world.state().and_then(|state| state.volumes().get(&volume)).ok_or("no volume")?;
                 Ok(vec![if volume.ancestors.len() < 64 { "fewer than 64" } else { "64 or more" }.to_owned()])
             }
-            _ => Err("no such command".to_owned()),
+            _ => self.coding_command(words),
         }
     }
 

@@ -1,0 +1,38 @@
+//! Every scheme survives the loss of as many servers as it has parity shards, whichever they are.
+
+use mdm_api::coding::Scheme;
+use sim::story::play;
+
+/// The servers are erased together, and get new disks. Then as many others are erased.
+fn story(scheme: Scheme, erased: &[usize]) -> String {
+    let (width, copies) = (scheme.width(), scheme.parity() + 1);
+    let each = |servers: &[usize], lines: &str| {
+        String::from_iter(servers.iter().map(|at| lines.replace("HOST", &format!("sds{at}"))))
+    };
+    let others = Vec::from_iter((0..width).filter(|at| !erased.contains(at)).take(scheme.parity()));
+    let read = "wait served\n> it is\nread-all v0\n> all chunks are read\n";
+    [
+        &format!("cluster sds {width} copies {copies} groups 4 chunks 4\nfill\n> all chunks are written\n"),
+        &format!("coding {scheme}\n> done\nstripes\n> 4 with {scheme}\n"),
+        &each(erased, "erase HOST\n"),
+        "run 3 s\n",
+        read,
+        &each(erased, "power-on HOST\nrun 3 s\nreplace HOST\n> done\n"),
+        "wait redundant\n> it is\n",
+        &each(&others, "erase HOST\n"),
+        "run 3 s\n",
+        read,
+    ]
+    .concat()
+}
+
+#[test]
+fn no_block_is_lost_with_any_servers_that_the_parity_covers() {
+    for scheme in Scheme::ALL {
+        for chosen in (0_u32..1 << scheme.width()).filter(|chosen| chosen.count_ones() as usize == scheme.parity()) {
+            let told = story(scheme, &Vec::from_iter((0..scheme.width()).filter(|at| chosen >> at & 1 == 1)));
+            let happened = play(&told, false).unwrap_or_else(|error| panic!("{error}\n{told}"));
+            assert!(happened == told, "this has happened:\n{happened}");
+        }
+    }
+}
