@@ -40,6 +40,8 @@ pub struct Options {
     pub log: Option<&'static str>,
     /// A silent data server counts as dead only after 10 s: see [`harness::PATIENT`]. Not for tests that are about silence.
     pub patient: bool,
+    /// More options of `dev up`.
+    pub more: &'static [&'static str],
 }
 
 impl Default for Options {
@@ -57,6 +59,7 @@ impl Default for Options {
             isolate: false,
             log: None,
             patient: !harness::checks_speed(),
+            more: &[],
         }
     }
 }
@@ -135,7 +138,9 @@ impl System {
         for volume in &options.volumes {
             option("volume", volume);
         }
-        arguments.extend(harness::pool_options());
+        let has_groups = options.more.contains(&"--placement-groups");
+        arguments.extend(harness::pool_options().into_iter().filter(|_| !has_groups));
+        arguments.extend(options.more.iter().map(ToString::to_string));
         if !options.attach {
             arguments.push("--no-attach".to_owned());
         }

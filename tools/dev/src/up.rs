@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use daemon::printing::print;
+use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::invite::Invited;
 use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
@@ -54,6 +55,12 @@ pub struct UpArguments {
     /// Do not discard the free space of the devices.
     #[arg(long)]
     no_discards: bool,
+    /// Encode cold data with this scheme, such as 2+1. It is unfinished, and only for tests.
+    #[arg(long, value_name = "SCHEME", hide = true)]
+    erasure_coding: Option<Scheme>,
+    /// Seconds after which data counts as cold.
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, requires = "erasure_coding", hide = true)]
+    code_after: u64,
     /// Placement groups of the pool, a power of two; fewer need less CPU time. The default is 1024. In an unoptimised
     /// build it is 128, or more for many devices.
     #[arg(long, value_parser = power_of_two)]
@@ -335,8 +342,8 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
     let protection_domain = Some(ObjectRef::from(DOMAIN));
     let default_count = default_pg_count(build::is_optimised()?, u32::try_from(arguments.sds * arguments.devices)?);
     let pg_count = arguments.placement_groups.unwrap_or(default_count);
-    let pool =
-        AdminCommand::AddStoragePool { name: POOL.to_owned(), protection_domain, copies: 2, min_isr: 0, pg_count };
+    let copies = arguments.erasure_coding.map_or(2, |scheme| scheme.parity() as u8 + 1);
+    let pool = AdminCommand::AddStoragePool { name: POOL.to_owned(), protection_domain, copies, min_isr: 0, pg_count };
     admin.change(pool)?;
     if arguments.no_discards {
         let (storage_pool, discard) = (ObjectRef::from(POOL), Some(false));
@@ -354,6 +361,14 @@ fn bring_up(state: &mut State, arguments: &UpArguments) -> anyhow::Result<Up> {
     let mut given = arguments.device_path.iter();
     for name in names(state, Role::Sds) {
         add_sds(state, &admin, &progress, &name, arguments, &mut given)?;
+    }
+    if let Some(scheme) = arguments.erasure_coding {
+        admin.change(AdminCommand::Coding(CodingCommand::Set {
+            storage_pool: ObjectRef::from(POOL),
+            choice: Some(CodingChoice::Scheme(scheme)),
+            code_after_s: Some(arguments.code_after),
+            accepts_no_spare: true,
+        }))?;
     }
     for name in names(state, Role::Sdc) {
         progress.step(format!("{name} joins"));

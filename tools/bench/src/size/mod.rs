@@ -3,6 +3,7 @@
 //! Real data servers and a real manager run in one thread, on synthetic disks. All times are virtual, except CPU time.
 
 mod client;
+mod coded;
 mod disk;
 mod figure;
 mod fill;
@@ -43,13 +44,14 @@ const SHARED: [Case; 11] = [
     ("forget", shared::forget),
     ("snapshot", shared::snapshot),
 ];
-const SINGLE: [Case; 6] = [
+const SINGLE: [Case; 7] = [
     ("chunk-memory", single::chunk_memory),
     ("trim", single::trim),
     ("removal", single::removal),
     ("20-tb", single::rare_writes),
     ("scrub", single::scrub),
     ("many-snapshots", single::many_snapshots),
+    ("coded", coded::whole_life),
 ];
 
 #[derive(Args)]

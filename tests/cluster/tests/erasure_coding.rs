@@ -1,0 +1,84 @@
+//! Pools that encode their cold data, on real processes.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use cluster::system::{Options, System, with_system};
+use cluster::{fio, shell};
+
+const MIB: f64 = 1_048_576.0;
+const TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The sum of a metric over all devices.
+fn total(system: &System, name: &str) -> anyhow::Result<f64> {
+    let mut sum = 0.0;
+    for server in system.nodes("sds")? {
+        let text = system.metrics(&server)?;
+        for line in text.lines().filter(|line| line.starts_with(&format!("ashlar_sds_device_{name}{{"))) {
+            sum += line.rsplit(' ').next().context("no value")?.parse::<f64>()?;
+        }
+    }
+    Ok(sum)
+}
+
+fn used_mib(system: &System) -> anyhow::Result<f64> {
+    Ok((total(system, "bytes")? - total(system, "free_bytes")?) / MIB)
+}
+
+fn used_records(system: &System) -> anyhow::Result<f64> {
+    Ok(total(system, "records")? - total(system, "records_free")?)
+}
+
+/// Runs `fio` on the whole volume. Each block carries its offset and a checksum.
+fn run_fio(system: &System, options: &str) -> anyhow::Result<()> {
+    let (folder, uri) = (tempfile::tempdir()?, system.nbd("data")?.uri);
+    let job = format!(
+        "[data]\nioengine=nbd\nuri={uri}\niodepth=8\nverify=crc32c\nverify_interval=4k\nverify_fatal=1\nverify_state_save=0\n{options}\n"
+    );
+    let done = fio::run(folder.path(), &job, TIMEOUT)?;
+    ensure!(done.iter().any(|job| job.reads + job.writes > 0), "fio has done nothing");
+    Ok(())
+}
+
+/// Fills the volume, waits until it is encoded with 2+1, and verifies it while each server is dead in turn.
+fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyhow::Result<()> {
+    let more = &["--erasure-coding", "2+1", "--code-after", "5", "--placement-groups", "16"];
+    let options =
+        Options { mdm: 1, devices: 1, device_size: "4GiB", volumes: vec![volume], more, ..Options::default() };
+    with_system(&options, |system| {
+        system.scli(&["storage-pool", "set", "pool1", "--rebuild", "fast"])?;
+        run_fio(system, "rw=write\nbs=1m\ndo_verify=0")?;
+        shell::wait_until("the data is encoded", TIMEOUT, || {
+            Ok((1.5 * mib..=1.5 * mib + 0.2).contains(&used_mib(system)?))
+        })?;
+        let records = used_records(system)? / mib;
+        println!("{mib} MiB take {:.1} MiB, and {records:.2} records for each", used_mib(system)?);
+        ensure!(records <= records_per_mib);
+        for server in system.nodes("sds")? {
+            system.kill(&server)?;
+            run_fio(system, "rw=read\nbs=1m")?;
+            run_fio(system, "rw=randwrite\nbs=4k\nio_size=1m\nrandrepeat=0")?;
+            system.start(&server)?;
+            system.wait_healthy(TIMEOUT)?;
+        }
+        system.kill("all")?;
+        system.start("all")?;
+        system.wait_healthy(TIMEOUT)?;
+        run_fio(system, "rw=read\nbs=1m")?;
+        system.scli(&["volume", "unmap", "data"])?;
+        system.scli(&["volume", "remove", "data", "--now", "--yes"])?;
+        shell::wait_until("all shards are deleted", TIMEOUT, || Ok(used_records(system)? == 0.0))
+    })
+}
+
+#[test]
+fn encoded_data_takes_less_space_and_is_read_while_each_server_is_dead() {
+    // With so few chunks in a group, some batches have a single layer.
+    encode_and_kill("data:64MiB", 64.0, 5.0).unwrap();
+}
+
+#[test]
+#[ignore = "long: writes 1 GiB, and reads it four times"]
+fn a_gibibyte_is_encoded_in_batches() {
+    encode_and_kill("data:1GiB", 1024.0, 3.6).unwrap();
+}
