@@ -9,9 +9,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::capacity::is_default;
 use crate::command::ObjectRef;
 use crate::epoch::Epoch;
-use crate::ids::DeviceId;
+use crate::ids::{DeviceId, PgId};
 
 /// Data is encoded when it has not changed for so long, unless the pool has another setting.
 pub const CODE_AFTER_S: u64 = 3 * 24 * 3600;
@@ -188,17 +189,25 @@ pub struct Row {
     pub is_target: bool,
     /// One for each shard.
     pub positions: Vec<Position>,
+    /// A change of fault sets has put two holders into one fault unit, and one of them has yet to move.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_doubled: bool,
 }
 
 impl Row {
     /// A target row.
     pub fn new(scheme: Scheme, positions: Vec<Position>) -> Self {
-        Self { scheme, is_target: true, positions }
+        Self { scheme, is_target: true, positions, is_doubled: false }
     }
 
     /// Its positions with their names.
     pub fn iter(&self) -> impl Iterator<Item = (PositionId, &Position)> {
         self.scheme.positions().zip(&self.positions)
+    }
+
+    /// Its holders, complete or not.
+    pub fn holders(&self) -> impl Iterator<Item = DeviceId> + Clone {
+        self.positions.iter().filter_map(|position| position.holder)
     }
 
     /// How many more holders may fail, of the complete ones that `works`. Negative if stripes cannot be read.
@@ -222,6 +231,28 @@ impl Default for Coding {
     fn default() -> Self {
         Self { data_shards: 0, code_after_s: CODE_AFTER_S }
     }
+}
+
+/// What a data server reports of a device in a pool with erasure coding.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CodingReport {
+    /// The part of its used bytes that shards take.
+    #[serde(skip_serializing_if = "is_default")]
+    pub shard_bytes: u64,
+    /// How much more its copies would take if their coded layers were mirrored, without compression.
+    #[serde(skip_serializing_if = "is_default")]
+    pub coded_bytes: u64,
+    /// Layers of the groups that it leads which are due, and could not be encoded or mirrored again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub layers_due: u64,
+    /// In how many of these groups a holder has refused the last batch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub refused_groups: u64,
+    /// Those of these groups with stripes that cannot be rebuilt, each with their number.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_stripes: Vec<(PgId, u64)>,
 }
 
 /// What an administrator chooses for a pool.

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backlog::Backlog;
 use crate::capacity::{DeviceCapacity, is_default};
+use crate::coding::CodingReport;
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
 use crate::comparison::ComparisonReport;
 use crate::disk::{BlankDisk, DeviceGrowth};
@@ -460,6 +461,9 @@ pub struct HeartbeatExtra {
     /// The progress of the devices in [`Heartbeat::opening`], after their first seconds. Empty before release 0.5.0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub opening_progress: Vec<(DeviceId, OpeningProgress)>,
+    /// The devices that have anything to report about erasure coding.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub coding: Vec<(DeviceId, CodingReport)>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -155,11 +155,15 @@ pub enum Mutant {
     ReleaseWithoutShards,
     /// I46: a learner's plain layer is replaced by a coded one whose stripe was not read.
     ReplaceUnread,
+    /// S3: a server may be stopped whatever shards it has.
+    StopIgnoresHolders,
+    /// I46: a rescue keeps the rows of an old log as they are.
+    RescueTrustsRows,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 75] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -233,6 +237,8 @@ impl Mutant {
         Self::MergeCodedLocally,
         Self::ReleaseWithoutShards,
         Self::ReplaceUnread,
+        Self::StopIgnoresHolders,
+        Self::RescueTrustsRows,
     ];
 }
 

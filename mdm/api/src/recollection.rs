@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::coding::PositionId;
 use crate::command::PresentedDevice;
 use crate::epoch::{Revision, SnapSeq, Term, Version};
 use crate::ids::{DeviceId, MdmId, PgId, ProcessIncarnation, SdcId, SdsId, StoragePoolId, VolumeId, VtreeId};
@@ -47,6 +48,9 @@ pub struct RecollectionExtra {
     /// True if this process was ever connected to a running manager. If not, no manager has heard of these openings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_met_manager: bool,
+    /// The positions of which its open devices have shards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub positions: Vec<(PgId, PositionId, DeviceId)>,
 }
 
 /// A layer that a data server holds in at least one chunk.

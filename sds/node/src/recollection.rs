@@ -9,6 +9,7 @@ use sds_replica::{Identity, Recovered, Replica};
 
 use crate::devices::Device;
 use crate::node::Node;
+use crate::stripes::positions_in;
 
 impl Node {
     /// Everything that it knows and has. A server that has just started has no map here: [`crate::MapStore`] adds the stored one.
@@ -26,6 +27,13 @@ impl Node {
         extra.openings = self.presented_devices();
         extra.has_met_manager =
             self.incarnation().is_some() || self.map.revision().0 > 0 || self.peers.was_acknowledged;
+        for (device, open) in open() {
+            let store = open.store.inner();
+            for pool in store.pools_with_shards() {
+                let positions = positions_in(store, shard_group(pool));
+                extra.positions.extend(positions.map(|(index, position)| (PgId { pool, index }, position, device)));
+            }
+        }
         Recollection {
             sds: self.settings.sds,
             incarnation: self.incarnation(),

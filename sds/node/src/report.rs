@@ -1,6 +1,9 @@
 //! Reports of a server: heartbeats for the metadata manager, and metrics.
 
+use std::collections::BTreeMap;
+
 use mdm_api::backlog::Backlog;
+use mdm_api::coding::CodingReport;
 use mdm_api::control::{DeviceReport, Heartbeat, HeartbeatExtra, LOST_LAYERS_MAX, ResyncReport, TailReport};
 use mdm_api::epoch::Nanos;
 use mdm_api::health::DiskHealth;
@@ -222,6 +225,7 @@ impl Node {
         extra.memory = self.memory.report;
         extra.leftovers = self.leftovers();
         extra.gains = self.gains.told().cloned().map(Box::new);
+        extra.coding = self.coding_reports();
         extra.small_journals = self.small_journals();
         extra.threaded_devices =
             Some(self.devices.iter().filter(|(_, slot)| slot.uses_threads).map(|(id, _)| *id).collect());
@@ -306,6 +310,27 @@ impl Node {
     pub fn may_answer_reads(&self, now: Nanos, pg: PgId, device: DeviceId) -> bool {
         let (Some(replica), Some(context)) = (self.replica(pg, device), &self.context) else { return false };
         replica.may_answer_reads(now, context)
+    }
+
+    /// Empty without erasure coding.
+    fn coding_reports(&self) -> Vec<(DeviceId, CodingReport)> {
+        let mut reports = BTreeMap::<DeviceId, CodingReport>::new();
+        for (device, open) in self.devices.iter().filter_map(|(device, slot)| Some((*device, slot.open()?))) {
+            let bytes = (open.store.inner().shard_bytes(), open.store.inner().coded_bytes());
+            if bytes != (0, 0) {
+                let report = reports.entry(device).or_default();
+                (report.shard_bytes, report.coded_bytes) = bytes;
+            }
+        }
+        for (device, stripes) in self.stripes() {
+            for (pg, progress) in stripes.progress().filter(|(_, progress)| *progress != Default::default()) {
+                let report = reports.entry(device).or_default();
+                report.layers_due += progress.layers_due;
+                report.refused_groups += u64::from(progress.is_refused);
+                report.lost_stripes.extend((progress.lost_stripes > 0).then_some((pg, progress.lost_stripes)));
+            }
+        }
+        reports.into_iter().collect()
     }
 
     fn device_reports(&self, now: Nanos) -> Vec<DeviceReport> {

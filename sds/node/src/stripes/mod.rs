@@ -19,6 +19,7 @@ use sds_replica::{Event as ReplicaEvent, StoreDone};
 use sds_stripes::{Action as StripeAction, Cx, Decoded, Stripes};
 
 use self::positions::PositionChecks;
+pub(crate) use self::positions::positions_in;
 use self::server::ServerView;
 use crate::action::{Action, Severity};
 use crate::devices::Stage;

@@ -10,7 +10,7 @@ use mdm_api::ids::{PgId, StoragePoolId};
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
 use sds_api::merge::{LayerMaps, MergeRoom};
-use sds_api::stripe::Stripe;
+use sds_api::stripe::{Stripe, shard_group};
 
 use crate::census::Census;
 use crate::counters::{Counters, Space};
@@ -65,6 +65,16 @@ impl Store {
     /// The space that the stripes of its coded layers spare this device.
     pub fn coded_bytes(&self) -> u64 {
         self.state.table.coded_bytes()
+    }
+
+    /// The space that its shards take.
+    pub fn shard_bytes(&self) -> u64 {
+        self.state.table.shard_bytes()
+    }
+
+    /// The pools of which it has shards. This visits all groups.
+    pub fn pools_with_shards(&self) -> impl Iterator<Item = StoragePoolId> {
+        self.state.table.group_ids().filter(|pg| *pg == shard_group(pg.pool)).map(|pg| pg.pool)
     }
 
     /// The stripe of each layer's committed content, for checks. This visits all layers, and does not count that.

@@ -42,6 +42,8 @@ pub(super) struct Totals {
     /// The coded layers, and the space that their stripes spare this device.
     stripes: u64,
     coded_bytes: u64,
+    /// The space of the shard layers.
+    shard_bytes: u64,
     new_layers: u64,
 }
 
@@ -55,6 +57,7 @@ pub(super) struct Share {
     bytes: u64,
     batch: Option<BatchId>,
     coded_bytes: u64,
+    shard_bytes: u64,
 }
 
 impl Share {
@@ -64,7 +67,9 @@ impl Share {
         let (bytes, batch) = (layer.unpacked_bytes(), layer.stripe().map(Stripe::batch));
         let coded_bytes =
             batch.map_or(0, |_| bytes.saturating_sub(u64::from(layer.stored_blocks()) * BLOCK_BYTES as u64));
-        Self { packs, containers, cold_units, extra_bytes: layer.extra_bytes(), bytes, batch, coded_bytes }
+        let is_shards = position_of(layer.key.chunk.vtree).is_some();
+        let shard_bytes = if is_shards { u64::from(layer.stored_blocks()) * BLOCK_BYTES as u64 } else { 0 };
+        Self { packs, containers, cold_units, extra_bytes: layer.extra_bytes(), bytes, batch, coded_bytes, shard_bytes }
     }
 }
 
@@ -145,6 +150,7 @@ impl ChunkTable {
         totals.packs = totals.packs + new.packs - old.packs;
         totals.stripes = totals.stripes + u64::from(new.batch.is_some()) - u64::from(old.batch.is_some());
         totals.coded_bytes = totals.coded_bytes + new.coded_bytes - old.coded_bytes;
+        totals.shard_bytes = totals.shard_bytes + new.shard_bytes - old.shard_bytes;
         totals.extra_bytes = totals.extra_bytes + new.extra_bytes - old.extra_bytes;
         let group = self.groups.get_mut(&layer.pg()).expect("a layer is in the index of its group");
         if new.bytes == 0 {
@@ -182,6 +188,14 @@ impl ChunkTable {
 
     pub(crate) fn has_packs(&self) -> bool {
         self.totals.packs > 0
+    }
+
+    pub(crate) fn shard_bytes(&self) -> u64 {
+        self.totals.shard_bytes
+    }
+
+    pub(crate) fn group_ids(&self) -> impl Iterator<Item = PgId> {
+        self.groups.keys().copied()
     }
 
     /// The space that stripes spare this device.
@@ -239,7 +253,9 @@ impl ChunkTable {
         let mut families = BTreeMap::<_, (u64, u64)>::new();
         let mut extents = BTreeMap::<_, u64>::new();
         for layer in self.layers.iter() {
-            let Share { packs, containers, cold_units, extra_bytes, bytes, coded_bytes, .. } = Share::of(layer);
+            let Share { packs, containers, cold_units, extra_bytes, bytes, coded_bytes, shard_bytes, .. } =
+                Share::of(layer);
+            sum.shard_bytes += shard_bytes;
             sum.coded_bytes += coded_bytes;
             sum.packs += packs;
             sum.containers += containers;
@@ -253,7 +269,7 @@ impl ChunkTable {
             let index = group.families.get(&layer.family()).and_then(|family| family.indexes_from(chunk.index).next());
             assert_eq!(index, Some(chunk.index), "a layer is in the index of its family");
         }
-        assert_eq!(self.totals.coded_bytes, sum.coded_bytes);
+        assert_eq!((self.totals.coded_bytes, self.totals.shard_bytes), (sum.coded_bytes, sum.shard_bytes));
         let Totals { packs, containers, cold_units, extra_bytes, .. } = self.totals;
         assert_eq!(
             [packs, containers, cold_units, extra_bytes],
