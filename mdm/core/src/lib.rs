@@ -20,6 +20,8 @@ mod planning;
 mod replicated;
 
 #[cfg(test)]
+mod coding_tests;
+#[cfg(test)]
 mod random_tests;
 #[cfg(test)]
 mod released;

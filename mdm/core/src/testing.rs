@@ -1,5 +1,7 @@
 //! A small system for tests: commands in, invariants checked after each.
 
+pub(crate) mod rows;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
@@ -344,6 +346,8 @@ pub(crate) struct Live {
     pub(crate) cut: BTreeSet<[SdsId; 2]>,
     /// False: learners stay learners.
     pub(crate) resync: bool,
+    /// What devices report about erasure coding.
+    pub(crate) coding: Vec<(DeviceId, mdm_api::coding::CodingReport)>,
 }
 
 impl Live {
@@ -362,6 +366,7 @@ impl Live {
             whole: BTreeSet::new(),
             cut: BTreeSet::new(),
             resync: true,
+            coding: Vec::new(),
         };
         live.observed.lead(live.now);
         live
@@ -396,6 +401,8 @@ impl Live {
                 heartbeat.devices.extend(own.map(full));
                 heartbeat.devices.extend(self.group_bytes.into_iter().flat_map(|bytes| self.space_reports(sds, bytes)));
                 heartbeat.tails.extend(self.learners(sds));
+                let is_own = |device| self.world.state.sds_of(device).is_some_and(|own| own.id == sds);
+                heartbeat.extra.coding.extend(self.coding.iter().filter(|(device, _)| is_own(*device)).cloned());
                 for (device, began) in
                     self.opening.iter().filter(|(device, _)| self.world.state.devices()[device].sds == sds)
                 {
@@ -425,7 +432,8 @@ impl Live {
         let report = |device: DeviceId| {
             let copies =
                 state.pgs.holdings().get(&device).map_or(0, |held| held.groups.len() as u64 - held.new_copies());
-            let (size_bytes, used_bytes) = (state.devices()[&device].size_bytes, copies * group_bytes);
+            let shard_bytes = self.coding.iter().find(|(own, _)| *own == device).map_or(0, |(_, own)| own.shard_bytes);
+            let (size_bytes, used_bytes) = (state.devices()[&device].size_bytes, copies * group_bytes + shard_bytes);
             let nearly_full = used_bytes > mdm_api::space::Limit::IncompleteCopies.used_bytes(size_bytes, 1);
             let free_bytes = size_bytes.saturating_sub(used_bytes);
             DeviceReport { device, used_bytes, free_bytes, nearly_full, ..DeviceReport::default() }
@@ -481,6 +489,7 @@ impl Live {
             let answers = |learner: &DeviceId| is_alive(*learner) && is_reached(*learner) && !stuck.contains(learner);
             let ready = config.learners.iter().copied().find(|learner| self.resync && answers(learner));
             let checked = config.extra.kept.iter().find(|kept| !kept.is_newer && is_alive(kept.device));
+            let of_rows = rows::next_row_change(&config, |device| answers(&device)).filter(|_| self.resync);
             if config.transfer_target.is_some() {
                 self.world.change(pg, PgChangeKind::HandOver).unwrap();
             } else if let Some(device) = lost {
@@ -490,6 +499,8 @@ impl Live {
                 let _ = self.world.change(pg, PgChangeKind::AddIsr(device));
             } else if let Some(kept) = checked {
                 self.world.change(pg, PgChangeKind::Release(kept.device)).unwrap();
+            } else if let Some(change) = of_rows {
+                self.world.change(pg, change).unwrap();
             }
         }
     }
@@ -549,6 +560,7 @@ pub(crate) fn check_step(before: &State, after: &State, entry: &LogEntry) {
             assert_eq!(after.sds_of(primary).unwrap().incarnation, Some(config.primary_incarnation), "I2");
         }
         check_units(after, *pg);
+        rows::check_rows(after, config);
         let Some(old) = before.pgs().get(pg).map(|record| &record.config) else { continue };
         if old == config {
             continue;

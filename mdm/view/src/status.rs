@@ -23,7 +23,7 @@ use crate::remedy;
 use crate::rows::{date, rebuild_speed, size, span, waits_for};
 
 /// The events of these alerts tell since when copies are missing or complete.
-const ABOUT_COPIES: [&str; 2] = ["groups_degraded", "groups_not_served"];
+const ABOUT_COPIES: [&str; 3] = ["groups_degraded", "groups_not_served", "shards_missing"];
 /// Objects that one sentence names.
 const NAMED_MAX: usize = CRITICAL_HOSTS_MAX - 1;
 
@@ -150,9 +150,10 @@ fn copies(view: &SystemView, facts: &Assessment, events: &[Event]) -> String {
     let since = since.map(|(_, since_s)| *since_s).filter(|since_s| *since_s > 0).min();
     // After a power cut, the size is unknown until a data server has reported it.
     let data = if thin == 0 { "Some placement groups".to_owned() } else { format!("About {} of data", size(thin)) };
+    let shards = if view.alerts.iter().any(|alert| alert.code == "shards_missing") { " or shards" } else { "" };
     match since {
-        Some(since_s) => format!("{data} have had fewer copies than they should since {}.", date(since_s)),
-        None => format!("{data} have fewer copies than they should."),
+        Some(since_s) => format!("{data} have had fewer copies{shards} than they should since {}.", date(since_s)),
+        None => format!("{data} have fewer copies{shards} than they should."),
     }
 }
 
@@ -234,11 +235,16 @@ fn failures(view: &SystemView, facts: &Assessment) -> String {
 fn healing(view: &SystemView) -> String {
     let lacks =
         view.storage_pools.iter().filter(|pool| pool.healing.is_some_and(|healing| healing != Healing::Possible));
+    let is_coded =
+        |name: &str| view.storage_pools.iter().any(|own| own.pool.name == name && own.pool.scheme().is_some());
     match lacks.map(|pool| (pool.healing, &pool.pool.name)).next() {
         None => "Any one server can fail. The other servers have space for its copies.".to_owned(),
         Some((Some(Healing::NeedsBytes(bytes)), name)) => format!(
             "Any one server can fail, but then pool {name} has no space for all copies: it needs {} more.",
             size(bytes)
+        ),
+        Some((_, name)) if is_coded(name) => format!(
+            "Any one server can fail. Its shards are then missing until it is back: pool {name} has no spare server for them."
         ),
         Some((_, name)) => format!(
             "Any one server can fail. Its copies are then missing until it is back: pool {name} has only as many working servers as copies."

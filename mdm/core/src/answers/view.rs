@@ -11,7 +11,7 @@ use mdm_api::command::{
 };
 use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Revision;
-use mdm_api::ids::{DeviceId, MdmId, PgId, SdcId, SdsId, VolumeId};
+use mdm_api::ids::{DeviceId, MdmId, PgId, SdcId, SdsId, StoragePoolId, VolumeId};
 use mdm_api::map::MapKey;
 use mdm_api::model::{DeviceState, SdcKind, StoragePool, User, Volume};
 use mdm_api::placement::CHUNK_BYTES;
@@ -22,7 +22,7 @@ use crate::observed::Observed;
 use crate::observed::capacity::reserved_bytes;
 use crate::observed::healing::{healable_bytes, healing};
 use crate::observed::nvme::Paths;
-use crate::observed::room::{CopySpace, data_bytes, needs_target, room};
+use crate::observed::room::{CopySpace, copy_bytes, needs_target, room};
 use crate::observed::survey::{Row, Survey};
 use crate::observed::volume_use::volume_use;
 use crate::replicated::placement::{ONE, PoolTable};
@@ -33,7 +33,7 @@ use crate::replicated::state::{PgRecord, State, of_pool};
 pub enum PgHealth {
     /// All copies in sync, on devices that are there and to stay.
     Healthy,
-    /// Serves, with fewer copies than it should have, or with one on a device that is away or on its way out.
+    /// Serves, with fewer copies or shards than it should have, or with one on a device that is away or on its way out.
     Degraded,
     /// Nobody serves it.
     Unavailable,
@@ -46,8 +46,25 @@ pub fn pg_health(state: &State, record: &PgRecord) -> PgHealth {
     match record.config.primary {
         None => PgHealth::Unavailable,
         Some(_) if good() < copies() => PgHealth::Degraded,
+        Some(_) if has_short_row(state, record) => PgHealth::Degraded,
         Some(_) => PgHealth::Healthy,
     }
+}
+
+fn has_short_row(state: &State, record: &PgRecord) -> bool {
+    let is_good = |holder| state.is_fit(holder) && state.is_counted(holder);
+    !record.config.extra.rows.iter().all(|row| state.is_row_whole(row, is_good))
+}
+
+/// These groups, which are in order, and those whose rows may lack a holder.
+fn with_short_rows<'a>(state: &'a State, unsettled: &[&'a PgRecord], pool: Option<StoragePoolId>) -> Vec<&'a PgRecord> {
+    let is_meant = |own| pool.is_none_or(|pool| pool == own);
+    let devices = state.devices.briefs().iter().filter(|device| is_meant(device.pool)).map(|device| device.id);
+    let mut all = state.busy_rows_or_naming(devices.filter(|id| !state.is_fit(*id) || !state.is_counted(*id)));
+    all.retain(|record| is_meant(record.config.pg.pool));
+    all.retain(|record| unsettled.binary_search_by_key(&record.config.pg, |own| own.config.pg).is_err());
+    all.extend(unsettled);
+    all
 }
 
 /// How many groups are in each state.
@@ -61,7 +78,7 @@ pub struct PgCounts {
 impl PgCounts {
     /// Of the whole system.
     pub fn of_all(state: &State) -> Self {
-        Self::of(state, state.pgs().len(), &state.unsettled_pgs())
+        Self::of(state, state.pgs().len(), &with_short_rows(state, &state.unsettled_pgs(), None))
     }
 
     fn of(state: &State, total: usize, unsettled: &[&PgRecord]) -> Self {
@@ -275,7 +292,8 @@ fn pool_view(
     assessment: &Assessment,
     pool: &StoragePool,
 ) -> StoragePoolView {
-    let mut counts = PgCounts::of(state, state.pgs.count_in(pool.id), unsettled);
+    let mut counts =
+        PgCounts::of(state, state.pgs.count_in(pool.id), &with_short_rows(state, unsettled, Some(pool.id)));
     let whole = whole_but_unmovable(state, view.observed, survey, pool, unsettled);
     counts.healthy += whole;
     counts.degraded -= whole;
@@ -368,7 +386,7 @@ fn missing(
             }
         }
     }
-    let pool_bytes = data_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool));
+    let pool_bytes = copy_bytes(survey, pool).saturating_sub(reserved_bytes(survey, pool));
     let pg_count = u64::from(pool.pg_count.max(1));
     let replaced = unsettled.iter().filter(|record| record.replacing.is_some());
     let whole = replaced.filter_map(|record| resyncs.get(&record.config.pg).copied());

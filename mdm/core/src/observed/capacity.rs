@@ -57,14 +57,15 @@ pub fn thick_room(state: &State, observed: &Observed, command: &Command) -> Vec<
     state.storage_pools().values().map(measure).collect()
 }
 
-/// The data of a thin volume that a reservation would cover: what it has written since its last snapshot, unless that may be compressed.
+/// The data of a thin volume that a reservation would cover: what it has written since its last snapshot, unless that may be cold.
 fn plain_bytes(state: &State, observed: &Observed, survey: &Survey<'_>, pool: &StoragePool, volume: &Volume) -> u64 {
     let cold: u64 = survey.in_pool(pool.id).filter_map(reported).map(|own| own.packed.unpacked_bytes).sum();
+    let cold = cold + survey.in_pool(pool.id).map(Row::coded_bytes).sum::<u64>();
     let own = head_bytes(state, observed, volume).saturating_sub(cold) / u64::from(pool.copies);
     // The figures of volumes are older than those of devices.
     let all = counted_once(survey, pool, |row| {
         let report = crate::observed::room::open_report(row)?;
-        Some(report.used_bytes.saturating_sub(report.freed_bytes + report.capacity.packed.bytes))
+        Some(report.used_bytes.saturating_sub(report.freed_bytes + report.capacity.packed.bytes + row.shard_bytes()))
     });
     own.min(all).min(volume.size_bytes)
 }

@@ -1,12 +1,11 @@
-//! Whether a pool can restore all copies after it has lost its largest failure unit for good. No space is reserved for that: a reserve
+//! Whether a pool can restore all copies and shards after it has lost its largest failure unit for good. No space is reserved for that: a reserve
 //! would stop writes now to avoid a possible stop later.
 
 use mdm_api::advice::Healing;
 use mdm_api::model::StoragePool;
 use mdm_api::mutants::{self, Mutant};
-use mdm_api::space::Limit;
 
-use crate::observed::room::{data_bytes, holds};
+use crate::observed::room::{data_bytes, holds_mix};
 use crate::observed::survey::Survey;
 use crate::replicated::placement::{Slot, Units};
 use crate::replicated::state::FaultUnit;
@@ -34,7 +33,8 @@ pub(crate) fn healable_bytes(survey: &Survey<'_>, pool: &StoragePool) -> Option<
 fn without_largest(survey: &Survey<'_>, pool: &StoragePool, units: &Units) -> Option<u64> {
     let ((largest, _), others) = units.0.split_first()?;
     let rest = slots(survey, pool).filter(|slot| slot.unit != *largest);
-    (others.len() >= usize::from(pool.copies)).then(|| holds(&rest.collect::<Vec<Slot>>(), pool, Limit::Copies))
+    let needed = usize::from(pool.copies).max(survey.widest_row(pool.id));
+    (others.len() >= needed).then(|| holds_mix(survey, &rest.collect::<Vec<Slot>>(), pool))
 }
 
 /// Whether all copies fit on the rest. `None`: it has no working device.

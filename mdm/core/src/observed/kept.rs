@@ -1,8 +1,8 @@
 //! What the leader knows of data that the system does not delete by itself (I46).
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::config::PgConfig;
 use mdm_api::control::PeerRole;
 use mdm_api::feature::Feature;
 use mdm_api::ids::{DeviceId, PgId, VtreeId};
@@ -29,14 +29,24 @@ pub(crate) fn is_needed(state: &State, observed: &Observed, device: DeviceId) ->
     let damaged = groups_with_lost_blocks(state, observed);
     let mut configs = state.pgs.keeping(device).map(|record| &record.config);
     configs.any(|config| config.keeps_newer(device) || damaged.contains(&config.pg))
-        || state
-            .pgs
-            .with_shards_on(device)
-            .any(|record| damaged.contains(&record.config.pg) && keeps_shards(&record.config, device))
+        || are_shards_needed(state, observed, device, &damaged)
 }
 
-fn keeps_shards(config: &PgConfig, device: DeviceId) -> bool {
-    config.positions().any(|(_, position)| position.kept.contains(&device))
+/// The same for its kept shards: their successors have lost some, or too few of these are known to be complete.
+fn are_shards_needed(state: &State, observed: &Observed, device: DeviceId, damaged: &BTreeSet<PgId>) -> bool {
+    let lost = LazyCell::new(|| lost_stripes(state, observed));
+    state.pgs.with_shards_on(device).map(|record| &record.config).any(|config| {
+        let mut rows = config.extra.rows.iter().filter(|row| row.positions.iter().any(|at| at.kept.contains(&device)));
+        rows.any(|row| row.spare_shards(|_| true) < 0 || damaged.contains(&config.pg) || lost.contains_key(&config.pg))
+    })
+}
+
+/// The groups whose primaries report stripes that cannot be rebuilt, each with their number.
+pub(crate) fn lost_stripes(state: &State, observed: &Observed) -> BTreeMap<PgId, u64> {
+    let reports = observed.connected_records(state).flat_map(|(_, last)| &last.heartbeat.extra.coding);
+    let lost = reports.flat_map(|(device, report)| report.lost_stripes.iter().map(move |lost| (*device, *lost)));
+    let leads = |device, pg| state.pg(pg).is_some_and(|config| config.primary == Some(device));
+    lost.filter(|(device, (pg, _))| leads(*device, *pg)).map(|(_, lost)| lost).collect()
 }
 
 /// True if the kept copies of an emptied device still hold up its removal. Those of an absent device are never checked,

@@ -5,6 +5,7 @@
 //! groups that it has a copy of, and writes begin to hang when the first device is full.
 
 mod copying;
+mod shards;
 
 use mdm_api::command::PoolRoom;
 use mdm_api::control::DeviceReport;
@@ -18,6 +19,7 @@ use crate::replicated::placement::{Slot, Units, slots_in};
 use crate::replicated::state::State;
 
 pub(crate) use copying::{CopySpace, needs_target};
+pub(crate) use shards::{coded_bytes, holds_mix, saved_by_coding};
 
 /// Percent of their space that copying can use on devices that share the groups: groups differ in size.
 const SHARED_PERCENT: u64 = 95;
@@ -32,6 +34,17 @@ const SEARCH_STEPS: u32 = 10;
 pub(crate) fn fits(state: &State, pool: &StoragePool, stays: impl Fn(DeviceId) -> bool) -> u64 {
     let staying = slots_in(state, pool.id).filter(|(device, _)| stays(*device));
     holds(&staying.map(|(_, slot)| slot).collect::<Vec<_>>(), pool, Limit::Copies)
+}
+
+/// The same with the shards that the pool has.
+pub(crate) fn fits_mix(
+    state: &State,
+    survey: &Survey<'_>,
+    pool: &StoragePool,
+    stays: impl Fn(DeviceId) -> bool,
+) -> u64 {
+    let staying = slots_in(state, pool.id).filter(|(device, _)| stays(*device));
+    holds_mix(survey, &staying.map(|(_, slot)| slot).collect::<Vec<_>>(), pool)
 }
 
 /// Bytes of data that these devices hold with all copies until they reach the limit. 0 if they are in too few fault units.
@@ -112,18 +125,24 @@ fn room_with(survey: &Survey<'_>, pool: &StoragePool, used_bytes: fn(&Row<'_>) -
         .filter(|row| row.is_fit)
         .filter_map(|row| Some(of_all(row, usable(row).saturating_sub(used_bytes(row)?))))
         .min();
-    let free_bytes =
-        capacity_bytes.saturating_sub(counted_once(survey, pool, used_bytes)).min(free.unwrap_or(capacity_bytes));
+    let of_copies = counted_once(survey, pool, |row| Some(used_bytes(row)?.saturating_sub(row.shard_bytes())));
+    let used = of_copies.saturating_add(shards::as_data(survey, pool));
+    let free_bytes = capacity_bytes.saturating_sub(used).min(free.unwrap_or(capacity_bytes));
     PoolRoom { capacity_bytes, free_bytes }
 }
 
-/// Bytes of data and of reservations in the pool, each counted once.
+/// Bytes of data and of reservations in the pool, each counted once. Shards count as the data whose copies would take as much.
 pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
-    counted_once(survey, pool, used_bytes)
+    copy_bytes(survey, pool).saturating_add(shards::as_data(survey, pool))
+}
+
+/// The same without shards.
+pub(crate) fn copy_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    counted_once(survey, pool, |row| Some(used_bytes(row)?.saturating_sub(row.shard_bytes())))
 }
 
 /// A figure that each device reports of its copies, for one copy of all groups.
-pub(crate) fn counted_once(survey: &Survey<'_>, pool: &StoragePool, bytes: fn(&Row<'_>) -> Option<u64>) -> u64 {
+pub(crate) fn counted_once(survey: &Survey<'_>, pool: &StoragePool, bytes: impl Fn(&Row<'_>) -> Option<u64>) -> u64 {
     let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
         let holding = survey.in_pool(pool.id).filter(|row| row.copies > row.new_copies && is_meant(row));
         let known = holding.filter_map(|row| Some((row.copies - row.new_copies + row.kept, bytes(row)?)));

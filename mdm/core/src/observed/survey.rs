@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::coding::CodingReport;
 use mdm_api::control::DeviceReport;
 use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, StoragePoolId};
@@ -10,7 +11,7 @@ use mdm_api::model::{Device, Sds};
 
 use crate::observed::Observed;
 use crate::replicated::placement::Slot;
-use crate::replicated::state::{Brief, State, is_fit};
+use crate::replicated::state::{Brief, Positions, State, is_fit};
 
 /// One device.
 #[derive(Clone, Copy)]
@@ -31,9 +32,21 @@ pub(crate) struct Row<'a> {
     pub(crate) new_copies: u64,
     /// Copies of groups that it has left.
     pub(crate) kept: u64,
+    /// Its places in the rows of groups.
+    pub(crate) positions: Positions,
+    /// `None` if it has nothing to report about erasure coding.
+    pub(crate) coding: Option<&'a CodingReport>,
 }
 
 impl<'a> Row<'a> {
+    pub(crate) fn shard_bytes(&self) -> u64 {
+        self.coding.map_or(0, |report| report.shard_bytes)
+    }
+
+    pub(crate) fn coded_bytes(&self) -> u64 {
+        self.coding.map_or(0, |report| report.coded_bytes)
+    }
+
     pub(crate) fn health(&self) -> Option<&'a DiskHealth> {
         self.report?.health.as_deref()
     }
@@ -44,22 +57,32 @@ pub(crate) struct Survey<'a> {
     all: Vec<Row<'a>>,
     /// Places in `all`.
     by_pool: BTreeMap<StoragePoolId, Vec<usize>>,
+    state: &'a State,
 }
 
 impl<'a> Survey<'a> {
     pub(crate) fn of(state: &'a State, observed: &'a Observed) -> Self {
         let mut last = None;
-        Self::with(state, |device| {
+        let mut survey = Self::with(state, |device| {
             if last.is_none_or(|(sds, _)| sds != device.sds) {
                 last = Some((device.sds, observed.heartbeat_record(device.sds)));
             }
             last?.1?.heartbeat.devices.iter().find(|report| report.device == device.id)
-        })
+        });
+        for (sds, last) in observed.heartbeat_records() {
+            for (device, report) in &last.heartbeat.extra.coding {
+                let place = survey.all.binary_search_by_key(device, |row| row.id).ok();
+                if let Some(row) = place.map(|place| &mut survey.all[place]).filter(|row| row.device.sds == *sds) {
+                    row.coding = Some(report);
+                }
+            }
+        }
+        survey
     }
 
     /// `report` is asked for each device in turn.
     pub(crate) fn with(state: &'a State, mut report: impl FnMut(&Brief) -> Option<&'a DeviceReport>) -> Self {
-        let mut survey = Self { all: Vec::with_capacity(state.devices().len()), by_pool: BTreeMap::new() };
+        let mut survey = Self { all: Vec::with_capacity(state.devices().len()), by_pool: BTreeMap::new(), state };
         let mut holdings = state.pgs.holdings().iter().peekable();
         for (device, (brief, sds)) in state.devices().values().zip(state.devices_with_servers()) {
             while holdings.next_if(|(id, _)| **id < brief.id).is_some() {}
@@ -79,6 +102,8 @@ impl<'a> Survey<'a> {
                 load,
                 new_copies,
                 kept: state.pgs.kept_count(brief.id),
+                positions: state.pgs.shards().positions_on(brief.id),
+                coding: None,
             });
         }
         survey
@@ -92,6 +117,11 @@ impl<'a> Survey<'a> {
     /// The devices of a pool, in order of ids.
     pub(crate) fn in_pool(&self, pool: StoragePoolId) -> impl Iterator<Item = &Row<'a>> + Clone {
         self.by_pool.get(&pool).map_or(&[][..], Vec::as_slice).iter().map(|place| &self.all[*place])
+    }
+
+    /// The fault units that the rows of a pool need. 0 if it has no rows.
+    pub(crate) fn widest_row(&self, pool: StoragePoolId) -> usize {
+        self.state.pgs.shards().widest_row(pool)
     }
 
     /// False for a new leader, until every working device of the pool has been in a heartbeat.

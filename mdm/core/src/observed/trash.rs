@@ -30,8 +30,9 @@ pub(crate) fn trash_bytes(state: &State, observed: &Observed, survey: &Survey<'_
         let bytes = by_tree.entry(volume.vtree).or_insert(0);
         *bytes = if living.contains(&volume.vtree) { *bytes + used.own_bytes } else { used.tree_bytes };
     }
-    // The figures of volumes do not know of compression, and are older than those of devices.
+    // The figures of volumes do not know of compression or erasure coding, and are older than those of devices.
     let saved = capacity::of_pool(state, survey, pool).packed.saved_bytes() / u64::from(pool.copies);
+    let saved = saved + room::saved_by_coding(survey, pool);
     by_tree.values().sum::<u64>().saturating_sub(saved).min(room::data_bytes(survey, pool))
 }
 

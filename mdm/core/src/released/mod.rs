@@ -8,6 +8,7 @@
 #[cfg(feature = "compare-codecs")]
 mod alike;
 mod capacity;
+mod coding;
 mod commands;
 mod file_systems;
 mod gains;

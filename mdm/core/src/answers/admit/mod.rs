@@ -174,6 +174,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     removal::check_room(state, observed, &command)?;
     removal::check_leftovers(state, observed, &command)?;
     removal::check_copies(state, observed, &command)?;
+    removal::check_coding(state, observed, &command)?;
     removal::check_fault_set(state, observed, &command)?;
     journals::check_command(state, observed, &command, &footprint)?;
     if footprint.needs_snapshots {

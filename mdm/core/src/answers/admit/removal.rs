@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mdm_api::coding::{CodingChoice, CodingCommand};
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
@@ -40,8 +41,16 @@ pub(super) fn accepted(state: &State, command: Admin) -> Result<Admin, CommandEr
     let configs = state.pgs().values().map(|record| &record.config);
     let lost = configs.filter(|config| config.isr.iter().all(|device| leaving.contains(device)));
     let (lost, last): (BTreeSet<PgId>, Vec<&[DeviceId]>) = lost.map(|config| (config.pg, &config.isr[..])).unzip();
+    let (mut lost, mut last) = (lost, last.concat());
+    for device in &leaving {
+        let configs = state.pgs.with_shards_on(*device).map(|record| &record.config);
+        for config in configs.filter(|config| state.loses_stripes(config, |holder| leaving.contains(&holder))) {
+            lost.insert(config.pg);
+            last.push(*device);
+        }
+    }
     // A device that works and has a last copy is not removed by force at all: that refusal says more.
-    if !last.concat().iter().any(|device| state.is_fit(*device)) {
+    if !last.iter().any(|device| state.is_fit(*device)) {
         check_named(state, &volumes_in(state, &lost).collect::<Vec<_>>(), &accepted)?;
     }
     Ok(command)
@@ -88,7 +97,8 @@ pub(super) fn check_leftovers(state: &State, observed: &Observed, command: &Admi
     }
     // Other devices are emptied first, and that waits for their kept copies.
     let mut removed = devices_removed(state, command, false);
-    removed.retain(|device| !state.pgs.holdings().contains_key(device));
+    let is_emptied = |device| state.has_position(device) && state.is_staying(device);
+    removed.retain(|device| !state.pgs.holdings().contains_key(device) && !is_emptied(*device));
     check_dispensable(state, observed, &removed)
 }
 
@@ -123,15 +133,36 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     )
 }
 
+/// Refuses to switch erasure coding off if the copies of the coded data would not fit.
+pub(super) fn check_coding(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
+    let Admin::Coding(CodingCommand::Set { storage_pool, choice: Some(CodingChoice::Off), .. }) = command else {
+        return Ok(());
+    };
+    let Some(pool) = state.find_pool(storage_pool).ok().filter(|pool| pool.scheme().is_some()) else { return Ok(()) };
+    let survey = Survey::of(state, observed);
+    let (saved, fits) = (room::saved_by_coding(&survey, pool), room::fits(state, pool, |_| true));
+    let data = lasting_bytes(state, observed, &survey, pool).saturating_add(saved);
+    if saved == 0 || data <= fits {
+        return Ok(());
+    }
+    let (name, data, fits) = (&pool.name, size(data), size(fits));
+    refuse(
+        ErrorCode::WrongState,
+        format!("Storage pool '{name}' has {data} of data, but only {fits} would fit without erasure coding"),
+        "add devices first, or remove volumes",
+    )
+}
+
 /// Refuses a fault set with which the copies of a pool could not be kept apart for lack of space.
 pub(super) fn check_fault_set(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
     let Admin::SetFaultSet { sds, fault_set: Some(set) } = command else { return Ok(()) };
     let (Ok(sds), Ok(set)) = (state.find_sds(sds), state.find_fault_set(set)) else { return Ok(()) };
     let (changed, survey) = (state.with_fault_set(sds.id, Some(set.id)), Survey::of(state, observed));
     for pool in state.pools_on(sds.id) {
-        let (data, fits) = (lasting_bytes(state, observed, &survey, pool), room::fits(&changed, pool, |_| true));
+        let (data, fits) =
+            (lasting_bytes(state, observed, &survey, pool), room::fits_mix(&changed, &survey, pool, |_| true));
         // With too few servers the command itself is refused.
-        if fits > 0 && data > fits && fits < room::fits(state, pool, |_| true) {
+        if fits > 0 && data > fits && fits < room::fits_mix(state, &survey, pool, |_| true) {
             let message = format!(
                 "Storage pool '{}' has {} of data, but only {} would fit with its copies in different fault sets",
                 pool.name,
@@ -173,9 +204,10 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
         if !is_known || !state.volumes.listed().any(|volume| volume.pool == pool.id) {
             continue;
         }
-        let (data, room) = (lasting_bytes(state, observed, &survey, pool), room::fits(state, pool, stays));
-        // With too few other servers, protected maintenance is refused for that reason.
-        if data > room && !(is_maintenance && room == 0) {
+        let (data, room) = (lasting_bytes(state, observed, &survey, pool), room::fits_mix(state, &survey, pool, stays));
+        // With too few other servers, protected maintenance is refused for that reason. So is all that leaves too few for the rows.
+        let lacks_units_for_rows = room == 0 && room::fits(state, pool, stays) > 0;
+        if data > room && !(is_maintenance && room == 0) && !lacks_units_for_rows {
             let remedy = match room {
                 0 => "add a device on another server first: too few servers would be left for all copies",
                 _ => "add devices first, or remove volumes",

@@ -2,6 +2,7 @@
 //! of the commands themselves, so an answer and what then happens agree.
 
 mod parts;
+mod shards;
 mod shares;
 mod snapshots;
 mod stop;
@@ -20,7 +21,7 @@ use mdm_api::text::{sentence, size};
 use crate::answers::admit;
 use crate::answers::alerts::{LeaderView, remedies};
 use crate::answers::assessment::{Facts, PoolFacts};
-use crate::observed::room::fits;
+use crate::observed::room::fits_mix;
 use crate::observed::survey::Survey;
 use crate::replicated::affected::volumes_in;
 use crate::replicated::apply::apply;
@@ -95,10 +96,10 @@ impl<'a> Asked<'a> {
         Self { facts, devices: parts.all_devices(facts.state), parts, names }
     }
 
-    /// The groups that name one of the devices.
+    /// The groups that have a copy or shards on one of the devices.
     fn groups(&self) -> impl Iterator<Item = &'a PgRecord> {
         let state = self.facts.state;
-        state.pgs_naming(&self.devices).into_iter().map(move |pg| &state.pgs()[&pg])
+        state.pgs_using(&self.devices).into_iter().map(move |pg| &state.pgs()[&pg])
     }
 
     /// How many in-sync copies of a group are on the devices.
@@ -117,8 +118,9 @@ impl<'a> Asked<'a> {
         for record in groups {
             let others = record.config.isr.iter().filter(|device| !self.devices.contains(device));
             found.extend(others.filter_map(|device| self.facts.doubt(record, *device)));
+            found.extend(self.holder_doubts(record));
         }
-        for affected in self.facts.pools.iter().flat_map(|pool| [&pool.unserved, &pool.lacking]) {
+        for affected in self.facts.pools.iter().flat_map(|pool| [&pool.unserved, &pool.lacking, &pool.rows.lacking]) {
             if groups.iter().any(|record| affected.groups.contains(&record.config.pg)) {
                 found.extend(&affected.remedies);
             }
@@ -134,7 +136,7 @@ impl<'a> Asked<'a> {
         let is_lost = |record: &&PgRecord| {
             let mut others = record.config.isr.iter().copied().filter(|device| !self.devices.contains(device));
             let works = |device| state.can_lead(record, device) && self.facts.view.observed.responds(state, device);
-            self.copies_in(record) > 0 && !others.any(works)
+            self.copies_in(record) > 0 && !others.any(works) || self.spare_shards(record).is_some_and(|spare| spare < 0)
         };
         let lost: Vec<&PgRecord> = self.groups().filter(is_lost).collect();
         let volumes = self.volumes_in(&lost);
@@ -142,13 +144,16 @@ impl<'a> Asked<'a> {
             let has_all = |record: &&PgRecord| {
                 let pool = state.storage_pools().get(&record.config.pg.pool);
                 pool.is_some_and(|pool| self.copies_in(record) >= usize::from(pool.copies))
+                    || self.has_too_many_shards(record, |_| 0)
             };
             let remedy = if lost.iter().any(has_all) {
                 "keep a backup. To retire servers or disks, remove them: that moves their data first".to_owned()
             } else {
                 self.remedy_for(&lost)
             };
-            let reason = format!("{} placement groups have no other working copy that is in sync", lost.len());
+            let has_rows = lost.iter().any(|record| self.spare_shards(record).is_some_and(|spare| spare < 0));
+            let shards = if has_rows { ", or too few other shards" } else { "" };
+            let reason = format!("{} placement groups have no other working copy that is in sync{shards}", lost.len());
             let error = CommandError::new(ErrorCode::WrongState, reason, remedy);
             return refused(format!("Parts of the volumes {volumes} would be lost with {names}."), &error);
         }
@@ -161,7 +166,8 @@ impl<'a> Asked<'a> {
         let mut findings: Vec<Finding> = self.neighbours().into_iter().collect();
         findings.extend(self.rebuild(Plan::Lose, self.thinned().all));
         if let Err(error) = self.check_copies(&self.stopped_groups()) {
-            findings.push(Finding::new("Until then", format!("{}, so their writes would hang.", error.message)));
+            let requests = if self.shard_bytes() > 0 { "requests could" } else { "writes would" };
+            findings.push(Finding::new("Until then", format!("{}, so their {requests} hang.", error.message)));
         }
         findings.extend(self.managers_left());
         Advice { may: true, message: format!("No data is lost with {names}."), findings }
@@ -211,11 +217,17 @@ impl<'a> Asked<'a> {
                 return refused(format!("{} cannot be removed now.", self.names), &error);
             }
         }
-        if let Err(error) = self.check_kept_copies().and_then(|()| self.check_targets()) {
+        if let Err(error) =
+            self.check_kept_copies().and_then(|()| self.check_targets()).and_then(|()| self.check_holds())
+        {
             return refused(format!("The removal of {} would not finish now.", self.names), &error);
         }
         let survey = self.facts.survey;
-        let holding = self.devices.iter().filter(|device| self.facts.state.pgs.holdings().contains_key(device));
+        let state = self.facts.state;
+        let holding = self
+            .devices
+            .iter()
+            .filter(|device| state.pgs.holdings().contains_key(device) || state.has_position(**device));
         let moved = holding.filter_map(|device| survey.report(*device)).map(|report| report.used_bytes).sum();
         let data = match moved {
             0 => "There is no data to move.".to_owned(),
@@ -236,7 +248,7 @@ impl<'a> Asked<'a> {
         };
         let used = facts.pools.iter().filter(|own| pools.contains(&own.pool.id));
         let used = used.filter(|own| facts.state.volumes.listed().any(|volume| volume.pool == own.pool.id));
-        used.map(|own| (own, fits(facts.state, own.pool, stays)))
+        used.map(|own| (own, fits_mix(facts.state, facts.survey, own.pool, stays)))
             .find(|(own, room)| *room == 0 || own.data_bytes > *room)
     }
 
@@ -253,14 +265,19 @@ impl<'a> Asked<'a> {
         self.groups().find_map(|record| {
             let kept: Vec<DeviceId> = record.config.isr.iter().copied().filter(stays).collect();
             let is_free = |unit: &&FaultUnit| kept.iter().all(|device| state.fault_unit(*device) != Some(**unit));
-            causes.link_to_all(state, &kept, units.get(&record.config.pg.pool)?.iter().filter(is_free).copied())
+            let units = units.get(&record.config.pg.pool)?;
+            let has_copy = record.members().any(|member| self.devices.contains(&member));
+            let of_copy = || causes.link_to_all(state, &kept, units.iter().filter(is_free).copied());
+            has_copy.then(of_copy).flatten().or_else(|| self.link_for_shards(record, units))
         })
     }
 
     /// The command accepts a removal that has to wait for other servers.
     fn check_targets(&self) -> Result<(), CommandError> {
-        let is_unserved =
-            |record: &&PgRecord| self.facts.pools.iter().any(|own| own.unserved.groups.contains(&record.config.pg));
+        let is_unserved = |record: &&PgRecord| {
+            let mut stopped = self.facts.pools.iter().flat_map(|own| [&own.unserved, &own.rows.unreadable]);
+            stopped.any(|affected| affected.groups.contains(&record.config.pg))
+        };
         let unserved: Vec<&PgRecord> = self.groups().filter(is_unserved).collect();
         if !unserved.is_empty() {
             let message = format!("{} placement groups are unavailable, so their data cannot be moved", unserved.len());
@@ -277,7 +294,9 @@ impl<'a> Asked<'a> {
         let Some((own, _)) = self.crowded_pool() else { return Ok(()) };
         let others = self.facts.survey.in_pool(own.pool.id).filter(|row| !self.devices.contains(&row.id));
         let found = others.filter_map(|row| self.facts.causes.outage(row)).chain([own.more_space()]).collect();
-        let message = format!("The other working devices of storage pool '{}' cannot hold all copies", own.pool.name);
+        let shards = if self.facts.survey.widest_row(own.pool.id) > 0 { " and shards" } else { "" };
+        let message =
+            format!("The other working devices of storage pool '{}' cannot hold all copies{shards}", own.pool.name);
         Err(CommandError::new(
             ErrorCode::WrongState,
             message,
@@ -286,6 +305,7 @@ impl<'a> Asked<'a> {
     }
 
     fn rebuild(&self, plan: Plan, bytes: u64) -> Option<Finding> {
+        let bytes = bytes.saturating_add(self.shard_bytes());
         let is_announced = self.devices.iter().all(|device| self.facts.state.is_in_maintenance(*device));
         let (first, then) = match plan {
             _ if is_announced => {
@@ -299,6 +319,9 @@ impl<'a> Asked<'a> {
                 format!("{first}Not all copies can be rebuilt while the other data servers cannot reach each other.")
             }
             None => format!("{first}{then} {} are copied to other devices.", size(bytes)),
+            Some((own, 0)) if self.facts.survey.widest_row(own.pool.id) > 0 => {
+                "Too few other servers are left to rebuild the shards.".to_owned()
+            }
             Some((_, 0)) => "Too few other servers are left to rebuild the copies.".to_owned(),
             Some((own, _)) => {
                 format!("{first}Storage pool {} has too little space to rebuild all copies.", own.pool.name)
@@ -318,7 +341,8 @@ impl<'a> Asked<'a> {
         }
         let mut thinned = Thinned::default();
         for (own, left) in self.facts.pools.iter().filter_map(|own| Some((own, groups.get(&own.pool.id)?))) {
-            let below = |copies: u8| own.bytes_in(left.iter().filter(|left| **left < copies.into()).count() as u64);
+            let below =
+                |copies: u8| own.mirrored_bytes_in(left.iter().filter(|left| **left < copies.into()).count() as u64);
             thinned.alone += below(2);
             thinned.all += below(own.pool.copies);
         }

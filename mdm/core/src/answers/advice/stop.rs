@@ -42,6 +42,7 @@ impl Asked<'_> {
                 (bytes, _) => format!("About {} of data have only one copy during the stop.", size(bytes)),
             };
             findings.push(Finding::new("Copies", copies));
+            findings.extend(self.thinned_rows());
             findings.extend(self.rebuild(Plan::Stop, thinned.all));
         }
         findings.extend(self.managers_left());
@@ -68,18 +69,21 @@ impl Asked<'_> {
         let pools = self.facts.state.storage_pools();
         let Some(pool) = stopped.first().and_then(|record| pools.get(&record.config.pg.pool)) else { return Ok(()) };
         let own = stopped.iter().filter(|record| record.config.pg.pool == pool.id);
-        let has_no_margin =
-            |record: &&PgRecord| self.copies_in(record) + usize::from(pool.min_isr) > pool.copies.into();
+        let has_no_margin = |record: &&PgRecord| {
+            self.copies_in(record) + usize::from(pool.min_isr) > pool.copies.into()
+                || self.has_too_many_shards(record, |row| self.facts.state.stop_margin(&record.config, row))
+        };
+        let shards = if own.clone().any(|record| !record.config.extra.rows.is_empty()) { " or shards" } else { "" };
         let remedy = if pool.min_isr >= pool.copies {
             let (name, fewer) = (&pool.name, pool.copies - 1);
             format!("allow writes with one copy fewer: `scli storage-pool set {name} --min-in-sync {fewer}`")
         } else if own.clone().any(has_no_margin) {
-            "these data servers hold copies of the same data: stop only one of them at a time".to_owned()
+            format!("these data servers hold copies{shards} of the same data: stop only one of them at a time")
         } else {
             self.remedy_for(stopped)
         };
         let message = format!(
-            "Without {}, {} placement groups of storage pool '{}' would have too few working copies",
+            "Without {}, {} placement groups of storage pool '{}' would have too few working copies{shards}",
             self.names,
             own.count(),
             pool.name
@@ -170,7 +174,8 @@ impl Asked<'_> {
             let (own, beside) = (state.devices_of(sds.id), &facts.hosts.of_server(sds.id)?.managers);
             let is_leaving = |device| stopped.contains(&device) || own.contains(&device);
             let majority = facts.majority_without(|mdm| managers.contains(mdm) || beside.contains(mdm));
-            let mut groups = own.iter().flat_map(|device| state.pgs.naming(*device));
+            let mut groups =
+                own.iter().flat_map(|device| state.pgs.naming(*device).chain(state.pgs.with_shards_on(*device)));
             if !own.is_empty() && majority.spare().is_some() && groups.all(|record| facts.survives(record, &is_leaving))
             {
                 stopped.extend(&own);

@@ -27,6 +27,7 @@ pub(crate) mod remedies;
 mod removals;
 mod replica_names;
 mod replication;
+pub(crate) mod shards;
 mod shares;
 mod slow;
 mod space;
@@ -153,6 +154,7 @@ pub fn all(state: &State, view: &LeaderView<'_>) -> Vec<Alert> {
 pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let (state, view) = (facts.state, facts.view);
     let mut all: Vec<Problem> = facts.pools.iter().flat_map(|pool| groups::check(facts, pool)).collect();
+    all.extend(facts.pools.iter().flat_map(|own| shards::check(facts, own)));
     all.extend(facts.pools.iter().filter_map(|own| journals::check(facts, own.pool)).map(Problem::from));
     all.extend(clients::hanging(facts));
     all.extend(nvme::outages(facts));
@@ -171,6 +173,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(health::check(facts));
     all.extend(later);
     all.extend(recovery::check(facts));
+    all.extend(facts.pools.iter().filter_map(|own| shards::held(facts, own)));
     let mut manual = paths::check(state, view);
     manual.extend(file_systems::check(facts));
     manual.extend(shares::failed_standbys(facts));

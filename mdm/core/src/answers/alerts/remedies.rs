@@ -171,8 +171,9 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             pool_name(pool)?
         ),
         Remedy::AddServer { pool } => format!(
-            "add a device to storage pool {} on another server (`scli device add`): too few servers have one for all copies",
-            pool_name(pool)?
+            "add a device to storage pool {} on another server (`scli device add`): too few servers have one for all copies{}",
+            pool_name(pool)?,
+            if state.pgs.shards().widest_row(pool) > 0 { " and shards" } else { "" }
         ),
         Remedy::Wait { until: Condition::Copied } => {
             "wait: the system makes the missing copies automatically".to_owned()

@@ -233,7 +233,11 @@ fn of_broken(state: &State, observed: &Observed, device: &Device, broken: &BTree
         !record.config.isr.iter().copied().any(can_take_over)
     });
     // While data is unavailable, any disk may have the best copy that is left.
-    if has_last_copy || state.pgs.unled_in(device.pool).next().is_some() || device.state == DeviceState::Adding {
+    if has_last_copy
+        || state.are_shards_awaited(device.id)
+        || state.pgs.unled_in(device.pool).next().is_some()
+        || device.state == DeviceState::Adding
+    {
         return Remedy::RepairDisk { device: device.id };
     }
     match state.replaced.iter().find(|(new, old)| **new == device.id || **old == device.id) {

@@ -53,21 +53,26 @@ impl<'a> Facts<'a> {
         Some(Remedy::FixLink { from, to: PeerRole::Sds(sds) })
     }
 
-    /// Why an in-sync member cannot be relied on to carry its group.
-    pub(crate) fn doubt(&self, record: &PgRecord, device: DeviceId) -> Option<Remedy> {
+    /// Why a device cannot be relied on in any role.
+    pub(super) fn device_doubt(&self, device: DeviceId) -> Option<Remedy> {
         let sds = self.state.sds_of(device)?;
-        let is_unsure = record.suspects.contains(&device) || record.uncertain.contains_key(&device);
         (self.causes.devices.get(&device).copied())
             .or_else(|| self.causes.unheard.get(&sds.id).copied())
             .or_else(|| self.causes.stopping.get(&sds.id).copied())
             .or_else(|| self.causes.unsteady(sds.id))
             .or_else(|| sds.maintenance.map(|_| Remedy::EndMaintenance { sds: sds.id }))
+    }
+
+    /// Why an in-sync member cannot be relied on to carry its group.
+    pub(crate) fn doubt(&self, record: &PgRecord, device: DeviceId) -> Option<Remedy> {
+        let is_unsure = record.suspects.contains(&device) || record.uncertain.contains_key(&device);
+        self.device_doubt(device)
             .or_else(|| record.config.isr.iter().find_map(|other| self.causes.link(self.state, device, *other)))
             .or_else(|| self.cut_from_client(device))
             .or(is_unsure.then_some(Remedy::Wait { until: Condition::FailedOver }))
     }
 
-    /// True if the group can still be read and written without some devices, or has no copy on them.
+    /// True if the group can still be read and written without some devices, or has nothing on them.
     pub(crate) fn survives(&self, record: &PgRecord, is_leaving: &dyn Fn(DeviceId) -> bool) -> bool {
         let isr = record.config.isr.iter().copied();
         let pool = self.state.storage_pools().get(&record.config.pg.pool);
@@ -78,7 +83,8 @@ impl<'a> Facts<'a> {
             record.config.primary.is_some_and(is_leaving)
                 && isr.clone().any(|device| !is_leaving(device) && self.cut_from_client(device).is_some())
         };
-        !isr.clone().any(is_leaving) || self.state.spread(left) >= usize::from(needed) && !may_lose_client()
+        (!isr.clone().any(is_leaving) || self.state.spread(left) >= usize::from(needed) && !may_lose_client())
+            && self.rows_survive(&record.config, is_leaving)
     }
 
     /// The groups that depend on a server which sends no heartbeats. Only its leases with other servers delay its being declared dead,
@@ -86,8 +92,8 @@ impl<'a> Facts<'a> {
     pub(crate) fn groups_of_unheard(&self) -> impl Iterator<Item = &'a PgRecord> {
         let is_unheard =
             |device| self.state.sds_of(device).is_some_and(|sds| self.causes.unheard.contains_key(&sds.id));
-        let troubled = if self.causes.unheard.is_empty() { &[][..] } else { &self.troubled };
-        troubled.iter().copied().filter(move |record| !self.survives(record, &is_unheard))
+        let troubled = [&self.troubled, &self.troubled_rows].into_iter().filter(|_| !self.causes.unheard.is_empty());
+        troubled.flatten().copied().filter(move |record| !self.survives(record, &is_unheard))
     }
 
     fn is_on(&self, host: &Host<'_>, device: DeviceId) -> bool {
@@ -105,6 +111,15 @@ impl<'a> Facts<'a> {
         devices.flat_map(|device| state.pgs.naming(device)).filter(move |record| {
             state.spread(record.config.isr.iter().copied().filter(|device| self.is_on(host, *device))) > 1
         })
+    }
+
+    /// The groups with shards on a host that has several fault units. A group may come more than once.
+    fn rows_across(&self, host: &Host<'_>) -> impl Iterator<Item = &'a PgRecord> {
+        let state = self.state;
+        let devices = host.servers.iter().filter(|_| host.servers.len() > 1).flat_map(|sds| state.devices.of(*sds));
+        let devices = Vec::from_iter(devices.map(|device| device.id).filter(|device| state.has_position(*device)));
+        let has_several = state.spread(devices.iter().copied()) > 1;
+        devices.into_iter().filter(move |_| has_several).flat_map(|device| state.pgs.with_shards_on(device))
     }
 
     /// Some hosts whose failure would stop volumes; none if there is no such host. Groups without any trouble are visited only where
@@ -130,12 +145,23 @@ impl<'a> Facts<'a> {
             is_witness(host)
                 || ends_failover(host)
                 || has_last_path(host)
-                || self.doubled_on(host).any(|r| stops(host, r))
+                || self.doubled_on(host).chain(self.rows_across(host)).any(|record| stops(host, record))
         });
         let mut found: BTreeSet<&str> = by_layout.map(Host::label).take(CRITICAL_HOSTS_MAX).collect();
         let strict = state.storage_pools().values().filter(|pool| pool.min_isr >= pool.copies);
         let groups = self.troubled.iter().copied().chain(strict.flat_map(|pool| state.pgs_of(pool.id)));
-        for (record, device) in groups.flat_map(|record| record.config.isr.iter().map(move |id| (record, *id))) {
+        let members = groups.flat_map(|record| record.config.isr.iter().map(move |id| (record, *id)));
+        // A row that has a shard to spare beside each holder makes no host critical.
+        let is_tight = |record: &&PgRecord| {
+            let (config, works) = (&record.config, |holder| self.holder_doubt(&record.config, holder).is_none());
+            let mut rows = config.extra.rows.iter();
+            rows.any(|row| row.is_doubled || row.spare_shards(works) <= state.stop_margin(config, row) as isize)
+        };
+        let holders = self.troubled_rows.iter().copied().filter(is_tight).flat_map(|record| {
+            let holders = record.config.extra.rows.iter().flat_map(|row| row.holders());
+            holders.chain(record.config.primary).map(move |id| (record, id))
+        });
+        for (record, device) in members.chain(holders) {
             if found.len() == CRITICAL_HOSTS_MAX {
                 break;
             }

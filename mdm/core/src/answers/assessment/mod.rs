@@ -8,6 +8,7 @@ mod failures;
 pub(crate) mod hosts;
 mod nvme;
 mod pools;
+mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use mdm_api::assessment::{Assessment, Impact, Safety};
 use mdm_api::backlog::Backlog;
 use mdm_api::command::Alert;
 use mdm_api::control::DeviceReport;
-use mdm_api::ids::{DeviceId, SdcId, SdsId, SdtId, VolumeId};
+use mdm_api::ids::{DeviceId, PgId, SdcId, SdsId, SdtId, VolumeId};
 use mdm_api::model::Volume;
 
 use crate::answers::alerts;
@@ -73,6 +74,10 @@ pub(crate) struct Facts<'a> {
     out_of_reach: BTreeMap<SdsId, SdtId>,
     /// All other groups have their copies in sync, on devices without any trouble.
     troubled: Vec<&'a PgRecord>,
+    /// The same for the holders of rows.
+    troubled_rows: Vec<&'a PgRecord>,
+    /// The groups with stripes that cannot be rebuilt, each with their number.
+    lost_stripes: BTreeMap<PgId, u64>,
 }
 
 impl<'a> Facts<'a> {
@@ -107,7 +112,9 @@ impl<'a> Facts<'a> {
             locked: BTreeSet::new(),
             lost_blocks: BTreeMap::new(),
             out_of_reach,
-            troubled: state.busy_pgs_or_naming(unsound.map(|row| row.id)),
+            troubled: state.busy_pgs_or_naming(unsound.clone().map(|row| row.id)),
+            troubled_rows: state.busy_rows_or_naming(unsound.map(|row| row.id)),
+            lost_stripes: crate::observed::kept::lost_stripes(state, view.observed),
         };
         let pools = state.storage_pools().values();
         facts.pools = pools.map(|pool| PoolFacts::of(&facts, pool, of_pool(&facts.troubled, pool.id))).collect();
@@ -128,6 +135,7 @@ impl<'a> Facts<'a> {
                 (&pool.overcommitted, Impact::WritesHang),
                 (&pool.read_only.groups, Impact::WritesHang),
                 (&pool.unserved.groups, Impact::Hangs),
+                (&pool.rows.unreadable.groups, Impact::Hangs),
             ] {
                 self.volumes.extend(volumes_in(state, groups).map(|volume| (volume.id, impact)));
             }
@@ -140,6 +148,9 @@ impl<'a> Facts<'a> {
         self.find_pathless();
         for share in self.shares().filter(|share| share.outage().is_some() || !share.cut_off_users().is_empty()) {
             self.volumes.entry(share.volume.id).or_insert(Impact::HangsAtClient);
+        }
+        for volume in volumes_in(state, &self.lost_stripes.keys().copied().collect()) {
+            self.volumes.entry(volume.id).or_insert(Impact::ReadsFail);
         }
         for row in self.survey.all().iter().filter(|row| row.is_fit && row.copies > 0) {
             let Some(report) = row.report.filter(|report| report.lost_blocks > 0) else { continue };
@@ -180,7 +191,8 @@ impl<'a> Facts<'a> {
         let mut unheard = self.causes.unheard.keys().flat_map(|sds| self.state.devices.of(*sds));
         let least = if !self.volumes.is_empty() {
             Safety::Unavailable
-        } else if unheard.any(|device| self.state.pgs.naming(device.id).next().is_some())
+        } else if unheard
+            .any(|device| self.state.pgs.naming(device.id).next().is_some() || self.state.has_position(device.id))
             || crate::observed::kept::has_newer_copies(self.state)
         {
             Safety::AtRisk

@@ -15,10 +15,11 @@ use mdm_api::remedy::{Condition, Remedy};
 
 use super::Facts;
 use super::causes::fix_link;
+use super::rows::RowFacts;
 use crate::observed::groups::TAKEOVER_MS;
-use crate::observed::room::{CopySpace, data_bytes, fits, needs_target, room};
+use crate::observed::room::{CopySpace, coded_bytes, data_bytes, fits, needs_target, room, saved_by_coding};
 use crate::planning::reconcile::balance;
-use crate::replicated::state::{FaultUnit, PgRecord};
+use crate::replicated::state::{FaultUnit, PgRecord, of_pool};
 
 /// Advised space brings a pool down to this level, and adds at least a tenth.
 const ADVISED_PERCENT: u64 = 70;
@@ -26,7 +27,7 @@ const ADVISED_PERCENT: u64 = 70;
 pub(crate) const ADVISED_BYTES_MIN: u64 = 1 << 30;
 /// Rebalancing is enough if it brings a pool down to this level.
 const RELIEVED_PERCENT: u64 = 85;
-const COPYING: Remedy = Remedy::Wait { until: Condition::Copied };
+pub(super) const COPYING: Remedy = Remedy::Wait { until: Condition::Copied };
 
 /// Groups in one condition, and what helps them.
 #[derive(Default)]
@@ -36,7 +37,7 @@ pub(crate) struct Affected {
 }
 
 impl Affected {
-    fn add(&mut self, record: &PgRecord, remedy: Remedy) {
+    pub(super) fn add(&mut self, record: &PgRecord, remedy: Remedy) {
         self.groups.insert(record.config.pg);
         self.remedies.insert(remedy);
     }
@@ -77,6 +78,11 @@ pub(crate) struct PoolFacts<'a> {
     pub(crate) has_thin_volumes: bool,
     /// Places where copies differ that are both still in sync.
     pub(crate) differences: Vec<&'a Difference>,
+    pub(crate) rows: RowFacts,
+    /// What `data_bytes` is less because data is coded.
+    saved_by_coding: u64,
+    /// Its coded data, counted once.
+    coded_bytes: u64,
     has_progress: bool,
     /// Copies are moving to other devices.
     is_rebalancing: bool,
@@ -120,11 +126,15 @@ impl<'a> PoolFacts<'a> {
             full_devices: BTreeSet::new(),
             full: BTreeSet::new(),
             differences: differences.filter(is_current).collect(),
+            rows: RowFacts::default(),
+            coded_bytes: coded_bytes(facts.survey, pool),
+            saved_by_coding: saved_by_coding(facts.survey, pool),
             is_rebalancing: troubled.iter().any(|record| record.replacing.is_some()),
             has_progress: facts.view.observed.is_copying(pool.id, facts.view.now),
         };
         let targets = Targets::default();
         troubled.iter().for_each(|record| own.classify(facts, &targets, record));
+        own.rows = RowFacts::of(facts, &own, of_pool(&facts.troubled_rows, pool.id));
         own
     }
 
@@ -222,7 +232,7 @@ impl<'a> PoolFacts<'a> {
         })
     }
 
-    fn pause(&self) -> Option<Remedy> {
+    pub(super) fn pause(&self) -> Option<Remedy> {
         self.pool.paused_until_s.map(|_| Remedy::ResumeRebuild { pool: self.pool.id })
     }
 
@@ -230,7 +240,7 @@ impl<'a> PoolFacts<'a> {
         targets.space.get_or_init(|| CopySpace::of(facts.view.observed, facts.survey, self.pool))
     }
 
-    fn returns(&self, facts: &Facts<'_>) -> BTreeSet<(Remedy, FaultUnit)> {
+    pub(super) fn returns(&self, facts: &Facts<'_>) -> BTreeSet<(Remedy, FaultUnit)> {
         let mut best = BTreeMap::new();
         for (row, sds) in facts.survey.in_pool(self.pool.id).filter_map(|row| Some((row, row.sds?))) {
             if let Some(remedy) = facts.causes.outage(row).filter(|remedy| *remedy != COPYING) {
@@ -285,10 +295,10 @@ impl<'a> PoolFacts<'a> {
         self.is_rebalancing || self.lacking.groups.is_empty() && balance::has_move(state, self.pool, may_receive)
     }
 
-    /// Uncompressed, and without reservations.
+    /// Uncompressed, not coded, and without reservations.
     fn written_bytes(&self) -> u64 {
         let saved = self.capacity.packed.saved_bytes() / u64::from(self.pool.copies);
-        self.data_bytes.saturating_sub(self.capacity.reserved_bytes) + saved
+        self.data_bytes.saturating_sub(self.capacity.reserved_bytes) + saved + self.saved_by_coding
     }
 
     /// The data in so many average groups, each byte counted once.
@@ -297,10 +307,18 @@ impl<'a> PoolFacts<'a> {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
+    /// The same without coded data.
+    pub(crate) fn mirrored_bytes_in(&self, groups: u64) -> u64 {
+        let coded = u128::from(self.coded_bytes) * u128::from(groups) / u128::from(self.pool.pg_count.max(1));
+        self.bytes_in(groups).saturating_sub(u64::try_from(coded).unwrap_or(u64::MAX))
+    }
+
     pub(super) fn safety(&self) -> Safety {
-        if !(self.unserved.groups.is_empty() && self.read_only.groups.is_empty() && self.full.is_empty()) {
+        let stopped = [&self.unserved.groups, &self.read_only.groups, &self.full, &self.rows.unreadable.groups];
+        if stopped.iter().any(|groups| !groups.is_empty()) || !self.rows.lost.is_empty() {
             Safety::Unavailable
-        } else if self.degraded.groups.is_empty() && self.differences.is_empty() {
+        } else if self.degraded.groups.is_empty() && self.rows.degraded.groups.is_empty() && self.differences.is_empty()
+        {
             Safety::Safe
         } else {
             Safety::AtRisk
@@ -308,14 +326,17 @@ impl<'a> PoolFacts<'a> {
     }
 
     pub(super) fn assessment(&self) -> PoolAssessment {
-        let mut needs = self.unserved.remedies.iter().chain(&self.lacking.remedies).copied();
+        let lacking = &self.lacking.remedies | &self.rows.lacking.remedies;
+        let mut needs = self.unserved.remedies.iter().chain(&lacking).copied();
         let needs = needs.find(|remedy| !matches!(remedy, Remedy::Wait { .. }));
         let mut own = PoolAssessment::default();
         own.pool = self.pool.id;
         own.data_bytes = self.written_bytes();
-        own.incomplete_groups = (self.unserved.groups.len() + self.degraded.groups.len()) as u64;
+        let has_all_copies = |pg: &&PgId| !self.unserved.groups.contains(pg) && !self.degraded.groups.contains(pg);
+        let short_of_shards = self.rows.degraded.groups.iter().filter(has_all_copies).count();
+        own.incomplete_groups = (self.unserved.groups.len() + self.degraded.groups.len() + short_of_shards) as u64;
         own.incomplete_bytes = self.bytes_in(own.incomplete_groups);
-        own.is_copying = self.has_progress && (needs.is_none() || self.lacking.remedies.contains(&COPYING));
+        own.is_copying = self.has_progress && (needs.is_none() || lacking.contains(&COPYING));
         own.copying_needs = needs.or(self.pause());
         own
     }

@@ -6,7 +6,7 @@ use mdm_api::ids::DeviceId;
 use mdm_api::model::StoragePool;
 use mdm_api::space::Limit;
 
-use super::{data_bytes, usable_bytes, used_bytes};
+use super::{copy_bytes, usable_bytes, used_bytes};
 use crate::observed::Observed;
 use crate::observed::survey::Survey;
 use crate::replicated::placement::Slot;
@@ -25,7 +25,7 @@ pub(crate) struct CopySpace {
 
 impl CopySpace {
     pub(crate) fn of(observed: &Observed, survey: &Survey<'_>, pool: &StoragePool) -> Self {
-        let group_bytes = data_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
+        let group_bytes = copy_bytes(survey, pool).div_ceil(pool.pg_count.max(1).into());
         let mut space =
             Self { group_bytes, left: BTreeMap::new(), working: BTreeSet::new(), with_space: BTreeSet::new() };
         let (rows, slots): (Vec<_>, Vec<Slot>) =

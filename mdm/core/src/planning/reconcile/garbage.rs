@@ -3,7 +3,7 @@
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{Device, DeviceState};
 
-use crate::observed::room::{data_bytes, fits};
+use crate::observed::room::{data_bytes, fits_mix};
 use crate::observed::survey::Survey;
 use crate::observed::{Observed, kept};
 use crate::replicated::command::{Command, LeaderCommand};
@@ -33,7 +33,7 @@ pub(crate) fn superseded(state: &State) -> impl Iterator<Item = &Device> {
 /// How many bytes of data would not fit into the device's pool without it.
 pub(crate) fn missing_bytes(state: &State, survey: &Survey<'_>, old: &Device) -> u64 {
     let Some(pool) = state.storage_pools().get(&old.pool) else { return 0 };
-    data_bytes(survey, pool).saturating_sub(fits(state, pool, |device| device != old.id))
+    data_bytes(survey, pool).saturating_sub(fits_mix(state, survey, pool, |device| device != old.id))
 }
 
 /// Devices to remove.

@@ -3,6 +3,7 @@
 //! A position gets an incoming device wherever a copy would get a learner: its holder has failed, is being emptied, or has been away
 //! for longer than the grace. Positions have a table of their own, so any mix of hot and cold data is balanced.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::coding::{Position, PositionId, ROWS_MAX, Row};
@@ -18,10 +19,15 @@ use crate::replicated::limits::PG_UPDATES_MAX;
 use crate::replicated::placement::{ONE, PoolTable, mix, slots};
 use crate::replicated::state::{FaultUnit, State};
 
+#[cfg(test)]
+mod tests;
+
 /// The time between two passes over the groups.
 const PASS_REST_MS: u64 = 500;
 /// Groups that one tick looks at.
 const GROUPS_AT_ONCE: usize = 2048;
+/// Devices that one tick weighs in its searches for holders. A search weighs all devices of its pool.
+const WEIGHED_AT_ONCE: usize = 1 << 18;
 /// Moves for balance that a pool has under way.
 const BALANCING_MAX: usize = 4;
 
@@ -86,12 +92,12 @@ impl Rows {
         });
         let pools =
             state.storage_pools().range(from.pool..).map(|(_, pool)| pool).filter(|pool| pool.extra.coding.is_some());
-        let (mut updates, mut visited) = (Vec::new(), 0);
+        let (mut updates, mut visited, mut weighed) = (Vec::new(), 0, 0);
         for pool in pools {
             let mut planner = Planner::new(state, observed, (timing, now), pool, self.counted.remove(&pool.id));
             let first = from.max(PgId { pool: pool.id, index: 0 });
             for (pg, record) in state.pgs.range(first..=PgId { pool: pool.id, index: u32::MAX }) {
-                if visited == GROUPS_AT_ONCE || updates.len() == PG_UPDATES_MAX {
+                if visited == GROUPS_AT_ONCE || updates.len() == PG_UPDATES_MAX || weighed >= WEIGHED_AT_ONCE {
                     self.next = Some(*pg);
                     break;
                 }
@@ -103,6 +109,7 @@ impl Rows {
                     planner.census.iter_mut().for_each(|census| count_change(census, config, &kind));
                     updates.push(RowUpdate { pg: *pg, epoch: config.epoch, kind });
                 }
+                weighed += planner.searches.take() * planner.devices.len();
             }
             self.is_quiet &= !planner.has_trouble && updates.is_empty();
             self.counted.extend(planner.census.map(|census| (pool.id, census)));
@@ -156,6 +163,7 @@ struct Device {
     /// It may get more shards.
     is_able: bool,
     is_slow: bool,
+    is_in_maintenance: bool,
 }
 
 /// Plans the changes of one pool.
@@ -164,10 +172,16 @@ struct Planner<'a> {
     pool: &'a StoragePool,
     devices: BTreeMap<DeviceId, Device>,
     table: PoolTable,
+    /// The number of fault units with devices that are to stay.
+    units: usize,
     /// `None` in the first pass of a leader, which only counts.
     census: Option<Census>,
     /// A holder is not well. What follows from that depends on time, and not only on the state.
     has_trouble: bool,
+    /// The greatest deficit of the devices that balancing may fill, when the tick began.
+    deficit_max: i64,
+    /// The passes over all devices that are not counted yet.
+    searches: Cell<usize>,
 }
 
 impl<'a> Planner<'a> {
@@ -202,11 +216,12 @@ impl<'a> Planner<'a> {
                     standing,
                     is_able: standing == Standing::Well && !is_full,
                     is_slow: state.is_slow(id),
+                    is_in_maintenance: state.is_in_maintenance(id),
                 },
             )
         };
         let own = state.devices.briefs().iter().filter(|device| device.pool == pool.id);
-        let devices = own.map(|device| (device.id, device.state)).map(describe).collect();
+        let devices: BTreeMap<_, _> = own.map(|device| (device.id, device.state)).map(describe).collect();
         let loads = census.iter().flat_map(|census| &census.loads).map(|(device, load)| (*device, *load));
         let table = PoolTable::new(
             slots(state, pool.id),
@@ -214,7 +229,10 @@ impl<'a> Planner<'a> {
             pool.pg_count,
             loads,
         );
-        Self { state, pool, devices, table, census, has_trouble: false }
+        let takers = devices.iter().filter(|(_, device)| device.is_able && !device.is_slow);
+        let deficit_max = takers.map(|(id, _)| table.deficit(*id)).max().unwrap_or(i64::MIN);
+        let units = BTreeSet::from_iter(table.slots.values().map(|slot| slot.unit)).len();
+        Self { state, pool, devices, table, units, census, has_trouble: false, deficit_max, searches: Cell::new(0) }
     }
 
     fn standing(&self, device: Option<DeviceId>) -> Standing {
@@ -244,11 +262,11 @@ impl<'a> Planner<'a> {
         if config.extra.rows.len() == ROWS_MAX {
             return None;
         }
-        let units = BTreeSet::from_iter(self.table.slots.values().map(|slot| slot.unit));
-        if units.len() < scheme.width() {
+        if self.units < scheme.width() {
             // Stripes with less parity would not survive what the pool's copies do.
             return target.filter(|target| target.parity() != scheme.parity()).map(|_| RowChange::Target(None));
         }
+        *self.searches.get_mut() += 2 * scheme.width();
         let (mut holders, mut taken) = (Vec::new(), Vec::new());
         for index in 0..scheme.width() as u64 {
             let seed = mix(u64::from(config.pg.index) << 8 | index);
@@ -272,26 +290,32 @@ impl<'a> Planner<'a> {
         let is_doubled = position.incoming.is_some_and(shares_unit);
         self.has_trouble |= must_go || holder != Standing::Well || position.incoming.is_some();
         if let Some(incoming) = position.incoming {
-            let is_full = self.devices.get(&incoming).is_some_and(|own| own.standing == Standing::Well && !own.is_able);
+            // It is full, or may be off for hours.
+            let is_held_up = |own: &Device| own.standing == Standing::Well && !own.is_able || own.is_in_maintenance;
+            let is_held_up = self.devices.get(&incoming).is_some_and(is_held_up);
             let is_useless = is_doubled || matches!(self.standing(Some(incoming)), Standing::Leaving | Standing::Lost);
             let is_needless = !must_go && holder == Standing::Well && !position.is_balancing;
             let has_other = || self.candidates(row, id, position).next().is_some();
-            return (is_useless || is_needless || is_full && (!must_go || has_other()))
+            return (is_useless || is_needless || is_held_up && (!must_go || has_other()))
                 .then_some(RowChange::CancelMove(id));
         }
-        let candidates = must_go.then(|| BTreeSet::from_iter(self.candidates(row, id, position)))?;
+        let candidates = must_go.then(|| Vec::from_iter(self.candidates(row, id, position)))?;
+        candidates.first()?;
+        *self.searches.get_mut() += 2;
+        let is_candidate = |device: DeviceId| candidates.binary_search(&device).is_ok();
         // A former holder may have nearly all shards.
-        let former = position.kept.iter().rev().copied().find(|kept| candidates.contains(kept));
+        let former = position.kept.iter().rev().copied().find(|kept| is_candidate(*kept));
         let seed = mix(u64::from(pg.index));
-        let is_quick = |device| candidates.contains(&device) && !self.devices[&device].is_slow;
+        let is_quick = |device| is_candidate(device) && !self.devices[&device].is_slow;
         let to = former
             .or_else(|| self.table.choose(&[], seed, is_quick))
-            .or_else(|| self.table.choose(&[], seed, |device| candidates.contains(&device)))?;
+            .or_else(|| self.table.choose(&[], seed, is_candidate))?;
         Some(RowChange::Move { position: id, to, is_balancing: false })
     }
 
-    /// The devices that could take a position.
+    /// The devices that could take a position, in order.
     fn candidates(&self, row: &Row, id: PositionId, position: &Position) -> impl Iterator<Item = DeviceId> {
+        self.searches.update(|searches| searches + 1);
         let taken = self.state.units_beside(row, id);
         let is_apart = move |device: &Device| device.is_able && device.unit.is_some_and(|unit| !taken.contains(&unit));
         let able = self.devices.iter().filter(move |(_, device)| is_apart(device)).map(|(id, _)| *id);
@@ -302,11 +326,13 @@ impl<'a> Planner<'a> {
     fn balance(&mut self, config: &PgConfig) -> Option<RowChange> {
         self.census.as_ref().filter(|census| !census.is_busy && census.balancing < BALANCING_MAX)?;
         let row = config.target_row().filter(|row| row.positions.iter().all(Position::is_settled))?;
+        // A former holder would keep its shards for as long as the hold lasts.
+        (!config.extra.holds_shards).then_some(())?;
         let one = i64::try_from(ONE).ok()?;
         for (id, position) in row.iter() {
             let holder = position.holder.filter(|holder| self.standing(Some(*holder)) == Standing::Well)?;
             let surplus = -self.table.deficit(holder);
-            if surplus <= 0 {
+            if surplus <= 0 || surplus.saturating_add(self.deficit_max) <= one + one / 2 {
                 continue;
             }
             let quick = self.candidates(row, id, position).filter(|device| !self.devices[device].is_slow);

@@ -62,6 +62,18 @@ impl State {
                 "add devices on more servers first",
             );
         }
+        let data_shards = record.scheme().map(|scheme| scheme.data()).filter(|_| copies > before);
+        if let Some(data) = data_shards.filter(|data| units.len() < data + usize::from(copies) - 1) {
+            let (units, parity) = (units.len(), copies - 1);
+            return refuse(
+                ErrorCode::TooFewFaultUnits,
+                format!(
+                    "With {copies} copies, storage pool '{name}' would have the scheme {data}+{parity}, but it has devices in only \
+                     {units} fault sets or SDSs"
+                ),
+                "add devices on more servers first, or use a narrower scheme",
+            );
+        }
         let is_growing = has_groups && (copies > before || growing.is_some() && copies == before);
         if is_growing {
             let from = growing.map_or(before, |growing| growing.from);

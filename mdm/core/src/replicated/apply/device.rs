@@ -16,7 +16,7 @@ use crate::replicated::limits::{DEVICE_BYTES_MIN, DEVICES_PER_SDS_MAX};
 use crate::replicated::placement;
 use crate::replicated::placement::Slot;
 use crate::replicated::rules::{CLEARED_ERRORS, DISK_IDENTITY, DISK_LABELS, REFUSED_DEVICES};
-use crate::replicated::state::{FaultUnit, State};
+use crate::replicated::state::{FaultUnit, PgRecord, State};
 
 #[cfg(test)]
 mod tests;
@@ -301,7 +301,11 @@ impl State {
             let is_awaited = !force
                 && (self.is_fit(*id) && (self.pgs.kept_count(*id) > 0 || has_shards) || self.are_shards_awaited(*id));
             // A device that is only away may be needed for the rebuild of its shards.
-            let is_awaited = is_awaited || !force && self.is_staying(*id) && self.has_position(*id);
+            let has_failed = self.devices.get(id).is_some_and(|device| device.state == DeviceState::Failed);
+            let is_awaited = is_awaited || !force && !has_failed && self.has_position(*id);
+            if force {
+                self.check_force_for_shards(*id, devices)?;
+            }
             if groups.is_empty() && !is_awaited {
                 self.delete_device(*id);
                 continue;
@@ -331,6 +335,19 @@ impl State {
                 ErrorCode::WrongState,
                 format!("Device {id} works, and holds the only good copy of some data"),
                 "wait for the rebuild, or remove it without --force. To delete the last copy for good, stop its SDS first and repeat the command",
+            );
+        }
+        Ok(())
+    }
+
+    /// The same for shards without which stripes are lost.
+    fn check_force_for_shards(&self, id: DeviceId, leaving: &BTreeSet<DeviceId>) -> Result<(), CommandError> {
+        let is_lost = |record: &PgRecord| self.loses_stripes(&record.config, |device| leaving.contains(&device));
+        if self.is_fit(id) && self.pgs.with_shards_on(id).any(is_lost) {
+            return refuse(
+                ErrorCode::WrongState,
+                format!("Device {id} works, and some data cannot be read without its shards"),
+                "wait for the rebuild, or remove it without --force. To lose that data for good, stop its SDS first and repeat the command",
             );
         }
         Ok(())
@@ -374,7 +391,7 @@ impl State {
                 remedy,
             );
         }
-        Ok(())
+        self.check_units_for_rows(pool, units.len(), &format!("Without {what}"))
     }
 
     /// Removes the record. Its id and incarnation are never used again (I4).

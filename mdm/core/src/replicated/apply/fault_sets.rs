@@ -39,6 +39,7 @@ impl State {
             record.is_doubled = true; // `put_pg` checks it
             changed.put_pg(record);
         }
+        changed.devices_of(id).into_iter().for_each(|device| changed.note_doubled_rows(device));
         changed.touch(MapKey::Sds(id));
         *self = changed;
         object(id.0)
@@ -79,6 +80,7 @@ impl State {
                 format!("Storage pool '{name}' would have only {units} fault sets or SDSs for its {copies} copies");
             return refuse(ErrorCode::TooFewFaultUnits, message, "add devices on another server first");
         }
+        self.check_units_for_rows(pool, units, "After this change")?;
         let least = usize::from(pool.min_isr);
         let would_wait = |isr: &[DeviceId]| self.is_doubled(isr) && self.spread(isr.iter().copied()) < least;
         if self.pgs_of(pool.id).any(|record| would_wait(&record.config.isr)) {

@@ -12,7 +12,7 @@ use mdm_api::model::{Maintenance, Sds};
 use super::{done, object, refuse};
 use crate::replicated::names::named;
 use crate::replicated::placement::{PoolTable, Slot};
-use crate::replicated::state::{FaultUnit, PgRecord, Replacement, State};
+use crate::replicated::state::{FaultUnit, PgRecord, Replacement, State, rows_on};
 
 impl State {
     /// Repeating the command restarts maintenance mode with the new duration and protection.
@@ -69,11 +69,15 @@ impl State {
             let others = record.members().filter(|member| !own.contains(member));
             let left = others.filter(|device| self.can_lead(record, *device) && !self.is_in_maintenance(*device));
             let needed = self.pools.get(&record.config.pg.pool).map_or(1, |pool| usize::from(pool.min_isr.max(1)));
+            let works = |holder| self.is_fit(holder) && !self.is_in_maintenance(holder);
             record.config.isr.iter().any(|member| own.contains(member)) && self.count_copies(left) < needed
+                || !self.rows_allow_stop(&record.config, |holder| own.contains(&holder), works)
         };
-        let short: Vec<&PgRecord> = self.pgs_naming(&own).iter().map(|pg| &self.pgs[pg]).filter(is_short).collect();
+        let short: Vec<&PgRecord> = self.pgs_using(&own).iter().map(|pg| &self.pgs[pg]).filter(is_short).collect();
         let Some(pool) = short.first().map(|record| record.config.pg.pool) else { return Ok(()) };
-        let servers = short.iter().flat_map(|record| record.members()).filter_map(|member| self.sds_of(member));
+        let holders = short.iter().flat_map(|record| &record.config.extra.rows).flat_map(|row| row.holders());
+        let devices = short.iter().flat_map(|record| record.members()).chain(holders);
+        let servers = devices.filter_map(|member| self.sds_of(member));
         let out = servers.filter(|other| other.id != sds.id && (!other.connected || other.maintenance.is_some()));
         let cause = match named(out.map(|other| &other.name).collect::<BTreeSet<_>>()) {
             none if none.is_empty() => none,
@@ -126,7 +130,7 @@ impl State {
         }
     }
 
-    /// What keeps a server in maintenance from being stopped: groups that it leads, or whose extra copy is not there yet.
+    /// What keeps a server in maintenance from being stopped: groups that it leads, or whose extra copy or shards are not there yet.
     pub fn groups_that_need(&self, id: SdsId) -> usize {
         let Some(sds) = self.sds.get(&id) else { return 0 };
         let protected = sds.maintenance.is_some_and(|maintenance| maintenance.protected);
@@ -134,9 +138,11 @@ impl State {
         let needs = |record: &&PgRecord| {
             let config = &record.config;
             let leads = config.primary.iter().chain(&config.transfer_target).any(own);
-            leads || protected && config.isr.iter().any(own) && !self.has_all_copies(record)
+            leads
+                || protected && config.isr.iter().any(own) && !self.has_all_copies(record)
+                || protected && rows_on(config, |holder| own(&holder)).next().is_some()
         };
-        let named = self.pgs_naming(&self.devices_of(id).into_iter().collect());
+        let named = self.pgs_using(&self.devices_of(id).into_iter().collect());
         named.iter().map(|pg| &self.pgs[pg]).filter(needs).count()
     }
 

@@ -87,6 +87,7 @@ impl State {
         let pg = record.config.pg;
         let revision = self.next_revision();
         record.is_doubled = record.is_doubled && self.is_doubled(&record.config.isr);
+        record.config.extra.rows.iter_mut().for_each(|row| row.is_doubled = row.is_doubled && self.is_row_doubled(row));
         let Some(before) = self.pgs.get(&pg) else { return };
         if renewed || record.config != before.config {
             let epoch = Epoch(revision.0.max(before.config.epoch.0 + 1));

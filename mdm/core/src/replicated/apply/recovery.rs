@@ -48,8 +48,8 @@ impl State {
 
     fn drop_kept_copies(&mut self, device: &ObjectRef) -> CommandResult {
         let device = self.find_device(device)?;
-        let (id, name) = (device.id, device.name.clone());
-        if !self.drop_kept_shards(id) && self.pgs.keeping(id).next().is_none() {
+        let (id, pool, name) = (device.id, device.pool, device.name.clone());
+        if !self.drop_kept_shards(id, pool) && self.pgs.keeping(id).next().is_none() {
             let message = format!("No copies are set aside on device '{name}'");
             return refuse(ErrorCode::WrongState, message, "see `scli alert list`");
         }

@@ -57,7 +57,8 @@ impl State {
             format!("name the new disk by a path below /dev/disk/by-id, or {AFTER_THE_UPGRADE}")
         } else if self.sds_of(old.id).is_none_or(|sds| !sds.connected) {
             "start its SDS, then try again".to_owned()
-        } else if self.pgs.naming(old.id).any(|record| record.config.isr == [old.id]) {
+        } else if self.pgs.naming(old.id).any(|record| record.config.isr == [old.id]) || self.are_shards_awaited(old.id)
+        {
             "the old disk has the last copies of some data: put it back. If it is beyond repair, remove it with --force first"
                 .to_owned()
         } else {

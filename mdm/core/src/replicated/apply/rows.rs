@@ -1,20 +1,19 @@
 //! The rows of placement groups: the leader's changes, the primary's, and what becomes of them when a device is in doubt or goes.
 //!
-//! Always true: a device that leaves a position is kept until the primary has released it, or a person has (I46). No change puts two
-//! positions of a row into one fault unit.
-
-use std::collections::BTreeSet;
+//! Always true: a device that leaves a position is kept until the primary has released it, or a person has (I46). Only a change of fault
+//! sets puts two positions of a row into one fault unit, and the row is marked for as long as that lasts.
 
 use mdm_api::coding::{Position, PositionId, ROWS_MAX, Row, Scheme};
 use mdm_api::config::{PgChangeKind, PgConfig};
 use mdm_api::epoch::Epoch;
-use mdm_api::error::ErrorCode;
-use mdm_api::ids::DeviceId;
+use mdm_api::error::{CommandError, ErrorCode};
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
+use mdm_api::model::StoragePool;
 
 use super::{CommandResult, done, refuse};
 use crate::replicated::command::{RowChange, RowUpdate};
 use crate::replicated::limits::PG_UPDATES_MAX;
-use crate::replicated::state::{FaultUnit, State};
+use crate::replicated::state::State;
 
 fn position_mut(config: &mut PgConfig, id: PositionId) -> Option<&mut Position> {
     config.extra.rows.iter_mut().find(|row| row.scheme == id.scheme())?.positions.get_mut(id.index())
@@ -114,12 +113,6 @@ impl State {
         Some(())
     }
 
-    /// The fault units of the other positions of a row.
-    pub(crate) fn units_beside(&self, row: &Row, id: PositionId) -> BTreeSet<FaultUnit> {
-        let others = row.iter().filter(|(other, _)| *other != id).flat_map(|(_, position)| position.members());
-        others.filter_map(|device| self.fault_unit(device)).collect()
-    }
-
     /// Changes the groups in which a device has shards. `edit` gets each position, and the next value of its `since`.
     fn edit_positions(&mut self, device: DeviceId, edit: impl Fn(&mut Position, Epoch)) {
         for mut record in Vec::from_iter(self.pgs.with_shards_on(device).cloned()) {
@@ -156,37 +149,73 @@ impl State {
         });
     }
 
-    /// A person gives up the shards that are kept on the device, and ends the holds of its groups. False if there are none.
-    pub(super) fn drop_kept_shards(&mut self, device: DeviceId) -> bool {
-        let records = Vec::from_iter(self.pgs.with_shards_on(device).cloned());
-        let mut has_changed = false;
-        for mut record in records {
-            let before = record.config.extra.clone();
-            let extra = &mut record.config.extra;
-            extra.holds_shards = false;
-            extra
-                .rows
-                .iter_mut()
-                .flat_map(|row| &mut row.positions)
-                .for_each(|position| position.kept.retain(|kept| *kept != device));
-            has_changed |= *extra != before;
+    /// A person gives up what is kept on the device: its shards here, and its copies after this. False if nothing changes.
+    ///
+    /// A hold ends with the copy that it was for. A device that has nothing to give up stands for the holds of its whole pool. Kept
+    /// shards outlast their hold: the primary releases them once it has checked their successors.
+    pub(super) fn drop_kept_shards(&mut self, device: DeviceId, pool: StoragePoolId) -> bool {
+        let dropped = Vec::from_iter(self.droppable_shards(device));
+        for pg in &dropped {
+            let mut record = self.pgs[pg].clone();
+            let positions = record.config.extra.rows.iter_mut().flat_map(|row| &mut row.positions);
+            positions.for_each(|position| position.kept.retain(|kept| *kept != device));
             self.put_pg(record);
         }
-        has_changed
+        let is_for_pool = dropped.is_empty() && self.pgs.kept_count(device) == 0;
+        let ends = |pg: &PgId| {
+            let config = &self.pgs[pg].config;
+            (is_for_pool || config.keeps(device))
+                && config.extra.kept.iter().all(|kept| !kept.is_newer || kept.device == device)
+        };
+        let ended = Vec::from_iter(self.pgs.shards().held_in(pool).filter(ends));
+        for pg in &ended {
+            let mut record = self.pgs[pg].clone();
+            record.config.extra.holds_shards = false;
+            self.put_pg(record);
+        }
+        !dropped.is_empty() || !ended.is_empty()
     }
 
-    /// True if the device is the holder of a position, or is being filled for one.
-    pub(crate) fn has_position(&self, device: DeviceId) -> bool {
-        let mut configs = self.pgs.with_shards_on(device).map(|record| &record.config);
-        configs.any(|config| config.positions().any(|(_, position)| position.members().any(|member| member == device)))
+    /// The groups without a hold that keep shards on the device.
+    pub(crate) fn droppable_shards(&self, device: DeviceId) -> impl Iterator<Item = PgId> {
+        let configs = self.pgs.with_shards_on(device).map(|record| &record.config);
+        let keeps = move |config: &&PgConfig| config.positions().any(|(_, position)| position.kept.contains(&device));
+        configs.filter(|config| !config.extra.holds_shards).filter(keeps).map(|config| config.pg)
     }
 
-    /// True if stripes cannot be read until this device, which has failed, returns.
-    pub(crate) fn are_shards_awaited(&self, device: DeviceId) -> bool {
-        let mut rows = self.pgs.with_shards_on(device).flat_map(|record| &record.config.extra.rows);
-        rows.any(|row| {
-            row.positions.iter().any(|at| at.holder == Some(device))
-                && row.spare_shards(|holder| self.is_fit(holder)) < 0
-        })
+    /// The device has changed its fault unit. A move into the unit of another position is given up.
+    pub(super) fn note_doubled_rows(&mut self, device: DeviceId) {
+        for mut record in Vec::from_iter(self.pgs.with_shards_on(device).cloned()) {
+            for row in &mut record.config.extra.rows {
+                row.is_doubled = true; // `put_pg` checks it
+                for id in row.scheme.positions() {
+                    let unit = row.positions[id.index()].incoming.and_then(|incoming| self.fault_unit(incoming));
+                    if unit.is_some_and(|unit| self.units_beside(row, id).contains(&unit)) {
+                        cancel_move(&mut row.positions[id.index()]);
+                    }
+                }
+            }
+            self.put_pg(record);
+        }
+    }
+
+    /// Refuses to leave a pool with fewer fault units than its rows have positions. `what`: how that would come about.
+    pub(super) fn check_units_for_rows(
+        &self,
+        pool: &StoragePool,
+        units: usize,
+        what: &str,
+    ) -> Result<(), CommandError> {
+        let (name, width) = (&pool.name, self.pgs.shards().widest_row(pool.id));
+        if units >= width {
+            return Ok(());
+        }
+        refuse(
+            ErrorCode::TooFewFaultUnits,
+            format!(
+                "{what}, storage pool '{name}' has devices in only {units} fault sets or SDSs, but its erasure coding needs {width}"
+            ),
+            "add a device on another server first, or change to a narrower scheme and wait until the data has moved",
+        )
     }
 }

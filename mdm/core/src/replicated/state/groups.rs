@@ -10,6 +10,7 @@ use mdm_api::ids::{DeviceId, PgId, ProcessIncarnation, StoragePoolId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::PgRecord;
+use super::shard_index::ShardIndex;
 
 /// What a primary role weighs in [`Holding::excess_roles`]. Two and three copies divide it.
 pub(crate) const ROLE: i64 = 6;
@@ -69,8 +70,7 @@ pub(crate) struct Groups {
     holdings: BTreeMap<DeviceId, Holding>,
     /// The groups that keep a copy on each device. No set is empty.
     kept: BTreeMap<DeviceId, BTreeSet<PgId>>,
-    /// The groups whose rows name each device, in any role. No set is empty.
-    shards: BTreeMap<DeviceId, BTreeSet<PgId>>,
+    shards: ShardIndex,
     /// See [`is_busy`].
     busy: BTreeSet<PgId>,
     /// Those that have no primary.
@@ -132,6 +132,8 @@ impl Groups {
         };
         let configs = || records.iter().map(|record| (*record, &record.config));
         let led = configs().filter(|(_, config)| config.primary.is_some());
+        let mut shards = ShardIndex::default();
+        configs().for_each(|(_, config)| shards.count(config, true));
         Self {
             records: BTreeMap::new(),
             kept: sets(
@@ -139,9 +141,7 @@ impl Groups {
                     .flat_map(|(_, config)| config.extra.kept.iter().map(|kept| (kept.device, config.pg)))
                     .collect(),
             ),
-            shards: sets(
-                configs().flat_map(|(_, config)| config.shard_devices().map(|device| (device, config.pg))).collect(),
-            ),
+            shards,
             holdings: members.chunk_by(|one, next| one.0 == next.0).map(holding).collect(),
             busy: configs().filter(|(record, _)| is_busy(record)).map(|(_, config)| config.pg).collect(),
             unled: configs().filter(|(_, config)| config.primary.is_none()).map(|(_, config)| config.pg).collect(),
@@ -188,13 +188,7 @@ impl Groups {
                 self.kept.remove(&copy.device);
             }
         }
-        for device in config.shard_devices() {
-            let groups = self.shards.entry(device).or_default();
-            mark(groups);
-            if groups.is_empty() {
-                self.shards.remove(&device);
-            }
-        }
+        self.shards.count(config, is_in);
         if is_busy(record) {
             mark(&mut self.busy);
         }
@@ -260,7 +254,11 @@ impl Groups {
 
     /// The groups whose rows name a device, in any role.
     pub(crate) fn with_shards_on(&self, device: DeviceId) -> impl Iterator<Item = &PgRecord> {
-        self.shards.get(&device).into_iter().flatten().map(|pg| &self.records[pg])
+        self.shards.groups_on(device).map(|pg| &self.records[&pg])
+    }
+
+    pub(crate) fn shards(&self) -> &ShardIndex {
+        &self.shards
     }
 
     pub(crate) fn kept_count(&self, device: DeviceId) -> u64 {

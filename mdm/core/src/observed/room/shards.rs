@@ -1,0 +1,63 @@
+//! The space of a pool with rows. Its shards count as the data whose copies would take as much.
+
+use mdm_api::model::StoragePool;
+use mdm_api::space::Limit;
+
+use super::{copy_bytes, counted_once, holds, open_report};
+use crate::observed::survey::{Row, Survey};
+use crate::replicated::placement::Slot;
+
+/// What the shards of a pool take when each position has one complete holder.
+fn shard_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    if survey.widest_row(pool.id) == 0 {
+        return 0;
+    }
+    let all: u64 = survey.in_pool(pool.id).map(|row| row.positions.held).sum();
+    let estimate = |is_meant: &dyn Fn(&Row<'_>) -> bool| {
+        let known = survey.in_pool(pool.id).filter(|row| row.positions.held > 0 && open_report(row).is_some());
+        let (held, bytes) = known.filter(|row| is_meant(row)).fold((0_u64, 0_u128), |(held, bytes), row| {
+            (held + row.positions.held, bytes + u128::from(row.shard_bytes()))
+        });
+        (bytes * u128::from(all)).checked_div(held.into())
+    };
+    // Nobody knows how much of a position has arrived, or is kept.
+    let bytes = estimate(&|row| row.is_fit && row.positions.complete == row.positions.named)
+        .or_else(|| estimate(&|row| row.is_fit))
+        .or_else(|| estimate(&|_| true));
+    u64::try_from(bytes.unwrap_or_default()).unwrap_or(u64::MAX)
+}
+
+/// The data whose copies would take as much as the shards of the pool.
+pub(super) fn as_data(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    shard_bytes(survey, pool) / u64::from(pool.copies.max(1))
+}
+
+/// The coded data of a pool, uncompressed and counted once.
+pub(crate) fn coded_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    if survey.widest_row(pool.id) == 0 {
+        return 0;
+    }
+    counted_once(survey, pool, |row| open_report(row).map(|_| row.coded_bytes()))
+}
+
+/// By how much [`super::data_bytes`] would grow if that were mirrored again.
+pub(crate) fn saved_by_coding(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    coded_bytes(survey, pool).saturating_sub(as_data(survey, pool))
+}
+
+/// How large [`super::data_bytes`] may be for copying to place it on these devices, with the present mix of copies and shards. 0 if
+/// they are in too few fault units.
+pub(crate) fn holds_mix(survey: &Survey<'_>, devices: &[Slot], pool: &StoragePool) -> u64 {
+    let (of_copies, width) = (holds(devices, pool, Limit::Copies), survey.widest_row(pool.id) as u8);
+    if width == 0 {
+        return of_copies;
+    }
+    // A row needs more fault units than copies do, so large units are of less use to it.
+    let of_position = holds(devices, &StoragePool { copies: width, ..pool.clone() }, Limit::Copies);
+    let of_shards = u128::from(of_position) * u128::from(width) / u128::from(pool.copies.max(1));
+    let (copies, shards) = (u128::from(copy_bytes(survey, pool)), u128::from(as_data(survey, pool)));
+    // Each device is divided between the two, as they need it. This is what both take, in the measure of copies.
+    let Some(taken) = (shards * u128::from(of_copies)).checked_div(of_shards) else { return 0 };
+    let bytes = (u128::from(of_copies) * (copies + shards)).checked_div(copies + taken);
+    bytes.map_or(of_copies, |bytes| u64::try_from(bytes).unwrap_or(u64::MAX).min(of_copies))
+}
