@@ -44,6 +44,7 @@ fn lost_parts() -> Vec<&'static str> {
         sdcs: Kept,
         volumes: Kept,
         mappings: Kept,
+        // Rows and the settings for them are corrected by what the devices have (`rows.rs`).
         pgs: Kept,
         keys: Kept,
         policies: Lost("policies for snapshots and backups (what they have made no longer expires)"),
@@ -103,6 +104,13 @@ impl Rescue {
         if !hosts.is_empty() {
             losses.push(format!(
                 "The NVMe hosts {hosts} cannot connect until you run `scli nvme-host set-secret` or `remove-secret`"
+            ));
+        }
+        let pools = self.pools_without_setting();
+        let pools = named(pools.keys().filter_map(|pool| self.state.pools.get(pool)).map(|pool| &pool.name));
+        if !pools.is_empty() {
+            losses.push(format!(
+                "The settings for erasure coding of the storage pools {pools} were made from their shards"
             ));
         }
         let volumes = named(self.doubtful_volumes());

@@ -14,6 +14,7 @@ mod copies;
 mod layers;
 mod losses;
 mod renewal;
+mod rows;
 #[cfg(test)]
 mod tests;
 mod witnesses;

@@ -160,6 +160,7 @@ impl Rescue {
         self.renew_groups(&mut state);
         self.renew_servers(&mut state);
         self.keep_unnamed_copies(&mut state);
+        self.renew_rows(&mut state);
         self.note_losses(&mut state, secret);
         self.renew_keys(&mut state, secret);
         self.renew_access(&mut state);

@@ -2,6 +2,7 @@
 
 mod access;
 mod knowledge;
+mod rows;
 
 use mdm_api::command::AdminCommand;
 use mdm_api::config::{PgChangeKind, PgConfig};
