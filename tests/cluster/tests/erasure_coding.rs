@@ -66,7 +66,7 @@ fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyh
         system.wait_healthy(TIMEOUT)?;
         run_fio(system, "rw=read\nbs=1m")?;
         system.scli(&["volume", "unmap", "data"])?;
-        system.scli(&["volume", "remove", "data", "--now", "--yes"])?;
+        system.scli(&["volume", "remove", "data"])?;
         shell::wait_until("all shards are deleted", TIMEOUT, || Ok(used_records(system)? == 0.0))
     })
 }
