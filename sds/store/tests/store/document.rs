@@ -2,13 +2,20 @@
 //!
 //! A row that the test does not know, or a gap between rows, fails it: whoever changes the format changes the document.
 
+use mdm_api::coding::Scheme;
+use mdm_api::epoch::Term;
 use mdm_api::ids::{DeviceId, DeviceIncarnation, SystemId};
+use sds_api::block::BlockRange;
+use sds_api::blockmap::BlockMap;
+use sds_api::stripe::{BatchId, ImageLayout, STRIPE_BYTES, Stripe, shard_group};
 use sds_store::change_log::block::LogRoot;
 use sds_store::journal::frame::{FRAME_HEAD_BYTES, FRAME_VERSION, FrameHead};
 use sds_store::layout::{Geometry, PAGES_PER_DIRECTORY, RECORDS_PER_CHUNK, RECORDS_PER_PAGE, default_journal_bytes};
 use sds_store::limits::{FRAMES_IN_FLIGHT, JOURNAL_BYTES_MAX};
 use sds_store::meta::page::{LOCATION_REF_BYTES, META_HEAD_BYTES, META_VERSION, RECORD_BYTES, RECORDS_AT};
 use sds_store::superblock::{CheckpointRoot, FORMAT_VERSION, SUPER_MAGIC, SuperBlock};
+
+use crate::support::model::{layer, pg};
 
 const DOCUMENT: &str = include_str!("../../../../docs/internals/store-format.md");
 
@@ -71,7 +78,7 @@ fn the_super_block_is_where_the_document_says() {
         device: DeviceId(0xb2),
         incarnation: DeviceIncarnation(0xb3),
         salt: 0xb4,
-        has_stripes: false,
+        has_stripes: true,
         sequence: 0xb5,
         open_count: 0xb6,
         tail_uncertain: true,
@@ -89,7 +96,7 @@ fn the_super_block_is_where_the_document_says() {
     for Row { at, bytes, what } in &rows {
         let expected = match what.as_str() {
             "`ASHLARSB`" => SUPER_MAGIC.to_vec(),
-            "version: 1 to 3" => FORMAT_VERSION.to_le_bytes().to_vec(),
+            "version: 1 to 4" => FORMAT_VERSION.to_le_bytes().to_vec(),
             what if what.starts_with("flags: 1 tail uncertain, 2 suspect") => vec![7, 0],
             "0" => vec![0; *bytes],
             what if what.starts_with("sequence") => little_endian(&[0xb5]),
@@ -171,6 +178,39 @@ fn a_chunk_record_is_as_long_as_the_document_says() {
     assert_dense(rest, rest.last().unwrap().at + rest.last().unwrap().bytes);
     assert!(checksums.at >= rest.last().unwrap().at + rest.last().unwrap().bytes);
     assert_eq!(checksums.at + checksums.bytes, RECORD_BYTES);
+}
+
+#[test]
+fn a_stripe_is_where_the_document_says() {
+    let (cold, image) = (BlockMap::from_iter([9]), BlockMap::from_iter([9, 200]));
+    let place = (BatchId::new(0xa1, Term(0xa2)), BlockRange::new(0xa3, 5).unwrap());
+    let mut encoded = Vec::new();
+    Stripe::new(cold, ImageLayout::Plain(image), place, Scheme::new(3, 2).unwrap(), [1, 2, 3, 4, 5, 0])
+        .encode(&mut encoded);
+    let rows = table("### Stripes");
+    assert_dense(&rows, STRIPE_BYTES);
+    for Row { at, bytes, what } in &rows {
+        let expected = match what.as_str() {
+            "map of cold blocks" => cold.to_bytes().to_vec(),
+            "codec: 0 plain, 1 LZ4" => vec![0],
+            "map of the encoded blocks, or a pack's sizes" => image.to_bytes().to_vec(),
+            "term 8, batch 4" => [little_endian(&[0xa2]), vec![0xa1, 0, 0, 0]].concat(),
+            "data shards k, parity shards m, first page, pages" => vec![3, 2, 0xa3, 5],
+            "each shard's CRC over its pages' CRCs" => [1, 2, 3, 4, 5, 0].map(u32::to_le_bytes).concat(),
+            unknown => panic!("a row that is not known here: {unknown}"),
+        };
+        assert_eq!(&encoded[*at..at + bytes], expected, "{what}");
+    }
+}
+
+#[test]
+fn a_shard_layer_has_the_key_that_the_document_says() {
+    let position = Scheme::new(4, 2).unwrap().positions().nth(5).unwrap();
+    let key = BatchId::new(0xa1, Term(0xa2)).layer(pg(0xa3), position);
+    assert_eq!((shard_group(pg(0).pool), key), (pg(0xffff_ffff), layer(0xa335_ffff_ffff, 0xa1, 0xa2 << 20)));
+    assert_documented("of the group with index `ffffffff`");
+    assert_documented("Its chunk index is the batch, and its snapshot sequence the term times 2^20");
+    assert_documented("`ffffffff` (4 bytes), position + 8 (k - 2) + 32 (m - 1) (1), and the stripe's group index (3)");
 }
 
 #[test]

@@ -8,15 +8,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::support::model::{data, layer, merge, pg, value_of, write, zero};
+use crate::support::model::{self, data, layer, merge, pg, stripe, value_of, write, zero};
 use crate::support::{Disk, FORCED, Machine, open};
 use bytes::Bytes;
+use mdm_api::coding::Scheme;
 use mdm_api::epoch::{AttachGeneration, Epoch, RequestNumber, Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{SdcId, VolumeId, VtreeId};
 use sds_api::block::{BlockRange, LayerKey, LayerSet};
+use sds_api::blockmap::BlockMap;
 use sds_api::checksum::block_checksums;
 use sds_api::entry::{Entry, EntryBody, WriteIdentity};
 use sds_api::store::{LayerContent, Request};
+use sds_api::stripe::{BatchId, shard_group};
 use sds_store::action::{Answer, PieceContent};
 use sds_store::recovered::{Recovered, Verdict};
 use sds_store::store::Options;
@@ -290,6 +293,64 @@ fn a_device_of_version_3_opens_for_ever() {
         commit(&mut machine, 0, 4);
         assert_eq!(read(&mut machine, layer(1, 0, 0), 0, 5), [Some(1), Some(2), Some(3), Some(3), None]);
         assert_eq!(read(&mut machine, layer(1, 1, 1), 0, 4), [None, Some(2), Some(3), Some(3)]);
+    }
+}
+
+/// One stripe is in a page and partly overwritten, one in a copy, and one in an entry. The device also holds a shard.
+fn format_4() -> Machine {
+    let mut machine = Machine::fresh_with(SIZE, JOURNAL, options());
+    machine.store.set_packing(None);
+    machine.store.ask_for_stripe_format();
+    machine.call(Request::Checkpoint).unwrap();
+    let entries = vec![
+        write(pg(0), 1, 1, layer(1, 0, 0), 0, &[10, 11, 12]),
+        model::encode(pg(0), 1, 2, layer(1, 0, 0), stripe(7, (0..3).collect())),
+        write(pg(0), 1, 3, layer(1, 0, 0), 1, &[21]),
+        write(pg(0), 1, 4, layer(1, 2, 0), 0, &[30]),
+    ];
+    append(&mut machine, entries);
+    commit(&mut machine, 0, 4);
+    machine.call(Request::SaveState { pg: pg(0), through: Seq(4), state: Bytes::new() }).unwrap();
+    machine.call(Request::Checkpoint).unwrap();
+    let Ok(Answer::Coded(mut content)) = machine.call(Request::Capture { layer: layer(1, 0, 0) }) else { panic!() };
+    let shard = Request::Install { pg: shard_group(pg(0).pool), layer: shard_layer(), content: content.plain.clone() };
+    content.stripe = stripe(8, content.stripe.cold);
+    machine.call(Request::InstallCoded { pg: pg(0), layer: layer(1, 1, 0), content }).unwrap();
+    machine.call(shard).unwrap();
+    append(&mut machine, vec![model::encode(pg(0), 1, 5, layer(1, 2, 0), stripe(9, (0..1).collect()))]);
+    machine
+}
+
+fn shard_layer() -> LayerKey {
+    BatchId::new(7, Term(1)).layer(pg(0), Scheme::new(4, 2).unwrap().positions().last().unwrap())
+}
+
+#[test]
+fn a_device_of_version_4_opens_for_ever() {
+    let today = format_4().disk.without_cache();
+    if let Ok(folder) = std::env::var("GOLDEN_MAKE") {
+        std::fs::write(Path::new(&folder).join("version-4.image"), encode(&today)).unwrap();
+    }
+    for mut disk in [today, decode(include_bytes!("../golden/version-4.image"))] {
+        let (store, recovered) = open(&mut disk, options()).unwrap();
+        assert_eq!((recovered.verdict, store.super_block().version()), (Verdict::Clean, 4));
+        let mut machine = Machine::new(disk, store);
+        commit(&mut machine, 0, 5);
+        let both = BlockMap::from_iter([0, 2]);
+        let expected = [
+            (stripe(7, (0..3).collect()).restricted_to(both).unwrap(), data(&[10, 12])),
+            (stripe(8, both), data(&[10, 12])),
+            (stripe(9, (0..1).collect()), data(&[30])),
+        ];
+        for (chunk, (stripe, cold)) in (0..).zip(expected) {
+            let Ok(Answer::Coded(copy)) = machine.call(Request::Capture { layer: layer(1, chunk, 0) }) else {
+                panic!()
+            };
+            assert_eq!((copy.stripe, copy.checksums), (stripe, block_checksums(&cold)));
+        }
+        for key in [layer(1, 0, 0), layer(1, 1, 0), shard_layer()] {
+            assert_eq!(read(&mut machine, key, 1, 1), [Some(21)]);
+        }
     }
 }
 

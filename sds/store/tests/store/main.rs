@@ -23,5 +23,8 @@ mod scrub;
 mod shared_frames;
 mod shared_units;
 mod size;
+mod stripe_cuts;
+mod stripe_lists;
+mod stripes;
 #[path = "../support/mod.rs"]
 mod support;

@@ -92,7 +92,7 @@ fn capture(machine: &mut Machine) -> LayerContent {
     content
 }
 
-fn versions(machine: &Machine) -> [u16; 4] {
+pub fn versions(machine: &Machine) -> [u16; 4] {
     machine.store.super_block().geometry.super_offsets.map(|offset| {
         match SuperBlock::decode(&machine.disk.durable[&(offset / 4096)][..]) {
             Copy::Good(block) => block.version(),

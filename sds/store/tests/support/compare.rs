@@ -142,6 +142,10 @@ pub fn compare_read(
                 (PieceContent::Data { bytes, .. }, Some(Cell::Value(value))) => {
                     value_of(&bytes[index * 4096..(index + 1) * 4096]) == value
                 }
+                (PieceContent::Coded { stripe, checksums, layer }, Some(Cell::Coded { batch, checksum })) => {
+                    (stripe.batch().number, stripe.cold, checksums[index]) == (batch, piece.blocks.into(), checksum)
+                        && cells[usize::from(block)].is_some_and(|(owner, _)| owner == layer.snap_seq)
+                }
                 _ => false,
             };
             if !right {
@@ -187,10 +191,12 @@ pub fn compare_contents(
         if !whole {
             continue;
         }
-        let Ok(Answer::Captured(captured)) = machine.call(Request::Capture { layer: *key }) else {
-            return Err(format!("{key:?}: not captured"));
+        let captured = match machine.call(Request::Capture { layer: *key }) {
+            Ok(Answer::Captured(copy)) => Content::of(&copy),
+            Ok(Answer::Coded(copy)) => Content::of_coded(&copy),
+            _ => return Err(format!("{key:?}: not captured")),
         };
-        if Content::of(&captured) != *content {
+        if captured != *content {
             return Err(format!("{key:?}: captured something else"));
         }
     }

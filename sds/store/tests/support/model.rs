@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use mdm_api::coding::Scheme;
 use mdm_api::epoch::{Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{PgId, StoragePoolId, VtreeId};
 use sds_api::block::{BlockRange, ChunkId, LayerKey};
+use sds_api::blockmap::BlockMap;
 use sds_api::buf::AlignedBuf;
-use sds_api::checksum::block_checksums;
+use sds_api::checksum::{block_checksums, crc32c};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::store::LayerContent;
+use sds_api::stripe::{BatchId, CodedLayer, ImageLayout, Stripe};
 
 pub fn pg(index: u32) -> PgId {
     PgId { pool: StoragePoolId(7), index }
@@ -45,11 +48,22 @@ pub fn merge(pg: PgId, term: u64, seq: u64, source: LayerKey, target: LayerKey) 
     Entry { body: EntryBody::Merge { source, target, units: 0 }, ..zero(pg, term, seq, target, 0, 1) }
 }
 
-/// What a block of a layer is: a number, zeroed, or nothing.
+/// A stripe of 4+2 with these blocks, which is the first of its batch.
+pub fn stripe(batch: u32, blocks: BlockMap) -> Stripe {
+    let place = (BatchId::new(batch, Term(1)), BlockRange::new(0, blocks.count().div_ceil(4)).unwrap());
+    Stripe::new(blocks, ImageLayout::Plain(blocks), place, Scheme::new(4, 2).unwrap(), [1, 2, 3, 4, 5, batch])
+}
+
+pub fn encode(pg: PgId, term: u64, seq: u64, layer: LayerKey, stripe: Stripe) -> Entry {
+    Entry { body: EntryBody::Encode { layer, stripe: Box::new(stripe) }, ..zero(pg, term, seq, layer, 0, 1) }
+}
+
+/// What a block of a layer is: a number, zeroed, in a stripe, or nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cell {
     Value(u64),
     Zero,
+    Coded { batch: u32, checksum: u32 },
 }
 
 /// Tests touch no block from here on.
@@ -78,6 +92,25 @@ impl Content {
         }
         copy.zeroed.iter().for_each(|block| content.cells[usize::from(block)] = Some(Cell::Zero));
         content
+    }
+
+    /// As the copy of a coded layer has it.
+    pub fn of_coded(copy: &CodedLayer) -> Self {
+        let (mut content, batch) = (Self::of(&copy.plain), copy.stripe.batch().number);
+        for (block, &checksum) in copy.stripe.cold.iter().zip(&copy.checksums) {
+            content.cells[usize::from(block)] = Some(Cell::Coded { batch, checksum });
+        }
+        content
+    }
+
+    /// Its blocks with data.
+    pub fn present(&self) -> BlockMap {
+        (0..BLOCKS).filter(|block| self.cells[usize::from(*block)].is_some_and(|cell| cell != Cell::Zero)).collect()
+    }
+
+    /// The batch of its stripe.
+    pub fn batch(&self) -> Option<u32> {
+        self.cells.iter().find_map(|cell| if let Some(Cell::Coded { batch, .. }) = cell { Some(*batch) } else { None })
     }
 }
 
@@ -124,6 +157,17 @@ fn fold(contents: &mut BTreeMap<LayerKey, Content>, entry: &Entry) {
                 [source.min(target), source.max(target)].map(|key| contents.remove(key).unwrap_or_default());
             merged.cells.iter_mut().zip(older.cells).for_each(|(cell, older)| *cell = cell.or(older));
             contents.insert(*target, Content { version: entry.version, ..merged });
+        }
+        EntryBody::Encode { layer, stripe } => {
+            let (content, batch) = (contents.get_mut(layer).unwrap(), stripe.batch().number);
+            content.version = entry.version;
+            for cell in content.cells.iter_mut().flatten() {
+                *cell = match *cell {
+                    Cell::Value(value) => Cell::Coded { batch, checksum: crc32c(&fill(value)) },
+                    Cell::Coded { checksum, .. } => Cell::Coded { batch, checksum },
+                    Cell::Zero => Cell::Zero,
+                };
+            }
         }
         _ => unreachable!("clippy demands an arm for each variant"),
     }

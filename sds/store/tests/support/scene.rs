@@ -9,7 +9,7 @@ use sds_store::recovered::Verdict;
 use sds_store::store::Options;
 
 use super::compare::compare_contents;
-use super::model::{BLOCKS, PgModel, fill, layer, merge, pg, write, zero};
+use super::model::{BLOCKS, PgModel, encode, fill, layer, merge, pg, stripe, write, zero};
 use super::{Disk, Machine, Random, open};
 
 pub struct Scene {
@@ -24,6 +24,14 @@ impl Scene {
     pub fn new(size_mib: u64, options: Options) -> Self {
         let mut scene = Self::before_upgrade(size_mib, options);
         scene.machine.store.upgrade_format();
+        scene.settle();
+        scene
+    }
+
+    /// The same on a device of format 4.
+    pub fn for_stripes(size_mib: u64, options: Options) -> Self {
+        let mut scene = Self::before_upgrade(size_mib, options);
+        scene.machine.store.ask_for_stripe_format();
         scene.settle();
         scene
     }
@@ -56,6 +64,12 @@ impl Scene {
 
     pub fn merge(&mut self, chunk: u64, source: u64, target: u64) {
         self.commit(|seq| merge(pg(0), 1, seq, layer(1, chunk, source), layer(1, chunk, target)));
+    }
+
+    /// Moves all blocks of a layer into a stripe of this batch.
+    pub fn encode(&mut self, key: LayerKey, batch: u32) {
+        let stripe = stripe(batch, self.model.folded[&key].present());
+        self.commit(|seq| encode(pg(0), 1, seq, key, stripe));
     }
 
     /// Writes the first layer of so many chunks.

@@ -228,7 +228,7 @@ impl World {
         let Some(content) = contents.get(&key) else { return };
         let value = |(block, cell): (usize, &Option<Cell>)| match cell {
             Some(Cell::Value(value)) => Some((block as u16, *value)),
-            Some(Cell::Zero) | None => None,
+            Some(Cell::Zero | Cell::Coded { .. }) | None => None,
         };
         let values: Vec<(u16, u64)> = content.cells.iter().enumerate().filter_map(value).collect();
         if values.is_empty() {
