@@ -92,12 +92,18 @@ pub enum ImageLayout {
 pub struct Stripe {
     /// The blocks of the layer that are read from the shards. A write takes its block out. Never empty.
     pub cold: BlockMap,
-    layout: ImageLayout,
-    term: Term,
     number: u32,
     scheme: Scheme,
     first_page: u8,
     shard_pages: u8,
+    /// A store keeps a stripe in memory for each coded layer. Without these fields, it fits into an allocation that the layer has anyway.
+    details: Box<Details>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Details {
+    layout: ImageLayout,
+    term: Term,
     shard_checksums: [u32; SHARDS_MAX],
 }
 
@@ -112,12 +118,19 @@ impl Stripe {
     ) -> Self {
         let shard_pages = u8::try_from(pages.count()).expect("a shard has at most half the pages of a chunk");
         let (BatchId { number, term }, first_page) = (batch, pages.first() as u8);
-        Self { cold, layout, term, number, scheme, first_page, shard_pages, shard_checksums }
+        Self {
+            cold,
+            number,
+            scheme,
+            first_page,
+            shard_pages,
+            details: Box::new(Details { layout, term, shard_checksums }),
+        }
     }
 
     /// Its batch.
     pub fn batch(&self) -> BatchId {
-        BatchId { number: self.number, term: self.term }
+        BatchId { number: self.number, term: self.details.term }
     }
 
     /// What names it in its group (I57).
@@ -132,7 +145,7 @@ impl Stripe {
 
     /// What its image consists of.
     pub fn layout(&self) -> ImageLayout {
-        self.layout
+        self.details.layout
     }
 
     /// The pages of each shard, in the shard layers.
@@ -142,7 +155,7 @@ impl Stripe {
 
     /// The CRC32C over the checksums of a shard's pages.
     pub fn shard_checksum(&self, index: usize) -> u32 {
-        self.shard_checksums[index]
+        self.details.shard_checksums[index]
     }
 
     /// The same stripe with only those cold blocks that are among these. `None` if there are none.
@@ -152,7 +165,7 @@ impl Stripe {
 
     /// Appends its [`STRIPE_BYTES`].
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let (codec, layout) = match self.layout {
+        let (codec, layout) = match self.details.layout {
             ImageLayout::Plain(blocks) => (CODEC_PLAIN, blocks.to_bytes()),
             ImageLayout::Packed(sizes) => (CODEC_LZ4, sizes),
         };
@@ -160,10 +173,10 @@ impl Stripe {
         out.put_slice(&self.cold.to_bytes());
         out.put_u8(codec);
         out.put_slice(&layout);
-        out.put_u64_le(self.term.0);
+        out.put_u64_le(self.details.term.0);
         out.put_u32_le(self.number);
         out.put_slice(&[data, parity, self.first_page, self.shard_pages]);
-        self.shard_checksums.iter().for_each(|sum| out.put_u32_le(*sum));
+        self.details.shard_checksums.iter().for_each(|sum| out.put_u32_le(*sum));
     }
 
     /// Takes a stripe off the front of `input`.
@@ -190,7 +203,14 @@ impl Stripe {
         if cold.is_empty() || !has_blocks || !has_pages || u16::from(shard_pages) > CHUNK_BLOCKS / 2 {
             return Err(EntryDecodeError::BadRange);
         }
-        Ok(Self { cold, layout, term, number, scheme, first_page, shard_pages, shard_checksums })
+        Ok(Self {
+            cold,
+            number,
+            scheme,
+            first_page,
+            shard_pages,
+            details: Box::new(Details { layout, term, shard_checksums }),
+        })
     }
 }
 
@@ -239,7 +259,7 @@ impl CodedLayer {
             zeroed: self.plain.zeroed,
             checksums: self.all_checksums(),
             data: self.interleave(plain, cold),
-            is_packed: matches!(self.stripe.layout, ImageLayout::Packed(_)),
+            is_packed: matches!(self.stripe.layout(), ImageLayout::Packed(_)),
         }
     }
 

@@ -6,16 +6,14 @@ use sds_api::stripe::Stripe;
 use crate::pack::record::Pack;
 
 pub(crate) enum Cold {
-    Pack(Pack),
+    Pack(Box<Pack>),
     /// To the store, a stripe is a pack whose pages are on other devices.
     Stripe(Stripe),
 }
 
-const _: () = assert!(size_of::<Cold>() <= size_of::<Pack>().next_multiple_of(16), "a stripe takes no more memory");
-
 impl Cold {
-    pub(crate) fn of(pack: Option<&Pack>, stripe: Option<&Stripe>) -> Option<Box<Self>> {
-        stripe.cloned().map(Self::Stripe).or_else(|| pack.cloned().map(Self::Pack)).map(Box::new)
+    pub(crate) fn of(pack: Option<&Pack>, stripe: Option<&Stripe>) -> Option<Self> {
+        stripe.cloned().map(Self::Stripe).or_else(|| pack.cloned().map(Box::new).map(Self::Pack))
     }
 
     pub(crate) fn blocks(&self) -> BlockMap {

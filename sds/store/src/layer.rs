@@ -12,6 +12,7 @@ use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, BlockRange, CHUNK_AUS, CHUNK_BLOCKS
 use sds_api::merge::{LayerMaps, segment_space};
 
 use crate::cold::Cold;
+use crate::extras::Extras;
 use crate::journal::record::NO_AU;
 use crate::pack::record::Pack;
 use crate::placement::{DataPlace, Placement};
@@ -112,15 +113,6 @@ impl Active {
     }
 }
 
-/// What only some layers have.
-#[derive(Default)]
-struct Extras {
-    /// Blocks that read as zeros and hide older layers.
-    zeroed: BlockMap,
-    cold: Option<Box<Cold>>,
-    loose: LooseBlocks,
-}
-
 /// One layer of a chunk.
 pub(crate) struct Layer {
     pub(crate) key: LayerKey,
@@ -189,41 +181,35 @@ impl Layer {
 
     /// Blocks that read as zeros and hide older layers.
     pub(crate) fn zeroed(&self) -> BlockMap {
-        self.extras.as_ref().filter(|_| self.has_zeros).map_or(BlockMap::EMPTY, |extras| extras.zeroed)
+        self.extras.as_deref().filter(|_| self.has_zeros).map_or(BlockMap::EMPTY, Extras::zeroed)
     }
 
     pub(crate) fn pack(&self) -> Option<&Pack> {
-        match self.extras.as_ref()?.cold.as_deref()? {
-            Cold::Pack(pack) => Some(pack),
-            Cold::Stripe(_) => None,
-        }
+        self.extras.as_ref()?.pack()
     }
 
     pub(crate) fn stripe(&self) -> Option<&Stripe> {
-        match self.extras.as_ref()?.cold.as_deref()? {
-            Cold::Stripe(stripe) => Some(stripe),
-            Cold::Pack(_) => None,
-        }
+        self.extras.as_ref()?.stripe()
     }
 
-    pub(crate) fn take_cold(&mut self) -> Option<Box<Cold>> {
-        self.extras.as_mut()?.cold.take()
+    pub(crate) fn take_cold(&mut self) -> Option<Cold> {
+        self.extras.as_mut()?.take_cold()
     }
 
     pub(crate) fn loose(&self) -> &LooseBlocks {
-        self.extras.as_ref().map_or(LooseBlocks::NONE, |extras| &extras.loose)
+        self.extras.as_deref().map_or(LooseBlocks::NONE, Extras::loose)
     }
 
     pub(crate) fn take_loose(&mut self) -> LooseBlocks {
-        self.extras.as_mut().map(|extras| std::mem::take(&mut extras.loose)).unwrap_or_default()
+        self.extras.as_deref_mut().map(Extras::take_loose).unwrap_or_default()
     }
 
     /// A pack or a stripe without cold blocks is left out.
-    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, cold: Option<Box<Cold>>, loose: LooseBlocks) {
+    pub(crate) fn set_extras(&mut self, zeroed: BlockMap, cold: Option<Cold>, loose: LooseBlocks) {
         let cold = cold.filter(|cold| !cold.blocks().is_empty());
         self.has_zeros = !zeroed.is_empty();
         let has_extras = self.has_zeros || cold.is_some() || !loose.is_empty();
-        let new = Extras { zeroed, cold, loose };
+        let new = Extras::new(zeroed, cold, loose);
         match &mut self.extras {
             Some(old) if has_extras => **old = new,
             extras => *extras = has_extras.then(|| Box::new(new)),
@@ -231,7 +217,7 @@ impl Layer {
     }
 
     pub(crate) fn extra_bytes(&self) -> u64 {
-        self.extras.as_ref().map_or(0, |extras| size_of::<Extras>() + extras.loose.memory_bytes()) as u64
+        self.extras.as_deref().map_or(0, Extras::memory_bytes) as u64
     }
 
     pub(crate) fn maps(&self) -> LayerMaps {
@@ -261,7 +247,7 @@ impl Layer {
     }
 
     pub(crate) fn cold(&self) -> BlockMap {
-        self.extras.as_ref().and_then(|extras| extras.cold.as_deref()).map_or(BlockMap::EMPTY, Cold::blocks)
+        self.extras.as_deref().map_or(BlockMap::EMPTY, Extras::cold)
     }
 
     /// Blocks with data in plain units.

@@ -50,6 +50,7 @@ pub mod counters;
 mod entries;
 pub mod error;
 pub mod event;
+mod extras;
 pub mod format;
 pub mod io;
 pub mod journal;

@@ -8,7 +8,7 @@ use mdm_api::ids::PgId;
 use sds_api::block::{CHUNK_AUS, LayerKey, LayerSet};
 use sds_api::entry::{Entry, EntryBody};
 use sds_api::listing::FamilyKey;
-use sds_api::stripe::Stripe;
+use sds_api::stripe::{STRIPE_BYTES, Stripe};
 
 use crate::layer::{OPEN_MERGE_BYTES, PENDING_BYTES};
 use crate::log::entry_log::EntryLog;
@@ -58,7 +58,7 @@ impl LogEntry {
             EntryBody::Drop { .. } => 4 * size_of::<(LayerSet, Seq)>(),
             EntryBody::EpochStart { .. } | EntryBody::Elsewhere { .. } => 0,
             EntryBody::Merge { .. } => PENDING_BYTES + 2 * OPEN_MERGE_BYTES,
-            EntryBody::Encode { .. } => PENDING_BYTES + 3 * size_of::<Stripe>(),
+            EntryBody::Encode { .. } => PENDING_BYTES + 3 * (size_of::<Stripe>() + STRIPE_BYTES),
             _ => unreachable!("clippy demands an arm for each variant"),
         };
         // An opening holds a second copy of each entry, for the replica.

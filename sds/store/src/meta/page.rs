@@ -162,7 +162,7 @@ impl<'a> StoredRecord<'a> {
         let lost = get_map(input)?;
         let cold = match kind & !KEPT_SOURCE {
             PLAIN => None,
-            PACKED => Some(Cold::Pack(Pack::decode(input, places, &present)?)),
+            PACKED => Some(Cold::Pack(Box::new(Pack::decode(input, places, &present)?))),
             CODED => {
                 Some(Cold::Stripe(Stripe::decode(&mut &[input.get(..STRIPE_HEAD_BYTES)?, places].concat()[..]).ok()?))
             }
@@ -174,7 +174,7 @@ impl<'a> StoredRecord<'a> {
         let loose = LooseBlocks::take_from_record(segments, &present, &mut layer.aus, field);
         let units_fit = loose.fits(&present, &present.difference(cold_blocks), &layer.aus);
         let maps_fit = !present.intersects(&zeroed) && lost.union(cold_blocks).is_within(&present);
-        layer.set_extras(zeroed, cold.map(Box::new), loose);
+        layer.set_extras(zeroed, cold, loose);
         (units_fit && maps_fit).then_some(Some(Self { layer, lost, is_kept_source: kind & KEPT_SOURCE != 0, fields }))
     }
 

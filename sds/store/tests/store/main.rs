@@ -25,6 +25,7 @@ mod shared_units;
 mod size;
 mod stripe_cuts;
 mod stripe_lists;
+mod stripe_memory;
 mod stripes;
 #[path = "../support/mod.rs"]
 mod support;

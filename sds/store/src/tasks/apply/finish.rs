@@ -135,7 +135,7 @@ fn change_blocks(layer: &mut Layer, job: &Job, only_adds: bool, free: &mut impl 
 }
 
 /// The layer's pack or stripe after the job. Its map of data is up to date.
-fn change_cold_blocks(layer: &mut Layer, job: &Job, free: &mut impl FnMut(DataPlace)) -> Option<Box<Cold>> {
+fn change_cold_blocks(layer: &mut Layer, job: &Job, free: &mut impl FnMut(DataPlace)) -> Option<Cold> {
     let mut cold = layer.take_cold();
     if let Some(cold) = &mut cold {
         let changed = job.targets.iter().filter(|target| !matches!(target.content, Content::Coded { .. }));
@@ -149,5 +149,5 @@ fn change_cold_blocks(layer: &mut Layer, job: &Job, free: &mut impl FnMut(DataPl
         layer.present = layer.present.difference(rest.blocks());
         rest.remove(BlockMap::ALL, |unit| free(DataPlace::Unit(unit)));
     }
-    Cold::of(None, stripe.restricted_to(layer.present).as_ref())
+    stripe.restricted_to(layer.present).map(Cold::Stripe)
 }
