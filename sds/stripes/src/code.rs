@@ -81,7 +81,14 @@ mod tests {
     fn the_parity_of_each_scheme_is_what_earlier_releases_have_stored() {
         let checksums =
             |scheme: Scheme| Vec::from_iter(shards(scheme)[scheme.data()..].iter().map(|shard| crc32c(shard)));
-        let stored: [&[u32]; 6] = [&[0], &[0], &[0], &[0], &[0], &[0]];
+        let stored: [&[u32]; 6] = [
+            &[0x2c9d_2d80],
+            &[0x8d0d_da04],
+            &[0x46ff_b623],
+            &[0x7b0f_3a6f, 0xcf6b_5666],
+            &[0xb987_a522, 0xac73_3eaf],
+            &[0x3919_5cc6, 0xe71f_ab6c],
+        ];
         assert_eq!(Scheme::ALL.map(checksums), stored);
     }
 

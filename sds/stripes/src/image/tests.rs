@@ -41,7 +41,7 @@ fn page_of(shard: &Bytes, page: u16) -> Bytes {
 #[test]
 fn a_layer_of_any_length_survives_every_loss_that_its_scheme_allows() {
     let (mut random, mut decoder) = (Random(1), Decoder::default());
-    for count in 1..=256 {
+    for count in (1..=256).rev().step_by(256_usize.div_ceil(random::cases(256) as usize)) {
         let layer = layer(&mut random, count, count % 3 == 0);
         for scheme in Scheme::ALL {
             let (stripes, shards) = encode(scheme, std::slice::from_ref(&layer));
