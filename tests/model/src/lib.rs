@@ -26,6 +26,7 @@ mod local_reads;
 pub mod shares;
 mod state;
 mod steps;
+pub mod stripes;
 pub mod take_over;
 pub mod torn_ends;
 
