@@ -391,7 +391,11 @@ pub fn get_identity(input: &mut &[u8]) -> Result<WriteIdentity, EntryDecodeError
 
 #[cfg(test)]
 mod tests {
+    use mdm_api::coding::Scheme;
+
     use super::*;
+    use crate::blockmap::BlockMap;
+    use crate::stripe::{BatchId, ImageLayout};
 
     fn samples() -> Vec<Entry> {
         let layer = LayerKey { chunk: ChunkId { vtree: VtreeId(7), index: 9 }, snap_seq: SnapSeq(2) };
@@ -405,6 +409,8 @@ mod tests {
         };
         let data = Bytes::from(vec![5; 2 * BLOCK_BYTES]);
         let checksums = crate::checksum::block_checksums(&data);
+        let (cold, place) = (BlockMap::from(blocks), (BatchId::new(14, Term(12)), blocks));
+        let stripe = Stripe::new(cold, ImageLayout::Plain(cold), place, Scheme::ALL[0], [15; 6]);
         [
             (Some(identity), EntryBody::Write { layer, blocks, checksums, data }),
             (None, EntryBody::Zero { layer, blocks }),
@@ -414,6 +420,7 @@ mod tests {
             (None, EntryBody::Drop { layers: LayerSet::One(layer) }),
             (Some(identity), EntryBody::Elsewhere { layer }),
             (None, EntryBody::Merge { source: layer, target: LayerKey { snap_seq: SnapSeq(77), ..layer }, units: 3 }),
+            (None, EntryBody::Encode { layer, stripe: Box::new(stripe) }),
         ]
         .into_iter()
         .map(|(identity, body)| Entry {

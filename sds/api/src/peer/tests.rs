@@ -1,5 +1,7 @@
 //! Messages between servers survive their encoding, and nothing else decodes.
 
+mod coded;
+
 use mdm_api::epoch::{AttachGeneration, RequestNumber, SnapSeq};
 use mdm_api::ids::{SdcId, StoragePoolId, VolumeId, VtreeId};
 use proptest::prelude::*;
@@ -24,6 +26,8 @@ fn normal(mut frame: PeerFrame) -> PeerFrame {
         match &mut message.body {
             PeerBody::Copy { copy, .. } | PeerBody::Patch { copy, .. } => one_piece(&mut copy.data),
             PeerBody::Blocks { content: Some(content), .. } => one_piece(&mut content.data),
+            PeerBody::CodedCopy { copy, .. } => one_piece(&mut copy.plain.data),
+            PeerBody::Shards(message) => one_piece(&mut message.content.data),
             _ => {}
         }
     }
@@ -65,6 +69,7 @@ fn entry() -> impl Strategy<Value = Entry> {
             units
         }),
         layer().prop_map(|layer| EntryBody::Elsewhere { layer }),
+        (layer(), coded::stripe()).prop_map(|(layer, stripe)| EntryBody::Encode { layer, stripe: Box::new(stripe) }),
     ];
     (any::<[u64; 8]>(), any::<bool>(), body).prop_map(|(n, identified, body)| Entry {
         pg: PgId { pool: StoragePoolId(n[0]), index: n[1] as u32 },
@@ -162,6 +167,7 @@ fn body() -> impl Strategy<Value = PeerBody> {
         }),
         (n(), proptest::option::of(blocks(2))).prop_map(|(n, content)| PeerBody::Blocks { request: n[0], content }),
         Just(PeerBody::Release),
+        coded::body(),
         any::<u64>().prop_map(|ask| PeerBody::AskRoom { ask }),
         any::<([u64; 4], [bool; 2])>().prop_map(|(numbers, [lacks_units, lacks_records])| {
             let [ask, growth_units, urgent_growth_units, loan_units] = numbers;

@@ -7,7 +7,7 @@ use super::{PeerDecodeError, Reader, encode_blocks, encode_copy, put_count};
 use crate::block::CHUNK_BLOCKS;
 use crate::entry::{EntryDecodeError, get_u32};
 use crate::peer::{EncodedPeer, PEER_HEADER_BYTES_MAX};
-use crate::shards::ShardMessage;
+use crate::shards::{ShardBody, ShardMessage};
 use crate::stripe::{CodedLayer, Stripe};
 
 pub(super) fn encode_layer(layer: &CodedLayer, encoded: &mut EncodedPeer) {
@@ -40,6 +40,12 @@ pub(super) fn decode_message(reader: &mut Reader<'_>) -> Result<ShardMessage, Pe
     let (ask, length) = (reader.u64()?, reader.count(PEER_HEADER_BYTES_MAX, 1)?);
     let bytes = reader.input.split_off(..length).ok_or(EntryDecodeError::Short)?;
     let body = msgpack::from_slice(bytes).map_err(|_| EntryDecodeError::BadRange)?;
+    // A position beyond its row would name the shard layers of another row.
+    if let ShardBody::Read { position, .. } | ShardBody::Order { position, .. } = body
+        && position.index() >= position.scheme().width()
+    {
+        return Err(EntryDecodeError::BadRange.into());
+    }
     let pages = reader.count(CHUNK_BLOCKS.into(), 4)?;
     Ok(ShardMessage { ask, body, content: reader.blocks(pages)? })
 }
