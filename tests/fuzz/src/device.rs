@@ -22,9 +22,10 @@ use random::Random;
 const SIZE: u64 = 8 << 20;
 const PAGE: usize = 4096;
 
-const GOLDEN: [&[u8]; 2] = [
+const GOLDEN: [&[u8]; 3] = [
     include_bytes!("../../../sds/store/tests/golden/version-1-settled.image"),
     include_bytes!("../../../sds/store/tests/golden/version-1-crashed.image"),
+    include_bytes!("../../../sds/store/tests/golden/version-4.image"),
 ];
 
 /// Pages by number.

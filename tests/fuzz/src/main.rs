@@ -6,6 +6,7 @@
 //!
 //! The same seed gives the same cases. A case that fails is written to a file and can be tried again with `--case`.
 
+mod coding;
 mod device;
 mod mutate;
 mod network;

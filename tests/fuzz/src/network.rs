@@ -179,6 +179,7 @@ fn peers() -> Vec<PeerFrame> {
     };
     let (stream, number) = (40, 41);
     let blocks = BlockRange::new(3, 2).expect("within a chunk");
+    let of_coding = crate::coding::bodies(layer(), &copy);
     let bodies = [
         PeerBody::Activate { ask: 1, epoch: Epoch(2) },
         PeerBody::Tail { ask: 1, tail },
@@ -227,7 +228,7 @@ fn peers() -> Vec<PeerFrame> {
         let (revision, groups) = (Revision(6), vec![(PG, Epoch(5)); 2]);
         PeerFrame::ReadGrant(ReadGrantMessage { kind, holder: incarnation, sent_at, revision, groups })
     });
-    let replicas = bodies.into_iter().map(|body| PeerFrame::Replica(message(body)));
+    let replicas = bodies.into_iter().chain(of_coding).map(|body| PeerFrame::Replica(message(body)));
     replicas.chain(leases.map(PeerFrame::Lease)).chain(read_grants).collect()
 }
 

@@ -1,12 +1,15 @@
 //! What is fed to which decoder.
 
 use bytes::Bytes;
+use mdm_api::coding::Scheme;
 use mdm_api::epoch::{Epoch, Seq, SnapSeq, Term, Version};
 use mdm_api::ids::{DeviceId, DeviceIncarnation, PgId, StoragePoolId, SystemId, VtreeId};
 use random::Random;
 use sds_api::block::{BLOCK_BYTES, BlockRange, CHUNK_AUS, ChunkId, LayerKey, LayerSet};
+use sds_api::blockmap::BlockMap;
 use sds_api::checksum::{block_checksums, crc32c};
 use sds_api::entry::{Entry, EntryBody};
+use sds_api::stripe::{BatchId, ImageLayout, Stripe};
 use sds_store::journal::frame::{FRAME_VERSION, FrameHead};
 use sds_store::journal::record::{InstallRecord, NO_AU, Record};
 use sds_store::journal::scan::{Scanned, Scanner};
@@ -78,7 +81,8 @@ fn super_blocks() -> Vec<Vec<u8>> {
         has_packs: false,
         change_log: None,
     };
-    vec![block.encode().to_vec()]
+    let newest = SuperBlock { has_packs: true, has_stripes: true, change_log: Some(Default::default()), ..block };
+    [block, newest].map(|block| block.encode().to_vec()).into()
 }
 
 fn seal_super_block(page: &mut [u8], random: &mut Random) {
@@ -95,6 +99,13 @@ fn check_super_block(page: &[u8]) {
     }
 }
 
+/// A stripe with the cold blocks 8 and 200.
+pub fn stripe() -> Stripe {
+    let cold = BlockMap::from_iter([8, 200]);
+    let place = (BatchId::new(14, Term(12)), BlockRange::new(64, 1).expect("within a chunk"));
+    Stripe::new(cold, ImageLayout::Plain(cold), place, Scheme::ALL[0], [1, 2, 3, 0, 0, 0])
+}
+
 /// One entry of each kind.
 pub fn all_entries() -> Vec<Entry> {
     let layer = LayerKey { chunk: ChunkId { vtree: VtreeId(7), index: 9 }, snap_seq: SnapSeq(2) };
@@ -108,6 +119,7 @@ pub fn all_entries() -> Vec<Entry> {
         EntryBody::Drop { layers: LayerSet::Tree(VtreeId(7)) },
         EntryBody::Elsewhere { layer },
         EntryBody::Merge { source: layer, target: LayerKey { snap_seq: SnapSeq(9), ..layer }, units: 2 },
+        EntryBody::Encode { layer, stripe: Box::new(stripe()) },
     ];
     let pg = PgId { pool: StoragePoolId(6), index: 11 };
     let version = Version { term: Term(12), seq: Seq(13) };
@@ -155,6 +167,18 @@ fn records() -> Vec<Vec<u8>> {
             zeroed: [4].into_iter().collect(),
             aus,
             checksums: vec![1, 2],
+            pack: None,
+        }),
+        Record::Install(InstallRecord {
+            loose: Default::default(),
+            stripe: Some(Box::new(stripe())),
+            pg,
+            layer,
+            version,
+            present: [8, 16, 200].into_iter().collect(),
+            zeroed: BlockMap::EMPTY,
+            aus,
+            checksums: vec![1, 2, 3],
             pack: None,
         }),
         Record::RemoveLayers { pg, through: Seq(12), layers: vec![layer, layer] },
