@@ -23,5 +23,9 @@ mod scrub;
 mod shared_frames;
 mod shared_units;
 mod size;
+mod stripe_cuts;
+mod stripe_lists;
+mod stripe_memory;
+mod stripes;
 #[path = "../support/mod.rs"]
 mod support;
