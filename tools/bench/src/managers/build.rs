@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail};
+use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::{AdminCommand, CommandAnswer, DaemonCommand, ObjectRef};
 use mdm_api::control::{PeerRole, Request, Response};
 use mdm_api::epoch::Revision;
@@ -46,7 +47,8 @@ impl World {
         let mut pools = Vec::new();
         for number in 0..size.pools {
             let (name, pg_count) = (format!("pool{number}"), size.groups / size.pools);
-            let add = AdminCommand::AddStoragePool { name, protection_domain: None, copies: 2, min_isr: 0, pg_count };
+            let copies = size.rows.map_or(2, |scheme| <(u8, u8)>::from(scheme).1 + 1);
+            let add = AdminCommand::AddStoragePool { name, protection_domain: None, copies, min_isr: 0, pg_count };
             pools.push(StoragePoolId(created(manager.call(tool, admin(add))?)?));
         }
         let (trees, servers, clients) = (vec![Vec::new(); pools.len()], Vec::new(), Vec::new());
@@ -59,12 +61,29 @@ impl World {
         (0..size.volumes as usize).try_for_each(|number| world.add_mapped_volume(number))?;
         world.find_partners();
         world.fill_volumes()?;
+        size.rows.map_or(Ok(()), |scheme| world.add_rows(scheme))?;
         let servers = world.servers.iter().map(|server| (server.connection, MapView::Sds(server.id)));
         let clients = world.clients.iter().map(|client| (client.connection, MapView::Sdc(client.id)));
         let have = world.state().revision();
         let follows = servers.chain(clients).map(|(connection, view)| Event::Follow { connection, view, have });
         world.manager.feed(follows.collect())?;
         Ok(world)
+    }
+
+    /// Sets the scheme of all pools, and waits for the rows of their groups.
+    fn add_rows(&mut self, scheme: Scheme) -> anyhow::Result<()> {
+        let set = |pool: &StoragePoolId| {
+            let (storage_pool, choice) = (by_id(pool.0), Some(CodingChoice::Scheme(scheme)));
+            AdminCommand::Coding(CodingCommand::Set {
+                storage_pool,
+                choice,
+                code_after_s: None,
+                accepts_no_spare: false,
+            })
+        };
+        self.run_all(Vec::from_iter(self.pools.iter().map(set)))?;
+        let has_rows = |world: &Self| world.state().pgs().values().all(|record| record.config.target_row().is_some());
+        self.until("all groups have a row", has_rows).map(drop)
     }
 
     fn add_server(&mut self, devices: u32) -> anyhow::Result<()> {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mdm_api::coding::{CodingReport, Position, PositionId};
 use mdm_api::config::{PgChange, PgChangeKind, PgConfig};
-use mdm_api::control::{DeviceReport, Heartbeat, LayerUse, Request, ResyncReport, TailReport};
+use mdm_api::control::{DeviceReport, Heartbeat, HeartbeatExtra, LayerUse, Request, ResyncReport, TailReport};
 use mdm_api::epoch::{Nanos, Revision, SnapSeq, Version};
 use mdm_api::ids::{DeviceId, ProcessIncarnation, SdcId, SdsId, VolumeId, VtreeId};
 use mdm_api::io::{IoCount, IoReport, REPORT_MS, VolumeIo};
@@ -42,6 +43,7 @@ pub struct Client {
 pub struct News {
     pub revision: Revision,
     dropped: Vec<VolumeId>,
+    has_rows: bool,
     tails: BTreeMap<SdsId, Vec<TailReport>>,
     resync: BTreeMap<SdsId, Vec<ResyncReport>>,
 }
@@ -49,7 +51,8 @@ pub struct News {
 impl News {
     pub fn of(state: &State) -> Self {
         let dropped = state.volumes().values().filter(|volume| volume.removing).map(|volume| volume.id).collect();
-        let mut news = Self { revision: state.revision(), dropped, ..Self::default() };
+        let has_rows = state.storage_pools().values().any(|pool| pool.scheme().is_some());
+        let mut news = Self { revision: state.revision(), dropped, has_rows, ..Self::default() };
         let server = |device| state.sds_of(device).map_or(SdsId(0), |sds| sds.id);
         for PgConfig { pg, primary, isr, learners, .. } in state.pgs().values().map(|record| &record.config) {
             match primary {
@@ -74,9 +77,19 @@ pub fn next_change(unfit: &BTreeSet<DeviceId>, config: &PgConfig, copies_end: bo
     let ready = config.learners.iter().copied().find(|device| copies_end && !unfit.contains(device));
     let checked = config.extra.kept.iter().map(|kept| kept.device).find(|device| copies_end && !unfit.contains(device));
     let kind = config.transfer_target.map(|_| PgChangeKind::HandOver).or(lost).or(ready.map(PgChangeKind::AddIsr));
-    let kind = kind.or(checked.map(PgChangeKind::Release))?;
+    let of_rows = || config.positions().find_map(|(id, position)| next_of_position(unfit, id, position));
+    let kind = kind.or(checked.map(PgChangeKind::Release)).or_else(|| copies_end.then(of_rows)?)?;
     let (pg, epoch, incarnation) = (config.pg, config.epoch, config.primary_incarnation);
     Some(PgChange { pg, epoch, proposer: config.primary?, incarnation, kind })
+}
+
+/// The same for one position, once its shards are rebuilt and checked.
+fn next_of_position(unfit: &BTreeSet<DeviceId>, id: PositionId, position: &Position) -> Option<PgChangeKind> {
+    let works = |device: &DeviceId| !unfit.contains(device);
+    match position.incoming {
+        Some(incoming) => works(&incoming).then_some(PgChangeKind::ShardsComplete(id, incoming)),
+        None => position.kept.iter().copied().find(works).map(|kept| PgChangeKind::ReleaseShards(id, kept)),
+    }
 }
 
 /// The batch that a server reports at this point of its period. Every tree of a pool has data on each of its servers.
@@ -114,6 +127,12 @@ impl Server {
             ..DeviceReport::default()
         };
         let (unreachable, leases_with) = self.partners.iter().partition(|other| silent.binary_search(other).is_ok());
+        let mut extra = HeartbeatExtra::default();
+        if news.has_rows {
+            let mut coding = CodingReport::default();
+            (coding.shard_bytes, coding.coded_bytes) = (DEVICE_BYTES / 8, DEVICE_BYTES / 6);
+            extra.coding.extend(self.devices.iter().map(|device| (*device, coding.clone())));
+        }
         Heartbeat {
             sds: self.id,
             incarnation: Some(self.incarnation),
@@ -136,7 +155,7 @@ impl Server {
             latencies: None,
             opening: Vec::new(),
             is_stopping: false,
-            extra: Default::default(),
+            extra,
             layers,
         }
     }

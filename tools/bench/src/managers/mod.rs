@@ -14,6 +14,7 @@ pub mod world;
 
 use anyhow::ensure;
 use clap::{Args, value_parser};
+use mdm_api::coding::Scheme;
 
 use crate::Format;
 
@@ -38,6 +39,9 @@ pub struct Size {
     /// Data clients.
     #[arg(long, default_value_t = 5000, value_parser = value_parser!(u32).range(1..))]
     clients: u32,
+    /// Give every group a row of this scheme, such as 4+1.
+    #[arg(long, value_name = "SCHEME")]
+    rows: Option<Scheme>,
 }
 
 #[derive(Args)]
@@ -96,20 +100,26 @@ mod tests {
 
     #[test]
     fn every_cell_runs_to_its_end_and_measures_something() {
-        let mut cells = Vec::new();
-        cells::run(&Size { servers: 4, devices: 2, groups: 32, pools: 1, volumes: 4, clients: 2 }, |figure| {
-            assert!(figure.value > 0.0 || figure.what == "sent", "{}: {}", figure.cell, figure.what);
-            cells.push(figure.cell);
-        })
-        .unwrap();
-        cells.dedup();
-        assert_eq!(cells.len(), 11);
+        for rows in [None, Scheme::new(2, 1)] {
+            let mut cells = Vec::new();
+            cells::run(
+                &Size { servers: 4, devices: 2, groups: 32, pools: 1, volumes: 4, clients: 2, rows },
+                |figure| {
+                    assert!(figure.value > 0.0 || figure.what == "sent", "{}: {}", figure.cell, figure.what);
+                    cells.push(figure.cell);
+                },
+            )
+            .unwrap();
+            cells.dedup();
+            assert_eq!(cells.len(), 11);
+        }
     }
 
     #[test]
     #[ignore = "speed: compares CPU times"]
     fn twice_the_system_costs_about_twice_as_much_in_every_cell() {
-        let size = Size { servers: 500, devices: 10, groups: 32_768, pools: 4, volumes: 5000, clients: 2500 };
+        let size =
+            Size { servers: 500, devices: 10, groups: 32_768, pools: 4, volumes: 5000, clients: 2500, rows: None };
         growth::run(&size, true, Format::Table).unwrap();
     }
 }

@@ -188,7 +188,10 @@ impl World {
         (self.copies_end, self.asked_at) = (true, Revision(0));
         self.until("all groups are whole", |world| {
             let mut records = world.state().pgs().values();
-            records.all(|record| record.config.primary.is_some() && record.config.learners.is_empty())
+            records.all(|record| {
+                let has_shards = record.config.positions().all(|(_, at)| at.is_settled() || at.is_balancing);
+                record.config.primary.is_some() && record.config.learners.is_empty() && has_shards
+            })
         })?;
         self.copies_end = false;
         Ok(())
