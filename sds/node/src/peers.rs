@@ -7,6 +7,7 @@
 //!
 //! Otherwise the peer is *quiet*, and is asked every [`QUIET_ASK_MS`]. Questions of peers are always answered.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::epoch::Nanos;
@@ -154,7 +155,7 @@ fn ask(now: Nanos, sds: SdsId, leases: &mut Leases, out: &mut Vec<Action>) {
 }
 
 impl Node {
-    /// Servers that cannot be reached, of those that hold a member of a group of this one: without any, they want no connection.
+    /// Servers that cannot be reached, of those that share a group or its shards with this one: others want no connection.
     pub(crate) fn unreachable_servers(&self, now: Nanos) -> Vec<SdsId> {
         let is_held = |member: &MemberLocation| {
             self.map.device(member.device).is_some_and(|device| device.opened_by == Some(member.incarnation))
@@ -165,7 +166,9 @@ impl Node {
         };
         // Both ends stop probing at different times, so a connection that ends after a success means nothing.
         let is_probed = |sds: &SdsId| self.peers.probed.get(sds) == Some(&false);
-        self.peers.silent(now).filter(|sds| is_probed(sds) || holds_member(sds)).collect()
+        let coding = LazyCell::new(|| self.coding_servers());
+        let shares_shards = |sds: &SdsId| self.map.sds(*sds).is_some_and(|own| own.connected) && coding.contains(sds);
+        self.peers.silent(now).filter(|sds| is_probed(sds) || holds_member(sds) || shares_shards(sds)).collect()
     }
 
     /// Keeps connecting to these servers, instead of those named before.
