@@ -7,10 +7,12 @@ use mdm_api::config::PgChangeKind;
 use mdm_api::ids::{DeviceId, PgId, SdcId, SdsId, VolumeId};
 use mdm_api::map::MapView;
 use mdm_api::model::{DeviceState, RebuildSpeed};
+use mdm_api::recovery::RecoveryCommand;
 use proptest::prelude::*;
 
 use crate::replicated::command::{LeaderCommand, PgUpdate, PgUpdateKind};
 use crate::replicated::state::State;
+use crate::testing::rows::set_coding;
 use crate::testing::{Follower, GIB, Live, World, id};
 
 #[derive(Clone, Debug)]
@@ -41,6 +43,9 @@ enum Step {
     Maintain(usize, bool),
     EndMaintenance(usize),
     Rehearse(usize),
+    SetCoding(&'static str),
+    SetFaultSet(usize, bool),
+    DropKept(usize),
     Pass(u64),
     Resync(bool),
 }
@@ -76,6 +81,16 @@ fn step() -> impl Strategy<Value = Step> {
         1 => n.clone().prop_map(Step::Rehearse),
         6 => prop_oneof![Just(150), Just(600), Just(3000), Just(70_000)].prop_map(Step::Pass),
         1 => any::<bool>().prop_map(Step::Resync),
+    ]
+}
+
+/// The same with the steps that matter to rows.
+fn step_with_rows() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        20 => step(),
+        1 => proptest::sample::select(&["off", "2+1", "3+1", "2+2", "auto"][..]).prop_map(Step::SetCoding),
+        1 => (0..64_usize, any::<bool>()).prop_map(|(a, b)| Step::SetFaultSet(a, b)),
+        1 => (0..64_usize).prop_map(Step::DropKept),
     ]
 }
 
@@ -280,6 +295,15 @@ fn run(live: &mut Live, names: &mut Names, step: &Step) -> Option<()> {
             let sds = id(sds(live, *index)?.0);
             let _ = live.world.admin(AdminCommand::RehearseFailure { sds });
         }
+        Step::SetCoding(choice) => drop(set_coding(&mut live.world, choice)),
+        Step::SetFaultSet(index, joins) => {
+            let (sds, fault_set) = (id(sds(live, *index)?.0), joins.then(|| "rack".into()));
+            let _ = live.world.admin(AdminCommand::SetFaultSet { sds, fault_set });
+        }
+        Step::DropKept(index) => {
+            let device = id(device(live, *index)?.0);
+            let _ = live.world.admin(AdminCommand::Recovery(RecoveryCommand::DropKeptCopies { device }));
+        }
         Step::Pass(ms) => live.pass(*ms),
         Step::Resync(on) => live.resync = *on,
     }
@@ -325,6 +349,41 @@ fn config() -> ProptestConfig {
 
 proptest! {
     #![proptest_config(config())]
+
+    #[test]
+    fn every_history_keeps_the_rows_apart_and_makes_them_whole(
+        copies in 2..=3_u8,
+        steps in proptest::collection::vec(step_with_rows(), 1..40),
+    ) {
+        let mut world = World::new(5, 1, copies, 4);
+        world.add_volume("first", GIB);
+        world.admin(AdminCommand::AddFaultSet { name: "rack".to_owned(), protection_domain: None }).unwrap();
+        set_coding(&mut world, "auto").unwrap();
+        let (mut live, mut names) = (Live::new(world), Names { sdcs: Vec::new(), volumes: 0 });
+        live.pass(2000);
+        for step in &steps {
+            run(&mut live, &mut names, step);
+        }
+        assert_replay(&live);
+        live.resync = true;
+        for sds in live.world.state.sds().keys().copied().collect::<Vec<_>>() {
+            live.restart(sds);
+            live.world.admin(AdminCommand::EndMaintenance { sds: id(sds.0) }).unwrap();
+        }
+        live.pass(30_000);
+        let state = &live.world.state;
+        for config in state.pgs().values().map(|record| &record.config).filter(|config| config.primary.is_some()) {
+            let pool = &state.storage_pools()[&config.pg.pool];
+            let units = state.fault_units_of(pool);
+            let wanted = pool.scheme().filter(|scheme| scheme.width() <= units && !config.extra.holds_shards);
+            prop_assert!(wanted.is_none() || config.target_row().map(|row| row.scheme) == wanted, "{:?}", config);
+            for row in config.extra.rows.iter().filter(|row| row.scheme.width() <= units) {
+                let is_readable = row.holders().filter(|holder| state.is_fit(*holder)).count() >= row.scheme.data();
+                let is_whole = state.is_row_whole(row, |holder| state.is_fit(holder) && state.is_staying(holder));
+                prop_assert!(is_whole || !is_readable, "{:?}", config);
+            }
+        }
+    }
 
     #[test]
     fn every_history_keeps_the_invariants_and_heals(
