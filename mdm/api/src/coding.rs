@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::capacity::is_default;
 use crate::command::ObjectRef;
 use crate::epoch::Epoch;
-use crate::ids::{DeviceId, PgId};
+use crate::ids::{DeviceId, PgId, StoragePoolId};
 
 /// Data is encoded when it has not changed for so long, unless the pool has another setting.
 pub const CODE_AFTER_S: u64 = 3 * 24 * 3600;
@@ -253,6 +253,9 @@ pub struct CodingReport {
     /// Those of these groups with stripes that cannot be rebuilt, each with their number.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost_stripes: Vec<(PgId, u64)>,
+    /// Its pool, and the bytes of shards that it has rebuilt or moved there since it was opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebuilt: Option<(StoragePoolId, u64)>,
 }
 
 /// What an administrator chooses for a pool.

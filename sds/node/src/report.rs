@@ -11,7 +11,7 @@ use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::io::{DeviceIo, IoCount};
 use mdm_api::memory::MemoryReport;
 use mdm_api::space::Limit;
-use sds_api::block::AU_BYTES;
+use sds_api::block::{AU_BYTES, BLOCK_BYTES};
 use sds_api::client::{ClientError, ClientOperation};
 use sds_replica::Role;
 use sds_store::counters::{Counters as StoreCounters, Space};
@@ -323,6 +323,10 @@ impl Node {
             }
         }
         for (device, stripes) in self.stripes() {
+            let rebuilt_bytes = stripes.counters().rebuilt_pages * BLOCK_BYTES as u64;
+            if rebuilt_bytes > 0 {
+                reports.entry(device).or_default().rebuilt = Some((stripes.pool(), rebuilt_bytes));
+            }
             for (pg, progress) in stripes.progress().filter(|(_, progress)| *progress != Default::default()) {
                 let report = reports.entry(device).or_default();
                 report.layers_due += progress.layers_due;

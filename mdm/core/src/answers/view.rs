@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::assessment::Assessment;
 use mdm_api::capacity::PoolCapacity;
+use mdm_api::coding::Position;
 use mdm_api::command::ViewExtra;
 use mdm_api::command::{
     Alert, ClusterView, DeviceView, Hardware, MdmView, PoolRoom, SdcView, StoragePoolView, SystemView,
@@ -22,7 +23,7 @@ use crate::observed::Observed;
 use crate::observed::capacity::reserved_bytes;
 use crate::observed::healing::{healable_bytes, healing};
 use crate::observed::nvme::Paths;
-use crate::observed::room::{CopySpace, copy_bytes, needs_target, room};
+use crate::observed::room::{CopySpace, copy_bytes, needs_target, position_bytes, room};
 use crate::observed::survey::{Row, Survey};
 use crate::observed::volume_use::volume_use;
 use crate::replicated::placement::{ONE, PoolTable};
@@ -292,8 +293,9 @@ fn pool_view(
     assessment: &Assessment,
     pool: &StoragePool,
 ) -> StoragePoolView {
-    let mut counts =
-        PgCounts::of(state, state.pgs.count_in(pool.id), &with_short_rows(state, unsettled, Some(pool.id)));
+    let with_rows = with_short_rows(state, unsettled, Some(pool.id));
+    let mut counts = PgCounts::of(state, state.pgs.count_in(pool.id), &with_rows);
+    let shard_bytes = shard_bytes_left(state, survey, pool, &with_rows);
     let whole = whole_but_unmovable(state, view.observed, survey, pool, unsettled);
     counts.healthy += whole;
     counts.degraded -= whole;
@@ -317,10 +319,16 @@ fn pool_view(
         healthy_pgs: count(counts.healthy),
         degraded_pgs: count(counts.degraded),
         unavailable_pgs: count(counts.unavailable),
-        rebuild_chunks_left: (to_make + awaited).saturating_mul(layer_bytes).div_ceil(CHUNK_BYTES),
-        rebuild_remaining_s: is_copying.then(|| view.observed.seconds_for(pool.id, to_make, view.now)).flatten(),
+        rebuild_chunks_left: (to_make + awaited)
+            .saturating_mul(layer_bytes)
+            .saturating_add(shard_bytes)
+            .div_ceil(CHUNK_BYTES),
+        // The pace of shards is not measured.
+        rebuild_remaining_s: (is_copying && shard_bytes == 0)
+            .then(|| view.observed.seconds_for(pool.id, to_make, view.now))
+            .flatten(),
         // Copies that are being made fill devices, too, but not for long.
-        full_in_s: (to_make == 0)
+        full_in_s: (to_make == 0 && shard_bytes == 0)
             .then(|| {
                 let free_bytes = room.free_bytes.saturating_mul(pool.copies.into());
                 view.observed.seconds_until_used(devices().map(|row| row.id), free_bytes, view.now)
@@ -332,6 +340,18 @@ fn pool_view(
         healable_bytes: healable_bytes(survey, pool),
         comparison: state.comparison(pool.id).cloned(),
         capacity: crate::observed::capacity::of_pool(state, survey, pool),
+    }
+}
+
+/// What is to be rebuilt or moved in the rows of these groups. A position counts in full until it is complete.
+fn shard_bytes_left(state: &State, survey: &Survey<'_>, pool: &StoragePool, groups: &[&PgRecord]) -> u64 {
+    let is_done = |position: &Position| {
+        position.is_settled() && position.holder.is_some_and(|holder| state.is_fit(holder) && state.is_counted(holder))
+    };
+    match groups.iter().flat_map(|record| record.config.positions()).filter(|(_, position)| !is_done(position)).count()
+    {
+        0 => 0,
+        positions => position_bytes(survey, pool).saturating_mul(positions as u64),
     }
 }
 

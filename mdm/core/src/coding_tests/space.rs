@@ -67,6 +67,22 @@ fn a_large_server_does_not_make_up_for_a_small_one_that_must_hold_a_shard_of_eve
 }
 
 #[test]
+fn a_rebuild_of_shards_shows_as_copying_only_while_it_advances() {
+    let mut live = coded(4, 1, "2+1");
+    hold(&mut live, 0, 4 * GIB);
+    let pg = live.world.pg_ids()[0];
+    live.resync = false;
+    live.world.state.pgs.edit(pg, |record| record.config.extra.rows[0].positions[0].is_incomplete = true);
+    let is_copying = |live: &Live| status(live).assessment.pools[0].is_copying;
+    assert!(!is_copying(&live));
+    live.coding[0].1.rebuilt = Some((pg.pool, 1 << 20));
+    live.pass(500);
+    assert!(is_copying(&live));
+    live.pass(10_000);
+    assert!(!is_copying(&live));
+}
+
+#[test]
 fn coding_is_switched_off_only_if_the_copies_fit() {
     let mut live = coded(4, 1, "2+1");
     hold(&mut live, 0, 8 * GIB);

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::coding::CodingReport;
 use mdm_api::control::ResyncReport;
 use mdm_api::epoch::Nanos;
-use mdm_api::ids::{PgId, StoragePoolId};
+use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use mdm_api::placement::CHUNK_BYTES;
 
 /// What happened this long ago counts half of what happens now.
@@ -109,6 +110,22 @@ impl Paces {
             |report: &&ResyncReport| report.bytes_done > known.get(&report.pg).map_or(0, |had| had.bytes_done);
         for report in next.iter().filter(has_more) {
             self.0.entry(report.pg.pool).and_modify(|pace| pace.progress_at = Some(now));
+        }
+    }
+
+    /// The same for shards. They show progress, but tell nothing of the pace of copies.
+    pub(crate) fn count_shards(
+        &mut self,
+        now: Nanos,
+        before: &[(DeviceId, CodingReport)],
+        next: &[(DeviceId, CodingReport)],
+    ) {
+        for (device, report) in next {
+            let had = before.iter().find(|(own, _)| own == device).map(|(_, had)| had.rebuilt);
+            // A first report may tell of work that ended long ago.
+            if let Some((pool, _)) = report.rebuilt.filter(|rebuilt| had.is_some_and(|had| had < Some(*rebuilt))) {
+                self.0.entry(pool).or_insert_with(|| Pace::new(now)).progress_at = Some(now);
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use crate::replicated::placement::{Slot, Units, slots_in};
 use crate::replicated::state::State;
 
 pub(crate) use copying::{CopySpace, needs_target};
-pub(crate) use shards::{coded_bytes, holds_mix, saved_by_coding};
+pub(crate) use shards::{coded_bytes, holds_mix, position_bytes, saved_by_coding};
 
 /// Percent of their space that copying can use on devices that share the groups: groups differ in size.
 const SHARED_PERCENT: u64 = 95;

@@ -40,6 +40,7 @@ fn erasure_coding_is_read_and_written_as_it_was_released() {
     let (mut report, mut heartbeat) = (CodingReport::default(), HeartbeatExtra::default());
     (report.shard_bytes, report.coded_bytes, report.layers_due, report.refused_groups) = (1 << 20, 2 << 20, 3, 4);
     report.lost_stripes.push((pg, 5));
+    report.rebuilt = Some((pg.pool, 6 << 20));
     heartbeat.coding.push((device, report));
     golden.check("HeartbeatExtra", &heartbeat);
     let mut recollection = RecollectionExtra::default();

@@ -60,7 +60,8 @@ impl RowFacts {
             facts.survey.row(holder).is_some_and(|row| row.is_fit)
                 && facts.view.observed.stalled().get(&holder) != Some(&true)
         };
-        for record in troubled {
+        // A group without a primary waits for its copies first.
+        for record in troubled.iter().filter(|record| record.config.primary.is_some()) {
             let config = &record.config;
             for row in &config.extra.rows {
                 let awaited = facts.awaited_holders(config, row);
@@ -108,10 +109,13 @@ fn obstacle(
         COPYING => Some(Remedy::EndMaintenance { sds: state.sds_of(holder)?.id }),
         remedy => Some(remedy),
     });
+    if returns.is_some() {
+        return returns;
+    }
     let taken = state.units_beside(row, id);
     let is_free = |unit: &FaultUnit| !taken.contains(unit);
-    if returns.is_some() || places.with_space.iter().any(is_free) {
-        return returns;
+    if places.with_space.iter().any(is_free) {
+        return None;
     }
     Some(match places.returns.iter().find(|(_, unit)| is_free(unit)) {
         Some((remedy, _)) => *remedy,

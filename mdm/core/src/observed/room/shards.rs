@@ -27,6 +27,12 @@ fn shard_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     u64::try_from(bytes.unwrap_or_default()).unwrap_or(u64::MAX)
 }
 
+/// What the shards of an average position take.
+pub(crate) fn position_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    let all: u64 = survey.in_pool(pool.id).map(|row| row.positions.held).sum();
+    shard_bytes(survey, pool).checked_div(all).unwrap_or_default()
+}
+
 /// The data whose copies would take as much as the shards of the pool.
 pub(super) fn as_data(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     shard_bytes(survey, pool) / u64::from(pool.copies.max(1))
