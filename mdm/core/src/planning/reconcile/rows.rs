@@ -286,14 +286,14 @@ impl<'a> Planner<'a> {
         // A change of fault sets has put it into the unit of an earlier position.
         let earlier = row.positions[..id.index()].iter().filter_map(|other| other.incoming.or(other.holder));
         let shares_unit = |device: DeviceId| earlier.clone().any(|other| self.unit(other) == self.unit(device));
-        let must_go = matches!(holder, Standing::Leaving | Standing::Lost) || position.holder.is_some_and(shares_unit);
-        let is_doubled = position.incoming.is_some_and(shares_unit);
+        let must_go = matches!(holder, Standing::Leaving | Standing::Lost)
+            || row.is_doubled && position.holder.is_some_and(shares_unit);
         self.has_trouble |= must_go || holder != Standing::Well || position.incoming.is_some();
         if let Some(incoming) = position.incoming {
             // It is full, or may be off for hours.
             let is_held_up = |own: &Device| own.standing == Standing::Well && !own.is_able || own.is_in_maintenance;
             let is_held_up = self.devices.get(&incoming).is_some_and(is_held_up);
-            let is_useless = is_doubled || matches!(self.standing(Some(incoming)), Standing::Leaving | Standing::Lost);
+            let is_useless = matches!(self.standing(Some(incoming)), Standing::Leaving | Standing::Lost);
             let is_needless = !must_go && holder == Standing::Well && !position.is_balancing;
             let has_other = || self.candidates(row, id, position).next().is_some();
             return (is_useless || is_needless || is_held_up && (!must_go || has_other()))
