@@ -4,12 +4,13 @@ use mdm_api::coding::Position;
 use mdm_api::command::{AdminCommand, StoreVerdict};
 use mdm_api::config::PgChangeKind;
 use mdm_api::error::ErrorCode;
+use mdm_api::map::MapView;
 use mdm_api::timing::Timing;
 
 use super::{all_rows, fail, order, remove, server_of, servers, two_holders};
 use crate::replicated::command::{LeaderCommand, RowChange, RowUpdate};
 use crate::testing::rows::{coded, set_coding};
-use crate::testing::{Live, code, id};
+use crate::testing::{Follower, Live, code, id};
 
 fn is_settled(live: &Live) -> bool {
     live.all_healthy() && all_rows(live).iter().flat_map(|row| &row.positions).all(Position::is_settled)
@@ -158,6 +159,24 @@ fn no_change_puts_two_positions_into_one_fault_unit_or_releases_an_unchecked_hol
     });
     assert!(all_rows(&live)[0].positions[0].is_incomplete, "I59");
     assert!(live.world.change(pg, PgChangeKind::ReleaseShards(position, holder)).is_err(), "I46");
+}
+
+#[test]
+fn only_data_servers_get_the_rows() {
+    let mut live = coded(4, 1, "2+1");
+    let mut followers = [MapView::Sds(servers(&live)[0]), MapView::Sdc(live.world.add_sdc(1))].map(Follower::new);
+    for scheme in ["3+1", "2+1"] {
+        set_coding(&mut live.world, scheme).unwrap();
+        live.pass(2000);
+        for (follower, has_rows) in followers.iter_mut().zip([true, false]) {
+            follower.follow(&live.world.state);
+            follower.check(&live.world.state);
+            for (pg, record) in live.world.state.pgs() {
+                let config = follower.map().pg(*pg).unwrap();
+                assert_eq!((config.epoch, !config.extra.rows.is_empty()), (record.config.epoch, has_rows));
+            }
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The map as followers see it, and the deltas between its revisions.
 //!
-//! A data server sees everything but the keys of other protection domains. A client sees no keys, and of clients, mappings and volumes
+//! A data server sees everything but the keys of other protection domains. A client sees no keys or rows, and of clients, mappings and volumes
 //! only its own; an NVMe target sees those of all NVMe hosts. So most of a delta is the same for all followers, and is built only once.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,6 +130,18 @@ fn is_secret(key: &MapKey) -> bool {
     matches!(key, MapKey::DomainKey(_) | MapKey::HostSecrets(_))
 }
 
+/// Rows would double the map of a client, which speaks only to primaries. `None` if there are none.
+fn without_rows(objects: &MapDelta) -> Option<MapDelta> {
+    objects.changed.iter().find(|object| matches!(object, MapObject::Pg(config) if !config.extra.rows.is_empty()))?;
+    let mut objects = objects.clone();
+    for object in &mut objects.changed {
+        if let MapObject::Pg(config) = object {
+            config.extra.rows = Vec::new();
+        }
+    }
+    Some(objects)
+}
+
 fn sent(shared: Shared) -> (Parts, MapDelta) {
     (shared.parts.into(), shared.rest)
 }
@@ -193,15 +205,18 @@ impl State {
     }
 
     fn common(&self, changed: &[MapKey], removed: &[MapKey], unshared_max: usize) -> Common {
-        let shared = |is_for_all: bool| {
+        let objects = |is_for_all: bool| {
             let is_meant = |key: &MapKey| is_public(key) == is_for_all;
             let changed = changed.iter().copied().filter(|key| is_meant(key) && !is_secret(key));
             let changed = changed.filter_map(|key| self.object(key)).collect();
             let removed = removed.iter().copied().filter(is_meant).collect();
-            Shared::of(MapDelta { changed, removed, ..MapDelta::default() }, unshared_max)
+            MapDelta { changed, removed, ..MapDelta::default() }
         };
-        let clients = shared(true);
-        Common { servers: clients.then(&shared(false)), clients, objects: changed.len() }
+        let public = objects(true);
+        let of_clients = without_rows(&public).map(|objects| Shared::of(objects, unshared_max));
+        let public = Shared::of(public, unshared_max);
+        let servers = public.then(&Shared::of(objects(false), unshared_max));
+        Common { servers, clients: of_clients.unwrap_or(public), objects: changed.len() }
     }
 
     /// What each client sees of these changes, apart from public objects. Its volumes come and go with its mappings.
