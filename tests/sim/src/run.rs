@@ -302,7 +302,7 @@ impl World {
             let copies = configs().flat_map(|config| &config.extra.kept).map(|kept| kept.device);
             let positions = configs().filter(|config| !config.extra.holds_shards).flat_map(PgConfig::positions);
             copies
-                .chain(positions.flat_map(|(_, position)| position.kept.iter().copied()))
+                .chain(positions.flat_map(|(_, position)| position.kept.iter().copied().chain(position.incoming)))
                 .all(|kept| !state.is_fit(kept))
         })
     }

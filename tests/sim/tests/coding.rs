@@ -1,4 +1,4 @@
-//! Every scheme survives the loss of as many servers as it has parity shards, whichever they are.
+//! Stories about erasure coding that are too many or too long for files.
 
 use mdm_api::coding::Scheme;
 use sim::story::play;
@@ -24,6 +24,22 @@ fn story(scheme: Scheme, erased: &[usize]) -> String {
         read,
     ]
     .concat()
+}
+
+#[test]
+fn shards_survive_a_hundred_restarts_of_their_holders() {
+    let restart = |round| {
+        ["crash HOST\nstart HOST\n", "power-off HOST\npower-on HOST\n"][round % 2]
+            .replace("HOST", &format!("sds{}", round % 3))
+            + "run 2 s\nwait redundant\n> it is\n"
+    };
+    let told = [
+        "cluster sds 3 groups 4 chunks 4\nfill\n> all chunks are written\ncoding 2+1\n> done\nstripes\n> 4 with 2+1\n",
+        &String::from_iter((0..100).map(restart)),
+        "stripes\n> 4 with 2+1\ntakes 1.5\n> at most\nread-all v0\n> all chunks are read\nhit I61\n> no\n",
+    ]
+    .concat();
+    assert_eq!(play(&told, false).unwrap(), told);
 }
 
 #[test]

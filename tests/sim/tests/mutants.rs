@@ -1,7 +1,7 @@
 //! The net holds: code that is broken on purpose, in one way at a time, is found by the simulator within so many seeds.
 //!
 //! `tests/run long` runs it, and so does `cargo test --release -p sim --features mutants --test mutants -- --ignored --nocapture`.
-//! `MUTANT=name` runs one, `MUTANT=replication` those of replication,
+//! `MUTANT=name` runs one, `MUTANT=replication` and `MUTANT=coding` those of one feature,
 //! `FIRST_SEED=n` begins elsewhere,
 //! `TRACE=1` prints what happens.
 
@@ -65,7 +65,8 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
             plan.follows_remedies
         }
         Mutant::HealWithoutSpace => !plan.follows_remedies && plan.devices == 1 && plan.sds > plan.copies.into(),
-        _ => true,
+        Mutant::DecodeUnchecked | Mutant::ReleaseWithoutShards | Mutant::ReplaceUnread => plan.damage_anytime,
+_ => true,
     }
 }
 
@@ -85,7 +86,11 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         | Mutant::ProofBeforeFence
         | Mutant::SameOpenerAgain
         | Mutant::ReopenSession => vec![Fault::NvmeHost],
-        _ => Vec::new(),
+        Mutant::MergeCodedLocally => vec![Fault::Code, Fault::Snapshot],
+Mutant::RescueTrustsRows => vec![Fault::Code, Fault::LoseMajority],
+Mutant::EncodeInOldRow | Mutant::CompleteWithoutShards => vec![Fault::Code, Fault::Evacuate],
+_ if OF_CODING.contains(&mutant) => vec![Fault::Code],
+_ => Vec::new(),
     }
 }
 
@@ -104,6 +109,9 @@ const OF_REPLICATION: [Mutant; 12] = [
     Mutant::DropLateMember,
     Mutant::TrustBaseAfterLoss,
 ];
+
+/// They matter only in a pool with erasure coding.
+const OF_CODING: [Mutant; 15] = [Mutant::EncodeBeforeDurable, Mutant::EncodeChangedLayer, Mutant::EncodeInOldRow, Mutant::CompleteWithoutShards, Mutant::DeleteRunningBatch, Mutant::NamesWithoutJournal, Mutant::DeleteDespiteHold, Mutant::PutReplacesShards, Mutant::RebuildUnchecked, Mutant::DecodeUnchecked, Mutant::MergeCodedLocally, Mutant::ReleaseWithoutShards, Mutant::ReplaceUnread, Mutant::StopIgnoresHolders, Mutant::RescueTrustsRows];
 
 const OF_SHARES: [Mutant; 3] = [Mutant::ShareWithoutLease, Mutant::ShareWithoutWait, Mutant::RemoveUserAtOnce];
 
@@ -139,7 +147,8 @@ fn every_mutant_is_found() {
     let wanted = std::env::var("MUTANT").ok();
     let is_wanted = |mutant: &Mutant| match &wanted {
         Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
-        Some(name) => *name == format!("{mutant:?}"),
+        Some(name) if name == "coding" => OF_CODING.contains(mutant),
+Some(name) => *name == format!("{mutant:?}"),
         None => !LEFT_OUT.contains(mutant),
     };
     let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();

@@ -4,7 +4,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
 use mdm_api::model::DeviceState;
-use mdm_api::space::Limit;
+use mdm_api::space::{SHARE_UNITS_MIN, reserve};
 use sds_api::block::{CHUNK_AUS, LayerKey};
 use sds_replica::Replica;
 use sds_store::counters::Space;
@@ -91,6 +91,6 @@ fn takes_new_stripes(space: &Space, primaries: u64) -> bool {
     let overdraft = (space.aus_total / OVERDRAFT_PART).max(2 * CHUNK_AUS as u64);
     let percent_used = |free: u64, total: u64| 100 * total.saturating_sub(free) / total.max(1);
     let records_percent = percent_used(space.records_free, space.records_total);
-    free + overdraft >= Limit::Writes.free_units(space.aus_total, primaries)
+    free + overdraft >= reserve(space.aus_total, primaries, SHARE_UNITS_MIN)
         && records_percent <= RECORDS_PERCENT_MAX.max(percent_used(free, space.aus_total))
 }

@@ -40,6 +40,7 @@ struct Pass {
     reading: BTreeSet<Target>,
     has_gaps: bool,
     lost_stripes: u64,
+    first_lost: Option<u32>,
 }
 
 enum Stage {
@@ -55,6 +56,8 @@ enum Stage {
 pub(super) struct Filler {
     /// The batch numbers that holders have reported.
     wanted: BTreeSet<u32>,
+    /// A repair that has failed is not repeated with every report.
+    after_failure: Backoff,
     targets: BTreeSet<Target>,
     pass: Option<Pass>,
     /// The work on one page, and whether that belongs to the pass.
@@ -65,6 +68,8 @@ pub(super) struct Filler {
     whole: BTreeSet<Target>,
     proven: (BTreeSet<Target>, Nanos),
     lost_stripes: u64,
+    /// The batch number of one lost stripe. As long as that lives, no new pass can find the group whole.
+    first_lost: Option<u32>,
 }
 
 impl Filler {
@@ -78,6 +83,13 @@ impl Filler {
 
     pub(super) fn want(&mut self, number: u32) {
         self.wanted.insert(number);
+    }
+
+    /// A stripe of this batch may have ended. `None`: of any batch.
+    pub(super) fn note_ended(&mut self, number: Option<u32>) {
+        if self.first_lost.take_if(|lost| number.is_none_or(|number| number == *lost)).is_some() {
+            self.next_pass = Backoff::default();
+        }
     }
 
     pub(super) fn offer(&mut self, from: DeviceId, message: &mut Option<ShardMessage>) {
@@ -158,10 +170,20 @@ impl Filler {
             let reading = BTreeSet::from_iter(to_prove.filter(|target| may_read && !has_proof(target)));
             if self.next_pass.is_over(now) || !reading.is_empty() {
                 let (whole, proven) = (self.targets.clone(), self.targets.clone());
-                self.pass = Some(Pass { next: Some(0), whole, proven, reading, has_gaps: false, lost_stripes: 0 });
+                self.pass = Some(Pass {
+                    next: Some(0),
+                    whole,
+                    proven,
+                    reading,
+                    has_gaps: false,
+                    lost_stripes: 0,
+                    first_lost: None,
+                });
             }
         }
-        if let Some(from) = self.wanted.pop_first() {
+        if self.after_failure.is_over(now)
+            && let Some(from) = self.wanted.pop_first()
+        {
             let survey = Survey::begin(cx, from, self.targets.iter().map(|target| (*target, false)).collect());
             return Some((Stage::Listing(Box::new(survey), None), false));
         }
@@ -211,7 +233,10 @@ impl Filler {
                     repaired.lost.iter().for_each(|layer| encoder.salvage(*layer));
                     // Its stripes may have ended meanwhile.
                     sweeper.want(Some(repair.batch().number));
-                    self.pass.iter_mut().filter(|_| is_of_pass).for_each(|pass| pass.note_repair(&repaired));
+                    match self.pass.as_mut().filter(|_| is_of_pass) {
+                        Some(pass) => pass.note_repair(repair.batch(), &repaired),
+                        None => self.note_single_repair(cx.now(), &repaired),
+                    }
                     *running = None;
                 }
                 Stage::Repairing(waiting, running) => {
@@ -231,7 +256,20 @@ impl Filler {
         }
     }
 
+    fn note_single_repair(&mut self, now: Nanos, repaired: &Repaired) {
+        if repaired.lost.is_empty() && repaired.unfilled.is_empty() {
+            self.after_failure = Backoff::default();
+            return;
+        }
+        self.after_failure.fail(now, RETRY_MS_MAX);
+        // Only a pass counts what is lost, and tries again by itself.
+        if self.lost_stripes == 0 {
+            self.next_pass.until = self.next_pass.until.min(self.after_failure.until);
+        }
+    }
+
     fn end_pass(&mut self, now: Nanos, pass: Pass, is_settled: bool) {
+        self.first_lost = pass.first_lost;
         let is_proof = is_settled && pass.lost_stripes == 0;
         self.proven = (if is_proof { pass.proven } else { BTreeSet::new() }, now);
         (self.whole, self.lost_stripes) = (if is_settled { pass.whole } else { BTreeSet::new() }, pass.lost_stripes);
@@ -265,7 +303,8 @@ impl Pass {
         }
     }
 
-    fn note_repair(&mut self, repaired: &Repaired) {
+    fn note_repair(&mut self, batch: BatchId, repaired: &Repaired) {
+        self.first_lost = self.first_lost.or(repaired.lost.first().map(|_| batch.number));
         self.lost_stripes += repaired.lost.len() as u64;
         repaired
             .unfilled

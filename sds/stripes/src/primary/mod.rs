@@ -95,7 +95,10 @@ impl Coder {
 
     /// A stripe of this batch may have ended. `None`: of any batch.
     pub(crate) fn note_ended(&mut self, number: Option<u32>) {
-        self.leading.iter_mut().for_each(|own| own.sweeper.want(number));
+        if let Some(own) = &mut self.leading {
+            own.sweeper.want(number);
+            own.filler.note_ended(number);
+        }
     }
 
     /// A holder lacks good pages of this batch.

@@ -230,7 +230,10 @@ impl Watch {
         let Some(old) = self.newest.get(&config.pg).filter(|_| is_news) else { return Ok(()) };
         marks.hit("I1");
         marks.hit_if("I2", config.term > old.term && config.primary.is_some() && config.primary == old.primary);
-        if config.epoch <= old.epoch || config.term < old.term {
+        // A rescue renews the rows, and keeps the roles of an older configuration if no copy has acted on the lost ones.
+        let is_rescued =
+            !is_next && !config.extra.rows.is_empty() && config.positions().all(|(_, position)| position.is_incomplete);
+        if config.epoch <= old.epoch || config.term < old.term && !is_rescued {
             return Err("I1: epochs and terms grow".to_owned());
         }
         let is_new_table = config.isr.iter().all(|member| !old.names(*member));

@@ -35,7 +35,7 @@ pub struct StripeWatch {
 
 /// True if each position has a working holder with all its shards, in a fault unit of its own.
 pub fn is_whole(state: &State, row: &Row) -> bool {
-    let holders = row.positions.iter().filter(|position| position.is_settled()).filter_map(|position| position.holder);
+    let holders = row.positions.iter().filter_map(Position::complete_holder);
     state.spread(holders.filter(|holder| state.is_fit(*holder))) == row.scheme.width()
 }
 
@@ -108,6 +108,19 @@ impl World {
             && !watch.accepts_loss
             && !watch.last_copies.damaged_at.contains_key(&holder)
             && !is_borrowed
+    }
+
+    /// True if a primary cannot get answers from enough holders of a row.
+    pub(crate) fn has_row_out_of_reach(&self) -> bool {
+        let node_of = |device: DeviceId| self.core.directory.devices.get(&device).map(|(node, _)| *node);
+        let answers = |config: &PgConfig, holder: DeviceId| {
+            let is_open = self.data_nodes().any(|server| server.open_stores().any(|(device, _)| device == holder));
+            let ends = node_of(holder).zip(config.primary.and_then(node_of));
+            let is_linked = ends.is_some_and(|(one, other)| !self.core.net.is_cut(one, other) && !self.core.net.is_cut(other, one) && !self.is_flapping(one));
+            is_open && is_linked && self.slot_of(holder).is_some_and(|slot| !self.is_dead(slot) && !slot.is_failing())
+        };
+        let mut configs = self.state().into_iter().flat_map(|state| state.pgs().values()).map(|record| &record.config);
+        configs.any(|config| config.extra.rows.iter().any(|row| row.spare_shards(|holder| answers(config, holder)) < 0))
     }
 
     /// I59, for the holders that run.

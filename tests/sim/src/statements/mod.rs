@@ -198,10 +198,13 @@ impl World {
         // A small write may still find space where a large one waits.
         let lacks_space = view.alerts.iter().any(|alert| alert.code == "pool_full")
             || self.disks().any(|slot| slot.disk.condition.full);
+        // The managers do not know which volumes have coded data on the holders that are away.
+        let may_wait =
+            view.alerts.iter().any(|alert| alert.code == "stripes_unreadable") && self.has_row_out_of_reach();
         for (volume, impact) in &facts.volumes {
             let is_true = match impact {
                 Impact::ReadsFail => !self.core.watch.exposed.is_empty(),
-                _ => hanging.contains(volume) || !self.is_probed(*volume) || lacks_space,
+                _ => hanging.contains(volume) || !self.is_probed(*volume) || lacks_space || may_wait,
             };
             if !is_true {
                 return Err(format!("S9: {volume} works, and is said not to: {impact:?}"));

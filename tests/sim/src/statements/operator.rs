@@ -1,6 +1,7 @@
 //! S6 and S7: an operator who knows nothing, and follows the first remedy again and again, heals the system.
 
 use mdm_api::assessment::Safety;
+use mdm_api::coding::Row;
 use mdm_api::command::{AdminCommand, Alert, ObjectRef, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::{DeviceId, SdsId};
@@ -119,7 +120,13 @@ impl World {
             self.slot_of(*device).is_some_and(|slot| slot.is_lost || has_tried && !slot.disk.is_sound())
         };
         let mut groups = self.state().into_iter().flat_map(|state| state.pgs().values());
-        groups.any(|pg| pg.config.isr.contains(&device) && pg.config.isr.iter().all(is_destroyed))
+        let lacks_shards = |row: &Row| {
+            row.holders().any(|holder| holder == device) && row.spare_shards(|holder| !is_destroyed(&holder)) < 0
+        };
+        groups.any(|pg| {
+            pg.config.isr.contains(&device) && pg.config.isr.iter().all(is_destroyed)
+                || pg.config.extra.rows.iter().any(lacks_shards)
+        })
     }
 
     fn follow(&mut self, view: &SystemView, remedy: Remedy, followed: &[Remedy]) -> Result<(), String> {
