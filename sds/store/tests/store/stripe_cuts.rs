@@ -88,6 +88,8 @@ fn copy_onto_itself(scene: &mut Scene, layer: LayerKey) {
         if scene.machine.call(install.clone()).is_ok() {
             return;
         }
+        // It waits for the merges of its chunk, and these may wait for a state.
+        scene.save_state();
         scene.machine.tick(50);
         scene.machine.run_disk();
     }
@@ -108,7 +110,9 @@ fn random_changes_keep_every_block_list_every_needed_stripe_and_report_every_end
     for seed in 0..random::cases(60) {
         println!("seed {seed}");
         let mut random = Random(seed);
-        let mut scene = Scene::for_stripes(16, Options { large_blocks_min: 16, ..Options::default() });
+        let checksum_cache_bytes = if seed % 3 == 0 { 0 } else { 1 << 20 };
+        let mut scene =
+            Scene::for_stripes(16, Options { large_blocks_min: 16, checksum_cache_bytes, ..Options::default() });
         scene.machine.store.set_packing(FORCED.filter(|_| seed % 2 == 1));
         let mut unreported = BTreeSet::new();
         for batch in 0..30 {

@@ -11,7 +11,7 @@ use sds_store::error::StoreError;
 use sds_store::store::Options;
 
 use crate::packs::versions;
-use crate::support::compare::touched;
+use crate::support::compare::{compare_read, touched};
 use crate::support::model::{BLOCKS, Content, data, encode, layer, pg, stripe};
 use crate::support::scene::Scene;
 use crate::support::{FORCED, Machine, open};
@@ -162,6 +162,24 @@ fn a_merge_passes_the_stripe_of_the_older_layer_to_its_target_in_either_directio
         assert_eq!(scene.machine.store.stripes(), [(pg(0), layer(1, 0, target), copy.stripe)]);
         scene.check();
     }
+}
+
+#[test]
+fn a_read_that_a_merge_overtakes_names_the_target_as_the_layer_of_its_cold_blocks() {
+    let (mut scene, target, other) = (coded(), layer(1, 0, 1), layer(1, 0, 2));
+    scene.write(other, 100, 1);
+    scene.settle();
+    scene.write(target, 4, 2);
+    scene.merge(0, 0, 1);
+    assert_eq!(scene.machine.store.counters().merges, 0);
+    let before = scene.machine.disk.in_flight.len();
+    let token = scene.machine.request(Request::Read { layer: other, blocks: touched() });
+    let slow_reads = scene.machine.disk.in_flight.split_off(before);
+    scene.rest();
+    assert_eq!((slow_reads.len(), scene.machine.store.counters().merges), (1, 1));
+    scene.machine.disk.in_flight.extend(slow_reads);
+    let Ok(Answer::Read(pieces)) = scene.machine.answer(token) else { panic!("no answer") };
+    assert_eq!(compare_read(&scene.model.folded, other, pieces), Ok(()));
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub(crate) fn digest(parts: &[Part], hides: BlockMap) -> Digest {
         checksums.iter().for_each(|sum| _ = hasher.update(&sum.to_le_bytes()));
     }
     let coded = parts.iter().filter_map(|part| match &part.found {
-        Found::Coded(stripe) => Some((part.blocks, stripe.id())),
+        Found::Coded(stripe, _) => Some((part.blocks, stripe.id())),
         _ => None,
     });
     for (block, (batch, first_page)) in coded.flat_map(|(blocks, id)| blocks.iter().map(move |block| (block, id))) {

@@ -260,7 +260,7 @@ impl Reads {
             Purpose::OldPlaces(Some(pack)) => &**pack,
             _ => state.table.at(slot).and_then(Layer::pack).expect("it was just found there"),
         };
-        for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting | Found::Coded(_))) {
+        for part in job.parts.iter_mut().filter(|part| matches!(part.found, Found::Waiting | Found::Coded(..))) {
             if let (None, Some((_, slot))) = (&part.checksums, part.first.record()) {
                 pages.push(page_of(slot));
             }
@@ -445,7 +445,7 @@ fn has_moved(state: &State, job: &ReadJob, is_being_written: IsBeingWritten<'_>)
     }
     job.parts.iter().any(|part| {
         if !matches!(part.found, Found::Disk(_)) {
-            return matches!(part.found, Found::Coded(_)) && part.checksums.is_none();
+            return matches!(part.found, Found::Coded(..)) && part.checksums.is_none();
         }
         match part.first {
             Source::DataArea { layer, offset, .. } => {

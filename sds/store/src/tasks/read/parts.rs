@@ -48,8 +48,9 @@ pub(crate) enum Found {
     Zeros,
     /// In memory, verified when it came in.
     Memory(Bytes),
-    /// In this stripe. Only its checksums may be on their way.
-    Coded(Box<Stripe>),
+    /// In this stripe. Only its checksums may be on their way. With the layer that has the blocks for all copies: a merge may end
+    /// before the read does, and nothing says afterwards where it has taken them.
+    Coded(Box<Stripe>, LayerKey),
     /// On its way from the disk.
     Waiting,
     Disk(Result<Bytes, DiskError>),
@@ -111,7 +112,7 @@ pub(crate) fn fill_from_repairs(state: &State, part: &mut Part) {
     if part.is_right && part.lost.is_empty() {
         return;
     }
-    let record = part.first.record().filter(|_| !matches!(part.found, Found::Coded(_)));
+    let record = part.first.record().filter(|_| !matches!(part.found, Found::Coded(..)));
     let (Some((layer, _)), Some(checksums)) = (record, &mut part.checksums) else { return };
     let Some(layer) = state.table.get(&layer).filter(|layer| !layer.repairs().is_empty()) else { return };
     if layer.changes != part.changes {
@@ -177,7 +178,7 @@ pub(crate) fn verified(owner: impl Fn(Source) -> LayerKey, part: Part, pieces: &
         Found::Memory(bytes) => {
             return pieces.push(Piece { blocks: part.blocks, content: PieceContent::Data { bytes, checksums } });
         }
-        Found::Coded(stripe) => return coded(owner(part.first), &stripe, (part.blocks, part.lost), &checksums, pieces),
+        Found::Coded(stripe, layer) => return coded(layer, &stripe, (part.blocks, part.lost), &checksums, pieces),
         Found::Disk(Ok(bytes)) if bytes.len() == part.blocks.bytes() => Ok(bytes),
         Found::Disk(Ok(_)) => Err(BlockError::Unreadable(DiskError::Io)),
         Found::Disk(Err(error)) => Err(BlockError::Unreadable(error)),

@@ -46,7 +46,8 @@ fn part(state: &State, blocks: BlockRange, sources: &[Source]) -> Part {
             fill_in(state, &mut part);
         }
         Source::Coded { slot, checksum, .. } => {
-            part.found = Found::Coded(Box::new(state.stripe_at(first).expect("it was just found there").clone()));
+            let (stripe, layer) = state.stripe_at(first).zip(state.owner(first)).expect("it was just found there");
+            part.found = Found::Coded(Box::new(stripe.clone()), layer);
             part.checksums = checksum.map(|checksum| vec![checksum]);
             part.changes = state.table.at(slot).map_or(0, |layer| layer.changes);
             fill_in(state, &mut part);
