@@ -33,7 +33,7 @@ fn only_dead_stripes_are_deleted_although_a_deposed_primary_goes_on() {
 }
 
 #[test]
-#[ignore = "visits millions of states"]
+#[ignore = "long: visits millions of states"]
 fn the_promises_of_stripes_hold_within_larger_bounds() {
     assert_holds(Bounds { stripes: 2, ..TORN_FAILOVER }, DELETES);
     assert_holds(Bounds { row_changes: 2, ..TORN_MOVE }, MOVES);
