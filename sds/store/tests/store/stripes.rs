@@ -6,7 +6,7 @@ use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::Request;
 use sds_api::stripe::CodedLayer;
-use sds_store::action::Answer;
+use sds_store::action::{Answer, PieceContent};
 use sds_store::error::StoreError;
 use sds_store::store::Options;
 
@@ -189,6 +189,26 @@ fn a_merge_that_hides_all_cold_blocks_ends_the_stripe() {
     scene.merge(0, 1, 0);
     assert_eq!((ended(&mut scene), scene.machine.store.stripes()), (vec![Some(1)], vec![]));
     scene.check();
+}
+
+/// No primary orders this. Only a copy that differs from its primary can meet it.
+#[test]
+fn a_merge_of_two_stripes_keeps_the_older_one_and_gives_errors_for_the_blocks_of_the_other() {
+    let mut scene = coded();
+    scene.write(layer(1, 0, 1), 4, 2);
+    scene.encode(layer(1, 0, 1), 2);
+    scene.settle();
+    scene.merge(0, 1, 0);
+    for step in [Scene::settle, Scene::restart] {
+        step(&mut scene);
+        let Ok(Answer::Read(pieces)) = scene.machine.call(Request::Read { layer: key(), blocks: touched() }) else {
+            panic!()
+        };
+        let (bad, others): (Vec<_>, Vec<_>) =
+            pieces.iter().partition(|piece| matches!(piece.content, PieceContent::Bad { .. }));
+        assert_eq!(Vec::from_iter(bad.iter().flat_map(|piece| piece.blocks.iter())), [4, 5]);
+        assert!(others.iter().all(|piece| matches!(piece.content, PieceContent::Coded { .. })));
+    }
 }
 
 /// A primary merges by writes if the newer layer is coded, and learns that from this answer.
