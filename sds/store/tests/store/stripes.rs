@@ -6,12 +6,12 @@ use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::store::Request;
 use sds_api::stripe::CodedLayer;
-use sds_store::action::Answer;
+use sds_store::action::{Answer, PieceContent};
 use sds_store::error::StoreError;
 use sds_store::store::Options;
 
 use crate::packs::versions;
-use crate::support::compare::touched;
+use crate::support::compare::{compare_read, touched};
 use crate::support::model::{BLOCKS, Content, data, encode, layer, pg, stripe};
 use crate::support::scene::Scene;
 use crate::support::{FORCED, Machine, open};
@@ -165,12 +165,50 @@ fn a_merge_passes_the_stripe_of_the_older_layer_to_its_target_in_either_directio
 }
 
 #[test]
+fn a_read_that_a_merge_overtakes_names_the_target_as_the_layer_of_its_cold_blocks() {
+    let (mut scene, target, other) = (coded(), layer(1, 0, 1), layer(1, 0, 2));
+    scene.write(other, 100, 1);
+    scene.settle();
+    scene.write(target, 4, 2);
+    scene.merge(0, 0, 1);
+    assert_eq!(scene.machine.store.counters().merges, 0);
+    let before = scene.machine.disk.in_flight.len();
+    let token = scene.machine.request(Request::Read { layer: other, blocks: touched() });
+    let slow_reads = scene.machine.disk.in_flight.split_off(before);
+    scene.rest();
+    assert_eq!((slow_reads.len(), scene.machine.store.counters().merges), (1, 1));
+    scene.machine.disk.in_flight.extend(slow_reads);
+    let Ok(Answer::Read(pieces)) = scene.machine.answer(token) else { panic!("no answer") };
+    assert_eq!(compare_read(&scene.model.folded, other, pieces), Ok(()));
+}
+
+#[test]
 fn a_merge_that_hides_all_cold_blocks_ends_the_stripe() {
     let mut scene = coded();
     scene.write(layer(1, 0, 1), 0, BLOCKS);
     scene.merge(0, 1, 0);
     assert_eq!((ended(&mut scene), scene.machine.store.stripes()), (vec![Some(1)], vec![]));
     scene.check();
+}
+
+/// No primary orders this. Only a copy that differs from its primary can meet it.
+#[test]
+fn a_merge_of_two_stripes_keeps_the_older_one_and_gives_errors_for_the_blocks_of_the_other() {
+    let mut scene = coded();
+    scene.write(layer(1, 0, 1), 4, 2);
+    scene.encode(layer(1, 0, 1), 2);
+    scene.settle();
+    scene.merge(0, 1, 0);
+    for step in [Scene::settle, Scene::restart] {
+        step(&mut scene);
+        let Ok(Answer::Read(pieces)) = scene.machine.call(Request::Read { layer: key(), blocks: touched() }) else {
+            panic!()
+        };
+        let (bad, others): (Vec<_>, Vec<_>) =
+            pieces.iter().partition(|piece| matches!(piece.content, PieceContent::Bad { .. }));
+        assert_eq!(Vec::from_iter(bad.iter().flat_map(|piece| piece.blocks.iter())), [4, 5]);
+        assert!(others.iter().all(|piece| matches!(piece.content, PieceContent::Coded { .. })));
+    }
 }
 
 /// A primary merges by writes if the newer layer is coded, and learns that from this answer.
