@@ -209,6 +209,8 @@ pub enum PgChangeKind {
     ReleaseShards(PositionId, DeviceId),
     /// No copy names a stripe of this row, which is not the target.
     RowEmptied(Scheme),
+    /// This holder lacks shards that cannot be rebuilt at present, so it must not be counted on.
+    ShardsIncomplete(PositionId, DeviceId),
 }
 
 impl PgChangeKind {
@@ -219,7 +221,10 @@ impl PgChangeKind {
 
     /// True for the changes of rows.
     pub fn is_about_shards(self) -> bool {
-        matches!(self, Self::ShardsComplete(..) | Self::ReleaseShards(..) | Self::RowEmptied(_))
+        matches!(
+            self,
+            Self::ShardsComplete(..) | Self::ReleaseShards(..) | Self::RowEmptied(_) | Self::ShardsIncomplete(..)
+        )
     }
 }
 

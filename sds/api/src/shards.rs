@@ -3,7 +3,7 @@
 //! Each question is answered once, unless the connection ends. Only servers that speak [`crate::open::SHARDS_VERSION`] get them.
 
 use mdm_api::coding::PositionId;
-use mdm_api::epoch::{Epoch, Version};
+use mdm_api::epoch::{Epoch, Seq, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::block::LayerKey;
@@ -43,8 +43,9 @@ pub enum ShardBody {
     Order { position: PositionId, epoch: Epoch, request: HolderRequest },
     /// The answer to [`HolderRequest::List`].
     Listed { batches: Vec<HeldBatch>, next: Option<u32> },
-    /// To an in-sync copy: "Which pages of these batches do you name?" It answers after its next checkpoint (I60).
-    AskNames { from: u32, through: u32 },
+    /// To an in-sync copy: "Which pages of these batches do you name?" It answers after its next checkpoint (I60), unless
+    /// it lacks committed entries.
+    AskNames { from: u32, through: u32, committed: Seq },
     /// The answer.
     Names { batches: Vec<(BatchId, BlockMap)>, next: Option<u32> },
     /// To an in-sync copy: "What do you have in these layers?"

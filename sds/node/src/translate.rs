@@ -63,6 +63,17 @@ pub(crate) fn captured_coded(layer: LayerKey, mut content: Box<CodedLayer>) -> r
     replica::StoreDone::Coded(content)
 }
 
+/// What the store has kept of a group, whose entries are all in memory.
+pub fn recovered(group: RecoveredPg, found: Verdict) -> replica::Recovered {
+    replica::Recovered {
+        promised: group.promise.unwrap_or_default(),
+        state: group.state,
+        committed: group.committed,
+        entries: group.entries.into_iter().map(|found| found.entry).collect(),
+        verdict: found.summary(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use mdm_api::epoch::{Seq, Term};
@@ -87,16 +98,5 @@ mod tests {
         let done = read_done(vec![Piece { blocks, content: PieceContent::Zeros }]);
         let replica::StoreDone::Blocks(data) = done else { panic!("not blocks") };
         assert!(data.verify(2));
-    }
-}
-
-/// What the store has kept of a group, whose entries are all in memory.
-pub fn recovered(group: RecoveredPg, found: Verdict) -> replica::Recovered {
-    replica::Recovered {
-        promised: group.promise.unwrap_or_default(),
-        state: group.state,
-        committed: group.committed,
-        entries: group.entries.into_iter().map(|found| found.entry).collect(),
-        verdict: found.summary(),
     }
 }

@@ -124,8 +124,9 @@ impl Stripes {
         let group = &mut GroupCx { cx, shared: &mut self.shared, pg };
         let asker = (from, message.ask);
         // A device without the group would name nothing.
-        let is_member =
-            group.server().replica(pg).is_some_and(|replica| replica.is_complete() && !replica.is_suspect());
+        let member = group.server().replica(pg).filter(|replica| replica.is_complete() && !replica.is_suspect());
+        // A copy with a torn journal may need a stripe that has ended on the primary.
+        let has_entries = |committed| member.is_some_and(|replica| replica.durable() >= committed);
         match message.body {
             ShardBody::Read { position, batch, pages } => {
                 self.holder.read(group, asker, batch.layer(pg, position), pages)
@@ -133,8 +134,10 @@ impl Stripes {
             ShardBody::Order { position, epoch, request } => {
                 self.holder.order(group, asker, (term, epoch, position), request, message.content)
             }
-            ShardBody::AskNames { from, through } if is_member => self.member.ask_names(group, asker, from, through),
-            ShardBody::AskDigests(layers) if is_member => self.member.ask_digests(group, asker, layers),
+            ShardBody::AskNames { from, through, committed } if has_entries(committed) => {
+                self.member.ask_names(group, asker, from, through)
+            }
+            ShardBody::AskDigests(layers) if member.is_some() => self.member.ask_digests(group, asker, layers),
             ShardBody::AskNames { .. } | ShardBody::AskDigests(_) => group.answer(asker, ShardBody::Refused),
             ShardBody::Damaged(numbers) => self.note_damage(pg, numbers),
             _ => {

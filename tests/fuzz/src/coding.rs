@@ -1,6 +1,6 @@
 //! One message of each kind that erasure coding adds to the data protocol.
 
-use mdm_api::epoch::Epoch;
+use mdm_api::epoch::{Epoch, Seq};
 use sds_api::block::LayerKey;
 use sds_api::peer::{BlocksData, PeerBody};
 use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage};
@@ -25,7 +25,7 @@ pub fn bodies(layer: LayerKey, plain: &LayerContent) -> Vec<PeerBody> {
         order(HolderRequest::Delete(vec![(batch, pages); 2])),
         order(HolderRequest::List { from: 3, through: 20, reads: true }),
         ShardBody::Listed { batches: vec![HeldBatch::new(batch, pages, pages); 2], next },
-        ShardBody::AskNames { from: 3, through: 20 },
+        ShardBody::AskNames { from: 3, through: 20, committed: Seq(7) },
         ShardBody::Names { batches: vec![(batch, pages); 2], next },
         ShardBody::AskDigests(vec![layer; 2]),
         ShardBody::Digests(vec![(plain.version, [7; 16]); 2]),

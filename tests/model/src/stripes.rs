@@ -61,7 +61,6 @@ pub enum Rule {
     /// I60: a copy gives its names only after its next checkpoint.
     AnswerAfterCheckpoint,
     /// I59, I60: a copy that has lost committed entries answers only when it has them again.
-    /// So far the code refuses only for a copy that is suspect or incomplete.
     AnswerWithAllCommitted,
 }
 

@@ -28,7 +28,7 @@ fn story(scheme: Scheme, erased: &[usize]) -> String {
 
 #[test]
 fn shards_survive_a_hundred_restarts_of_their_holders() {
-    let restart = |round| {
+    let restart = |round: usize| {
         ["crash HOST\nstart HOST\n", "power-off HOST\npower-on HOST\n"][round % 2]
             .replace("HOST", &format!("sds{}", round % 3))
             + "run 2 s\nwait redundant\n> it is\n"

@@ -66,7 +66,7 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
         }
         Mutant::HealWithoutSpace => !plan.follows_remedies && plan.devices == 1 && plan.sds > plan.copies.into(),
         Mutant::DecodeUnchecked | Mutant::ReleaseWithoutShards | Mutant::ReplaceUnread => plan.damage_anytime,
-_ => true,
+        _ => true,
     }
 }
 
@@ -87,10 +87,10 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         | Mutant::SameOpenerAgain
         | Mutant::ReopenSession => vec![Fault::NvmeHost],
         Mutant::MergeCodedLocally => vec![Fault::Code, Fault::Snapshot],
-Mutant::RescueTrustsRows => vec![Fault::Code, Fault::LoseMajority],
-Mutant::EncodeInOldRow | Mutant::CompleteWithoutShards => vec![Fault::Code, Fault::Evacuate],
-_ if OF_CODING.contains(&mutant) => vec![Fault::Code],
-_ => Vec::new(),
+        Mutant::RescueTrustsRows => vec![Fault::Code, Fault::LoseMajority],
+        Mutant::EncodeInOldRow | Mutant::CompleteWithoutShards => vec![Fault::Code, Fault::Evacuate],
+        _ if OF_CODING.contains(&mutant) => vec![Fault::Code],
+        _ => Vec::new(),
     }
 }
 
@@ -111,7 +111,23 @@ const OF_REPLICATION: [Mutant; 12] = [
 ];
 
 /// They matter only in a pool with erasure coding.
-const OF_CODING: [Mutant; 15] = [Mutant::EncodeBeforeDurable, Mutant::EncodeChangedLayer, Mutant::EncodeInOldRow, Mutant::CompleteWithoutShards, Mutant::DeleteRunningBatch, Mutant::NamesWithoutJournal, Mutant::DeleteDespiteHold, Mutant::PutReplacesShards, Mutant::RebuildUnchecked, Mutant::DecodeUnchecked, Mutant::MergeCodedLocally, Mutant::ReleaseWithoutShards, Mutant::ReplaceUnread, Mutant::StopIgnoresHolders, Mutant::RescueTrustsRows];
+const OF_CODING: [Mutant; 15] = [
+    Mutant::EncodeBeforeDurable,
+    Mutant::EncodeChangedLayer,
+    Mutant::EncodeInOldRow,
+    Mutant::CompleteWithoutShards,
+    Mutant::DeleteRunningBatch,
+    Mutant::NamesWithoutJournal,
+    Mutant::DeleteDespiteHold,
+    Mutant::PutReplacesShards,
+    Mutant::RebuildUnchecked,
+    Mutant::DecodeUnchecked,
+    Mutant::MergeCodedLocally,
+    Mutant::ReleaseWithoutShards,
+    Mutant::ReplaceUnread,
+    Mutant::StopIgnoresHolders,
+    Mutant::RescueTrustsRows,
+];
 
 const OF_SHARES: [Mutant; 3] = [Mutant::ShareWithoutLease, Mutant::ShareWithoutWait, Mutant::RemoveUserAtOnce];
 
@@ -148,7 +164,7 @@ fn every_mutant_is_found() {
     let is_wanted = |mutant: &Mutant| match &wanted {
         Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
         Some(name) if name == "coding" => OF_CODING.contains(mutant),
-Some(name) => *name == format!("{mutant:?}"),
+        Some(name) => *name == format!("{mutant:?}"),
         None => !LEFT_OUT.contains(mutant),
     };
     let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();

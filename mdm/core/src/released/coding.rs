@@ -34,6 +34,7 @@ fn erasure_coding_is_read_and_written_as_it_was_released() {
         PgChangeKind::ShardsComplete(position, device),
         PgChangeKind::ReleaseShards(position, device),
         PgChangeKind::RowEmptied(scheme),
+        PgChangeKind::ShardsIncomplete(position, device),
     ];
     golden.check("PgChangeKinds", &kinds);
 

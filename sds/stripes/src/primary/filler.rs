@@ -38,6 +38,8 @@ struct Pass {
     proven: BTreeSet<Target>,
     /// The targets that read their pages.
     reading: BTreeSet<Target>,
+    /// The targets that lack pages which could not be given to them.
+    unfilled: BTreeSet<Target>,
     has_gaps: bool,
     lost_stripes: u64,
     first_lost: Option<u32>,
@@ -66,6 +68,7 @@ pub(super) struct Filler {
     next_proof: Backoff,
     /// What the last pass has found, and when it ended.
     whole: BTreeSet<Target>,
+    unfilled: BTreeSet<Target>,
     proven: (BTreeSet<Target>, Nanos),
     lost_stripes: u64,
     /// The batch number of one lost stripe. As long as that lives, no new pass can find the group whole.
@@ -119,7 +122,10 @@ impl Filler {
             .find(completes)
             .map(|target| PgChangeKind::ShardsComplete(target.position, target.device));
         let mut proven = self.proven.0.iter().filter(|_| cx.now().ms_since(self.proven.1) < PROOF_MS);
-        complete.or_else(|| {
+        // The managers then know that the holders which are away are needed.
+        let lacking = self.unfilled.iter().find(|target| !completes(target));
+        let incomplete = lacking.map(|target| PgChangeKind::ShardsIncomplete(target.position, target.device));
+        complete.or(incomplete).or_else(|| {
             proven.find_map(|target| Some(PgChangeKind::ReleaseShards(target.position, releasable(cx, group, target)?)))
         })
     }
@@ -152,9 +158,12 @@ impl Filler {
             self.work.iter_mut().for_each(|(_, is_of_pass)| *is_of_pass = false);
             (self.pass, self.next_pass) = (None, Backoff::default());
         }
-        let of_pass = self.pass.iter_mut().flat_map(|pass| [&mut pass.whole, &mut pass.proven, &mut pass.reading]);
+        let of_pass = self
+            .pass
+            .iter_mut()
+            .flat_map(|pass| [&mut pass.whole, &mut pass.proven, &mut pass.reading, &mut pass.unfilled]);
         of_pass
-            .chain([&mut self.whole, &mut self.proven.0])
+            .chain([&mut self.whole, &mut self.unfilled, &mut self.proven.0])
             .for_each(|known| known.retain(|target| targets.contains(target)));
         self.targets = targets;
     }
@@ -175,6 +184,7 @@ impl Filler {
                     whole,
                     proven,
                     reading,
+                    unfilled: BTreeSet::new(),
                     has_gaps: false,
                     lost_stripes: 0,
                     first_lost: None,
@@ -269,7 +279,7 @@ impl Filler {
     }
 
     fn end_pass(&mut self, now: Nanos, pass: Pass, is_settled: bool) {
-        self.first_lost = pass.first_lost;
+        (self.first_lost, self.unfilled) = (pass.first_lost, pass.unfilled);
         let is_proof = is_settled && pass.lost_stripes == 0;
         self.proven = (if is_proof { pass.proven } else { BTreeSet::new() }, now);
         (self.whole, self.lost_stripes) = (if is_settled { pass.whole } else { BTreeSet::new() }, pass.lost_stripes);
@@ -306,11 +316,10 @@ impl Pass {
     fn note_repair(&mut self, batch: BatchId, repaired: &Repaired) {
         self.first_lost = self.first_lost.or(repaired.lost.first().map(|_| batch.number));
         self.lost_stripes += repaired.lost.len() as u64;
-        repaired
-            .unfilled
-            .iter()
-            .filter(|_| !mutants::is_on(Mutant::CompleteWithoutShards))
-            .for_each(|target| self.lose(target));
+        repaired.unfilled.iter().filter(|_| !mutants::is_on(Mutant::CompleteWithoutShards)).for_each(|target| {
+            self.lose(target);
+            self.unfilled.insert(*target);
+        });
     }
 
     fn lose(&mut self, target: &Target) {

@@ -116,6 +116,11 @@ impl Survey {
 /// Asks every in-sync copy which pages of these batches it names. Each answers after its next checkpoint.
 pub(super) fn ask_names(cx: &mut GroupCx<'_, '_>, group: &Group<'_>, from: u32, through: u32) -> Calls<()> {
     let mut calls = Calls::default();
-    group.config.isr.iter().for_each(|member| calls.ask(cx, (), *member, ShardBody::AskNames { from, through }));
+    let committed = group.replica.committed();
+    group
+        .config
+        .isr
+        .iter()
+        .for_each(|member| calls.ask(cx, (), *member, ShardBody::AskNames { from, through, committed }));
     calls
 }

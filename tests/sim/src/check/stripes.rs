@@ -116,7 +116,9 @@ impl World {
         let answers = |config: &PgConfig, holder: DeviceId| {
             let is_open = self.data_nodes().any(|server| server.open_stores().any(|(device, _)| device == holder));
             let ends = node_of(holder).zip(config.primary.and_then(node_of));
-            let is_linked = ends.is_some_and(|(one, other)| !self.core.net.is_cut(one, other) && !self.core.net.is_cut(other, one) && !self.is_flapping(one));
+            let is_linked = ends.is_some_and(|(one, other)| {
+                !self.core.net.is_cut(one, other) && !self.core.net.is_cut(other, one) && !self.is_flapping(one)
+            });
             is_open && is_linked && self.slot_of(holder).is_some_and(|slot| !self.is_dead(slot) && !slot.is_failing())
         };
         let mut configs = self.state().into_iter().flat_map(|state| state.pgs().values()).map(|record| &record.config);

@@ -1,7 +1,7 @@
 //! S3, S4 and S8: after a yes from `scli can` or `CAN HEAL`, the simulator does it.
 
 use mdm_api::advice::{Advice, Healing, Plan, Question};
-use mdm_api::assessment::Safety;
+use mdm_api::assessment::{CRITICAL_HOSTS_MAX, Safety};
 use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
 use mdm_api::control::PeerRole;
 use mdm_api::ids::VolumeId;
@@ -9,7 +9,7 @@ use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
 
-use super::{LAG, lacks_servers};
+use super::LAG;
 use crate::clock::{SECOND, Time};
 use crate::cluster::command;
 use crate::host::Host;
@@ -70,7 +70,9 @@ impl World {
         let managers = view.cluster.members.iter().filter(|member| member.mdm.name == name);
         let managers: Vec<NodeId> = managers.filter_map(|member| self.node_of(PeerRole::Mdm(member.mdm.id))).collect();
         let (advice, facts) = (self.can(Plan::Stop, &[&name])?, assessment(&view));
-        let is_tolerated = facts.safety != Safety::Unavailable && !facts.critical_hosts.contains(&name);
+        // A full list may leave hosts out.
+        let is_critical = facts.critical_hosts.contains(&name) || facts.critical_hosts.len() == CRITICAL_HOSTS_MAX;
+        let is_tolerated = facts.safety != Safety::Unavailable && !is_critical;
         if advice.may && facts.critical_hosts.contains(&name) {
             return Err(self.wrong(&format!("S3: status contradicts {advice:?}")));
         }
@@ -179,7 +181,7 @@ impl World {
         match command(self, remove) {
             Err(error) if !is_gone(self) => Err(self.wrong(&format!("S4: `can remove` said yes: {error}"))),
             // The device had failed before, and with it the last place for its copies.
-            _ if lacks_servers(&view) => self.await_while_probing(is_gone),
+            _ if self.lacks_servers(&view) => self.await_while_probing(is_gone),
             _ => self.await_copies(is_gone),
         }
     }

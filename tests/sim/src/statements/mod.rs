@@ -52,14 +52,16 @@ pub(crate) fn status_lines(view: &SystemView) -> Vec<String> {
     [status.safety.word().to_owned()].into_iter().chain(findings).collect()
 }
 
-/// True if fewer servers have a working device than the pool has copies.
-fn lacks_servers(view: &SystemView) -> bool {
-    let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);
-    let servers: BTreeSet<SdsId> = devices.map(|device| device.sds).collect();
-    servers.len() < usize::from(view.storage_pools[0].pool.copies)
-}
-
 impl World {
+    /// True if fewer servers have a working device than the pool has copies, or than a row has positions.
+    fn lacks_servers(&self, view: &SystemView) -> bool {
+        let devices = view.devices.iter().map(|one| &one.device).filter(|one| one.state == DeviceState::Normal);
+        let servers: BTreeSet<SdsId> = devices.map(|device| device.sds).collect();
+        let configs = self.state().into_iter().flat_map(|state| state.pgs().values()).map(|record| &record.config);
+        let widths = configs.flat_map(|config| &config.extra.rows).map(|row| row.scheme.width());
+        servers.len() < widths.fold(view.storage_pools[0].pool.copies.into(), usize::max)
+    }
+
     /// The manager that answers tools.
     pub(crate) fn leader(&self) -> Option<(NodeId, &Node)> {
         let members = self.hosts.iter().enumerate().filter_map(|(node, host)| match host {
@@ -285,7 +287,7 @@ impl World {
                 let node = self.node_of(PeerRole::Sds(sds))?;
                 self.core.directory.sds_nodes.iter().any(|other| self.core.net.is_slow(node, *other))
             }
-            Remedy::AddServer { .. } => lacks_servers(view),
+            Remedy::AddServer { .. } => self.lacks_servers(view),
             Remedy::AddSpace { .. } => {
                 assessment(view).pools[0].data_bytes + view.storage_pools[0].capacity.reserved_bytes
                     > self.core.plan.device_bytes / 4

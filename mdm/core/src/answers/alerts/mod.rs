@@ -41,7 +41,7 @@ use mdm_api::command::{Alert, ClusterView, Severity};
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::MdmId;
 use mdm_api::model::DeviceState;
-use mdm_api::remedy::Remedy;
+use mdm_api::remedy::{Condition, Remedy};
 
 use crate::answers::assessment::{Facts, assess};
 use crate::answers::view::Clients;
@@ -196,7 +196,13 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let all = all.into_iter().map(|problem| space::choose_what_to_free(facts, problem));
     let mut all: Vec<Problem> = all.map(|problem| space::mention_growth(facts, problem)).collect();
     // In a slow pool copies drop out again and again, so waiting for them heals nothing.
-    all.sort_by_key(|problem| (problem.alert.severity != Severity::Critical, problem.alert.code != "pool_slow"));
+    // Nor does it while they wait for shards.
+    let lacks_shards = facts.pools.iter().any(|own| !own.rows.unreadable.groups.is_empty());
+    let is_held_up =
+        |problem: &Problem| lacks_shards && problem.remedies == [Remedy::Wait { until: Condition::Copied }];
+    all.sort_by_key(|problem| {
+        (problem.alert.severity != Severity::Critical, problem.alert.code != "pool_slow", is_held_up(problem))
+    });
     all
 }
 

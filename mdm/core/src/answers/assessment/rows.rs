@@ -171,8 +171,10 @@ impl Facts<'_> {
             let row = self.survey.row(*member).filter(|row| row.is_fit && row.report.is_some());
             row.is_some_and(|row| row.coded_bytes() == 0)
         };
-        let reached = row.holders().filter(|holder| outage(*holder).is_none()).count();
-        if reached >= row.scheme.data() || config.primary.as_ref().is_some_and(has_no_stripes) {
+
+        if row.spare_shards(|holder| outage(holder).is_none()) >= 0
+            || config.primary.as_ref().is_some_and(has_no_stripes)
+        {
             return BTreeSet::new();
         }
         row.holders().filter_map(outage).collect()

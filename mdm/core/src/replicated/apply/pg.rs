@@ -248,7 +248,10 @@ impl State {
                 record.config.keep(device, true);
                 hold_shards(&mut record.config);
             }
-            PgChangeKind::ShardsComplete(..) | PgChangeKind::ReleaseShards(..) | PgChangeKind::RowEmptied(_) => {
+            PgChangeKind::ShardsComplete(..)
+            | PgChangeKind::ReleaseShards(..)
+            | PgChangeKind::RowEmptied(_)
+            | PgChangeKind::ShardsIncomplete(..) => {
                 if change_rows(&mut record.config, change.kind).is_none() {
                     let message = format!("The rows of placement group {} do not allow this change", change.pg);
                     return refuse(ErrorCode::WrongState, message, "retry with the current cluster map");

@@ -41,6 +41,9 @@ pub(super) fn change_rows(config: &mut PgConfig, change: PgChangeKind) -> Option
             }
             position.is_incomplete = false;
         }
+        PgChangeKind::ShardsIncomplete(id, device) => {
+            position_mut(config, id).filter(|position| position.holder == Some(device))?.is_incomplete = true;
+        }
         PgChangeKind::ReleaseShards(id, device) if !is_held => {
             position_mut(config, id).filter(|position| position.is_settled())?.kept.retain(|kept| *kept != device);
         }

@@ -1,6 +1,7 @@
 //! Coded layers and messages about shards survive their encoding, and impossible ones are refused.
 
 use mdm_api::coding::{PositionId, Scheme};
+use mdm_api::epoch::Seq;
 use proptest::collection::vec;
 use proptest::test_runner::RngSeed;
 
@@ -64,7 +65,11 @@ fn shard_body() -> impl Strategy<Value = ShardBody> {
             request
         }),
         (vec(held, 0..3), any::<Option<u32>>()).prop_map(|(batches, next)| ShardBody::Listed { batches, next }),
-        any::<(u32, u32)>().prop_map(|(from, through)| ShardBody::AskNames { from, through }),
+        any::<(u32, u32, u64)>().prop_map(|(from, through, seq)| ShardBody::AskNames {
+            from,
+            through,
+            committed: Seq(seq)
+        }),
         (vec((batch(), map()), 0..3), any::<Option<u32>>())
             .prop_map(|(batches, next)| ShardBody::Names { batches, next }),
         vec(layer(), 0..5).prop_map(ShardBody::AskDigests),

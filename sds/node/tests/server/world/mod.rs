@@ -560,6 +560,10 @@ impl World {
                         }
                         PgChangeKind::AddIsr(device) => (&mut config.learners, &mut config.isr, device),
                         PgChangeKind::RemoveIsr(device) => (&mut config.isr, &mut config.learners, device),
+                        PgChangeKind::ShardsComplete(..)
+                        | PgChangeKind::ReleaseShards(..)
+                        | PgChangeKind::RowEmptied(_)
+                        | PgChangeKind::ShardsIncomplete(..) => panic!("these groups have no rows"),
                         _ => unreachable!("clippy demands an arm for each variant"),
                     };
                     from.retain(|device| *device != moved);

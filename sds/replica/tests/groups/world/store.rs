@@ -258,6 +258,7 @@ impl Store {
             | Request::Checkpoint => {
                 panic!("no replica asks this")
             }
+            Request::InstallCoded { .. } | Request::AwaitCheckpoint => panic!("this store has no coded layers"),
             _ => unreachable!("clippy demands an arm for each variant"),
         };
         self.live.take(&record);
