@@ -123,8 +123,12 @@ impl Node {
     fn is_awaited(&self, device: &model::Device) -> bool {
         let min_isr = self.map.storage_pool(device.pool).map_or(1, |pool| pool.min_isr);
         let mut configs = self.map.pgs().filter(|config| config.pg.pool == device.pool);
-        let works =
-            |holder: DeviceId| self.map.device(holder).is_some_and(|holder| holder.state != DeviceState::Failed);
+        let works = |holder: DeviceId| {
+            let holder = self.map.device(holder).filter(|holder| holder.state != DeviceState::Failed);
+            holder.is_some_and(|holder| {
+                self.map.sds(holder.sds).is_some_and(|sds| sds.connected && sds.incarnation == holder.opened_by)
+            })
+        };
         let lacks_it =
             |row: &Row| row.spare_shards(works) < 0 && row.positions.iter().any(|at| at.holder == Some(device.id));
         configs.any(|config| {

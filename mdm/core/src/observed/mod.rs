@@ -277,7 +277,10 @@ impl Observed {
         last.has_problem = has_problem;
         last.backlog_lows.note(now, heartbeat.extra.backlog.layers());
         self.paces.count(now, &last.heartbeat.resync, &heartbeat.resync);
-        self.paces.count_shards(now, &last.heartbeat.extra.coding, &heartbeat.extra.coding);
+        // After a gap, the shards may have been rebuilt long ago.
+        if last.steady_since != now {
+            self.paces.count_shards(now, &last.heartbeat.extra.coding, &heartbeat.extra.coding);
+        }
         last.at = now;
         last.reset_at = None;
         last.heartbeat = heartbeat;

@@ -62,7 +62,9 @@ pub(super) fn choose(layer: &LayerSpace, situation: Situation) -> Choice {
     let (mirrored, fresh) = (copies * unpacked * image.min(blocks) / blocks.max(1), coded(scheme, image));
     let is_worn = 2 * present.saturating_sub(fresh) >= mirrored.saturating_sub(fresh) && present > fresh;
     let is_elsewhere = stripe.scheme() != scheme;
-    if present > mirrored && !is_cold || (present > mirrored || is_elsewhere) && !pays(mirrored, fresh) {
+    // A stripe that is still whole stays. The size of its copies is only an estimate, and they would be encoded again.
+    let is_wasteful = present > mirrored.max(fresh);
+    if is_wasteful && !is_cold || (is_wasteful || is_elsewhere) && !pays(mirrored, fresh) {
         Choice::Mirror
     } else if is_elsewhere || is_worn && may_renew && pays(mirrored, fresh) {
         Choice::Encode
@@ -135,5 +137,57 @@ mod tests {
     #[test]
     fn a_stripe_of_another_scheme_moves_whatever_its_age() {
         assert_eq!(choose(&coded(0), Situation { scheme: scheme("2+1"), may_renew: false, ..cold() }), Choice::Encode);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mdm_api::epoch::Term;
+    use sds_api::block::{BlockRange, CHUNK_BLOCKS};
+    use sds_api::blockmap::BlockMap;
+    use sds_api::stripe::{BatchId, ImageLayout};
+
+    use super::*;
+
+    fn situation(scheme: Scheme) -> Situation {
+        Situation {
+            copies: scheme.parity() + 1,
+            scheme: Some(scheme),
+            saved_blocks_min: 32,
+            is_cold: true,
+            may_renew: true,
+        }
+    }
+
+    /// A layer with so many blocks, of which the first ones were overwritten after its encoding.
+    fn coded(scheme: Scheme, blocks: u16, overwritten: u16) -> LayerSpace {
+        let pages = BlockRange::new(0, blocks.div_ceil(scheme.data() as u16)).unwrap();
+        let (cold, layout) = (BlockMap::from_iter(overwritten..blocks), ImageLayout::Plain((0..blocks).collect()));
+        let mut layer = LayerSpace::default();
+        (layer.blocks, layer.stored, layer.unpacked) = (blocks, overwritten, blocks);
+        layer.stripe = Some(Box::new(Stripe::new(cold, layout, (BatchId::new(1, Term(1)), pages), scheme, [0; 6])));
+        layer
+    }
+
+    #[test]
+    fn a_layer_that_was_just_encoded_stays_so_at_every_size() {
+        for (scheme, blocks) in
+            Scheme::ALL.into_iter().flat_map(|scheme| (1..=CHUNK_BLOCKS).map(move |blocks| (scheme, blocks)))
+        {
+            assert_eq!(
+                choose(&coded(scheme, blocks, 0), situation(scheme)),
+                Choice::Stay,
+                "{blocks} blocks with {scheme}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_overwritten_layer_is_encoded_again_or_mirrored_while_it_still_changes() {
+        let scheme = Scheme::new(4, 1).unwrap();
+        let busy = Situation { is_cold: false, may_renew: false, ..situation(scheme) };
+        let choices = |situation| [16, 64, 128].map(|overwritten| choose(&coded(scheme, 256, overwritten), situation));
+        assert_eq!(choices(situation(scheme)), [Choice::Stay, Choice::Encode, Choice::Encode]);
+        assert_eq!(choices(busy), [Choice::Stay, Choice::Wait, Choice::Mirror]);
     }
 }

@@ -184,8 +184,12 @@ impl World {
                 let is_held = state.pg(PgId { pool, index }).is_some_and(|config| config.extra.holds_shards);
                 let is_needed = needed.get(&(device, layer)).is_some_and(|needed| pages.is_within(needed));
                 let batch = BatchId::of_layer(layer);
-                (!is_held && !is_needed)
-                    .then(|| format!("I60: {device} keeps {batch:?} at {id} of group {index:x} without a name"))
+                (!is_held && !is_needed).then(|| {
+                    format!(
+                        "I60: {device} keeps {} pages of {batch:?} at {id} of group {index:x} without a name",
+                        pages.count()
+                    )
+                })
             })
         })
     }

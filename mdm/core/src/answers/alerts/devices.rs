@@ -113,8 +113,8 @@ fn waiting_replacement(facts: &Facts<'_>, old: &Device) -> Option<Problem> {
     );
     let space = Remedy::AddSpace { pool: pool.id, bytes: missing.saturating_mul(pool.copies.into()) };
     // Another failure may have taken the space away.
-    let lacking = &facts.pools.iter().find(|own| own.pool.id == pool.id)?.lacking.remedies;
-    let space = lacking.first().copied().unwrap_or(space);
+    let own = facts.pools.iter().find(|own| own.pool.id == pool.id)?;
+    let space = own.lacking.remedies.first().or(own.rows.lacking.remedies.first()).copied().unwrap_or(space);
     let cancel = Remedy::CancelReplacement { device: old.id };
     let object = device_title(state, old.id);
     let mut problem = Problem::new(facts, Severity::Warning, "replacement_waits", object, message, vec![space]);

@@ -64,7 +64,8 @@ impl Rescue {
             for mut record in Vec::from_iter(state.pgs_of(pool).cloned()) {
                 let config = &mut record.config;
                 let found = found.get(&config.pg).unwrap_or(&nothing);
-                config.extra.holds_shards |= is_held | !add_rows(config, found, scheme);
+                let has_all_rows = add_rows(config, found, scheme);
+                config.extra.holds_shards |= is_held && !config.extra.rows.is_empty() || !has_all_rows;
                 config.epoch = Epoch(state.revision.0);
                 for row in &mut config.extra.rows {
                     renew_row(state, row, found, &heard);
