@@ -18,7 +18,9 @@ const THREADS: usize = 2;
 /// Seeds hardly tell these: a bad place is answered from the other copy again, and a cache rarely has the end of a journal alone. Tests
 /// of the store find them, `repair` and `killed`. The last three matter for a short time around a snapshot: 2000 seeds did not find them.
 /// A story finds the one that ignores reservations, much faster than seeds that fill a pool.
-const LEFT_OUT: [Mutant; 6] = [
+/// A holder answers in order, so a running batch has ended before a list shows it. A test of the sweeper checks that rule by itself.
+const LEFT_OUT: [Mutant; 7] = [
+    Mutant::DeleteRunningBatch,
     Mutant::IgnoreReservations,
     Mutant::ReadBadPlace,
     Mutant::OpenWithoutFlush,
@@ -65,7 +67,7 @@ fn may_matter(mutant: Mutant, plan: &Plan) -> bool {
             plan.follows_remedies
         }
         Mutant::HealWithoutSpace => !plan.follows_remedies && plan.devices == 1 && plan.sds > plan.copies.into(),
-        Mutant::DecodeUnchecked | Mutant::ReleaseWithoutShards | Mutant::ReplaceUnread => plan.damage_anytime,
+
         _ => true,
     }
 }
@@ -87,8 +89,8 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         | Mutant::SameOpenerAgain
         | Mutant::ReopenSession => vec![Fault::NvmeHost],
         Mutant::MergeCodedLocally => vec![Fault::Code, Fault::Snapshot],
-        Mutant::RescueTrustsRows => vec![Fault::Code, Fault::LoseMajority],
-        Mutant::EncodeInOldRow | Mutant::CompleteWithoutShards => vec![Fault::Code, Fault::Evacuate],
+
+        Mutant::CompleteWithoutShards => vec![Fault::Code, Fault::Evacuate],
         _ if OF_CODING.contains(&mutant) => vec![Fault::Code],
         _ => Vec::new(),
     }
@@ -161,11 +163,14 @@ fn find(mutant: Mutant, first: u64) -> Option<Found> {
 #[ignore = "long: runs thousands of seeds"]
 fn every_mutant_is_found() {
     let wanted = std::env::var("MUTANT").ok();
+    let has_story = |mutant: &Mutant| FOUND_BY_STORIES.iter().any(|(own, _)| own == mutant);
     let is_wanted = |mutant: &Mutant| match &wanted {
         Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
-        Some(name) if name == "coding" => OF_CODING.contains(mutant),
+        Some(name) if name == "coding" => {
+            OF_CODING.contains(mutant) && !has_story(mutant) && !LEFT_OUT.contains(mutant)
+        }
         Some(name) => *name == format!("{mutant:?}"),
-        None => !LEFT_OUT.contains(mutant),
+        None => !LEFT_OUT.contains(mutant) && !has_story(mutant),
     };
     let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();
     assert!(!mutants.is_empty(), "there is no such mutant");
@@ -233,4 +238,31 @@ fn a_story_finds_reservations_that_are_ignored() {
     let happened = sim::story::play(told, false);
     choose(None);
     assert!(happened.expect("the story ends").contains("fill v0\n> a write waits"));
+}
+
+/// Seeds rarely find these. With each, its story fails or ends otherwise.
+const FOUND_BY_STORIES: [(Mutant, &str); 8] = [
+    (Mutant::DeleteDespiteHold, "I60-held-shards"),
+    (Mutant::PutReplacesShards, "F38-one-bad-page"),
+    (Mutant::DecodeUnchecked, "I61-too-many-shards-lost"),
+    (Mutant::EncodeInOldRow, "I58-row-changes-during-an-encoding"),
+    (Mutant::StopIgnoresHolders, "F36-too-many-holders-away"),
+    (Mutant::RescueTrustsRows, "F34-rows-have-moved"),
+    (Mutant::ReleaseWithoutShards, "I46-kept-copy-has-the-last-plain-blocks"),
+    (Mutant::ReplaceUnread, "I46-learner-has-the-last-plain-blocks"),
+];
+
+#[test]
+#[ignore = "long: needs a build with mutants"]
+fn stories_find_the_mutants_of_erasure_coding() {
+    let is_missed = |(mutant, name): &(Mutant, &str)| {
+        let told = std::fs::read_to_string(format!("{}/stories/{name}.txt", env!("CARGO_MANIFEST_DIR")))
+            .expect("the story is there");
+        assert_eq!(sim::story::play(&told, false).as_ref(), Ok(&told));
+        choose(Some(*mutant));
+        let happened = sim::story::play(&told, false);
+        choose(None);
+        happened == Ok(told)
+    };
+    assert_eq!(Vec::from_iter(FOUND_BY_STORIES.into_iter().filter(is_missed)), []);
 }

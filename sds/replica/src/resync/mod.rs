@@ -141,7 +141,7 @@ impl Resync {
 
     /// The layers whose content is being taken.
     pub(crate) fn captured(&self) -> impl Iterator<Item = LayerKey> {
-        self.batch.iter().filter(|current| current.capturing).map(|current| current.layer)
+        self.batch.iter().filter(|current| current.capturing && current.repairs == 0).map(|current| current.layer)
     }
 
     fn current(&mut self, layer: LayerKey) -> Option<&mut Current> {

@@ -36,6 +36,12 @@ impl Target {
             .collect()
     }
 
+    #[cfg(test)]
+    pub(super) fn example() -> Self {
+        let position = mdm_api::coding::Scheme::ALL[0].positions().next().unwrap();
+        Self { position, device: DeviceId(1), since: Epoch(1), link: Link { connection: 1, opening: 1 } }
+    }
+
     pub(super) fn order(&self, group: &Group<'_>, request: HolderRequest) -> ShardBody {
         ShardBody::Order { position: self.position, epoch: group.config.epoch, request }
     }

@@ -255,3 +255,21 @@ fn keep_unnamed(candidates: &mut Candidates, group: &Group<'_>, answers: Vec<cal
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use mdm_api::epoch::Term;
+    use sds_api::shards::HeldBatch;
+
+    use super::*;
+
+    #[test]
+    fn only_batches_that_have_ended_may_be_deleted() {
+        let batches = [(9, 1), (4, 2), (5, 2), (6, 2), (1, 3)].map(|(number, term)| BatchId::new(number, Term(term)));
+        let held = batches.map(|batch| (batch, HeldBatch::new(batch, BlockMap::ALL, BlockMap::EMPTY)));
+        let listing =
+            Listing { from: 0, next: None, stripes: Vec::new(), held: [(Target::example(), Some(held.into()))].into() };
+        let found = candidates(&listing, BatchId::new(5, Term(2)));
+        assert_eq!(Vec::from_iter(found[&Target::example()].keys().copied()), [batches[1], batches[0]]);
+    }
+}

@@ -8,6 +8,7 @@
 //! scatter 500                so many writes of two blocks at random places, one every 20 ms
 //! erase sds0                 it loses its power, and its disk is wiped
 //! rebuild-sends 3.1          whether at most so many bytes were sent for each byte of a rebuilt shard
+//! rot-shard sds0             the first page of its first shard layer goes bad
 //! rows                       who holds which shards
 //! ```
 
@@ -17,6 +18,7 @@ use mdm_api::coding::{CodingChoice, Position};
 use sds_api::block::AU_BYTES;
 
 use super::{BOUND, CHUNK, Story};
+use crate::check::copies::Copy;
 use crate::clock::{MS, SECOND};
 use crate::faults::coding::coding_command;
 use crate::history::BLOCK;
@@ -81,6 +83,7 @@ impl Story {
                     counters.fold((0, 0), |(read, rebuilt), own| (read + own.read_pages, rebuilt + own.rebuilt_pages));
                 Ok(at_most((read + rebuilt) as f64 / rebuilt as f64, parsed(most)?))
             }
+            ["rot-shard", host] => self.rot_shard(host),
             ["rows"] => Ok(self.rows()),
             _ => Err("no such command".to_owned()),
         }
@@ -106,6 +109,22 @@ impl Story {
             }
             self.world.run_for(20 * MS);
         }
+        Ok(Vec::new())
+    }
+
+    fn rot_shard(&mut self, host: &str) -> Result<Vec<String>, String> {
+        let (node, device) = (self.node(host)?, self.first_device(host)?);
+        let layer = self
+            .world
+            .held_shards()
+            .get(&device)
+            .and_then(|layers| layers.keys().next().copied())
+            .ok_or("it has no shards")?;
+        let mut disk = self.world.slot_of(device).ok_or("it has no disk")?.disk.duplicate();
+        let (_, content) = Copy::open(&mut disk)?.shard_pages(layer).pop_first().ok_or("its shard has no pages")?;
+        self.world.core.watch.may_lose_blocks = true;
+        self.world.note_damage(node, 0);
+        self.world.change_disk(node, 0, |slot| _ = slot.disk.rot_last_copy(&content));
         Ok(Vec::new())
     }
 
