@@ -183,6 +183,7 @@ impl World {
         if self.core.watch.configs != configs {
             self.note_exposed();
             self.check_deletions();
+            self.check_holders_now();
         }
         if !self.core.watch.protocol.risen.is_empty() {
             self.compare_risen();

@@ -260,7 +260,7 @@ fn stories_find_the_mutants_of_erasure_coding() {
             .expect("the story is there");
         assert_eq!(sim::story::play(&told, false).as_ref(), Ok(&told));
         choose(Some(*mutant));
-        let happened = sim::story::play(&told, false);
+        let happened = sim::story::play(&told, std::env::var_os("TRACE").is_some());
         choose(None);
         happened == Ok(told)
     };

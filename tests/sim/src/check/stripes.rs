@@ -127,8 +127,14 @@ impl World {
 
     /// I59, for the holders that run.
     pub(crate) fn check_holders(&mut self) {
-        let has_stripes = || self.data_nodes().any(|server| server.stripes().next().is_some());
-        if self.core.now < self.core.watch.stripes.next_look || !has_stripes() {
+        if self.core.now >= self.core.watch.stripes.next_look {
+            self.check_holders_now();
+        }
+    }
+
+    /// The same at once: a holder may just have become complete.
+    pub(crate) fn check_holders_now(&mut self) {
+        if self.data_nodes().all(|server| server.stripes().next().is_none()) {
             return;
         }
         self.core.watch.stripes.next_look = self.core.now + LOOK_EVERY;

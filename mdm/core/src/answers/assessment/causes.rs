@@ -232,9 +232,14 @@ fn of_broken(state: &State, observed: &Observed, device: &Device, broken: &BTree
         let can_take_over = |member| observed.responds(state, member) && !record.uncertain.contains_key(&member);
         !record.config.isr.iter().copied().any(can_take_over)
     });
+    let mut rows = state.pgs.with_shards_on(device.id).flat_map(|record| &record.config.extra.rows);
+    let has_last_shards = rows.any(|row| {
+        row.holders().any(|holder| holder == device.id)
+            && row.spare_shards(|holder| observed.responds(state, holder)) < 0
+    });
     // While data is unavailable, any disk may have the best copy that is left.
     if has_last_copy
-        || state.are_shards_awaited(device.id)
+        || has_last_shards
         || state.pgs.unled_in(device.pool).next().is_some()
         || device.state == DeviceState::Adding
     {
