@@ -6,8 +6,13 @@ use harness::script::run;
 use random::cases;
 
 /// The kinds of runs besides the common one, each with the number of its first seeds that are always the same.
-const SCENARIOS: [(&[&str], u64); 4] =
-    [(&["--with", "NvmeHost"], 30), (&["--replication"], 40), (&["--shares"], 40), (&["--jobs"], 40)];
+const SCENARIOS: [(&[&str], u64); 5] = [
+    (&["--with", "Code"], 40),
+    (&["--with", "NvmeHost"], 30),
+    (&["--replication"], 40),
+    (&["--shares"], 40),
+    (&["--jobs"], 40),
+];
 
 fn run_seeds(scenario: &[&str], first: &str, count: u64) {
     run("tests/sim/run", &[scenario, &["--seed", first, "--seeds", &count.to_string()]].concat());
@@ -48,6 +53,12 @@ fn nvme_hosts_keep_all_promises_through_failovers() {
 #[ignore = "long: a quarter of an hour"]
 fn nvme_hosts_keep_all_promises_in_2000_seeds() {
     run_seeds(&["--with", "NvmeHost"], "random", 2000);
+}
+
+#[test]
+#[ignore = "long: half an hour"]
+fn coded_pools_keep_all_promises_in_5000_seeds() {
+    run_seeds(&["--with", "Code"], "random", 5000);
 }
 
 #[test]

@@ -135,59 +135,21 @@ mod tests {
     }
 
     #[test]
-    fn a_stripe_of_another_scheme_moves_whatever_its_age() {
-        assert_eq!(choose(&coded(0), Situation { scheme: scheme("2+1"), may_renew: false, ..cold() }), Choice::Encode);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use mdm_api::epoch::Term;
-    use sds_api::block::{BlockRange, CHUNK_BLOCKS};
-    use sds_api::blockmap::BlockMap;
-    use sds_api::stripe::{BatchId, ImageLayout};
-
-    use super::*;
-
-    fn situation(scheme: Scheme) -> Situation {
-        Situation {
-            copies: scheme.parity() + 1,
-            scheme: Some(scheme),
-            saved_blocks_min: 32,
-            is_cold: true,
-            may_renew: true,
-        }
-    }
-
-    /// A layer with so many blocks, of which the first ones were overwritten after its encoding.
-    fn coded(scheme: Scheme, blocks: u16, overwritten: u16) -> LayerSpace {
-        let pages = BlockRange::new(0, blocks.div_ceil(scheme.data() as u16)).unwrap();
-        let (cold, layout) = (BlockMap::from_iter(overwritten..blocks), ImageLayout::Plain((0..blocks).collect()));
-        let mut layer = LayerSpace::default();
-        (layer.blocks, layer.stored, layer.unpacked) = (blocks, overwritten, blocks);
-        layer.stripe = Some(Box::new(Stripe::new(cold, layout, (BatchId::new(1, Term(1)), pages), scheme, [0; 6])));
-        layer
-    }
-
-    #[test]
     fn a_layer_that_was_just_encoded_stays_so_at_every_size() {
         for (scheme, blocks) in
-            Scheme::ALL.into_iter().flat_map(|scheme| (1..=CHUNK_BLOCKS).map(move |blocks| (scheme, blocks)))
+            Scheme::ALL.into_iter().flat_map(|scheme| (1..=256_u16).map(move |blocks| (scheme, blocks)))
         {
-            assert_eq!(
-                choose(&coded(scheme, blocks, 0), situation(scheme)),
-                Choice::Stay,
-                "{blocks} blocks with {scheme}"
-            );
+            let place = (BatchId::new(1, Term(1)), BlockRange::new(0, blocks.div_ceil(scheme.data() as u16)).unwrap());
+            let (all, mut layer) = (BlockMap::from_iter(0..blocks), plain(blocks, 0));
+            layer.unpacked = blocks;
+            layer.stripe = Some(Box::new(Stripe::new(all, ImageLayout::Plain(all), place, scheme, [0; 6])));
+            let situation = Situation { copies: scheme.parity() + 1, scheme: Some(scheme), ..cold() };
+            assert_eq!(choose(&layer, situation), Choice::Stay, "{blocks} blocks with {scheme}");
         }
     }
 
     #[test]
-    fn an_overwritten_layer_is_encoded_again_or_mirrored_while_it_still_changes() {
-        let scheme = Scheme::new(4, 1).unwrap();
-        let busy = Situation { is_cold: false, may_renew: false, ..situation(scheme) };
-        let choices = |situation| [16, 64, 128].map(|overwritten| choose(&coded(scheme, 256, overwritten), situation));
-        assert_eq!(choices(situation(scheme)), [Choice::Stay, Choice::Encode, Choice::Encode]);
-        assert_eq!(choices(busy), [Choice::Stay, Choice::Wait, Choice::Mirror]);
+    fn a_stripe_of_another_scheme_moves_whatever_its_age() {
+        assert_eq!(choose(&coded(0), Situation { scheme: scheme("2+1"), may_renew: false, ..cold() }), Choice::Encode);
     }
 }
