@@ -1,5 +1,6 @@
 //! The image of a layer, and its shards: pure functions that cut a layer into pages, and find its blocks in them again.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -68,6 +69,26 @@ pub fn blocks(stripe: &Stripe, checksums: &[u32], page: impl Fn(PagePlace) -> Op
         found => found.filter(|bytes| crc32c(bytes) == *checksum),
     };
     stripe.cold.iter().zip(checksums).map(verified).collect()
+}
+
+/// The same from the stored pages of all shards. Those that are missing are decoded.
+pub fn decoded_blocks<'a>(
+    stripe: &Stripe,
+    checksums: &[u32],
+    decoder: &mut Decoder,
+    stored: impl Fn(PagePlace) -> Option<&'a Bytes>,
+) -> Vec<Option<Bytes>> {
+    let (scheme, mut decoded) = (stripe.scheme(), BTreeMap::new());
+    for (wanted, pages) in needed_pages(stripe).iter().enumerate() {
+        for page in pages.iter().filter(|page| stored((wanted, *page)).is_none()) {
+            let others = (0..scheme.width()).filter_map(|shard| Some((shard, stored((shard, page))?)));
+            let sources = Vec::from_iter(others.take(scheme.data()));
+            if sources.len() == scheme.data() {
+                decoded.insert((wanted, page), decoder.decode(scheme, &sources, wanted));
+            }
+        }
+    }
+    blocks(stripe, checksums, |place| stored(place).or(decoded.get(&place)).cloned())
 }
 
 /// The checksum of a shard whose pages have these checksums.

@@ -1,10 +1,12 @@
 //! Pools that encode their cold data, on real processes.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use cluster::nbd::Client;
 use cluster::system::{Options, System, with_system};
-use cluster::{fio, shell};
+use cluster::{copies, fio, programs, shell};
 
 const MIB: f64 = 1_048_576.0;
 const TIMEOUT: Duration = Duration::from_secs(900);
@@ -40,6 +42,27 @@ fn run_fio(system: &System, options: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Kills all daemons, compares the copies, and exports the volume without one server.
+fn inspect_stopped_devices(system: &System) -> anyhow::Result<()> {
+    let mut client = Client::connect(&system.nbd("data")?)?;
+    let content = client.read_all()?;
+    client.close()?;
+    let devices = system
+        .nodes("sds")?
+        .iter()
+        .map(|server| copies::devices(system, server))
+        .collect::<anyhow::Result<Vec<_>>>()?
+        .concat();
+    copies::kill_all(system, &devices)?;
+    shell::run(Command::new(programs::path("inspect")?).arg("compare").args(&devices))?;
+    let folder = tempfile::tempdir()?;
+    let (image, mut export) = (folder.path().join("image"), Command::new(programs::path("inspect")?));
+    export.args(["export", "--volume", "data", "--state"]).arg(system.directory().join("mdm1"));
+    shell::run(export.arg("--to").arg(&image).args(&devices[1..]))?;
+    ensure!(std::fs::read(&image)? == content, "the export has another content");
+    Ok(())
+}
+
 /// Fills the volume, waits until it is encoded with 2+1, and verifies it while each server is dead in turn.
 fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyhow::Result<()> {
     let more = &["--erasure-coding", "2+1", "--code-after", "5", "--placement-groups", "16"];
@@ -61,7 +84,7 @@ fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyh
             system.start(&server)?;
             system.wait_healthy(TIMEOUT)?;
         }
-        system.kill("all")?;
+        inspect_stopped_devices(system)?;
         system.start("all")?;
         system.wait_healthy(TIMEOUT)?;
         run_fio(system, "rw=read\nbs=1m")?;

@@ -8,6 +8,7 @@ use mdm_api::epoch::Version;
 use mdm_api::ids::PgId;
 use sds_api::block::{BlockRange, LayerKey};
 use sds_api::store::{LayerContent, Request};
+use sds_api::stripe::shard_group;
 use sds_store::action::{Answer, PieceContent};
 use sds_store::error::StoreError;
 use serde_json::json;
@@ -30,10 +31,15 @@ pub fn layers(store: &mut OfflineStore) -> anyhow::Result<Vec<(PgId, LayerKey, V
     Ok(layers)
 }
 
-/// All of one layer.
+/// All of one layer. Of coded blocks it has only the checksums.
 pub fn capture(store: &mut OfflineStore, layer: LayerKey) -> anyhow::Result<LayerContent> {
     match store.ask(Request::Capture { layer })? {
         Answer::Captured(content) => Ok(content),
+        Answer::Coded(coded) => Ok(LayerContent {
+            present: coded.plain.present.union(coded.stripe.cold),
+            checksums: coded.all_checksums(),
+            ..coded.plain
+        }),
         other => anyhow::bail!("unexpected response from the store: {other:?}"),
     }
 }
@@ -76,7 +82,8 @@ pub fn compare(devices: &[PathBuf], copies: usize, format: Format) -> anyhow::Re
     let mut places: BTreeMap<(PgId, LayerKey), Places> = BTreeMap::new();
     for (index, store) in stores.iter_mut().enumerate() {
         store.commit_all();
-        for (pg, layer, version) in layers(store)? {
+        // Each shard is stored once.
+        for (pg, layer, version) in layers(store)?.into_iter().filter(|(pg, ..)| *pg != shard_group(pg.pool)) {
             places.entry((pg, layer)).or_default().push((index, version));
         }
     }

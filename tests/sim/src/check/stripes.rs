@@ -50,13 +50,7 @@ impl Shards {
 
     /// The cold blocks of a stripe, as far as they can be read or decoded.
     pub(super) fn cold_blocks(&self, stripe: &Stripe, checksums: &[u32]) -> Vec<Option<Bytes>> {
-        let scheme = stripe.scheme();
-        let decoded = |(wanted, page): PagePlace| {
-            let others = (0..scheme.width()).filter_map(|shard| Some((shard, self.stored(stripe, (shard, page))?)));
-            let sources = Vec::from_iter(others.take(scheme.data()));
-            (sources.len() == scheme.data()).then(|| Decoder::default().decode(scheme, &sources, wanted))
-        };
-        image::blocks(stripe, checksums, |place| self.stored(stripe, place).cloned().or_else(|| decoded(place)))
+        image::decoded_blocks(stripe, checksums, &mut Decoder::default(), |place| self.stored(stripe, place))
     }
 
     /// True if all pages of a shard are there, and are those that were encoded.

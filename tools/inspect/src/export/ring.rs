@@ -12,16 +12,19 @@ use std::sync::Arc;
 use anyhow::Context;
 use bytes::Bytes;
 use mdm_api::epoch::{Nanos, SnapSeq};
-use mdm_api::ids::VtreeId;
+use mdm_api::ids::{PgId, VtreeId};
 use mdm_api::placement::pg_index;
 use sds_api::block::{BLOCK_BYTES, BlockRange, ChunkId, LayerKey};
 use sds_api::checksum::crc32c;
 use sds_api::store::{Request, Token};
+use sds_api::stripe::Stripe;
 use sds_store::action::{Action, Answer, Piece, PieceContent};
 use sds_store::error::StoreError;
 use sds_store::event::Event;
 use sds_store::io::{DiskDone, DiskError, DiskOp};
 use sds_store::store::Store;
+use sds_stripes::code::Decoder;
+use sds_stripes::image;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 use tokio_uring::buf::BoundedBuf;
@@ -96,6 +99,7 @@ async fn answer_all(source: Source, mut questions: mpsc::UnboundedReceiver<Quest
         group_count: source.group_count,
         vtree: source.vtree,
         layer: source.layer,
+        decoder: RefCell::default(),
     });
     while let Some(question) = questions.recv().await {
         let volume = volume.clone();
@@ -113,6 +117,7 @@ struct Volume {
     group_count: u32,
     vtree: VtreeId,
     layer: SnapSeq,
+    decoder: RefCell<Decoder>,
 }
 
 impl Volume {
@@ -127,7 +132,17 @@ impl Volume {
             match content {
                 PieceContent::Zeros => found.push(Found { blocks, content: Some(Content::Zeros) }),
                 PieceContent::Data { bytes, .. } => found.push(Found { blocks, content: Some(Content::Data(bytes)) }),
-                PieceContent::Bad { layer, checksums, .. } | PieceContent::Coded { layer, checksums, .. } => {
+                PieceContent::Coded { stripe, layer, checksums } => {
+                    let decoded = self.decode(group, &stripe, &checksums).await;
+                    for ((block, checksum), bytes) in blocks.iter().zip(checksums).zip(decoded) {
+                        found.extend(match bytes {
+                            Some(bytes) => BlockRange::new(block, 1)
+                                .map(|blocks| Found { blocks, content: Some(Content::Data(bytes)) }),
+                            None => self.find_elsewhere(layer, block, checksum, others).await,
+                        });
+                    }
+                }
+                PieceContent::Bad { layer, checksums, .. } => {
                     for (block, checksum) in blocks.iter().zip(checksums) {
                         found.extend(self.find_elsewhere(layer, block, checksum, others).await);
                     }
@@ -135,6 +150,21 @@ impl Volume {
             }
         }
         found
+    }
+
+    /// The cold blocks of a stripe, from the shards that any of the devices have.
+    async fn decode(&self, group: u32, stripe: &Stripe, checksums: &[u32]) -> Vec<Option<Bytes>> {
+        let (pg, mut pages) = (PgId { index: group, ..PgId::default() }, BTreeMap::new());
+        for position in stripe.scheme().positions() {
+            for device in &self.devices {
+                for Piece { blocks, content } in device.read(stripe.batch().layer(pg, position), stripe.pages()).await {
+                    let PieceContent::Data { bytes, .. } = content else { continue };
+                    let places = blocks.iter().map(|page| (position.index(), page));
+                    pages.extend(places.zip(bytes.chunks(BLOCK_BYTES).map(|page| bytes.slice_ref(page))));
+                }
+            }
+        }
+        image::decoded_blocks(stripe, checksums, &mut self.decoder.borrow_mut(), |place| pages.get(&place))
     }
 
     /// A block that is bad on the first device.
