@@ -72,7 +72,7 @@ impl ShardBody {
 #[non_exhaustive]
 #[allow(missing_docs)] // fields are named by their meaning
 pub enum HolderRequest {
-    /// Add these pages to a shard layer. `is_rebuilt`: the stripes exist already.
+    /// Add these pages to a shard layer. `is_rebuilt`: their data is coded already, so they stop at the limit for copies.
     Put { batch: BatchId, pages: BlockMap, is_rebuilt: bool },
     /// Delete these pages.
     Delete(Vec<(BatchId, BlockMap)>),

@@ -38,6 +38,8 @@ pub trait Server {
     fn stays_mirrored(&self, layer: LayerKey) -> bool;
     /// True if a device that this server leads groups on has lacked space lately.
     fn is_full(&self) -> bool;
+    /// True if this device has so much space that work may take some for a while, and leave enough for clients (I56).
+    fn has_spare_room(&self) -> bool;
     /// True if this device has the format for shards.
     fn has_format(&self) -> bool;
     /// True if this device has room for the shards of new stripes, or for rebuilt ones.

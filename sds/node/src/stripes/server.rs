@@ -19,6 +19,8 @@ use crate::shares::takes_copies;
 const FULL_MS: u64 = 60_000;
 /// Encoding may pass the limit for writes by this part of a device, or by two batches. So a full pool can free itself (P12).
 const OVERDRAFT_PART: u64 = 256;
+/// With less free space, no layer is mirrored again only to save some: its shards are deleted later than its copies are written.
+const SPARE_PERCENT_MIN: u64 = 30;
 /// From so many percent of its records on, a holder spares them.
 const RECORDS_PERCENT_MAX: u64 = 70;
 
@@ -55,6 +57,13 @@ impl Server for ServerView<'_> {
     fn is_full(&self) -> bool {
         let full_at = self.node.context.as_ref().map_or(Nanos(0), |context| context.background.full_at);
         full_at > Nanos(0) && self.node.now.ms_since(full_at) < FULL_MS
+    }
+
+    fn has_spare_room(&self) -> bool {
+        let open = self.node.devices.get(&self.device).and_then(|slot| slot.open());
+        open.map(|open| open.store.space().without_reservations()).is_some_and(|space| {
+            100 * (space.aus_unused() + space.aus_quarantined) >= SPARE_PERCENT_MIN * space.aus_total
+        })
     }
 
     fn has_format(&self) -> bool {

@@ -3,7 +3,7 @@
 //! The usual way is one entry without data, which each copy carries out by itself.
 
 use mdm_api::mutants::{self, Mutant};
-use sds_api::block::LayerKey;
+use sds_api::block::{CHUNK_AUS, LayerKey};
 
 use super::pair::{Direction, Pair};
 use crate::credits::{CreditCheck, Ticket, merge_cost};
@@ -49,7 +49,17 @@ impl Replica {
             pair.newer.is_coded && !mutants::is_on(Mutant::MergeCodedLocally) || pair.older.is_coded && is_thick;
         if !cx.context.background.merges_locally || !pair.has_both_layers() || needs_shards {
             let direction = without_data.unwrap_or(pair.direction_of_writes());
-            return if is_minor { Way::Leave(Reason::Minor) } else { Way::Writes(direction) };
+            if is_minor {
+                return Way::Leave(Reason::Minor);
+            }
+            // Blocks that leave a stripe take more space as copies, until they are encoded again.
+            if without_data.is_none() && pair.sides(direction)[0].is_coded && !is_thick && !pair.is_fold {
+                let Some(room) = self.room(cx, CHUNK_AUS as u8) else { return Way::Wait };
+                if !room.allows_growth(CHUNK_AUS as u64, pair.are_packed()) {
+                    return Way::Leave(Reason::Grows);
+                }
+            }
+            return Way::Writes(direction);
         }
         let [_, target] = pair.keys();
         let units = pair.most_units();

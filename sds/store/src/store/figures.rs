@@ -62,9 +62,9 @@ impl Store {
         self.state.log.groups().get(&pg).map_or(Seq(0), |group| group.last.max(group.committed))
     }
 
-    /// The space that the stripes of its coded layers spare this device.
+    /// The space that the stripes of its coded layers spare this device. It is 0 only if there are none.
     pub fn coded_bytes(&self) -> u64 {
-        self.state.table.coded_bytes()
+        self.state.table.coded_bytes().max(self.state.table.has_stripes().into())
     }
 
     /// The space that its shards take.

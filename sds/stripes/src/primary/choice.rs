@@ -29,6 +29,8 @@ pub(super) struct Situation {
     pub(super) is_cold: bool,
     /// Its stripe is that old, or the pool is full.
     pub(super) may_renew: bool,
+    /// There is space for its copies beside its shards.
+    pub(super) has_spare_room: bool,
 }
 
 /// The pages of the image that the stripe's cold blocks need.
@@ -37,7 +39,7 @@ fn live_pages(stripe: &Stripe) -> usize {
 }
 
 pub(super) fn choose(layer: &LayerSpace, situation: Situation) -> Choice {
-    let Situation { copies, scheme, saved_blocks_min, is_cold, may_renew } = situation;
+    let Situation { copies, scheme, saved_blocks_min, is_cold, may_renew, has_spare_room } = situation;
     let (blocks, stored, unpacked) =
         (usize::from(layer.blocks), usize::from(layer.stored), usize::from(layer.unpacked));
     let coded = |scheme: Scheme, image: usize| scheme.width() * image.div_ceil(scheme.data()).max(1);
@@ -63,7 +65,7 @@ pub(super) fn choose(layer: &LayerSpace, situation: Situation) -> Choice {
     let is_worn = 2 * present.saturating_sub(fresh) >= mirrored.saturating_sub(fresh) && present > fresh;
     let is_elsewhere = stripe.scheme() != scheme;
     // A stripe that is still whole stays. The size of its copies is only an estimate, and they would be encoded again.
-    let is_wasteful = present > mirrored.max(fresh);
+    let is_wasteful = present > mirrored.max(fresh) && has_spare_room;
     if is_wasteful && !is_cold || (is_wasteful || is_elsewhere) && !pays(mirrored, fresh) {
         Choice::Mirror
     } else if is_elsewhere || is_worn && may_renew && pays(mirrored, fresh) {
@@ -89,7 +91,14 @@ mod tests {
     }
 
     fn cold() -> Situation {
-        Situation { copies: 2, scheme: scheme("4+1"), saved_blocks_min: 32, is_cold: true, may_renew: true }
+        Situation {
+            copies: 2,
+            scheme: scheme("4+1"),
+            saved_blocks_min: 32,
+            is_cold: true,
+            may_renew: true,
+            has_spare_room: true,
+        }
     }
 
     fn plain(blocks: u16, stored: u16) -> LayerSpace {
@@ -131,6 +140,7 @@ mod tests {
         let hot = Situation { is_cold: false, ..cold() };
         assert_eq!([6, 7].map(|segments| choose(&coded(segments), hot)), [Choice::Encode, Choice::Mirror]);
         assert_eq!(choose(&coded(7), cold()), Choice::Encode);
+        assert_eq!(choose(&coded(7), Situation { has_spare_room: false, ..hot }), Choice::Encode);
         assert_eq!(choose(&coded(0), Situation { scheme: None, ..cold() }), Choice::Mirror);
     }
 

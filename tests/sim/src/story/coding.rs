@@ -9,6 +9,8 @@
 //! erase sds0                 it loses its power, and its disk is wiped
 //! rebuild-sends 3.1          whether at most so many bytes were sent for each byte of a rebuilt shard
 //! rot-shard sds0             the first page of its first shard layer goes bad
+//! overwrite 64               so many blocks at the start of each chunk
+//! fullest 20                 how full any device gets in so many seconds
 //! rows                       who holds which shards
 //! ```
 
@@ -84,6 +86,26 @@ impl Story {
                 Ok(at_most((read + rebuilt) as f64 / rebuilt as f64, parsed(most)?))
             }
             ["rot-shard", host] => self.rot_shard(host),
+            ["overwrite", count] => {
+                for chunk in 0..self.world.core.plan.chunks {
+                    let drawn = write(&mut self.world.core.history, 0, chunk * CHUNK, parsed::<usize>(count)? * BLOCK);
+                    self.ask(0, drawn, "write".to_owned(), &[])?;
+                    self.world.run_for(200 * MS);
+                }
+                Ok(Vec::new())
+            }
+            ["fullest", seconds] => {
+                let mut most = 0;
+                for _ in 0..10 * parsed::<u64>(seconds)? {
+                    self.world.run_for(100 * MS);
+                    let spaces =
+                        self.world.data_nodes().flat_map(|server| server.open_stores()).map(|(_, store)| store.space());
+                    most = spaces
+                        .map(|space| 100 - 100 * (space.aus_unused() + space.aus_quarantined) / space.aus_total)
+                        .fold(most, u64::max);
+                }
+                Ok(vec![format!("{} % at most", most.next_multiple_of(5))])
+            }
             ["rows"] => Ok(self.rows()),
             _ => Err("no such command".to_owned()),
         }

@@ -173,8 +173,10 @@ impl Batch {
                 };
                 let Goal::Encode(row) = &self.goal else { return Some(End::Skipped) };
                 let pages: BlockMap = stripes.iter().flat_map(|stripe| stripe.pages().iter()).collect();
+                // The old shards of a layer are deleted later, so its new ones must leave room for clients (I56).
+                let is_rebuilt = self.layers.iter().all(|layer| !layer.cold.is_empty()) && !cx.server().is_full();
                 for ((position, at), content) in row.iter().zip(shards) {
-                    let request = HolderRequest::Put { batch: self.id, pages, is_rebuilt: false };
+                    let request = HolderRequest::Put { batch: self.id, pages, is_rebuilt };
                     let mut message =
                         ShardMessage::new(0, ShardBody::Order { position, epoch: group.config.epoch, request });
                     message.content = content;

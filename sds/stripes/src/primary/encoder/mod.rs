@@ -260,6 +260,7 @@ fn situation(cx: &GroupCx<'_, '_>, group: &Group<'_>, ages: &Ages, layer: &Layer
         scheme: group.config.target_row().map(|row| row.scheme).filter(|_| !server.stays_mirrored(layer.key)),
         saved_blocks_min: server.saved_blocks_min(),
         is_cold: ages.is_cold(layer.version),
+        has_spare_room: server.has_spare_room(),
         may_renew: server.is_full() || layer.stripe.as_ref().is_some_and(|stripe| ages.is_old(stripe.batch())),
     }
 }
