@@ -57,6 +57,10 @@ struct Args {
     /// Kinds of faults that come besides what the seeds draw, by their names in the report.
     #[arg(long, value_parser = kind, value_delimiter = ',')]
     with: Vec<Fault>,
+    /// Kinds of faults that no seed has.
+    #[arg(long, value_parser = kind, value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["grow", "jobs", "replication", "shares", "full_pool"])]
+    without: Vec<Fault>,
     /// With one seed that fails: find out which faults it needs.
     #[arg(long)]
     shrink: bool,
@@ -91,7 +95,8 @@ fn main() -> ExitCode {
     if let Some(devices) = args.grow {
         return grow(args.seed.unwrap_or(1), usize::from(devices), args.trace);
     }
-    let options = Options { skip: args.skip.clone(), with: args.with.clone(), prints: args.trace };
+    let options =
+        Options { skip: args.skip.clone(), with: args.with.clone(), without: args.without.clone(), prints: args.trace };
     match (args.seed, args.seeds, args.minutes) {
         _ if args.jobs => jobs(&args),
         _ if args.replication => scenario(&args, "replication", replication_seed, &sim::sites::REACHED),
@@ -123,9 +128,9 @@ fn kind(text: &str) -> Result<Fault, String> {
 }
 
 /// What must be said besides the seed to see the same again.
-fn besides(with: &[Fault]) -> String {
-    let names: Vec<String> = with.iter().map(|fault| format!("{fault:?}")).collect();
-    if names.is_empty() { String::new() } else { format!(" --with {}", names.join(",")) }
+fn besides(options: &Options) -> String {
+    let flag = |name: &str, kinds: &[Fault]| String::from_iter(kinds.iter().map(|kind| format!(" --{name} {kind:?}")));
+    flag("with", &options.with) + &flag("without", &options.without)
 }
 
 fn shrink_one(seed: u64, options: &Options) -> ExitCode {
@@ -134,7 +139,7 @@ fn shrink_one(seed: u64, options: &Options) -> ExitCode {
         return ExitCode::FAILURE;
     };
     println!("seed {seed} fails with {} faults, after {} runs: {}", shrunk.kept, shrunk.runs, shrunk.failure);
-    println!("  replay: cargo sim --seed {seed}{} --skip {} --trace", besides(&options.with), ranges(&shrunk.skip));
+    println!("  replay: cargo sim --seed {seed}{} --skip {} --trace", besides(options), ranges(&shrunk.skip));
     ExitCode::SUCCESS
 }
 
@@ -273,7 +278,8 @@ fn scenario(args: &Args, flag: &str, run: fn(u64, bool) -> (Marks, Option<String
 
 fn many(args: &Args) -> ExitCode {
     let (begun, report): (_, Mutex<Report>) = (Instant::now(), Mutex::default());
-    let (options, with) = (Options { with: args.with.clone(), ..Options::default() }, besides(&args.with));
+    let options = Options { with: args.with.clone(), without: args.without.clone(), ..Options::default() };
+    let with = besides(&options);
     let failures = for_seeds(args, |seed| {
         let outcome = run(seed, &options);
         if let Ok(mut report) = report.lock() {

@@ -90,13 +90,19 @@ pub struct Options {
     pub skip: BTreeSet<u64>,
     /// Kinds of faults that come besides what the seed draws.
     pub with: Vec<Fault>,
+    /// Kinds that do not come, whatever it draws.
+    pub without: Vec<Fault>,
     /// Prints what happens.
     pub prints: bool,
 }
 
 /// Runs a seed. An assertion of the code that does not hold is a failure like others.
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let plan = Plan::with_disasters(seed).with(&options.with);
+    let mut plan = Plan::with_disasters(seed).with(&options.with);
+    plan.faults.retain(|fault| !options.without.contains(fault));
+    if plan.faults.is_empty() {
+        plan.faults.push(Fault::PowerAll);
+    }
     let trace = Trace::new(options.prints);
     trace.line(0, || format!("{plan:?}"));
     let mut world = World::new(seed, plan, trace);

@@ -145,7 +145,9 @@ impl World {
             let after = world.volume_figures();
             // Primaries that retain no entries let go of them before anybody has counted them.
             let has_merged = world.core.marks.count("merged") > merges || world.core.plan.retained_bytes == 0;
-            after == before || has_merged && after.len() == before.len() && world.are_stored(&after)
+            // An encoding and its end change how many units a sparse layer counts as.
+            let is_coded = world.core.marks.count("I57") > 0;
+            after == before || (has_merged || is_coded) && after.len() == before.len() && world.are_stored(&after)
         };
         if !self.watch_until(LAG, is_right)? {
             return Err(self.wrong(&format!("S8: the volumes had {before:?}, and have {:?}", self.volume_figures())));

@@ -117,6 +117,9 @@ fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {
     let has_space = || can_evacuate(state, facts.survey, pool, mark, |_| true);
     let has_space_now = || can_evacuate(state, facts.survey, pool, mark, |id| facts.view.observed.is_well(state, id));
     Some(match mark.stage {
+        _ if row.copies == 0 && row.positions.held > 0 => {
+            "It holds only shards, and reads avoid them where they can".to_owned()
+        }
         _ if row.copies == 0 => "It holds no data".to_owned(),
         None if is_another_marked() => format!(
             "{effect}: a pool avoids only one server or fault set at a time. If the other has recovered, end its mark with \
