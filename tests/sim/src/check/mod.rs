@@ -66,6 +66,8 @@ pub struct Watch {
     pub is_damaged: bool,
     /// An operator has given up acknowledged writes, so the order of a group may begin anew.
     pub accepts_loss: bool,
+    /// A rescue has gone on without a device that it asked for.
+    pub has_given_up: bool,
     /// An operator has let copies with torn journals go on alone.
     pub was_resumed: bool,
     pub last_copies: last_copies::LastCopies,

@@ -378,6 +378,7 @@ impl World {
         recovery.stuck_since = self.core.now;
         let named = obstacles.iter().filter_map(Obstacle::name).map(ObjectRef);
         recovery.given_up.extend(named);
+        self.core.watch.has_given_up |= !recovery.given_up.is_empty();
         self.restart_rescue();
     }
 

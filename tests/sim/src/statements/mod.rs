@@ -229,7 +229,9 @@ impl World {
                 // I44: nothing that seeds do may take the space of a thick volume.
                 "reservation_short" => false,
                 // A device was given up, or a newer copy was set aside.
-                "shards_held" => self.core.watch.is_damaged || self.core.watch.accepts_loss,
+                "shards_held" => {
+                    self.core.watch.is_damaged || self.core.watch.accepts_loss || self.core.watch.has_given_up
+                }
                 "health_not_checked" => self.disks().any(|slot| slot.health.error.is_some()),
                 "device_hot" => self.disks().any(|slot| slot.health.is_hot),
                 _ => first.and_then(|remedy| self.is_needed(view, *remedy)) == Some(true),
