@@ -3,17 +3,14 @@
 use mdm_api::coding::{CodingChoice, CodingCommand, Position, Scheme};
 use mdm_api::command::AdminCommand;
 use mdm_api::model::RebuildSpeed;
-use sds_api::block::BLOCK_BYTES;
+use sds_api::block::CHUNK_BYTES;
 
+use super::client::{Kind, Load};
 use super::figure::Limit::Unlimited;
 use super::figure::figure;
-use super::fill::Family;
 use super::server::Server;
 use super::world::World;
 use super::{Figures, MIB, peak_mib};
-
-/// The fewest blocks with which the encoding of a layer pays. More would only cost the benchmark time.
-const BLOCKS: u16 = 64;
 
 fn records(world: &World) -> u64 {
     world.servers.iter().map(Server::records).sum()
@@ -21,7 +18,7 @@ fn records(world: &World) -> u64 {
 
 fn coded_layers(world: &World) -> u64 {
     let stores = world.servers.iter().filter_map(Server::node).flat_map(|node| node.open_stores());
-    stores.map(|(_, store)| store.coded_bytes()).sum::<u64>() / (2 * u64::from(BLOCKS) * BLOCK_BYTES as u64)
+    stores.map(|(_, store)| store.coded_bytes()).sum::<u64>() / (2 * CHUNK_BYTES as u64)
 }
 
 /// True if no shards are missing, moving or kept on a working device.
@@ -35,13 +32,13 @@ fn are_rows_settled(world: &World) -> bool {
 }
 
 pub fn whole_life(world: &mut World) -> Figures {
-    let chunks = world.scale.layers;
-    world.grow_to(2)?;
-    let family = Family { volume: world.add_volume("data")?, chunks, blocks: (0..BLOCKS).collect() };
-    world.restart(|world| world.fill(&[family]))?;
+    let chunks = world.scale.layers / 4;
+    world.grow_to(3)?;
+    world.add_volume("data")?;
+    world.attach("data")?;
+    world.run(Load::each(Kind::LargeWrite, chunks))?;
     let rebuild = Some(RebuildSpeed::Fast);
     world.command(AdminCommand::SetStoragePool { storage_pool: "pool".into(), copies: 0, min_isr: 0, rebuild })?;
-    world.grow_to(3)?;
     let choice = Scheme::new(2, 1).map(CodingChoice::Scheme);
     let set = CodingCommand::Set { storage_pool: "pool".into(), choice, code_after_s: Some(1), accepts_no_spare: true };
     world.command(AdminCommand::Coding(set))?;
@@ -60,6 +57,7 @@ pub fn whole_life(world: &mut World) -> Figures {
     world.grow_to(4)?;
     let rebuilding = world.until("the shards are rebuilt", are_rows_settled)?;
     world.start(&[2])?;
+    world.command(AdminCommand::UnmapVolume { volume: "data".into(), sdc: None })?;
     world.remove_volume("data")?;
     let removal = world.until("all records are free", |world| records(world) == 0)?;
     Ok(vec![
