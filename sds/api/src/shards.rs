@@ -67,13 +67,23 @@ impl ShardBody {
     }
 }
 
+/// How full a holder may be when it takes shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SpaceLimit {
+    /// A little beyond the limit for writes. The shards free more than they take.
+    NewStripes,
+    /// The limit for rebuilt copies, which leaves room for clients.
+    Copies,
+}
+
 /// What a primary wants of a holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[allow(missing_docs)] // fields are named by their meaning
 pub enum HolderRequest {
-    /// Add these pages to a shard layer. `is_rebuilt`: their data is coded already, so they stop at the limit for copies.
-    Put { batch: BatchId, pages: BlockMap, is_rebuilt: bool },
+    /// Add these pages to a shard layer.
+    Put { batch: BatchId, pages: BlockMap, limit: SpaceLimit },
     /// Delete these pages.
     Delete(Vec<(BatchId, BlockMap)>),
     /// List the shard layers. `reads`: read their pages too.

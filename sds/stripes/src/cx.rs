@@ -8,8 +8,7 @@ use mdm_api::epoch::Version;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
 use sds_api::block::{AU_BYTES, BLOCK_BYTES, LayerKey};
-use sds_api::blockmap::BlockMap;
-use sds_api::shards::{ShardBody, ShardMessage};
+use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::{LayerContent, Request, Token};
 use sds_replica::{Recoding, Replica, ResyncBudget, Urgency};
 use sds_store::action::Piece;
@@ -42,8 +41,8 @@ pub trait Server {
     fn has_spare_room(&self) -> bool;
     /// True if this device has the format for shards.
     fn has_format(&self) -> bool;
-    /// True if this device has room for the shards of new stripes, or for rebuilt ones.
-    fn takes_shards(&self, is_rebuilt: bool) -> bool;
+    /// True if this device has room for shards within this limit.
+    fn takes_shards(&self, limit: SpaceLimit) -> bool;
     /// The bytes of shard reads that this device may have under way.
     fn read_bytes_max(&self) -> usize;
     /// The batch numbers that a primary may keep in mind.
@@ -79,8 +78,10 @@ pub enum Action {
     Propose { pg: PgId, change: PgChangeKind },
     /// A read of the replica has ended.
     Decoded { pg: PgId, token: Token, result: Decoded },
-    /// Tell the replica that these blocks cannot be read.
-    BadBlocks { pg: PgId, layer: LayerKey, blocks: BlockMap },
+    /// Tell the replica that this block cannot be read. It stands for all lost blocks of its stripe.
+    BadBlock { pg: PgId, layer: LayerKey, block: u16 },
+    /// So many bad pages of this device's shards were written again.
+    PagesRepaired { pg: PgId, pages: u16 },
     /// Shards did not decode to their layers, and were not stored.
     CodecFault,
 }

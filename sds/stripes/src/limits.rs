@@ -36,6 +36,8 @@ pub const RETRY_MS: u64 = 1000;
 pub const RETRY_MS_MAX: u64 = 32_000;
 /// The same while a stripe stays lost: a bad sector can stall a disk for seconds.
 pub const RETRY_LOST_MS_MAX: u64 = 3600 * 1000;
+/// While a row is being emptied or a stripe stays lost, passes take at most this part of the time.
+pub const PASS_TIME_PART: u64 = 20;
 /// For so long after a pass has read or written all shards of a holder, its predecessor may be released.
 pub const PROOF_MS: u64 = 5000;
 /// How often a proposal of unknown outcome is repeated.

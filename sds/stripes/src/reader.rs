@@ -193,7 +193,10 @@ impl Reader {
         };
         let (Job { pg, client, gathers, .. }, bytes) = self.running.remove(&id).expect("it was just there");
         self.running_bytes -= bytes;
-        let gaps = gathers.iter().filter(|gather| gather.has_gap()).map(|gather| gather.stripe().batch().number);
+        // The filler has a layer salvaged when it cannot rebuild the stripe. A report would make it try again for ever.
+        let is_lost = matches!((client, &result), (Client::Encoder(_), Decoded::Layer(_, layer)) if layer.lost().next().is_some());
+        let gaps =
+            gathers.iter().filter(|gather| gather.has_gap() && !is_lost).map(|gather| gather.stripe().batch().number);
         self.ended.push(Ended { pg, client, result, gaps: gaps.collect() });
     }
 

@@ -3,7 +3,7 @@
 use mdm_api::epoch::{Epoch, Seq};
 use sds_api::block::LayerKey;
 use sds_api::peer::{BlocksData, PeerBody};
-use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage};
+use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::LayerContent;
 use sds_api::stripe::CodedLayer;
 
@@ -14,8 +14,8 @@ pub fn bodies(layer: LayerKey, plain: &LayerContent) -> Vec<PeerBody> {
     let (batch, pages, next) = (stripe().batch(), plain.present, Some(15));
     let position = stripe().scheme().positions().last().expect("a scheme has positions");
     let order = |request| ShardBody::Order { position, epoch: Epoch(2), request };
-    let with_pages =
-        [ShardBody::Pages(pages), order(HolderRequest::Put { batch, pages, is_rebuilt: true })].map(|body| {
+    let with_pages = [ShardBody::Pages(pages), order(HolderRequest::Put { batch, pages, limit: SpaceLimit::Copies })]
+        .map(|body| {
             let mut message = ShardMessage::new(1, body);
             message.content = BlocksData { checksums: plain.checksums.clone(), data: plain.data.clone() };
             message

@@ -175,9 +175,15 @@ impl Node {
             StripeAction::Decoded { pg, token, result } => {
                 self.step_replica(pg, device, ReplicaEvent::Store { token, result: Ok(read_done(result)) }, out);
             }
-            StripeAction::BadBlocks { pg, layer, blocks } => {
-                let bad = |block| Work::Replica { pg, device, event: ReplicaEvent::BadBlock { layer, block } };
-                self.work.extend(blocks.iter().map(bad));
+            StripeAction::BadBlock { pg, layer, block } => {
+                self.work.push_back(Work::Replica { pg, device, event: ReplicaEvent::BadBlock { layer, block } });
+            }
+            StripeAction::PagesRepaired { pg, pages } => {
+                self.counters.bad_blocks += u64::from(pages);
+                self.counters.repaired_blocks += u64::from(pages);
+                let text =
+                    format!("group {pg}, device {device}: a shard had bad blocks: {pages} repaired from other shards");
+                out.push(Action::notice(Severity::Warning, text));
             }
             StripeAction::CodecFault => {
                 let text = format!(
@@ -197,7 +203,11 @@ impl Node {
 
 fn read_done(result: Decoded) -> StoreDone {
     match result {
-        Decoded::Pieces(pieces) => translate::read_done(pieces),
+        Decoded::Pieces(pieces) => match translate::read_done(pieces) {
+            // The read is repeated after a repair. If the first one fails, all members would search the same shards for each other block.
+            StoreDone::BadBlocks(layer, blocks) => StoreDone::BadBlocks(layer, blocks.into_iter().take(1).collect()),
+            done => done,
+        },
         Decoded::Layer(layer, content) if content.lost().next().is_some() => {
             StoreDone::BadBlocks(layer, content.lost().collect())
         }

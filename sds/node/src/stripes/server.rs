@@ -6,12 +6,14 @@ use mdm_api::map::ClusterMap;
 use mdm_api::model::DeviceState;
 use mdm_api::space::{SHARE_UNITS_MIN, reserve};
 use sds_api::block::{CHUNK_AUS, LayerKey};
+use sds_api::shards::SpaceLimit;
 use sds_replica::Replica;
 use sds_store::counters::Space;
 use sds_store::superblock::FORMAT_VERSION;
 use sds_stripes::limits::READ_BYTES_MAX;
 use sds_stripes::{Link, Server};
 
+use crate::merge_room::merge_room;
 use crate::node::Node;
 use crate::shares::takes_copies;
 
@@ -19,8 +21,7 @@ use crate::shares::takes_copies;
 const FULL_MS: u64 = 60_000;
 /// Encoding may pass the limit for writes by this part of a device, or by two batches. So a full pool can free itself (P12).
 const OVERDRAFT_PART: u64 = 256;
-/// With less free space, no layer is mirrored again only to save some: its shards are deleted later than its copies are written.
-const SPARE_PERCENT_MIN: u64 = 30;
+
 /// From so many percent of its records on, a holder spares them.
 const RECORDS_PERCENT_MAX: u64 = 70;
 
@@ -61,9 +62,7 @@ impl Server for ServerView<'_> {
 
     fn has_spare_room(&self) -> bool {
         let open = self.node.devices.get(&self.device).and_then(|slot| slot.open());
-        open.map(|open| open.store.space().without_reservations()).is_some_and(|space| {
-            100 * (space.aus_unused() + space.aus_quarantined) >= SPARE_PERCENT_MIN * space.aus_total
-        })
+        open.is_some_and(|open| merge_room(&open.store.space(), open.store.primaries).growth_units > 0)
     }
 
     fn has_format(&self) -> bool {
@@ -71,10 +70,10 @@ impl Server for ServerView<'_> {
         store.is_some_and(|store| store.counters().format >= FORMAT_VERSION)
     }
 
-    fn takes_shards(&self, is_rebuilt: bool) -> bool {
+    fn takes_shards(&self, limit: SpaceLimit) -> bool {
         let Some(open) = self.node.devices.get(&self.device).and_then(|slot| slot.open()) else { return false };
         let (space, primaries) = (open.store.space(), open.store.primaries);
-        if is_rebuilt {
+        if limit == SpaceLimit::Copies {
             takes_copies(&space, primaries)
         } else {
             takes_new_stripes(&space.without_reservations(), primaries)

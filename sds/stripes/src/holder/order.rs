@@ -9,7 +9,7 @@ use sds_api::blockmap::BlockMap;
 use sds_api::entry::EntryBody;
 use sds_api::listing::{Page, Query};
 use sds_api::peer::BlocksData;
-use sds_api::shards::{HeldBatch, HolderRequest, ShardBody};
+use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, SpaceLimit};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::{BatchId, shard_group, shard_tree};
 use sds_store::action::Answer;
@@ -17,7 +17,7 @@ use sds_store::error::StoreError;
 
 use super::BadPages;
 use super::log::ShardLog;
-use crate::cx::GroupCx;
+use crate::cx::{Action, GroupCx};
 use crate::limits::{LISTED_MAX, READ_LISTED_MAX};
 use crate::member::Asker;
 
@@ -25,7 +25,7 @@ enum Work {
     Put {
         batch: BatchId,
         pages: Box<LayerContent>,
-        is_rebuilt: bool,
+        limit: SpaceLimit,
     },
     /// The batches whose layers are still to be looked at, and the entries for the others.
     Delete {
@@ -68,14 +68,14 @@ enum Step {
 impl Order {
     pub(super) fn new(asker: Asker, position: PositionId, request: HolderRequest, content: BlocksData) -> Self {
         let work = match request {
-            HolderRequest::Put { batch, pages: present, is_rebuilt }
+            HolderRequest::Put { batch, pages: present, limit }
                 if !present.is_empty() && content.verify(present.count().into()) =>
             {
                 let BlocksData { checksums, data } = content;
                 Work::Put {
                     batch,
                     pages: Box::new(LayerContent { present, checksums, data, ..LayerContent::default() }),
-                    is_rebuilt,
+                    limit,
                 }
             }
             HolderRequest::Delete(left) => Work::Delete { left, entries: Vec::new() },
@@ -129,9 +129,9 @@ impl Order {
         let layer_of = |batch: BatchId| batch.layer(pg, position);
         match (&mut self.work, answer) {
             (Work::Put { batch, .. }, None) => Step::Ask(cx.ask_store(Request::Maps { layer: layer_of(*batch) })),
-            (Work::Put { batch, pages, is_rebuilt }, Some(Answer::Maps { present, .. })) => {
+            (Work::Put { batch, pages, limit }, Some(Answer::Maps { present, .. })) => {
                 let layer = layer_of(*batch);
-                if !pages.present.is_within(&present) && !cx.server().takes_shards(*is_rebuilt) {
+                if !pages.present.is_within(&present) && !cx.server().takes_shards(*limit) {
                     return Step::Answer(ShardBody::Refused);
                 }
                 let ask = put(cx, log, layer, present, pages);
@@ -191,7 +191,13 @@ impl Order {
                 Step::Ask(log.append(cx, vec![EntryBody::Drop { layers: LayerSet::Tree(tree) }]))
             }
             (Work::Writing(written), Some(_)) => {
-                written.iter().for_each(|(layer, pages)| bad.remove(*layer, *pages));
+                if let Some((layer, pages)) = *written {
+                    let repaired = bad.of(layer).intersection(pages).count();
+                    bad.remove(layer, pages);
+                    if repaired > 0 {
+                        cx.act(Action::PagesRepaired { pg, pages: repaired });
+                    }
+                }
                 Step::Answer(ShardBody::Done)
             }
             _ => Step::Answer(ShardBody::Refused),

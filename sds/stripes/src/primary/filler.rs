@@ -27,11 +27,13 @@ use super::{Backoff, Group};
 use crate::calls::Calls;
 use crate::code::Decoder;
 use crate::cx::GroupCx;
+use crate::limits::PASS_TIME_PART;
 use crate::limits::{AUDIT_MS, PROOF_MS, RETRY_LOST_MS_MAX, RETRY_MS_MAX};
 
 /// A pass over all batches.
 struct Pass {
     next: Option<u32>,
+    began: Nanos,
     /// The targets that have every page so far, apart from lost stripes.
     whole: BTreeSet<Target>,
     /// Those among them whose pages were all written or read by this pass.
@@ -80,8 +82,9 @@ impl Filler {
         self.work.is_some() || self.pass.is_some()
     }
 
+    /// A pass that is under way may have found more than the last one.
     pub(super) fn lost_stripes(&self) -> u64 {
-        self.lost_stripes
+        self.lost_stripes.max(self.pass.as_ref().map_or(0, |pass| pass.lost_stripes))
     }
 
     pub(super) fn want(&mut self, number: u32) {
@@ -181,6 +184,7 @@ impl Filler {
                 let (whole, proven) = (self.targets.clone(), self.targets.clone());
                 self.pass = Some(Pass {
                     next: Some(0),
+                    began: now,
                     whole,
                     proven,
                     reading,
@@ -231,8 +235,11 @@ impl Filler {
                     let pages = listing.stripes.iter().map(|named| usize::from(named.stripe.pages().count())).sum();
                     slot.iter().for_each(|slot| cx.return_slot(*slot, pages));
                     self.pass.iter_mut().filter(|_| is_of_pass).for_each(|pass| pass.note_listing(&listing));
-                    self.wanted.retain(|number| !(listing.from..=listing.through()).contains(number));
-                    stage = Stage::Repairing(gaps(listing), None);
+                    let wanted =
+                        BTreeSet::from_iter(self.wanted.extract_if(listing.from..=listing.through(), |_| true));
+                    let (from, mut gaps) = (listing.from, gaps(listing));
+                    gaps.retain(|batch, _| is_of_pass || batch.number == from || wanted.contains(&batch.number));
+                    stage = Stage::Repairing(gaps, None);
                 }
                 Stage::Repairing(_, running @ Some(_)) => {
                     let (repair, slot) = running.as_mut()?;
@@ -287,6 +294,8 @@ impl Filler {
             self.next_pass.fail(now, RETRY_MS_MAX);
         } else if pass.lost_stripes > 0 {
             self.next_pass.fail(now, RETRY_LOST_MS_MAX);
+            let pause_ms = (PASS_TIME_PART * now.ms_since(pass.began)).min(RETRY_LOST_MS_MAX);
+            self.next_pass.until = self.next_pass.until.max(now.plus_ms(pause_ms));
         } else {
             self.next_pass = Backoff { until: now.plus_ms(AUDIT_MS), pause_ms: 0 };
         }

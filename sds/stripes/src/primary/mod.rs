@@ -60,6 +60,8 @@ pub struct Progress {
 struct Group<'a> {
     config: &'a PgConfig,
     replica: &'a Replica,
+    /// The filler has found stripes that it cannot rebuild.
+    has_lost_stripes: bool,
 }
 
 struct Leading {
@@ -148,7 +150,7 @@ impl Coder {
         let next_batch = self.leading.as_ref().map(|own| own.encoder.first_open_batch());
         self.ages.mark(cx, replica, next_batch);
         let Some(own) = self.leading.as_mut().filter(|_| serves) else { return };
-        let group = &Group { config, replica };
+        let group = &Group { config, replica, has_lost_stripes: own.filler.lost_stripes() > 0 };
         own.encoder.advance(cx, group, &self.ages, reader, &mut own.sweeper);
         own.filler.advance(cx, group, &mut reader.decoder, &mut own.encoder, &mut own.sweeper);
         own.sweeper.advance(cx, group, &own.encoder);

@@ -10,7 +10,7 @@ use mdm_api::mutants::{self, Mutant};
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
-use sds_api::shards::{HolderRequest, ShardMessage};
+use sds_api::shards::{HolderRequest, ShardMessage, SpaceLimit};
 use sds_api::stripe::BatchId;
 
 use super::Group;
@@ -104,8 +104,11 @@ impl Repair {
             }
         }
         for (target, pages) in puts {
-            let request =
-                HolderRequest::Put { batch: self.batch, pages: pages.keys().copied().collect(), is_rebuilt: true };
+            let request = HolderRequest::Put {
+                batch: self.batch,
+                pages: pages.keys().copied().collect(),
+                limit: SpaceLimit::Copies,
+            };
             let mut message = ShardMessage::new(0, target.order(group, request));
             self.result.pages += pages.len();
             (message.content.checksums, message.content.data) = pages.into_values().unzip();

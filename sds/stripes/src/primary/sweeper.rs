@@ -24,11 +24,9 @@ use super::survey::{Listing, Survey, Target, ask_names};
 use super::{Backoff, Group};
 use crate::calls::{self, Calls};
 use crate::cx::GroupCx;
+use crate::limits::PASS_TIME_PART;
 use crate::limits::{AUDIT_MS, RETRY_MS, RETRY_MS_MAX};
 use crate::member::named_pages;
-
-/// While a row is being emptied, passes take at most this part of the time.
-const PASS_TIME_PART: u64 = 20;
 
 type Candidates = BTreeMap<Target, BTreeMap<BatchId, BlockMap>>;
 

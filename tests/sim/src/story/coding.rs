@@ -8,6 +8,7 @@
 //! scatter 500                so many writes of two blocks at random places, one every 20 ms
 //! erase sds0                 it loses its power, and its disk is wiped
 //! rebuild-sends 3.1          whether at most so many bytes were sent for each byte of a rebuilt shard
+//! shard-reads 3000           whether at most so many pages of shards were read since the servers started
 //! rot-shard sds0             the first page of its first shard layer goes bad
 //! overwrite 64               so many blocks at the start of each chunk
 //! fullest 20                 how full any device gets in so many seconds
@@ -84,6 +85,10 @@ impl Story {
                 let (read, rebuilt) =
                     counters.fold((0, 0), |(read, rebuilt), own| (read + own.read_pages, rebuilt + own.rebuilt_pages));
                 Ok(at_most((read + rebuilt) as f64 / rebuilt as f64, parsed(most)?))
+            }
+            ["shard-reads", most] => {
+                let stripes = self.world.data_nodes().flat_map(|server| server.stripes());
+                Ok(at_most(stripes.map(|(_, stripes)| stripes.counters().read_pages as f64).sum(), parsed(most)?))
             }
             ["rot-shard", host] => self.rot_shard(host),
             ["overwrite", count] => {

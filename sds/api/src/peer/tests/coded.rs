@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage};
+use crate::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage, SpaceLimit};
 use crate::stripe::{BatchId, CodedLayer, ImageLayout, Stripe};
 
 fn map() -> impl Strategy<Value = BlockMap> {
@@ -45,10 +45,10 @@ fn coded_layer() -> impl Strategy<Value = CodedLayer> {
 
 fn shard_body() -> impl Strategy<Value = ShardBody> {
     let request = prop_oneof![
-        (batch(), map(), any::<bool>()).prop_map(|(batch, pages, is_rebuilt)| HolderRequest::Put {
+        (batch(), map(), any::<bool>()).prop_map(|(batch, pages, is_new)| HolderRequest::Put {
             batch,
             pages,
-            is_rebuilt
+            limit: if is_new { SpaceLimit::NewStripes } else { SpaceLimit::Copies }
         }),
         vec((batch(), map()), 0..3).prop_map(HolderRequest::Delete),
         any::<(u32, u32, bool)>().prop_map(|(from, through, reads)| HolderRequest::List { from, through, reads }),

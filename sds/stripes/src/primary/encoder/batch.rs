@@ -15,7 +15,7 @@ use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{CHUNK_BLOCKS, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::Digest;
-use sds_api::shards::{HolderRequest, ShardBody, ShardMessage};
+use sds_api::shards::{HolderRequest, ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::{LayerContent, Request};
 use sds_api::stripe::{BatchId, Stripe};
 use sds_replica::Recoding;
@@ -174,9 +174,10 @@ impl Batch {
                 let Goal::Encode(row) = &self.goal else { return Some(End::Skipped) };
                 let pages: BlockMap = stripes.iter().flat_map(|stripe| stripe.pages().iter()).collect();
                 // The old shards of a layer are deleted later, so its new ones must leave room for clients (I56).
-                let is_rebuilt = self.layers.iter().all(|layer| !layer.cold.is_empty()) && !cx.server().is_full();
+                let is_renewal = self.layers.iter().all(|layer| !layer.cold.is_empty()) && !cx.server().is_full();
+                let limit = if is_renewal { SpaceLimit::Copies } else { SpaceLimit::NewStripes };
                 for ((position, at), content) in row.iter().zip(shards) {
-                    let request = HolderRequest::Put { batch: self.id, pages, is_rebuilt };
+                    let request = HolderRequest::Put { batch: self.id, pages, limit };
                     let mut message =
                         ShardMessage::new(0, ShardBody::Order { position, epoch: group.config.epoch, request });
                     message.content = content;
@@ -211,8 +212,8 @@ impl Batch {
             let Load::Loaded(content) = std::mem::replace(&mut layer.load, Load::Failed) else { return false };
             self.blocks += content.block_count();
             let lost: BlockMap = content.lost().collect();
-            if !lost.is_empty() {
-                cx.act(Action::BadBlocks { pg: cx.pg, layer: layer.key, blocks: lost });
+            if let Some(block) = lost.iter().next() {
+                cx.act(Action::BadBlock { pg: cx.pg, layer: layer.key, block });
             }
             let Goal::Encode(row) = &self.goal else {
                 mirrored += u64::from(mirror(cx, layer.key, layer.cold.difference(lost), content));

@@ -2,7 +2,7 @@
 
 mod batch;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use mdm_api::coding::{Row, Scheme};
 use mdm_api::epoch::{Revision, Seq, Term};
@@ -199,7 +199,13 @@ impl Encoder {
         let Some(search) = &mut self.search else { return };
         if let Some((_, Some(page))) = search.listing.take_if(|(_, page)| page.is_some()) {
             let Ok(Answer::Page(Page::Space { layers, next })) = page else { return };
-            layers.iter().for_each(|layer| search.note(layer, situation(cx, group, ages, layer)));
+            // The filler has those with lost stripes salvaged, and less and less often.
+            let lost = BTreeSet::from_iter(group.replica.layers_of_lost_blocks().filter(|_| group.has_lost_stripes));
+            for layer in &layers {
+                let is_lost = layer.stripe.is_some() && lost.contains(&layer.key);
+                search
+                    .note(layer, if is_lost { Choice::Wait } else { choose(layer, situation(cx, group, ages, layer)) });
+            }
             search.next = next;
         }
         if !may_encode {
@@ -266,8 +272,7 @@ fn situation(cx: &GroupCx<'_, '_>, group: &Group<'_>, ages: &Ages, layer: &Layer
 }
 
 impl Search {
-    fn note(&mut self, layer: &LayerSpace, situation: Situation) {
-        let choice = choose(layer, situation);
+    fn note(&mut self, layer: &LayerSpace, choice: Choice) {
         match choice {
             Choice::Stay => {}
             Choice::Wait => self.has_waiting = true,
