@@ -274,6 +274,8 @@ async fn lose_data(env: &Env, site: Site) -> Result<(), String> {
         }
     };
     wait(env, "the lost disks are not replaced", replace).await?;
+    wait(env, "the unreadable blocks are not written again", User { env: env.clone(), site }.write_unreadable_blocks())
+        .await?;
     env.with(|sites| {
         let is_target = sites.groups[site].as_ref().is_some_and(|own| own.role.is_target());
         sites.marks.hit(if is_target { "loss at the target" } else { "loss at the source" });

@@ -10,6 +10,7 @@ use mdm_api::replication::{Cut, MemberKey};
 use mdm_api::task::TaskVolume;
 use sdc_client::io::{IoOutput, IoRequest};
 
+use super::admin::insist;
 use super::env::Env;
 use super::oracle::{Data, Image};
 use super::{Site, Sites, USER, id_ref};
@@ -65,6 +66,29 @@ impl User {
             env.with(|sites| sites.busy_users -= 1);
             env.linger(2 * SECOND).await;
         }
+    }
+
+    /// Zeroes the blocks whose stripes are lost, as the alert advises. A target gets them with the next cut.
+    pub(super) async fn write_unreadable_blocks(&self) {
+        let (env, site) = (&self.env, self.site);
+        if !env.with(|sites| sites.worlds[site].core.plan.coding.is_on && sites.source() == site) {
+            return;
+        }
+        let volumes = env.with(|sites| sites.members(site).1);
+        for (_, id) in &volumes {
+            insist(env, site, Admin::SetAccessLimit { volume: id_ref(id), access: AccessMode::ReadWrite }).await;
+        }
+        let (place, length) = (env.with(|sites| sites.user(site)), BLOCKS * BLOCK as u64);
+        for device in self.map(&volumes, AccessMode::ReadWrite).await.unwrap_or_default() {
+            for offset in (0..device.chunks).map(|chunk| chunk * CHUNK_BYTES) {
+                while env.io(place, device.mapped, IoRequest::Read { offset, length }).await.is_err() {
+                    let is_written = env.io(place, device.mapped, IoRequest::Zero { offset, length }).await.is_ok();
+                    env.with(|sites| sites.marks.hit_if("a lost stripe was written again", is_written));
+                    env.sleep(200 * MS).await;
+                }
+            }
+        }
+        self.unmap(&volumes).await;
     }
 
     /// `None` if a write has failed.
