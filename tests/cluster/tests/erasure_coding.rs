@@ -55,6 +55,8 @@ fn inspect_stopped_devices(system: &System) -> anyhow::Result<()> {
         .concat();
     copies::kill_all(system, &devices)?;
     shell::run(Command::new(programs::path("inspect")?).arg("compare").args(&devices))?;
+    let verified = shell::run(Command::new(programs::path("inspect")?).arg("verify").arg(&devices[0]))?;
+    ensure!(verified.contains("of the good ones are coded"), "{verified}");
     let folder = tempfile::tempdir()?;
     let (image, mut export) = (folder.path().join("image"), Command::new(programs::path("inspect")?));
     export.args(["export", "--volume", "data", "--state"]).arg(system.directory().join("mdm1"));

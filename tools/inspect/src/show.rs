@@ -4,8 +4,11 @@ use std::path::Path;
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-use mdm_api::ids::VtreeId;
+use mdm_api::ids::{PgId, VtreeId};
+use sds_api::block::LayerKey;
 use sds_api::store::Request;
+use sds_api::stripe::{position_of, shard_group};
+use sds_store::action::Answer;
 use sds_store::journal::scan::{Scanned, Scanner};
 use sds_store::layout::{Geometry, PAGE, SUPER_COPIES, last_super_offset};
 use sds_store::recovered::Verdict;
@@ -241,24 +244,40 @@ pub fn chunks(device: &Path, vtree: Option<VtreeId>, chunk: Option<u64>, format:
     Ok(true)
 }
 
+/// The placement group that a layer belongs to, and its name.
+fn describe_layer(pg: PgId, layer: LayerKey) -> (PgId, String) {
+    match position_of(layer.chunk.vtree).filter(|_| pg == shard_group(pg.pool)) {
+        Some((index, position)) => (PgId { index, ..pg }, format!("shards at {position}, batch {}", layer.chunk.index)),
+        None => (pg, format!("{layer:?}")),
+    }
+}
+
 /// `inspect verify`. True if everything is readable and right.
 pub fn verify(device: &Path, format: Format) -> anyhow::Result<bool> {
     let mut store = OfflineStore::open(device)?;
-    let (mut good, mut rows) = (0_u64, Vec::new());
+    let (mut good, mut coded, mut rows) = (0_u64, 0_u64, Vec::new());
     for (pg, layer, _) in layers(&mut store)? {
         match store.ask(Request::Capture { layer }) {
-            Ok(_) => good += 1,
-            Err(error) => rows.push(vec![
-                ("placement_group", json!(pg.to_string())),
-                ("layer", json!(format!("{layer:?}"))),
-                ("problem", json!(error.to_string())),
-                ("blocks", json!(bad_blocks(&mut store, layer)?)),
-            ]),
+            Ok(answer) => (good, coded) = (good + 1, coded + u64::from(matches!(answer, Answer::Coded(_)))),
+            Err(error) => {
+                let (pg, name) = describe_layer(pg, layer);
+                rows.push(vec![
+                    ("placement_group", json!(pg.to_string())),
+                    ("layer", json!(name)),
+                    ("problem", json!(error.to_string())),
+                    ("blocks", json!(bad_blocks(&mut store, layer)?)),
+                ]);
+            }
         }
     }
     print(&rows, format)?;
     if format == Format::Table {
         print_line(&format!("{good} chunk layers good, {} bad.", rows.len()))?;
+        if coded > 0 {
+            print_line(&format!(
+                "{coded} of the good ones are coded. To check their shards, verify the other devices of the pool too."
+            ))?;
+        }
     }
     Ok(rows.is_empty())
 }
