@@ -20,11 +20,12 @@ pub struct DeviceCounters {
     pub writes: f64,
     pub written_bytes: f64,
     pub payload_bytes: f64,
+    pub bytes: f64,
     pub free_bytes: f64,
 }
 
 impl DeviceCounters {
-    fn read(system: &System) -> anyhow::Result<Self> {
+    pub fn read(system: &System) -> anyhow::Result<Self> {
         let text =
             answer(Command::new("curl").args(["--silent", "--fail", "--noproxy", "*"]).args(system.metrics_urls()?))?;
         let sum = |name: &str| {
@@ -40,6 +41,7 @@ impl DeviceCounters {
             writes: sum("device_writes_total")?,
             written_bytes: sum("device_written_bytes_total")?,
             payload_bytes: sum("payload_bytes_total")?,
+            bytes: sum("device_bytes")?,
             free_bytes: sum("device_free_bytes")?,
         })
     }

@@ -80,8 +80,8 @@ pub struct Arguments {
     #[arg(long, value_name = "PATTERN")]
     cell: Vec<String>,
     /// Measure these cells instead, of Ashlar and the peers. Needs curl. For snapshots, a peer must put a program into
-    /// its folder, which runs as `./snapshot add NAME` and `./snapshot remove NAME`. With `--without ashlar`, the
-    /// library sends the requests
+    /// its folder, which runs as `./snapshot add NAME` and `./snapshot remove NAME`. In the scene `coded`, its
+    /// program `./used` may print its used bytes. With `--without ashlar`, the library sends the requests
     #[arg(long, conflicts_with_all = ["cell", "nvme", "calls"])]
     scene: Option<Scene>,
     /// The seconds between rolling snapshots. That turn lasts six periods, and the plain writes around it three each

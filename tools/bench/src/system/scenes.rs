@@ -1,4 +1,6 @@
-//! The cells of volumes as users have them: with snapshots, or so large that no two writes share their metadata.
+//! The cells of volumes as users have them: with snapshots, erasure coded, or so large that no two writes share their metadata.
+
+mod coded;
 
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -32,16 +34,22 @@ pub enum Scene {
     Snapshots,
     /// One block in each MiB of the volume, on sparse devices. Give a large --size, such as 192GiB.
     Wide,
+    /// Reads, small writes and space with the scheme 2+1, beside two copies. A peer must be coded from the start.
+    Coded,
 }
 
 impl Scene {
     /// Each rolling snapshot may keep a whole volume. In a full pool, clients pause for a second.
     pub fn volumes_per_disk(self) -> u64 {
-        if self == Self::Wide { 1 } else { u64::from(ROLLING) + 2 }
+        match self {
+            Self::Snapshots => u64::from(ROLLING) + 2,
+            Self::Wide => 1,
+            Self::Coded => 3,
+        }
     }
 }
 
-const FIGURES: [(&str, &str); 9] = [
+const FIGURES: [(&str, &str); 11] = [
     ("rate", "REQUESTS/S"),
     ("longest_ms", "LONGEST MS"),
     ("servers_cpu_us", "SERVERS' CPU US"),
@@ -51,13 +59,19 @@ const FIGURES: [(&str, &str); 9] = [
     ("sent", "SENT"),
     ("space", "SPACE"),
     ("cpu_ratio", "CPU RATIO"),
+    ("rate_ratio", "RATE RATIO"),
+    ("stored", "STORED"),
 ];
 /// Positions in [`FIGURES`].
+const RATE: usize = 0;
 const CPU: usize = 2;
 const CPU_RATIO: usize = 8;
+const RATE_RATIO: usize = 9;
+const STORED: usize = 10;
 const LEGEND: &str = "CPU time and disk operations are for each request, with the work that follows. WRITTEN, SENT and SPACE are bytes of\n\
 one copy for each changed byte. The requests of a removal are the writes before it. CPU RATIO compares a turn\n\
-with the mean of the turns without snapshots before and after it.";
+with the mean of the turns without snapshots before and after it. RATE RATIO compares it with the same\n\
+                      requests to mirrored data. STORED is the disk space for each byte of the volume after the turn.";
 
 struct Row {
     cell: &'static str,
@@ -105,7 +119,12 @@ pub fn measure(scene: Scene, arguments: &super::Arguments, targets: &[Target], f
                 folder,
                 seed: 100 * round,
             };
-            for row in if scene == Scene::Wide { stage.wide()? } else { stage.snapshots()? } {
+            let turns = match scene {
+                Scene::Snapshots => stage.snapshots(),
+                Scene::Wide => stage.wide(),
+                Scene::Coded => stage.coded(),
+            };
+            for row in turns? {
                 eprintln!("  {}", row.progress());
                 rows.push(row);
             }
@@ -239,6 +258,8 @@ impl Stage<'_> {
             growth(|own| own.written_bytes, copied_bytes),
             growth(|own| own.payload_bytes, copied_bytes),
             growth(|own| -own.free_bytes, copied_bytes),
+            None,
+            None,
             None,
         ];
         Ok(Row { cell, target: self.target.name.clone(), figures })
