@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::coding::{Position, PositionId, Row};
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId};
+use mdm_api::model::DeviceState;
 use mdm_api::remedy::{Condition, Remedy};
 
 use super::Facts;
@@ -155,11 +156,12 @@ impl Facts<'_> {
     /// What brings back the holders that reads wait for. Empty if the primary reaches enough of them, or has no coded data.
     fn awaited_holders(&self, config: &PgConfig, row: &Row) -> BTreeSet<Remedy> {
         let (state, observed) = (self.state, self.view.observed);
+        let has_failed = |holder| state.devices.get(&holder).is_some_and(|device| device.state == DeviceState::Failed);
         let outage = |holder: DeviceId| {
             // A server that has lost the managers still answers for its shards.
             let is_away = self.causes.devices.contains_key(&holder)
                 && !observed.responds(state, holder)
-                && !self.causes.is_unmanaged(holder)
+                && (has_failed(holder) || !self.causes.is_unmanaged(holder))
                 && observed.lost_ms(holder, self.view.now) >= TAKEOVER_MS;
             let own = is_away.then(|| match self.causes.devices[&holder] {
                 Remedy::Wait { .. } => Remedy::Wait { until: Condition::DeviceInUse },
@@ -177,6 +179,8 @@ impl Facts<'_> {
         {
             return BTreeSet::new();
         }
-        row.holders().filter_map(outage).collect()
+        // A failed disk may be broken for good, so it is named only if the others are not enough.
+        let needs_failed = row.spare_shards(|holder| !has_failed(holder)) < 0;
+        row.holders().filter(|holder| needs_failed || !has_failed(*holder)).filter_map(outage).collect()
     }
 }
