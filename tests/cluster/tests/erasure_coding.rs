@@ -62,6 +62,17 @@ fn inspect_stopped_devices(system: &System) -> anyhow::Result<()> {
     export.args(["export", "--volume", "data", "--state"]).arg(system.directory().join("mdm1"));
     shell::run(export.arg("--to").arg(&image).args(&devices[1..]))?;
     ensure!(std::fs::read(&image)? == content, "the export has another content");
+    // Each group has two copies on three devices. So two devices have all copies, and the third gives none of its own.
+    for (with_copies, is_whole) in [(&devices[..2], true), (&devices[..1], false)] {
+        let (image, mut export) = (folder.path().join(format!("{is_whole}")), Command::new(programs::path("inspect")?));
+        export.args(["-o", "json", "export", "--volume", "data", "--state"]).arg(system.directory().join("mdm1"));
+        export.arg("--to").arg(&image).arg("--shards-from").arg(&devices[2]).args(with_copies);
+        let report: serde_json::Value = serde_json::from_slice(&export.output()?.stdout)?;
+        let (absent, missing) = (report["placement_groups_absent"].as_u64(), report["missing_bytes"].as_u64());
+        ensure!((absent == Some(0)) == is_whole && missing < Some(content.len() as u64 * 2 / 3), "{report}");
+        let pairs = std::fs::read(&image)?.into_iter().zip(&content);
+        ensure!(pairs.filter(|(found, written)| found != *written).count() as u64 <= missing.unwrap_or_default());
+    }
     Ok(())
 }
 

@@ -74,6 +74,9 @@ pub struct Arguments {
     /// Decrypt the volume with this key file, as named in `sdc.toml`.
     #[arg(long, value_name = "FILE", requires = "volume")]
     key_file: Option<PathBuf>,
+    /// Read only shards of coded data from this device, and none of its copies. May be repeated.
+    #[arg(long, value_name = "DEVICE")]
+    shards_from: Vec<PathBuf>,
     /// All available devices. The devices of one server are enough if it has a copy of all data.
     #[arg(required = true)]
     devices: Vec<PathBuf>,
@@ -86,6 +89,8 @@ fn size(text: &str) -> Result<u64, String> {
 /// All devices, opened.
 struct Devices {
     stores: Vec<OfflineStore>,
+    /// Those that give only shards.
+    holders: Vec<OfflineStore>,
     trees: Trees,
 }
 
@@ -109,7 +114,7 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
         )
     })?;
     let state = known.as_ref().map(|known| &known.state);
-    let devices = open(&arguments.devices)?;
+    let devices = open(&arguments.devices, &arguments.shards_from)?;
     let volume = match (state, &arguments.volume, arguments.tree) {
         (Some(state), Some(name), _) => Volume::named(state, name, &devices.trees)?,
         (_, _, tree) => {
@@ -117,9 +122,10 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
         }
     };
     let volume = volume.sized(arguments.size, &devices.trees)?;
-    let (devices, origin) = find_copies(&volume, devices.stores, state, arguments.accept_loss);
+    let (mut opened, origin) = find_copies(&volume, devices.stores, state, arguments.accept_loss);
+    opened.extend(devices.holders.into_iter().map(OfflineStore::into_parts).map(|(file, store, _)| (file, store)));
     let freshness = Freshness::of(&origin, known.as_ref());
-    let (source, lacking) = source(&volume, devices, &origin);
+    let (source, lacking) = source(&volume, opened, &origin);
     let mut reader = Reader::new(ring::start(source)?, volume.size_bytes);
     if let Some(path) = &arguments.key_file {
         let key = small_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -145,7 +151,8 @@ pub fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
 }
 
 /// Opens all devices at once: each reads its journal.
-fn open(paths: &[PathBuf]) -> anyhow::Result<Devices> {
+fn open(with_copies: &[PathBuf], with_shards: &[PathBuf]) -> anyhow::Result<Devices> {
+    let paths = [with_copies, with_shards].concat();
     let opened: Vec<anyhow::Result<OfflineStore>> = std::thread::scope(|scope| {
         let threads: Vec<_> = paths.iter().map(|path| scope.spawn(|| OfflineStore::open(path))).collect();
         let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
@@ -163,10 +170,13 @@ fn open(paths: &[PathBuf]) -> anyhow::Result<Devices> {
             bail!("{} and {} are the same device, or copies of it: specify only one", other.display(), path.display());
         }
         store.commit_all();
-        trees.add(&mut store)?;
+        if stores.len() < with_copies.len() {
+            trees.add(&mut store)?;
+        }
         stores.push(store);
     }
-    Ok(Devices { stores, trees })
+    let holders = stores.split_off(with_copies.len());
+    Ok(Devices { stores, holders, trees })
 }
 
 /// Takes the devices apart, and finds the copies on them.
@@ -200,7 +210,7 @@ fn find_copies(
     (opened.into_iter().map(|(_, opened)| opened).collect(), origin)
 }
 
-/// Chooses the copies that are read. `devices`: in the order of their ids.
+/// Chooses the copies that are read. `devices`: in the order of their ids, and then those that give only shards.
 fn source(volume: &Volume, devices: Vec<(File, Store)>, origin: &Origin) -> (Source, Lacking) {
     let places: BTreeMap<DeviceId, usize> = origin.devices.keys().copied().zip(0..).collect();
     let mut groups = BTreeMap::new();
