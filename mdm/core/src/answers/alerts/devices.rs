@@ -94,6 +94,8 @@ fn failure(facts: &Facts<'_>, device: &Device) -> String {
         )
     } else if state.pgs.unled_in(device.pool).next().is_some() {
         format!("Failed ({why}); it may have older copies of data that is unavailable")
+    } else if state.are_shards_awaited(device.id) {
+        format!("Failed ({why}), and has shards that coded data needs. Its SDS tries it every 10 s")
     } else if is_needed(state, facts.view.observed, device.id) {
         format!("Failed ({why}); its copies are set aside, and may have data that no other device has")
     } else {
