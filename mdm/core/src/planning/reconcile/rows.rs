@@ -28,6 +28,8 @@ const PASS_REST_MS: u64 = 500;
 const GROUPS_AT_ONCE: usize = 2048;
 /// Devices that one tick weighs in its searches for holders. A search weighs all devices of its pool.
 const WEIGHED_AT_ONCE: usize = 1 << 18;
+/// A pool with more devices takes each holder of a new row from so many that are drawn at random. That is nearly as even.
+const DRAWN_DEVICES: usize = 64;
 /// Moves for balance that a pool has under way.
 const BALANCING_MAX: usize = 4;
 
@@ -109,7 +111,7 @@ impl Rows {
                     planner.census.iter_mut().for_each(|census| count_change(census, config, &kind));
                     updates.push(RowUpdate { pg: *pg, epoch: config.epoch, kind });
                 }
-                weighed += planner.searches.take() * planner.devices.len();
+                weighed += planner.searches.take() * planner.devices.len() + std::mem::take(&mut planner.drawn);
             }
             self.is_quiet &= !planner.has_trouble && updates.is_empty();
             self.counted.extend(planner.census.map(|census| (pool.id, census)));
@@ -182,6 +184,10 @@ struct Planner<'a> {
     deficit_max: i64,
     /// The passes over all devices that are not counted yet.
     searches: Cell<usize>,
+    /// The same for single devices.
+    drawn: usize,
+    /// The devices that are well and that placement may use, with their units.
+    well: Vec<(DeviceId, FaultUnit)>,
 }
 
 impl<'a> Planner<'a> {
@@ -232,7 +238,21 @@ impl<'a> Planner<'a> {
         let takers = devices.iter().filter(|(_, device)| device.is_able && !device.is_slow);
         let deficit_max = takers.map(|(id, _)| table.deficit(*id)).max().unwrap_or(i64::MIN);
         let units = BTreeSet::from_iter(table.slots.values().map(|slot| slot.unit)).len();
-        Self { state, pool, devices, table, units, census, has_trouble: false, deficit_max, searches: Cell::new(0) }
+        let is_well = |id: &DeviceId| devices.get(id).is_some_and(|own| own.standing == Standing::Well);
+        let well = table.slots.iter().filter(|(id, _)| is_well(id)).map(|(id, slot)| (*id, slot.unit)).collect();
+        Self {
+            state,
+            pool,
+            devices,
+            drawn: 0,
+            well,
+            table,
+            units,
+            census,
+            has_trouble: false,
+            deficit_max,
+            searches: Cell::new(0),
+        }
     }
 
     fn standing(&self, device: Option<DeviceId>) -> Standing {
@@ -266,19 +286,35 @@ impl<'a> Planner<'a> {
             // Stripes with less parity would not survive what the pool's copies do.
             return target.filter(|target| target.parity() != scheme.parity()).map(|_| RowChange::Target(None));
         }
-        *self.searches.get_mut() += 2 * scheme.width();
+
         let (mut holders, mut taken) = (Vec::new(), Vec::new());
         for index in 0..scheme.width() as u64 {
             let seed = mix(u64::from(config.pg.index) << 8 | index);
-            let is_well = |device| self.devices.get(&device).is_some_and(|own: &Device| own.standing == Standing::Well);
-            let holder =
-                self.table.choose(&taken, seed, is_well).or_else(|| self.table.choose(&taken, seed, |_| true))?;
+            let holder = self.draw_holder(&taken, seed).or_else(|| self.search_holder(&taken, seed))?;
             taken.extend(self.unit(holder));
             holders.push(holder);
         }
         // The device that is chosen last would otherwise always get parity, which no read uses.
         holders.rotate_left(config.pg.index as usize % scheme.width());
         Some(RowChange::Add(scheme, holders))
+    }
+
+    /// The emptiest of some devices outside these units, in a large pool. Counts it in.
+    fn draw_holder(&mut self, taken: &[FaultUnit], seed: u64) -> Option<DeviceId> {
+        let count = Some(self.well.len()).filter(|count| *count > DRAWN_DEVICES)?;
+        self.drawn += DRAWN_DEVICES;
+        let drawn = (0..DRAWN_DEVICES as u64).map(|draw| self.well[(mix(seed ^ draw) % count as u64) as usize]);
+        let (holder, _) =
+            drawn.filter(|(_, unit)| !taken.contains(unit)).max_by_key(|(id, _)| self.table.deficit(*id))?;
+        self.table.place(holder);
+        Some(holder)
+    }
+
+    /// The same of all devices. One that is not well is the last choice.
+    fn search_holder(&mut self, taken: &[FaultUnit], seed: u64) -> Option<DeviceId> {
+        *self.searches.get_mut() += 2;
+        let is_well = |device| self.devices.get(&device).is_some_and(|own: &Device| own.standing == Standing::Well);
+        self.table.choose(taken, seed, is_well).or_else(|| self.table.choose(taken, seed, |_| true))
     }
 
     fn repair(&mut self, pg: PgId, row: &Row, id: PositionId, position: &Position) -> Option<RowChange> {

@@ -68,18 +68,39 @@ fn the_fullest_of_48_devices_is_within_15_percent_of_the_mean_also_after_growth(
     }
 }
 
-#[test]
-fn a_tick_looks_at_a_bounded_number_of_groups() {
-    let mut world = World::new(4, 1, 2, 2 * GROUPS_AT_ONCE as u32);
+/// Gives the pool a scheme and its groups, without any step of the leader.
+fn begin(world: &mut World, scheme: &str) {
     let volume = mdm_api::command::AdminCommand::AddVolume {
         name: "v".to_owned(),
         storage_pool: None,
         size_bytes: GIB,
         labels: Default::default(),
     };
-    set_coding(&mut world, "2+1").unwrap();
+    set_coding(world, scheme).unwrap();
     run(&mut world.state, Command::Admin(volume));
+}
+
+#[test]
+fn a_tick_looks_at_a_bounded_number_of_groups() {
+    let mut world = World::new(4, 1, 2, 2 * GROUPS_AT_ONCE as u32);
+    begin(&mut world, "2+1");
     let mut rows = Rows::default();
     assert_eq!(rows.propose(&world.state, &Observed::default(), &Timing::DEFAULT, Nanos(0)), None);
     assert_eq!(rows.next.map(|pg| pg.index as usize), Some(GROUPS_AT_ONCE));
+}
+
+#[test]
+fn a_large_pool_gets_even_rows_as_fast_as_the_log_takes_them() {
+    let mut world = World::new(26, 5, 2, 1024);
+    begin(&mut world, "4+1");
+    let mut rows = Rows::default();
+    // The first pass only counts.
+    for tick in 0..=1024 / PG_UPDATES_MAX as u64 {
+        let command =
+            rows.propose(&world.state, &Observed::default(), &Timing::DEFAULT, Nanos(0).plus_ms(tick * PASS_REST_MS));
+        command.into_iter().for_each(|command| run(&mut world.state, command));
+    }
+    let rows = world.state.pgs().values().filter_map(|record| record.config.target_row());
+    assert_eq!(rows.filter(|row| world.state.spread(row.holders()) == 5).count(), 1024);
+    assert!(fullest_percent(&world.state) <= 105, "{} %", fullest_percent(&world.state));
 }
