@@ -43,7 +43,9 @@ impl Replica {
     /// The server has just seen that the layer's committed content is what the change was made from.
     pub(crate) fn on_recode(&mut self, cx: &mut Cx<'_>, layer: LayerKey, change: Recoding) {
         let touches = |entry: &Entry| {
-            entry.layer().is_some_and(|other| other.chunk == layer.chunk)
+            // A batch may have several layers of one chunk. An encoding changes no layer but its own (I58).
+            let is_encoding = matches!(entry.body, EntryBody::Encode { .. });
+            entry.layer().is_some_and(|other| if is_encoding { other == layer } else { other.chunk == layer.chunk })
                 || entry.dropped().is_some_and(|layers| layers.contains(layer))
         };
         let is_changing = self.log.range(self.log.committed(), self.log.last().seq).any(touches)
