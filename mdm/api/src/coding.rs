@@ -307,6 +307,21 @@ pub enum CodingCommand {
         /// The scheme may need all fault units. The shards of a lost server are then not rebuilt until it is replaced.
         accepts_no_spare: bool,
     },
+    /// Excludes the V-Tree of a volume from erasure coding, or includes it again.
+    SetVolume {
+        /// Any volume of the tree.
+        volume: ObjectRef,
+        /// See [`crate::model::VolumeExtra::stays_mirrored`].
+        stays_mirrored: bool,
+    },
+    /// The devices of a pool estimate what erasure coding would save. The result appears in
+    /// [`crate::command::ViewExtra::coding_estimates`].
+    Estimate {
+        /// The pool.
+        storage_pool: ObjectRef,
+        /// It is refused if this scheme does not fit the pool's copies. `None` stands for `auto`.
+        scheme: Option<Scheme>,
+    },
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use crate::audit::{AuditFilter, AuditLine};
 use crate::backup_store::{StoreCheck, StoreView};
 use crate::capacity::{Compress, PoolCapacity, is_default};
 use crate::coding::CodingCommand;
+use crate::coding_estimate::PoolEstimate;
 use crate::comparison::Comparison;
 use crate::config::PgChange;
 use crate::control::PeerRole;
@@ -835,6 +836,9 @@ pub struct ViewExtra {
     /// See [`SystemView::file_system`]. `None` from a leader before release 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_systems: Option<FileSystems>,
+    /// What erasure coding would make of each pool, for some minutes after an estimate.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub coding_estimates: BTreeMap<StoragePoolId, PoolEstimate>,
 }
 
 impl SystemView {

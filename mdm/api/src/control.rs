@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::backlog::Backlog;
 use crate::capacity::{DeviceCapacity, is_default};
 use crate::coding::CodingReport;
+use crate::coding_estimate::DeviceEstimate;
 use crate::command::{AdminCommand, CommandAnswer, DaemonCommand, Query, QueryAnswer};
 use crate::comparison::ComparisonReport;
 use crate::disk::{BlankDisk, DeviceGrowth};
@@ -464,6 +465,9 @@ pub struct HeartbeatExtra {
     /// The devices that have anything to report about erasure coding.
     #[serde(default, skip_serializing_if = "is_default")]
     pub coding: Vec<(DeviceId, CodingReport)>,
+    /// The devices that have completed an estimate of erasure coding in the last minutes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub coding_estimates: Vec<(DeviceId, DeviceEstimate)>,
 }
 
 /// Addresses of other data servers, as the cluster map has them.

@@ -17,6 +17,7 @@ pub mod backup_store;
 pub mod calendar;
 pub mod capacity;
 pub mod coding;
+pub mod coding_estimate;
 pub mod command;
 pub mod comparison;
 pub mod config;

@@ -536,12 +536,15 @@ pub struct VolumeExtra {
     /// Set while it has users as a share.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<Box<Share>>,
+    /// No data of its V-Tree is erasure coded. Its snapshots and clones have the same.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub stays_mirrored: bool,
 }
 
 impl VolumeExtra {
     /// What a snapshot or clone begins with.
     pub fn of_copy(&self) -> Self {
-        Self { losses: self.losses, ..Self::default() }
+        Self { losses: self.losses, stays_mirrored: self.stays_mirrored, ..Self::default() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Names of commands, and the roles that requests need: the one place that the server, the verbs and their help go by.
 
+use crate::coding::CodingCommand;
 use crate::command::{AdminCommand, DaemonCommand, Query};
 use crate::control::Request;
 use crate::feature::Feature;
@@ -131,7 +132,9 @@ impl AdminCommand {
             Self::Share(ShareCommand::AddUser { .. }) => ("add_share_user", Configure),
             Self::Share(ShareCommand::HandOver { .. }) => ("hand_over_share", Configure),
             Self::Recovery(command) => (command.name(), Administrator),
-            Self::Coding(_) => ("set_erasure_coding", Administrator),
+            Self::Coding(CodingCommand::Set { .. }) => ("set_erasure_coding", Administrator),
+            Self::Coding(CodingCommand::SetVolume { .. }) => ("set_volume_coding", Configure),
+            Self::Coding(CodingCommand::Estimate { .. }) => ("estimate_erasure_coding", Administrator),
             Self::Replication(command) => (command.name(), Administrator),
         }
     }

@@ -29,6 +29,7 @@ pub fn applies(seen: &Seen<'_>, volume: &Volume, verb: &str) -> bool {
             allows(Use::Move) && allows(Use::Switch) && can_follow
         }
         "set-provisioning" => allows(if volume.is_thick { Use::MakeThin } else { Use::MakeThick }),
+        "set-coding" => allows(Use::SetCoding),
         "set-access-limit" => allows(if volume.is_read_only() { Use::AllowWrites } else { Use::ForbidWrites }),
         "label" => allows(Use::Label) || volume.is_read_only() && allows(Use::Lock),
         "map" => allows(Use::Map(AccessMode::ReadOnly)),

@@ -122,6 +122,7 @@ pub fn button(verb: &Verb) -> String {
         (_, "set-project") => "Change project",
         ("storage-pool", "verify") => "Compare copies",
         ("storage-pool", "estimate") => "Estimate compression",
+        ("volume", "set-coding") => "Erasure coding",
         ("volume", "set-provisioning") => "Thick or thin",
         ("device", "keep") => "Cancel removal",
         ("system", "join-token") => "Create join token",

@@ -251,6 +251,12 @@ const ACTIONS: &[Action] = &[
         ("storage-pool", "set", "storage-pool"),
         &[("compress", From::All(&["compressionMethod"], compress))],
     ),
+    act(
+        Volume,
+        "setVolumeCoding",
+        ("volume", "set-coding", "volume"),
+        &[("coding", From::All(&["coding"], volume_coding))],
+    ),
     act(Volume, "setVolumeName", ("volume", "rename", "volume"), &[NEW_NAME]),
     act(Volume, "setVolumeSize", ("volume", "resize", "volume"), &[("size", From::All(&["sizeInGB"], larger_size))]),
     act(
@@ -461,6 +467,10 @@ fn retention(fields: &Fields) -> Result<Option<String>, Refusal> {
 
 fn thick(fields: &Fields) -> Result<Vec<String>, Refusal> {
     word(fields, "volumeType", &[("ThinProvisioned", "false"), ("ThickProvisioned", "true")])
+}
+
+fn volume_coding(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    required_word(fields, "coding", &[("Off", "off"), ("On", "on")])
 }
 
 fn provisioning(fields: &Fields) -> Result<Vec<String>, Refusal> {
@@ -1014,6 +1024,15 @@ mod tests {
         assert_eq!(speed("setRebuildEnabled", r#"{"rebuildEnabled": "FALSE"}"#), Some(RebuildSpeed::Paused));
         assert_eq!(speed("setRebuildEnabled", r#"{"rebuildEnabled": true}"#), Some(RebuildSpeed::Gentle));
         assert!(ask(StoragePool, Some(7), "setRebuildIoPriorityPolicy", r#"{"policy": "all"}"#).is_err());
+    }
+
+    #[test]
+    fn a_volume_is_excluded_from_erasure_coding_and_included_again() {
+        use mdm_api::coding::CodingCommand::SetVolume;
+        let set = |word: &str| ask(Volume, Some(7), "setVolumeCoding", &format!(r#"{{"coding": "{word}"}}"#));
+        assert!(matches!(command(set("Off")), AdminCommand::Coding(SetVolume { stays_mirrored: true, .. })));
+        assert!(matches!(command(set("On")), AdminCommand::Coding(SetVolume { stays_mirrored: false, .. })));
+        assert!(set("4+1").is_err());
     }
 
     #[test]

@@ -295,6 +295,7 @@ fn of_volume(site: &Site<'_>, volume: &Volume) -> Value {
     json!({
         "name": volume.name,
         "volumeType": if taken.is_some() { "Snapshot" } else if volume.is_thick { "ThickProvisioned" } else { "ThinProvisioned" },
+        "coding": if volume.extra.stays_mirrored { "Off" } else { "On" },
         "ancestorVolumeId": taken.map(|origin| origin.volume.to_string()),
         "consistencyGroupId": group_of(volume).map(hex),
         "accessModeLimit": if volume.is_read_only() { "ReadOnly" } else { "ReadWrite" },

@@ -126,6 +126,7 @@ fn is_occasional(key: &str) -> bool {
         .contains(&key)
         || ["policies", "temporary_for_job", "project", "replication", "kind", "vm", "chunk_table_percent"]
             .contains(&key)
+        || key == "coding"
         || key.starts_with("filesystem_")
         || ["full_percent", "containers", "other_containers", "inodes", "used_inodes", "grows_to_bytes"].contains(&key)
 }

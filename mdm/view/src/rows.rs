@@ -477,6 +477,8 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
     let uses: BTreeMap<_, _> = view.volume_use.iter().map(|of| (of.volume, of)).collect();
     let unavailable: BTreeSet<_> = view.unavailable_volumes.iter().collect();
     let file_systems = FileSystems::of(view);
+    let coded =
+        BTreeSet::from_iter(view.storage_pools.iter().filter_map(|own| own.pool.scheme().and(Some(own.pool.id))));
     let rows = view.volumes.iter().filter(|volume| is_wanted(volume)).map(|volume| {
         let origin = volume.origin.map(|origin| origin.volume);
         let origin = origin.map(|id| names.get(&id).map_or(id.to_string(), |name| (*name).clone()));
@@ -522,6 +524,9 @@ fn volumes(view: &SystemView, is_wanted: fn(&Volume) -> bool) -> Vec<Row> {
         row.0.push(("replication", json!(group_of(view, volume).map(|own| &own.group.name))));
         row.0.extend(file_systems.fields(volume.id));
         row.0.push(("grows_to_bytes", json!(volume.max_size_bytes())));
+        let coding =
+            if volume.extra.stays_mirrored { Some("off") } else { coded.contains(&volume.pool).then_some("on") };
+        row.0.push(("coding", json!(coding)));
         row
     });
     rows.collect()

@@ -4,11 +4,12 @@ use anyhow::{Context, bail};
 use mdm_api::trash::TrashCommand;
 
 use mdm_api::advice::{Advice, Question};
+use mdm_api::coding::CodingCommand;
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef, Query, QueryAnswer, SystemView};
 use mdm_api::control::{Request, Response};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::event::EventFilter;
-use mdm_api::ids::{PolicyId, SdcId, VolumeId};
+use mdm_api::ids::{PolicyId, SdcId, StoragePoolId, VolumeId};
 use mdm_api::invite::TokenOrder;
 use mdm_api::job::JobOrder;
 use mdm_api::limits::NAME_BYTES_MAX;
@@ -302,6 +303,10 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
         if snapshots.iter().any(|snapshot| snapshot.labels.contains_key(LOCK_LABEL)));
     let is_compared = matches!(&change, AdminCommand::VerifyStoragePool { .. });
     let is_estimate = matches!(&change, AdminCommand::EstimateCompression { .. });
+    let estimated_scheme = match &change {
+        AdminCommand::Coding(CodingCommand::Estimate { scheme, .. }) => Some(*scheme),
+        _ => None,
+    };
     let is_as_it_is = |limits: &Limits| [limits.iops, limits.bandwidth_bytes_per_s].contains(&LIMIT_AS_IT_IS);
     let keeps_some = matches!(&change, AdminCommand::SetMappingLimits { limits, .. } if is_as_it_is(limits));
     Ok(match command(session, change).await? {
@@ -320,9 +325,16 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             );
             Outcome::Done { text, fields: vec![("id", id)] }
         }
-        CommandAnswer::Object { id } if is_estimate => {
-            crate::estimate::wait(session, mdm_api::ids::StoragePoolId(id)).await?
-        }
+        CommandAnswer::Object { id } if is_estimate || estimated_scheme.is_some() => match estimated_scheme {
+            Some(scheme) => crate::estimate::wait_for_coding(session, StoragePoolId(id), scheme).await?,
+            None => crate::estimate::wait(session, StoragePoolId(id)).await?,
+        },
+        CommandAnswer::Object { id } if verb.verb == "set-coding" => Outcome::Done {
+            text: format!(
+                "{done} It applies to all its snapshots and clones too. Their data follows in the background."
+            ),
+            fields: vec![("id", format!("{id:016x}"))],
+        },
         CommandAnswer::Object { id } if is_compared => Outcome::Done {
             text: "storage-pool verify: started. `scli status` shows when it is done, and the result.".to_owned(),
             fields: vec![("id", format!("{id:016x}"))],

@@ -6,6 +6,7 @@
 use super::{Footprint, Subject, Use};
 use crate::address::AddressChange;
 use crate::capacity::Compress;
+use crate::coding::CodingCommand;
 use crate::command::AdminCommand;
 use crate::feature::Feature;
 use crate::job::JobOrder;
@@ -159,7 +160,12 @@ impl AdminCommand {
             Self::Nvme(command) => of_nvme(command),
             Self::Replication(command) => of_replication(command),
             Self::Recovery(command) => of_recovery(command),
-            Self::Coding(_) => of(ErasureCoding).servers(ErasureCoding, "erasure coding"),
+            Self::Coding(CodingCommand::Set { .. } | CodingCommand::Estimate { .. }) => {
+                of(ErasureCoding).servers(ErasureCoding, "erasure coding")
+            }
+            Self::Coding(CodingCommand::SetVolume { volume, .. }) => {
+                on_volume(ErasureCoding, Use::SetCoding, volume).servers(ErasureCoding, "erasure coding")
+            }
             Self::Trash(command) => of_trash(command),
             Self::Share(ShareCommand::AddUser { volume, sdc, .. }) => {
                 on_volume(Shares, Use::Share, volume).client(sdc).adds_metadata()

@@ -53,6 +53,8 @@ pub enum Use {
     DetachPolicy,
     /// It gets a user or another owner as a share.
     Share,
+    /// Its V-Tree is excluded from erasure coding, or included again.
+    SetCoding,
 }
 
 impl Use {
@@ -64,7 +66,7 @@ impl Use {
             Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | Move | Flatten | Switch => true,
             SetAccess(_) | Limit | Unmap | AllowWrites | ForbidWrites | Resize | Rename | Label | Lock | SetKey
             | LabelBackup | MakeThick | MakeThin | SetProject | Remove | MoveAlong | JoinGroup | LeaveGroup
-            | AttachPolicy | DetachPolicy | Share => false,
+            | AttachPolicy | DetachPolicy | Share | SetCoding => false,
         }
     }
 }

@@ -37,8 +37,8 @@ impl VolumeRole<'_> {
                 Map(_) | Share => false,
                 Snapshot | RestoreFrom | Overwrite | Backup | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
-                | DetachPolicy => true,
+                | SetCoding | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup
+                | AttachPolicy | DetachPolicy => true,
             },
             Self::Temporary { is_needed, .. } => match usage {
                 Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
@@ -46,7 +46,7 @@ impl VolumeRole<'_> {
                 | Share => false,
                 Remove => !is_needed,
                 MakeThick | AttachPolicy => is_before(Feature::GuardedJobVolumes),
-                Limit | Unmap | MakeThin | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
+                Limit | Unmap | MakeThin | SetCoding | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
             },
             Self::Leftover(_) => match usage {
                 Backup | Move | Flatten | JoinGroup | Share => false,
@@ -54,7 +54,7 @@ impl VolumeRole<'_> {
                 | SetAccess(_) | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | AttachPolicy => {
                     is_before(Feature::GuardedJobVolumes)
                 }
-                Limit | Unmap | MakeThin | Remove | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
+                Limit | Unmap | MakeThin | SetCoding | Remove | MoveAlong | Switch | LeaveGroup | DetachPolicy => true,
             },
             Self::Moving { takes_host, .. } => match usage {
                 Snapshot | RestoreFrom | Overwrite | AllowWrites | ForbidWrites | Resize | SetProject | Backup
@@ -62,15 +62,15 @@ impl VolumeRole<'_> {
                 Map(_) => takes_host,
                 // The space of the new pool was checked when the move began.
                 MakeThick => is_before(Feature::GuardedJobVolumes),
-                SetAccess(_) | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | MoveAlong
-                | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                SetAccess(_) | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | SetCoding
+                | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::MovingByTool(_) => match usage {
                 Snapshot | RestoreFrom | Backup | AllowWrites | ForbidWrites | Resize | Remove | Share => false,
                 Map(access) | SetAccess(access) => access == AccessMode::ReadOnly,
                 Overwrite | Limit | Unmap | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
-                | DetachPolicy => true,
+                | SetCoding | SetProject | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup
+                | AttachPolicy | DetachPolicy => true,
             },
             Self::Namespace(_) => match usage {
                 Share => false,
@@ -79,16 +79,17 @@ impl VolumeRole<'_> {
                 // Only a data client can switch an open volume over.
                 Switch => false,
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
-                | ForbidWrites | Resize | Rename | Label | Lock | LabelBackup | MakeThick | MakeThin | SetProject
-                | Remove | Move | Flatten | MoveAlong | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | ForbidWrites | Resize | Rename | Label | Lock | LabelBackup | MakeThick | MakeThin | SetCoding
+                | SetProject | Remove | Move | Flatten | MoveAlong | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
             },
             Self::Reserved => match usage {
                 Share => false,
                 Map(_) => attempt.client.is_none_or(|kind| kind == SdcKind::NvmeHost),
                 Snapshot | RestoreFrom | Overwrite | Backup | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy
-                | DetachPolicy => true,
+                | SetCoding | SetProject | Remove | Move | Flatten | MoveAlong | Switch | JoinGroup | LeaveGroup
+                | AttachPolicy | DetachPolicy => true,
             },
             Self::Closed { group, .. } => match usage {
                 RestoreFrom | Overwrite | Backup | Map(_) | AllowWrites | ForbidWrites | Resize | Label | SetKey
@@ -96,7 +97,7 @@ impl VolumeRole<'_> {
                 // During a switchover it still has whole data, and its policy must not fail.
                 Snapshot => attempt.actor == Actor::Policy && !group.role.is_target(),
                 // These belong to this system, and prepare a failover.
-                Rename | SetProject | MakeThick | MakeThin | AttachPolicy | DetachPolicy => true,
+                Rename | SetProject | MakeThick | MakeThin | SetCoding | AttachPolicy | DetachPolicy => true,
                 SetAccess(_) | Limit | Unmap | Lock | Remove | Switch | JoinGroup | LeaveGroup => true,
             },
             Self::Member(group) => match usage {
@@ -105,14 +106,16 @@ impl VolumeRole<'_> {
                 Move | Flatten | MoveAlong => group.pause.is_some(),
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
                 | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin
-                | SetProject | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => true,
+                | SetCoding | SetProject | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => {
+                    true
+                }
             },
             Self::Cut(_) => match usage {
                 Overwrite | AllowWrites | ForbidWrites | Resize | Label | SetKey | LabelBackup | Remove | Flatten
                 | Share => false,
                 Rename | SetProject | AttachPolicy => is_before(Feature::GuardedCuts),
                 Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | Lock | MakeThick
-                | MakeThin | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | DetachPolicy => true,
+                | MakeThin | SetCoding | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | DetachPolicy => true,
             },
             Self::BackupBase(_) => match usage {
                 Share => false,
@@ -120,23 +123,23 @@ impl VolumeRole<'_> {
                 // The next backup then reads the whole volume.
                 Remove => true,
                 Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites | Rename
-                | Label | Lock | SetKey | MakeThick | MakeThin | SetProject | Move | MoveAlong | Switch | JoinGroup
-                | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | Label | Lock | SetKey | MakeThick | MakeThin | SetCoding | SetProject | Move | MoveAlong | Switch
+                | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::Locked(_) => match usage {
                 AllowWrites | Remove | Share => false,
                 // A flattened snapshot can no longer restore its volume.
                 Resize | Flatten => is_before(Feature::LockedSizes),
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites
-                | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetProject | Move
-                | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | Rename | Label | Lock | SetKey | LabelBackup | MakeThick | MakeThin | SetCoding | SetProject
+                | Move | MoveAlong | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy => true,
             },
             Self::SetAside => match usage {
                 // With a label, a series of snapshots could remove it.
                 Remove | AllowWrites | Overwrite | Resize | Label | SetKey => !attempt.is_of_project,
                 Snapshot | RestoreFrom | Backup | Map(_) | SetAccess(_) | Limit | Unmap | ForbidWrites | Rename
-                | Lock | LabelBackup | MakeThick | MakeThin | SetProject | Move | Flatten | MoveAlong | Switch
-                | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => true,
+                | Lock | LabelBackup | MakeThick | MakeThin | SetCoding | SetProject | Move | Flatten | MoveAlong
+                | Switch | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => true,
             },
             Self::Share => match usage {
                 Map(_) | SetAccess(_) | Overwrite | ForbidWrites | SetKey | Remove => false,
@@ -145,15 +148,15 @@ impl VolumeRole<'_> {
                 // A move needs one host that sees all writes, and a share may change its owner at any time.
                 Move | Flatten | MoveAlong | Switch => false,
                 Snapshot | RestoreFrom | Backup | Limit | Unmap | AllowWrites | Resize | Rename | Label | Lock
-                | LabelBackup | MakeThick | MakeThin | JoinGroup | LeaveGroup | AttachPolicy | DetachPolicy | Share => {
-                    true
-                }
+                | LabelBackup | MakeThick | MakeThin | SetCoding | JoinGroup | LeaveGroup | AttachPolicy
+                | DetachPolicy | Share => true,
             },
             Self::Snapshot => match usage {
                 MakeThick | JoinGroup | Share => false,
                 Snapshot | RestoreFrom | Overwrite | Backup | Map(_) | SetAccess(_) | Limit | Unmap | AllowWrites
-                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | SetProject
-                | Remove | Move | Flatten | MoveAlong | Switch | LeaveGroup | AttachPolicy | DetachPolicy => true,
+                | ForbidWrites | Resize | Rename | Label | Lock | SetKey | LabelBackup | MakeThin | SetCoding
+                | SetProject | Remove | Move | Flatten | MoveAlong | Switch | LeaveGroup | AttachPolicy
+                | DetachPolicy => true,
             },
         }
     }

@@ -6,6 +6,7 @@
 
 mod access;
 mod arguments;
+mod coding;
 mod entry;
 mod jobs;
 mod nvme;
@@ -34,6 +35,7 @@ use crate::replication::ReplicationCommand;
 pub static VERBS: &[Verb] = &joined::<
     {
         table::VERBS.len()
+            + coding::VERBS.len()
             + trash::VERBS.len()
             + shares::VERBS.len()
             + recovery::VERBS.len()
@@ -45,6 +47,7 @@ pub static VERBS: &[Verb] = &joined::<
     },
 >([
     table::VERBS,
+    coding::VERBS,
     trash::VERBS,
     shares::VERBS,
     recovery::VERBS,
@@ -55,7 +58,7 @@ pub static VERBS: &[Verb] = &joined::<
     access::VERBS,
 ]);
 
-const fn joined<const COUNT: usize>(tables: [&[Verb]; 9]) -> [Verb; COUNT] {
+const fn joined<const COUNT: usize>(tables: [&[Verb]; 10]) -> [Verb; COUNT] {
     let mut all = [tables[0][0]; COUNT];
     let (mut next, mut table, mut row) = (0, 0, 0);
     while next < COUNT {

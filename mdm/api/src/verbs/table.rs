@@ -425,11 +425,11 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "storage-pool",
         "estimate",
-        "Estimate what compression would save; compresses a sample in memory, and changes no data",
-        &[target("storage-pool", "The pool")],
+        "Estimate what compression or erasure coding would save; reads a sample, and changes no data",
+        &[target("storage-pool", "The pool"), super::coding::ESTIMATED_SCHEME],
         ADMINISTRATOR,
-        &[E::StoragePoolNotFound, E::TimedOut],
-        |v| change(Admin::EstimateCompression { storage_pool: v.object("storage-pool") }),
+        &[E::StoragePoolNotFound, E::TimedOut, E::InvalidArgument, E::WrongState],
+        super::coding::estimate,
     ),
     verb(
         "storage-pool",

@@ -41,6 +41,8 @@ pub fn content(seen: &Seen<'_>, verb: &Verb, given: &Typed, why: Option<&Why>) -
     };
     let fixed = target(verb).filter(|_| !targets.is_empty());
     let asked = verb.arguments.iter().filter(|argument| fixed.is_none_or(|fixed| fixed.name != argument.name));
+    // Only `scli` shows an estimate of erasure coding.
+    let asked = asked.filter(|argument| (verb.verb, argument.name) != ("estimate", "erasure-coding"));
     let is_usual = |argument: &&Argument| {
         argument.required
             || ["name", "yes"].contains(&argument.name)

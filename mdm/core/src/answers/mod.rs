@@ -5,6 +5,7 @@ pub mod advice;
 pub mod alerts;
 pub mod assessment;
 pub(crate) mod backup_stores;
+mod coding_estimates;
 pub(crate) mod failover;
 mod forecast;
 pub(crate) mod jobs;

@@ -197,6 +197,7 @@ pub fn assessed_view(
     let mut extra = ViewExtra::default();
     extra.trash = super::trash::views(state, &volume_use);
     extra.shares = super::shares::views(state, view.observed, view.now);
+    extra.coding_estimates = super::coding_estimates::views(state, observed, &survey);
     extra.backup_stores = super::backup_stores::views(state, view.observed, view.now);
     extra.snapshot_gains = super::forecast::snapshot_gains(state, observed, &survey);
     extra.file_systems = Some(crate::observed::file_systems::views(state, observed, view.now));

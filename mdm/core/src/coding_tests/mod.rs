@@ -2,8 +2,10 @@
 
 mod answers;
 mod commands;
+mod estimates;
 mod rows;
 mod space;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,7 +12,7 @@ use crate::testing::rows::{coded, coding};
 use crate::testing::{GIB, Live, code};
 
 /// The devices report so many bytes of mirrored data, and of data that is coded with 2+1.
-fn hold(live: &mut Live, mirrored: u64, coded: u64) {
+pub(super) fn hold(live: &mut Live, mirrored: u64, coded: u64) {
     let state = &live.world.state;
     let groups = state.pgs().len() as u64;
     let report = |device| {

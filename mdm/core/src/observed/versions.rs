@@ -63,9 +63,7 @@ impl Versions {
             let message = "The devices of this system have format 3, which this data server does not know";
             return Err(CommandError::new(ErrorCode::WrongState, message, "upgrade it to 0.4.0 or later"));
         }
-        if self.lacks(server, Feature::ErasureCoding)
-            && state.storage_pools().values().any(|pool| pool.extra.coding.is_some())
-        {
+        if self.lacks(server, Feature::ErasureCoding) && state.has_coding_settings() {
             let message = "This system has erasure coding, which this data server does not know";
             return Err(CommandError::new(ErrorCode::WrongState, message, "upgrade it to 0.5.0 or later"));
         }

@@ -9,6 +9,7 @@
 mod alike;
 mod capacity;
 mod coding;
+mod coding_estimates;
 mod commands;
 mod file_systems;
 mod gains;

@@ -407,6 +407,12 @@ impl Subject<'_> {
                 ];
                 (vec![self.pool(storage_pool)], Vec::from_iter(changes.into_iter().flatten()).join(", "))
             }
+            Admin::Coding(CodingCommand::SetVolume { volume, stays_mirrored }) => {
+                (vec![self.volume(volume)], if *stays_mirrored { "off" } else { "on" }.to_owned())
+            }
+            Admin::Coding(CodingCommand::Estimate { storage_pool, scheme }) => {
+                (vec![self.pool(storage_pool)], scheme.map_or("auto".to_owned(), |scheme| scheme.to_string()))
+            }
             Admin::Coding(_) => unreachable!("all commands of erasure coding are named above"),
             Admin::Nvme(command) => self.nvme(command),
             Admin::Replication(command) => self.replication(command),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::coding::CodingCommand;
 use mdm_api::command::{AdminCommand as Admin, NewSnapshot, ObjectRef};
 use mdm_api::job::{BACKUP_STORE_LABEL, JobOrder};
 use mdm_api::model::AccessMode::{ReadOnly, ReadWrite};
@@ -90,6 +91,7 @@ pub(super) fn of_users(case: &Case) -> Vec<(&'static str, Admin)> {
         ("misspelt-label", label(own(), WHEN_FULL_LABEL, "Fial")),
         ("thick", Admin::SetThick { volume: own(), is_thick: true }),
         ("thin", Admin::SetThick { volume: own(), is_thick: false }),
+        ("set-coding", Admin::Coding(CodingCommand::SetVolume { volume: own(), stays_mirrored: true })),
         ("set-project", Admin::SetVolumeProject { volume: own(), project: Some("web".into()) }),
         ("remove", Admin::RemoveVolume { volume: own(), only_snapshot: false }),
         ("move", move_away(own())),

@@ -125,7 +125,9 @@ impl Site {
         // A verb with all its options asks for the end of a maintenance, and the last one is part of a longer command.
         let maintain = AdminCommand::MaintainSds { sds: "sds1".into(), for_s: 60, protected: false };
         let rehearse = AdminCommand::RehearseFailure { sds: "sds1".into() };
+        let estimate = AdminCommand::EstimateCompression { storage_pool: "nothing".into() };
         let commands = [
+            ("storage-pool", Request::Admin { request_id: 905, command: estimate }),
             ("protection-domain", Request::Admin { request_id: 900, command: keep }),
             ("sds", Request::Admin { request_id: 903, command: maintain }),
             ("sds", Request::Admin { request_id: 904, command: rehearse }),

@@ -28,6 +28,7 @@ mod jobs;
 mod journals;
 mod removal;
 mod texts;
+mod volume_coding;
 
 pub use jobs::meets_policy;
 pub use journals::check_new_device;
@@ -176,6 +177,7 @@ pub fn by_servers(state: &State, observed: &Observed, command: Admin) -> Result<
     removal::check_copies(state, observed, &command)?;
     removal::check_coding(state, observed, &command)?;
     removal::check_fault_set(state, observed, &command)?;
+    volume_coding::check_room(state, observed, &command)?;
     journals::check_command(state, observed, &command, &footprint)?;
     if footprint.needs_snapshots {
         let old = state.sds().values().filter(|sds| observed.lacks_snapshots(sds.id));

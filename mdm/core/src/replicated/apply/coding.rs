@@ -1,6 +1,7 @@
 //! The settings of a pool for erasure coding. The leader then gives each group its row (`planning/reconcile/rows.rs`).
 
 use mdm_api::coding::{CODE_AFTER_S_MAX, CodingChoice, CodingCommand, Scheme};
+use mdm_api::command::ObjectRef;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::map::MapKey;
 use mdm_api::model::StoragePool;
@@ -77,6 +78,20 @@ impl State {
             return refuse(ErrorCode::TooFewFaultUnits, message, remedy);
         }
         Ok(Some(scheme))
+    }
+
+    /// Too few fault units are no reason to refuse it: the estimate then says what more servers would bring.
+    pub(super) fn begin_coding_estimate(
+        &mut self,
+        pool: &ObjectRef,
+        scheme: Option<Scheme>,
+        at_s: u64,
+    ) -> CommandResult {
+        let choice = scheme.map_or(CodingChoice::Auto, CodingChoice::Scheme);
+        match self.choose_scheme(self.find_pool(pool)?, choice, true) {
+            Err(error) if error.code != ErrorCode::TooFewFaultUnits => Err(error),
+            _ => self.begin_estimate(pool, at_s),
+        }
     }
 
     /// The fault units in which the pool has devices that are to stay.

@@ -52,10 +52,12 @@ mod trash;
 mod user;
 mod uses;
 mod volume;
+mod volume_coding;
 
 #[cfg(test)]
 mod tests;
 
+use mdm_api::coding::CodingCommand;
 use mdm_api::command::{AdminCommand, CommandAnswer, CommandResult, DaemonCommand, ObjectRef};
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::health::Media;
@@ -331,6 +333,12 @@ fn admin(state: &mut State, command: &AdminCommand, context: &mut Context<'_>) -
         A::SetUserProject { user, project } => state.set_user_project(user, project.as_ref()),
         A::Share(command) => state.share_command(command),
         A::Trash(command) => state.trash_command(command, context),
+        A::Coding(CodingCommand::SetVolume { volume, stays_mirrored }) => {
+            state.set_volume_coding(volume, *stays_mirrored)
+        }
+        A::Coding(CodingCommand::Estimate { storage_pool, scheme }) => {
+            state.begin_coding_estimate(storage_pool, *scheme, context.at_s)
+        }
         A::Coding(command) => state.coding_command(command),
         A::Recovery(command) => state.recovery_command(command),
         A::Nvme(command) => state.nvme_command(command),

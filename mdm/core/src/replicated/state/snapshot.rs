@@ -38,7 +38,7 @@ impl State {
             GIVEN_UP..TASK_SESSIONS => 5,
             TASK_SESSIONS..RELEASE_0_3 => 6,
             RELEASE_0_3..KEPT_COPIES => 7,
-            _ if self.pools.values().all(|pool| pool.extra.coding.is_none()) => 8,
+            _ if !self.has_coding_settings() => 8,
             _ => SNAPSHOT_VERSION,
         };
         let mut bytes = vec![version];

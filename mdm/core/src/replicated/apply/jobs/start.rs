@@ -193,6 +193,9 @@ impl State {
         let size_bytes = moved.iter().map(|own| own.size_bytes).max().unwrap_or(volume.size_bytes);
         let work =
             self.add_temporary_volume("moving", Some(&id_ref(pool.id)), size_bytes, &BTreeMap::new(), start.at_s)?;
+        if volume.extra.stays_mirrored {
+            self.change_volume(work, |work| work.extra.stays_mirrored = true);
+        }
         let moving = Move {
             is_flatten: to.is_none(),
             pool_name: pool.name,

@@ -1,0 +1,286 @@
+//! The answer of `storage-pool estimate --erasure-coding`: whether a scheme would pay, for people and for programs.
+
+use mdm_api::coding::Scheme;
+use mdm_api::coding_estimate::{PoolEstimate, RECORDS_PERCENT_MAX, Usage, WithScheme};
+use mdm_api::placement::CHUNK_BYTES;
+use mdm_api::text::{sentence, size};
+use serde_json::{Value, json};
+
+/// Erasure coding makes reads and rebuilds slower, so it pays only if it gains so many percent.
+const GAIN_PERCENT_MIN: i64 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Pays,
+    TooFewFaultUnits,
+    NoData,
+    SmallLayers,
+    ExcludedVolumes,
+    TableFull,
+}
+
+impl Verdict {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Pays => "pays",
+            Self::TooFewFaultUnits => "too_few_fault_units",
+            Self::NoData => "no_data",
+            Self::SmallLayers => "small_layers",
+            Self::ExcludedVolumes => "excluded_volumes",
+            Self::TableFull => "chunk_table_full",
+        }
+    }
+}
+
+/// Which parts of a pool's space and of its chunk tables are taken.
+#[derive(Clone, Copy)]
+struct Fill {
+    space: f64,
+    table: f64,
+}
+
+impl Fill {
+    fn fuller(self) -> f64 {
+        self.space.max(self.table)
+    }
+
+    fn is_table_first(self) -> bool {
+        self.table > self.space
+    }
+}
+
+fn percent(part: f64) -> i64 {
+    (100.0 * part).round() as i64
+}
+
+/// A pool's estimate for one scheme.
+#[derive(Clone, Copy, Debug)]
+pub struct Forecast<'a> {
+    estimate: &'a PoolEstimate,
+    with: &'a WithScheme,
+}
+
+impl<'a> Forecast<'a> {
+    /// For this scheme, or for that of `auto`. `None` if it does not fit the pool's copies.
+    pub fn of(estimate: &'a PoolEstimate, scheme: Option<Scheme>) -> Option<Self> {
+        let scheme = scheme.unwrap_or(estimate.auto);
+        Some(Self { estimate, with: estimate.figures.schemes.iter().find(|with| with.scheme == scheme)? })
+    }
+
+    fn mirrored(&self) -> Usage {
+        self.estimate.figures.mirrored
+    }
+
+    fn saving_bytes(&self) -> u64 {
+        self.mirrored().bytes.saturating_sub(self.with.usage.bytes)
+    }
+
+    fn saving_percent(&self) -> i64 {
+        percent(self.saving_bytes() as f64 / self.mirrored().bytes.max(1) as f64)
+    }
+
+    fn fill(&self, usage: Usage) -> Fill {
+        let PoolEstimate { reserved_bytes, disk_bytes, table_records, .. } = *self.estimate;
+        Fill {
+            space: (usage.bytes + reserved_bytes) as f64 / disk_bytes.max(1) as f64,
+            table: (usage.records + reserved_bytes / CHUNK_BYTES) as f64 / table_records.max(1) as f64,
+        }
+    }
+
+    /// How much more data of the present kind fits, until the space or the chunk table is full. Negative if less does.
+    fn more_data_percent(&self) -> i64 {
+        let (mirrored, coded) = (self.fill(self.mirrored()).fuller(), self.fill(self.with.usage).fuller());
+        if coded > 0.0 { percent(mirrored / coded - 1.0) } else { 0 }
+    }
+
+    fn verdict(&self) -> Verdict {
+        let gains_little = self.more_data_percent() < GAIN_PERCENT_MIN;
+        let excluded_bytes = self.estimate.figures.excluded_bytes + self.estimate.reserved_bytes;
+        if self.estimate.fault_units < self.with.scheme.width() as u64 {
+            Verdict::TooFewFaultUnits
+        } else if self.mirrored().bytes == 0 {
+            Verdict::NoData
+        } else if !gains_little {
+            Verdict::Pays
+        } else if self.saving_percent() >= GAIN_PERCENT_MIN && self.fill(self.with.usage).is_table_first() {
+            Verdict::TableFull
+        } else if excluded_bytes > self.with.small_bytes {
+            Verdict::ExcludedVolumes
+        } else {
+            Verdict::SmallLayers
+        }
+    }
+
+    fn heading(&self) -> String {
+        let coding = format!("Erasure coding with {}", self.with.scheme);
+        let reason = match self.verdict() {
+            Verdict::Pays => {
+                return format!("{coding} would pay: about {} % more data would fit.", self.more_data_percent());
+            }
+            Verdict::TooFewFaultUnits => return format!("{coding} is not possible: the pool has too few servers."),
+            Verdict::NoData => return "There is nothing to estimate: the pool's working devices have no data.".into(),
+            Verdict::SmallLayers => "most of the data is in chunk layers that are too small or too sparse",
+            Verdict::ExcludedVolumes => "most of the space belongs to thick volumes, or to volumes with coding off",
+            Verdict::TableFull => "the chunk table would be full before the saved space could be used",
+        };
+        format!("{coding} would not pay: {reason}.")
+    }
+
+    /// What a person must know beside the figures, in whole sentences.
+    fn notes(&self) -> Vec<String> {
+        let (mut notes, fill) = (Vec::new(), self.fill(self.with.usage));
+        let refusal = self.estimate.refusals.iter().find(|(scheme, _)| *scheme == self.with.scheme);
+        notes.extend(refusal.map(|(_, error)| format!("{} {}", sentence(&error.message), sentence(&error.remedy))));
+        if fill.is_table_first() && percent(fill.table) > RECORDS_PERCENT_MAX as i64 {
+            notes.push(format!(
+                "Encoding stops while the chunk table is more than {RECORDS_PERCENT_MAX} % full, so less would be saved."
+            ));
+        }
+        if !self.estimate.absent_servers.is_empty() {
+            notes.push(format!(
+                "These data servers have devices that are offline or unavailable: {}. Their data is assumed to be like the rest.",
+                self.estimate.absent_servers.join(", ")
+            ));
+        }
+        if self.mirrored().bytes > 0 {
+            notes.push(format!(
+                "The figures come from {} copies of chunk layers, and assume that all data grows cold. How much of it stays unchanged \
+                 is not known: data that is overwritten often stays mirrored, and data that is encoded bit by bit takes more records.",
+                self.estimate.sampled_layers
+            ));
+        }
+        notes
+    }
+
+    fn figures(&self) -> [(&'static str, String); 5] {
+        let (before, after) = (self.mirrored(), self.with.usage);
+        let (was, fill) = (self.fill(before), self.fill(after));
+        let added = after.memory_bytes.saturating_sub(before.memory_bytes);
+        let space = format!(
+            "{} of disk instead of {} as copies: {} saved ({} %)",
+            size(after.bytes),
+            size(before.bytes),
+            size(self.saving_bytes()),
+            self.saving_percent()
+        );
+        let mirrored = format!(
+            "{} in small or sparse chunk layers, and {} of thick or excluded volumes",
+            size(self.with.small_bytes),
+            size(self.estimate.figures.excluded_bytes)
+        );
+        let memory = format!(
+            "{} for the indexes instead of {}: about {} more on each of {} data servers",
+            size(after.memory_bytes),
+            size(before.memory_bytes),
+            size(added / self.estimate.servers.max(1)),
+            self.estimate.servers
+        );
+        let table = format!(
+            "{} instead of {}: the chunk tables would be {} % full instead of {} %",
+            after.records,
+            before.records,
+            percent(fill.table),
+            percent(was.table)
+        );
+        let first = if fill.is_table_first() { "The chunk table" } else { "The space" };
+        let first =
+            format!("{first}. The disks would be {} % full instead of {} %", percent(fill.space), percent(was.space));
+        [("Space", space), ("Not coded", mirrored), ("Memory", memory), ("Records", table), ("Full first", first)]
+    }
+
+    /// The verdict, and then the figures and notes with their titles.
+    pub fn text(&self) -> (String, Vec<(&'static str, String)>) {
+        let figures = self.figures().into_iter().filter(|_| self.mirrored().bytes > 0);
+        (self.heading(), figures.chain(self.notes().into_iter().map(|note| ("Note", note))).collect())
+    }
+
+    /// The same for programs. Bytes and records are those of all devices together.
+    pub fn json(&self) -> Value {
+        let (before, after) = (self.mirrored(), self.with.usage);
+        json!({
+            "scheme": self.with.scheme.to_string(),
+            "pays": self.verdict() == Verdict::Pays,
+            "verdict": self.verdict().word(),
+            "message": self.heading(),
+            "more_data_percent": self.more_data_percent(),
+            "saving_bytes": self.saving_bytes(),
+            "mirrored_bytes": before.bytes,
+            "coded_bytes": after.bytes,
+            "small_bytes": self.with.small_bytes,
+            "excluded_bytes": self.estimate.figures.excluded_bytes,
+            "mirrored_memory_bytes": before.memory_bytes,
+            "coded_memory_bytes": after.memory_bytes,
+            "mirrored_records": before.records,
+            "coded_records": after.records,
+            "table_records": self.estimate.table_records,
+            "full_first": if self.fill(after).is_table_first() { "chunk_table" } else { "space" },
+            "sampled_layers": self.estimate.sampled_layers,
+            "absent_sds": self.estimate.absent_servers,
+            "notes": self.notes(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mdm_api::coding_estimate::Figures;
+    use mdm_api::error::{CommandError, ErrorCode};
+
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    /// Six servers whose 400 GiB of copies would take so much with 4+1.
+    fn pool(coded_gib: u64) -> PoolEstimate {
+        let mut figures = Figures::new(2);
+        figures.mirrored = Usage::new(400 * GIB, 400_000, 98_000_000);
+        figures.schemes[2].usage = Usage::new(coded_gib * GIB, 650_000, 320_000_000);
+        let mut estimate = PoolEstimate::new(figures, Scheme::ALL[2]);
+        (estimate.disk_bytes, estimate.table_records) = (1000 * GIB, 8_000_000);
+        (estimate.servers, estimate.fault_units, estimate.sampled_layers) = (6, 6, 130_000);
+        estimate
+    }
+
+    fn answer(estimate: &PoolEstimate) -> Value {
+        Forecast::of(estimate, None).unwrap().json()
+    }
+
+    #[test]
+    fn dense_data_pays_and_the_answer_says_what_it_cannot_know() {
+        let answer = answer(&pool(250));
+        assert_eq!(answer["message"], "Erasure coding with 4+1 would pay: about 60 % more data would fit.");
+        assert_eq!((&answer["saving_bytes"], &answer["full_first"]), (&json!(150 * GIB), &json!("space")));
+        assert!(answer["notes"][0].as_str().unwrap().contains("How much of it stays unchanged is not known"));
+    }
+
+    #[test]
+    fn each_cause_why_coding_would_not_pay_is_named() {
+        let changed = |coded_gib, change: fn(&mut PoolEstimate)| {
+            let mut estimate = pool(coded_gib);
+            change(&mut estimate);
+            estimate
+        };
+        for (estimate, verdict) in [
+            (changed(390, |own| own.figures.schemes[2].small_bytes = 370 * GIB), "small_layers"),
+            (changed(390, |own| own.figures.excluded_bytes = 370 * GIB), "excluded_volumes"),
+            (changed(250, |own| own.table_records = 1_000_000), "chunk_table_full"),
+            (changed(250, |own| own.fault_units = 4), "too_few_fault_units"),
+            (changed(0, |own| own.figures = Figures::new(2)), "no_data"),
+        ] {
+            let answer = answer(&estimate);
+            assert_eq!((&answer["verdict"], &answer["pays"]), (&json!(verdict), &json!(false)));
+        }
+    }
+
+    #[test]
+    fn a_full_table_an_absent_server_and_a_missing_spare_get_notes() {
+        let mut estimate = pool(250);
+        (estimate.table_records, estimate.absent_servers) = (800_000, vec!["sds3".to_owned()]);
+        let error = CommandError::new(ErrorCode::TooFewFaultUnits, "No server is spare", "add one");
+        estimate.refusals.push((estimate.auto, error));
+        let notes = Forecast::of(&estimate, None).unwrap().notes();
+        assert_eq!(notes[0], "No server is spare. Add one.");
+        assert!(notes[1].starts_with("Encoding stops") && notes[2].contains("sds3"), "{notes:?}");
+        assert!(Forecast::of(&estimate, Scheme::new(4, 2)).is_none());
+    }
+}
