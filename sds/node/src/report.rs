@@ -209,6 +209,7 @@ impl Node {
         let mut gains = std::mem::take(&mut self.gains);
         gains.advance(now, self);
         self.gains = gains;
+        self.advance_coding_estimates();
         self.count_step();
     }
 
@@ -226,6 +227,7 @@ impl Node {
         extra.leftovers = self.leftovers();
         extra.gains = self.gains.told().cloned().map(Box::new);
         extra.coding = self.coding_reports();
+        extra.coding_estimates = self.coding_estimates();
         extra.small_journals = self.small_journals();
         extra.threaded_devices =
             Some(self.devices.iter().filter(|(_, slot)| slot.uses_threads).map(|(id, _)| *id).collect());

@@ -83,6 +83,7 @@ impl Node {
         let (mut left, mut has_lost, mut has_layers, mut is_held) = (Vec::new(), is_new, is_new, false);
         let mut trees = BTreeSet::new();
         for id in changed {
+            self.coding.mirrored.follow(id, self.map.volume(id));
             let before = self.layers.volumes.remove(&id);
             if let Some(before) = before {
                 self.layers.index.remove(before.vtree, id);

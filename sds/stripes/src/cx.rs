@@ -35,6 +35,8 @@ pub trait Server {
     fn replica(&self, pg: PgId) -> Option<&Replica>;
     /// True if the layer must not be coded: a thick volume writes to it, or its tree is to stay mirrored.
     fn stays_mirrored(&self, layer: LayerKey) -> bool;
+    /// How often a tree was excluded from erasure coding, or included again.
+    fn exclusion_changes(&self) -> u64;
     /// True if a device that this server leads groups on has lacked space lately.
     fn is_full(&self) -> bool;
     /// True if this device has so much space that work may take some for a while, and leave enough for clients (I56).

@@ -31,3 +31,4 @@ pub use cx::{Action, Counters, Cx, Decoded, Link, Server};
 pub use device::Stripes;
 pub use image::{EncodeTask, Encoded};
 pub use primary::Progress;
+pub use primary::estimate::Tally;

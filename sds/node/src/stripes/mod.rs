@@ -2,6 +2,8 @@
 //!
 //! A device gets them when it first needs them. So a pool without erasure coding has none, and costs nothing here.
 
+mod estimates;
+mod mirrored;
 mod positions;
 mod server;
 
@@ -18,6 +20,8 @@ use sds_api::stripe::shard_group;
 use sds_replica::{Event as ReplicaEvent, StoreDone};
 use sds_stripes::{Action as StripeAction, Cx, Decoded, Stripes};
 
+use self::estimates::Estimates;
+use self::mirrored::MirroredTrees;
 use self::positions::PositionChecks;
 pub(crate) use self::positions::positions_in;
 use self::server::ServerView;
@@ -31,6 +35,8 @@ pub(crate) struct Coding {
     /// The groups with rows of which this server has a copy or shards.
     groups: BTreeSet<PgId>,
     checks: PositionChecks,
+    pub(crate) mirrored: MirroredTrees,
+    estimates: Estimates,
     deadline: Nanos,
 }
 
@@ -40,6 +46,8 @@ impl Default for Coding {
             devices: BTreeMap::new(),
             groups: BTreeSet::new(),
             checks: PositionChecks::default(),
+            mirrored: MirroredTrees::default(),
+            estimates: Estimates::default(),
             deadline: Nanos::NEVER,
         }
     }

@@ -1,5 +1,6 @@
 //! What the stripes of a device may know of this server.
 
+use mdm_api::coding_estimate::RECORDS_PERCENT_MAX;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::map::ClusterMap;
@@ -21,9 +22,6 @@ use crate::shares::takes_copies;
 const FULL_MS: u64 = 60_000;
 /// Encoding may pass the limit for writes by this part of a device, or by two batches. So a full pool can free itself (P12).
 const OVERDRAFT_PART: u64 = 256;
-
-/// From so many percent of its records on, a holder spares them.
-const RECORDS_PERCENT_MAX: u64 = 70;
 
 pub(super) struct ServerView<'a> {
     pub(super) node: &'a Node,
@@ -52,7 +50,11 @@ impl Server for ServerView<'_> {
     }
 
     fn stays_mirrored(&self, layer: LayerKey) -> bool {
-        self.node.context.as_ref().is_some_and(|context| context.credits.is_thick(layer))
+        self.node.stays_mirrored(layer)
+    }
+
+    fn exclusion_changes(&self) -> u64 {
+        self.node.coding.mirrored.changes
     }
 
     fn is_full(&self) -> bool {

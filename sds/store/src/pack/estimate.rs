@@ -1,7 +1,20 @@
-//! An estimate of what packing would save, from layers that are spread evenly over the slots.
+//! When packing is worthwhile, and an estimate of what it would save, from layers that are spread evenly over the slots.
+
+use sds_api::block::{AU_BLOCKS, AU_BYTES, BLOCK_BYTES};
+
+use crate::pack::codec::Image;
 
 /// Slots that one call visits.
 const SLOTS_AT_ONCE: u32 = 16;
+/// A pack must save so many units, and this part of the layer's.
+const SAVED_UNITS_MIN: usize = 2;
+const SAVED_PART_MIN: usize = 5;
+
+/// True if it is worth packing a layer of `before` units into `after`.
+pub fn is_worthwhile(before: usize, after: usize) -> bool {
+    let saved = before.saturating_sub(after);
+    saved >= SAVED_UNITS_MIN && saved * SAVED_PART_MIN >= before
+}
 
 /// The sums over the layers that were compressed in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,6 +26,32 @@ pub struct Sample {
     pub saved_units: u64,
 }
 
+/// What compression has made of one layer of the sample that had no pack.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Trial {
+    /// Its units.
+    pub units: u16,
+    /// Its units with a pack, if that is worthwhile.
+    pub packed_units: Option<u16>,
+    /// Its blocks.
+    pub blocks: u16,
+    /// The pages that these take when they are compressed.
+    pub pages: u16,
+}
+
+impl Trial {
+    /// `image`: `None` if it saves no unit.
+    pub(crate) fn new(units: usize, blocks: u16, image: Option<&Image>, is_worthwhile: bool) -> Self {
+        let pages = |image: &Image| {
+            let plain_units = image.units - image.bytes.len().div_ceil(AU_BYTES);
+            (image.bytes.len() / BLOCK_BYTES) as u16 + plain_units as u16 * AU_BLOCKS
+        };
+        let packed_units = image.filter(|_| is_worthwhile).map(|image| image.units as u16);
+        Self { units: units as u16, packed_units, blocks, pages: image.map_or(blocks, pages).min(blocks) }
+    }
+}
+
 pub(crate) struct Sampler {
     /// One layer of so many is taken.
     step: u64,
@@ -20,12 +59,20 @@ pub(crate) struct Sampler {
     /// `None` at the end.
     next_slot: Option<u32>,
     sample: Sample,
+    /// At most one for each layer of the sample.
+    pub(crate) trials: Vec<Trial>,
 }
 
 impl Sampler {
     /// Takes at least `wanted` of `layers`, if there are so many.
     pub(crate) fn new(layers: u64, wanted: u64) -> Self {
-        Self { step: (layers / wanted.max(1)).max(1), passed: 0, next_slot: Some(0), sample: Sample::default() }
+        Self {
+            step: (layers / wanted.max(1)).max(1),
+            passed: 0,
+            next_slot: Some(0),
+            sample: Sample::default(),
+            trials: Vec::new(),
+        }
     }
 
     /// The next slot to compress, among the first `slots`.

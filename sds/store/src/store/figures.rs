@@ -17,13 +17,14 @@ use crate::counters::{Counters, Space};
 use crate::io::{DiskError, OpId};
 use crate::journal::Purpose;
 use crate::layer::Layer;
-use crate::pack::estimate::Sample;
+use crate::pack::estimate::{Sample, Trial};
 use crate::pack::schedule::Packing;
 use crate::state::State;
 use crate::state::operations::{Operation, Traffic};
 use crate::store::Store;
 use crate::superblock::SuperBlock;
 use crate::tasks::listing::gains::layer_gains;
+use crate::tasks::listing::sample::{SampledLayer, chunk_in_slot};
 
 impl Store {
     /// Changes [`super::Options::checksum_cache_bytes`]. A cache that is too large shrinks a little with each call.
@@ -122,6 +123,21 @@ impl Store {
     /// The sample, once it is complete.
     pub fn sample(&self) -> Option<Sample> {
         self.packs.sample()
+    }
+
+    /// What that sample has made of the layers without a pack, once it is complete.
+    pub fn compression_trials(&self) -> Option<&[Trial]> {
+        self.packs.trials()
+    }
+
+    /// No record lies in a slot from this one on.
+    pub fn used_slots(&self) -> u32 {
+        self.state.table.layers().used_slots()
+    }
+
+    /// The layers of the chunk whose newest layer is in this slot, oldest first. So each chunk of a volume is found in one slot.
+    pub fn chunk_in_slot(&self, slot: u32) -> Vec<SampledLayer> {
+        chunk_in_slot(&self.state, slot)
     }
 
     /// True if it goes on looking for layers to compress at the next tick.

@@ -41,6 +41,7 @@ use crate::tasks::install::ColdPart;
 use crate::tasks::install::{Installs, admit_copy};
 use crate::tasks::kept_sources::SourceChecks;
 use crate::tasks::listing::changed::ChangeLists;
+pub use crate::tasks::listing::sample::{COLD_MEMORY_BYTES, POSITION_MEMORY_BYTES, SampledLayer, record_memory_bytes};
 use crate::tasks::listing::{Queries, list_chunks};
 use crate::tasks::merge::MergeQueue;
 use crate::tasks::packing::Packs;

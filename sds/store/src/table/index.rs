@@ -14,11 +14,11 @@ use crate::table::ChunkTable;
 use crate::table::group_index::{family_of, is_valid};
 
 /// Memory for a layer in the tables and sets, with the reference to its page.
-const LAYER_BYTES: u64 = size_of::<Layer>() as u64 + 48;
+pub(crate) const LAYER_BYTES: u64 = size_of::<Layer>() as u64 + 48;
 /// Memory for a family in one group.
-const FAMILY_BYTES: u64 = 176;
+pub(crate) const FAMILY_BYTES: u64 = 176;
 /// Memory for the description of a pack or a stripe.
-const PACK_BYTES: u64 = 288;
+pub(crate) const PACK_BYTES: u64 = 288;
 
 /// A family in all groups of the device.
 #[derive(Default)]

@@ -8,7 +8,7 @@ mod checksum_cache;
 pub(crate) mod edit;
 pub(crate) mod group_index;
 mod image;
-mod index;
+pub(crate) mod index;
 mod invariants;
 pub(crate) mod kept_sources;
 mod layers;

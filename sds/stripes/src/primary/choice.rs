@@ -1,9 +1,11 @@
 //! Chooses between copies and shards for one layer, by the space that each would take in the pool.
 
 use mdm_api::coding::Scheme;
+use sds_api::block::CHUNK_BLOCKS;
 use sds_api::stripe::{LayerSpace, Stripe};
 
 use crate::image::needed_pages;
+use crate::limits::BATCH_LAYERS;
 
 /// An encoding must save this part of the space.
 const SAVED_PART_MIN: usize = 5;
@@ -34,8 +36,17 @@ pub(super) struct Situation {
 }
 
 /// The pages of the image that the stripe's cold blocks need.
-fn live_pages(stripe: &Stripe) -> usize {
+pub(super) fn live_pages(stripe: &Stripe) -> usize {
     needed_pages(stripe).iter().map(|pages| usize::from(pages.count())).sum()
+}
+
+/// How many of the first layers, which have so many blocks, fit one shard layer.
+pub(super) fn batch_layers(scheme: Scheme, blocks: impl Iterator<Item = u16>) -> usize {
+    let fitting = blocks.take(BATCH_LAYERS).scan(usize::from(CHUNK_BLOCKS), |room, blocks| {
+        *room = room.checked_sub(usize::from(blocks).div_ceil(scheme.data()))?;
+        Some(())
+    });
+    fitting.count()
 }
 
 pub(super) fn choose(layer: &LayerSpace, situation: Situation) -> Choice {

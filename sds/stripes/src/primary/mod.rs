@@ -3,6 +3,7 @@
 mod ages;
 mod choice;
 mod encoder;
+pub(crate) mod estimate;
 mod filler;
 mod repair;
 mod survey;

@@ -33,7 +33,7 @@ pub(super) fn list_space(state: &State, group: &GroupIndex, from: LayerKey) -> P
     Page::Space { layers, next: None }
 }
 
-fn space_of(state: &State, layer: &Layer) -> LayerSpace {
+pub(super) fn space_of(state: &State, layer: &Layer) -> LayerSpace {
     let mut space = LayerSpace::default();
     space.key = layer.key;
     space.version = state.version_of(layer);

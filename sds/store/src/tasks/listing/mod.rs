@@ -3,6 +3,7 @@
 pub(crate) mod changed;
 mod coding;
 pub(crate) mod gains;
+pub(crate) mod sample;
 
 use std::collections::VecDeque;
 

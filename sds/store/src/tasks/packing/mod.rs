@@ -12,13 +12,13 @@ use crate::action::{Action, Damage};
 use crate::error::StoreError;
 use crate::layer::Layer;
 use crate::pack::codec::{Image, PackDone};
-use crate::pack::estimate::{Sample, Sampler};
+use crate::pack::estimate::{Sample, Sampler, Trial, is_worthwhile};
 use crate::pack::schedule::{Load, Packing};
 use crate::state::State;
 use crate::state::due::OwnRead;
 use crate::state::work::Stamp;
 use crate::tasks::packing::copies::Progress;
-use crate::tasks::packing::packer::{Packer, is_worthwhile};
+use crate::tasks::packing::packer::Packer;
 
 /// Packing waits while the units that it has freed, and that are not usable yet, are more than this part of the usable ones.
 const QUARANTINED_PART_MAX: u64 = 8;
@@ -56,6 +56,11 @@ impl Packs {
     /// The sample, once it is complete.
     pub(crate) fn sample(&self) -> Option<Sample> {
         self.packer.sampler.as_ref()?.result()
+    }
+
+    /// What it has made of the layers without a pack, once it is complete.
+    pub(crate) fn trials(&self) -> Option<&[Trial]> {
+        self.packer.sampler.as_ref().filter(|sampler| sampler.result().is_some()).map(|sampler| &sampler.trials[..])
     }
 
     /// True if the search for the next layer of the sample may go on.

@@ -9,20 +9,10 @@ use mdm_api::epoch::Nanos;
 use sds_api::store::LayerContent;
 
 use crate::pack::codec::{Image, PackTask, TaskId};
-use crate::pack::estimate::Sampler;
+use crate::pack::estimate::{Sampler, Trial, is_worthwhile};
 use crate::pack::schedule::Schedule;
 use crate::state::work::Stamp;
 use crate::tasks::packing::copies::CopyImages;
-
-/// A pack must save so many units, and this part of the layer's.
-const SAVED_UNITS_MIN: usize = 2;
-const SAVED_PART_MIN: usize = 5;
-
-/// True if it is worth packing a layer of `before` units into `after`.
-pub(crate) fn is_worthwhile(before: usize, after: usize) -> bool {
-    let saved = before.saturating_sub(after);
-    saved >= SAVED_UNITS_MIN && saved * SAVED_PART_MIN >= before
-}
 
 enum Step {
     Reading,
@@ -84,7 +74,15 @@ impl Packer {
         let Some(mut job) = self.job.take_if(|job| matches!(job.step, Step::Compressing(id, _) if id == task)) else {
             return self.copies.done(task, image);
         };
-        let (stamp, image) = (job.stamp, image.filter(|image| is_worthwhile(job.stamp.units, image.units)));
+        let stamp = job.stamp;
+        let saves = image.as_ref().is_some_and(|image| is_worthwhile(stamp.units, image.units));
+        if let (Step::Compressing(_, content), Some(sampler)) = (&job.step, &mut self.sampler)
+            && job.is_sample
+            && !content.is_packed
+        {
+            sampler.trials.push(Trial::new(stamp.units, content.present.count(), image.as_ref(), saves));
+        }
+        let image = image.filter(|_| saves);
         match (job.step, image) {
             (_, image) if job.is_sample => {
                 let saved = image.map_or(0, |image| stamp.units - image.units);

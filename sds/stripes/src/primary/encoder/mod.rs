@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use mdm_api::coding::{Row, Scheme};
 use mdm_api::epoch::{Revision, Seq, Term};
 use mdm_api::ids::DeviceId;
-use sds_api::block::{CHUNK_BLOCKS, LayerKey};
+use sds_api::block::LayerKey;
 use sds_api::listing::{Page, Query};
 use sds_api::shards::ShardMessage;
 use sds_api::store::Request;
@@ -18,7 +18,7 @@ use sds_store::error::StoreError;
 
 use self::batch::{Batch, End, Goal};
 use super::ages::{Ages, MARKS};
-use super::choice::{Choice, Situation, choose};
+use super::choice::{Choice, Situation, batch_layers, choose};
 use super::sweeper::Sweeper;
 use super::{Backoff, Group};
 use crate::cx::{Decoded, GroupCx};
@@ -59,6 +59,8 @@ pub(super) struct Encoder {
     seen: Option<Seen>,
     /// The target scheme, the age of cold data, and whether the pool is full. A change of these ends any pause.
     settings: (Option<Scheme>, u64, bool),
+    /// The last [`crate::Server::exclusion_changes`].
+    exclusion_changes: u64,
     layers_due: u64,
 }
 
@@ -75,6 +77,7 @@ impl Encoder {
             after_refusal: Backoff::default(),
             seen: None,
             settings: Default::default(),
+            exclusion_changes: 0,
             layers_due: 0,
         }
     }
@@ -191,6 +194,11 @@ impl Encoder {
         if std::mem::replace(&mut self.settings, settings) != settings {
             (self.next_search, self.seen) = Default::default();
         }
+        let changes = cx.server().exclusion_changes();
+        if std::mem::replace(&mut self.exclusion_changes, changes) != changes {
+            // A search in progress has judged its first layers by the former settings.
+            (self.search, self.next_search, self.seen) = Default::default();
+        }
         if self.search.is_none() && self.next_search.is_over(cx.now()) && self.seen != Some(state) {
             self.search = Some(Search { next: Some(LayerKey::default()), ..Search::default() });
             self.seen = Some(state);
@@ -284,11 +292,7 @@ impl Search {
 
     /// The first layers to encode, as many as fit one shard layer.
     fn take_batch(&mut self, scheme: Scheme) -> Vec<LayerKey> {
-        let fitting = self.to_encode.iter().take(BATCH_LAYERS).scan(usize::from(CHUNK_BLOCKS), |room, (_, blocks)| {
-            *room = room.checked_sub(usize::from(*blocks).div_ceil(scheme.data()))?;
-            Some(())
-        });
-        let count = fitting.count();
+        let count = batch_layers(scheme, self.to_encode.iter().map(|(_, blocks)| *blocks));
         self.to_encode.drain(..count).map(|(layer, _)| layer).collect()
     }
 }
