@@ -108,6 +108,33 @@ fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyh
 }
 
 #[test]
+fn the_estimate_names_the_saving_and_an_excluded_volume_is_mirrored_again() {
+    let more = &["--erasure-coding", "2+1", "--code-after", "1", "--placement-groups", "4"];
+    let options = Options { mdm: 1, devices: 1, volumes: vec!["data:16MiB"], more, ..Options::default() };
+    with_system(&options, |system| {
+        let json = |words: &[&str]| -> anyhow::Result<serde_json::Value> {
+            Ok(serde_json::from_str(&system.scli(&[&["-o", "json"], words].concat())?)?)
+        };
+        let takes = |mib: f64| shell::wait_until("the size", TIMEOUT, || Ok((used_mib(system)? - mib).abs() < 0.2));
+        let estimate = ["storage-pool", "estimate", "pool1", "--erasure-coding", "auto"];
+        let mut client = Client::connect(&system.nbd("data")?)?;
+        (0..16).try_for_each(|chunk| client.write(chunk << 20, &vec![7; 1 << 20]))?;
+        takes(24.0)?;
+        let (text, answer) = (system.scli(&estimate)?, json(&estimate)?);
+        println!("{text}\n{answer}");
+        ensure!(text.starts_with("Erasure coding with 2+1 would pay") && answer["saving_bytes"] == 8 << 20);
+        ensure!(json(&["volume", "show", "data"])?["coding"] == "on");
+        println!("{}", system.scli(&["volume", "set-coding", "data", "--coding", "off"])?);
+        ensure!(json(&["volume", "show", "data"])?["coding"] == "off");
+        takes(32.0)?;
+        ensure!(json(&estimate)?["verdict"] == "excluded_volumes");
+        ensure!(client.read_all()?.iter().all(|byte| *byte == 7));
+        client.close()
+    })
+    .unwrap();
+}
+
+#[test]
 fn encoded_data_takes_less_space_and_is_read_while_each_server_is_dead() {
     // With so few chunks in a group, some batches have a single layer.
     encode_and_kill("data:64MiB", 64.0, 5.0).unwrap();

@@ -45,6 +45,7 @@
 //! The files in `story/` have more commands.
 
 mod coding;
+mod estimates;
 mod gains;
 mod projects;
 mod recovery;

@@ -52,3 +52,49 @@ fn no_block_is_lost_with_any_servers_that_the_parity_covers() {
         }
     }
 }
+
+/// With `--nocapture`, this prints the errors of the estimate.
+fn check_estimate(scheme: &str, data: &str, outcome: &str) {
+    let copies = if scheme.ends_with('1') { 2 } else { 3 };
+    let told = format!(
+        "cluster sds 6 copies {copies} groups 4 volumes 2 chunks 96 device-mib 256\n{data}encode-as-estimated {scheme}\n"
+    );
+    let happened = play(&told, false).unwrap();
+    assert!(happened.ends_with(&format!("{scheme}\n> it saves {outcome}\n")), "{happened}");
+}
+
+#[test]
+fn the_estimate_holds_for_dense_data() {
+    for scheme in ["3+1", "4+2"] {
+        check_estimate(scheme, "fill v0\n", "what was estimated");
+    }
+}
+
+#[test]
+fn the_estimate_holds_for_sparse_data() {
+    check_estimate("4+1", "sprinkle 60\n", "what was estimated");
+    check_estimate("4+1", "fill-some\n", "nothing, as estimated");
+}
+
+#[test]
+fn the_estimate_holds_for_snapshots() {
+    let data = "fill v0\nsnapshot\nsprinkle 100\nsnapshot\nsprinkle 6\nsnapshot\nscatter 100\n";
+    check_estimate("2+1", data, "what was estimated");
+}
+
+#[test]
+fn the_estimate_holds_for_compressed_data() {
+    check_estimate("4+1", "data compressible\ncompress on\nfill v0\n", "what was estimated");
+}
+
+#[test]
+fn the_estimate_holds_for_data_that_is_yet_to_be_compressed() {
+    let data = "data compressible\ncompress-later\nfill v0\nsnapshot\nsprinkle 100\n";
+    check_estimate("4+1", data, "what was estimated");
+}
+
+#[test]
+fn the_estimate_leaves_out_thick_and_excluded_volumes() {
+    check_estimate("4+1", "fill v0\nfill v1\nvolume-coding v1 off\n", "what was estimated");
+    check_estimate("4+1", "thick v0\nfill v0\n", "nothing, as estimated");
+}

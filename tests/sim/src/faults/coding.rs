@@ -1,4 +1,4 @@
-//! Pools that encode their data, and an operator who changes the scheme under the load.
+//! Pools that encode their data, and an operator who changes the scheme and excludes volumes under the load.
 
 use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::AdminCommand;
@@ -65,6 +65,11 @@ pub fn coding_command(pool: &str, choice: CodingChoice, after_s: u64) -> AdminCo
     })
 }
 
+/// The volume's tree stays mirrored, or may be coded again.
+pub fn exclusion_command(volume: &str, stays_mirrored: bool) -> AdminCommand {
+    AdminCommand::Coding(CodingCommand::SetVolume { volume: volume.into(), stays_mirrored })
+}
+
 impl World {
     /// Gives the pools the scheme of the plan, if it has one.
     pub(crate) fn begin_coding(&mut self) -> Result<(), String> {
@@ -76,12 +81,22 @@ impl World {
     }
 
     pub(super) fn change_scheme(&mut self) -> bool {
-        let data_shards = match self.faults.rng.below(8) {
+        let drawn = self.faults.rng.below(8);
+        let data_shards = match drawn {
             other @ 1..=4 => other as u8,
             _ => self.core.plan.coding.data_shards,
         };
         let choice = self.core.plan.scheme(data_shards).map_or(CodingChoice::Off, CodingChoice::Scheme);
         self.operator().command(coding_command("pool", choice, 1));
+        // A volume is included more often than excluded, so that most runs still have stripes.
+        match (drawn, self.core.directory.volumes.last().map(ToString::to_string)) {
+            (0, _) => {
+                let estimate = CodingCommand::Estimate { storage_pool: "pool".into(), scheme: None };
+                self.operator().command(AdminCommand::Coding(estimate));
+            }
+            (5.., Some(volume)) => _ = self.operator().command(exclusion_command(&volume, drawn == 7)),
+            _ => {}
+        }
         true
     }
 }

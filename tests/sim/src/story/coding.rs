@@ -2,7 +2,9 @@
 //!
 //! ```text
 //! coding 2+1 [after 60]      the pool's scheme, or `off`; data is cold after a second, or so many
+//! volume-coding v0 off       or `on`: whether that volume may be coded
 //! stripes                    waits until their number stands still, and counts them by scheme
+//! encodings                  how many layers the running servers have encoded
 //! shards                     waits until every shard has a name, and says whether any is left
 //! takes 1.55                 whether all devices together take at most so many times the data that was written
 //! scatter 500                so many writes of two blocks at random places, one every 20 ms
@@ -23,12 +25,12 @@ use sds_api::block::AU_BYTES;
 use super::{BOUND, CHUNK, Story};
 use crate::check::copies::Copy;
 use crate::clock::{MS, SECOND};
-use crate::faults::coding::coding_command;
+use crate::faults::coding::{coding_command, exclusion_command};
 use crate::history::BLOCK;
 use crate::workload::write;
 use crate::world::World;
 
-fn parsed<T: std::str::FromStr>(word: &str) -> Result<T, String> {
+pub(super) fn parsed<T: std::str::FromStr>(word: &str) -> Result<T, String> {
     word.parse().map_err(|_| format!("{word} does not fit here"))
 }
 
@@ -48,6 +50,13 @@ impl Story {
             ["coding", choice] => self.coding_command(&["coding", choice, "after", "1"]),
             ["coding", choice, "after", seconds] => {
                 Ok(self.operate(coding_command("pool", parsed::<CodingChoice>(choice)?, parsed(seconds)?)))
+            }
+            ["volume-coding", volume, word @ ("off" | "on")] => {
+                Ok(self.operate(exclusion_command(volume, *word == "off")))
+            }
+            ["encodings"] => {
+                let stripes = self.world.data_nodes().flat_map(|server| server.stripes());
+                Ok(vec![stripes.map(|(_, stripes)| stripes.counters().encoded_layers).sum::<u64>().to_string()])
             }
             ["stripes"] => Ok(self.stripes()),
             ["shards"] => {
@@ -112,7 +121,7 @@ impl Story {
                 Ok(vec![format!("{} % at most", most.next_multiple_of(5))])
             }
             ["rows"] => Ok(self.rows()),
-            _ => Err("no such command".to_owned()),
+            _ => self.estimate_command(words),
         }
     }
 
