@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use mdm_api::assessment::Safety;
+use mdm_api::assessment::{PoolCoding, Safety};
 use mdm_api::protection::Protection;
 use mdm_api::replication::GroupView;
 use mdm_core::alerts::Counts;
@@ -29,6 +29,7 @@ pub struct Metrics {
     pool_free: IntGaugeVec,
     pool_saved: IntGaugeVec,
     pool_thick: IntGaugeVec,
+    pool_coding: Vec<(IntGaugeVec, CodingFigure)>,
     recovery_age: IntGaugeVec,
     recovery_objective: IntGaugeVec,
     protected: IntGaugeVec,
@@ -64,6 +65,23 @@ const GAUGES: [(&str, &str, fn(&Stats) -> u64); 17] = [
     }),
 ];
 
+type CodingFigure = fn(&PoolCoding) -> u64;
+
+const CODING_GAUGES: [(&str, &str, CodingFigure); 4] = [
+    ("pool_coded_bytes", "Bytes of data that a storage pool has coded, as the leader sees it", |own| own.coded_bytes),
+    ("pool_coding_saved_bytes", "Bytes of disk that erasure coding saves, as the leader sees it", |own| {
+        own.saved_bytes
+    }),
+    (
+        "pool_coding_left_bytes",
+        "Bytes of coded data that have yet to get a new scheme, or to be mirrored again",
+        |own| own.outdated_bytes,
+    ),
+    ("pool_coding_due_layers", "Chunk layers that are due, and could not be encoded or mirrored again", |own| {
+        own.layers_due
+    }),
+];
+
 impl Metrics {
     /// All at zero.
     pub fn new() -> anyhow::Result<Self> {
@@ -96,6 +114,12 @@ impl Metrics {
             of_pools("pool_thick_bytes", "Sizes of a storage pool's thick volumes, as the leader sees them")?;
         registry.register(Box::new(pool_saved.clone()))?;
         registry.register(Box::new(pool_thick.clone()))?;
+        let mut pool_coding = Vec::new();
+        for (name, about, figure) in CODING_GAUGES {
+            let gauge = of_pools(name, about)?;
+            registry.register(Box::new(gauge.clone()))?;
+            pool_coding.push((gauge, figure));
+        }
         let of_groups = |name, about| IntGaugeVec::new(Opts::new(name, about), &["group", "role"]);
         let recovery_age =
             of_groups("replication_age_seconds", "Age of the data that a failover would give, as the leader sees it")?;
@@ -141,6 +165,7 @@ impl Metrics {
             pool_free,
             pool_saved,
             pool_thick,
+            pool_coding,
             recovery_age,
             recovery_objective,
             protected,
@@ -191,6 +216,7 @@ impl Metrics {
         self.pool_free.reset();
         self.pool_saved.reset();
         self.pool_thick.reset();
+        self.pool_coding.iter().for_each(|(gauge, _)| gauge.reset());
         for pool in pools {
             let labels = [pool.protection_domain.as_str(), pool.name.as_str()];
             let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -198,6 +224,9 @@ impl Metrics {
             self.pool_free.with_label_values(&labels).set(bytes(pool.room.free_bytes));
             self.pool_saved.with_label_values(&labels).set(bytes(pool.capacity.packed.saved_bytes()));
             self.pool_thick.with_label_values(&labels).set(bytes(pool.capacity.thick_bytes));
+            for (gauge, figure) in &self.pool_coding {
+                gauge.with_label_values(&labels).set(bytes(figure(&pool.coding)));
+            }
         }
     }
 

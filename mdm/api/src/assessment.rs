@@ -92,9 +92,110 @@ pub struct PoolAssessment {
     pub is_copying: bool,
     /// What must happen before some of the missing copies can be made.
     pub copying_needs: Option<Remedy>,
+    /// How many more fault units can fail at once before data is lost. `None` if it has no groups, and before release 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failures_survived: Option<u8>,
+    /// `None` unless it has erasure coding, or still has coded data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coding: Option<PoolCoding>,
+}
+
+/// What erasure coding has achieved in a storage pool, and what it waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PoolCoding {
+    /// Its coded data, uncompressed and counted once.
+    pub coded_bytes: u64,
+    /// The part of that which has yet to get the pool's scheme, or to be mirrored again.
+    pub outdated_bytes: u64,
+    /// Bytes of disk that it saves, in addition to what compression saves.
+    pub saved_bytes: u64,
+    /// Layers that are due, and could not be encoded or mirrored again.
+    pub layers_due: u64,
+    /// Why some or all groups do not go on.
+    pub pause: Option<CodingPause>,
+    /// What will be used up first if the data grows as it is. `None` while the pool is empty.
+    pub full_first: Option<Resource>,
+}
+
+/// Why data is neither encoded nor mirrored again at present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CodingPause {
+    /// An administrator has paused the pool's rebuilds.
+    RebuildPaused,
+    /// Groups lack copies, or their copies move.
+    Copies,
+    /// Rows lack holders, or their shards move.
+    Shards,
+    /// Groups have no row of the pool's scheme yet.
+    NoRow,
+    /// A holder spares its chunk table.
+    ChunkTable,
+    /// A device has no space.
+    Space,
+    /// A holder has refused shards for another reason. Reasons of later releases are read as this.
+    #[serde(other)]
+    Refused,
+}
+
+impl CodingPause {
+    /// As people read it.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::RebuildPaused => "rebuilds are paused",
+            Self::Copies => "copies are missing or being moved",
+            Self::Shards => "shards are missing or being moved",
+            Self::NoRow => "some placement groups have no devices for this scheme yet",
+            Self::ChunkTable => "the chunk table of a device is too full",
+            Self::Space => "a device is too full",
+            Self::Refused => "a device has rejected shards",
+        }
+    }
+}
+
+/// What data takes of a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Resource {
+    /// Entries of its chunk table.
+    ChunkTable,
+    /// Bytes.
+    #[serde(other)]
+    Space,
+}
+
+impl Resource {
+    /// As people read it.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::ChunkTable => "chunk table",
+            Self::Space => "space",
+        }
+    }
+}
+
+impl Assessment {
+    /// The least of [`PoolAssessment::failures_survived`].
+    pub fn failures_survived(&self) -> Option<u8> {
+        self.pools.iter().filter_map(|pool| pool.failures_survived).min()
+    }
 }
 
 impl SystemView {
+    /// The facts about a storage pool. Managers before release 0.3.0 give none.
+    pub fn pool_assessment(&self, pool: StoragePoolId) -> Option<&PoolAssessment> {
+        self.assessment.as_ref()?.pools.iter().find(|own| own.pool == pool)
+    }
+
+    /// See [`PoolAssessment::coding`].
+    pub fn pool_coding(&self, pool: StoragePoolId) -> Option<PoolCoding> {
+        self.pool_assessment(pool)?.coding
+    }
+
     /// The remedies of the alert at this place in [`Self::alerts`]. Managers before release 0.3.0 give none.
     pub fn remedies(&self, alert: usize) -> &[Remedy] {
         self.assessment.as_ref().and_then(|found| found.remedies.get(alert)).map_or(&[], Vec::as_slice)

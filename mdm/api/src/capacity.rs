@@ -122,7 +122,7 @@ pub struct DeviceCapacity {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PoolCapacity {
-    /// Its compressed data, with all copies.
+    /// Its compressed data, with all copies or shards.
     pub packed: Packed,
     /// The sizes of its thick volumes.
     pub thick_bytes: u64,

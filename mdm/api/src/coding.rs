@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::capacity::is_default;
+use crate::capacity::{Packed, is_default};
 use crate::command::ObjectRef;
 use crate::epoch::Epoch;
 use crate::ids::{DeviceId, PgId, StoragePoolId};
@@ -106,9 +106,24 @@ impl FromStr for Scheme {
 
 /// Names a position among those of one group. A group has at most one row of each scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "UncheckedPositionId")]
 pub struct PositionId {
     scheme: Scheme,
     index: u8,
+}
+
+#[derive(Deserialize)]
+struct UncheckedPositionId {
+    scheme: Scheme,
+    index: u8,
+}
+
+impl TryFrom<UncheckedPositionId> for PositionId {
+    type Error = String;
+
+    fn try_from(UncheckedPositionId { scheme, index }: UncheckedPositionId) -> Result<Self, String> {
+        scheme.positions().nth(index.into()).ok_or_else(|| format!("{scheme} has no position {index}"))
+    }
 }
 
 impl PositionId {
@@ -215,6 +230,12 @@ impl Row {
         let holders = self.positions.iter().filter_map(Position::complete_holder);
         holders.filter(|holder| works(*holder)).count() as isize - self.scheme.data() as isize
     }
+
+    /// True if the device is a holder, and the other holders that `works` cannot read the stripes without it.
+    pub fn needs_shards_of(&self, device: DeviceId, works: impl Fn(DeviceId) -> bool) -> bool {
+        self.holders().any(|holder| holder == device)
+            && self.spare_shards(|holder| holder != device && works(holder)) < 0
+    }
 }
 
 /// The settings of a pool that encodes its cold data.
@@ -244,6 +265,15 @@ pub struct CodingReport {
     /// How much more its copies would take if their coded layers were mirrored, without compression.
     #[serde(skip_serializing_if = "is_default")]
     pub coded_bytes: u64,
+    /// The part of that whose stripes do not have the pool's present scheme.
+    #[serde(skip_serializing_if = "is_default")]
+    pub outdated_bytes: u64,
+    /// Some layers of its copies are coded, even if that spares it no space.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub has_stripes: bool,
+    /// What all shards of the compressed stripes of its copies take on their holders.
+    #[serde(skip_serializing_if = "is_default")]
+    pub packed: Packed,
     /// Layers of the groups that it leads which are due, and could not be encoded or mirrored again.
     #[serde(skip_serializing_if = "is_default")]
     pub layers_due: u64,
@@ -268,6 +298,11 @@ pub enum CodingChoice {
     Auto,
     /// This scheme.
     Scheme(Scheme),
+}
+
+impl CodingChoice {
+    /// All of them, as users write them.
+    pub const WORDS: &[&str] = &["off", "auto", "2+1", "3+1", "4+1", "2+2", "3+2", "4+2"];
 }
 
 impl fmt::Display for CodingChoice {
@@ -327,6 +362,28 @@ pub enum CodingCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::msgpack::{from_slice, to_vec};
+
+    #[test]
+    fn a_position_beyond_its_row_is_not_read() {
+        let last = Scheme::ALL[0].positions().last().unwrap();
+        assert_eq!(from_slice::<PositionId>(&to_vec(&last)).unwrap(), last);
+        assert!(from_slice::<PositionId>(&to_vec(&PositionId { index: last.index + 1, ..last })).is_err());
+    }
+
+    #[test]
+    fn shards_are_needed_only_of_a_holder_without_which_too_few_work() {
+        let row = Row::new(Scheme::ALL[0], [1, 2, 3].map(|id| Position::new(DeviceId(id), Epoch(1))).to_vec());
+        assert!(!row.needs_shards_of(DeviceId(1), |_| true));
+        assert!(row.needs_shards_of(DeviceId(1), |holder| holder != DeviceId(2)));
+        assert!(!row.needs_shards_of(DeviceId(4), |_| false));
+    }
+
+    #[test]
+    fn every_choice_has_its_word() {
+        let all = [CodingChoice::Off, CodingChoice::Auto].into_iter().chain(Scheme::ALL.map(CodingChoice::Scheme));
+        assert_eq!(Vec::from_iter(all.map(|choice| choice.to_string())), CodingChoice::WORDS);
+    }
 
     #[test]
     fn a_choice_is_read_in_any_letter_case_and_with_spaces() {

@@ -8,6 +8,7 @@ use mdm_api::command::{DeviceView, MdmView, SdcView, StoragePoolView, SystemView
 use mdm_api::health::DiskHealth;
 use mdm_api::model::{DeviceState, Sds};
 use mdm_api::places::Place;
+use mdm_view::coding;
 use mdm_view::nvme;
 use mdm_view::rows::{date, device_notes, device_state, rebuild_speed, size};
 
@@ -221,6 +222,13 @@ pub fn pool_state(pool: &StoragePoolView) -> (Tone, String) {
     }
 }
 
+/// `None` if the pool only mirrors.
+fn erasure_coding(view: &SystemView, pool: &StoragePoolView) -> Option<String> {
+    let (scheme, progress) = (coding::scheme(view, &pool.pool)?, coding::progress(view, &pool.pool)?);
+    let pause = view.pool_coding(pool.pool.id)?.pause.map(|pause| format!(" It pauses because {}.", pause.words()));
+    Some(sentence(&format!("{scheme}, {progress}")) + &pause.unwrap_or_default())
+}
+
 pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
     let (view, id) = (seen.view, pool.pool.id);
     let mut disks: Vec<&DeviceView> = view.devices.iter().filter(|disk| disk.device.pool == id).collect();
@@ -242,6 +250,7 @@ pub fn pool(seen: &Seen<'_>, pool: &StoragePoolView) -> Sheet {
                 None => "It has no disks yet.".to_owned(),
             }))
             (fact("Rebuild", sentence(&rebuild_speed(&pool.pool))))
+            @if let Some(text) = erasure_coding(view, pool) { (fact("Erasure coding", text)) }
         }
     };
     let all_disks = html! { a href=(of_pool("device")) { "All " (count(disks.len(), "device")) } };
@@ -286,5 +295,34 @@ pub fn client(seen: &Seen<'_>, client: &SdcView) -> Sheet {
         parts: vec![panel("Volumes", &host, &mappings(seen, "volume", |mapping| mapping.sdc == id))],
         below: load(seen.view, "Busiest volumes", |recent| recent.sdc == id),
         ..Sheet::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pool_with_erasure_coding_shows_its_scheme_its_progress_and_why_it_pauses() {
+        let pool = json!({
+            "id": 4, "name": "pool1", "protection_domain": 3, "copies": 2, "min_isr": 1, "pg_count": 8, "placement_version": 1,
+            "extra": { "coding": { "data_shards": 4, "code_after_s": 60 } },
+        });
+        let pool = json!({
+            "pool": pool, "capacity_bytes": 0, "used_bytes": 0, "healthy_pgs": 8, "degraded_pgs": 0, "dark_pgs": 0,
+            "rebuild_chunks_left": 0,
+        });
+        let coding = json!({ "coded_bytes": 1 << 20, "pause": "rebuild_paused" });
+        let view = json!({
+            "system": { "id": 1, "name": "dev" }, "revision": 1, "protection_domains": [], "fault_sets": [],
+            "storage_pools": [pool], "sds": [], "devices": [], "sdcs": [], "volumes": [], "mappings": [],
+            "cluster": { "system": 1, "name": "dev", "members": [], "leader": null, "answered_by": 3 },
+            "assessment": { "pools": [{ "pool": 4, "data_bytes": 4 << 20, "coding": coding }] },
+        });
+        let view: SystemView = serde_json::from_value(view).unwrap();
+        let text = "4+1, 1 MiB of 4 MiB coded (25 %). It pauses because rebuilds are paused.";
+        assert_eq!(erasure_coding(&view, &view.storage_pools[0]).as_deref(), Some(text));
     }
 }

@@ -89,7 +89,7 @@ fn usual(noun: &str) -> Usual {
             &[("device", "remove")],
         ),
         "storage-pool" => usual(
-            &["name", "used_percent", "data_free_bytes", "saved_bytes", "copies", "can_heal", "full_in_s"],
+            &["name", "used_percent", "data_free_bytes", "saved_bytes", "copies", "scheme", "can_heal", "full_in_s"],
             "name",
             &[],
             &[],

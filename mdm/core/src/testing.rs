@@ -340,6 +340,8 @@ pub(crate) struct Live {
     pub(crate) full: BTreeSet<DeviceId>,
     /// What each copy of a group takes, if devices report their space.
     pub(crate) group_bytes: Option<u64>,
+    /// How much of their chunk tables they then report as used.
+    pub(crate) table_percent: u64,
     /// Learners that have everything as of some moment.
     pub(crate) whole: BTreeSet<DeviceId>,
     /// Servers that cannot reach each other.
@@ -363,6 +365,7 @@ impl Live {
             opening: Vec::new(),
             full: BTreeSet::new(),
             group_bytes: None,
+            table_percent: 0,
             whole: BTreeSet::new(),
             cut: BTreeSet::new(),
             resync: true,
@@ -436,7 +439,8 @@ impl Live {
             let (size_bytes, used_bytes) = (state.devices()[&device].size_bytes, copies * group_bytes + shard_bytes);
             let nearly_full = used_bytes > mdm_api::space::Limit::IncompleteCopies.used_bytes(size_bytes, 1);
             let free_bytes = size_bytes.saturating_sub(used_bytes);
-            DeviceReport { device, used_bytes, free_bytes, nearly_full, ..DeviceReport::default() }
+            let places_percent = self.table_percent;
+            DeviceReport { device, used_bytes, free_bytes, nearly_full, places_percent, ..DeviceReport::default() }
         };
         state.devices_of(sds).into_iter().map(report).collect()
     }

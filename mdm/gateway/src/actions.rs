@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::address::{AddressRole, join_host_port};
+use mdm_api::coding::CodingChoice;
 use mdm_api::command::{AdminCommand, CommandAnswer, NewSnapshot, ObjectRef};
 use mdm_api::limits::LOCK_S_MAX;
 use mdm_api::model::{LOCK_LABEL, RebuildSpeed};
@@ -257,6 +258,16 @@ const ACTIONS: &[Action] = &[
         ("volume", "set-coding", "volume"),
         &[("coding", From::All(&["coding"], volume_coding))],
     ),
+    act(
+        StoragePool,
+        "setErasureCoding",
+        ("storage-pool", "set", "storage-pool"),
+        &[
+            ("erasure-coding", From::All(&["erasureCoding"], erasure_coding)),
+            ("code-after", From::All(&["codeAfterInSec"], code_after)),
+            ("accept-no-spare", From::Flag("acceptNoSpare")),
+        ],
+    ),
     act(Volume, "setVolumeName", ("volume", "rename", "volume"), &[NEW_NAME]),
     act(Volume, "setVolumeSize", ("volume", "resize", "volume"), &[("size", From::All(&["sizeInGB"], larger_size))]),
     act(
@@ -481,6 +492,14 @@ fn compress(fields: &Fields) -> Result<Vec<String>, Refusal> {
     required_word(fields, "compressionMethod", &[("None", "off"), ("Normal", "cold")])
 }
 
+fn erasure_coding(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    required_word(fields, "erasureCoding", &Vec::from_iter(CodingChoice::WORDS.iter().map(|word| (*word, *word))))
+}
+
+fn code_after(fields: &Fields) -> Result<Vec<String>, Refusal> {
+    Ok(Vec::from_iter(fields.number("codeAfterInSec")?.map(|seconds| format!("{seconds}s"))))
+}
+
 /// Copies are made, or not for a while.
 fn rebuild(fields: &Fields) -> Result<Vec<String>, Refusal> {
     let speed = if fields.flag("rebuildEnabled") { RebuildSpeed::Gentle } else { RebuildSpeed::Paused };
@@ -550,6 +569,7 @@ const ONLY: &[(Kind, &str, &str, &[&str], &str)] = &[
     (ReplicationConsistencyGroup, "", "activityMode", &["Active"], "A new group is active"),
     (StoragePool, "", "dataLayout", &["MediumGranularity"], "Only one data layout is supported"),
     (StoragePool, "", "compressionMethod", &["None"], "Use modifyCompressionMethod once the pool exists"),
+    (StoragePool, "", "erasureCoding", &["off"], "Use setErasureCoding once the pool has its devices"),
 ];
 
 /// A change that is to be made.
@@ -1051,6 +1071,22 @@ mod tests {
             set,
             AdminCommand::ConfigureStoragePool { compress: Some(mdm_api::capacity::Compress::Cold), .. }
         ));
+    }
+
+    #[test]
+    fn erasure_coding_is_set_on_a_pool_that_exists() {
+        let set = |body| ask(StoragePool, Some(7), "setErasureCoding", body);
+        let AdminCommand::Coding(mdm_api::coding::CodingCommand::Set {
+            choice, code_after_s, accepts_no_spare, ..
+        }) = command(set(r#"{"erasureCoding": "Auto", "codeAfterInSec": "3600", "acceptNoSpare": "TRUE"}"#))
+        else {
+            panic!()
+        };
+        assert_eq!((choice, code_after_s, accepts_no_spare), (Some(CodingChoice::Auto), Some(3600), true));
+        assert_eq!(set("{}").unwrap_err().message, "erasureCoding is missing");
+        assert!(set(r#"{"erasureCoding": "9+1"}"#).is_err());
+        let new = ask(StoragePool, None, "", r#"{"name": "p", "erasureCoding": "4+1"}"#);
+        assert!(new.unwrap_err().message.contains("setErasureCoding"));
     }
 
     #[test]

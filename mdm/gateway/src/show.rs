@@ -200,6 +200,8 @@ fn of_pool(view: &StoragePoolView) -> Value {
         "mediaType": view.pool.media.word().to_uppercase(),
         "numOfCopies": view.pool.copies,
         "compressionMethod": if view.pool.compression.compress == Compress::Cold { "Normal" } else { "None" },
+        "erasureCoding": view.pool.scheme().map_or_else(|| "off".to_owned(), |scheme| scheme.to_string()),
+        "codeAfterInSec": view.pool.extra.coding.unwrap_or_default().code_after_s,
         "capacityUsageState": usage,
     })
 }

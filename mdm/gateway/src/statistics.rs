@@ -37,6 +37,9 @@ struct Capacity {
     /// Raw: compressed data, and what it would take uncompressed.
     packed: u64,
     unpacked: u64,
+    /// Coded data, counted once, and the raw capacity that this saves.
+    coded: u64,
+    saved_by_coding: u64,
 }
 
 impl Capacity {
@@ -51,6 +54,9 @@ impl Capacity {
         self.reserved += raw(view.capacity.reserved_bytes);
         self.packed += view.capacity.packed.bytes / 1024;
         self.unpacked += view.capacity.packed.unpacked_bytes / 1024;
+        let coding = site.view.pool_coding(view.pool.id).unwrap_or_default();
+        self.coded += coding.coded_bytes / 1024;
+        self.saved_by_coding += coding.saved_bytes / 1024;
         self.total += total;
         self.used += used;
         self.net_free += room.free_bytes / 1024;
@@ -80,6 +86,8 @@ impl Capacity {
             "fglUncompressedDataSizeInKb": self.unpacked,
             "compressedDataCompressionRatio": ratio(self.unpacked, self.packed),
             "compressionRatio": ratio((self.used + self.unpacked).saturating_sub(self.packed), self.used),
+            "netErasureCodedDataInKb": self.coded,
+            "erasureCodingSavedInKb": self.saved_by_coding,
             "capacityAvailableForVolumeAllocationInKb": self.net_free,
             "thinCapacityAllocatedInKb": self.promised * SCALEIO_COPIES,
             "thinCapacityAllocatedInKm": self.promised * SCALEIO_COPIES, // older clients ask for it by this name

@@ -127,6 +127,8 @@ fn is_occasional(key: &str) -> bool {
         || ["policies", "temporary_for_job", "project", "replication", "kind", "vm", "chunk_table_percent"]
             .contains(&key)
         || key == "coding"
+        || key.starts_with("coding_")
+        || ["code_after", "saved_by_coding_bytes", "full_first"].contains(&key)
         || key.starts_with("filesystem_")
         || ["full_percent", "containers", "other_containers", "inodes", "used_inodes", "grows_to_bytes"].contains(&key)
 }

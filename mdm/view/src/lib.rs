@@ -2,6 +2,7 @@
 
 pub mod backup_stores;
 pub mod cells;
+pub mod coding;
 pub mod coding_estimate;
 pub mod file_systems;
 pub mod hosts;

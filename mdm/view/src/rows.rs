@@ -243,7 +243,9 @@ fn fault_sets(view: &SystemView) -> Vec<Row> {
 
 fn storage_pools(view: &SystemView) -> Vec<Row> {
     let rows = view.storage_pools.iter().map(|p| {
-        Row(vec![
+        let coding = view.pool_coding(p.pool.id);
+        let saved = p.capacity.packed.saved_bytes() + coding.map_or(0, |own| own.saved_bytes);
+        let mut row = Row(vec![
             ("id", id(p.pool.id)),
             ("name", json!(p.pool.name)),
             ("protection_domain", domain_name(view, p.pool.protection_domain)),
@@ -269,17 +271,19 @@ fn storage_pools(view: &SystemView) -> Vec<Row> {
             ("differences", p.comparison.as_ref().map_or(Value::Null, |last| json!(last.differences.len()))),
             ("compress", json!(p.pool.compression.compress.word())),
             ("pack_after", json!(mdm_api::text::span(p.pool.compression.pack_after_s))),
-            (
-                "saved_bytes",
-                unless_zero(p.capacity.packed.saved_bytes(), p.pool.compression.compress == Compress::Cold),
-            ),
+            ("scheme", json!(crate::coding::scheme(view, &p.pool))),
+            ("coded_bytes", json!(coding.map(|own| own.coded_bytes))),
+            ("saved_bytes", unless_zero(saved, p.pool.compression.compress == Compress::Cold || coding.is_some())),
             ("packed_bytes", unless_zero(p.capacity.packed.bytes, false)),
             ("unpacked_bytes", unless_zero(p.capacity.packed.unpacked_bytes, false)),
             ("estimated_saving_bytes", json!(p.capacity.estimate.map(|estimate| estimate.saving_bytes))),
             ("thick_bytes", unless_zero(p.capacity.thick_bytes, false)),
             ("reserved_bytes", unless_zero(p.capacity.reserved_bytes, p.capacity.thick_bytes > 0)),
             ("trash_time", json!(view.extra.trash.as_ref().map(|_| mdm_api::text::span(p.pool.trash_keep_s())))),
-        ])
+            ("failures_survived", json!(view.pool_assessment(p.pool.id).and_then(|own| own.failures_survived))),
+        ]);
+        row.0.extend(crate::coding::details(view, &p.pool));
+        row
     });
     rows.collect()
 }

@@ -52,7 +52,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Status {
             ("Data", data(view, &facts)),
             ("Space", space(view)),
             ("Projects", full_projects(view)),
-            ("Failures", failures(view, &facts)),
+            ("Failures", failures(view, &facts) + &survived(&facts)),
             ("Managers", managers(view)),
             ("Opening", crate::opening::status(view)),
             ("Rebuild", rebuild(view)),
@@ -208,10 +208,16 @@ fn space(view: &SystemView) -> String {
         .map(|bytes| format!(" Of that, {} are reserved for thick volumes.", size(bytes)));
     let saved = sum(|pool| pool.capacity.packed.saved_bytes() / u64::from(pool.pool.copies))
         .map(|bytes| format!(" Compression has made space for {}.", size(bytes)));
+    let coded = view
+        .storage_pools
+        .iter()
+        .filter_map(|own| Some(view.pool_coding(own.pool.id)?.saved_bytes / u64::from(own.pool.copies)));
+    let coded = Some(coded.sum()).filter(|sum| *sum > 0);
+    let coded = coded.map(|bytes| format!(" Erasure coding has made space for {}.", size(bytes)));
     match all {
         0 => "There are no devices yet.".to_owned(),
         all => {
-            let more = String::from_iter([reserved, saved, soonest].into_iter().flatten());
+            let more = String::from_iter([reserved, saved, coded, soonest].into_iter().flatten());
             format!("{} of {} are used.{more}", size(used), size(all))
         }
     }
@@ -230,6 +236,17 @@ fn failures(view: &SystemView, facts: &Assessment) -> String {
         Safety::Safe => healing(view),
     };
     tolerated + if facts.is_single_host { " All servers run on one host, which must not fail." } else { "" }
+}
+
+/// With erasure coding, the number of copies no longer tells this.
+fn survived(facts: &Assessment) -> String {
+    let has_coding = facts.pools.iter().any(|pool| pool.coding.is_some());
+    match facts.failures_survived().filter(|_| has_coding) {
+        None => String::new(),
+        Some(0) => " Some data survives no further failure.".to_owned(),
+        Some(1) => " All data survives 1 failure.".to_owned(),
+        Some(count) => format!(" All data survives {count} failures at once."),
+    }
 }
 
 fn healing(view: &SystemView) -> String {

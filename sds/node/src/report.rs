@@ -318,10 +318,13 @@ impl Node {
     fn coding_reports(&self) -> Vec<(DeviceId, CodingReport)> {
         let mut reports = BTreeMap::<DeviceId, CodingReport>::new();
         for (device, open) in self.devices.iter().filter_map(|(device, slot)| Some((*device, slot.open()?))) {
-            let bytes = (open.store.inner().shard_bytes(), open.store.inner().coded_bytes());
-            if bytes != (0, 0) {
+            let store = open.store.inner();
+            if store.shard_bytes() > 0 || store.has_stripes() {
+                let scheme = self.map.device(device).and_then(|own| self.map.storage_pool(own.pool)?.scheme());
                 let report = reports.entry(device).or_default();
-                (report.shard_bytes, report.coded_bytes) = bytes;
+                (report.shard_bytes, report.coded_bytes) = (store.shard_bytes(), store.coded_bytes());
+                report.outdated_bytes = store.coded_bytes() - scheme.map_or(0, |own| store.coded_bytes_with(own));
+                (report.has_stripes, report.packed) = (store.has_stripes(), store.packed_stripes());
             }
         }
         for (device, stripes) in self.stripes() {

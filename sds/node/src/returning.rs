@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::coding::Row;
 use mdm_api::epoch::Nanos;
 use mdm_api::ids::DeviceId;
 use mdm_api::model::{self, DeviceState};
@@ -129,11 +128,9 @@ impl Node {
                 self.map.sds(holder.sds).is_some_and(|sds| sds.connected && sds.incarnation == holder.opened_by)
             })
         };
-        let lacks_it =
-            |row: &Row| row.spare_shards(works) < 0 && row.positions.iter().any(|at| at.holder == Some(device.id));
         configs.any(|config| {
             config.waits_for(device.id, min_isr, |devices| self.spread(devices))
-                || config.extra.rows.iter().any(lacks_it)
+                || config.extra.rows.iter().any(|row| row.needs_shards_of(device.id, works))
         })
     }
 

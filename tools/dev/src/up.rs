@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use daemon::printing::print;
-use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
+use mdm_api::coding::{CODE_AFTER_S_MAX, CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::{AdminCommand, CommandAnswer, ObjectRef};
 use mdm_api::invite::Invited;
 use mdm_api::limits::{PG_COUNT_DEFAULT, PG_COUNT_MAX};
@@ -55,11 +55,12 @@ pub struct UpArguments {
     /// Do not discard the free space of the devices.
     #[arg(long)]
     no_discards: bool,
-    /// Encode cold data with this scheme, such as 2+1. It is unfinished, and only for tests.
-    #[arg(long, value_name = "SCHEME", hide = true)]
+    /// Encode cold data with this scheme, such as 2+1. It needs a data server for each shard, and the pool keeps one
+    /// more copy than the scheme has parity shards.
+    #[arg(long, value_name = "SCHEME")]
     erasure_coding: Option<Scheme>,
-    /// Seconds after which data counts as cold.
-    #[arg(long, value_name = "SECONDS", default_value_t = 5, requires = "erasure_coding", hide = true)]
+    /// Seconds for which data must not change before it is encoded.
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, requires = "erasure_coding", value_parser = clap::value_parser!(u64).range(1..=CODE_AFTER_S_MAX))]
     code_after: u64,
     /// Placement groups of the pool, a power of two; fewer need less CPU time. The default is 1024. In an unoptimised
     /// build it is 128, or more for many devices.

@@ -38,7 +38,7 @@ pub fn status(view: &SystemView, events: &[Event]) -> Outcome {
     let object = json!({
         "system": view.system.name, "state": state, "findings": findings, "remedies": remedies,
         "backlog": { "merge_layers": backlog.merge_layers, "removal_layers": backlog.removal_layers },
-        "opening": opening::json(view),
+        "opening": opening::json(view), "failures_survived": status::assessment(view).failures_survived(),
     });
     let exit_code = status.safety.exit_code();
     let text = move |columns| shown(&format!("{heading}\n"), &status.findings, columns);

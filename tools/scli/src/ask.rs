@@ -307,6 +307,7 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
         AdminCommand::Coding(CodingCommand::Estimate { scheme, .. }) => Some(*scheme),
         _ => None,
     };
+    let is_coding = matches!(&change, AdminCommand::Coding(CodingCommand::Set { .. }));
     let is_as_it_is = |limits: &Limits| [limits.iops, limits.bandwidth_bytes_per_s].contains(&LIMIT_AS_IT_IS);
     let keeps_some = matches!(&change, AdminCommand::SetMappingLimits { limits, .. } if is_as_it_is(limits));
     Ok(match command(session, change).await? {
@@ -335,6 +336,11 @@ async fn change(session: &Session, verb: &Verb, change: AdminCommand) -> anyhow:
             ),
             fields: vec![("id", format!("{id:016x}"))],
         },
+        CommandAnswer::Object { id } if is_coding => {
+            let more = understood::coding(session, StoragePoolId(id)).await;
+            let id = format!("{id:016x}");
+            Outcome::Done { text: format!("storage-pool set: done, id {id}.{more}"), fields: vec![("id", id)] }
+        }
         CommandAnswer::Object { id } if is_compared => Outcome::Done {
             text: "storage-pool verify: started. `scli status` shows when it is done, and the result.".to_owned(),
             fields: vec![("id", format!("{id:016x}"))],

@@ -1,13 +1,13 @@
-//! What the system has understood of a new or changed policy, and of a lock. Much can be typed that is valid and means something else.
+//! What the system has understood of a new or changed policy, of a lock, and of erasure coding. Much can be typed that is valid and means something else.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use mdm_api::command::SystemView;
-use mdm_api::ids::{PolicyId, VolumeId};
+use mdm_api::ids::{PolicyId, StoragePoolId, VolumeId};
 use mdm_api::policy::Policy;
 use mdm_view::jobs::{retention, schedule};
-use mdm_view::rows::date;
+use mdm_view::rows::{date, span};
 use tokio::time::{Instant, sleep};
 
 use crate::ask::system_view;
@@ -76,5 +76,27 @@ pub async fn lock(session: &Session, snapshot: VolumeId) -> String {
     match system_view(session).await.map(end) {
         Ok(end_s) => end_s.map(|end_s| format!("\nThe lock ends at {}.", date(end_s))).unwrap_or_default(),
         Err(error) => format!("\nThe end of its lock cannot be shown now: {error:#}"),
+    }
+}
+
+/// A line with the scheme that a pool has now, which `auto` has chosen.
+pub async fn coding(session: &Session, id: StoragePoolId) -> String {
+    let view = match system_view(session).await {
+        Ok(view) => view,
+        Err(error) => return format!("\nIts scheme cannot be shown now: {error:#}"),
+    };
+    let Some(pool) = view.storage_pools.iter().map(|own| &own.pool).find(|pool| pool.id == id) else {
+        return String::new();
+    };
+    let name = &pool.name;
+    match pool.scheme().zip(pool.extra.coding) {
+        Some((scheme, coding)) => format!(
+            "\nPool {name} encodes data with {scheme} once it has not changed for {}. `scli storage-pool show {name}` shows the progress.",
+            span(coding.code_after_s)
+        ),
+        None if view.pool_coding(id).is_some() => {
+            format!("\nPool {name} mirrors its coded data again. `scli storage-pool show {name}` shows the progress.")
+        }
+        None => format!("\nErasure coding is off in pool {name}."),
     }
 }

@@ -10,6 +10,7 @@ mod coding;
 mod entry;
 mod jobs;
 mod nvme;
+mod pool_coding;
 mod projects;
 mod quantities;
 mod recovery;

@@ -102,7 +102,11 @@ fn test(v: &Values) -> Made {
 impl Verb {
     /// As many of its arguments as can be given together. For tests.
     pub fn compatible_arguments(&self) -> impl Iterator<Item = &'static Argument> {
-        let excluded: &[&str] = if self.noun == "replication" { &["end", "back", "cancel", "force"] } else { &[] };
+        let excluded: &[&str] = match (self.noun, self.verb) {
+            ("replication", _) => &["end", "back", "cancel", "force"],
+            ("storage-pool", "set") => &super::pool_coding::NAMES,
+            _ => &[],
+        };
         self.arguments.iter().filter(|argument| !excluded.contains(&argument.name))
     }
 }

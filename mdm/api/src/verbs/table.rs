@@ -8,7 +8,7 @@ use super::entry::{
     verb,
 };
 use super::quantities::{parse_rate, parse_span};
-use super::{Call, HostMaintenance, Verb};
+use super::{Call, HostMaintenance, Verb, pool_coding};
 use crate::address::{AddressChange, AddressRole};
 use crate::advice::{Plan, Question};
 use crate::capacity::Compress;
@@ -359,7 +359,7 @@ pub(super) const VERBS: &[Verb] = &[
     verb(
         "storage-pool",
         "set",
-        "Change the copies, the rebuild speed, compression or the settings for disks; the pool can stay in use",
+        "Change the copies, the rebuild speed, compression, erasure coding or the settings for disks; the pool can stay in use",
         &[
             target("storage-pool", "The pool"),
             optional("copies", Kind::Number { min: 2, max: 3 }, "Copies of every block: 2 or 3"),
@@ -389,6 +389,9 @@ pub(super) const VERBS: &[Verb] = &[
                 Kind::Span,
                 "For how long data must not change before it is compressed, such as 12h; default 24h",
             ),
+            pool_coding::ERASURE_CODING,
+            pool_coding::CODE_AFTER,
+            pool_coding::ACCEPT_NO_SPARE,
         ],
         ADMINISTRATOR,
         &[E::StoragePoolNotFound, E::InvalidArgument, E::TooFewFaultUnits, E::WrongState],
@@ -399,7 +402,12 @@ pub(super) const VERBS: &[Verb] = &[
             let discard = v.text_opt("discard").map(|word| word == "on");
             let compress = Compress::from_word(&v.text("compress"));
             let pack_after_s = v.text_opt("pack-after").map(|text| parse_span(&text)).transpose()?;
-            if media.is_some() || discard.is_some() || compress.is_some() || pack_after_s.is_some() {
+            let is_configured = media.is_some() || discard.is_some() || compress.is_some() || pack_after_s.is_some();
+            let is_set = copies > 0 || min_isr > 0 || rebuild.is_some();
+            if let Some(command) = pool_coding::command(v, is_configured || is_set)? {
+                return change(command);
+            }
+            if is_configured {
                 let storage_pool = v.object("storage-pool");
                 return change(Admin::ConfigureStoragePool {
                     storage_pool,
@@ -412,11 +420,11 @@ pub(super) const VERBS: &[Verb] = &[
                     pack_after_s,
                 });
             }
-            if copies == 0 && min_isr == 0 && rebuild.is_none() {
+            if !is_set {
                 return Err(CommandError::new(
                     E::InvalidArgument,
                     "Nothing to change",
-                    "give --copies, --min-in-sync, --rebuild, --media, --discard, --compress or --pack-after",
+                    "give --copies, --min-in-sync, --rebuild, --media, --discard, --compress, --pack-after, --erasure-coding or --code-after",
                 ));
             }
             change(Admin::SetStoragePool { storage_pool: v.object("storage-pool"), copies, min_isr, rebuild })

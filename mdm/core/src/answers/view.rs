@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::assessment::Assessment;
+use mdm_api::assessment::{Assessment, PoolCoding};
 use mdm_api::capacity::PoolCapacity;
 use mdm_api::coding::Position;
 use mdm_api::command::ViewExtra;
@@ -268,6 +268,8 @@ pub struct PoolCount {
     pub name: String,
     pub room: PoolRoom,
     pub capacity: PoolCapacity,
+    /// Only its figures are set.
+    pub coding: PoolCoding,
 }
 
 /// The room of all storage pools.
@@ -277,7 +279,8 @@ pub fn pool_counts(state: &State, observed: &Observed) -> Vec<PoolCount> {
         let domain = state.protection_domains().get(&pool.protection_domain);
         let protection_domain = domain.map_or_else(String::new, |domain| domain.name.clone());
         let capacity = crate::observed::capacity::of_pool(state, &survey, pool);
-        PoolCount { protection_domain, name: pool.name.clone(), room: room(&survey, pool), capacity }
+        let coding = crate::observed::room::coding_figures(&survey, pool).unwrap_or_default();
+        PoolCount { protection_domain, name: pool.name.clone(), room: room(&survey, pool), capacity, coding }
     };
     state.storage_pools().values().map(one).collect()
 }

@@ -74,7 +74,7 @@ fn volumes_hang_while_too_many_holders_are_away_unless_nothing_is_coded() {
     live.pass(6000);
     assert_eq!(status(&live).assessment.safety, Safety::AtRisk);
     let mut report = CodingReport::default();
-    report.coded_bytes = 1 << 20;
+    report.has_stripes = true;
     live.coding = live.world.state.devices().keys().map(|device| (*device, report.clone())).collect();
     live.pass(1000);
     let facts = status(&live).assessment;
@@ -97,6 +97,8 @@ fn stripes_that_a_primary_cannot_rebuild_are_reported() {
     live.pass(1000);
     assert_eq!(status(&live).assessment.volumes[0].1, Impact::ReadsFail);
     assert_eq!(remedies(&live, "stripes_unreadable"), Some(vec![Remedy::RestoreBackup]));
+    let alert = status(&live).alerts.into_iter().find(|alert| alert.code == "stripes_unreadable").unwrap();
+    assert!(alert.remedy.contains("`inspect export`") && !alert.remedy.contains("verify"), "{alert:?}");
 }
 
 #[test]

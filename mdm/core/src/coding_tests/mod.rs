@@ -3,6 +3,7 @@
 mod answers;
 mod commands;
 mod estimates;
+mod progress;
 mod rows;
 mod space;
 mod volumes;

@@ -1,15 +1,16 @@
 //! Shards and copies are counted apart.
 
-use mdm_api::advice::Healing;
+use mdm_api::advice::{Healing, Plan};
+use mdm_api::capacity::Packed;
 use mdm_api::coding::CodingReport;
 use mdm_api::error::ErrorCode;
 
-use super::{order, status};
+use super::{can, order, servers, status};
 use crate::observed::healing::healing;
 use crate::observed::room::{data_bytes, room};
 use crate::observed::survey::Survey;
-use crate::testing::rows::{coded, coding};
-use crate::testing::{GIB, Live, code};
+use crate::testing::rows::{coded, coding, set_coding};
+use crate::testing::{GIB, Live, World};
 
 /// The devices report so many bytes of mirrored data, and of data that is coded with 2+1.
 pub(super) fn hold(live: &mut Live, mirrored: u64, coded: u64) {
@@ -19,6 +20,7 @@ pub(super) fn hold(live: &mut Live, mirrored: u64, coded: u64) {
         let mut report = CodingReport::default();
         report.shard_bytes = state.pgs.shards().positions_on(device).held * coded / groups / 2;
         report.coded_bytes = state.pgs.naming(device).count() as u64 * coded / groups;
+        report.has_stripes = coded > 0;
         (device, report)
     };
     (live.coding, live.group_bytes) = (state.devices().keys().copied().map(report).collect(), Some(mirrored / groups));
@@ -86,7 +88,80 @@ fn a_rebuild_of_shards_shows_as_copying_only_while_it_advances() {
 fn coding_is_switched_off_only_if_the_copies_fit() {
     let mut live = coded(4, 1, "2+1");
     hold(&mut live, 0, 8 * GIB);
-    assert_eq!(code(order(&mut live, coding("off", false))), ErrorCode::WrongState);
+    let error = order(&mut live, coding("off", false)).unwrap_err();
+    assert_eq!(error.code, ErrorCode::WrongState);
+    assert!(error.message.contains("would take 16 GiB of its devices without erasure coding, but only"), "{error}");
     hold(&mut live, 0, 6 * GIB);
     order(&mut live, coding("off", false)).unwrap();
+}
+
+#[test]
+fn a_narrower_scheme_is_accepted_only_if_its_shards_fit() {
+    let mut live = coded(6, 1, "4+1");
+    // The shards of 4+1 are half as large as those of 2+1.
+    let hold_wide = |live: &mut Live, bytes| {
+        hold(live, 0, bytes);
+        live.coding.iter_mut().for_each(|(_, report)| report.shard_bytes /= 2);
+        live.pass(500);
+    };
+    hold_wide(&mut live, 15 * GIB);
+    let error = order(&mut live, coding("2+1", false)).unwrap_err();
+    assert!(error.message.contains("of its devices with 2+1, but only"), "{error}");
+    order(&mut live, coding("4+1", false)).unwrap();
+    hold_wide(&mut live, 10 * GIB);
+    order(&mut live, coding("2+1", false)).unwrap();
+}
+
+#[test]
+fn compression_and_coding_each_count_their_own_part_of_the_saving() {
+    let mut live = coded(4, 1, "2+1");
+    // 4 GiB are compressed to a half, so their shards take 3 GiB instead of 6 GiB. Their copies would take 8 GiB.
+    hold(&mut live, 0, 4 * GIB);
+    for (_, report) in &mut live.coding {
+        report.shard_bytes /= 2;
+        report.packed = Packed { bytes: report.coded_bytes * 3 / 4, unpacked_bytes: report.coded_bytes * 3 / 2 };
+    }
+    live.pass(500);
+    let counts = crate::answers::view::pool_counts(&live.world.state, &live.observed);
+    assert_eq!(counts[0].capacity.packed, Packed { bytes: 3 * GIB, unpacked_bytes: 6 * GIB });
+    assert_eq!((counts[0].coding.coded_bytes, counts[0].coding.saved_bytes), (4 * GIB, 2 * GIB));
+    assert_eq!(status(&live).assessment.pools[0].data_bytes, 4 * GIB);
+}
+
+#[test]
+fn a_pool_cannot_heal_if_the_chunk_tables_of_the_others_would_overflow() {
+    let mut live = coded(4, 1, "2+1");
+    live.table_percent = 50;
+    hold(&mut live, 0, GIB);
+    assert_eq!(can_heal(&live), Some(Healing::Possible));
+    live.table_percent = 75;
+    live.pass(500);
+    assert!(matches!(can_heal(&live), Some(Healing::NeedsBytes(_))));
+    assert!(status(&live).alerts.iter().any(|alert| alert.code == "chunk_table_filling"));
+    let advice = can(&live, Plan::Lose, &[servers(&live)[0].0]);
+    assert!(advice.findings.iter().any(|finding| finding.text.contains("too little space")), "{advice:?}");
+}
+
+#[test]
+fn a_filling_pool_says_what_its_coded_data_would_take_as_copies() {
+    let mut live = coded(4, 1, "2+1");
+    hold(&mut live, 0, 9 * GIB);
+    let alert = status(&live).alerts.into_iter().find(|alert| alert.code == "pool_nearly_full").unwrap();
+    assert!(alert.message.ends_with("takes 6.7 GiB, and 9 GiB once it is overwritten or mirrored again"), "{alert:?}");
+}
+
+#[test]
+fn a_server_can_be_removed_if_the_shards_fit_although_copies_of_that_size_would_not() {
+    // Three devices cannot share the copies of four groups evenly with a place to spare, but each takes a third of the shards.
+    let mut world = World::new(4, 1, 2, 4);
+    world.add_volume("db", GIB);
+    set_coding(&mut world, "2+1").unwrap();
+    let mut live = Live::new(world);
+    live.pass(4000);
+    let sds = servers(&live)[0].0;
+    hold(&mut live, 0, 6 * GIB);
+    let advice = can(&live, Plan::Remove, &[sds]);
+    assert!(advice.may, "{advice:?}");
+    hold(&mut live, 0, 8 * GIB);
+    assert!(!can(&live, Plan::Remove, &[sds]).may);
 }

@@ -1,11 +1,11 @@
 //! What compression saves in a pool, and how much thick volumes may reserve there, from the reports of its devices.
 
-use mdm_api::capacity::{DeviceCapacity, Estimate, Packed, PoolCapacity};
+use mdm_api::capacity::{DeviceCapacity, Estimate, PoolCapacity};
 use mdm_api::command::DaemonCommand;
 use mdm_api::footprint::Use;
 use mdm_api::model::{StoragePool, Volume};
 
-use crate::observed::room::{counted_once, room_beside_thin};
+use crate::observed::room::{counted_once, packed_shards, room_beside_thin};
 use crate::observed::survey::{Row, Survey};
 use crate::observed::trash::trash_bytes;
 use crate::observed::volume_use::head_bytes;
@@ -81,7 +81,7 @@ pub(crate) fn reserved_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
 
 /// The figures of a pool.
 pub(crate) fn of_pool(state: &State, survey: &Survey<'_>, pool: &StoragePool) -> PoolCapacity {
-    let mut packed = Packed::default();
+    let mut packed = packed_shards(survey, pool);
     for own in survey.in_pool(pool.id).filter(|row| row.is_fit || row.copies > 0).filter_map(reported) {
         packed.bytes += own.packed.bytes;
         packed.unpacked_bytes += own.packed.unpacked_bytes;

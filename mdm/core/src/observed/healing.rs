@@ -5,7 +5,7 @@ use mdm_api::advice::Healing;
 use mdm_api::model::StoragePool;
 use mdm_api::mutants::{self, Mutant};
 
-use crate::observed::room::{data_bytes, holds_mix};
+use crate::observed::room::{data_bytes, holds_mix, table_bytes};
 use crate::observed::survey::Survey;
 use crate::replicated::placement::{Slot, Units};
 use crate::replicated::state::FaultUnit;
@@ -25,9 +25,17 @@ pub(crate) fn largest_unit(survey: &Survey<'_>, pool: &StoragePool) -> Option<Fa
     units(survey, pool).0.into_iter().max_by_key(|(unit, size)| (*size, *unit)).map(|(unit, _)| unit)
 }
 
+/// The most data for which the rest has space. `None`: there are too few servers for that.
+pub(crate) fn space_of_rest(survey: &Survey<'_>, pool: &StoragePool) -> Option<u64> {
+    without_largest(survey, pool, &units(survey, pool))
+}
+
 /// The most data that fits on the rest with all copies. `None`: there are too few servers for that.
 pub(crate) fn healable_bytes(survey: &Survey<'_>, pool: &StoragePool) -> Option<u64> {
-    without_largest(survey, pool, &units(survey, pool))
+    let fits = space_of_rest(survey, pool)?;
+    let (data, table) = (data_bytes(survey, pool), table_bytes(survey, pool));
+    // Where records run out first, only a part of the space can be used.
+    Some(if table > data { (u128::from(fits) * u128::from(data) / u128::from(table)) as u64 } else { fits })
 }
 
 fn without_largest(survey: &Survey<'_>, pool: &StoragePool, units: &Units) -> Option<u64> {
@@ -37,11 +45,11 @@ fn without_largest(survey: &Survey<'_>, pool: &StoragePool, units: &Units) -> Op
     (others.len() >= needed).then(|| holds_mix(survey, &rest.collect::<Vec<Slot>>(), pool))
 }
 
-/// Whether all copies fit on the rest. `None`: it has no working device.
+/// Whether all copies and shards fit into the space and the chunk tables of the rest. `None`: it has no working device.
 pub(crate) fn healing(survey: &Survey<'_>, pool: &StoragePool) -> Option<Healing> {
     let units = Some(units(survey, pool)).filter(|units| !units.0.is_empty())?;
     let Some(fits) = without_largest(survey, pool, &units) else { return Some(Healing::NeedsServer) };
-    let data = data_bytes(survey, pool);
+    let data = data_bytes(survey, pool).max(table_bytes(survey, pool));
     let missing = data.saturating_sub(fits);
     if missing == 0 || mutants::is_on(Mutant::HealWithoutSpace) {
         return Some(Healing::Possible);

@@ -10,6 +10,7 @@ mod backlog;
 pub(crate) mod backup_stores;
 pub(crate) mod blank_disks;
 pub mod capacity;
+pub(crate) mod due_layers;
 pub(crate) mod file_systems;
 mod flapping;
 pub(crate) mod gains;
@@ -46,6 +47,7 @@ use mdm_api::model::{Mapping, Sds};
 use mdm_api::timing::Timing;
 
 use self::backlog::BacklogLows;
+use self::due_layers::DueLayers;
 pub(crate) use self::flapping::Flapping;
 use self::flapping::Outages;
 use crate::observed::backup_stores::StoreChecks;
@@ -88,6 +90,7 @@ pub struct HeartbeatRecord {
     /// The last heartbeat reports a device with a problem.
     has_problem: bool,
     pub(crate) backlog_lows: BacklogLows,
+    pub(crate) due_layers: DueLayers,
 }
 
 /// What a server says again and again.
@@ -256,6 +259,7 @@ impl Observed {
                 counted_at: now,
                 has_problem,
                 backlog_lows: BacklogLows::new(now, heartbeat.extra.backlog.layers()),
+                due_layers: DueLayers::default(),
                 heartbeat,
             };
             self.heartbeats.insert(fresh.heartbeat.sds, fresh);
@@ -276,6 +280,7 @@ impl Observed {
         }
         last.has_problem = has_problem;
         last.backlog_lows.note(now, heartbeat.extra.backlog.layers());
+        last.due_layers.note(now, &heartbeat.extra.coding);
         self.paces.count(now, &last.heartbeat.resync, &heartbeat.resync);
         // After a gap, the shards may have been rebuilt long ago.
         if last.steady_since != now {

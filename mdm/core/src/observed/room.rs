@@ -19,7 +19,10 @@ use crate::replicated::placement::{Slot, Units, slots_in};
 use crate::replicated::state::State;
 
 pub(crate) use copying::{CopySpace, needs_target};
-pub(crate) use shards::{coded_bytes, holds_mix, position_bytes, saved_by_coding};
+pub(crate) use shards::{
+    coded_bytes, coding_figures, growth_if_mirrored, growth_with, holds_mix, packed_shards, position_bytes,
+    saved_by_coding,
+};
 
 /// Percent of their space that copying can use on devices that share the groups: groups differ in size.
 const SHARED_PERCENT: u64 = 95;
@@ -136,7 +139,13 @@ pub(crate) fn data_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     copy_bytes(survey, pool).saturating_add(shards::as_data(survey, pool))
 }
 
-/// The same without shards.
+/// The data that would take as large a part of the space as the records of copies and shards take of the chunk tables. Tables grow with
+/// their devices, and have the same limits.
+pub(crate) fn table_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    counted_once(survey, pool, |row| Some(row.device.size_bytes / 100 * open_report(row)?.places_percent.min(100)))
+}
+
+/// The same as [`data_bytes`] without shards.
 pub(crate) fn copy_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     counted_once(survey, pool, |row| Some(used_bytes(row)?.saturating_sub(row.shard_bytes())))
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use mdm_api::coding::CodingReport;
+use mdm_api::coding::{CodingReport, Scheme};
 use mdm_api::control::DeviceReport;
 use mdm_api::health::DiskHealth;
 use mdm_api::ids::{DeviceId, StoragePoolId};
@@ -122,6 +122,11 @@ impl<'a> Survey<'a> {
     /// The fault units that the rows of a pool need. 0 if it has no rows.
     pub(crate) fn widest_row(&self, pool: StoragePoolId) -> usize {
         self.state.pgs.shards().widest_row(pool)
+    }
+
+    /// The schemes of which a pool has rows.
+    pub(crate) fn schemes_in(&self, pool: StoragePoolId) -> impl Iterator<Item = Scheme> {
+        self.state.pgs.shards().schemes_in(pool)
     }
 
     /// False for a new leader, until every working device of the pool has been in a heartbeat.

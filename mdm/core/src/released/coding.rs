@@ -1,5 +1,6 @@
 //! Samples of erasure coding: its log entries, its reports, and a state with rows.
 
+use mdm_api::assessment::{CodingPause, PoolAssessment, PoolCoding, Resource};
 use mdm_api::coding::{Coding, CodingChoice, CodingCommand, CodingReport, Position, Row, Scheme};
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::config::PgChangeKind;
@@ -40,6 +41,8 @@ fn erasure_coding_is_read_and_written_as_it_was_released() {
 
     let (mut report, mut heartbeat) = (CodingReport::default(), HeartbeatExtra::default());
     (report.shard_bytes, report.coded_bytes, report.layers_due, report.refused_groups) = (1 << 20, 2 << 20, 3, 4);
+    (report.outdated_bytes, report.has_stripes) = (1 << 19, true);
+    report.packed = mdm_api::capacity::Packed { bytes: 1 << 18, unpacked_bytes: 3 << 18 };
     report.lost_stripes.push((pg, 5));
     report.rebuilt = Some((pg.pool, 6 << 20));
     heartbeat.coding.push((device, report));
@@ -47,6 +50,13 @@ fn erasure_coding_is_read_and_written_as_it_was_released() {
     let mut recollection = RecollectionExtra::default();
     recollection.positions.push((pg, position, device));
     golden.check("RecollectionExtra", &recollection);
+
+    let mut coding = PoolCoding::default();
+    (coding.coded_bytes, coding.outdated_bytes, coding.saved_bytes, coding.layers_due) = (4 << 20, 1 << 20, 2 << 20, 3);
+    (coding.pause, coding.full_first) = (Some(CodingPause::ChunkTable), Some(Resource::Space));
+    let mut pool = PoolAssessment::default();
+    (pool.failures_survived, pool.coding) = (Some(1), Some(coding));
+    golden.check("PoolAssessment", &pool);
 
     let mut row = Row::new(scheme, [1, 2, 3].map(|holder| Position::new(DeviceId(holder), Epoch(4))).to_vec());
     let moving = &mut row.positions[0];

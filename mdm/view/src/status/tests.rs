@@ -112,6 +112,46 @@ fn reservations_and_compression_are_named_with_the_space() {
     assert!(shown(&status(&view, &[])).contains(told));
 }
 
+/// A pool with 1 TiB of data, of which a half is coded. It has so many data shards, and so much is left of a change.
+fn coded(data_shards: u8, outdated_bytes: u64) -> SystemView {
+    let mut view = view([1024, 0, 0], [true; 3], Vec::new());
+    let settings = json!({ "data_shards": data_shards, "code_after_s": 3 * 86_400 });
+    view.storage_pools[0].pool.extra.coding = serde_json::from_value(settings).unwrap();
+    let coding = json!({
+        "coded_bytes": 512_u64 << 30, "outdated_bytes": outdated_bytes, "saved_bytes": 384_u64 << 30, "pause": "space",
+        "full_first": "chunk_table",
+    });
+    let pool = json!({ "pool": 4, "data_bytes": 1_u64 << 40, "failures_survived": 1, "coding": coding });
+    view.assessment = serde_json::from_value(json!({ "pools": [pool] })).unwrap();
+    view
+}
+
+#[test]
+fn erasure_coding_is_named_with_the_space_and_the_failures() {
+    let text = shown(&status(&coded(4, 0), &[]));
+    assert!(text.contains("are used. Erasure coding has made space for 192 GiB.\n"), "{text}");
+    assert!(text.contains("for its copies. All data survives 1 failure.\n"), "{text}");
+}
+
+#[test]
+fn a_pool_shows_its_scheme_its_progress_and_all_that_it_saves() {
+    let pool = |view: &SystemView| crate::rows::rows(view, "storage-pool").remove(0).into_object();
+    for (data_shards, left, scheme, progress) in [
+        (4, 0, "4+1", "512 GiB of 1 TiB coded (50 %)"),
+        (2, 1 << 30, "2+1", "changing to 2+1: 1 GiB of 512 GiB left"),
+        (0, 512 << 30, "off", "mirroring again: 512 GiB left"),
+    ] {
+        let mut view = coded(data_shards, left);
+        view.storage_pools[0].capacity.packed.unpacked_bytes = 16 << 30;
+        let pool = pool(&view);
+        let keys = ["scheme", "coding_progress", "code_after", "coding_pause", "full_first"];
+        assert_eq!(keys.map(|key| &pool[key]), [scheme, progress, "3 days", "a device is too full", "chunk table"]);
+        assert_eq!(pool["saved_bytes"], 400_u64 << 30);
+    }
+    let mirrored = pool(&view([1024, 0, 0], [true; 3], Vec::new()));
+    assert!(["scheme", "coded_bytes", "saved_bytes", "coding_progress"].iter().all(|key| mirrored[key].is_null()));
+}
+
 #[test]
 fn a_pool_without_room_for_its_copies_says_so() {
     let mut view = view([1024, 0, 0], [true; 3], vec![]);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use mdm_api::capacity::Packed;
+use mdm_api::coding::Scheme;
 use mdm_api::epoch::Seq;
 use mdm_api::epoch::SnapSeq;
 use mdm_api::epoch::Version;
@@ -63,9 +65,24 @@ impl Store {
         self.state.log.groups().get(&pg).map_or(Seq(0), |group| group.last.max(group.committed))
     }
 
-    /// The space that the stripes of its coded layers spare this device. It is 0 only if there are none.
+    /// The space that the stripes of its coded layers spare this device.
     pub fn coded_bytes(&self) -> u64 {
-        self.state.table.coded_bytes().max(self.state.table.has_stripes().into())
+        self.state.table.coded_bytes()
+    }
+
+    /// The same for the stripes of one scheme.
+    pub fn coded_bytes_with(&self, scheme: Scheme) -> u64 {
+        self.state.table.coded_bytes_with(scheme)
+    }
+
+    /// True if it has a coded layer.
+    pub fn has_stripes(&self) -> bool {
+        self.state.table.has_stripes()
+    }
+
+    /// What all shards of its compressed stripes take on their holders.
+    pub fn packed_stripes(&self) -> Packed {
+        self.state.table.packed_stripes()
     }
 
     /// The space that its shards take.

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::capacity::Packed;
+use mdm_api::coding::Scheme;
 use mdm_api::epoch::{Seq, SnapSeq};
 use mdm_api::ids::{PgId, StoragePoolId};
 use sds_api::block::BLOCK_BYTES;
 use sds_api::block::{ChunkId, LayerKey};
 use sds_api::listing::FamilyKey;
-use sds_api::stripe::{BatchId, Stripe, position_of};
+use sds_api::stripe::{BatchId, ImageLayout, Stripe, position_of};
 
 use crate::layer::Layer;
 use crate::table::ChunkTable;
@@ -41,7 +43,9 @@ pub(super) struct Totals {
     extra_bytes: u64,
     /// The coded layers, and the space that their stripes spare this device.
     stripes: u64,
-    coded_bytes: u64,
+    coded_bytes: BTreeMap<Scheme, u64>,
+    /// The shards of those stripes that are compressed.
+    packed_stripes: Packed,
     /// The space of the shard layers.
     shard_bytes: u64,
     new_layers: u64,
@@ -56,7 +60,9 @@ pub(super) struct Share {
     extra_bytes: u64,
     bytes: u64,
     batch: Option<BatchId>,
+    scheme: Option<Scheme>,
     coded_bytes: u64,
+    packed_stripe: Packed,
     shard_bytes: u64,
 }
 
@@ -69,7 +75,43 @@ impl Share {
             batch.map_or(0, |_| bytes.saturating_sub(u64::from(layer.stored_blocks()) * BLOCK_BYTES as u64));
         let is_shards = position_of(layer.key.chunk.vtree).is_some();
         let shard_bytes = if is_shards { u64::from(layer.stored_blocks()) * BLOCK_BYTES as u64 } else { 0 };
-        Self { packs, containers, cold_units, extra_bytes: layer.extra_bytes(), bytes, batch, coded_bytes, shard_bytes }
+        let (scheme, extra_bytes) = (layer.stripe().map(Stripe::scheme), layer.extra_bytes());
+        let packed_stripe = layer.stripe().map(|stripe| packed_shards(stripe, coded_bytes)).unwrap_or_default();
+        Self {
+            packs,
+            containers,
+            cold_units,
+            extra_bytes,
+            bytes,
+            batch,
+            scheme,
+            coded_bytes,
+            packed_stripe,
+            shard_bytes,
+        }
+    }
+}
+
+/// What all shards of a compressed stripe take, and what those of its `coded_bytes` would take without compression.
+fn packed_shards(stripe: &Stripe, coded_bytes: u64) -> Packed {
+    let ImageLayout::Packed(_) = stripe.layout() else { return Packed::default() };
+    let (width, data) = (stripe.scheme().width() as u64, stripe.scheme().data() as u64);
+    let bytes = width * u64::from(stripe.pages().count()) * BLOCK_BYTES as u64;
+    Packed { bytes, unpacked_bytes: coded_bytes * width / data }
+}
+
+impl Totals {
+    fn recount_stripe(&mut self, old: &Share, new: &Share) {
+        if let Some(scheme) = new.scheme {
+            *self.coded_bytes.entry(scheme).or_default() += new.coded_bytes;
+            self.packed_stripes.bytes += new.packed_stripe.bytes;
+            self.packed_stripes.unpacked_bytes += new.packed_stripe.unpacked_bytes;
+        }
+        if let Some(scheme) = old.scheme {
+            *self.coded_bytes.entry(scheme).or_default() -= old.coded_bytes;
+            self.packed_stripes.bytes -= old.packed_stripe.bytes;
+            self.packed_stripes.unpacked_bytes -= old.packed_stripe.unpacked_bytes;
+        }
     }
 }
 
@@ -149,7 +191,7 @@ impl ChunkTable {
         totals.cold_units = totals.cold_units + new.cold_units - old.cold_units;
         totals.packs = totals.packs + new.packs - old.packs;
         totals.stripes = totals.stripes + u64::from(new.batch.is_some()) - u64::from(old.batch.is_some());
-        totals.coded_bytes = totals.coded_bytes + new.coded_bytes - old.coded_bytes;
+        totals.recount_stripe(&old, &new);
         totals.shard_bytes = totals.shard_bytes + new.shard_bytes - old.shard_bytes;
         totals.extra_bytes = totals.extra_bytes + new.extra_bytes - old.extra_bytes;
         let group = self.groups.get_mut(&layer.pg()).expect("a layer is in the index of its group");
@@ -200,7 +242,15 @@ impl ChunkTable {
 
     /// The space that stripes spare this device.
     pub(crate) fn coded_bytes(&self) -> u64 {
-        self.totals.coded_bytes
+        self.totals.coded_bytes.values().sum()
+    }
+
+    pub(crate) fn coded_bytes_with(&self, scheme: Scheme) -> u64 {
+        self.totals.coded_bytes.get(&scheme).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn packed_stripes(&self) -> Packed {
+        self.totals.packed_stripes
     }
 
     /// The sum of [`Layer::pack_figures`].
@@ -252,11 +302,12 @@ impl ChunkTable {
         let mut sum = Share::default();
         let mut families = BTreeMap::<_, (u64, u64)>::new();
         let mut extents = BTreeMap::<_, u64>::new();
+        let mut stripes = Totals::default();
         for layer in self.layers.iter() {
-            let Share { packs, containers, cold_units, extra_bytes, bytes, coded_bytes, shard_bytes, .. } =
-                Share::of(layer);
+            let share = Share::of(layer);
+            let Share { packs, containers, cold_units, extra_bytes, bytes, shard_bytes, .. } = share;
             sum.shard_bytes += shard_bytes;
-            sum.coded_bytes += coded_bytes;
+            stripes.recount_stripe(&Share::default(), &share);
             sum.packs += packs;
             sum.containers += containers;
             sum.cold_units += cold_units;
@@ -269,7 +320,10 @@ impl ChunkTable {
             let index = group.families.get(&layer.family()).and_then(|family| family.indexes_from(chunk.index).next());
             assert_eq!(index, Some(chunk.index), "a layer is in the index of its family");
         }
-        assert_eq!((self.totals.coded_bytes, self.totals.shard_bytes), (sum.coded_bytes, sum.shard_bytes));
+        assert_eq!((self.totals.packed_stripes, self.totals.shard_bytes), (stripes.packed_stripes, sum.shard_bytes));
+        for scheme in Scheme::ALL {
+            assert_eq!(self.coded_bytes_with(scheme), stripes.coded_bytes.get(&scheme).copied().unwrap_or_default());
+        }
         let Totals { packs, containers, cold_units, extra_bytes, .. } = self.totals;
         assert_eq!(
             [packs, containers, cold_units, extra_bytes],

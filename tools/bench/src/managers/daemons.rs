@@ -131,6 +131,7 @@ impl Server {
         if news.has_rows {
             let mut coding = CodingReport::default();
             (coding.shard_bytes, coding.coded_bytes) = (DEVICE_BYTES / 8, DEVICE_BYTES / 6);
+            coding.has_stripes = true;
             extra.coding.extend(self.devices.iter().map(|device| (*device, coding.clone())));
         }
         Heartbeat {

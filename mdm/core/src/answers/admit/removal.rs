@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mdm_api::coding::{CodingChoice, CodingCommand};
+use mdm_api::coding::CodingCommand;
 use mdm_api::command::AdminCommand as Admin;
 use mdm_api::error::{CommandError, ErrorCode};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId, VtreeId};
@@ -133,23 +133,40 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     )
 }
 
-/// Refuses to switch erasure coding off if the copies of the coded data would not fit.
+/// Refuses to switch erasure coding off, or to a narrower scheme, if the coded data would not fit then.
 pub(super) fn check_coding(state: &State, observed: &Observed, command: &Admin) -> Result<(), CommandError> {
-    let Admin::Coding(CodingCommand::Set { storage_pool, choice: Some(CodingChoice::Off), .. }) = command else {
+    let Admin::Coding(CodingCommand::Set { storage_pool, choice: Some(choice), accepts_no_spare, .. }) = command else {
         return Ok(());
     };
-    let Some(pool) = state.find_pool(storage_pool).ok().filter(|pool| pool.scheme().is_some()) else { return Ok(()) };
+    // The command itself refuses an unknown pool, and a scheme that the pool cannot have.
+    let Ok(pool) = state.find_pool(storage_pool) else { return Ok(()) };
+    let wanted = state.choose_scheme(pool, *choice, *accepts_no_spare);
+    let Some(wanted) = wanted.ok().filter(|wanted| *wanted != pool.scheme()) else { return Ok(()) };
     let survey = Survey::of(state, observed);
-    let (saved, fits) = (room::saved_by_coding(&survey, pool), room::fits(state, pool, |_| true));
-    let data = lasting_bytes(state, observed, &survey, pool).saturating_add(saved);
-    if saved == 0 || data <= fits {
+    let (growth, fits, how) = match wanted {
+        None => {
+            let how = "without erasure coding".to_owned();
+            (room::growth_if_mirrored(&survey, pool), room::fits(state, pool, |_| true), how)
+        }
+        // While coding is being switched off, any scheme takes less than the copies will.
+        Some(_) if pool.scheme().is_none() => return Ok(()),
+        Some(scheme) => {
+            let fits = room::fits_mix(state, &survey, pool, |_| true);
+            (room::growth_with(&survey, pool, scheme), fits, format!("with {scheme}"))
+        }
+    };
+    let data = lasting_bytes(state, observed, &survey, pool).saturating_add(growth);
+    if growth == 0 || data <= fits {
         return Ok(());
     }
-    let (name, data, fits) = (&pool.name, size(data), size(fits));
+    let (name, missing) = (&pool.name, size((data - fits).saturating_mul(pool.copies.into())));
+    let [data, fits] = [data, fits].map(|bytes| size(bytes.saturating_mul(pool.copies.into())));
     refuse(
         ErrorCode::WrongState,
-        format!("Storage pool '{name}' has {data} of data, but only {fits} would fit without erasure coding"),
-        "add devices first, or remove volumes",
+        format!(
+            "The data of storage pool '{name}' would take {data} of its devices {how}, but only {fits} can be used"
+        ),
+        format!("add devices with more than {missing} first, or remove volumes"),
     )
 }
 

@@ -30,7 +30,7 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
             "try again in a moment",
         );
     }
-    let (coded, saved) = (room::coded_bytes(&survey, pool), room::saved_by_coding(&survey, pool));
+    let (coded, saved) = (room::coded_bytes(&survey, pool), room::growth_if_mirrored(&survey, pool));
     let growth = u128::from(saved) * u128::from(to_mirror(state, observed, volume, coded)) / u128::from(coded.max(1));
     let growth = u64::try_from(growth).unwrap_or(saved);
     let free =

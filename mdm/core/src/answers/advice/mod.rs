@@ -21,7 +21,7 @@ use mdm_api::text::{sentence, size};
 use crate::answers::admit;
 use crate::answers::alerts::{LeaderView, remedies};
 use crate::answers::assessment::{Facts, PoolFacts};
-use crate::observed::room::fits_mix;
+use crate::observed::room::{fits_mix, table_bytes};
 use crate::observed::survey::Survey;
 use crate::replicated::affected::volumes_in;
 use crate::replicated::apply::apply;
@@ -249,7 +249,7 @@ impl<'a> Asked<'a> {
         let used = facts.pools.iter().filter(|own| pools.contains(&own.pool.id));
         let used = used.filter(|own| facts.state.volumes.listed().any(|volume| volume.pool == own.pool.id));
         used.map(|own| (own, fits_mix(facts.state, facts.survey, own.pool, stays)))
-            .find(|(own, room)| *room == 0 || own.data_bytes > *room)
+            .find(|(own, room)| *room == 0 || own.data_bytes.max(table_bytes(facts.survey, own.pool)) > *room)
     }
 
     /// The remedy if a group could place the copy that it loses only behind broken links.

@@ -174,6 +174,7 @@ pub(crate) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     all.extend(later);
     all.extend(recovery::check(facts));
     all.extend(facts.pools.iter().filter_map(|own| shards::held(facts, own)));
+    all.extend(facts.pools.iter().filter_map(|own| shards::behind(facts, own)));
     let mut manual = paths::check(state, view);
     manual.extend(file_systems::check(facts));
     manual.extend(shares::failed_standbys(facts));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mdm_api::address::{AddressRole, host_of};
 use mdm_api::control::PeerRole;
-use mdm_api::ids::DeviceId;
+use mdm_api::ids::{DeviceId, StoragePoolId};
 use mdm_api::launcher::Launcher;
 use mdm_api::model::DeviceState;
 use mdm_api::nvme::Target;
@@ -57,12 +57,15 @@ pub(super) fn replace_disk(state: &State, device: DeviceId, verb: &str) -> Strin
     format!("{verb} {}: `scli device replace {} --path PATH`", disk_title(state, device), argument(state, device))
 }
 
+/// How a command names a pool: by its id if another one has the same name.
+pub(super) fn pool_argument(state: &State, pool: StoragePoolId) -> String {
+    let name = state.storage_pools().get(&pool).map(|pool| &pool.name);
+    let namesakes = state.storage_pools().values().filter(|other| Some(&other.name) == name);
+    name.filter(|_| namesakes.count() == 1).map_or_else(|| pool.to_string(), String::clone)
+}
+
 fn one(state: &State, remedy: Remedy) -> Option<String> {
     let pool_name = |pool| Some(state.storage_pools().get(&pool)?.name.as_str());
-    let pool_argument = |pool| {
-        let namesakes = state.storage_pools().values().filter(|other| Some(other.name.as_str()) == pool_name(pool));
-        pool_name(pool).filter(|_| namesakes.count() == 1).map_or_else(|| pool.to_string(), str::to_owned)
-    };
     let scli = |verb: &str, device| format!("scli device {verb} {}", argument(state, device));
     Some(match remedy {
         Remedy::Rejoin { daemon } => {
@@ -132,7 +135,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             format!("when the work on SDS {name} is done, end its maintenance: `scli sds maintenance {name} --end`")
         }
         Remedy::ResumeRebuild { pool } => {
-            format!("resume the rebuild: `scli storage-pool set {} --rebuild gentle`", pool_argument(pool))
+            format!("resume the rebuild: `scli storage-pool set {} --rebuild gentle`", pool_argument(state, pool))
         }
         Remedy::CancelReplacement { device } => {
             format!("cancel the replacement of {}: `{}`", device_title(state, device), scli("keep", device))
@@ -188,7 +191,12 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
             "wait for the failover; if it takes a minute, check the logs of the data servers".to_owned()
         }
         Remedy::RestoreBackup => {
-            "read the affected files again, and restore from a backup those that still fail; `inspect verify` lists the blocks".to_owned()
+            // `verify` looks at one device, and no single device shows that a stripe is lost.
+            let has_rows = state.storage_pools().keys().any(|pool| state.pgs.shards().widest_row(*pool) > 0);
+            let tool = if has_rows { "`inspect export` of the volume" } else { "`inspect verify`" };
+            format!(
+                "read the affected files again, and restore from a backup those that still fail; {tool} lists the blocks"
+            )
         }
         Remedy::AcceptLoss { device } => format!(
             "the last copies, on {}, are damaged: restore from a backup, or accept data loss with `{}`",
@@ -197,7 +205,7 @@ fn one(state: &State, remedy: Remedy) -> Option<String> {
         ),
         Remedy::ResumePool { pool } => format!(
             "or go on with the working copies: `scli storage-pool resume {}`. Offline servers can still return",
-            pool_argument(pool)
+            pool_argument(state, pool)
         ),
         Remedy::DropKeptCopies { device } => format!(
             "to save what is set aside on {}, see \"Copies that are set aside\" in the manual. To delete it: `{}`",

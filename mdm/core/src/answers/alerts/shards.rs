@@ -1,13 +1,15 @@
-//! Alerts about coded data that lacks shards or cannot be read, and about shards that wait for a person.
+//! Alerts about coded data that lacks shards or cannot be read, about coding that is behind, and about shards that wait for a person.
 
 use std::collections::BTreeSet;
 
+use mdm_api::assessment::CodingPause;
 use mdm_api::command::Severity;
 use mdm_api::ids::{DeviceId, PgId};
 use mdm_api::remedy::Remedy;
 
-use super::Problem;
-use super::remedies::{argument, best};
+use super::remedies::{argument, best, pool_argument};
+use super::space::{more_table, table_percent};
+use super::{Problem, alert};
 use crate::answers::assessment::{Facts, PoolFacts};
 use crate::replicated::affected::volumes_in;
 use crate::replicated::names::named;
@@ -42,6 +44,35 @@ pub(super) fn check(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Vec<Problem> {
         found.push(problem(Severity::Warning, "shards_missing", message, best(&rows.degraded.remedies)));
     }
     found
+}
+
+pub(super) fn behind(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
+    let (coding, pool, view) = (own.coding?, own.pool, facts.view);
+    facts.survey.in_pool(pool.id).filter(|row| row.is_fit).find(|row| {
+        view.observed.heartbeat_record(row.device.sds).is_some_and(|last| last.due_layers.is_behind(row.id, view.now))
+    })?;
+    let (work, effect) = match pool.scheme() {
+        Some(_) => ("encoded", "the pool saves less space than it could"),
+        None => ("mirrored again", "their data stays coded"),
+    };
+    let reason = coding.pause.map(|pause| format!(", because {}", pause.words())).unwrap_or_default();
+    let message = format!("{} chunk layers wait to be {work}{reason}: {effect}", coding.layers_due);
+    let (code, object) = ("coding_behind", format!("storage pool {}", pool.name));
+    let remedies = match coding.pause {
+        // Other alerts tell of what is missing, and moves end automatically.
+        Some(CodingPause::Copies | CodingPause::Shards) => return None,
+        Some(CodingPause::RebuildPaused) => Vec::from_iter(own.pause()),
+        Some(CodingPause::ChunkTable) => own.relief(facts, more_table(own, table_percent(facts, pool.id))),
+        Some(CodingPause::Space) => own.relief(facts, own.more_space()),
+        _ => {
+            let remedy = format!(
+                "compare the copies with `scli storage-pool verify {}`, and check the logs of the data servers",
+                pool_argument(facts.state, pool.id)
+            );
+            return Some(alert(Severity::Warning, code, object, message, remedy).into());
+        }
+    };
+    Some(Problem::new(facts, Severity::Warning, code, object, message, remedies))
 }
 
 pub(super) fn held(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {

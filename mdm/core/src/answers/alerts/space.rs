@@ -11,8 +11,9 @@ use mdm_api::text::size;
 use super::Problem;
 use super::remedies::FREE_SPACE;
 use super::removals::{self, Outlook, Shortage};
-use crate::answers::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts};
+use crate::answers::assessment::{ADVISED_BYTES_MIN, Facts, PoolFacts, space_percent};
 use crate::observed::healing;
+use crate::observed::room::growth_if_mirrored;
 use crate::replicated::state::FaultUnit;
 
 /// Percent of a pool in use that deserve a word, and that are nearly too late.
@@ -85,11 +86,14 @@ fn overcommitment(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
 fn healing(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
     let (state, pool) = (facts.state, own.pool);
     let Some(Healing::NeedsBytes(bytes)) = healing::healing(facts.survey, pool) else { return None };
+    // If only the chunk tables are too small, the early warning about them says what to do.
+    healing::space_of_rest(facts.survey, pool).filter(|fits| own.data_bytes > *fits)?;
     let unit = match healing::largest_unit(facts.survey, pool)? {
         FaultUnit::Sds(id) => format!("SDS {}", state.sds().get(&id)?.name),
         FaultUnit::FaultSet(id) => format!("fault set {}", state.fault_sets().get(&id)?.name),
     };
-    let message = format!("If {unit} fails, the other servers do not have enough free space for its copies");
+    let shards = if own.coding.is_some() { " and shards" } else { "" };
+    let message = format!("If {unit} fails, the other servers do not have enough free space for its copies{shards}");
     let remedy = Remedy::AddSpace { pool: pool.id, bytes: bytes.max(ADVISED_BYTES_MIN) };
     let object = format!("storage pool {}", pool.name);
     Some(Problem::new(facts, Severity::Warning, "pool_cannot_heal", object, message, vec![remedy]))
@@ -151,6 +155,11 @@ fn fullness(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<Problem> {
         let [now, plain] = [packed.bytes, packed.unpacked_bytes].map(|bytes| size(bytes / u64::from(pool.copies)));
         message += &format!(". Its compressed data takes {now}, and {plain} once it is overwritten");
     }
+    if let Some(coding) = own.coding.filter(|coding| coding.saved_bytes > 0) {
+        let now = coding.coded_bytes.saturating_sub(growth_if_mirrored(facts.survey, pool));
+        let [now, mirrored] = [now, coding.coded_bytes].map(size);
+        message += &format!(". Its coded data takes {now}, and {mirrored} once it is overwritten or mirrored again");
+    }
     if code != OVERPROMISED {
         return Some(problem(severity, code, message, Shortage::Space));
     }
@@ -172,15 +181,14 @@ pub(super) fn mention_growth(facts: &Facts<'_>, problem: Problem) -> Problem {
 }
 
 /// The use of the pool's fullest chunk table. The last report of a disconnected server is outdated.
-fn table_percent(facts: &Facts<'_>, pool: StoragePoolId) -> u64 {
+pub(super) fn table_percent(facts: &Facts<'_>, pool: StoragePoolId) -> u64 {
     let reports = facts.survey.in_pool(pool).filter(|row| row.is_fit).filter_map(|row| row.report);
     reports.map(|report| report.places_percent).max().unwrap_or_default()
 }
 
 /// True if the device has used more of its chunk table than of its space. Writes stop at about the same share of either.
 fn is_table_fuller(report: &DeviceReport) -> bool {
-    let taken = report.used_bytes.saturating_add(report.capacity.reserved_bytes);
-    report.places_percent > taken.saturating_mul(100) / report.used_bytes.saturating_add(report.free_bytes).max(1)
+    report.places_percent > space_percent(report)
 }
 
 fn table_message(percent: u64) -> String {
@@ -188,7 +196,7 @@ fn table_message(percent: u64) -> String {
 }
 
 /// The size of a chunk table follows the size of its device.
-fn more_table(own: &PoolFacts<'_>, percent: u64) -> Remedy {
+pub(super) fn more_table(own: &PoolFacts<'_>, percent: u64) -> Remedy {
     own.space_for(own.room.capacity_bytes / TABLE_ADVISED_PERCENT * percent.min(100))
 }
 

@@ -233,10 +233,7 @@ fn of_broken(state: &State, observed: &Observed, device: &Device, broken: &BTree
         !record.config.isr.iter().copied().any(can_take_over)
     });
     let mut rows = state.pgs.with_shards_on(device.id).flat_map(|record| &record.config.extra.rows);
-    let has_last_shards = rows.any(|row| {
-        row.holders().any(|holder| holder == device.id)
-            && row.spare_shards(|holder| observed.responds(state, holder)) < 0
-    });
+    let has_last_shards = rows.any(|row| row.needs_shards_of(device.id, |holder| observed.responds(state, holder)));
     // While data is unavailable, any disk may have the best copy that is left.
     if has_last_copy
         || has_last_shards

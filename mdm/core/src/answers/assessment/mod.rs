@@ -4,6 +4,7 @@
 //! are made from the same facts. The simulator checks them against what clients experience (S1 to S9 in docs/internals/simulation.md).
 
 mod causes;
+mod coding;
 mod failures;
 pub(crate) mod hosts;
 mod nvme;
@@ -29,6 +30,7 @@ use crate::replicated::affected::volumes_in;
 use crate::replicated::state::{PgRecord, State, of_pool};
 
 pub(crate) use causes::{Causes, fix_link};
+pub(crate) use coding::space_percent;
 use hosts::Hosts;
 pub(crate) use pools::{ADVISED_BYTES_MIN, PoolFacts};
 

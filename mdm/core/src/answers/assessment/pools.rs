@@ -3,7 +3,7 @@
 use std::cell::{LazyCell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::assessment::{PoolAssessment, Safety};
+use mdm_api::assessment::{PoolAssessment, PoolCoding, Safety};
 use mdm_api::capacity::PoolCapacity;
 use mdm_api::command::PoolRoom;
 use mdm_api::comparison::Difference;
@@ -13,9 +13,9 @@ use mdm_api::model::{StoragePool, Volume};
 use mdm_api::mutants::{self, Mutant};
 use mdm_api::remedy::{Condition, Remedy};
 
-use super::Facts;
 use super::causes::fix_link;
 use super::rows::RowFacts;
+use super::{Facts, coding};
 use crate::observed::groups::TAKEOVER_MS;
 use crate::observed::room::{CopySpace, coded_bytes, data_bytes, fits, needs_target, room, saved_by_coding};
 use crate::planning::reconcile::balance;
@@ -79,6 +79,9 @@ pub(crate) struct PoolFacts<'a> {
     /// Places where copies differ that are both still in sync.
     pub(crate) differences: Vec<&'a Difference>,
     pub(crate) rows: RowFacts,
+    /// `None` if it has neither a scheme nor rows.
+    pub(crate) coding: Option<PoolCoding>,
+    failures_survived: Option<u8>,
     /// What `data_bytes` is less because data is coded.
     saved_by_coding: u64,
     /// Its coded data, counted once.
@@ -127,6 +130,8 @@ impl<'a> PoolFacts<'a> {
             full: BTreeSet::new(),
             differences: differences.filter(is_current).collect(),
             rows: RowFacts::default(),
+            coding: None,
+            failures_survived: None,
             coded_bytes: coded_bytes(facts.survey, pool),
             saved_by_coding: saved_by_coding(facts.survey, pool),
             is_rebalancing: troubled.iter().any(|record| record.replacing.is_some()),
@@ -135,6 +140,7 @@ impl<'a> PoolFacts<'a> {
         let targets = Targets::default();
         troubled.iter().for_each(|record| own.classify(facts, &targets, record));
         own.rows = RowFacts::of(facts, &own, of_pool(&facts.troubled_rows, pool.id));
+        (own.coding, own.failures_survived) = (coding::of(facts, &own), coding::failures_survived(facts, &own));
         own
     }
 
@@ -232,7 +238,7 @@ impl<'a> PoolFacts<'a> {
         })
     }
 
-    pub(super) fn pause(&self) -> Option<Remedy> {
+    pub(crate) fn pause(&self) -> Option<Remedy> {
         self.pool.paused_until_s.map(|_| Remedy::ResumeRebuild { pool: self.pool.id })
     }
 
@@ -338,6 +344,7 @@ impl<'a> PoolFacts<'a> {
         own.incomplete_bytes = self.bytes_in(own.incomplete_groups);
         own.is_copying = self.has_progress && (needs.is_none() || lacking.contains(&COPYING));
         own.copying_needs = needs.or(self.pause());
+        (own.coding, own.failures_survived) = (self.coding, self.failures_survived);
         own
     }
 }

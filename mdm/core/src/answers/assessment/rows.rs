@@ -171,7 +171,7 @@ impl Facts<'_> {
         };
         let has_no_stripes = |member: &DeviceId| {
             let row = self.survey.row(*member).filter(|row| row.is_fit && row.report.is_some());
-            row.is_some_and(|row| row.coded_bytes() == 0)
+            row.is_some_and(|row| !row.coding.is_some_and(|report| report.has_stripes))
         };
 
         if row.spare_shards(|holder| outage(holder).is_none()) >= 0

@@ -1,5 +1,8 @@
 //! The space of a pool with rows. Its shards count as the data whose copies would take as much.
 
+use mdm_api::assessment::PoolCoding;
+use mdm_api::capacity::Packed;
+use mdm_api::coding::{CodingReport, Scheme};
 use mdm_api::model::StoragePool;
 use mdm_api::space::Limit;
 
@@ -38,17 +41,60 @@ pub(super) fn as_data(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     shard_bytes(survey, pool) / u64::from(pool.copies.max(1))
 }
 
-/// The coded data of a pool, uncompressed and counted once.
-pub(crate) fn coded_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+/// A figure that each device reports of the coded layers of its copies, for one copy of all groups.
+fn of_stripes(survey: &Survey<'_>, pool: &StoragePool, bytes: fn(&CodingReport) -> u64) -> u64 {
     if survey.widest_row(pool.id) == 0 {
         return 0;
     }
-    counted_once(survey, pool, |row| open_report(row).map(|_| row.coded_bytes()))
+    counted_once(survey, pool, |row| open_report(row).map(|_| row.coding.map_or(0, bytes)))
 }
 
-/// By how much [`super::data_bytes`] would grow if that were mirrored again.
-pub(crate) fn saved_by_coding(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+/// The coded data of a pool, uncompressed and counted once.
+pub(crate) fn coded_bytes(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    of_stripes(survey, pool, |report| report.coded_bytes)
+}
+
+/// The shards of the compressed stripes of a pool.
+pub(crate) fn packed_shards(survey: &Survey<'_>, pool: &StoragePool) -> Packed {
+    Packed {
+        bytes: of_stripes(survey, pool, |report| report.packed.bytes),
+        unpacked_bytes: of_stripes(survey, pool, |report| report.packed.unpacked_bytes),
+    }
+}
+
+/// By how much [`super::data_bytes`] would grow if the coded data were mirrored again. It is then uncompressed at first.
+pub(crate) fn growth_if_mirrored(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     coded_bytes(survey, pool).saturating_sub(as_data(survey, pool))
+}
+
+/// The same if it got another scheme. 0 if that takes no more space.
+pub(crate) fn growth_with(survey: &Survey<'_>, pool: &StoragePool, scheme: Scheme) -> u64 {
+    let taken = as_data(survey, pool);
+    let growth = |from: Scheme| {
+        let images = taken / from.width() as u64 * from.data() as u64;
+        (images / scheme.data() as u64).saturating_mul(scheme.width() as u64).saturating_sub(taken)
+    };
+    survey.schemes_in(pool.id).filter(|from| *from != scheme).map(growth).max().unwrap_or_default()
+}
+
+/// The part of [`growth_if_mirrored`] that is not owed to compression.
+pub(crate) fn saved_by_coding(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
+    let by_compression = packed_shards(survey, pool).saved_bytes() / u64::from(pool.copies.max(1));
+    growth_if_mirrored(survey, pool).saturating_sub(by_compression)
+}
+
+/// What the devices report of the pool's erasure coding. `None` if it has neither a scheme nor rows.
+pub(crate) fn coding_figures(survey: &Survey<'_>, pool: &StoragePool) -> Option<PoolCoding> {
+    if pool.scheme().is_none() && survey.widest_row(pool.id) == 0 {
+        return None;
+    }
+    let reports = survey.in_pool(pool.id).filter(|row| row.is_fit).filter_map(|row| row.coding);
+    let mut figures = PoolCoding::default();
+    figures.coded_bytes = coded_bytes(survey, pool);
+    figures.outdated_bytes = of_stripes(survey, pool, |report| report.outdated_bytes);
+    figures.saved_bytes = saved_by_coding(survey, pool).saturating_mul(pool.copies.into());
+    figures.layers_due = reports.fold(0, |sum, report| sum.saturating_add(report.layers_due));
+    Some(figures)
 }
 
 /// How large [`super::data_bytes`] may be for copying to place it on these devices, with the present mix of copies and shards. 0 if
@@ -65,5 +111,5 @@ pub(crate) fn holds_mix(survey: &Survey<'_>, devices: &[Slot], pool: &StoragePoo
     // Each device is divided between the two, as they need it. This is what both take, in the measure of copies.
     let Some(taken) = (shards * u128::from(of_copies)).checked_div(of_shards) else { return 0 };
     let bytes = (u128::from(of_copies) * (copies + shards)).checked_div(copies + taken);
-    bytes.map_or(of_copies, |bytes| u64::try_from(bytes).unwrap_or(u64::MAX).min(of_copies))
+    bytes.map_or(of_copies, |bytes| u64::try_from(bytes).unwrap_or(u64::MAX))
 }

@@ -78,7 +78,7 @@ impl State {
 
     /// True if stripes may be unreadable until this device, which does not work, returns.
     pub(crate) fn are_shards_awaited(&self, device: DeviceId) -> bool {
-        let mut rows = self.pgs.with_shards_on(device).flat_map(|record| rows_on(&record.config, |own| own == device));
-        rows.any(|row| row.spare_shards(|holder| holder != device && self.is_fit(holder)) < 0)
+        let mut rows = self.pgs.with_shards_on(device).flat_map(|record| &record.config.extra.rows);
+        rows.any(|row| row.needs_shards_of(device, |holder| self.is_fit(holder)))
     }
 }

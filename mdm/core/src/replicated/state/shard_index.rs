@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mdm_api::coding::{Position, Row};
+use mdm_api::coding::{Position, Row, Scheme};
 use mdm_api::config::PgConfig;
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 
@@ -25,8 +25,8 @@ pub(crate) struct Positions {
 pub(crate) struct ShardIndex {
     /// The groups whose rows name each device, in any role. No set is empty.
     devices: BTreeMap<DeviceId, (BTreeSet<PgId>, Positions)>,
-    /// The number of rows, by pool and width. None is 0.
-    widths: BTreeMap<(StoragePoolId, usize), u64>,
+    /// The number of rows, by pool and scheme. None is 0.
+    schemes: BTreeMap<(StoragePoolId, Scheme), u64>,
     /// The groups with a row that shows something missing or under way.
     busy: BTreeSet<PgId>,
     /// The groups that hold their shards for a person.
@@ -54,10 +54,10 @@ impl ShardIndex {
             }
         }
         for row in &config.extra.rows {
-            let key = (config.pg.pool, row.scheme.width());
-            step(self.widths.entry(key).or_default(), true);
-            if self.widths[&key] == 0 {
-                self.widths.remove(&key);
+            let key = (config.pg.pool, row.scheme);
+            step(self.schemes.entry(key).or_default(), true);
+            if self.schemes[&key] == 0 {
+                self.schemes.remove(&key);
             }
         }
         if config.extra.rows.iter().any(|row: &Row| row.is_doubled || !row.positions.iter().all(Position::is_settled)) {
@@ -79,12 +79,22 @@ impl ShardIndex {
 
     /// The fault units that the rows of a pool need. 0 if it has no rows.
     pub(crate) fn widest_row(&self, pool: StoragePoolId) -> usize {
-        self.widths.range((pool, 0)..=(pool, usize::MAX)).next_back().map_or(0, |((_, width), _)| *width)
+        self.schemes_in(pool).map(Scheme::width).max().unwrap_or_default()
+    }
+
+    /// The schemes of which a pool has rows.
+    pub(crate) fn schemes_in(&self, pool: StoragePoolId) -> impl Iterator<Item = Scheme> {
+        Scheme::ALL.into_iter().filter(move |scheme| self.row_count(pool, *scheme) > 0)
+    }
+
+    /// How many groups of a pool have a row of this scheme.
+    pub(crate) fn row_count(&self, pool: StoragePoolId, scheme: Scheme) -> u64 {
+        self.schemes.get(&(pool, scheme)).copied().unwrap_or_default()
     }
 
     /// The groups with a row that shows something missing or under way, or that names one of these devices.
     pub(crate) fn busy_or(&self, devices: impl Iterator<Item = DeviceId>) -> Vec<PgId> {
-        if self.widths.is_empty() {
+        if self.schemes.is_empty() {
             return Vec::new();
         }
         let mut all =
