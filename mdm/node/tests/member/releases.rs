@@ -1,13 +1,17 @@
 //! Promises of a group whose members are of several releases.
 
+use mdm_api::coding::{CodingChoice, CodingCommand};
 use mdm_api::command::{AdminCommand, DaemonCommand, ObjectRef};
-use mdm_api::control::{LOG_RULES, PeerRole, Request};
+use mdm_api::control::{LOG_RULES, PeerRole, Request, RequestError, Response};
+use mdm_api::feature::Feature;
 use mdm_api::ids::{Guid, MdmId};
 use mdm_core::events::Receiver;
 use mdm_core::rules::MAIL;
+use mdm_node::Event;
 
 use super::harness::World;
-use super::{add_domain, admin, command, daemon};
+use super::system::System;
+use super::{Answer, add_domain, admin, command, daemon};
 
 /// A group of three that was created by the first release. All but the leader still run it.
 fn mixed() -> (World, MdmId, Vec<MdmId>) {
@@ -74,4 +78,57 @@ fn mail_enters_the_log_as_soon_as_all_members_know_it_and_not_before() {
     world.rules_of.clear();
     world.run(3000);
     assert_eq!(known(&world), (LOG_RULES, true));
+}
+
+/// The last log rules and the last version of the state that release 0.4.0 reads.
+const RULES_OF_0_4: u16 = Feature::Shares.log_rules();
+const STATE_OF_0_4: u8 = 8;
+
+fn set_coding(pool: &str) -> AdminCommand {
+    let (storage_pool, choice) = (pool.into(), Some(CodingChoice::Auto));
+    AdminCommand::Coding(CodingCommand::Set { storage_pool, choice, code_after_s: None, accepts_no_spare: true })
+}
+
+#[track_caller]
+fn refusal(answer: Answer) -> String {
+    match answer {
+        Some(Err(RequestError::Refused(error))) => error.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_manager_of_release_0_4_prevents_erasure_coding() {
+    let (mut world, leader, others) = mixed();
+    world.rules_of = [(others[0], RULES_OF_0_4)].into();
+    world.run(1000);
+    let tool = world.admin(leader);
+    let text = refusal(world.call(leader, tool, admin(7, set_coding("p")), 200));
+    assert!(text.contains("too old") && text.contains(&world.node(leader).state().mdms()[&others[0]].name), "{text}");
+}
+
+#[test]
+fn with_erasure_coding_release_0_4_is_no_member_any_more_but_still_a_client() {
+    let mut system = System::new();
+    system.add_server(3);
+    let (leader, (sdc, _)) = (system.leader, system.sdc);
+    let runs_0_4 = |daemon| Event::Runs { daemon, version: "0.4.0".to_owned() };
+    system.world.step(leader, runs_0_4(PeerRole::Sdc(sdc)));
+    system.admin(set_coding("p"));
+    let volume = system.mapped_volume();
+    system.run(3000);
+    let state = system.world.node(leader).state();
+    assert!(state.pgs().values().all(|record| record.config.target_row().is_some()));
+    assert!(state.to_bytes()[0] > STATE_OF_0_4, "an older manager would take a state that it does not understand");
+
+    let asked = system.open(volume, 1);
+    system.run(500);
+    assert!(matches!(system.credential(asked), Some(Ok(answer)) if matches!(*answer, Response::Credential(_))));
+
+    let (sds, connection) = (system.servers[0].id, system.servers[0].connection);
+    system.world.step(leader, runs_0_4(PeerRole::Sds(sds)));
+    let register = DaemonCommand::RegisterSds { sds, nonce: 9, addresses: vec!["h1:7072".to_owned()], devices: vec![] };
+    let request = daemon(system.number(), register);
+    let text = refusal(system.world.call(leader, connection, request, 100));
+    assert!(text.contains("erasure coding") && text.contains("0.5.0"), "{text}");
 }
