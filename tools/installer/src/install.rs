@@ -188,7 +188,8 @@ impl Install<'_> {
         self.join_docker_hosts()?;
         self.wait_complete()?;
         self.apply_settings(&servers)?;
-        self.join_proxmox()
+        self.join_proxmox()?;
+        self.set_codings()
     }
 
     fn put(&self, host: &Host, packages: &[&str]) -> anyhow::Result<()> {

@@ -44,7 +44,7 @@ use ssh::Ssh;
 #[command(name = "ashlar-install", version, max_term_width = 100)]
 struct Arguments {
     /// The table, as CSV: IPs, Username, Password, Is MDM/TB, Is SDS, SDS Device List, Is SDC, Is SDT, Is Docker,
-    /// Is Proxmox, Is Replicator, Protection Domain, Fault Set, Storage Pool.
+    /// Is Proxmox, Is Replicator, Protection Domain, Fault Set, Storage Pool, Erasure Coding.
     #[arg(required_unless_present_any = ["browser", "man", "proxmox"])]
     plan: Option<PathBuf>,
     /// Install on the Proxmox VE cluster of this node, and add the storage. Without a table, propose one.

@@ -1,6 +1,6 @@
 //! The table of hosts, as people save it: ScaleIO's columns, in any order, with whatever separates them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use csv::{ReaderBuilder, StringRecord, Trim};
@@ -20,6 +20,8 @@ pub const POOL_DEFAULT: &str = "pool1";
 pub const SERVERS_MAX: usize = 1024;
 const DEVICES_MAX: usize = 64;
 const CLIENTS_MAX: usize = 8192;
+/// What `scli storage-pool set --erasure-coding` takes.
+const CODINGS: [&str; 8] = ["off", "auto", "2+1", "3+1", "4+1", "2+2", "3+2", "4+2"];
 /// So many wrong rows are named.
 const WRONG_MAX: usize = 50;
 
@@ -36,6 +38,7 @@ enum Column {
     Domain,
     FaultSet,
     Pool,
+    Coding,
     Client,
     Target,
     Docker,
@@ -44,7 +47,7 @@ enum Column {
 }
 
 /// What columns are called, without blanks, signs and capitals.
-const COLUMNS: [(&str, Column); 35] = [
+const COLUMNS: [(&str, Column); 36] = [
     ("ips", Column::Address),
     ("ip", Column::Address),
     ("address", Column::Address),
@@ -69,6 +72,7 @@ const COLUMNS: [(&str, Column); 35] = [
     ("storagepool", Column::Pool),
     ("storagepoollist", Column::Pool),
     ("pool", Column::Pool),
+    ("erasurecoding", Column::Coding),
     ("issdc", Column::Client),
     ("sdc", Column::Client),
     ("issdt", Column::Target),
@@ -99,6 +103,8 @@ pub struct Server {
     pub fault_set: Option<String>,
     /// The pool of its devices.
     pub pool: String,
+    /// The erasure coding of that pool. `None`: as it is.
+    pub coding: Option<String>,
     /// Their paths.
     pub devices: Vec<String>,
     /// How many data servers have them; if it is not said, the host's processors decide.
@@ -210,12 +216,26 @@ pub fn read(bytes: &[u8]) -> Result<Plan, Vec<String>> {
         wrong.push(format!("{more} more rows are wrong"));
     }
     wrong.extend(beyond_limits(&nodes));
+    wrong.extend(codings(&nodes).err());
     let managers = nodes.iter().filter(|node| node.manager.is_some()).count();
     if wrong.is_empty() && ![1, 3, 5].contains(&managers) {
         wrong.push(format!("{managers} hosts are metadata managers: a system needs 1, 3 or 5"));
     }
     let unused = rows[at].1.iter().filter(|title| !title.is_empty() && column(title).is_none()).map(str::to_owned);
     if wrong.is_empty() { Ok(Plan { nodes, unused: unused.collect(), ignored }) } else { Err(wrong) }
+}
+
+/// The erasure coding of each pool that has one in the table, by the names of its domain and of itself.
+pub fn codings<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Result<BTreeMap<[&'a str; 2], &'a str>, String> {
+    let mut all = BTreeMap::new();
+    for (row, server) in nodes.into_iter().filter_map(|node| Some((node.row, node.server.as_ref()?))) {
+        let Some(coding) = server.coding.as_deref() else { continue };
+        if let Some(other) = all.insert([&*server.domain, &*server.pool], coding).filter(|other| *other != coding) {
+            let pool = &server.pool;
+            return Err(format!("row {row}: Erasure Coding is {coding}, but an earlier row has {other} for {pool}"));
+        }
+    }
+    Ok(all)
 }
 
 fn beyond_limits(nodes: &[Node]) -> impl Iterator<Item = String> {
@@ -361,11 +381,19 @@ fn node(row: usize, columns: &[Option<Column>], cells: &StringRecord, notes: &mu
     if let Some(count) = count.filter(|count| is_server && devices.len() > usize::from(*count) * DEVICES_MAX) {
         return Err(format!("SDS Count is {count}, but a data server has at most {DEVICES_MAX} disks"));
     }
+    let coding = text(Column::Coding).map(|text| text.to_lowercase().replace(' ', ""));
+    if let Some(text) = coding.as_ref().filter(|text| !CODINGS.contains(&text.as_str())) {
+        return Err(format!("Erasure Coding is '{text}': use one of {}", CODINGS.join(", ")));
+    }
+    if coding.is_some() && !is_server {
+        notes.push("ignoring Erasure Coding: the host is no data server".to_owned());
+    }
     let fault_set = name(Column::FaultSet, "")?;
     let server = Server {
         domain: name(Column::Domain, DOMAIN_DEFAULT)?,
         fault_set: (!fault_set.is_empty()).then_some(fault_set),
         pool: name(Column::Pool, POOL_DEFAULT)?,
+        coding,
         devices,
         count,
     };
@@ -479,6 +507,22 @@ mod tests {
         ] {
             assert!(plan(more_titles, row).unwrap().ignored[0].starts_with(note), "{row}");
         }
+    }
+
+    #[test]
+    fn the_rows_of_a_pool_name_one_erasure_coding_or_none() {
+        let table = |first: &str, second: &str| {
+            let rows = format!("10.0.0.1,yes,yes,/dev/sdb,{first}\n10.0.0.2,,yes,/dev/sdb,{second}\n");
+            read(format!("IPs,MDM,SDS,Devices,Erasure Coding,Pool\n{rows}").as_bytes())
+        };
+        let named = |first, second| {
+            Vec::from_iter(codings(&table(first, second).unwrap().nodes).unwrap().into_values().map(str::to_owned))
+        };
+        assert!(named("", "").is_empty());
+        assert_eq!(named("", "4 + 1"), ["4+1"]);
+        assert_eq!(named("Auto", "off,slow"), ["auto", "off"]);
+        assert!(table("auto", "2+1").unwrap_err()[0].starts_with("row 3: Erasure Coding is 2+1, but"));
+        assert!(table("yes", "").unwrap_err()[0].starts_with("row 2: Erasure Coding is 'yes'"));
     }
 
     #[test]

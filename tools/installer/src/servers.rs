@@ -167,6 +167,29 @@ impl<'a> Install<'a> {
         }
         Ok(())
     }
+
+    /// The last step: a scheme needs the devices, and its refusal leaves a system that works.
+    pub fn set_codings(&self) -> anyhow::Result<()> {
+        let codings = crate::plan::codings(self.hosts.iter().map(|host| &host.node)).map_err(anyhow::Error::msg)?;
+        for ([domain, name], wanted) in codings {
+            let pools = self.list("storage-pool")?;
+            let pool = pools.iter().find(|pool| pool["name"] == name && pool["protection_domain"] == domain);
+            let pool = pool.context("the storage pool no longer exists")?;
+            if !has_coding(pool["scheme"].as_str(), wanted) {
+                let id = pool["id"].as_str().context("scli lists a pool without an id")?;
+                say(self.first()?, &format!("setting erasure coding {wanted} for storage pool {name}"));
+                self.scli(&format!("storage-pool set {id} --erasure-coding {wanted}"))
+                    .with_context(|| format!("everything is installed except the erasure coding of {name}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `auto` chooses once. So a table with more hosts does not encode all data again.
+fn has_coding(scheme: Option<&str>, wanted: &str) -> bool {
+    let scheme = scheme.unwrap_or("off");
+    scheme == wanted || wanted == "auto" && scheme != "off"
 }
 
 /// Those that a host has and is to have. To one that is in no fault set none can be added: two copies might lie on one host.
@@ -191,6 +214,12 @@ mod tests {
         );
         let node = plan::read(table.as_bytes()).unwrap().nodes.remove(0);
         Host { node, facts: crate::look::Facts::default() }
+    }
+
+    #[test]
+    fn a_pool_keeps_the_scheme_that_auto_has_chosen() {
+        assert!(has_coding(Some("2+1"), "auto") && has_coding(Some("2+1"), "2+1") && has_coding(None, "off"));
+        assert!(!has_coding(None, "auto") && !has_coding(Some("off"), "auto") && !has_coding(Some("2+1"), "4+1"));
     }
 
     #[test]

@@ -89,7 +89,8 @@ pub fn print(host: &Host) {
     if let Some(server) = &node.server {
         let fault_set = server.fault_set.iter().map(|set| format!(", fault set {set}")).collect::<String>();
         let (devices, pool, domain) = (server.devices.join(", "), &server.pool, &server.domain);
-        println!("        disks {devices} for storage pool {pool} in protection domain {domain}{fault_set}");
+        let coding = server.coding.iter().map(|coding| format!(", erasure coding {coding}")).collect::<String>();
+        println!("        disks {devices} for storage pool {pool} in protection domain {domain}{fault_set}{coding}");
     }
     let versions =
         BTreeSet::from_iter(facts.packages.values().map(String::as_str).filter(|version| !version.is_empty()));

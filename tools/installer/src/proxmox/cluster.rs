@@ -127,7 +127,14 @@ impl Cluster {
         };
         for (node, looked) in new.into_iter().zip(looked) {
             let (address, devices) = looked?;
-            let server = Server { domain: domain.clone(), fault_set: None, pool: pool.clone(), devices, count: None };
+            let server = Server {
+                domain: domain.clone(),
+                fault_set: None,
+                pool: pool.clone(),
+                coding: None,
+                devices,
+                count: None,
+            };
             let manager = (is_first_run && nodes.len() < MANAGERS).then_some(Manager::Full);
             nodes.push(Node { address, manager, server: Some(server).filter(|own| !own.devices.is_empty()), ..node });
         }
