@@ -22,6 +22,15 @@ fileSize: ""
 copies: 2
 placementGroups: 0
 
+# Stores cold data as data shards and parity shards. An empty value leaves the pool as it is; a new pool only mirrors.
+erasureCoding:
+  # auto, off, or a scheme such as 4+1. Its second number is one less than the copies.
+  scheme: ""
+  # For how long data must not change before it is encoded. A new pool has 3d.
+  codeAfter: ""
+  # Allows a scheme that needs all nodes. The shards of a lost node are then not rebuilt until it is replaced.
+  acceptNoSpare: false
+
 # 1, 3 or 5. A smaller cluster gets as many as it can have.
 managers: 3
 # Allows both copies on one node, if there is no other.

@@ -181,6 +181,8 @@ fn system(view: &SystemView) -> System {
         authority_pem: view.cluster.authority_pem.clone(),
         domain: domain.map(|id| id.to_string()),
         pool: pool.map(|pool| pool.pool.id.to_string()),
+        scheme: pool.and_then(|pool| pool.pool.scheme()),
+        code_after_s: pool.and_then(|pool| pool.pool.extra.coding).unwrap_or_default().code_after_s,
         fault_sets: view.fault_sets.iter().map(|set| set.name.clone()).collect(),
         daemons: managers.chain(servers).chain(clients).collect(),
         is_serving: pool.is_some_and(|pool| pool.unavailable_pgs == 0 && pool.data_room().capacity_bytes > 0),

@@ -3,7 +3,7 @@
 {{- fail "singleNode runs two data servers, so copies must be 2" }}
 {{- end }}
 {{- $settings := pick .Values "nodes" "fileSize" "copies" "placementGroups" "managers" "singleNode" "faultSetLabel" "consolePort" }}
-{{- $_ := merge $settings (pick .Values "drain" "upgrade" "deleteData" "forceUninstall" "failover" "policies") }}
+{{- $_ := merge $settings (pick .Values "drain" "upgrade" "deleteData" "forceUninstall" "failover" "policies" "erasureCoding") }}
 {{- $_ := set $settings "disks" (join "," .Values.disks) }}
 {{- $_ := set $settings "image" (include "system.image" .) }}
 {{- $_ := set $settings "imagePullSecrets" .Values.global.imagePullSecrets }}

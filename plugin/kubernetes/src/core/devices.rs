@@ -1,6 +1,7 @@
-//! The pool, its fault sets and its devices. The data server checks again that a disk is blank before it formats it.
+//! The pool, its fault sets, its devices and its erasure coding. The data server checks again that a disk is blank before it formats it.
 
 use daemon::host_name::shortened;
+use mdm_api::coding::{CodingChoice, CodingCommand};
 use mdm_api::command::AdminCommand;
 
 use super::facts::{Daemon, Node, System};
@@ -78,6 +79,26 @@ impl Planner<'_> {
                     _ => self.add_devices(pool, node, role, server),
                 }
             }
+        }
+    }
+
+    /// `auto` chooses once. So a new node does not make the pool encode all its data again.
+    pub(super) fn provide_coding(&mut self, system: &System) {
+        let (wanted, Some(pool)) = (&self.facts.settings.erasure_coding, &system.pool) else { return };
+        let choice = wanted.scheme.filter(|choice| match choice {
+            CodingChoice::Auto => system.scheme.is_none(),
+            CodingChoice::Scheme(scheme) => system.scheme != Some(*scheme),
+            _ => system.scheme.is_some(),
+        });
+        let code_after_s = wanted.code_after.filter(|seconds| *seconds != system.code_after_s);
+        if choice.is_some() || code_after_s.is_some() {
+            let (storage_pool, accepts_no_spare) = (reference(pool), wanted.accept_no_spare);
+            self.command(AdminCommand::Coding(CodingCommand::Set {
+                storage_pool,
+                choice,
+                code_after_s,
+                accepts_no_spare,
+            }));
         }
     }
 

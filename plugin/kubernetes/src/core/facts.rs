@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mdm_api::advice::{Advice, Question};
+use mdm_api::coding::Scheme;
 use mdm_api::policy::PolicySettings;
 
 use super::role::{EXIT_NO_IDENTITY, Label, Role, address};
@@ -208,6 +209,9 @@ pub struct System {
     pub domain: Option<String>,
     /// The id of its first storage pool.
     pub pool: Option<String>,
+    /// The scheme of that pool, and the seconds after which its data is encoded.
+    pub scheme: Option<Scheme>,
+    pub code_after_s: u64,
     pub fault_sets: BTreeSet<String>,
     pub daemons: Vec<Daemon>,
     /// All data of the pool can be read and written.

@@ -81,6 +81,10 @@ pub fn decide(facts: &Facts) -> Plan {
         if is_done && system.is_serving && !facts.state.is_installed {
             planner.save(|state| state.is_installed = true);
         }
+        // `auto` must see all nodes, and a scheme that the managers refuse must hold up nothing else.
+        if is_done && facts.state.is_installed && system.unfinished.is_none() {
+            planner.provide_coding(system);
+        }
     })
 }
 

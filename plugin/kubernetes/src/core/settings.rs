@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mdm_api::coding::CodingChoice;
 use mdm_api::verbs::{parse_size, parse_span};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -19,6 +20,7 @@ pub struct Settings {
     pub file_size: Option<u64>,
     pub copies: u8,
     pub placement_groups: u32,
+    pub erasure_coding: ErasureCoding,
     pub managers: usize,
     pub single_node: bool,
     pub fault_set_label: String,
@@ -40,6 +42,19 @@ pub struct Nodes {
     /// In seconds.
     #[serde(deserialize_with = "span")]
     pub remove_after: u64,
+}
+
+/// `None`: the pool keeps what it has.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ErasureCoding {
+    #[serde(deserialize_with = "choice")]
+    pub scheme: Option<CodingChoice>,
+    /// In seconds.
+    #[serde(deserialize_with = "optional_span")]
+    pub code_after: Option<u64>,
+    pub accept_no_spare: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -98,6 +113,20 @@ impl From<Disks> for String {
 
 fn span<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     parse_span(&String::deserialize(from)?).map_err(de::Error::custom)
+}
+
+fn optional_span<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    let text = String::deserialize(from)?;
+    (!text.is_empty()).then(|| parse_span(&text).map_err(de::Error::custom)).transpose()
+}
+
+fn choice<'de, D: Deserializer<'de>>(from: D) -> Result<Option<CodingChoice>, D::Error> {
+    match serde_json::Value::deserialize(from)? {
+        // YAML reads `off` without quotes as false.
+        serde_json::Value::Bool(false) => Ok(Some(CodingChoice::Off)),
+        serde_json::Value::String(text) if text.is_empty() => Ok(None),
+        other => other.as_str().unwrap_or_default().parse().map(Some).map_err(de::Error::custom),
+    }
 }
 
 fn size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {

@@ -105,3 +105,21 @@ fn a_policy_that_cannot_be_added_does_not_hold_up_the_installation() {
     let actions = decide(&world.facts).steps.concat();
     assert!(matches!(&actions[..], [Action::Command(_), Action::Save(state)] if state.is_installed), "{actions:?}");
 }
+
+#[test]
+fn erasure_coding_follows_the_values_and_auto_chooses_once_when_all_nodes_have_joined() {
+    let mut world = World::new(1, 5);
+    for (values, scheme) in [
+        (json!({ "scheme": "auto", "codeAfter": "1h" }), Some("3+1")),
+        (json!({ "scheme": "auto" }), Some("3+1")),
+        (json!({ "scheme": "2+1" }), Some("2+1")),
+        (json!({ "scheme": "", "codeAfter": "" }), Some("2+1")),
+        (json!({ "scheme": false }), None),
+    ] {
+        world.facts.settings.erasure_coding = serde_json::from_value(values).unwrap();
+        world.settle();
+        let system = world.system.as_ref().unwrap();
+        assert_eq!((system.scheme.map(|own| own.to_string()).as_deref(), system.code_after_s), (scheme, 3600));
+        world.add_node();
+    }
+}

@@ -10,6 +10,7 @@ use kubernetes::core::role::{EXIT_NO_IDENTITY, Role};
 use kubernetes::core::settings::{Disks, Settings};
 use kubernetes::core::task::{Identity, Survey, Task};
 use mdm_api::advice::{Advice, Plan as Intent, Question};
+use mdm_api::coding::{CodingChoice, CodingCommand, Scheme};
 use mdm_api::command::AdminCommand;
 use mdm_api::policy::PolicyChange;
 use mdm_api::share::ShareCommand;
@@ -290,6 +291,16 @@ impl World {
         match command {
             AdminCommand::AddProtectionDomain { .. } => system.domain = Some(new_id),
             AdminCommand::AddStoragePool { .. } => system.pool = Some(new_id),
+            AdminCommand::Coding(CodingCommand::Set { choice, code_after_s, .. }) => {
+                let servers = system.daemons.iter().filter(|daemon| !daemon.devices.is_empty()).count();
+                system.scheme = match choice {
+                    None => system.scheme,
+                    Some(CodingChoice::Scheme(scheme)) => Some(scheme),
+                    Some(CodingChoice::Auto) => Scheme::new(servers.min(6) as u8 - 2, 1),
+                    Some(_) => None,
+                };
+                system.code_after_s = code_after_s.unwrap_or(system.code_after_s);
+            }
             AdminCommand::AddFaultSet { name, .. } => assert!(system.fault_sets.insert(name)),
             AdminCommand::SetFaultSet { sds, fault_set } => {
                 self.daemon(&sds.0).expect("a server").fault_set = fault_set.map(|set| set.0)
