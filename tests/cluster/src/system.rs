@@ -225,6 +225,13 @@ impl System {
         Ok(text)
     }
 
+    /// The sum of the metric `ashlar_sds_device_NAME` over the devices of a server.
+    pub fn device_metric(&self, server: &str, name: &str) -> anyhow::Result<u64> {
+        let text = self.metrics(server)?;
+        let lines = text.lines().filter(|line| line.starts_with(&format!("ashlar_sds_device_{name}{{")));
+        lines.map(|line| Ok(line.rsplit(' ').next().context("no value")?.parse::<f64>()? as u64)).sum()
+    }
+
     /// Where a node is reached, and where it tells its figures.
     pub fn addresses(&self, node: &str) -> anyhow::Result<(String, SocketAddr)> {
         let status = self.status()?;

@@ -53,15 +53,8 @@ fn compress(system: &System, setting: &str) -> anyhow::Result<()> {
     system.scli(&["storage-pool", "set", "pool1", "--compress", setting, "--pack-after", "1s"]).map(drop)
 }
 
-/// The sum of a metric of a server's devices.
-fn metric(system: &System, server: &str, name: &str) -> anyhow::Result<u64> {
-    let text = system.metrics(server)?;
-    let lines = text.lines().filter(|line| line.starts_with(&format!("ashlar_sds_device_{name}{{")));
-    lines.map(|line| Ok(line.rsplit(' ').next().context("no value")?.parse::<f64>()? as u64)).sum()
-}
-
 fn wait_for_packs(system: &System, server: &str, count: u64) -> anyhow::Result<()> {
-    shell::wait_until("the packs", TIMEOUT, || Ok(metric(system, server, "packs_total")? >= count))
+    shell::wait_until("the packs", TIMEOUT, || Ok(system.device_metric(server, "packs_total")? >= count))
 }
 
 /// The version of a device's format.
@@ -102,7 +95,7 @@ fn the_estimate_foretells_the_saving_and_dense_data_is_tried_once() {
         let mut attempts = 0;
         for server in ["sds1", "sds2"] {
             wait_for_packs(system, server, 25)?;
-            attempts += metric(system, server, "pack_attempts_total")?;
+            attempts += system.device_metric(server, "pack_attempts_total")?;
         }
         ensure!(attempts == sampled + 2 * 33);
         check(system, "data", &content)
@@ -118,7 +111,7 @@ fn pack_one_copy(system: &System, count: u64) -> anyhow::Result<()> {
     compress(system, "off")?;
     system.start("sds2")?;
     system.wait_healthy(TIMEOUT)?;
-    ensure!(metric(system, "sds2", "packed_bytes")? == 0);
+    ensure!(system.device_metric("sds2", "packed_bytes")? == 0);
     Ok(())
 }
 

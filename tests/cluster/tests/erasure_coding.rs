@@ -3,24 +3,26 @@
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use cluster::nbd::Client;
 use cluster::system::{Options, System, with_system};
 use cluster::{copies, fio, programs, shell};
+use serde_json::Value;
 
 const MIB: f64 = 1_048_576.0;
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The sum of a metric over all devices.
 fn total(system: &System, name: &str) -> anyhow::Result<f64> {
-    let mut sum = 0.0;
-    for server in system.nodes("sds")? {
-        let text = system.metrics(&server)?;
-        for line in text.lines().filter(|line| line.starts_with(&format!("ashlar_sds_device_{name}{{"))) {
-            sum += line.rsplit(' ').next().context("no value")?.parse::<f64>()?;
-        }
-    }
-    Ok(sum)
+    system.nodes("sds")?.iter().map(|server| Ok(system.device_metric(server, name)? as f64)).sum()
+}
+
+fn pool(system: &System) -> anyhow::Result<Value> {
+    Ok(serde_json::from_str(&system.scli(&["-o", "json", "storage-pool", "show", "pool1"])?)?)
+}
+
+fn set_pool(system: &System, options: &str) -> anyhow::Result<String> {
+    system.scli(&Vec::from_iter("storage-pool set pool1".split(' ').chain(options.split(' '))))
 }
 
 fn used_mib(system: &System) -> anyhow::Result<f64> {
@@ -78,11 +80,15 @@ fn inspect_stopped_devices(system: &System) -> anyhow::Result<()> {
 
 /// Fills the volume, waits until it is encoded with 2+1, and verifies it while each server is dead in turn.
 fn encode_and_kill(volume: &'static str, mib: f64, records_per_mib: f64) -> anyhow::Result<()> {
-    let more = &["--erasure-coding", "2+1", "--code-after", "5", "--placement-groups", "16"];
+    let more = &["--placement-groups", "16"];
     let options =
         Options { mdm: 1, devices: 1, device_size: "4GiB", volumes: vec![volume], more, ..Options::default() };
     with_system(&options, |system| {
-        system.scli(&["storage-pool", "set", "pool1", "--rebuild", "fast"])?;
+        set_pool(system, "--rebuild fast")?;
+        let refused = set_pool(system, "--erasure-coding auto").err().map(|error| format!("{error:#}"));
+        ensure!(refused.as_ref().is_some_and(|text| text.contains("--accept-no-spare")), "{refused:?}");
+        let done = set_pool(system, "--erasure-coding auto --code-after 5s --accept-no-spare")?;
+        ensure!(done.contains("with 2+1 once it has not changed for 5 s"), "{done}");
         run_fio(system, "rw=write\nbs=1m\ndo_verify=0")?;
         shell::wait_until("the data is encoded", TIMEOUT, || {
             Ok((1.5 * mib..=1.5 * mib + 0.2).contains(&used_mib(system)?))
@@ -144,4 +150,33 @@ fn encoded_data_takes_less_space_and_is_read_while_each_server_is_dead() {
 #[ignore = "long: writes 1 GiB, and reads it four times"]
 fn a_gibibyte_is_encoded_in_batches() {
     encode_and_kill("data:1GiB", 1024.0, 3.6).unwrap();
+}
+
+#[test]
+fn a_pool_shows_what_coding_and_compression_save_until_its_data_is_mirrored_again() {
+    let more = &["--erasure-coding", "2+1", "--code-after", "3600", "--placement-groups", "4"];
+    let options = Options { mdm: 1, devices: 1, volumes: vec!["data:16MiB"], more, ..Options::default() };
+    with_system(&options, |system| {
+        set_pool(system, "--rebuild fast --compress cold")?;
+        run_fio(system, "rw=write\nbs=1m\ndo_verify=0\nbuffer_compress_percentage=50\nbuffer_compress_chunk=4k")?;
+        set_pool(system, "--code-after 1s")?;
+        // Compression and coding together explain all that the devices use less than two copies would.
+        shell::wait_until("the savings add up", TIMEOUT, || {
+            let pool = pool(system)?;
+            let mib = |key: &str| pool[key].as_f64().unwrap_or_default() / MIB;
+            Ok(pool["coding_progress"] == "16 MiB of 16 MiB coded (100 %)"
+                && (mib("saved_by_coding_bytes") - 8.0).abs() < 0.5
+                && (mib("saved_bytes") + used_mib(system)? - 32.0).abs() < 0.5)
+        })?;
+        let coded = pool(system)?;
+        ensure!(coded["packed_bytes"].as_f64() < Some(16.0 * MIB) && coded["unpacked_bytes"] == 24 << 20, "{coded}");
+        let list = system.scli(&["storage-pool", "list"])?;
+        ensure!(["SCHEME", "2+1", "SAVED"].iter().all(|word| list.contains(word)), "{list}");
+        let status: Value = serde_json::from_str(&system.scli(&["-o", "json", "status"])?)?;
+        ensure!(status["failures_survived"] == 1, "{status}");
+        set_pool(system, "--erasure-coding off")?;
+        shell::wait_until("the pool only mirrors", TIMEOUT, || Ok(pool(system)?["scheme"].is_null()))?;
+        run_fio(system, "rw=read\nbs=1m")
+    })
+    .unwrap();
 }
