@@ -1,10 +1,13 @@
 //! S3, S4 and S8: after a yes from `scli can` or `CAN HEAL`, the simulator does it.
 
+use std::collections::BTreeSet;
+
 use mdm_api::advice::{Advice, Healing, Plan, Question};
 use mdm_api::assessment::{CRITICAL_HOSTS_MAX, Safety};
+use mdm_api::coding::Position;
 use mdm_api::command::{AdminCommand, ObjectRef, SystemView};
 use mdm_api::control::PeerRole;
-use mdm_api::ids::VolumeId;
+use mdm_api::ids::{DeviceId, VolumeId};
 use mdm_api::model::DeviceState;
 use mdm_api::remedy::Remedy;
 use mdm_view::status::assessment;
@@ -63,10 +66,37 @@ impl World {
             && pairs.all(|(one, other)| !self.is_cut(one, other) || is_named(one, other))
     }
 
+    /// S3: each group really has as many copies and shards to spare as `status` says.
+    fn check_failures_survived(&self, view: &SystemView) -> Result<(), String> {
+        let (Some(said), Some(state)) = (assessment(view).failures_survived(), self.state()) else { return Ok(()) };
+        let working_units = |devices: &mut dyn Iterator<Item = DeviceId>| {
+            let servers = devices.filter_map(|device| {
+                let sds = &state.sds()[&state.devices().get(&device)?.sds];
+                let runs = self.core.reach[self.core.directory.sds_ids[&sds.id]].running;
+                (runs && !self.is_dead(self.slot_of(device)?)).then(|| sds.fault_set.ok_or(sds.id))
+            });
+            BTreeSet::from_iter(servers).len()
+        };
+        let spare = state.pgs().values().map(|record| &record.config).flat_map(|config| {
+            let of_rows = config.extra.rows.iter().map(|row| {
+                let mut holders = row.positions.iter().filter_map(Position::complete_holder);
+                working_units(&mut holders).saturating_sub(row.scheme.data())
+            });
+            of_rows.chain([working_units(&mut config.isr.iter().copied()).saturating_sub(1)])
+        });
+        match spare.min() {
+            Some(spare) if spare < said.into() => {
+                Err(self.wrong(&format!("S3: a group survives {spare} failures, and status says {said}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// S3: asks whether the host of a data server can be stopped, and stops it for a while after a yes.
     pub(super) fn try_stop(&mut self, place: usize) -> Result<(), String> {
         let (name, server) = (format!("sds{place}"), self.core.directory.sds_nodes[place]);
         let Some(view) = self.check_statements()?.filter(|view| self.are_all_faults_named(view)) else { return Ok(()) };
+        self.check_failures_survived(&view)?;
         let managers = view.cluster.members.iter().filter(|member| member.mdm.name == name);
         let managers: Vec<NodeId> = managers.filter_map(|member| self.node_of(PeerRole::Mdm(member.mdm.id))).collect();
         let (advice, facts) = (self.can(Plan::Stop, &[&name])?, assessment(&view));
