@@ -74,6 +74,12 @@ fn an_encoding_frees_units_pack_and_loose_blocks_and_changes_no_map_or_checksum(
             step(&mut scene);
             let (space, spared) = (scene.machine.store.space(), scene.machine.store.coded_bytes());
             assert_eq!((space.aus_packed, space.loose_blocks, spared), (0, 0, counted[0].1));
+            let by_scheme = mdm_api::coding::Scheme::ALL.map(|own| scene.machine.store.coded_bytes_with(own));
+            assert_eq!(
+                by_scheme,
+                mdm_api::coding::Scheme::ALL.map(|own| if own == copy.stripe.scheme() { spared } else { 0 })
+            );
+            assert!(scene.machine.store.has_stripes());
             assert_eq!(Vec::from_iter(scene.machine.store.layer_bytes()), counted);
         }
         assert_eq!((scene.used_units(), ended(&mut scene)), (0, vec![]));
