@@ -174,6 +174,10 @@ fn a_pool_shows_what_coding_and_compression_save_until_its_data_is_mirrored_agai
         ensure!(["SCHEME", "2+1", "SAVED"].iter().all(|word| list.contains(word)), "{list}");
         let status: Value = serde_json::from_str(&system.scli(&["-o", "json", "status"])?)?;
         ensure!(status["failures_survived"] == 1, "{status}");
+        shell::wait_until("the metrics have the coded data", TIMEOUT, || {
+            let is_right = |line: &str| line.starts_with("ashlar_mdm_pool_coded_bytes{") && line.ends_with(" 16777216");
+            Ok(system.metrics("mdm1")?.lines().any(is_right))
+        })?;
         set_pool(system, "--erasure-coding off")?;
         shell::wait_until("the pool only mirrors", TIMEOUT, || Ok(pool(system)?["scheme"].is_null()))?;
         run_fio(system, "rw=read\nbs=1m")
