@@ -33,8 +33,9 @@ pub(super) fn check_room(state: &State, observed: &Observed, command: &Admin) ->
     let (coded, saved) = (room::coded_bytes(&survey, pool), room::growth_if_mirrored(&survey, pool));
     let growth = u128::from(saved) * u128::from(to_mirror(state, observed, volume, coded)) / u128::from(coded.max(1));
     let growth = u64::try_from(growth).unwrap_or(saved);
-    let free =
-        room::fits_mix(state, &survey, pool, |_| true).saturating_sub(lasting_bytes(state, observed, &survey, pool));
+    // Shards become copies, which may divide less evenly among the devices.
+    let fits = room::fits_mix(state, &survey, pool, |_| true).min(room::fits(state, pool, |_| true));
+    let free = fits.saturating_sub(lasting_bytes(state, observed, &survey, pool));
     if growth <= free {
         return Ok(());
     }
