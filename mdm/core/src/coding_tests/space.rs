@@ -3,6 +3,7 @@
 use mdm_api::advice::{Healing, Plan};
 use mdm_api::capacity::Packed;
 use mdm_api::coding::CodingReport;
+use mdm_api::command::AdminCommand;
 use mdm_api::error::ErrorCode;
 
 use super::{can, order, servers, status};
@@ -164,4 +165,15 @@ fn a_server_can_be_removed_if_the_shards_fit_although_copies_of_that_size_would_
     assert!(advice.may, "{advice:?}");
     hold(&mut live, 0, 8 * GIB);
     assert!(!can(&live, Plan::Remove, &[sds]).may);
+}
+
+#[test]
+fn a_third_copy_needs_space_for_one_more_parity_shard() {
+    let three = AdminCommand::SetStoragePool { storage_pool: "pool".into(), copies: 3, min_isr: 0, rebuild: None };
+    for (coded_gib, fits) in [(10, true), (12, false)] {
+        let mut live = coded(6, 1, "2+1");
+        hold(&mut live, 0, coded_gib * GIB);
+        let answer = order(&mut live, three.clone());
+        assert_eq!(answer.is_ok(), fits, "{coded_gib} GiB : {answer:?}");
+    }
 }

@@ -21,7 +21,7 @@ use crate::replicated::state::State;
 pub(crate) use copying::{CopySpace, needs_target};
 pub(crate) use shards::{
     coded_bytes, coding_figures, growth_if_mirrored, growth_with, holds_mix, packed_shards, position_bytes,
-    saved_by_coding,
+    saved_by_coding, with_copies,
 };
 
 /// Percent of their space that copying can use on devices that share the groups: groups differ in size.

@@ -113,6 +113,7 @@ pub(super) fn check_copies(state: &State, observed: &Observed, command: &Admin) 
     let survey = Survey::of(state, observed);
     let (data, copies) = (lasting_bytes(state, observed, &survey, &pool), *copies);
     let wanted = StoragePool { copies, ..pool.clone() };
+    let data = room::with_copies(&survey, &pool, &wanted, data);
     let fits = room::fits(state, &wanted, |_| true);
     let capacity = room::holds(&slots(state, pool.id).into_values().collect::<Vec<_>>(), &wanted, Limit::Writes);
     // With too few servers the command itself is refused.

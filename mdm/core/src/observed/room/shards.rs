@@ -77,6 +77,18 @@ pub(crate) fn growth_with(survey: &Survey<'_>, pool: &StoragePool, scheme: Schem
     survey.schemes_in(pool.id).filter(|from| *from != scheme).map(growth).max().unwrap_or_default()
 }
 
+/// What `data`, which is counted as in [`super::data_bytes`], becomes if the pool gets the copies of `wanted`. The parity follows the
+/// copies. Without a scheme, all coded data is being mirrored again.
+pub(crate) fn with_copies(survey: &Survey<'_>, pool: &StoragePool, wanted: &StoragePool, data: u64) -> u64 {
+    let shards = match pool.scheme().zip(wanted.scheme()) {
+        Some((from, to)) => {
+            shard_bytes(survey, pool) / from.width() as u64 * to.width() as u64 / u64::from(wanted.copies)
+        }
+        None => coded_bytes(survey, pool),
+    };
+    data.saturating_add(shards).saturating_sub(as_data(survey, pool))
+}
+
 /// The part of [`growth_if_mirrored`] that is not owed to compression.
 pub(crate) fn saved_by_coding(survey: &Survey<'_>, pool: &StoragePool) -> u64 {
     let by_compression = packed_shards(survey, pool).saved_bytes() / u64::from(pool.copies.max(1));
