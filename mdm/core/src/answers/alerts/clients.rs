@@ -61,6 +61,11 @@ fn hanging_at(facts: &Facts<'_>, client: PeerRole, hangs: &[&Hang]) -> Problem {
     let message = format!("Its requests to the volumes {names} have waited more than {} s{reason}", HANG_MS / 1000);
     let mut remedies = if remedies.is_empty() { flapping_servers(facts, &volumes) } else { remedies };
     if remedies.is_empty() {
+        // A stripe that has lost shards waits for any holder that is away.
+        let pools = facts.pools.iter().filter(|own| volumes.iter().any(|volume| volume.pool == own.pool.id));
+        remedies.extend(pools.filter(|own| !own.rows.lost.is_empty()).flat_map(|own| &own.rows.degraded.remedies));
+    }
+    if remedies.is_empty() {
         // A slow disk stays in use if it has last copies, and its bad sectors can hold a chunk for long.
         let has_volume = |pool| volumes.iter().any(|volume| volume.pool == pool);
         remedies.extend(super::slow::remedy_for_requests(facts, |row| row.copies > 0 && has_volume(row.device.pool)));

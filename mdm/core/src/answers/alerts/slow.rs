@@ -9,6 +9,7 @@ use mdm_api::slow::SlowStage;
 use mdm_api::text::{milliseconds, span};
 
 use super::remedies::{best, device_title};
+use super::shards::end_of_hold;
 use super::{Problem, alert};
 use crate::answers::assessment::Facts;
 use crate::observed::slowness::{Evidence, Track, WINDOW_S};
@@ -98,11 +99,13 @@ fn of_device(facts: &Facts<'_>, row: &Row<'_>, track: &Track) -> Option<Problem>
 /// A device that is already being emptied waits for whatever its pool waits for.
 pub(super) fn replacement(facts: &Facts<'_>, row: &Row<'_>) -> Vec<Remedy> {
     let remedy = facts.causes.replacement(facts.state, facts.view.observed, row.device);
-    let lacking = facts.pools.iter().find(|own| own.pool.id == row.device.pool).map(|own| &own.lacking.remedies);
-    match lacking.filter(|lacking| !lacking.is_empty()) {
-        Some(lacking) if matches!(remedy, Remedy::Wait { .. }) => best(lacking),
-        _ => vec![remedy],
+    let own = facts.pools.iter().find(|own| own.pool.id == row.device.pool);
+    let Some(own) = own.filter(|_| matches!(remedy, Remedy::Wait { .. })) else { return vec![remedy] };
+    if let Some(lacking) = [&own.lacking, &own.rows.lacking].into_iter().find(|lacking| !lacking.remedies.is_empty()) {
+        return best(&lacking.remedies);
     }
+    let is_held = facts.state.pgs.with_shards_on(row.id).any(|record| record.config.extra.holds_shards);
+    vec![end_of_hold(facts, own).filter(|_| is_held).map_or(remedy, |device| Remedy::DropKeptCopies { device })]
 }
 
 fn consequence(facts: &Facts<'_>, row: &Row<'_>) -> Option<String> {

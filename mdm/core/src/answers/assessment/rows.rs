@@ -12,6 +12,7 @@ use mdm_api::remedy::{Condition, Remedy};
 use super::Facts;
 use super::pools::{Affected, COPYING, PoolFacts};
 use crate::observed::groups::TAKEOVER_MS;
+use crate::replicated::state::State;
 use crate::replicated::state::{FaultUnit, PgRecord};
 
 #[derive(Default)]
@@ -87,6 +88,15 @@ impl RowFacts {
     }
 }
 
+fn has_failed(state: &State, device: DeviceId) -> bool {
+    state.devices.get(&device).is_some_and(|device| device.state == DeviceState::Failed)
+}
+
+/// A failed disk may be broken for good, so a row waits for it only if its other holders are not enough.
+fn is_awaited(state: &State, row: &Row, holder: DeviceId) -> bool {
+    !has_failed(state, holder) || row.spare_shards(|other| !has_failed(state, other)) < 0
+}
+
 /// What must happen before a position gets a complete holder that stays. `None`: the system fills one automatically.
 fn obstacle(
     facts: &Facts<'_>,
@@ -107,6 +117,7 @@ fn obstacle(
     // A holder that returns has all its shards. Nothing is rebuilt in place of one in maintenance.
     let returns = stays.and_then(|holder| match cause(holder)? {
         Remedy::ReplaceDisk { .. } | Remedy::Wait { .. } if !state.is_in_maintenance(holder) => None,
+        Remedy::RepairDisk { .. } if !is_awaited(state, row, holder) => None,
         COPYING => Some(Remedy::EndMaintenance { sds: state.sds_of(holder)?.id }),
         remedy => Some(remedy),
     });
@@ -156,12 +167,12 @@ impl Facts<'_> {
     /// What brings back the holders that reads wait for. Empty if the primary reaches enough of them, or has no coded data.
     fn awaited_holders(&self, config: &PgConfig, row: &Row) -> BTreeSet<Remedy> {
         let (state, observed) = (self.state, self.view.observed);
-        let has_failed = |holder| state.devices.get(&holder).is_some_and(|device| device.state == DeviceState::Failed);
+
         let outage = |holder: DeviceId| {
             // A server that has lost the managers still answers for its shards.
             let is_away = self.causes.devices.contains_key(&holder)
                 && !observed.responds(state, holder)
-                && (has_failed(holder) || !self.causes.is_unmanaged(holder))
+                && (has_failed(state, holder) || !self.causes.is_unmanaged(holder))
                 && observed.lost_ms(holder, self.view.now) >= TAKEOVER_MS;
             let own = is_away.then(|| match self.causes.devices[&holder] {
                 Remedy::Wait { .. } => Remedy::Wait { until: Condition::DeviceInUse },
@@ -179,8 +190,6 @@ impl Facts<'_> {
         {
             return BTreeSet::new();
         }
-        // A failed disk may be broken for good, so it is named only if the others are not enough.
-        let needs_failed = row.spare_shards(|holder| !has_failed(holder)) < 0;
-        row.holders().filter(|holder| needs_failed || !has_failed(*holder)).filter_map(outage).collect()
+        row.holders().filter(|holder| is_awaited(state, row, *holder)).filter_map(outage).collect()
     }
 }
