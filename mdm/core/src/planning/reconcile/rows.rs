@@ -24,10 +24,12 @@ mod tests;
 
 /// The time between two passes over the groups.
 const PASS_REST_MS: u64 = 500;
+/// A pass that has changed nothing is followed by a rest of so many times its own length, if that is longer.
+const IDLE_REST_TIMES: u64 = 2;
 /// Groups that one tick looks at.
 const GROUPS_AT_ONCE: usize = 2048;
 /// Devices that one tick weighs in its searches for holders. A search weighs all devices of its pool.
-const WEIGHED_AT_ONCE: usize = 1 << 18;
+const WEIGHED_AT_ONCE: usize = 1 << 17;
 /// A pool with more devices takes each holder of a new row from so many that are drawn at random. That is nearly as even.
 const DRAWN_DEVICES: usize = 64;
 /// Moves for balance that a pool has under way.
@@ -66,6 +68,8 @@ pub(super) struct Rows {
     counting: BTreeMap<StoragePoolId, Census>,
     counted: BTreeMap<StoragePoolId, Census>,
     rests_until: Nanos,
+    /// When the pass began, as long as it has changed nothing.
+    idle_since: Option<Nanos>,
     /// Passes that have ended since the state last changed, and that found every holder well.
     quiet_passes: u32,
     is_quiet: bool,
@@ -89,7 +93,7 @@ impl Rows {
             return None;
         }
         let from = self.next.take().unwrap_or_else(|| {
-            self.is_quiet = true;
+            (self.is_quiet, self.idle_since) = (true, Some(now));
             PgId::default()
         });
         let pools =
@@ -119,10 +123,13 @@ impl Rows {
                 break;
             }
         }
+        // A pass without a census has only counted.
+        self.idle_since.take_if(|_| !updates.is_empty() || self.counted.is_empty());
         if self.next.is_none() {
             self.counted = std::mem::take(&mut self.counting);
             self.quiet_passes += u32::from(self.is_quiet);
-            self.rests_until = now.plus_ms(PASS_REST_MS);
+            let idle_ms = self.idle_since.map_or(0, |since| now.ms_since(since));
+            self.rests_until = now.plus_ms(PASS_REST_MS.max(IDLE_REST_TIMES * idle_ms));
         }
         (!updates.is_empty()).then_some(Command::Leader(LeaderCommand::UpdateRows(updates)))
     }
