@@ -58,12 +58,17 @@ pub enum ShardBody {
     Done,
     /// It cannot be done or answered now.
     Refused,
+    /// To an in-sync copy: "May a layer be mirrored again without taking the space that clients need?" It answers `Done` if so.
+    AskRoom,
 }
 
 impl ShardBody {
     /// True if its sender waits for an answer.
     pub fn is_question(&self) -> bool {
-        matches!(self, Self::Read { .. } | Self::Order { .. } | Self::AskNames { .. } | Self::AskDigests(_))
+        matches!(
+            self,
+            Self::Read { .. } | Self::Order { .. } | Self::AskNames { .. } | Self::AskDigests(_) | Self::AskRoom
+        )
     }
 }
 

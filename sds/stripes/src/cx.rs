@@ -43,8 +43,8 @@ pub trait Server {
     fn has_spare_room(&self) -> bool;
     /// True if this device has the format for shards.
     fn has_format(&self) -> bool;
-    /// True if this device has room for shards within this limit.
-    fn takes_shards(&self, limit: SpaceLimit) -> bool;
+    /// True if this device has room for more shards or copies within this limit.
+    fn has_room(&self, limit: SpaceLimit) -> bool;
     /// The bytes of shard reads that this device may have under way.
     fn read_bytes_max(&self) -> usize;
     /// The batch numbers that a primary may keep in mind.

@@ -7,7 +7,7 @@ use mdm_api::epoch::Nanos;
 use mdm_api::epoch::{Seq, Term};
 use mdm_api::ids::{DeviceId, PgId, StoragePoolId};
 use sds_api::block::{BlockRange, LayerKey};
-use sds_api::shards::{ShardBody, ShardMessage};
+use sds_api::shards::{ShardBody, ShardMessage, SpaceLimit};
 use sds_api::store::Token;
 use sds_api::stripe::{CodedLayer, shard_group};
 use sds_store::action::{Answer, Piece};
@@ -138,7 +138,10 @@ impl Stripes {
                 self.member.ask_names(group, asker, from, through)
             }
             ShardBody::AskDigests(layers) if member.is_some() => self.member.ask_digests(group, asker, layers),
-            ShardBody::AskNames { .. } | ShardBody::AskDigests(_) => group.answer(asker, ShardBody::Refused),
+            ShardBody::AskRoom if group.server().has_room(SpaceLimit::Copies) => group.answer(asker, ShardBody::Done),
+            ShardBody::AskNames { .. } | ShardBody::AskDigests(_) | ShardBody::AskRoom => {
+                group.answer(asker, ShardBody::Refused)
+            }
             ShardBody::Damaged(numbers) => self.note_damage(pg, numbers),
             _ => {
                 let mut message = Some(message);

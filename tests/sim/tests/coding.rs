@@ -98,3 +98,10 @@ fn the_estimate_leaves_out_thick_and_excluded_volumes() {
     check_estimate("4+1", "fill v0\nfill v1\nvolume-coding v1 off\n", "what was estimated");
     check_estimate("4+1", "thick v0\nfill v0\n", "nothing, as estimated");
 }
+
+#[test]
+#[ignore = "long: converts 820 MiB four times"]
+fn a_pool_with_a_tenth_to_spare_changes_its_scheme_and_no_write_waits() {
+    let told = include_str!("tight-pool.txt");
+    assert_eq!(play(told, false).unwrap(), told);
+}

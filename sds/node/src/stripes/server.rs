@@ -72,7 +72,7 @@ impl Server for ServerView<'_> {
         store.is_some_and(|store| store.counters().format >= FORMAT_VERSION)
     }
 
-    fn takes_shards(&self, limit: SpaceLimit) -> bool {
+    fn has_room(&self, limit: SpaceLimit) -> bool {
         let Some(open) = self.node.devices.get(&self.device).and_then(|slot| slot.open()) else { return false };
         let (space, primaries) = (open.store.space(), open.store.primaries);
         if limit == SpaceLimit::Copies {

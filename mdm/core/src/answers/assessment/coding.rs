@@ -37,6 +37,12 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
     if pool.paused_until_s.is_some() {
         return Some(CodingPause::RebuildPaused);
     }
+    let is_refused = facts
+        .survey
+        .in_pool(pool.id)
+        .filter(|row| row.is_fit)
+        .filter_map(|row| row.coding)
+        .any(|own| own.refused_groups > 0);
     // Mirroring again is done by ordinary writes, and needs no more than those and its reads do.
     let Some(scheme) = pool.scheme() else {
         return [
@@ -46,7 +52,8 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
             (&own.full, CodingPause::Space),
         ]
         .into_iter()
-        .find_map(|(groups, pause)| (!groups.is_empty()).then_some(pause));
+        .find_map(|(groups, pause)| (!groups.is_empty()).then_some(pause))
+        .or(is_refused.then_some(CodingPause::Space));
     };
     let has_learner = |record: &&PgRecord| !record.config.learners.is_empty();
     if !own.degraded.groups.is_empty()
@@ -66,12 +73,7 @@ fn pause(facts: &Facts<'_>, own: &PoolFacts<'_>) -> Option<CodingPause> {
     if state.pgs.shards().row_count(pool.id, scheme) < state.pgs.count_in(pool.id) as u64 {
         return Some(CodingPause::NoRow);
     }
-    facts
-        .survey
-        .in_pool(pool.id)
-        .filter(|row| row.is_fit)
-        .filter_map(|row| row.coding)
-        .find(|own| own.refused_groups > 0)?;
+    is_refused.then_some(())?;
     let spares_table = |report: &DeviceReport| report.places_percent > RECORDS_PERCENT_MAX.max(space_percent(report));
     Some(if reports(facts, own).any(spares_table) {
         CodingPause::ChunkTable

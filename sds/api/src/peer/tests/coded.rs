@@ -73,6 +73,7 @@ fn shard_body() -> impl Strategy<Value = ShardBody> {
         (vec((batch(), map()), 0..3), any::<Option<u32>>())
             .prop_map(|(batches, next)| ShardBody::Names { batches, next }),
         vec(layer(), 0..5).prop_map(ShardBody::AskDigests),
+        Just(ShardBody::AskRoom),
         vec(digest, 0..5).prop_map(ShardBody::Digests),
         vec(any::<u32>(), 0..5).prop_map(ShardBody::Damaged),
         Just(ShardBody::Done),

@@ -31,6 +31,8 @@ use crate::reader::{self, Client, Reader};
 pub(super) enum Goal {
     Encode(Row),
     Mirror,
+    /// The same for what is left of a lost stripe. That does not wait for room.
+    Salvage,
 }
 
 pub(super) enum End {
@@ -60,6 +62,7 @@ struct Layer {
 }
 
 enum Stage {
+    AskingRoom(Vec<LayerKey>),
     Comparing(Vec<LayerKey>),
     Loading,
     Encoding(u64, Option<Encoded>),
@@ -87,14 +90,18 @@ impl Batch {
     ) -> Self {
         let mut batch =
             Self { id, slot, goal, layers: Vec::new(), stage: Stage::Loading, calls: Calls::default(), blocks: 0 };
-        if matches!(batch.goal, Goal::Mirror) {
-            keys.into_iter().for_each(|key| batch.capture(cx, key, None));
-            return batch;
-        }
+        let (question, stage) = match batch.goal {
+            Goal::Encode(_) => (ShardBody::AskDigests(keys.clone()), Stage::Comparing(keys)),
+            Goal::Mirror => (ShardBody::AskRoom, Stage::AskingRoom(keys)),
+            Goal::Salvage => {
+                keys.into_iter().for_each(|key| batch.capture(cx, key, None));
+                return batch;
+            }
+        };
         for member in &group.config.isr {
-            batch.calls.ask(cx, (), *member, ShardBody::AskDigests(keys.clone()));
+            batch.calls.ask(cx, (), *member, question.clone());
         }
-        Self { stage: Stage::Comparing(keys), ..batch }
+        Self { stage, ..batch }
     }
 
     pub(super) fn id(&self) -> BatchId {
@@ -141,6 +148,14 @@ impl Batch {
     /// `None` while it goes on.
     pub(super) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, group: &Group<'_>, reader: &mut Reader) -> Option<End> {
         match &mut self.stage {
+            Stage::AskingRoom(keys) => {
+                if !self.calls.take_all(cx)?.iter().all(is_done) {
+                    return Some(End::Refused);
+                }
+                std::mem::take(keys).into_iter().for_each(|key| self.capture(cx, key, None));
+                self.stage = Stage::Loading;
+                None
+            }
             Stage::Comparing(keys) => {
                 let answers = self.calls.take_all(cx)?;
                 let keys = std::mem::take(keys);

@@ -219,6 +219,9 @@ impl Encoder {
         if !may_encode {
             search.to_encode.clear();
         }
+        if !self.after_refusal.is_over(cx.now()) {
+            search.to_mirror.clear();
+        }
         if search.listing.is_some() || !search.to_mirror.is_empty() || search.to_encode.len() >= BATCH_LAYERS {
             return;
         }
@@ -240,7 +243,7 @@ impl Encoder {
         let (row, search) = (self.open_row(cx, group), self.search.as_mut());
         let (slot, goal, layers) = match search {
             _ if !self.salvages.is_empty() => {
-                (cx.take_slot(Urgency::LastCopy)?, Goal::Mirror, vec![self.salvages.pop_front()?])
+                (cx.take_slot(Urgency::LastCopy)?, Goal::Salvage, vec![self.salvages.pop_front()?])
             }
             Some(search) if !search.to_mirror.is_empty() => {
                 // While rebuilds are paused, the search goes on and counts.
