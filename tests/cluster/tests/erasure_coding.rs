@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use cluster::nbd::Client;
 use cluster::system::{Options, System, with_system};
-use cluster::{copies, fio, programs, shell};
+use cluster::{copies, document, fio, programs, shell};
 use serde_json::Value;
 
 const MIB: f64 = 1_048_576.0;
@@ -180,6 +180,37 @@ fn a_pool_shows_what_coding_and_compression_save_until_its_data_is_mirrored_agai
         })?;
         set_pool(system, "--erasure-coding off")?;
         shell::wait_until("the pool only mirrors", TIMEOUT, || Ok(pool(system)?["scheme"].is_null()))?;
+        run_fio(system, "rw=read\nbs=1m")
+    })
+    .unwrap();
+}
+
+#[test]
+fn each_command_of_the_guide_has_its_effect() {
+    let more = &["--placement-groups", "4"];
+    let options =
+        Options { mdm: 1, sds: 6, devices: 1, volumes: vec!["data:16MiB", "db:8MiB"], more, ..Options::default() };
+    with_system(&options, |system| {
+        set_pool(system, "--rebuild fast")?;
+        set_pool(system, "--code-after 1s")?;
+        run_fio(system, "rw=write\nbs=1m\ndo_verify=0")?;
+        let mut db = Client::connect(&system.nbd("db")?)?;
+        (0..8).try_for_each(|chunk| db.write(chunk << 20, &vec![7; 1 << 20]))?;
+        let guide = document::read("docs/guides/use-erasure-coding.md")?;
+        let commands = Vec::from_iter(guide.lines().filter_map(|line| line.strip_prefix("scli ")));
+        // The MiB that are coded after each of them.
+        let coded = [0, 24, 24, 24, 16, 16, 0];
+        ensure!(commands.len() == coded.len(), "the guide has these commands: {commands:?}");
+        for (command, mib) in commands.into_iter().zip(coded) {
+            system.scli(&Vec::from_iter(command.split(' ')))?;
+            shell::wait_until(command, TIMEOUT, || {
+                let pool = pool(system)?;
+                let bytes = |key: &str| pool[key].as_u64().unwrap_or(0);
+                Ok(bytes("coded_bytes") == mib << 20 && bytes("coding_left_bytes") == 0)
+            })?;
+        }
+        ensure!(db.read_all()?.iter().all(|byte| *byte == 7));
+        db.close()?;
         run_fio(system, "rw=read\nbs=1m")
     })
     .unwrap();
