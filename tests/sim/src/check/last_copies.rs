@@ -148,7 +148,18 @@ impl World {
         let is_overwritten = |(block, device): &(Block, DeviceId)| {
             let slot = self.slot_of(*device).filter(|slot| !slot.is_lost);
             let is_intact = slot.is_some_and(|slot| !slot.disk.damage.is_any() && !slot.disk.has_bad_sectors());
-            lost.contains(block) && config.names(*device) && is_intact && !is_damaged_since(device, looked_at)
+            // Its copy of a cold block lies on other disks.
+            let is_cold = || {
+                let coded = self.plain_blocks_on(pg, *device).unwrap_or_default().coded;
+                coded.iter().any(|(layer, coded)| *layer == block.0 && coded.stripe.cold.contains(block.1))
+            };
+            let has_damaged_shards =
+                || config.shard_devices().any(|holder| is_damaged_since(&holder, looked_at)) && is_cold();
+            lost.contains(block)
+                && config.names(*device)
+                && is_intact
+                && !is_damaged_since(device, looked_at)
+                && !has_damaged_shards()
         };
         if let Some((block, device)) = endangered.into_iter().find(is_overwritten) {
             return Err(format!("I46: {pg} has overwritten the last good copy of {block:?}, on {device}"));

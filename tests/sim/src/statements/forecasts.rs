@@ -210,7 +210,12 @@ impl World {
         let remove =
             AdminCommand::RemoveDevice { device: ObjectRef(id.to_string()), force: false, accept_loss: vec![] };
         let is_gone = |world: &Self| world.state().is_some_and(|state| !state.devices().contains_key(&id));
+        let used =
+            |world: &Self| world.view().map(|view| Vec::from_iter(view.storage_pools.iter().map(|own| own.used_bytes)));
+        let used_before = used(self);
         match command(self, remove) {
+            // An encoding changes the used space without any write, and may do so between the answer and the command.
+            Err(_) if used(self) != used_before && !self.can(Plan::Remove, &[&id.to_string()])?.may => Ok(()),
             Err(error) if !is_gone(self) => Err(self.wrong(&format!("S4: `can remove` said yes: {error}"))),
             // The device had failed before, and with it the last place for its copies.
             _ if self.lacks_servers(&view) => self.await_while_probing(is_gone),
