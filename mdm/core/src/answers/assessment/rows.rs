@@ -67,7 +67,9 @@ impl RowFacts {
             let config = &record.config;
             for row in &config.extra.rows {
                 let awaited = facts.awaited_holders(config, row);
-                awaited.iter().for_each(|remedy| rows.unreadable.add(record, *remedy));
+                if !config.primary.is_some_and(|primary| facts.has_no_stripes(primary)) {
+                    awaited.iter().for_each(|remedy| rows.unreadable.add(record, *remedy));
+                }
                 // A pause does not hold back stripes without a spare shard.
                 let pause = own.pause().filter(|_| row.spare_shards(works) > 0);
                 for (id, position) in row.iter() {
@@ -117,7 +119,7 @@ fn obstacle(
     // A holder that returns has all its shards. Nothing is rebuilt in place of one in maintenance.
     let returns = stays.and_then(|holder| match cause(holder)? {
         Remedy::ReplaceDisk { .. } | Remedy::Wait { .. } if !state.is_in_maintenance(holder) => None,
-        Remedy::RepairDisk { .. } if !is_awaited(state, row, holder) => None,
+
         COPYING => Some(Remedy::EndMaintenance { sds: state.sds_of(holder)?.id }),
         remedy => Some(remedy),
     });
@@ -164,15 +166,21 @@ impl Facts<'_> {
             && !(config.primary.is_some_and(is_leaving) && config.extra.rows.iter().any(is_cut_off))
     }
 
-    /// What brings back the holders that reads wait for. Empty if the primary reaches enough of them, or has no coded data.
+    fn has_no_stripes(&self, member: DeviceId) -> bool {
+        let row = self.survey.row(member).filter(|row| row.is_fit && row.report.is_some());
+        row.is_some_and(|row| !row.coding.is_some_and(|report| report.has_stripes))
+    }
+
+    /// What brings back the holders that reads wait for. Empty if the primary reaches enough of them.
     fn awaited_holders(&self, config: &PgConfig, row: &Row) -> BTreeSet<Remedy> {
         let (state, observed) = (self.state, self.view.observed);
 
         let outage = |holder: DeviceId| {
-            // A server that has lost the managers still answers for its shards.
+            // A server that has lost the managers, or that they keep out, still answers for its shards.
+            let is_kept_out = matches!(self.causes.devices.get(&holder), Some(Remedy::FixFlapping { .. }));
             let is_away = self.causes.devices.contains_key(&holder)
                 && !observed.responds(state, holder)
-                && (has_failed(state, holder) || !self.causes.is_unmanaged(holder))
+                && (has_failed(state, holder) || !self.causes.is_unmanaged(holder) && !is_kept_out)
                 && observed.lost_ms(holder, self.view.now) >= TAKEOVER_MS;
             let own = is_away.then(|| match self.causes.devices[&holder] {
                 Remedy::Wait { .. } => Remedy::Wait { until: Condition::DeviceInUse },
@@ -180,14 +188,8 @@ impl Facts<'_> {
             });
             own.or_else(|| self.causes.link(state, config.primary?, holder))
         };
-        let has_no_stripes = |member: &DeviceId| {
-            let row = self.survey.row(*member).filter(|row| row.is_fit && row.report.is_some());
-            row.is_some_and(|row| !row.coding.is_some_and(|report| report.has_stripes))
-        };
 
-        if row.spare_shards(|holder| outage(holder).is_none()) >= 0
-            || config.primary.as_ref().is_some_and(has_no_stripes)
-        {
+        if row.spare_shards(|holder| outage(holder).is_none()) >= 0 {
             return BTreeSet::new();
         }
         row.holders().filter(|holder| is_awaited(state, row, *holder)).filter_map(outage).collect()

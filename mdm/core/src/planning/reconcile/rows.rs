@@ -30,7 +30,7 @@ const IDLE_REST_TIMES: u64 = 2;
 const GROUPS_AT_ONCE: usize = 2048;
 /// Devices that one tick weighs in its searches for holders. A search weighs all devices of its pool.
 const WEIGHED_AT_ONCE: usize = 1 << 17;
-/// A pool with more devices takes each holder of a new row from so many that are drawn at random. That is nearly as even.
+/// A pool with more devices takes each new holder from so many that are drawn at random. That is nearly as even.
 const DRAWN_DEVICES: usize = 64;
 /// Moves for balance that a pool has under way.
 const BALANCING_MAX: usize = 4;
@@ -193,8 +193,8 @@ struct Planner<'a> {
     searches: Cell<usize>,
     /// The same for single devices.
     drawn: usize,
-    /// The devices that are well and that placement may use, with their units.
-    well: Vec<(DeviceId, FaultUnit)>,
+    /// The quick devices that may get more shards, with their units.
+    takers: Vec<(DeviceId, FaultUnit)>,
 }
 
 impl<'a> Planner<'a> {
@@ -243,16 +243,16 @@ impl<'a> Planner<'a> {
             loads,
         );
         let takers = devices.iter().filter(|(_, device)| device.is_able && !device.is_slow);
-        let deficit_max = takers.map(|(id, _)| table.deficit(*id)).max().unwrap_or(i64::MIN);
+        let takers = Vec::from_iter(takers.filter_map(|(id, device)| Some((*id, device.unit?))));
+        let deficit_max = takers.iter().map(|(id, _)| table.deficit(*id)).max().unwrap_or(i64::MIN);
         let units = BTreeSet::from_iter(table.slots.values().map(|slot| slot.unit)).len();
-        let is_well = |id: &DeviceId| devices.get(id).is_some_and(|own| own.standing == Standing::Well);
-        let well = table.slots.iter().filter(|(id, _)| is_well(id)).map(|(id, slot)| (*id, slot.unit)).collect();
+
         Self {
             state,
             pool,
             devices,
             drawn: 0,
-            well,
+            takers,
             table,
             units,
             census,
@@ -306,11 +306,11 @@ impl<'a> Planner<'a> {
         Some(RowChange::Add(scheme, holders))
     }
 
-    /// The emptiest of some devices outside these units, in a large pool. Counts it in.
+    /// The emptiest of some quick devices with space outside these units, in a large pool. Counts it in.
     fn draw_holder(&mut self, taken: &[FaultUnit], seed: u64) -> Option<DeviceId> {
-        let count = Some(self.well.len()).filter(|count| *count > DRAWN_DEVICES)?;
+        let count = Some(self.takers.len()).filter(|count| *count > DRAWN_DEVICES)?;
         self.drawn += DRAWN_DEVICES;
-        let drawn = (0..DRAWN_DEVICES as u64).map(|draw| self.well[(mix(seed ^ draw) % count as u64) as usize]);
+        let drawn = (0..DRAWN_DEVICES as u64).map(|draw| self.takers[(mix(seed ^ draw) % count as u64) as usize]);
         let (holder, _) =
             drawn.filter(|(_, unit)| !taken.contains(unit)).max_by_key(|(id, _)| self.table.deficit(*id))?;
         self.table.place(holder);
@@ -342,13 +342,21 @@ impl<'a> Planner<'a> {
             return (is_useless || is_needless || is_held_up && (!must_go || has_other()))
                 .then_some(RowChange::CancelMove(id));
         }
-        let candidates = must_go.then(|| Vec::from_iter(self.candidates(row, id, position)))?;
+        must_go.then_some(())?;
+        let seed = mix(u64::from(pg.index));
+        if position.kept.is_empty() && self.takers.len() > DRAWN_DEVICES {
+            let taken =
+                Vec::from_iter(row.positions.iter().flat_map(Position::members).filter_map(|own| self.unit(own)));
+            if let Some(to) = self.draw_holder(&taken, seed) {
+                return Some(RowChange::Move { position: id, to, is_balancing: false });
+            }
+        }
+        let candidates = Vec::from_iter(self.candidates(row, id, position));
         candidates.first()?;
         *self.searches.get_mut() += 2;
         let is_candidate = |device: DeviceId| candidates.binary_search(&device).is_ok();
         // A former holder may have nearly all shards.
         let former = position.kept.iter().rev().copied().find(|kept| is_candidate(*kept));
-        let seed = mix(u64::from(pg.index));
         let is_quick = |device| is_candidate(device) && !self.devices[&device].is_slow;
         let to = former
             .or_else(|| self.table.choose(&[], seed, is_quick))
