@@ -159,11 +159,23 @@ pub enum Mutant {
     StopIgnoresHolders,
     /// I46: a rescue keeps the rows of an old log as they are.
     RescueTrustsRows,
+    /// I59: a fill lists the stripes while an `Encode` entry is ordered and not applied.
+    FillBeforeOrdered,
+    /// I59: a holder counts as complete after a fill that began before its position changed.
+    CompleteDespiteChange,
+    /// I60: a primary deletes shards before the first entry of its term is committed.
+    DeleteBeforeEpochStart,
+    /// I60: a copy says which stripes it names without waiting for its checkpoint.
+    NamesBeforeCheckpoint,
+    /// I60: a copy looks for the names of stripes in only one layer of a chunk.
+    NamesOfOneLayer,
+    /// I58: an encoded layer keeps its version, so a returning copy sees no difference.
+    EncodeKeepsVersion,
 }
 
 impl Mutant {
-    /// All of them.
-    pub const ALL: [Self; 75] = [
+    /// All of them, apart from [`Self::OF_CODING`].
+    pub const ALL: [Self; 60] = [
         Self::AcknowledgeBeforeDurable,
         Self::SkipLeaseWait,
         Self::KeepTermOverRestart,
@@ -224,6 +236,10 @@ impl Mutant {
         Self::ShareWithoutLease,
         Self::ShareWithoutWait,
         Self::RemoveUserAtOnce,
+    ];
+
+    /// Those that matter only in a pool with erasure coding.
+    pub const OF_CODING: &[Self] = &[
         Self::EncodeBeforeDurable,
         Self::EncodeChangedLayer,
         Self::EncodeInOldRow,
@@ -239,6 +255,12 @@ impl Mutant {
         Self::ReplaceUnread,
         Self::StopIgnoresHolders,
         Self::RescueTrustsRows,
+        Self::FillBeforeOrdered,
+        Self::CompleteDespiteChange,
+        Self::DeleteBeforeEpochStart,
+        Self::NamesBeforeCheckpoint,
+        Self::NamesOfOneLayer,
+        Self::EncodeKeepsVersion,
     ];
 }
 

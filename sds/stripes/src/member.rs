@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mdm_api::ids::DeviceId;
+use mdm_api::mutants::{self, Mutant};
 use sds_api::block::LayerKey;
 use sds_api::blockmap::BlockMap;
 use sds_api::digest::LayerDigest;
@@ -80,6 +81,9 @@ impl Member {
             }
             (Question::Names, Some(Ok(Answer::Page(Page::Stripes { stripes, next })))) => {
                 let names = ShardBody::Names { batches: named_pages(&stripes).into_iter().collect(), next };
+                if mutants::is_on(Mutant::NamesBeforeCheckpoint) {
+                    return cx.answer(asker, names);
+                }
                 self.0.insert(cx.ask_store(Request::AwaitCheckpoint), (asker, Question::Settling(names)));
             }
             (Question::Settling(names), Some(Ok(_))) => cx.answer(asker, names),

@@ -59,7 +59,7 @@ fn check_estimate(scheme: &str, data: &str, outcome: &str) {
     let told = format!(
         "cluster sds 6 copies {copies} groups 4 volumes 2 chunks 96 device-mib 256\n{data}encode-as-estimated {scheme}\n"
     );
-    let happened = play(&told, false).unwrap();
+    let happened = play(&told, false).expect("the story ends");
     assert!(happened.ends_with(&format!("{scheme}\n> it saves {outcome}\n")), "{happened}");
 }
 

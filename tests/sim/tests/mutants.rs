@@ -18,9 +18,7 @@ const THREADS: usize = 2;
 /// Seeds hardly tell these: a bad place is answered from the other copy again, and a cache rarely has the end of a journal alone. Tests
 /// of the store find them, `repair` and `killed`. The last three matter for a short time around a snapshot: 2000 seeds did not find them.
 /// A story finds the one that ignores reservations, much faster than seeds that fill a pool.
-/// A holder answers in order, so a running batch has ended before a list shows it. A test of the sweeper checks that rule by itself.
-const LEFT_OUT: [Mutant; 7] = [
-    Mutant::DeleteRunningBatch,
+const LEFT_OUT: [Mutant; 6] = [
     Mutant::IgnoreReservations,
     Mutant::ReadBadPlace,
     Mutant::OpenWithoutFlush,
@@ -88,10 +86,9 @@ fn besides(mutant: Mutant) -> Vec<Fault> {
         | Mutant::ProofBeforeFence
         | Mutant::SameOpenerAgain
         | Mutant::ReopenSession => vec![Fault::NvmeHost],
-        Mutant::MergeCodedLocally => vec![Fault::Code, Fault::Snapshot],
-
+        Mutant::MergeCodedLocally | Mutant::NamesOfOneLayer => vec![Fault::Code, Fault::Snapshot],
         Mutant::CompleteWithoutShards => vec![Fault::Code, Fault::Evacuate],
-        _ if OF_CODING.contains(&mutant) => vec![Fault::Code],
+        _ if Mutant::OF_CODING.contains(&mutant) => vec![Fault::Code],
         _ => Vec::new(),
     }
 }
@@ -110,25 +107,6 @@ const OF_REPLICATION: [Mutant; 12] = [
     Mutant::ForgetFormerReplica,
     Mutant::DropLateMember,
     Mutant::TrustBaseAfterLoss,
-];
-
-/// They matter only in a pool with erasure coding.
-const OF_CODING: [Mutant; 15] = [
-    Mutant::EncodeBeforeDurable,
-    Mutant::EncodeChangedLayer,
-    Mutant::EncodeInOldRow,
-    Mutant::CompleteWithoutShards,
-    Mutant::DeleteRunningBatch,
-    Mutant::NamesWithoutJournal,
-    Mutant::DeleteDespiteHold,
-    Mutant::PutReplacesShards,
-    Mutant::RebuildUnchecked,
-    Mutant::DecodeUnchecked,
-    Mutant::MergeCodedLocally,
-    Mutant::ReleaseWithoutShards,
-    Mutant::ReplaceUnread,
-    Mutant::StopIgnoresHolders,
-    Mutant::RescueTrustsRows,
 ];
 
 const OF_SHARES: [Mutant; 3] = [Mutant::ShareWithoutLease, Mutant::ShareWithoutWait, Mutant::RemoveUserAtOnce];
@@ -166,13 +144,11 @@ fn every_mutant_is_found() {
     let has_story = |mutant: &Mutant| FOUND_BY_STORIES.iter().any(|(own, _)| own == mutant);
     let is_wanted = |mutant: &Mutant| match &wanted {
         Some(name) if name == "replication" => OF_REPLICATION.contains(mutant),
-        Some(name) if name == "coding" => {
-            OF_CODING.contains(mutant) && !has_story(mutant) && !LEFT_OUT.contains(mutant)
-        }
+        Some(name) if name == "coding" => Mutant::OF_CODING.contains(mutant) && !has_story(mutant),
         Some(name) => *name == format!("{mutant:?}"),
         None => !LEFT_OUT.contains(mutant) && !has_story(mutant),
     };
-    let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();
+    let mutants: Vec<Mutant> = Mutant::ALL.iter().chain(Mutant::OF_CODING).copied().filter(is_wanted).collect();
     assert!(!mutants.is_empty(), "there is no such mutant");
     let first = std::env::var("FIRST_SEED").map_or(1, |text| text.parse().expect("FIRST_SEED is a number"));
     let next = AtomicUsize::new(0);
@@ -241,7 +217,10 @@ fn a_story_finds_reservations_that_are_ignored() {
 }
 
 /// Seeds rarely find these. With each, its story fails or ends otherwise.
-const FOUND_BY_STORIES: [(Mutant, &str); 8] = [
+const FOUND_BY_STORIES: [(Mutant, &str); 11] = [
+    (Mutant::FillBeforeOrdered, "I59-position-moves-before-the-commit"),
+    (Mutant::CompleteDespiteChange, "I59-position-changes-during-a-fill"),
+    (Mutant::DeleteRunningBatch, "I60-running-batch-is-spared"),
     (Mutant::DeleteDespiteHold, "I60-held-shards"),
     (Mutant::PutReplacesShards, "F38-one-bad-page"),
     (Mutant::DecodeUnchecked, "I61-too-many-shards-lost"),

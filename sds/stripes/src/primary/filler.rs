@@ -150,7 +150,7 @@ impl Filler {
             self.work = stage.map(|stage| (stage, is_of_pass));
         }
         // The store shows a new stripe for certain only once its entry is committed.
-        if self.work.is_none() && encoder.is_committed() {
+        if self.work.is_none() && (encoder.is_committed() || mutants::is_on(Mutant::FillBeforeOrdered)) {
             self.work = self.begin_work(cx, group);
         }
     }

@@ -13,6 +13,7 @@ use mdm_api::config::{PgChangeKind, PgConfig};
 use mdm_api::epoch::Nanos;
 use mdm_api::epoch::Term;
 use mdm_api::ids::DeviceId;
+use mdm_api::mutants::{self, Mutant};
 use sds_api::shards::ShardMessage;
 use sds_replica::{Replica, Role};
 use sds_store::action::Answer;
@@ -53,7 +54,7 @@ pub struct Progress {
     pub layers_due: u64,
     /// Stripes that its last pass could not rebuild, because too many of their shards are bad or gone.
     pub lost_stripes: u64,
-    /// A holder has refused its last batch.
+    /// Its last batches were refused.
     pub is_refused: bool,
 }
 
@@ -141,7 +142,9 @@ impl Coder {
     pub(crate) fn advance(&mut self, cx: &mut GroupCx<'_, '_>, reader: &mut Reader) {
         let Some((config, replica)) = cx.config().zip(cx.server().replica(cx.pg)) else { return };
         // I60: a primary that serves has committed every entry of earlier terms that can ever be.
-        let serves = replica.role() == Role::Primary && replica.config().is_some_and(|own| own.epoch == config.epoch);
+        let is_early = mutants::is_on(Mutant::DeleteBeforeEpochStart) && matches!(replica.role(), Role::Activating(_));
+        let serves = (replica.role() == Role::Primary || is_early)
+            && replica.config().is_some_and(|own| own.epoch == config.epoch);
         self.leading.take_if(|own| own.term != config.term);
         if serves && self.leading.is_none() {
             let encoder = Encoder::new(config.term, replica.last());

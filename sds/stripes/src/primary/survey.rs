@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mdm_api::coding::PositionId;
 use mdm_api::epoch::Epoch;
 use mdm_api::ids::DeviceId;
+use mdm_api::mutants::{self, Mutant};
 use sds_api::listing::{Page, Query};
 use sds_api::shards::{HeldBatch, HolderRequest, ShardBody, ShardMessage};
 use sds_api::store::Request;
@@ -31,6 +32,7 @@ impl Target {
             group.config.positions().flat_map(|(id, at)| at.members().map(move |device| (id, device, at.since)));
         members
             .filter_map(|(position, device, since)| {
+                let since = if mutants::is_on(Mutant::CompleteDespiteChange) { Epoch(0) } else { since };
                 Some(Self { position, device, since, link: cx.server().link(device)? })
             })
             .collect()

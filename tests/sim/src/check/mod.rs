@@ -5,6 +5,7 @@ pub mod copies;
 mod last_copies;
 pub mod linear;
 pub mod protocol;
+mod shard_orders;
 pub mod snapshots;
 mod space;
 pub mod stripes;
@@ -72,6 +73,7 @@ pub struct Watch {
     pub was_resumed: bool,
     pub last_copies: last_copies::LastCopies,
     pub stripes: stripes::StripeWatch,
+    pub shard_orders: shard_orders::ShardOrders,
     /// Hosts whose disks or links a fault has made slow.
     pub slowed: BTreeSet<NodeId>,
     /// Hosts on which a disk has stalled.

@@ -554,6 +554,9 @@ impl SdsHost {
         let mut actions = Vec::new();
         step(data_node, core.local(self.node), &mut actions);
         core.watch.check_server(core.now, self.node, data_node, &mut core.marks);
+        if let Err(text) = core.watch.shard_orders.check(core.now, data_node, &actions) {
+            core.watch.fail(core.now, text);
+        }
         if data_node.report_is_due() {
             self.next_heartbeat = core.local(self.node);
         }

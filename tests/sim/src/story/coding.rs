@@ -4,7 +4,7 @@
 //! coding 2+1 [after 60]      the pool's scheme, or `off`; data is cold after a second, or so many
 //! volume-coding v0 off       or `on`: whether that volume may be coded
 //! stripes                    waits until their number stands still, and counts them by scheme
-//! encodings                  how many layers the running servers have encoded
+//! encodings                  how many layers the running servers have encoded; `first-encoding` waits for one
 //! shards                     waits until every shard has a name, and says whether any is left
 //! takes 1.55                 whether all devices together take at most so many times the data that was written
 //! scatter 500                so many writes of two blocks at random places, one every 20 ms
@@ -44,6 +44,10 @@ fn count_stripes(world: &World) -> BTreeMap<String, usize> {
     counts
 }
 
+fn encodings(world: &World) -> u64 {
+    world.data_nodes().flat_map(|server| server.stripes()).map(|(_, stripes)| stripes.counters().encoded_layers).sum()
+}
+
 impl Story {
     pub(super) fn coding_command(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
         match words {
@@ -54,9 +58,10 @@ impl Story {
             ["volume-coding", volume, word @ ("off" | "on")] => {
                 Ok(self.operate(exclusion_command(volume, *word == "off")))
             }
-            ["encodings"] => {
-                let stripes = self.world.data_nodes().flat_map(|server| server.stripes());
-                Ok(vec![stripes.map(|(_, stripes)| stripes.counters().encoded_layers).sum::<u64>().to_string()])
+            ["encodings"] => Ok(vec![encodings(&self.world).to_string()]),
+            ["first-encoding"] => {
+                self.world.run_until(BOUND, |world| encodings(world) > 0);
+                self.coding_command(&["encodings"])
             }
             ["stripes"] => Ok(self.stripes()),
             ["shards"] => {

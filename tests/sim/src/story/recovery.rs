@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! kept                       the devices with copies that are set aside
-//! drop-kept sds0             by the operator; also resume-pool, remove-device sds0, replace-device sds0
+//! drop-kept sds0             by the operator; also resume-pool, remove-device sds0, keep-device sds0, replace-device sds0
 //! tear-writes                a write stays under way on all disks, and the next power cut tears it
 //! black-out sds0             all data servers lose power, and this one stays off
 //! copy-machine sds0          its old machine will be on when a rescue begins
@@ -53,6 +53,9 @@ impl Story {
             ["remove-device", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());
                 AdminCommand::RemoveDevice { device, force: false, accept_loss: Vec::new() }
+            }
+            ["keep-device", host] => {
+                AdminCommand::KeepDevice { device: ObjectRef(self.first_device(host)?.to_string()) }
             }
             ["replace-device", host] => {
                 let device = ObjectRef(self.first_device(host)?.to_string());

@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use mdm_api::epoch::{Seq, Version};
 use mdm_api::ids::PgId;
+use mdm_api::mutants::{self, Mutant};
 use sds_api::block::{AU_BLOCKS, BLOCK_BYTES, LayerKey};
 use sds_api::blockmap::BlockMap;
 use sds_api::checksum::crc32c;
@@ -307,7 +308,9 @@ fn fold(state: &State, key: LayerKey) -> Option<Box<Job>> {
     // From the newest on: what is decided stays so.
     for seq in job.seqs.iter().rev() {
         let log = pg.log.get(seq).expect("a pending entry is in the log");
-        job.version.get_or_insert(log.entry.version);
+        if !(mutants::is_on(Mutant::EncodeKeepsVersion) && matches!(log.entry.body, EntryBody::Encode { .. })) {
+            job.version.get_or_insert(log.entry.version);
+        }
         let (blocks, written_data) = match &log.entry.body {
             EntryBody::Write { blocks, checksums, data, .. } => (*blocks, Some((checksums, data))),
             EntryBody::Zero { blocks, .. } => (*blocks, None),

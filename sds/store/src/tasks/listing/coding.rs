@@ -60,6 +60,11 @@ pub(super) fn list_stripes(state: &State, pg: PgId, from: u32, through: u32) -> 
             next = Some(number);
             break;
         }
+        let is_newest =
+            || state.table.layers().of_chunk(layer.key.chunk).next().is_some_and(|own| own.key == layer.key);
+        if mutants::is_on(Mutant::NamesOfOneLayer) && !is_newest() {
+            continue;
+        }
         stripes.extend(layer.stripe().map(|stripe| named(layer.key, Seq(0), stripe)));
     }
     let numbers = from..=next.map_or(through, |next| next - 1);
